@@ -60,8 +60,10 @@ mod record_claim;
 pub mod root_election;
 pub mod runtime;
 pub mod sequence_tracker;
+pub mod signatures;
 pub mod stats;
 pub mod tree_link;
+pub mod trust;
 pub mod updates;
 
 // Names from release 0.1.0.

@@ -26,6 +26,7 @@ pub mod replica_view;
 pub mod rest;
 pub mod revocations;
 pub mod roster;
+pub mod signed;
 pub mod status;
 pub mod stream;
 pub mod update;

@@ -208,7 +208,7 @@ impl Run {
                     *place = None;
                 }
             }
-            Output::Persist { seq, .. } => self.stored.push(seq),
+            Output::Persist { seq, .. } | Output::PersistSigned { seq, .. } => self.stored.push(seq),
             Output::Event(_) => {}
         }
     }

@@ -145,14 +145,33 @@ pub enum Refusal {
     /// A client submitted the update while this node was on standby for a duplicate identity.
     #[error("this peer is on standby: another peer has the same identity")]
     StandsBy,
+    #[error("the update is unsigned, but this cluster requires signatures")]
+    Unsigned,
+    /// A client that cannot forward signatures submitted the update.
+    #[error("this cluster requires signatures, which the bridge does not forward; upgrade the bridge")]
+    OutdatedBridge,
+    #[error("the signature does not match the update")]
+    BadSignature,
+    #[error("the signer's certificate is from another cluster or an earlier CA key")]
+    UnknownSigner,
+    #[error("the signer does not have the role api")]
+    NotPublisher,
+    #[error("the signer was revoked")]
+    RevokedSigner,
 }
 
 impl Refusal {
     /// Whether the rejection is temporary, so that a retry or another peer may succeed.
     pub fn passes(self) -> bool {
         match self {
-            Self::TooManyFiles | Self::StandsBy => true,
-            Self::LongName | Self::VersionJump => false,
+            Self::TooManyFiles | Self::StandsBy | Self::OutdatedBridge => true,
+            Self::LongName
+            | Self::VersionJump
+            | Self::Unsigned
+            | Self::BadSignature
+            | Self::UnknownSigner
+            | Self::NotPublisher
+            | Self::RevokedSigner => false,
         }
     }
 
@@ -163,6 +182,12 @@ impl Refusal {
             Self::VersionJump => "version_jump",
             Self::TooManyFiles => "too_many_files",
             Self::StandsBy => "stands_by",
+            Self::Unsigned => "unsigned",
+            Self::OutdatedBridge => "outdated_bridge",
+            Self::BadSignature => "bad_signature",
+            Self::UnknownSigner => "unknown_signer",
+            Self::NotPublisher => "not_publisher",
+            Self::RevokedSigner => "revoked_signer",
         }
     }
 }

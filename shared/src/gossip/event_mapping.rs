@@ -116,6 +116,7 @@ impl EventMapper {
             NodeEvent::Suspected { .. }
             | NodeEvent::Slow { .. }
             | NodeEvent::KeepsUp { .. }
+            | NodeEvent::Unverified { .. }
             | NodeEvent::Rejected { .. }
             | NodeEvent::ClockWrong { .. }
             | NodeEvent::ClocksAgree

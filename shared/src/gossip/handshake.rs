@@ -13,7 +13,7 @@ use crate::gossip::links::{Dialled, Links};
 use crate::gossip::runtime::Runtime;
 use crate::ids::{ClusterName, PeerId};
 use crate::wire::peer::{
-    CONTENT, DURABLE, Feature, Hello, Incarnation, MAJOR, MINOR, Mismatch, PeerMessage, Presence, Purpose,
+    CONTENT, DURABLE, Feature, Hello, Incarnation, MAJOR, MINOR, Mismatch, PeerMessage, Presence, Purpose, SIGNATURES,
 };
 
 pub mod duplicate_identity;
@@ -27,6 +27,7 @@ pub struct Handshake {
     cluster: ClusterName,
     /// This node's addresses as observed by peers, if it listens on a wildcard address.
     observed_addrs: BTreeSet<SocketAddr>,
+    pub(super) offers_signatures: bool,
 }
 
 /// Classifies the sender of a `Hello`.
@@ -80,7 +81,7 @@ pub enum Turn {
 
 impl Handshake {
     pub fn new(cluster: ClusterName) -> Self {
-        Self { cluster, observed_addrs: BTreeSet::new() }
+        Self { cluster, observed_addrs: BTreeSet::new(), offers_signatures: false }
     }
 
     /// Sends `Hello` on a new link.
@@ -95,7 +96,7 @@ impl Handshake {
             listen: Some(rt.me.listen),
             purpose,
             presence: Some(Presence { life: rt.life, sees: addr }),
-            features: features(rt),
+            features: features(rt, self.offers_signatures),
         };
         rt.send(vec![link], PeerMessage::Hello(hello));
     }
@@ -108,7 +109,9 @@ impl Handshake {
                 Mismatch::Cluster(theirs) => Reason::OtherCluster { theirs, own: self.cluster.clone() },
             }));
         }
-        let remote = rt.links.get(link)?.remote;
+        let state = rt.links.get_mut(link)?;
+        (state.sender, state.signatures) = (Some(hello.peer), hello.offers(SIGNATURES).is_some());
+        let remote = state.remote;
         let Some(listen) = hello.listen else { return Some(HelloSender::Client) };
         let (addr, life) = (resolve_advertised(listen, remote), hello.presence.map(|presence| presence.life));
         if hello.peer == rt.me.peer {
@@ -145,8 +148,8 @@ impl Handshake {
     }
 }
 
-fn features(rt: &Runtime) -> Vec<Feature> {
-    let all = [(DURABLE, rt.me.durable), (CONTENT, rt.me.content)];
+fn features(rt: &Runtime, signatures: bool) -> Vec<Feature> {
+    let all = [(DURABLE, rt.me.durable), (CONTENT, rt.me.content), (SIGNATURES, signatures)];
     let offered = all.into_iter().filter(|(_, is_offered)| *is_offered);
     offered.map(|(name, _)| Feature { name: name.to_owned(), version: 1 }).collect()
 }

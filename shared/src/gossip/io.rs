@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::gossip::close_reason::{Reason, Refusal};
-use crate::ids::{FileId, PeerId};
+use crate::gossip::signatures::Verifier;
+use crate::ids::{FileId, PeerId, Version};
 use crate::wire::census::Record;
 use crate::wire::json_lines::Line;
 use crate::wire::peer::PeerMessage;
+use crate::wire::signed::SignedUpdate;
 use crate::wire::update::FileUpdate;
 
 /// Identifies a link (one connection). The driver never reuses an ID.
@@ -98,6 +100,10 @@ pub enum Input {
     },
     /// Leave the overlay: send `Goodbye` on every link and stop dialling.
     Leave,
+    /// Accept only signed updates from now on. The driver repeats this after each revocation and CA key rotation.
+    RequireSignatures { verifier: Arc<dyn Verifier> },
+    /// Verify, apply and broadcast a local signed update.
+    PublishSigned { signed: Arc<SignedUpdate> },
 }
 
 /// An action that the driver must perform for a node.
@@ -117,6 +123,8 @@ pub enum Output {
     Persist { seq: JournalSeq, update: Arc<FileUpdate> },
     /// Report an event to logs, metrics and the event stream.
     Event(NodeEvent),
+    /// [`Output::Persist`] with a signature. Unless a [`NodeEvent::Applied`] precedes it, only the signature is new.
+    PersistSigned { seq: JournalSeq, signed: Arc<SignedUpdate> },
 }
 
 /// An event that a node reports for logging and monitoring.
@@ -132,7 +140,8 @@ pub enum NodeEvent {
     },
     /// No recent update has shown clock skew.
     ClocksAgree,
-    /// An update was applied to the catalogue.
+    /// An update was applied to the catalogue. The version can be lower than before: a signed update replaces any entry
+    /// that has no valid signature.
     Applied {
         update: Arc<FileUpdate>,
         /// Number of files after the update, excluding deleted ones.
@@ -238,6 +247,14 @@ pub enum NodeEvent {
         /// Total violations by all peers since the node started, including this one.
         offences: u64,
     },
+    /// An update was rejected because it has no valid signature.
+    Unverified {
+        /// The sender's ID and address, or `None` for a local update.
+        sender: Option<(PeerId, SocketAddr)>,
+        file: FileId,
+        version: Version,
+        reason: Refusal,
+    },
 }
 
 impl NodeEvent {
@@ -264,7 +281,7 @@ impl NodeEvent {
             Self::NotUnderstood { .. } => ("not_understood", None),
             Self::Slow { .. } => ("slow", None),
             Self::KeepsUp { .. } => ("keeps_up", None),
-            Self::Rejected { reason, .. } => ("rejected", Some(reason.name())),
+            Self::Rejected { reason, .. } | Self::Unverified { reason, .. } => ("rejected", Some(reason.name())),
             Self::Misbehaved { reason, .. } => ("misbehaved", Some(reason.name())),
         }
     }

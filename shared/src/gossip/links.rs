@@ -33,6 +33,10 @@ pub struct Link {
     pub aliases: Vec<SocketAddr>,
     /// When another peer first connected with the same ID as the remote peer.
     pub rivalled: Option<Instant>,
+    /// The ID in the remote end's `Hello`.
+    pub(super) sender: Option<PeerId>,
+    /// Whether the remote end can exchange signed updates.
+    pub(super) signatures: bool,
     quota: TokenBucket,
 }
 
@@ -179,6 +183,8 @@ impl Links {
             content: false,
             aliases: Vec::new(),
             rivalled: None,
+            sender: None,
+            signatures: false,
             quota,
         };
         self.open.insert(id, link);

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::gossip::address_scope;
-use crate::gossip::anti_entropy::{self, AntiEntropy, Sets};
+use crate::gossip::anti_entropy::{AntiEntropy, Sets};
 use crate::gossip::broadcast_cache::Pushed;
 use crate::gossip::catalogue::Catalogue;
 use crate::gossip::census::Census;
@@ -24,7 +24,7 @@ use crate::gossip::plumtree::Tree;
 use crate::gossip::record_claim::RecordClaim;
 use crate::gossip::runtime::Runtime;
 use crate::gossip::stats::Stats;
-use crate::gossip::updates::{self, Updates};
+use crate::gossip::updates::{self, Incoming, UpdateOutcome, Updates};
 use crate::ids::PeerId;
 use crate::time::Instant;
 use crate::wire::peer::{Payload, PeerMessage};
@@ -33,6 +33,7 @@ mod dissemination;
 mod legacy_input;
 mod link_setup;
 mod link_teardown;
+mod signed_updates;
 
 /// Maximum outputs that one batch of messages may cause before its link is closed. Twice the size of the largest graft
 /// response.
@@ -107,8 +108,12 @@ impl Node {
             Input::Contact { addr } => self.add_seed(addr),
             Input::Name { name } => self.membership.contacts.host_named(name, &mut self.rt),
             Input::Publish { update } => {
-                self.publish(&update);
+                self.publish(Incoming::unsigned(&update, None));
             }
+            Input::PublishSigned { signed } => {
+                self.publish(Incoming::signed(&signed, None));
+            }
+            Input::RequireSignatures { verifier } => self.require_signatures(verifier),
             Input::Persisted { seq } => self.updates.on_persisted(seq, &mut self.rt),
             Input::Congested { link } => self.on_congested(link),
             Input::Drained { link } => self.on_drained(link),
@@ -188,7 +193,7 @@ impl Node {
             let neighbours = rt.links.neighbours().map(|neighbour| neighbour.addr);
             neighbours.chain(self.membership.contacts.book().passive_view()).collect()
         };
-        self.legacy_peers.tend(known, self.updates.catalogue(), &mut self.rt);
+        self.legacy_peers.tend(known, self.updates.trusted(), &mut self.rt);
         self.tree.tick(now, self.liveness.slowness(now), &mut self.rt.rng);
         self.flush_tree();
         let deadlines = &mut self.rt.deadlines;
@@ -219,7 +224,7 @@ impl Node {
 
     /// Sends due pings, closes dead links and starts deferred reconciliations.
     fn check_links(&mut self) {
-        let report = self.liveness.check(self.updates.catalogue().total(), &mut self.rt);
+        let report = self.liveness.check(self.updates.trusted().total(), &mut self.rt);
         for peer in report.suspects {
             self.tree.publish(Payload::Suspect(peer.into()), self.rt.now, &mut self.rt.rng);
         }
@@ -233,7 +238,7 @@ impl Node {
         for (id, reason) in report.dead {
             self.disconnect(id, reason, CloseKind::Broken);
         }
-        let sets = Sets { catalogue: self.updates.catalogue(), census: &self.census };
+        let sets = Sets { catalogue: self.updates.trusted(), census: &self.census };
         self.anti_entropy.tick(sets, &mut self.rt);
     }
 
@@ -269,7 +274,7 @@ impl Node {
             Some(Role::Neighbour { peer, .. }) => {
                 let withheld = self.tree.drained(link);
                 self.rt.event(NodeEvent::KeepsUp { peer, withheld });
-                self.anti_entropy.compare_with(link, self.updates.catalogue(), &mut self.rt);
+                self.anti_entropy.compare_with(link, self.updates.trusted(), &mut self.rt);
             }
             Some(Role::Stranger | Role::Asked { .. } | Role::Client | Role::Expected { .. }) | None => {}
         }
@@ -289,7 +294,7 @@ impl Node {
     fn dispatch_message(&mut self, id: LinkId, mut message: PeerMessage) {
         let Some((role, remote)) = self.rt.links.get(id).map(|link| (link.role, link.remote)) else { return };
         message.relocate(|addr| address_scope::resolve_advertised(addr, remote));
-        let sets = Sets { catalogue: self.updates.catalogue(), census: &self.census };
+        let sets = Sets { catalogue: self.updates.trusted(), census: &self.census };
         match (role, message) {
             (Role::Expected { .. }, _) => self.close(id, Reason::NotAnOriginal),
             // The driver delivers legacy traffic as `Input::Lines`.
@@ -315,26 +320,40 @@ impl Node {
                 self.anti_entropy.compare_sums(id, catalogue, sets.catalogue, &mut self.rt);
             }
             (_, PeerMessage::Submit { request, update, content_at }) => {
-                if let Some(addr) = content_at.filter(|addr| !addr.ip().is_loopback() || remote.ip().is_loopback()) {
-                    self.probe_origin(update.origin, addr);
-                }
-                // An update accepted now would not spread if this node returned to standby.
-                let outcome = match self.older_duplicate {
-                    Some(_) => self.updates.reject(&update, Refusal::StandsBy, &mut self.rt),
-                    None => self.publish(&update),
-                };
-                self.updates.submitted(id, request, outcome, &mut self.rt);
+                self.on_submit(id, remote, request, Incoming::unsigned(&update, Some(id)), content_at);
             }
-            (_, PeerMessage::Reconcile(set, claims)) => {
-                self.anti_entropy.claimed(id, set, &claims, sets, &mut self.rt);
+            (_, PeerMessage::SignedSubmit { request, signed, content_at }) => {
+                self.on_submit(id, remote, request, Incoming::signed(&signed, Some(id)), content_at);
             }
-            (_, PeerMessage::Request(set, wanted)) => anti_entropy::on_request(id, set, &wanted, sets, &mut self.rt),
+            (_, PeerMessage::Reconcile(set, claims)) => self.on_claims(id, set, &claims),
+            (_, PeerMessage::Request(set, wanted)) => self.on_request(id, set, &wanted),
             (Role::Neighbour { peer, .. }, message) => self.on_neighbour_message(id, peer, message),
             // Ignore messages that were in flight when the link was closed or rejected.
             (Role::Asked { .. }, _) => {}
             (Role::Client, message) if message.is_answer() => {}
             (Role::Client, _) => self.refuse(id, Reason::NoNeighbour),
         }
+    }
+
+    fn on_submit(
+        &mut self,
+        id: LinkId,
+        remote: SocketAddr,
+        request: u64,
+        incoming: Incoming<'_>,
+        content_at: Option<SocketAddr>,
+    ) {
+        // An update accepted now would not spread if this node returned to standby.
+        let outcome = match self.older_duplicate {
+            Some(_) => self.updates.reject(incoming.update, Refusal::StandsBy, &mut self.rt),
+            None => self.publish(incoming),
+        };
+        if let Some(addr) = content_at.filter(|addr| !addr.ip().is_loopback() || remote.ip().is_loopback())
+            && !matches!(outcome, UpdateOutcome::Refused(_))
+        {
+            self.probe_origin(incoming.update.origin, addr);
+        }
+        self.updates.submitted(id, request, outcome, &mut self.rt);
     }
 
     fn on_neighbour_message(&mut self, id: LinkId, peer: PeerId, message: PeerMessage) {
@@ -346,7 +365,7 @@ impl Node {
             PeerMessage::IHave(announced) => self.tree.announced(id, &announced, now, &mut self.rt.rng),
             PeerMessage::Graft(wanted) => {
                 if !self.tree.grafted(id, &wanted, now) {
-                    self.anti_entropy.compare_with(id, self.updates.catalogue(), &mut self.rt);
+                    self.anti_entropy.compare_with(id, self.updates.trusted(), &mut self.rt);
                 }
             }
             PeerMessage::Prune => self.tree.pruned(id, now),
@@ -359,7 +378,17 @@ impl Node {
             PeerMessage::ShuffleReply { walk, addrs } => {
                 self.membership.shuffle_replied(walk, addrs, legacy_peers, &mut self.rt);
             }
-            PeerMessage::State { entries, rest } => self.on_catalogue_page(id, peer, &entries, rest),
+            PeerMessage::State { entries, rest } => {
+                self.on_catalogue_page(
+                    id,
+                    peer,
+                    entries.iter().map(|update| Incoming::unsigned(update, Some(id))),
+                    rest,
+                );
+            }
+            PeerMessage::SignedState { entries, rest } => {
+                self.on_catalogue_page(id, peer, entries.iter().map(|signed| Incoming::signed(signed, Some(id))), rest);
+            }
             PeerMessage::Records { entries, rest } => self.on_census_page(id, &entries, rest),
             // Simultaneous dials can cause a second `Welcome`. The rest are handled by the caller or meant for clients.
             PeerMessage::Welcome { .. }
@@ -371,6 +400,7 @@ impl Node {
             | PeerMessage::Reconcile(..)
             | PeerMessage::Request(..)
             | PeerMessage::Submit { .. }
+            | PeerMessage::SignedSubmit { .. }
             | PeerMessage::Accepted { .. }
             | PeerMessage::Refused { .. }
             | PeerMessage::Deferred { .. }

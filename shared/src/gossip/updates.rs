@@ -10,11 +10,14 @@ use crate::gossip::config::Limits;
 use crate::gossip::deadlines::Deadline;
 use crate::gossip::fingerprint_tree::Entry as _;
 use crate::gossip::io::{JournalSeq, LinkId, NodeEvent, Output};
+use crate::gossip::links::Role;
 use crate::gossip::runtime::{Runtime, millis};
+use crate::gossip::signatures::Signatures;
 use crate::gossip::stats::count;
 use crate::gossip::updates::journal::Journal;
 use crate::ids::PeerId;
 use crate::wire::peer::{Key, PeerMessage};
+use crate::wire::signed::{Signature, SignedUpdate};
 use crate::wire::update::{FileUpdate, MAX_NAME_BYTES};
 
 pub mod journal;
@@ -36,6 +39,7 @@ pub struct Updates {
     received: (u64, u64),
     rejected: BTreeMap<&'static str, u64>,
     journal: Journal,
+    pub(super) signatures: Signatures,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,8 +48,27 @@ pub enum UpdateOutcome {
     Applied,
     /// The catalogue already has this update or a newer one.
     Known,
-    /// The update was rejected, and [`NodeEvent::Rejected`] was emitted.
+    /// The update was rejected, and [`NodeEvent::Rejected`] or [`NodeEvent::Unverified`] was emitted.
     Refused(Refusal),
+}
+
+/// An update that has not been validated yet.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Incoming<'a> {
+    pub(super) update: &'a Arc<FileUpdate>,
+    pub(super) signature: Option<&'a Signature>,
+    /// The link that delivered the update, or `None` for a local one.
+    link: Option<LinkId>,
+}
+
+impl<'a> Incoming<'a> {
+    pub(super) fn unsigned(update: &'a Arc<FileUpdate>, link: Option<LinkId>) -> Self {
+        Self { update, signature: None, link }
+    }
+
+    pub(super) fn signed(signed: &'a SignedUpdate, link: Option<LinkId>) -> Self {
+        Self { update: &signed.update, signature: Some(&signed.signature), link }
+    }
 }
 
 impl Updates {
@@ -62,11 +85,21 @@ impl Updates {
             received: (0, 0),
             rejected: BTreeMap::new(),
             journal: Journal::default(),
+            signatures: Signatures::default(),
         }
     }
 
     pub fn catalogue(&self) -> &Catalogue {
         &self.catalogue
+    }
+
+    /// Returns the entries that this node shares: those with a valid signature if signatures are required, else all.
+    pub(super) fn trusted(&self) -> &Catalogue {
+        self.signatures.verified().unwrap_or(&self.catalogue)
+    }
+
+    pub(super) fn requires_signatures(&self) -> bool {
+        self.signatures.verified().is_some()
     }
 
     /// Returns the number of files, excluding deleted ones.
@@ -89,22 +122,12 @@ impl Updates {
         &self.rejected
     }
 
-    /// Validates and applies an update from this node, a client or a legacy peer.
+    /// Validates and applies an unsigned update from this node, a client or a legacy peer.
     pub fn publish(&mut self, update: &Arc<FileUpdate>, rt: &mut Runtime) -> UpdateOutcome {
-        let key = update.key();
-        let known = self.catalogue.get(key);
-        if known.is_some_and(|known| !update.replaces(known)) {
-            return UpdateOutcome::Known;
-        }
-        if let Err(refusal) = self.check(update, known) {
-            return self.reject(update, refusal, rt);
-        }
-        let existed = known.is_some_and(|known| !known.deleted);
-        self.apply(key, update, existed, rt);
-        UpdateOutcome::Applied
+        self.merge(Incoming::unsigned(update, None), None, rt)
     }
 
-    /// Validates and applies an update from a neighbour. `hops` is `None` if anti-entropy fetched it.
+    /// Validates and applies an unsigned update from a neighbour. `hops` is `None` if anti-entropy fetched it.
     pub fn receive(
         &mut self,
         from: PeerId,
@@ -112,24 +135,70 @@ impl Updates {
         hops: Option<u16>,
         rt: &mut Runtime,
     ) -> UpdateOutcome {
+        self.merge(Incoming::unsigned(update, rt.links.with(from)), Some((from, hops)), rt)
+    }
+
+    /// Validates and applies an update. `via` is the neighbour that sent it, with the hop count of a broadcast.
+    pub(super) fn merge(
+        &mut self,
+        incoming: Incoming<'_>,
+        via: Option<(PeerId, Option<u16>)>,
+        rt: &mut Runtime,
+    ) -> UpdateOutcome {
+        let Incoming { update, signature, .. } = incoming;
+        if let Err(refusal) = self.signatures.check(update, signature) {
+            return self.reject_unverified(incoming, refusal, rt);
+        }
         let key = update.key();
         let present = self.catalogue.get(key);
-        let known = present.is_some_and(|present| !update.replaces(present));
-        if !known && let Err(refusal) = self.check(update, present) {
+        let is_known = self.trusted().get(key).is_some_and(|trusted| !update.replaces(trusted));
+        if !is_known && let Err(refusal) = self.check(update, present) {
             return self.reject(update, refusal, rt);
         }
-        let existed = present.is_some_and(|present| !present.deleted);
+        let unchanged = present.filter(|present| *present == update).cloned();
+        let fresh = !is_known && unchanged.is_none();
         // A fetched page may repeat updates that arrived in the meantime. Report only the new ones.
-        if !known || hops.is_some() {
-            let count = if known { &mut self.received.1 } else { &mut self.received.0 };
-            *count += 1;
-            rt.event(NodeEvent::Received { from, update: update.clone(), hops, fresh: !known });
+        if let Some((from, hops)) = via.filter(|(_, hops)| fresh || hops.is_some()) {
+            *(if fresh { &mut self.received.0 } else { &mut self.received.1 }) += 1;
+            rt.event(NodeEvent::Received { from, update: update.clone(), hops, fresh });
         }
-        if known {
+        if is_known {
             return UpdateOutcome::Known;
         }
-        self.apply(key, update, existed, rt);
+        if fresh {
+            let existed = present.is_some_and(|present| !present.deleted);
+            self.apply(key, update, existed, rt);
+        }
+        self.persist(key, unchanged.unwrap_or_else(|| update.clone()), signature, rt);
         UpdateOutcome::Applied
+    }
+
+    /// Asks the driver to store an entry. Signatures are dropped until they are required: otherwise an old signed version
+    /// would then replace a newer one that had arrived through a peer without signature support.
+    fn persist(&mut self, key: Key, update: Arc<FileUpdate>, signature: Option<&Signature>, rt: &mut Runtime) {
+        let seq = self.journal.next_seq();
+        if let Some(signature) = signature.filter(|_| self.requires_signatures()) {
+            rt.push(Output::PersistSigned { seq, signed: self.signatures.insert(update, signature) });
+        } else {
+            self.signatures.remove(key);
+            rt.push(Output::Persist { seq, update });
+        }
+    }
+
+    fn reject_unverified(&mut self, incoming: Incoming<'_>, refusal: Refusal, rt: &mut Runtime) -> UpdateOutcome {
+        let link = incoming.link.and_then(|link| rt.links.get(link));
+        // The broker's copy may have a signature, so the message must stay in the queue.
+        let is_outdated = link.is_some_and(|link| link.role == Role::Client && !link.signatures);
+        let reason = if is_outdated && refusal == Refusal::Unsigned { Refusal::OutdatedBridge } else { refusal };
+        let sender = link.and_then(|link| Some((link.sender?, link.remote)));
+        count(&mut self.rejected, reason.name());
+        rt.event(NodeEvent::Unverified {
+            sender,
+            file: incoming.update.file.clone(),
+            version: incoming.update.version,
+            reason,
+        });
+        UpdateOutcome::Refused(reason)
     }
 
     pub fn reject(&mut self, update: &FileUpdate, refusal: Refusal, rt: &mut Runtime) -> UpdateOutcome {
@@ -144,7 +213,9 @@ impl Updates {
         if update.name.len() > MAX_NAME_BYTES {
             return Err(Refusal::LongName);
         }
-        if update.version.0 > known.map_or(0, |known| known.version.0).saturating_add(self.limits.version_step) {
+        let highest = known.map_or(0, |known| known.version.0).saturating_add(self.limits.version_step);
+        // A publisher may have skipped past a version that was forged before signatures were required.
+        if update.version.0 > highest && !self.requires_signatures() {
             return Err(Refusal::VersionJump);
         }
         if known.is_none() && self.catalogue.len() >= self.limits.files {
@@ -176,8 +247,7 @@ impl Updates {
         update.stamp.wall_ms().saturating_add(millis(self.settled_after)) < rt.wall_ms()
     }
 
-    /// Stores an update in the catalogue and asks the driver to persist it. `existed` is true if the file was known
-    /// and not deleted.
+    /// Stores an update in the catalogue. `existed` is true if the file was known and not deleted.
     fn apply(&mut self, key: Key, update: &Arc<FileUpdate>, existed: bool, rt: &mut Runtime) {
         self.check_clock_skew(update, rt);
         self.catalogue.put(key, update.clone());
@@ -188,7 +258,6 @@ impl Updates {
             (true, false) | (false, true) => {}
         }
         rt.event(NodeEvent::Applied { update: update.clone(), files: self.files });
-        rt.push(Output::Persist { seq: self.journal.next_seq(), update: update.clone() });
     }
 
     /// Responds to a client's `Submit`. Rejections are sent immediately; `Accepted` waits until the update is on disk.

@@ -254,6 +254,10 @@ impl World {
                 }
                 self.queue.push(at, Scheduled::Committed { host: incarnation, seq });
             }
+            // Simulated disks keep no signatures.
+            Output::PersistSigned { seq, signed } => {
+                self.execute(incarnation, Output::Persist { seq, update: signed.update.clone() })?;
+            }
             Output::Event(event) => self.on_node_event(incarnation, &event)?,
         }
         Ok(())
@@ -284,6 +288,7 @@ impl World {
             | NodeEvent::Suspected { .. }
             | NodeEvent::Slow { .. }
             | NodeEvent::KeepsUp { .. }
+            | NodeEvent::Unverified { .. }
             | NodeEvent::Rejected { .. }
             | NodeEvent::ClockWrong { .. }
             | NodeEvent::ClocksAgree

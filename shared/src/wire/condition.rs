@@ -68,6 +68,10 @@ pub enum Condition {
     SourceUnreachable,
     /// Exported files were modified locally.
     ExportDrift,
+    /// The cluster accepts unsigned updates, so any member can publish files.
+    SignaturesOptional,
+    /// The server's origin peer recently rejected updates without a valid signature.
+    UpdatesRejected,
 }
 
 /// The start time and latest description of an active condition.
@@ -109,7 +113,9 @@ impl Condition {
             | Self::MachinesOffline
             | Self::MachinesUnhealthy
             | Self::SourceUnreachable
-            | Self::ExportDrift => false,
+            | Self::ExportDrift
+            | Self::SignaturesOptional
+            | Self::UpdatesRejected => false,
         }
     }
 }
@@ -146,6 +152,8 @@ impl fmt::Display for Condition {
             Self::CommitFailed => "catalogue commit failed",
             Self::SourceUnreachable => "content source unreachable",
             Self::ExportDrift => "exported files modified",
+            Self::SignaturesOptional => "signatures not required",
+            Self::UpdatesRejected => "updates rejected",
         })
     }
 }

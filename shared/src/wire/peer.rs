@@ -9,6 +9,7 @@ use crate::ids::PeerId;
 use crate::wire::broadcast::{Announced, IdRange, MessageId, Source};
 use crate::wire::census::Record;
 use crate::wire::revocations::RevocationList;
+use crate::wire::signed::SignedUpdate;
 use crate::wire::update::FileUpdate;
 
 /// Major protocol version. Peers with different major versions reject each other.
@@ -20,6 +21,8 @@ pub const MINOR: u16 = 3;
 pub const DURABLE: &str = "durable";
 /// Feature name: the peer accepts blob transfer connections ([`super::content`]).
 pub const CONTENT: &str = "content";
+/// Feature name: the peer or bridge can exchange [`SignedUpdate`]s.
+pub const SIGNATURES: &str = "signatures";
 /// Maximum number of features in a [`Hello`].
 pub const MAX_FEATURES: usize = 16;
 pub const MAX_FEATURE_BYTES: usize = 32;
@@ -145,6 +148,8 @@ pub enum Payload {
     Beacon,
     /// A payload from a newer minor protocol version, forwarded unchanged.
     Unknown(Arc<Unknown>),
+    /// An update with its signature. Peers without [`SIGNATURES`] forward it unchanged.
+    Signed(Arc<SignedUpdate>),
 }
 
 /// The undecoded payload of a broadcast of an unknown kind.
@@ -333,6 +338,17 @@ pub enum PeerMessage {
     /// The cluster's revocation list. Sent first to each new neighbour, and valid at any time. The I/O driver handles
     /// it, so it never reaches the gossip state machine.
     Revocations(Arc<RevocationList>),
+    /// [`PeerMessage::State`] with signatures, for receivers that offer [`SIGNATURES`].
+    SignedState {
+        entries: Vec<Arc<SignedUpdate>>,
+        rest: Option<(Prefix, Key)>,
+    },
+    /// [`PeerMessage::Submit`] with a signature, for receivers that offer [`SIGNATURES`].
+    SignedSubmit {
+        request: u64,
+        signed: Arc<SignedUpdate>,
+        content_at: Option<SocketAddr>,
+    },
     /// A non-broadcast message from a newer minor protocol version. It is counted and otherwise ignored.
     Unknown {
         kind: u8,

@@ -247,7 +247,7 @@ pub struct ReadyOut {
     /// Number of messages in RabbitMQ waiting for a bridge. `null` if RabbitMQ is unavailable, or with the embedded
     /// broker, whose messages count towards `outbox`.
     pub queue: Option<u64>,
-    /// Number of dead-lettered events, on this server and in the RabbitMQ queue `grapevine.dead`. `null` if the count
+    /// Number of dead-lettered events, on this server and in its RabbitMQ dead-letter queue. `null` if the count
     /// is unavailable.
     pub dead_letters: Option<u64>,
     /// Number of running local peers, excluding those on standby because of a duplicate identity.

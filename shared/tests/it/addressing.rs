@@ -141,7 +141,7 @@ impl Net {
                 }
             }
             Output::Event(event) => self.peers[peer].events.push((self.now, event)),
-            Output::SendLines { .. } | Output::Persist { .. } => {}
+            Output::SendLines { .. } | Output::Persist { .. } | Output::PersistSigned { .. } => {}
         }
     }
 

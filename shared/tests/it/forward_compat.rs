@@ -134,7 +134,7 @@ impl Overlay {
                     self.connect_extension(host);
                 }
             }
-            Output::Persist { seq: JournalSeq(seq), .. } => {
+            Output::Persist { seq: JournalSeq(seq), .. } | Output::PersistSigned { seq: JournalSeq(seq), .. } => {
                 self.schedule(Duration::from_millis(2), host, Input::Persisted { seq: JournalSeq(seq) });
             }
             Output::Event(NodeEvent::Misbehaved { reason, .. }) => self.offences.push(reason.to_string()),

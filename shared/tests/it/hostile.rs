@@ -8,3 +8,4 @@ mod harness;
 mod links;
 mod reconciliation;
 mod records;
+mod signatures;

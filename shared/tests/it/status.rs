@@ -4,7 +4,7 @@ use shared::ids::{PeerId, Version};
 use shared::wire::fleet::MachineCondition;
 use shared::wire::status::{
     Arrival, DigestKey, FileReport, Hello, MAX_FRAME_BYTES, MAX_ITEMS, MAX_NAME_BYTES, MAX_TEXT_BYTES, MachineInfo,
-    Message, Phase, Progress, Report, Revision, ServerMessage, StatusError, pages,
+    Message, Phase, Progress, Rejections, Report, Revision, ServerMessage, StatusError, pages,
 };
 
 use crate::corpus::check;
@@ -23,7 +23,12 @@ fn info() -> MachineInfo {
         free_bytes: Some(2000),
         neighbours: vec![PEER],
         conditions: vec![MachineCondition { name: "peer_alone".to_owned(), detail: "no neighbour".to_owned() }],
+        rejections: Some(rejections(4)),
     }
+}
+
+fn rejections(reason_bytes: usize) -> Rejections {
+    Rejections { count: 3, sender: Some((PEER, "192.0.2.2:9001".parse().unwrap())), reason: "r".repeat(reason_bytes) }
 }
 
 /// A report in which every number has its longest encoding.
@@ -72,6 +77,7 @@ fn oversized_fields_are_rejected() {
     let reports = [
         Report::Info(MachineInfo { name: "n".repeat(MAX_NAME_BYTES + 1), ..info() }),
         Report::Info(MachineInfo { neighbours: vec![PEER; MAX_ITEMS + 1], ..info() }),
+        Report::Info(MachineInfo { rejections: Some(rejections(MAX_TEXT_BYTES + 1)), ..info() }),
         Report::Files(vec![file(MAX_ITEMS + 1, 0)]),
         Report::Files(vec![file(0, MAX_TEXT_BYTES + 1)]),
     ];

@@ -13,6 +13,7 @@ use shared::wire::peer::{
     Presence, Purpose, Set, Unknown, Wanted,
 };
 use shared::wire::revocations::RevocationList;
+use shared::wire::signed::{Signature, SignedUpdate};
 use shared::wire::update::FileUpdate;
 
 const SOURCE: Source = Source(0x00ab_cdef);
@@ -122,9 +123,19 @@ fn submissions() -> Vec<PeerMessage> {
     ]
 }
 
+fn signed_updates() -> Vec<PeerMessage> {
+    let signature = Signature { certificate: [6; 3].into(), bytes: [7; 4].into() };
+    let signed = Arc::new(SignedUpdate { update: Arc::new(update()), signature });
+    vec![
+        PeerMessage::SignedState { entries: vec![signed.clone()], rest: None },
+        PeerMessage::SignedSubmit { request: 7, signed: signed.clone(), content_at: None },
+        PeerMessage::Broadcast { id: MessageId { source: SOURCE, seq: 8 }, hops: 4, payload: Payload::Signed(signed) },
+    ]
+}
+
 /// One message of each kind.
 pub(crate) fn messages() -> impl Iterator<Item = PeerMessage> {
-    [links(), broadcasts(), exchanges(), submissions()].into_iter().flatten()
+    [links(), broadcasts(), exchanges(), submissions(), signed_updates()].into_iter().flatten()
 }
 
 fn hex(bytes: &[u8]) -> String {

@@ -11,13 +11,12 @@ use crate::gossip::handshake::duplicate_identity;
 use crate::gossip::io::{LinkId, NodeEvent};
 use crate::gossip::liveness;
 use crate::gossip::node::Node;
-use crate::gossip::updates::UpdateOutcome;
+use crate::gossip::updates::{Incoming, UpdateOutcome};
 use crate::ids::PeerId;
 use crate::time::Instant;
 use crate::wire::broadcast::MessageId;
 use crate::wire::census::Record;
 use crate::wire::peer::{Key, MAX_RECORD_NEIGHBOURS, Payload, Prefix, Set};
-use crate::wire::update::FileUpdate;
 
 impl Node {
     /// Sends the messages that the broadcast tree has queued.
@@ -28,30 +27,43 @@ impl Node {
     }
 
     /// Applies an update that enters the overlay at this node, and broadcasts it if it is new.
-    pub(super) fn publish(&mut self, update: &Arc<FileUpdate>) -> UpdateOutcome {
-        let outcome = self.updates.publish(update, &mut self.rt);
+    pub(super) fn publish(&mut self, incoming: Incoming<'_>) -> UpdateOutcome {
+        let outcome = self.merge(incoming, None);
         if outcome == UpdateOutcome::Applied {
-            self.legacy_peers.changed(&update.file, update.version);
-            self.tree.publish(Payload::Update(update.clone()), self.rt.now, &mut self.rt.rng);
+            let signed = incoming.signature.and_then(|_| self.updates.signatures.of(incoming.update)).cloned();
+            let payload = signed.map_or_else(|| Payload::Update(incoming.update.clone()), Payload::Signed);
+            self.copy_to_older_peers(&payload);
+            self.tree.publish(payload, self.rt.now, &mut self.rt.rng);
         }
         outcome
     }
 
-    /// Applies an update from a neighbour. Returns whether it changed the catalogue.
-    fn on_update(&mut self, from: PeerId, update: &Arc<FileUpdate>, hops: Option<u16>) -> bool {
-        let is_new = self.updates.receive(from, update, hops, &mut self.rt) == UpdateOutcome::Applied;
-        if is_new {
-            self.legacy_peers.changed(&update.file, update.version);
+    fn merge(&mut self, incoming: Incoming<'_>, via: Option<(PeerId, Option<u16>)>) -> UpdateOutcome {
+        let outcome = self.updates.merge(incoming, via, &mut self.rt);
+        if outcome == UpdateOutcome::Applied {
+            self.legacy_peers.changed(&incoming.update.file, incoming.update.version);
         }
-        is_new
+        outcome
     }
 
-    /// Delivers a received broadcast and forwards it unless it is a duplicate.
+    /// Delivers a received broadcast and forwards it unless it is a duplicate or fails verification.
     pub(super) fn on_broadcast(&mut self, link: LinkId, from: PeerId, id: MessageId, pushed: Pushed) {
         let hops = pushed.hops.saturating_add(1);
+        let incoming = match &pushed.payload {
+            Payload::Update(update) => Some(Incoming::unsigned(update, Some(link))),
+            Payload::Signed(signed) => Some(Incoming::signed(signed, Some(link))),
+            Payload::Record(_) | Payload::Suspect(_) | Payload::Beacon | Payload::Unknown(_) => None,
+        };
+        let outcome = incoming.map(|incoming| self.merge(incoming, Some((from, Some(hops)))));
+        match outcome {
+            // The ID stays unrecorded, so that a forgery cannot displace the real broadcast.
+            Some(UpdateOutcome::Refused(_)) if self.updates.requires_signatures() => return,
+            Some(UpdateOutcome::Applied) => self.copy_to_older_peers(&pushed.payload),
+            Some(UpdateOutcome::Refused(_) | UpdateOutcome::Known) | None => {}
+        }
         let first_time = self.tree.note(id, self.rt.now);
         let news = match &pushed.payload {
-            Payload::Update(update) => self.on_update(from, update, Some(hops)),
+            Payload::Update(_) | Payload::Signed(_) => outcome == Some(UpdateOutcome::Applied),
             Payload::Record(record) => first_time && self.merge_record(record),
             Payload::Suspect(peer) => {
                 if first_time {
@@ -76,20 +88,20 @@ impl Node {
     }
 
     /// Merges a page of catalogue entries fetched by anti-entropy.
-    pub(super) fn on_catalogue_page(
+    pub(super) fn on_catalogue_page<'a>(
         &mut self,
         link: LinkId,
         from: PeerId,
-        entries: &[Arc<FileUpdate>],
+        entries: impl Iterator<Item = Incoming<'a>>,
         rest: Option<(Prefix, Key)>,
     ) {
         let (mut news, mut has_recent) = (false, false);
-        for update in entries {
-            if !self.on_update(from, update, None) {
+        for incoming in entries {
+            if self.merge(incoming, Some((from, None))) != UpdateOutcome::Applied {
                 continue;
             }
             // A recent update should still reach the other neighbours by broadcast.
-            let is_settled = self.updates.is_settled(update, &self.rt);
+            let is_settled = self.updates.is_settled(incoming.update, &self.rt);
             news |= is_settled;
             has_recent |= !is_settled;
         }
@@ -100,7 +112,7 @@ impl Node {
     }
 
     fn on_page_merged(&mut self, link: LinkId, page: Page) {
-        let sets = Sets { catalogue: self.updates.catalogue(), census: &self.census };
+        let sets = Sets { catalogue: self.updates.trusted(), census: &self.census };
         self.anti_entropy.came(link, page, sets, &mut self.rt);
     }
 

@@ -8,6 +8,7 @@ use crate::gossip::close_reason::Reason;
 use crate::gossip::io::{LinkId, NodeEvent, Output};
 use crate::gossip::links::{Admission, Dialled, Role};
 use crate::gossip::node::Node;
+use crate::gossip::updates::Incoming;
 use crate::hybrid_clock::Stamp;
 use crate::ids::{FileId, PeerId, Version};
 use crate::wire::json_lines::{Line, LineMessage};
@@ -113,7 +114,8 @@ impl Node {
         self.legacy_peers.tell_changes(None, &mut self.rt);
         for (file, version) in files {
             if self.updates.catalogue().of_file(&file).is_none_or(|known| known.version < version) {
-                self.publish(&FileUpdate::injected(file, version, LEGACY_STAMP, LEGACY_ORIGIN).into());
+                let update = FileUpdate::injected(file, version, LEGACY_STAMP, LEGACY_ORIGIN).into();
+                self.publish(Incoming::unsigned(&update, None));
             }
         }
         self.legacy_peers.tell_changes(sender, &mut self.rt);

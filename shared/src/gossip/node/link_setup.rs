@@ -192,7 +192,7 @@ impl Node {
         // Measure the round-trip time now, because timeouts depend on it.
         liveness::probe(id, rt);
         if rt.links.get(id).is_some_and(|link| link.dialled.is_some()) {
-            self.anti_entropy.compare_with(id, self.updates.catalogue(), rt);
+            self.anti_entropy.compare_with(id, self.updates.trusted(), rt);
             anti_entropy::reconcile_census(id, &self.census, rt);
         }
     }

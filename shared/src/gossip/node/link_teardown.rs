@@ -102,7 +102,7 @@ impl Node {
         self.census.neighbours_changed(rt.now, &mut rt.rng);
         // The neighbour may have been the heartbeat partner.
         rt.deadlines.set(Deadline::Links, rt.now);
-        let sets = Sets { catalogue: self.updates.catalogue(), census: &self.census };
+        let sets = Sets { catalogue: self.updates.trusted(), census: &self.census };
         for grafted in self.tree.unlinked(id, rt.now) {
             self.anti_entropy.compare_with(grafted, sets.catalogue, rt);
         }

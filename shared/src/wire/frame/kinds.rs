@@ -18,6 +18,7 @@ use crate::wire::peer::{
     MAX_RANGES, MAX_REASON_BYTES, MAX_RECORD_NEIGHBOURS, MAX_WANTED, Payload, PeerMessage, Unknown, Wanted,
 };
 use crate::wire::revocations::{MAX_REVOKED, RevocationList, SIGNATURE_BYTES};
+use crate::wire::signed::{MAX_CERTIFICATE_BYTES, SignedUpdate};
 use crate::wire::update::{FileUpdate, MAX_NAME_BYTES};
 
 /// Static properties of a message kind.
@@ -126,6 +127,9 @@ kinds! {
      17 "refused"       NEEDED Refused { request, reason } = Plain (request, reason), [], check_reason(reason);
      18 "deferred"      NEEDED Deferred { request, reason } = Plain (request, reason), [], check_reason(reason);
      19 "revocations"   NEEDED Revocations(list) = Plain list, [], check_revocations(list);
+     20 "signed_state"  NEEDED SignedState { entries, rest } = Plain (entries, rest), [], check_signed_files(entries);
+     21 "signed_submit" NEEDED SignedSubmit { request, signed, content_at } = Plain (request, signed, content_at), [],
+                               check_signed(signed);
     128 "update"        NEEDED Broadcast { id, hops, payload: Payload::Update(update) } = Envelope (id, hops, update), [],
                                check_update(update);
     129 "record"        LOSSY  Broadcast { id, hops, payload: Payload::Record(record) } = Envelope (id, hops, record),
@@ -133,6 +137,8 @@ kinds! {
     130 "suspect"       NEEDED Broadcast { id, hops, payload: Payload::Suspect(peer) } = Envelope (id, hops, peer), [],
                                Ok(());
     131 "beacon"        NEEDED Broadcast { id, hops, payload: Payload::Beacon } = Envelope (id, hops, ()), [], Ok(());
+    132 "signed_update" NEEDED Broadcast { id, hops, payload: Payload::Signed(signed) } = Envelope (id, hops, signed), [],
+                               check_signed(signed);
 }
 
 impl Kind {
@@ -285,6 +291,17 @@ fn check_payload(body: &[u8]) -> Result<(), FrameError> {
 fn check_files(entries: &[Arc<FileUpdate>]) -> Result<(), FrameError> {
     limit("file list", entries.len(), MAX_ENTRIES)?;
     entries.iter().try_for_each(|update| check_update(update))
+}
+
+fn check_signed_files(entries: &[Arc<SignedUpdate>]) -> Result<(), FrameError> {
+    limit("file list", entries.len(), MAX_ENTRIES)?;
+    entries.iter().try_for_each(|signed| check_signed(signed))
+}
+
+fn check_signed(signed: &SignedUpdate) -> Result<(), FrameError> {
+    limit("certificate", signed.signature.certificate.len(), MAX_CERTIFICATE_BYTES)?;
+    limit("signature", signed.signature.bytes.len(), SIGNATURE_BYTES)?;
+    check_update(&signed.update)
 }
 
 fn check_records(entries: &[Arc<Record>]) -> Result<(), FrameError> {

@@ -125,7 +125,9 @@ impl Harness {
                 match &output {
                     Output::Dial { addr } => self.dials.push(*addr),
                     Output::Close { link } => drop(self.closed.insert(*link)),
-                    Output::Persist { seq, .. } => inputs.push(Input::Persisted { seq: *seq }),
+                    Output::Persist { seq, .. } | Output::PersistSigned { seq, .. } => {
+                        inputs.push(Input::Persisted { seq: *seq });
+                    }
                     Output::Send { to, message: PeerMessage::Ping { nonce, .. } } => {
                         let catalogue = self.node.catalogue().total();
                         let pong = PeerMessage::Pong { nonce: *nonce, catalogue, partner: Partner::You };

@@ -1,0 +1,87 @@
+//! Signature enforcement, and the exchange of updates with peers that do or do not support signatures.
+
+use std::sync::Arc;
+
+use crate::gossip::anti_entropy::{self, Sets};
+use crate::gossip::catalogue::Catalogue;
+use crate::gossip::io::LinkId;
+use crate::gossip::node::Node;
+use crate::gossip::reconcile;
+use crate::gossip::signatures::Verifier;
+use crate::wire::peer::{Claim, Payload, PeerMessage, Set, Wanted};
+use crate::wire::signed::SignedUpdate;
+
+impl Node {
+    /// Enables signed updates on a new node. `stored` holds the signatures of its restored catalogue, which were
+    /// verified before they were stored.
+    #[must_use]
+    pub fn with_signatures(mut self, stored: impl IntoIterator<Item = SignedUpdate>) -> Self {
+        self.handshake.offers_signatures = true;
+        for SignedUpdate { update, signature } in stored {
+            if let Some(entry) = self.catalogue().of_file(&update.file).filter(|entry| **entry == update).cloned() {
+                self.updates.signatures.insert(entry, &signature);
+            }
+        }
+        self
+    }
+
+    /// Returns the entries with a valid signature if signatures are required, or else the whole catalogue.
+    pub fn trusted_catalogue(&self) -> &Catalogue {
+        self.updates.trusted()
+    }
+
+    /// Returns the entries whose signature a revocation or CA key rotation has invalidated since it was verified.
+    pub fn stale_signatures(&self) -> impl Iterator<Item = &Arc<SignedUpdate>> {
+        self.updates.signatures.stale()
+    }
+
+    pub(super) fn require_signatures(&mut self, verifier: Arc<dyn Verifier>) {
+        self.updates.signatures.require(verifier);
+        // A neighbour may already have replacements for the entries that lost their trust.
+        for link in self.rt.links.neighbour_links() {
+            self.anti_entropy.compare_with(link, self.updates.trusted(), &mut self.rt);
+        }
+    }
+
+    /// Sends a signed broadcast's update to the neighbours that would forward it without applying it.
+    pub(super) fn copy_to_older_peers(&mut self, payload: &Payload) {
+        let Payload::Signed(signed) = payload else { return };
+        let mut older = self.rt.links.neighbour_links();
+        older.retain(|link| !self.supports_signatures(*link) && !self.tree.is_congested(*link));
+        if !older.is_empty() {
+            self.rt.send(older, PeerMessage::State { entries: vec![signed.update.clone()], rest: None });
+        }
+    }
+
+    pub(super) fn on_claims(&mut self, link: LinkId, set: Set, claims: &[Claim]) {
+        let sets = Sets { catalogue: self.updates.trusted(), census: &self.census };
+        if !self.is_signed(set) || self.supports_signatures(link) {
+            return self.anti_entropy.claimed(link, set, claims, sets, &mut self.rt);
+        }
+        // Respond, but fetch nothing: this peer's entries would arrive unsigned.
+        for message in reconcile::messages(set, reconcile::answer(sets.catalogue, claims).claims) {
+            self.rt.send(vec![link], message);
+        }
+    }
+
+    pub(super) fn on_request(&mut self, link: LinkId, set: Set, wanted: &[Wanted]) {
+        let sets = Sets { catalogue: self.updates.trusted(), census: &self.census };
+        let is_peer = self.rt.links.get(link).is_some_and(|link| link.role.peer().is_some());
+        if !(self.is_signed(set) && is_peer && self.supports_signatures(link)) {
+            return anti_entropy::on_request(link, set, wanted, sets, &mut self.rt);
+        }
+        for wanted in wanted {
+            let (updates, rest) = reconcile::page(sets.catalogue, wanted);
+            let entries = updates.iter().filter_map(|update| self.updates.signatures.of(update)).cloned().collect();
+            self.rt.send(vec![link], PeerMessage::SignedState { entries, rest });
+        }
+    }
+
+    fn is_signed(&self, set: Set) -> bool {
+        set == Set::Catalogue && self.updates.requires_signatures()
+    }
+
+    fn supports_signatures(&self, link: LinkId) -> bool {
+        self.rt.links.get(link).is_some_and(|link| link.signatures)
+    }
+}
