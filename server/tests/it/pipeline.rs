@@ -340,7 +340,8 @@ async fn stale_catalogue_is_reported_and_next_version_skips_ahead() {
         server.catalogue_behind().await.is_some_and(|detail| detail.contains(&behind))
     })
     .await;
-    assert_eq!(meta().await.peers_reached, Some(0));
+    // The origin peer raises the condition, possibly before the other peers have the version.
+    eventually("no peer is at version 3", async || meta().await.peers_reached == Some(0)).await;
     let delete = server.client.delete(format!("{}/files/{}", server.url, file.id)).header("X-User-Id", "alice");
     assert_eq!(delete.header("if-match", "\"3\"").send().await.unwrap().status(), StatusCode::NO_CONTENT);
     eventually("CatalogueBehind clears", async || server.catalogue_behind().await.is_none()).await;
