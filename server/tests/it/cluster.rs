@@ -2,9 +2,13 @@
 
 mod authority;
 mod autoscaling;
+mod enforcement;
 mod handshake_flood;
 mod pasted_input;
+mod resigning;
 mod secrets;
+mod signature_policy;
+mod signatures;
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -67,6 +71,7 @@ pub(crate) fn path(dir: &TempDir) -> &str {
 pub(crate) fn first_member() -> Server {
     let dir = tempfile::tempdir().unwrap();
     pki::init(dir.path(), &CLUSTER.parse().unwrap()).unwrap();
+    admin::require_signatures(dir.path()).unwrap();
     Server::start_in(dir, 1, &[])
 }
 

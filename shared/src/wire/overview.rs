@@ -215,6 +215,20 @@ impl Overview {
         }
     }
 
+    /// Lowers a file to the signed `version` that replaced a forged one. This emits no event, so subscribers need a new
+    /// snapshot afterwards.
+    pub fn roll_back(&mut self, file: &FileId, version: Version, deleted: bool) {
+        let Some(view) = self.files.get_mut(file).filter(|view| view.is_foreign(version)) else { return };
+        let forged = std::mem::replace(view, FileView { touched_seq: self.seq, ..FileView::new(version) });
+        for (peer, held) in forged.holders.iter().filter(|(_, held)| held.version <= version) {
+            view.record_version(*peer, held.version, held.since_ms);
+        }
+        // The versions stored meanwhile were not tracked, so their deliveries could no longer be matched.
+        self.ledger.delivered += u64::from(forged.undelivered());
+        self.trails.retain(|trace| trace.file != *file);
+        self.record_deletion(file, version, deleted);
+    }
+
     /// Counts the running local peers with the complete, verified content of `version`. Returns `None` if there are no
     /// local peers or the file is not tracked.
     pub fn holding(&self, file: &FileId, version: Version) -> Option<u32> {

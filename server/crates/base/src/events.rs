@@ -16,6 +16,7 @@ use shared::wire::condition::Condition;
 use shared::wire::event::{Entry, Event};
 use shared::wire::overview::{Overview, RestoredFiles};
 use shared::wire::stream::{OutboxView, StreamPosition};
+use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -158,6 +159,16 @@ impl Hub {
         state.overview.load(restored);
         state.loads += 1;
         state.loaded_after = last;
+        drop(state);
+        self.inner.wakeup.send_replace(());
+    }
+
+    /// Lowers a file in the overview to the signed `update` that replaced a forged version.
+    pub fn roll_back(&self, update: &FileUpdate) {
+        let mut state = self.lock();
+        state.overview.roll_back(&update.file, update.version, update.deleted);
+        state.loads += 1;
+        state.loaded_after = state.overview.seq;
         drop(state);
         self.inner.wakeup.send_replace(());
     }

@@ -25,9 +25,11 @@ use grapevine_net::pki::Cluster;
 use grapevine_storage::store::metadata::FileRecord;
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::NodeEvent;
+use shared::gossip::trust::Trust;
 use shared::ids::{PeerId, Version};
 use shared::wire::fleet::{MachineCounts, MachineOut, MachineState, RolloutCounts, RolloutOut};
 use shared::wire::roster::MachineSource;
+use shared::wire::signed::SignedUpdate;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::spawn_blocking;
 
@@ -195,17 +197,28 @@ impl Fleet {
         self.update(|roster| catalogue.iter().for_each(|update| roster.register(update, false)));
     }
 
-    /// Learns of file versions from any peer in this process, and of other peers from the origin peer.
+    /// Learns of file versions from any peer in this process, and of other peers and rejections from the origin peer.
     pub fn learn(&self, local_peer: PeerId, event: &NodeEvent) {
         match event {
             NodeEvent::Applied { update, .. } => self.update(|roster| roster.register(update, true)),
             _ if local_peer != self.server() => {}
             NodeEvent::Recorded { record } => self.update(|roster| roster.recorded(record)),
+            NodeEvent::Unverified { sender, reason, .. } => self.lock().origin_rejected(*sender, *reason),
             NodeEvent::Unrecorded { peer } => self.lock().unrecorded(*peer),
             NodeEvent::NeighbourUp { peer, addr, .. } => self.lock().set_neighbour(*peer, Some(*addr)),
             NodeEvent::NeighbourDown { peer, .. } => self.lock().set_neighbour(*peer, None),
             _ => {}
         }
+    }
+
+    /// Sets the publishers whose versions replace all others.
+    pub fn set_trust(&self, trust: Trust) {
+        self.lock().set_trust(trust);
+    }
+
+    /// Indexes a version that a peer in this process has verified.
+    pub fn learn_signed(&self, SignedUpdate { update, signature }: &SignedUpdate) {
+        self.update(|roster| roster.register_from(update, Some(Arc::clone(&signature.certificate)), true));
     }
 
     /// Serves an inbound status connection.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use grapevine_base::clock;
 use shared::format::{self, printable};
-use shared::ids::{FileId, PeerId};
+use shared::ids::{FileId, PeerId, Version};
 use shared::wire::fleet::{MachineState, RolloutCounts, RolloutMachine, RolloutState};
 use shared::wire::roster::MachineSource;
 use shared::wire::status::{Phase, Revision};
@@ -31,6 +31,8 @@ pub(crate) struct Rollout<'a> {
     pub(crate) slots: &'a [Slot],
     /// Whether the overlay has a newer version that this server did not issue.
     pub(crate) is_overtaken: bool,
+    /// The highest version that this server stored or verified. `None` unless the file is signed.
+    pub(crate) highest_signed: Option<Version>,
     pub(crate) legacy: &'a LegacyProbes,
 }
 
@@ -63,7 +65,10 @@ impl Rollout<'_> {
         let reported = machine.files.get(self.file, self.slots, self.revision);
         let newest = machine.files.history(self.file, self.slots).next().map(|(revision, _)| revision);
         let other = newest.filter(|newest| *newest != self.revision && newest.version >= self.revision.version);
-        let is_conflict = other.is_some_and(|other| self.is_overtaken || other.version == self.revision.version);
+        let is_conflict = other.is_some_and(|other| {
+            let is_unsigned = self.highest_signed.is_some_and(|highest| other.version > highest);
+            self.is_overtaken || is_unsigned || other.version == self.revision.version
+        });
         let phase = reported.map(|reported| reported.phase);
         let probed = self.legacy.held_bytes.get(id);
         let holds = match probed {

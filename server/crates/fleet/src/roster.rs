@@ -2,6 +2,7 @@
 
 mod discovery;
 mod publishing;
+mod rejections;
 pub(crate) mod reports;
 #[cfg(test)]
 mod tests;
@@ -14,13 +15,15 @@ use grapevine_base::clock;
 use grapevine_base::events::Hub;
 use grapevine_storage::store::metadata::FileRecord;
 use roaring::RoaringBitmap;
+use shared::gossip::trust::{Publisher, Trust};
 use shared::ids::{PeerId, Version};
 use shared::wire::census::Record;
 use shared::wire::event::Event;
 use shared::wire::fleet::{MachineOut, RolloutCounts, RolloutOut};
 use shared::wire::roster::MachineSource;
-use shared::wire::status::Revision;
+use shared::wire::status::{Rejections, Revision};
 use shared::wire::update::FileUpdate;
+use tokio::time::Instant;
 
 use crate::machine::Machine;
 use crate::rollout::{LegacyProbes, Rollout};
@@ -58,6 +61,8 @@ pub(crate) struct Roster {
     unpublished: BTreeSet<PeerId>,
     /// Machines whose database rows are out of date.
     unsaved: BTreeSet<PeerId>,
+    /// The origin peer's rejections, and the time of the latest.
+    origin_rejections: Option<(Rejections, Instant)>,
     names_changed: bool,
     files_changed: bool,
     last_connection: u64,
@@ -79,15 +84,28 @@ impl Roster {
             ahead: BTreeSet::new(),
             followed: VecDeque::new(),
             unsaved: BTreeSet::new(),
+            origin_rejections: None,
             names_changed: true,
             files_changed: false,
             last_connection: 0,
         }
     }
 
+    pub(crate) fn set_trust(&mut self, trust: Trust) {
+        self.index.trust = trust;
+    }
+
     /// Indexes a version that a peer in this process has. If `is_new`, the event stream follows its rollout.
     pub(crate) fn register(&mut self, update: &Arc<FileUpdate>, is_new: bool) {
-        let Some(registered) = self.index.register(update) else { return };
+        self.register_from(update, None, is_new);
+    }
+
+    /// Like [`Self::register`], for a version that may be signed.
+    pub(crate) fn register_from(&mut self, update: &Arc<FileUpdate>, publisher: Publisher, is_new: bool) {
+        let Some(registered) = self.index.register(update, publisher) else { return };
+        if registered.is_rollback {
+            self.roll_back(update);
+        }
         self.files_changed = true;
         if let Some(position) = registered.evicted {
             self.machines.values_mut().for_each(|machine| machine.files.remove(position));
@@ -106,13 +124,29 @@ impl Roster {
         }
     }
 
+    /// Restarts the rollout of `update` on the machines that had moved on to a forged version.
+    fn roll_back(&mut self, update: &FileUpdate) {
+        self.hub.roll_back(update);
+        let (file, slots) = (&update.file, self.index.slots(&update.file));
+        let Some(position) = self.index.position(file, Revision::of(update)) else { return };
+        for (id, machine) in &mut self.machines {
+            if machine.files.history(file, slots).any(|(revision, _)| revision.version > update.version) {
+                machine.files.remove(position);
+                self.unsaved.extend((machine.source != MachineSource::Local).then_some(*id));
+            }
+        }
+    }
+
     pub(crate) fn machines(&self) -> &BTreeMap<PeerId, Machine> {
         &self.machines
     }
 
     pub(crate) fn list(&mut self) -> Vec<MachineOut> {
         self.refresh_names();
-        let out = |(id, machine): (&PeerId, &Machine)| machine.out(*id, self.is_ephemeral(id, machine), &self.index);
+        let out = |(id, machine): (&PeerId, &Machine)| {
+            let last_rejection = machine.info.rejections.as_ref().map(|rejections| self.last_rejection(rejections));
+            machine.out(*id, self.is_ephemeral(id, machine), last_rejection, &self.index)
+        };
         self.machines.iter().map(out).collect()
     }
 
@@ -168,7 +202,17 @@ impl Roster {
         let is_overtaken = latest == file.version
             && self.hub.read(|overview| overview.files.get(&file.id).is_some_and(|view| view.is_foreign(latest)));
         let revision = pruned.map_or_else(|| Revision::new(file.version, file.content), |slot| slot.revision);
-        Rollout { file: &file.id, name: &file.name, revision, size_bytes: file.size_bytes, slots, is_overtaken, legacy }
+        let highest_signed = self.index.signed_version(&file.id).map(|signed| signed.max(latest));
+        Rollout {
+            file: &file.id,
+            name: &file.name,
+            revision,
+            size_bytes: file.size_bytes,
+            slots,
+            is_overtaken,
+            highest_signed,
+            legacy,
+        }
     }
 
     /// Removes a machine. It returns if it reports again.

@@ -5,7 +5,8 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use roaring::RoaringBitmap;
-use shared::ids::FileId;
+use shared::gossip::trust::{Publisher, Trust};
+use shared::ids::{FileId, Version};
 use shared::wire::status::{DigestKey, Digests, Phase, Revision};
 use shared::wire::update::FileUpdate;
 
@@ -16,6 +17,7 @@ pub(crate) const RECENT_POSITIONS: u32 = 256;
 
 #[derive(Debug, Default)]
 pub(crate) struct VersionIndex {
+    pub(crate) trust: Trust,
     files: HashMap<FileId, IndexedFile>,
     /// The position of each file's latest version, excluding deleted files.
     live: RoaringBitmap,
@@ -30,10 +32,12 @@ pub(crate) struct VersionIndex {
 
 #[derive(Debug, Default)]
 pub(crate) struct IndexedFile {
-    /// Sorted by version.
+    /// Sorted by version. Replaced forged versions stay, because machines may still have them.
     pub(crate) slots: Vec<Slot>,
     /// The overlay's current version and its position. Not stored: the peers supply it at each start.
     latest: Option<(Arc<FileUpdate>, u32)>,
+    /// The signer of `latest`.
+    publisher: Publisher,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -48,14 +52,24 @@ pub(crate) struct Slot {
 pub(crate) struct Registered {
     /// The position of an old version that was dropped to make space.
     pub(crate) evicted: Option<u32>,
+    /// Whether the previous latest version had a higher number.
+    pub(crate) is_rollback: bool,
 }
 
 impl VersionIndex {
-    /// Makes `update` the file's latest version. Returns `None` if it already is or a newer one is known.
-    pub(crate) fn register(&mut self, update: &Arc<FileUpdate>) -> Option<Registered> {
-        if self.latest(&update.file).is_some_and(|latest| latest.rank() >= update.rank()) {
+    /// Makes `update` the file's latest version. Returns `None` if it already is, or a newer or more trusted one is.
+    pub(crate) fn register(&mut self, update: &Arc<FileUpdate>, publisher: Publisher) -> Option<Registered> {
+        let file = self.files.entry(update.file.clone()).or_default();
+        let latest = file.latest.as_ref().map(|(latest, _)| latest);
+        let by_trust = self.trust.compare(&publisher, &file.publisher);
+        if latest.is_some_and(|latest| by_trust.then_with(|| update.rank().cmp(&latest.rank())).is_lt()) {
             return None;
         }
+        file.publisher = publisher;
+        if latest == Some(update) {
+            return None;
+        }
+        let is_rollback = latest.is_some_and(|latest| latest.version > update.version);
         let revision = Revision::of(update);
         let position = self.position(&update.file, revision).unwrap_or_else(|| {
             let position = self.next;
@@ -76,7 +90,7 @@ impl VersionIndex {
         if let Some(position) = &evicted {
             self.by_position.remove(position);
         }
-        Some(Registered { evicted })
+        Some(Registered { evicted, is_rollback })
     }
 
     pub(crate) fn insert(&mut self, file: &FileId, revision: Revision, position: u32) {
@@ -107,6 +121,12 @@ impl VersionIndex {
 
     pub(crate) fn latest(&self, file: &FileId) -> Option<&Arc<FileUpdate>> {
         self.files.get(file)?.latest.as_ref().map(|(update, _)| update)
+    }
+
+    /// Returns the number of the file's latest version, if that version is signed.
+    pub(crate) fn signed_version(&self, file: &FileId) -> Option<Version> {
+        let file = self.files.get(file).filter(|file| file.publisher.is_some())?;
+        file.latest.as_ref().map(|(update, _)| update.version)
     }
 
     pub(crate) fn files(&self) -> impl Iterator<Item = (&FileId, &IndexedFile)> {

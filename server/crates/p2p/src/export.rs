@@ -13,8 +13,11 @@ use grapevine_storage::sqlite::DbError;
 use grapevine_storage::sqlite::connections::{open_read_only, quick_check};
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::NodeEvent;
+use shared::gossip::signatures::Verifier;
 use shared::gossip::stats::Stats;
+use shared::gossip::trust::Trust;
 use shared::wire::event::PeerState;
+use shared::wire::signed::SignedUpdate;
 use shared::wire::update::FileUpdate;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -98,7 +101,7 @@ impl Exporter {
     }
 
     fn merge<'a>(&self, updates: impl IntoIterator<Item = &'a Arc<FileUpdate>>, blob_dir: Option<&Arc<Path>>) {
-        self.change(|desired| updates.into_iter().for_each(|update| desired.merge(update, blob_dir)));
+        self.change(|desired| updates.into_iter().for_each(|update| desired.merge(update, None, blob_dir)));
     }
 }
 
@@ -116,6 +119,15 @@ impl Observer for Exporter {
     fn stopped(&self, _at: PeerEndpoint, _state: PeerState, _stats: &Stats) {}
 
     fn state_was_damaged(&self, _quarantined: &Path, _cause: &PeerError) {}
+
+    fn trust_changed(&self, verifier: &Arc<dyn Verifier>) {
+        self.desired().trust = Trust::new(Arc::clone(verifier));
+    }
+
+    fn signed(&self, signed: &SignedUpdate) {
+        let publisher = Some(Arc::clone(&signed.signature.certificate));
+        self.change(|desired| desired.merge(&signed.update, publisher, None));
+    }
 
     fn content(&self, _at: PeerEndpoint, event: &ContentEvent) {
         match event {

@@ -2,6 +2,7 @@
 //! and the liveness of peers that are too old to report.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
@@ -9,9 +10,12 @@ use grapevine_fleet::Fleet;
 use grapevine_net::pki::Cluster;
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::NodeEvent;
+use shared::gossip::signatures::Verifier;
 use shared::gossip::stats::Stats;
+use shared::gossip::trust::Trust;
 use shared::wire::event::PeerState;
 use shared::wire::fleet::MachineState;
+use shared::wire::signed::SignedUpdate;
 use tracing::warn;
 
 use crate::peer::PeerError;
@@ -33,6 +37,14 @@ impl Observer for Fleet {
     fn stopped(&self, _at: PeerEndpoint, _state: PeerState, _stats: &Stats) {}
 
     fn state_was_damaged(&self, _quarantined: &Path, _cause: &PeerError) {}
+
+    fn trust_changed(&self, verifier: &Arc<dyn Verifier>) {
+        self.set_trust(Trust::new(Arc::clone(verifier)));
+    }
+
+    fn signed(&self, signed: &SignedUpdate) {
+        self.learn_signed(signed);
+    }
 }
 
 /// Periodically opens a transfer connection to each legacy peer.

@@ -106,6 +106,7 @@ impl Roster {
             size_bytes: update.size_bytes,
             slots: self.index.slots(file),
             is_overtaken: false,
+            highest_signed: self.index.signed_version(file),
             legacy: &LegacyProbes::default(),
         };
         let counts = Some(rollout.counts(&self.machines));
@@ -117,6 +118,10 @@ impl Roster {
     /// Publishes how `report` differs from the machine's recorded state. Call it before recording the report.
     pub(super) fn publish_report(&mut self, peer: PeerId, position: u32, report: &FileReport, now_ms: u64) {
         if report.arrival.is_none() && self.followed.iter().all(|followed| followed.file != report.file) {
+            return;
+        }
+        // A forged version must not return to the overview.
+        if self.index.signed_version(&report.file).is_some_and(|signed| report.revision.version > signed) {
             return;
         }
         // Subscribers must know a machine before its progress.
@@ -208,8 +213,11 @@ impl Roster {
         let count = counted(u64::try_from(names.len()).unwrap_or(u64::MAX), "machine");
         let more = if names.len() > MAX_NAMED { ", …" } else { "" };
         names.truncate(MAX_NAMED);
-        let detail = format!("{count} ({}{more}); {advice}", names.join(", "));
-        // Log only the start of a condition, not every machine that it spreads to.
+        self.raise(condition, format!("{count} ({}{more}); {advice}", names.join(", ")));
+    }
+
+    /// Logs only the start of a condition, not every change of its detail.
+    pub(super) fn raise(&self, condition: Condition, detail: String) {
         if self.hub.read(|overview| overview.conditions.contains_key(&condition)) {
             self.hub.begin(condition, detail);
         } else {

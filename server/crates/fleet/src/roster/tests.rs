@@ -3,12 +3,17 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use shared::gossip::close_reason;
+use shared::gossip::close_reason::Refusal::RevokedSigner;
+use shared::gossip::signatures::Verifier;
 use shared::hybrid_clock::Stamp;
 use shared::ids::{ClusterName, ContentHash};
 use shared::rng::Rng;
 use shared::wire::broadcast::Source;
 use shared::wire::census::Record;
+use shared::wire::condition::Condition;
 use shared::wire::fleet::{MachineState, RolloutMachine, RolloutState};
+use shared::wire::signed::SignedUpdate;
 use shared::wire::status::{Arrival, DigestKey, Digests, FileReport, Hello, MachineInfo, Phase, Report};
 
 use super::*;
@@ -112,6 +117,43 @@ fn rollouts_match_the_machine_after_random_changes_restarts_and_data_loss() {
                 let position = server.position(&FileRecord::told(&update(*file, *version), 0).unwrap()).unwrap();
                 assert_eq!(server.complete_positions().contains(position), expected == RolloutState::Done);
             }
+        }
+    }
+}
+
+#[derive(Debug)]
+struct TrustsAll;
+
+impl Verifier for TrustsAll {
+    fn check_publisher(&self, _certificate: &[u8]) -> Result<(), close_reason::Refusal> {
+        Ok(())
+    }
+
+    fn verify(&self, _signed: &SignedUpdate) -> Result<(), close_reason::Refusal> {
+        Ok(())
+    }
+}
+
+#[test]
+fn machine_with_a_forged_version_is_not_done() {
+    for reaches_server in [true, false] {
+        let (mut server, genuine, forged) = (roster(Loaded::default()), update(0, 1), update(0, 9));
+        server.register(&genuine, true);
+        let ticket = join(&mut server, vec![report(&genuine, Phase::Done)]).0;
+        if reaches_server {
+            server.register(&forged, true);
+        }
+        server.set_trust(Trust::new(Arc::new(TrustsAll)));
+        server.register_from(&genuine, Some([1].into()), true);
+        // From a lagging local peer.
+        server.register(&forged, true);
+        for (held, state) in [(&forged, RolloutState::Failed), (&genuine, RolloutState::Done)] {
+            server.report(ticket, Report::Files(vec![report(held, Phase::Done)])).unwrap();
+            assert_eq!(row(&mut server, &genuine).state, state);
+            server.publish();
+            let view = server.hub.read(|overview| overview.files[&genuine.file].clone());
+            assert_eq!(view.version, genuine.version);
+            assert_eq!(view.rollout.unwrap().is_complete(), state == RolloutState::Done);
         }
     }
 }
@@ -271,4 +313,33 @@ fn damaged_database_is_quarantined() {
     save(&mut server, &mut store);
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2);
     assert_eq!(roster(Store::open(dir.path()).unwrap().1).list()[0].state, MachineState::Offline);
+}
+
+#[test]
+fn rejection_names_its_sender_where_known() {
+    let (mut server, other, unknown) = (roster(Loaded::default()), PeerId([2; 32]), PeerId([3; 32]));
+    let ticket = join(&mut server, Vec::new()).0;
+    connect(&mut server, hello(other, "db", 2)).unwrap();
+    for (id, name) in [(other, "db"), (SERVER, "the server"), (unknown, &unknown.short())] {
+        let sender = Some((id, (Ipv4Addr::LOCALHOST, 7).into()));
+        let rejections = Some(Rejections { count: 5, sender, reason: "two\nlines".to_owned() });
+        server.report(ticket, Report::Info(MachineInfo { rejections, ..hello(PEER, "web", 1).info })).unwrap();
+        let listed: Vec<_> = server.list().into_iter().map(|out| (out.rejected_updates, out.last_rejection)).collect();
+        assert_eq!(listed, [(5, Some(format!("from {name} (127.0.0.1:7): two lines"))), (0, None)]);
+    }
+}
+
+#[test]
+fn origin_rejections_raise_a_condition_until_they_stop() {
+    let mut server = roster(Loaded::default());
+    join(&mut server, Vec::new());
+    (0..500).for_each(|_| server.origin_rejected(Some((PEER, (Ipv4Addr::LOCALHOST, 7).into())), RevokedSigner));
+    server.publish();
+    let active = || server.hub.read(|overview| overview.conditions.get(&Condition::UpdatesRejected).cloned());
+    assert_eq!(active(), None, "only periodic maintenance publishes rejections");
+    server.publish_origin_rejections(Instant::now());
+    let expected = "the server rejected 500 updates, most recently from web (127.0.0.1:7): the signer was revoked";
+    assert_eq!(active().unwrap().detail, expected);
+    server.publish_origin_rejections(Instant::now() + rejections::CLEAR_AFTER);
+    assert_eq!(active(), None);
 }

@@ -7,16 +7,19 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 
+use shared::gossip::trust::{Publisher, Trust};
 use shared::ids::{FileId, Version};
 use shared::wire::update::FileUpdate;
 
 use crate::export::names::{ExportPath, Slot};
 use crate::export::scheduler::Trigger;
+use crate::export::state::ExportRecord;
 use crate::transfer::Follow;
 
 #[derive(Debug, Default)]
 pub(super) struct Desired {
     filter: Follow,
+    pub(super) trust: Trust,
     files: HashMap<FileId, Entry>,
     /// Each file claims its candidate paths up to the first that it wins. The oldest claimant of a slot wins it. The ID
     /// is `None` only in range bounds.
@@ -29,10 +32,12 @@ pub(super) struct Desired {
 
 #[derive(Debug, Default)]
 struct Entry {
-    /// `None` until a peer reports a version that is at least `exported`.
+    /// `None` until a peer reports a version that is at least `exported` or has a more trusted publisher.
     update: Option<Arc<FileUpdate>>,
     /// The version on record at startup. A peer that is catching up must not revert it.
     exported: Option<Version>,
+    /// The signer of `update`, or else of the exported version.
+    publisher: Publisher,
     is_held: bool,
     /// The first candidate path. `None` if the file claims no path.
     preferred: Option<ExportPath>,
@@ -44,6 +49,7 @@ struct Entry {
 #[derive(Debug, Clone)]
 pub(super) struct Goal {
     pub(super) update: Arc<FileUpdate>,
+    pub(super) publisher: Publisher,
     pub(super) target: Target,
 }
 
@@ -63,24 +69,30 @@ impl Desired {
     }
 
     /// Reserves the path of an earlier export until the catalogue has caught up with it.
-    pub(super) fn reserve(&mut self, file: &FileId, version: Version, path: Option<ExportPath>) {
+    pub(super) fn reserve(&mut self, file: &FileId, ExportRecord { version, publisher, copy, .. }: ExportRecord) {
         let entry = self.files.entry(file.clone()).or_default();
-        if entry.update.as_ref().is_none_or(|update| update.version < version) {
-            (entry.update, entry.exported) = (None, Some(version));
-            self.set_preferred(file, path);
+        let by_trust = self.trust.compare(&entry.publisher, &publisher);
+        if entry.update.as_ref().is_none_or(|update| by_trust.then(update.version.cmp(&version)).is_lt()) {
+            (entry.update, entry.exported, entry.publisher) = (None, Some(version), publisher);
+            self.set_preferred(file, copy.map(|copy| copy.path));
         }
     }
 
     /// Merges a catalogue entry. `blob_dir` is the directory that holds its content, if any.
-    pub(super) fn merge(&mut self, update: &Arc<FileUpdate>, blob_dir: Option<&Arc<Path>>) {
+    pub(super) fn merge(&mut self, update: &Arc<FileUpdate>, publisher: Publisher, blob_dir: Option<&Arc<Path>>) {
         self.blob_dirs.extend(blob_dir.cloned());
         let file = &update.file;
         let entry = self.files.entry(file.clone()).or_default();
-        let is_outranked = entry.update.as_ref().is_some_and(|known| known.rank() > update.rank());
-        if is_outranked || entry.exported > Some(update.version) {
+        let is_repeat = entry.update.as_ref() == Some(update);
+        let order = self.trust.compare(&publisher, &entry.publisher).then_with(|| match &entry.update {
+            Some(known) => update.rank().cmp(&known.rank()),
+            None => Some(update.version).cmp(&entry.exported),
+        });
+        if order.is_ge() {
+            entry.publisher = publisher;
+        } else if !is_repeat {
             return;
         }
-        let is_repeat = entry.update.as_ref() == Some(update);
         entry.is_held = blob_dir.is_some() || (is_repeat && entry.is_held);
         if is_repeat {
             // The reporting peer still needs the result.
@@ -105,7 +117,7 @@ impl Desired {
             None if update.manifest.is_some() => Target::Excluded,
             Some(_) | None => Target::Pending,
         };
-        Some(Goal { update, target })
+        Some(Goal { update, publisher: entry.publisher.clone(), target })
     }
 
     pub(super) fn blob_dirs(&self) -> Vec<Arc<Path>> {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use grapevine_storage::sqlite::{Db, DbError};
 use rusqlite::Connection;
+use shared::gossip::trust::Publisher;
 use shared::ids::FileId;
 use shared::wire::update::FileUpdate;
 use tracing::warn;
@@ -47,7 +48,7 @@ impl Reconciler {
         let (db, records) = blocking(move || state::open(&path, &task)).await??;
         exporter.change(|desired| {
             for (file, record) in records {
-                desired.reserve(&file, record.version, record.copy.map(|copy| copy.path));
+                desired.reserve(&file, record);
             }
         });
         let (drift, has_hook) = (Drift::new(exporter.results()), config.program.is_some());
@@ -59,16 +60,17 @@ impl Reconciler {
     }
 
     /// Returns the path to pass to the hook, if the hook must run.
-    pub(super) async fn reconcile(&mut self, Goal { update, target }: &Goal) -> Result<Option<PathBuf>, ExportError> {
-        match (target, update.content) {
+    pub(super) async fn reconcile(&mut self, goal: &Goal) -> Result<Option<PathBuf>, ExportError> {
+        let (update, publisher) = (&goal.update, goal.publisher.clone());
+        match (&goal.target, update.content) {
             (Target::Present(path), Some(content)) => {
                 let wanted = FileCopy { path: path.clone(), content: content.to_string() };
                 return match self.current_dir().await? {
-                    Some(dir) => Ok(self.export(update, wanted).await?.then(|| dir.full_path(path))),
-                    None => self.offer_blob(update, wanted).await,
+                    Some(dir) => Ok(self.export(update, publisher, wanted).await?.then(|| dir.full_path(path))),
+                    None => self.offer_blob(update, publisher, wanted).await,
                 };
             }
-            (Target::Deleted | Target::Excluded, _) => self.remove(update).await?,
+            (Target::Deleted | Target::Excluded, _) => self.remove(update, publisher).await?,
             (Target::Pending, _) | (Target::Present(_), None) => {}
         }
         self.drift.clear(&update.file);
@@ -123,7 +125,12 @@ impl Reconciler {
     }
 
     /// Returns whether the hook must run.
-    async fn export(&mut self, update: &FileUpdate, wanted: FileCopy) -> Result<bool, ExportError> {
+    async fn export(
+        &mut self,
+        update: &FileUpdate,
+        publisher: Publisher,
+        wanted: FileCopy,
+    ) -> Result<bool, ExportError> {
         let (file, path) = (&update.file, wanted.path.clone());
         while let Some(occupant) = self.occupant(&path, file).await? {
             self.evict(&occupant, &path).await?;
@@ -141,7 +148,8 @@ impl Reconciler {
         };
         let needs_hook = plan.needs_hook && self.has_hook;
         let fingerprint = fingerprint.filter(|_| !plan.has_drifted);
-        let record = ExportRecord { version: update.version, is_done: !needs_hook, copy: Some(wanted), fingerprint };
+        let record =
+            ExportRecord { version: update.version, publisher, is_done: !needs_hook, copy: Some(wanted), fingerprint };
         if is_restored || plan.needs_hook || recorded.record.as_ref() != Some(&record) || !recorded.attempts.is_empty()
         {
             self.commit(file, record).await?;
@@ -163,20 +171,32 @@ impl Reconciler {
     }
 
     /// Without an export directory, the hook reads the blob itself.
-    async fn offer_blob(&self, update: &FileUpdate, wanted: FileCopy) -> Result<Option<PathBuf>, ExportError> {
-        if self.load(&update.file, None).await?.is_done(update.version, &wanted.content) {
+    async fn offer_blob(
+        &self,
+        update: &FileUpdate,
+        publisher: Publisher,
+        wanted: FileCopy,
+    ) -> Result<Option<PathBuf>, ExportError> {
+        let recorded = self.load(&update.file, None).await?;
+        if recorded.is_done(update.version, &wanted.content) {
+            if let Some(record) = recorded.record.filter(|record| record.publisher != publisher) {
+                self.commit(&update.file, ExportRecord { publisher, ..record }).await?;
+            }
             return Ok(None);
         }
         let (blob_dirs, content) = (self.exporter.desired().blob_dirs(), wanted.content.clone());
         let blob = blocking(move || verified_blob(&blob_dirs, &content)).await?.map_err(ExportError::Write)?;
-        let record = ExportRecord { version: update.version, is_done: false, copy: Some(wanted), fingerprint: None };
+        let record =
+            ExportRecord { version: update.version, publisher, is_done: false, copy: Some(wanted), fingerprint: None };
         self.commit(&update.file, record).await?;
         Ok(Some(blob))
     }
 
-    async fn remove(&mut self, update: &FileUpdate) -> Result<(), ExportError> {
+    async fn remove(&mut self, update: &FileUpdate, publisher: Publisher) -> Result<(), ExportError> {
         let recorded = self.load(&update.file, None).await?;
-        if recorded.paths().next().is_none() || (!update.deleted && plan::is_retained(update, &recorded)) {
+        let is_removed = recorded.paths().next().is_none()
+            && recorded.record.as_ref().is_none_or(|record| record.publisher == publisher);
+        if is_removed || (!update.deleted && plan::is_retained(update, &recorded)) {
             return Ok(());
         }
         // A change of directory adds attempts.
@@ -185,7 +205,7 @@ impl Reconciler {
         let observed = self.observe(&recorded, None).await?;
         self.apply(plan::removal(&recorded, &observed), recorded.hashes).await?;
         // The version stays on record, so that an older one cannot be exported later.
-        let record = ExportRecord { version: update.version, is_done: false, copy: None, fingerprint: None };
+        let record = ExportRecord { version: update.version, publisher, is_done: false, copy: None, fingerprint: None };
         self.commit(&update.file, record).await
     }
 
@@ -199,11 +219,11 @@ impl Reconciler {
         }
         let recorded = self.load(file, Some(&spare)).await?;
         let actions = plan::eviction(&recorded, &self.observe(&recorded, None).await?, &spare);
-        if let Some(ExportRecord { version, copy: Some(copy), .. }) = recorded.record {
+        if let Some(ExportRecord { version, publisher, copy: Some(copy), .. }) = recorded.record {
             let copy = FileCopy { path: spare, ..copy };
             self.begin(file, copy.clone(), false).await?;
             self.apply(actions, recorded.hashes).await?;
-            let record = ExportRecord { version, is_done: false, copy: Some(copy), fingerprint: None };
+            let record = ExportRecord { version, publisher, is_done: false, copy: Some(copy), fingerprint: None };
             self.write(file, move |db, file| state::save(db, file, &record)).await?;
         }
         self.exporter.change(|desired| desired.mark(file.clone(), Trigger::Changed));

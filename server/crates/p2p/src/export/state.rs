@@ -1,15 +1,19 @@
 //! The SQLite record of what Grapevine has written, which distinguishes outdated exports from local edits.
 //!
 //! - `exported`: the current copy of each file. The text columns are empty after a removal.
+//! - `publishers`: the certificates that signed the exported versions.
 //! - `attempts`: further copies that may exist, because an action was interrupted or a disk has returned.
 //! - `roots`, `left_behind`: the directories that have been at the export path, and the copies left in them.
 
+use std::collections::hash_map::{Entry, HashMap};
 use std::path::Path;
+use std::sync::Arc;
 
 use grapevine_storage::sqlite::connections::quick_check;
 use grapevine_storage::sqlite::quarantine::{is_usable, quarantine};
 use grapevine_storage::sqlite::{Db, DbError};
-use rusqlite::{Connection, Params, Row, params};
+use rusqlite::{Connection, OptionalExtension as _, Params, Row, params};
+use shared::gossip::trust::Publisher;
 use shared::ids::{FileId, Version};
 use tracing::warn;
 
@@ -27,6 +31,7 @@ const SCHEMA: &str = "
     ) WITHOUT ROWID;
     CREATE INDEX IF NOT EXISTS attempts_by_path ON attempts (owner, name);
     CREATE TABLE IF NOT EXISTS task (one INTEGER PRIMARY KEY CHECK (one = 1), task TEXT NOT NULL) WITHOUT ROWID;
+    CREATE TABLE IF NOT EXISTS publishers (number INTEGER PRIMARY KEY, certificate BLOB NOT NULL UNIQUE);
     CREATE TABLE IF NOT EXISTS roots (number INTEGER PRIMARY KEY, identity TEXT NOT NULL);
     CREATE TABLE IF NOT EXISTS left_behind (
         file TEXT, content TEXT, owner TEXT, name TEXT, root INTEGER NOT NULL, PRIMARY KEY (file, content, owner, name)
@@ -44,7 +49,7 @@ const LEAVE_ROOT: &str = "
         SELECT file, content, owner, name FROM left_behind EXCEPT SELECT file, content, owner, name FROM exported;
 ";
 
-const SELECT_RECORDS: &str = "SELECT content, owner, name, version, done, fingerprint, file FROM exported";
+const SELECT_RECORDS: &str = "SELECT content, owner, name, version, done, fingerprint, file, publisher FROM exported";
 
 /// Everything on record about one file.
 #[derive(Debug, Clone, Default)]
@@ -58,6 +63,7 @@ pub(super) struct Recorded {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ExportRecord {
     pub(super) version: Version,
+    pub(super) publisher: Publisher,
     /// Whether the export is complete and its hook has succeeded.
     pub(super) is_done: bool,
     /// `None` if the export was removed.
@@ -111,8 +117,10 @@ pub(super) fn open(path: &Path, task: &str) -> Result<(Db, Vec<(FileId, ExportRe
 fn init(connection: &Connection, task: &str) -> Result<Vec<(FileId, ExportRecord)>, DbError> {
     quick_check(connection)?;
     connection.execute_batch(SCHEMA)?;
-    if !connection.prepare("SELECT 1 FROM pragma_table_info('exported') WHERE name = 'fingerprint'")?.exists([])? {
-        connection.execute_batch("ALTER TABLE exported ADD COLUMN fingerprint TEXT")?;
+    for (column, kind) in [("fingerprint", "TEXT"), ("publisher", "INTEGER")] {
+        if !connection.prepare("SELECT 1 FROM pragma_table_info('exported') WHERE name = ?1")?.exists([column])? {
+            connection.execute_batch(&format!("ALTER TABLE exported ADD COLUMN {column} {kind}"))?;
+        }
     }
     let set =
         "INSERT INTO task VALUES (1, ?1) ON CONFLICT DO UPDATE SET task = excluded.task WHERE task <> excluded.task";
@@ -197,13 +205,21 @@ pub(super) fn clear_attempts(connection: &Connection, file: &FileId) -> Result<(
 }
 
 pub(super) fn save(connection: &Connection, file: &FileId, record: &ExportRecord) -> Result<(), DbError> {
-    let insert = "INSERT OR REPLACE INTO exported (file, version, content, owner, name, key, done, fingerprint)
-                  VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8)";
-    let ExportRecord { version, is_done, copy, fingerprint } = record;
+    let insert =
+        "INSERT OR REPLACE INTO exported (file, version, content, owner, name, key, done, fingerprint, publisher)
+                  VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, (SELECT number FROM publishers WHERE certificate = ?9))";
+    let ExportRecord { version, publisher, is_done, copy, fingerprint } = record;
+    let publisher = publisher.as_deref();
+    if publisher.is_some() {
+        connection
+            .prepare_cached("INSERT OR IGNORE INTO publishers (certificate) VALUES (?1)")?
+            .execute([publisher])?;
+    }
     let version = i64::try_from(version.0).unwrap_or(i64::MAX);
     let (content, owner, name) =
         copy.as_ref().map_or(("", "", ""), |copy| (&*copy.content, &*copy.path.owner, &*copy.path.name));
-    let values = params![file.as_str(), version, content, owner, name, names::key(name), is_done, fingerprint];
+    let values =
+        params![file.as_str(), version, content, owner, name, names::key(name), is_done, fingerprint, publisher];
     connection.prepare_cached(insert)?.execute(values)?;
     Ok(())
 }
@@ -216,8 +232,19 @@ pub(super) fn set_done(connection: &Connection, file: &FileId, path: &ExportPath
 }
 
 fn records(connection: &Connection, clause: &str, values: impl Params) -> Result<Vec<(FileId, ExportRecord)>, DbError> {
+    // Records share one copy of each certificate.
+    let mut publishers = HashMap::from([(None, None)]);
     let from_row = |row: &Row<'_>| {
+        let publisher = match publishers.entry(row.get::<_, Option<i64>>(7)?) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => {
+                let mut select = connection.prepare_cached("SELECT certificate FROM publishers WHERE number = ?1")?;
+                let certificate: Option<Vec<u8>> = select.query_row([new.key()], |row| row.get(0)).optional()?;
+                new.insert(certificate.map(Arc::<[u8]>::from))
+            }
+        };
         let record = ExportRecord {
+            publisher: publisher.clone(),
             version: Version(u64::try_from(row.get::<_, i64>(3)?).unwrap_or_default()),
             is_done: row.get(4)?,
             copy: Some(copy_from_row(row)?).filter(|copy| !copy.path.name.is_empty()),

@@ -11,7 +11,9 @@ use shared::gossip::io::NodeEvent;
 use shared::gossip::stats::Stats;
 use shared::wire::condition::Condition;
 use shared::wire::event::{Event, PeerState};
+use shared::wire::file_view::FileView;
 use shared::wire::overview::RestoredFiles;
+use shared::wire::signed::SignedUpdate;
 use shared::wire::update::FileUpdate;
 
 use crate::peer::PeerError;
@@ -84,6 +86,19 @@ impl Observer for EventPublisher {
 
     fn state_was_damaged(&self, quarantined: &Path, _cause: &PeerError) {
         self.hub.begin(Condition::DamagedPeerState, conditions::damaged_state_message(quarantined));
+    }
+
+    /// Drops a higher version from the overview once no peer has it. The roster does so for the rollouts it follows.
+    fn signed(&self, SignedUpdate { update, .. }: &SignedUpdate) {
+        let is_replaced = |view: &FileView| {
+            let is_in_transit = view.rollout.is_some() || view.published_ms.is_some();
+            view.is_foreign(update.version)
+                && !is_in_transit
+                && view.holders.values().all(|held| held.version <= update.version)
+        };
+        if self.hub.read(|overview| overview.files.get(&update.file).is_some_and(is_replaced)) {
+            self.hub.roll_back(update);
+        }
     }
 
     fn content(&self, at: PeerEndpoint, event: &ContentEvent) {

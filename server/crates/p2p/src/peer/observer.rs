@@ -7,9 +7,11 @@ use std::sync::Arc;
 
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::NodeEvent;
+use shared::gossip::signatures::Verifier;
 use shared::gossip::stats::Stats;
 use shared::ids::PeerId;
 use shared::wire::event::PeerState;
+use shared::wire::signed::SignedUpdate;
 
 use crate::peer::PeerError;
 use crate::transfer::events::ContentEvent;
@@ -36,6 +38,11 @@ pub trait Observer: Debug + Send + Sync {
     fn state_was_damaged(&self, aside: &Path, why: &PeerError);
     /// Called for each blob transfer event, from the transfer threads.
     fn content(&self, _at: PeerEndpoint, _event: &ContentEvent) {}
+    /// Called while signatures are required: before [`Self::started`], and after each revocation or CA key rotation.
+    fn trust_changed(&self, _verifier: &Arc<dyn Verifier>) {}
+    /// Called with the signature of a catalogue entry, after the entry itself was reported. A signature loaded at
+    /// startup may be from a publisher that is no longer trusted.
+    fn signed(&self, _signed: &SignedUpdate) {}
 }
 
 /// Forwards every event to a list of observers, in order.
@@ -69,5 +76,13 @@ impl Observer for Observers {
 
     fn content(&self, at: PeerEndpoint, event: &ContentEvent) {
         self.0.iter().for_each(|observer| observer.content(at, event));
+    }
+
+    fn trust_changed(&self, verifier: &Arc<dyn Verifier>) {
+        self.0.iter().for_each(|observer| observer.trust_changed(verifier));
+    }
+
+    fn signed(&self, signed: &SignedUpdate) {
+        self.0.iter().for_each(|observer| observer.signed(signed));
     }
 }

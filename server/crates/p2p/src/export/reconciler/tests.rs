@@ -5,9 +5,13 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
+use shared::gossip::close_reason::Refusal;
+use shared::gossip::signatures::Verifier;
+use shared::gossip::trust::Trust;
 use shared::hybrid_clock::Stamp;
 use shared::ids::{ContentHash, ManifestHash, PeerId, Version};
 use shared::rng::Rng;
+use shared::wire::signed::SignedUpdate;
 use tempfile::TempDir;
 
 use super::*;
@@ -64,7 +68,7 @@ impl Machine {
     }
 
     fn receive(&self, update: &Arc<FileUpdate>, is_held: bool) {
-        self.reconciler.exporter.desired().merge(update, is_held.then(|| self.dir.path().into()).as_ref());
+        self.reconciler.exporter.desired().merge(update, None, is_held.then(|| self.dir.path().into()).as_ref());
     }
 
     /// Runs up to `jobs` queued jobs in random order.
@@ -170,7 +174,7 @@ fn change_affects_few_files_even_if_all_share_a_name() {
     let mut desired = Desired::default();
     let uploads = (0..2000).rev().map(|id| update(&format!("f{id:04}"), 1, "a", Some("one")));
     for change in uploads.chain((0..2000).map(|id| update(&format!("f{id:04}"), 2, "a", None))) {
-        desired.merge(&change, None);
+        desired.merge(&change, None, None);
         assert!(desired.take_dirty().len() <= 2);
     }
 }
@@ -240,6 +244,57 @@ async fn incomplete_catalogue_changes_nothing() {
     assert_eq!(machine.hook_runs, 0);
 }
 
+/// Trusts only the publisher with this one-byte certificate.
+#[derive(Debug)]
+struct Trusts(u8);
+
+impl Verifier for Trusts {
+    fn check_publisher(&self, certificate: &[u8]) -> Result<(), Refusal> {
+        (certificate == [self.0]).then_some(()).ok_or(Refusal::Unsigned)
+    }
+
+    fn verify(&self, signed: &SignedUpdate) -> Result<(), Refusal> {
+        self.check_publisher(&signed.signature.certificate)
+    }
+}
+
+#[tokio::test]
+async fn only_a_more_trusted_publisher_lowers_the_version() {
+    // The trusted publisher; the update's publisher, version and content; the resulting export and hook runs.
+    let steps = [
+        ("forged", 1, None, 9, Some("four"), "a=four", 1),
+        ("signed", 1, Some(1), 3, Some("three"), "a=three", 1),
+        ("lagging peer, forged", 1, None, 9, Some("four"), "a=three", 0),
+        ("lagging peer, signed", 1, Some(1), 2, Some("two"), "a=three", 0),
+        ("rotated, forged", 2, None, 9, Some("four"), "a=three", 0),
+        ("rotated, lagging peer", 2, Some(1), 2, Some("two"), "a=three", 0),
+        ("re-signed", 2, Some(2), 3, Some("three"), "a=three", 0),
+        ("re-signed, lagging peer", 2, Some(2), 2, Some("two"), "a=three", 0),
+        ("revoked, same version", 3, Some(3), 3, Some("one"), "a=one", 1),
+        ("deleted", 3, Some(3), 8, None, "", 0),
+        ("deletion re-signed", 4, Some(4), 8, None, "", 0),
+        ("deleted, lagging peer", 4, Some(4), 3, Some("one"), "", 0),
+        ("deletion revoked", 5, Some(5), 3, Some("one"), "a=one", 1),
+    ];
+    for restarts in [false, true] {
+        let mut machine = Machine::new().await;
+        for (step, trusted, publisher, version, content, exported, hook_runs) in steps {
+            if restarts {
+                machine = Machine::open(machine.stop().await).await;
+            }
+            let update = update("f", version, "a", content);
+            machine.reconciler.exporter.change(|desired| {
+                desired.trust = Trust::new(Arc::new(Trusts(trusted)));
+                desired.merge(&update, publisher.map(|byte: u8| [byte].into()), None);
+            });
+            machine.receive(&update, true);
+            machine.settle().await;
+            assert_eq!(machine.files().concat(), exported, "{step}, restarts: {restarts}");
+            assert_eq!(std::mem::take(&mut machine.hook_runs), hook_runs, "{step}, restarts: {restarts}");
+        }
+    }
+}
+
 #[tokio::test]
 async fn state_of_release_0_1_0_causes_no_rewrite_or_hook() {
     let export = async |machine: &mut Machine| {
@@ -252,6 +307,7 @@ async fn state_of_release_0_1_0_causes_no_rewrite_or_hook() {
     let before = export(&mut machine).await;
     let dir = machine.stop().await;
     let downgrade = "ALTER TABLE exported DROP COLUMN fingerprint; UPDATE exported SET key = 'a';
+                     ALTER TABLE exported DROP COLUMN publisher; DROP TABLE publishers;
                      DROP TABLE roots; DROP TABLE left_behind; DROP INDEX attempts_by_path";
     Connection::open(dir.path().join("state")).unwrap().execute_batch(downgrade).unwrap();
     let mut machine = Machine::open(dir).await;
@@ -279,7 +335,13 @@ fn case_only_rename_moves_the_file_and_removes_nothing() {
         content: hash(content).to_string(),
     };
     let old = copy("a", "one");
-    let record = ExportRecord { version: Version(1), is_done: true, copy: Some(old.clone()), fingerprint: None };
+    let record = ExportRecord {
+        version: Version(1),
+        publisher: None,
+        is_done: true,
+        copy: Some(old.clone()),
+        fingerprint: None,
+    };
     let recorded = Recorded { record: Some(record), attempts: Vec::new(), hashes: vec![old.content.clone()] };
     let found = plan::Found { content: Some(old.content), fingerprint: String::new() };
     for content in ["one", "two"] {
