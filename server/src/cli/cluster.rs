@@ -37,7 +37,7 @@ pub enum Cluster {
     /// Join a cluster using an invitation. Does nothing if this machine is already a member of that cluster.
     #[command(after_help = "Examples:\n  grapevine cluster join INVITATION")]
     Join(Join),
-    /// Show this machine's cluster, role and ID.
+    /// Show this machine's cluster, role, ID and signature policy.
     #[command(after_help = "Examples:\n  grapevine cluster status")]
     Status(Status),
     /// List the machines enrolled in the cluster. Run this on a machine with the CA key.
@@ -62,6 +62,10 @@ pub enum Cluster {
     /// Replace the cluster's CA key. Members that renew their certificates through this machine switch automatically.
     #[command(after_help = "Examples:\n  grapevine cluster rotate")]
     Rotate(DataDirFlag),
+    /// Make members reject updates that no server has signed. This cannot be undone. Run it on a machine with the CA
+    /// key, after upgrading all members.
+    #[command(after_help = "Examples:\n  grapevine cluster require-signatures")]
+    RequireSignatures(RequireSignatures),
     /// Verify the signed receipts of machines that stored a file. Exits with status 1 if any is invalid or there are
     /// none.
     #[command(after_help = "Examples:\n  grapevine cluster verify receipts.json --file report.pdf")]
@@ -82,6 +86,7 @@ impl Cluster {
             Self::Backup(flags) => &flags.directory,
             Self::Restore(flags) => &flags.directory,
             Self::Renew(flags) => &flags.directory,
+            Self::RequireSignatures(flags) => &flags.directory,
             Self::Verify(flags) => &flags.directory,
             Self::Leave(directory) | Self::Rotate(directory) => directory,
         };
@@ -103,6 +108,19 @@ pub struct Init {
     /// Name of the new cluster.
     #[arg(default_value_t, env = "GRAPEVINE_CLUSTER_NAME")]
     pub name: ClusterName,
+    /// Accept unsigned updates, as servers and bridges of release 0.1.0 need. Any member can then change any file.
+    #[arg(long, env = "GRAPEVINE_CLUSTER_ALLOW_UNSIGNED")]
+    pub allow_unsigned: bool,
+    #[command(flatten)]
+    pub directory: DataDirFlag,
+}
+
+/// Arguments of `grapevine cluster require-signatures`.
+#[derive(Debug, Args)]
+pub struct RequireSignatures {
+    /// Continue even if some machines are too old or their version is unknown.
+    #[arg(long, env = "GRAPEVINE_CLUSTER_FORCE")]
+    pub force: bool,
     #[command(flatten)]
     pub directory: DataDirFlag,
 }

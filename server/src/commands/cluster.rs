@@ -32,6 +32,8 @@ use crate::commands::data_dir::lock;
 use crate::commands::membership::classify_join_error;
 use crate::output::Output;
 
+mod require_signatures;
+
 /// A member that has not renewed for this long (twice the renewal interval) is probably offline or unreachable.
 const RENEWAL_OVERDUE: Duration = Duration::from_hours(48);
 /// Timeout for checking that a peer listens at the invitation's address.
@@ -57,15 +59,20 @@ pub(super) async fn run(command: Command) -> anyhow::Result<()> {
         Command::Restore(flags) => restore(flags),
         Command::Renew(flags) => renew_through(flags).await,
         Command::Rotate(DataDirFlag { data_dir }) => rotate(&data_dir),
+        Command::RequireSignatures(flags) => require_signatures::run(&flags),
         Command::Verify(flags) => verify(&flags),
         Command::Leave(DataDirFlag { data_dir }) => leave(&data_dir),
     }
 }
 
-fn init(Init { name, directory }: &Init) -> anyhow::Result<()> {
+fn init(Init { name, allow_unsigned, directory }: &Init) -> anyhow::Result<()> {
     let dir = &directory.data_dir;
     let _lock = lock(dir)?;
     let machine = pki::init(dir, name).map_err(BadInput::from)?;
+    if !allow_unsigned {
+        admin::require_signatures(dir)
+            .context("failed to require signatures in the new cluster; run `grapevine cluster require-signatures`")?;
+    }
     let mut out = Output::default();
     writeln!(out, "Created the cluster {name}. Its first member is this machine, {}.", machine.short())?;
     writeln!(
@@ -360,9 +367,11 @@ fn leave(dir: &Path) -> anyhow::Result<()> {
 fn status(StatusFlags { json, directory }: &StatusFlags) -> anyhow::Result<()> {
     let (dir, mut out) = (&directory.data_dir, Output::default());
     let status = pki::status(dir).map_err(BadInput::from)?;
+    let signatures_required = pki::requires_signatures(dir).map_err(BadInput::from)?;
     if *json {
-        writeln!(out, "{}", serde_json::to_string(&status)?)?;
-        return Ok(());
+        let mut fields: serde_json::Map<_, _> = serde_json::from_value(serde_json::to_value(&status)?)?;
+        fields.insert("signatures_required".to_owned(), signatures_required.into());
+        return Ok(writeln!(out, "{}", serde_json::to_string(&fields)?)?);
     }
     let note = if status.revoked && status.invites {
         " This machine was revoked, so other members reject its connections, but it holds the CA key. Unless \
@@ -386,7 +395,12 @@ fn status(StatusFlags { json, directory }: &StatusFlags) -> anyhow::Result<()> {
         status.role,
         status.machine.short()
     )?;
-    Ok(())
+    let policy = if signatures_required {
+        "required: only servers can publish updates"
+    } else {
+        "optional: any member can publish updates. See `grapevine cluster require-signatures --help`"
+    };
+    Ok(writeln!(out, "Signatures are {policy}.")?)
 }
 
 /// Guesses the peer address at which other machines can reach this one.

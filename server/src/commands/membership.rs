@@ -134,6 +134,7 @@ pub(super) fn spawn_maintenance(cluster: &Cluster, dir: Option<&Path>, hub: Opti
     tasks.spawn(until_stop().run_until_cancelled_owned(renewal_loop(dir.to_owned(), cluster.clone(), hub.cloned())));
     if let Some(hub) = hub {
         tasks.spawn(until_stop().run_until_cancelled_owned(report_revocation(revocations.clone(), hub.clone())));
+        tasks.spawn(until_stop().run_until_cancelled_owned(report_optional_signatures(cluster.clone(), hub.clone())));
         tasks.spawn(until_stop().run_until_cancelled_owned(report_superseded_ca(dir.to_owned(), hub.clone())));
     }
 }
@@ -154,6 +155,19 @@ async fn report_revocation(revocations: Arc<Revocations>, hub: Hub) {
             return;
         }
     }
+}
+
+/// Raises the `SignaturesOptional` condition until the cluster requires signatures.
+async fn report_optional_signatures(cluster: Cluster, hub: Hub) {
+    let Some(revocations) = cluster.revocations().filter(|_| !cluster.requires_signatures()) else { return };
+    hub.raise(
+        Condition::SignaturesOptional,
+        "any cluster member can change any file. Upgrade all members, then run `grapevine cluster \
+         require-signatures` on the machine with the CA key",
+    );
+    // Cannot fail: `cluster` owns the sender.
+    drop(revocations.watch().wait_for(|_list| cluster.requires_signatures()).await);
+    hub.clear(Condition::SignaturesOptional);
 }
 
 /// Raises the `AuthoritySuperseded` condition while the CA key in `dir` is outdated.

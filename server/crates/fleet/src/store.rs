@@ -192,6 +192,31 @@ fn for_each_row(
     connection.prepare(query)?.query_and_then([], read)?.collect()
 }
 
+/// A machine's software version, as last recorded in the roster.
+#[derive(Debug)]
+pub struct MachineVersion {
+    /// The member ID if known, otherwise the peer ID.
+    pub id: PeerId,
+    pub name: String,
+    /// Empty if the machine has never been seen.
+    pub version: String,
+}
+
+/// Returns the software version of each machine in the stored roster. Blocking.
+///
+/// # Errors
+/// Fails if the database exists but cannot be read.
+pub fn machine_versions(data_dir: &Path) -> Result<Vec<MachineVersion>, StoreError> {
+    let Loaded { machines, .. } = load(&data_dir.join(ROSTER_FILE))?;
+    let described: Vec<_> = machines.iter().map(|(id, machine)| (*id, machine.source, &machine.info)).collect();
+    let versions = unique_names(&described).into_iter().zip(&machines).map(|(name, (id, machine))| MachineVersion {
+        id: machine.member.unwrap_or(*id),
+        name,
+        version: machine.info.version.clone(),
+    });
+    Ok(versions.collect())
+}
+
 /// Returns the display name and member ID of each cluster member in the stored roster. Blocking.
 ///
 /// # Errors

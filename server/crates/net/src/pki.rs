@@ -4,6 +4,7 @@
 //! identity.key           the machine's private key
 //! cluster/member.json    cluster name, role and certificates
 //! cluster/name           the name chosen at enrolment, if any
+//! cluster/signatures-required  present once updates must be signed
 //! cluster/authority.key  private key of the certificate authority (CA machines only)
 //! cluster/invitations/   open invitations (CA machines only)
 //! cluster/members/       member registry (CA machines only)
@@ -20,8 +21,11 @@ use std::{fs, io};
 use grapevine_base::identity::{IDENTITY_FILE, Key, KeyError};
 use grapevine_base::{private_file, text};
 use rustix::system::uname;
+use shared::gossip::signatures::Verifier;
 use shared::ids::{ClusterName, PeerId};
 use shared::wire::enrolment::{Admission, Invitation, Role, Status};
+use shared::wire::signed::Signature;
+use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
 
 use crate::dial::HostPort;
@@ -32,6 +36,8 @@ use crate::pki::credentials::{Credentials, CredentialsError, Machine};
 use crate::pki::enrolment::JoinError;
 use crate::pki::member_registry::EnrolledPeer;
 use crate::pki::revocations::{RevocationError, Revocations};
+use crate::pki::signature_policy::RESERVED_ID;
+use crate::pki::signatures::UpdateSignatures;
 
 pub mod admin;
 pub mod authority;
@@ -48,6 +54,8 @@ pub mod receipts;
 pub mod renewal;
 pub mod revocations;
 pub mod rotation;
+mod signature_policy;
+pub mod signatures;
 
 /// Subdirectory of the data directory that holds the membership files.
 const DIR: &str = "cluster";
@@ -133,6 +141,7 @@ pub struct Cluster {
 #[derive(Debug)]
 struct Member {
     machine: Arc<Machine>,
+    signatures: Arc<UpdateSignatures>,
     role: Role,
     name: Option<String>,
     peers: watch::Sender<Vec<HostPort>>,
@@ -154,7 +163,8 @@ impl Cluster {
         let machine = Arc::new(Machine::new(key, &admission, authority, &dir.join(DIR))?);
         let name = text::read(&dir.join(DIR).join(NAME_FILE)).ok();
         let name = name.map(|name| name.trim().to_owned()).filter(|name| !name.is_empty());
-        let member = Member { machine, role: admission.role, name, peers };
+        let signatures = Arc::new(UpdateSignatures::new(admission.cluster.clone(), Arc::clone(&machine)));
+        let member = Member { machine, signatures, role: admission.role, name, peers };
         Ok(Some(Self { name: admission.cluster, member: Some(Arc::new(member)) }))
     }
 
@@ -214,7 +224,32 @@ impl Cluster {
 
     /// Returns whether `machine` is on the current revocation list.
     pub fn is_revoked(&self, machine: &PeerId) -> bool {
-        self.revocations().is_some_and(|revocations| revocations.has(machine))
+        *machine != RESERVED_ID && self.revocations().is_some_and(|revocations| revocations.has(machine))
+    }
+
+    /// Returns whether updates must be signed. Once true, it stays true.
+    pub fn requires_signatures(&self) -> bool {
+        self.revocations().is_some_and(|revocations| revocations.requires_signatures())
+    }
+
+    /// Returns a verifier that follows revocations and key rotations, or `None` unless signatures are required.
+    pub fn verifier(&self) -> Option<Arc<dyn Verifier>> {
+        let member = self.member.as_ref().filter(|_| self.requires_signatures())?;
+        Some(Arc::<UpdateSignatures>::clone(&member.signatures))
+    }
+
+    /// Signs `update` with the machine key, or returns `None` unless this machine has the role `api`.
+    ///
+    /// # Errors
+    /// Fails if encoding or signing fails.
+    pub fn sign_update(&self, update: &FileUpdate) -> io::Result<Option<Signature>> {
+        let publisher = self.member.as_ref().filter(|member| member.role == Role::Api);
+        publisher.map(|member| member.signatures.sign(update)).transpose()
+    }
+
+    /// Returns the CA's current public key, or `None` in an unauthenticated cluster.
+    pub fn ca_key(&self) -> Option<[u8; 32]> {
+        self.member.as_ref().map(|member| member.machine.ca_key())
     }
 
     /// Lists the unrevoked members with the role `peer`, or returns `None` unless this machine holds the CA key.
@@ -270,7 +305,8 @@ fn peers_of(dir: &Path, admission: &Admission) -> Result<Vec<HostPort>, ClusterE
     peers.map_err(|reason| ClusterError::Damaged(member_file(dir), reason))
 }
 
-/// Creates a cluster with `dir` as its CA and first member. Returns the machine ID. Blocking.
+/// Creates a cluster with `dir` as its CA and first member. Returns the machine ID. Signatures are optional until
+/// [`admin::require_signatures`] is called. Blocking.
 ///
 /// # Errors
 /// Fails if `dir` already belongs to a cluster or is not writable.
@@ -291,6 +327,7 @@ fn clear_ca_records(cluster_dir: &Path) -> io::Result<()> {
             _ => {}
         }
     }
+    signature_policy::clear(cluster_dir)?;
     key_chain::clear_superseded(cluster_dir)
 }
 
@@ -318,6 +355,7 @@ pub async fn join_as(dir: &Path, invitation: &Invitation, name: Option<&str>) ->
     let key = Key::read_private(&dir.join(IDENTITY_FILE))?;
     let admission = enrolment::join(invitation, &key, &name.map_or_else(host_name, str::to_owned)).await?;
     let admission = Admission { peers: vec![invitation.place.clone()], ..admission };
+    signature_policy::clear(&dir.join(DIR)).map_err(|error| ClusterError::File(dir.join(DIR), error))?;
     if let Some(name) = name {
         save(dir, NAME_FILE, name.as_bytes())?;
     }
@@ -371,7 +409,7 @@ fn enrol_self(dir: &Path, cluster: &ClusterName, role: Role, peers: Vec<String>)
     let (cluster_dir, key) = (dir.join(DIR), Key::of(dir, false)?);
     let authority =
         Authority::load(&cluster_dir, cluster)?.ok_or_else(|| ClusterError::NoAuthority(cluster.clone()))?;
-    let admission = authority.sign(role, key.public()).map_err(CredentialsError::from)?;
+    let admission = authority.sign(role, key.public()).map_err(|error| ClusterError::File(dir.join(DIR), error))?;
     authority
         .register(key.peer(), role, &host_name(), String::new(), false)
         .map_err(|error| ClusterError::File(cluster_dir, error))?;
@@ -387,7 +425,9 @@ fn load_membership(dir: &Path) -> Result<Option<(Key, Admission, Option<Authorit
     let admission = match &authority {
         // A CA machine reissues its own certificate, so it never expires.
         Some(authority) => {
-            let reissued = authority.sign(admission.role, key.public()).map_err(CredentialsError::from)?;
+            let reissued = authority
+                .sign(admission.role, key.public())
+                .map_err(|error| ClusterError::File(dir.join(DIR), error))?;
             Admission { peers: admission.peers, ..reissued }
         }
         None => admission,
@@ -426,6 +466,20 @@ pub fn status(dir: &Path) -> Result<Status, ClusterError> {
     Ok(Status { cluster, machine, role, invites, revoked, superseded })
 }
 
+/// Like [`Cluster::requires_signatures`], but only reads the data directory `dir`. Blocking.
+///
+/// # Errors
+/// Fails if the membership files are unreadable.
+pub fn requires_signatures(dir: &Path) -> Result<bool, ClusterError> {
+    let Some(admission) = admission(dir)? else { return Ok(false) };
+    let cluster_dir = dir.join(DIR);
+    let failed = |error| ClusterError::File(cluster_dir.clone(), error);
+    let list = revocations::read(&cluster_dir, &admission.cluster, &credentials::ca_public_key(&admission)?);
+    Ok(list.map_err(failed)?.machines.contains(&RESERVED_ID)
+        || signature_policy::is_recorded(&cluster_dir).map_err(failed)?
+        || certificates::requires_signatures(&credentials::machine_certificate(&admission)?))
+}
+
 /// Returns the path of `member.json`, the last file written when credentials change.
 pub fn member_file(dir: &Path) -> PathBuf {
     dir.join(DIR).join(MEMBER_FILE)
@@ -444,6 +498,11 @@ fn ensure_not_enrolled(dir: &Path) -> Result<(), ClusterError> {
 
 /// Writes `member.json`, which completes enrolment.
 fn save_admission(dir: &Path, admission: &Admission) -> Result<(), ClusterError> {
+    if certificates::requires_signatures(&credentials::machine_certificate(admission)?) {
+        let cluster_dir = dir.join(DIR);
+        let recorded = private_file::create_dir(&cluster_dir).and_then(|()| signature_policy::record(&cluster_dir));
+        recorded.map_err(|error| ClusterError::File(cluster_dir, error))?;
+    }
     let text = serde_json::to_vec_pretty(admission);
     save(dir, MEMBER_FILE, &text.map_err(|error| ClusterError::Damaged(member_file(dir), error.to_string()))?)
 }

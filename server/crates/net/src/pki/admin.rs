@@ -1,4 +1,4 @@
-//! CA administration: inviting, listing and revoking machines.
+//! CA administration: inviting, listing and revoking machines, and requiring signatures.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -13,6 +13,7 @@ use crate::dial::HostPort;
 use crate::pki::authority::{self, Authority};
 use crate::pki::member_registry::MemberRecord;
 use crate::pki::open_invitations::Terms;
+use crate::pki::signature_policy::RESERVED_ID;
 use crate::pki::{ClusterError, DIR, key_chain, status};
 
 /// Shortest ID prefix accepted for a machine or invitation, to guard against typos.
@@ -142,6 +143,7 @@ pub fn revoke(dir: &Path, id: &str) -> Result<Revoked, ClusterError> {
     // Accept an unknown full ID: another CA machine may have enrolled it.
     let machine = match (&found[..], id.parse()) {
         ([machine], _) => *machine,
+        ([], Ok(RESERVED_ID)) => return Err(ClusterError::UnknownMachine(id)),
         ([], Ok(machine)) => machine,
         _ => return Err(ClusterError::WhichMachine { id, count: found.len() }),
     };
@@ -155,6 +157,15 @@ pub fn revoke(dir: &Path, id: &str) -> Result<Revoked, ClusterError> {
     };
     let companions = known.iter().filter(same_invitation).map(|(other, _)| *other).collect();
     Ok(Revoked { machine, is_known: !found.is_empty(), companions })
+}
+
+/// Makes all members reject unsigned updates. Idempotent and irreversible. Blocking.
+///
+/// # Errors
+/// Fails if `dir` has no current CA key, or the revocation list is full or cannot be written.
+pub fn require_signatures(dir: &Path) -> Result<(), ClusterError> {
+    let (authority, _cluster_dir, _lock) = lock_current_ca(dir)?;
+    Ok(authority.require_signatures()?)
 }
 
 /// Loads and locks the CA in `dir`. Returns the CA, its directory and the lock guard.

@@ -22,6 +22,7 @@ use crate::pki::key_chain::{self, KEY};
 use crate::pki::member_registry::{MemberRecord, MemberRegistry};
 use crate::pki::open_invitations::{Invitations, Use};
 use crate::pki::revocations::{self, RevocationError};
+use crate::pki::signature_policy::{self, RESERVED_ID};
 
 /// File name of a retired CA key.
 pub(super) const FORMER_KEY: &str = "authority.key.former";
@@ -170,6 +171,28 @@ impl Authority {
         revocations::revoke(&self.0.dir, &self.0.cluster, &self.0.key, machine)
     }
 
+    fn requires_signatures(&self) -> io::Result<bool> {
+        Ok(signature_policy::is_recorded(&self.0.dir)? || self.revocation_list()?.machines.contains(&RESERVED_ID))
+    }
+
+    /// Announces that signatures are required. Blocking.
+    pub(super) fn require_signatures(&self) -> Result<(), RevocationError> {
+        revocations::revoke(&self.0.dir, &self.0.cluster, &self.0.key, RESERVED_ID)?;
+        Ok(signature_policy::record(&self.0.dir)?)
+    }
+
+    /// Writes the signature policy to both the revocation list and the marker file if either has it. Blocking.
+    pub(super) fn sync_policy(&self) -> io::Result<()> {
+        if !self.requires_signatures()? {
+            return Ok(());
+        }
+        match self.require_signatures() {
+            Err(RevocationError::File(error)) => Err(error),
+            // A full list must not prevent key rotation, which empties it.
+            Ok(()) | Err(RevocationError::Full) => Ok(()),
+        }
+    }
+
     pub(super) fn public(&self) -> [u8; 32] {
         self.0.key.public()
     }
@@ -262,6 +285,7 @@ impl Authority {
 
     /// Collects the CA key, members and revocations for a backup made by the machine `by`. Blocking.
     pub(super) fn back_up(&self, by: PeerId) -> io::Result<Backup> {
+        self.sync_policy()?;
         let members =
             self.0.registry.all()?.into_iter().map(|(machine, record)| (machine, record.to_string())).collect();
         let (cluster, key) = (self.0.cluster.clone(), key_chain::read(&self.0.dir)?);
@@ -281,12 +305,20 @@ impl Authority {
         }
         revoked.iter().try_for_each(|(machine, record)| authority.0.registry.upsert(*machine, record))?;
         revocations::import(dir, &backup.cluster, &authority.public(), &backup.revoked)?;
+        if backup.revoked.machines.contains(&RESERVED_ID) {
+            signature_policy::record(dir)?;
+        }
+        authority.sync_policy()?;
         // Write the key last: its presence activates the CA.
         key_chain::install(dir, backup.key.as_bytes())
     }
 
-    /// Issues a machine certificate and a proof of enrolment for the key `public`.
-    pub(super) fn sign(&self, role: Role, public: [u8; 32]) -> Result<Admission, rcgen::Error> {
+    /// Issues a machine certificate and a proof of enrolment for the key `public`. Blocking.
+    pub(super) fn sign(&self, role: Role, public: [u8; 32]) -> io::Result<Admission> {
+        self.issue(role, public, self.requires_signatures()?).map_err(io::Error::other)
+    }
+
+    fn issue(&self, role: Role, public: [u8; 32], requires_signatures: bool) -> Result<Admission, rcgen::Error> {
         let Inner { cluster, key, .. } = &*self.0;
         let until = SystemTime::now() + VALIDITY;
         let since_1970 = until.duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -295,7 +327,7 @@ impl Authority {
             cluster: cluster.clone(),
             role,
             peers: Vec::new(),
-            certificate: certificates::machine(cluster, role, public, until, key)?.pem(),
+            certificate: certificates::machine(cluster, role, public, until, requires_signatures, key)?.pem(),
             authority: certificates::authority(cluster, key)?.pem(),
             // Encoding cannot fail: every field is short.
             standing: key.pair().sign(&enrolment::standing(cluster, &public, role).unwrap_or_default())?,

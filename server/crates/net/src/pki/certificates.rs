@@ -14,7 +14,8 @@ use aws_lc_rs::signature::UnparsedPublicKey;
 use grapevine_base::identity::{Key, peer_id_of};
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose,
-    GeneralSubtree, IsCa, Issuer, KeyUsagePurpose, NameConstraints, PKCS_ED25519, PublicKeyData, SignatureAlgorithm,
+    GeneralSubtree, IsCa, Issuer, KeyUsagePurpose, NameConstraints, PKCS_ED25519, PublicKeyData, SanType,
+    SignatureAlgorithm,
 };
 use rustls::RootCertStore;
 use rustls::client::verify_server_name;
@@ -36,6 +37,8 @@ const ED25519_SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b,
 const ED25519_SIGNATURE_PREFIX: [u8; 10] = [0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x41, 0x00];
 /// Certificates are backdated by this much to tolerate clock skew.
 const CLOCK_SKEW: Duration = Duration::from_hours(24);
+/// Subject alternative name of machine certificates issued while signatures are required. Release 0.1.0 ignores it.
+const SIGNATURES_REQUIRED: &str = "signatures-required.grapevine";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeafKind {
@@ -73,7 +76,7 @@ pub(super) fn cross_sign(cluster: &ClusterName, key: &Key, former: &Key) -> Resu
     params.signed_by(key.pair(), &Issuer::from_params(&params, former.pair()))
 }
 
-fn verify_signature(certificate: &CertificateDer<'_>, by: [u8; 32]) -> Option<()> {
+pub(super) fn verify_signature(certificate: &CertificateDer<'_>, by: [u8; 32]) -> Option<()> {
     // A certificate is a sequence of signed part, algorithm and signature (RFC 5280, section 4.1). The second byte
     // gives the size of the length field (X.690, section 8.1.3).
     let (signed, signature) = certificate.split_last_chunk::<SIGNATURE_BYTES>()?;
@@ -101,12 +104,16 @@ pub(super) fn machine(
     role: Role,
     public: [u8; 32],
     until: SystemTime,
+    requires_signatures: bool,
     authority: &Key,
 ) -> Result<Certificate, rcgen::Error> {
     let mut params = signing_params(&peer_id_of(&public).to_string(), 0);
     let permitted_subtrees = LeafKind::of(role).map(|kind| GeneralSubtree::DnsName(kind.name().to_owned()));
     params.name_constraints =
         Some(NameConstraints { permitted_subtrees: permitted_subtrees.collect(), excluded_subtrees: Vec::new() });
+    if requires_signatures {
+        params.subject_alt_names.push(SanType::DnsName(SIGNATURES_REQUIRED.try_into()?));
+    }
     params.not_before = (SystemTime::now() - CLOCK_SKEW).into();
     params.not_after = until.into();
     let issuer = authority_params(cluster);
@@ -120,6 +127,12 @@ pub(crate) fn has_api_role(certificate: &CertificateDer<'_>) -> bool {
     parsed.add_parsable_certificates([certificate.clone()]);
     let Some(names) = parsed.roots.first().and_then(|machine| machine.name_constraints.as_ref()) else { return false };
     LeafKind::of(Role::Api).all(|kind| names.windows(kind.name().len()).any(|name| name == kind.name().as_bytes()))
+}
+
+/// Returns whether a machine certificate was issued while the cluster required signatures.
+pub(super) fn requires_signatures(certificate: &CertificateDer<'_>) -> bool {
+    let parsed = ParsedCertificate::try_from(certificate).ok().zip(ServerName::try_from(SIGNATURES_REQUIRED).ok());
+    parsed.is_some_and(|(certificate, name)| verify_server_name(&certificate, &name).is_ok())
 }
 
 /// Issues a leaf certificate for `key`. Only the machine certificate's expiry limits its validity.
@@ -233,7 +246,8 @@ mod tests {
     fn api_role_is_read_from_name_constraints() {
         let key = Key::generate().unwrap();
         for role in Role::ALL {
-            let certificate = machine(&ClusterName::default(), role, key.public(), SystemTime::now(), &key).unwrap();
+            let certificate =
+                machine(&ClusterName::default(), role, key.public(), SystemTime::now(), true, &key).unwrap();
             assert_eq!(has_api_role(certificate.der()), role == Role::Api, "{role}");
         }
     }

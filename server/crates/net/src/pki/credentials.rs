@@ -186,12 +186,29 @@ impl Machine {
     ) -> Result<Self, CredentialsError> {
         let tls = MachineTls::new(&key, admission, authority)?;
         let revocations = Arc::new(Revocations::load(cluster_dir, &admission.cluster, tls.ca_key(), key.peer())?);
+        if certificates::requires_signatures(&tls.certificate) {
+            revocations.require_signatures();
+        }
         let (cluster, tls) = (admission.cluster.clone(), Mutex::new(Arc::new(tls)));
         Ok(Self { cluster, key, tls, revocations, untrusted: watch::Sender::default() })
     }
 
     pub(super) fn revocations(&self) -> &Arc<Revocations> {
         &self.revocations
+    }
+
+    pub(super) fn key(&self) -> &Key {
+        &self.key
+    }
+
+    pub(super) fn ca_key(&self) -> [u8; 32] {
+        self.tls().authority
+    }
+
+    /// Returns the current machine certificate and its issuer's public key.
+    pub(super) fn certificate(&self) -> (Arc<[u8]>, [u8; 32]) {
+        let tls = self.tls();
+        (tls.certificate.as_ref().into(), tls.authority)
     }
 
     /// Returns the CA, if this machine holds its key.
@@ -206,8 +223,10 @@ impl Machine {
     /// Fails if the new certificates are unusable. The previous ones then stay in effect.
     pub(super) fn replace(&self, admission: &Admission, authority: Option<Authority>) -> Result<(), CredentialsError> {
         let tls = Arc::new(MachineTls::new(&self.key, admission, authority)?);
-        self.revocations.trust(tls.ca_key())?;
-        *self.tls.lock().unwrap_or_else(PoisonError::into_inner) = tls;
+        if certificates::requires_signatures(&tls.certificate) {
+            self.revocations.require_signatures();
+        }
+        self.revocations.trust(tls.ca_key(), || *self.tls.lock().unwrap_or_else(PoisonError::into_inner) = tls)?;
         // Previously untrusted peers may verify now.
         self.untrusted.send_replace(Vec::new());
         Ok(())
@@ -299,6 +318,10 @@ impl Credentials {
 
     pub fn peer(&self) -> PeerId {
         self.peer
+    }
+
+    pub(crate) fn requires_signatures(&self) -> bool {
+        self.leaf.as_ref().is_some_and(|leaf| leaf.machine.revocations.requires_signatures())
     }
 
     /// Applies a revocation list received from a peer. Returns `false` if it is forged. An unauthenticated cluster

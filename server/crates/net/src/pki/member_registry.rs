@@ -9,6 +9,8 @@ use grapevine_base::{clock, private_file};
 use shared::ids::PeerId;
 use shared::wire::enrolment::Role;
 
+use crate::pki::signature_policy::RESERVED_ID;
+
 /// Registry directory, with one file per machine ID.
 pub(super) const DIR: &str = "members";
 /// Lock file held while writing a record.
@@ -122,6 +124,8 @@ impl MemberRegistry {
             let Ok(machine) = entry?.file_name().to_string_lossy().parse() else { continue };
             machines.extend(self.find(machine)?.map(|record| (machine, record)));
         }
+        // Key rotation copies every entry of the revocation list here, also in release 0.1.0.
+        machines.remove(&RESERVED_ID);
         Ok(machines)
     }
 }

@@ -1,9 +1,10 @@
 //! The CA-signed list of revoked machines. Peers gossip the newest list, and a connection to a listed machine closes on
-//! its next read or write.
+//! its next read or write. The list also carries the signature policy.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::{fs, io};
 
@@ -18,6 +19,8 @@ use shared::wire::revocations::{MAX_REVOKED, RevocationList};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
+
+use crate::pki::signature_policy::{self, RESERVED_ID};
 
 const FILE: &str = "revoked";
 /// Lock file held while replacing the list.
@@ -50,6 +53,8 @@ pub struct Revocations {
     own: PeerId,
     cluster_dir: PathBuf,
     newest: watch::Sender<Option<Arc<RevocationList>>>,
+    /// Never reset, whichever list or certificate arrives later.
+    requires_signatures: AtomicBool,
 }
 
 impl Revocations {
@@ -57,19 +62,30 @@ impl Revocations {
     pub(super) fn load(cluster_dir: &Path, cluster: &ClusterName, authority: CaKey, own: PeerId) -> io::Result<Self> {
         let (cluster_dir, newest, authority) =
             (cluster_dir.to_owned(), watch::Sender::new(None), RwLock::new(authority));
-        let revocations =
-            Self { cluster: cluster.clone(), authority, update_lock: Mutex::new(()), own, cluster_dir, newest };
+        let requires_signatures = signature_policy::is_recorded(&cluster_dir)?.into();
+        let revocations = Self {
+            cluster: cluster.clone(),
+            authority,
+            update_lock: Mutex::new(()),
+            own,
+            cluster_dir,
+            newest,
+            requires_signatures,
+        };
         revocations.reload()?;
         Ok(revocations)
     }
 
-    /// Switches to accepting only lists signed by `authority`. Blocking.
-    pub(super) fn trust(&self, authority: CaKey) -> io::Result<()> {
+    /// Switches to accepting only lists signed by `authority`. On success, calls `switch` before notifying subscribers.
+    /// Blocking.
+    pub(super) fn trust(&self, authority: CaKey, switch: impl FnOnce()) -> io::Result<()> {
         let _lock = self.update_lock();
         let list = Arc::new(read(&self.cluster_dir, &self.cluster, &authority.public)?);
         let is_other = !self.trusts(&authority.public);
         *self.authority.write().unwrap_or_else(PoisonError::into_inner) = authority;
+        switch();
         if is_other {
+            self.adopt_policy(&list);
             info!("[Cluster] the CA key was rotated; reopening connections that used the previous key");
             self.newest.send_replace(Some(list).filter(|list| list.serial > 0));
         } else {
@@ -81,6 +97,27 @@ impl Revocations {
     /// Returns whether `authority` is the currently trusted CA public key.
     pub(crate) fn trusts(&self, authority: &[u8; 32]) -> bool {
         self.authority().public == *authority
+    }
+
+    pub(super) fn requires_signatures(&self) -> bool {
+        self.requires_signatures.load(Ordering::Acquire)
+    }
+
+    /// Requires signed updates from now on. Blocking.
+    pub(super) fn require_signatures(&self) {
+        if let Err(error) = signature_policy::record(&self.cluster_dir) {
+            warn!(%error, "[Cluster] failed to save the signature policy in {}", self.cluster_dir.display());
+        }
+        if !self.requires_signatures.swap(true, Ordering::AcqRel) {
+            info!("[Cluster] this cluster now requires signed updates");
+            self.newest.send_modify(|_unchanged| ());
+        }
+    }
+
+    fn adopt_policy(&self, list: &RevocationList) {
+        if list.machines.contains(&RESERVED_ID) {
+            self.require_signatures();
+        }
     }
 
     fn authority(&self) -> RwLockReadGuard<'_, CaKey> {
@@ -117,6 +154,7 @@ impl Revocations {
         self.newest.borrow().clone()
     }
 
+    /// Subscribes to the list. Also notifies after a change of the CA key or the signature policy.
     pub fn watch(&self) -> watch::Receiver<Option<Arc<RevocationList>>> {
         self.newest.subscribe()
     }
@@ -158,13 +196,15 @@ impl Revocations {
 
     /// Puts `list` into effect if it is newer than the current one.
     fn apply(&self, list: Arc<RevocationList>) {
+        self.adopt_policy(&list);
+        let count = list.machines.iter().filter(|machine| **machine != RESERVED_ID).count();
         self.newest.send_if_modified(|newest| {
             let is_newer = newest.as_ref().map_or(list.serial > 0, |known| list.replaces(known));
             if is_newer {
                 if list.machines.contains(&self.own) {
                     warn!("[Cluster] this machine was revoked; other members now refuse its connections");
-                } else {
-                    info!("[Cluster] revoked machines: {}", list.machines.len());
+                } else if count > 0 {
+                    info!("[Cluster] revoked machines: {count}");
                 }
                 *newest = Some(list);
             }

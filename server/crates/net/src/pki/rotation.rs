@@ -59,8 +59,10 @@ pub fn rotate(dir: &Path) -> Result<Rotated, ClusterError> {
             let known = former.registry().find(machine)?.unwrap_or_else(|| MemberRecord::enrolled_elsewhere(Role::Api));
             authority.registry().upsert(machine, &MemberRecord { revoked: false, ..known })?;
         }
-        // Write the key last: this commits the rotation.
+        former.sync_policy()?;
+        // Writing the key commits the rotation.
         install(&cluster_dir, text.as_bytes())?;
+        authority.sync_policy()?;
         Ok(Rotated { follow: follow.into_iter().filter(|member| member.machine != own).collect(), left })
     });
     let rotated = rotated.map_err(|error| ClusterError::File(cluster_dir, error))?;
@@ -155,7 +157,7 @@ mod tests {
         assert_eq!(newest_key(attacker.public(), &chain), attacker.public());
         let member = |by: &Key| {
             let until = SystemTime::now() + Duration::from_hours(1);
-            certificates::machine(&ClusterName::default(), Role::Api, attacker.public(), until, by)
+            certificates::machine(&ClusterName::default(), Role::Api, attacker.public(), until, false, by)
                 .unwrap()
                 .der()
                 .clone()

@@ -1,0 +1,48 @@
+//! The commands that set and show the signature policy.
+
+use std::path::Path;
+
+use serde_json::Value;
+use shared::wire::enrolment::Role;
+
+use super::{member, path, path_of, run};
+use crate::pipeline::Server;
+use crate::support::ports::free_ports;
+use crate::support::process::Process;
+
+fn is_required(dir: &Path) -> bool {
+    let (_, output) = run(&["status", "--json", "--data-dir", path_of(dir)]);
+    serde_json::from_str::<Value>(&output).unwrap()["signatures_required"].as_bool().unwrap()
+}
+
+#[test]
+fn new_clusters_require_signatures() {
+    let dir = tempfile::tempdir().unwrap();
+    assert_eq!(run(&["init", "--data-dir", path(&dir)]).0, 0);
+    assert!(is_required(dir.path()));
+    assert!(run(&["status", "--data-dir", path(&dir)]).1.contains("Signatures are required"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unknown_versions_need_force_and_the_policy_reaches_members() {
+    let dir = tempfile::tempdir().unwrap();
+    assert_eq!(run(&["init", "--allow-unsigned", "--data-dir", path(&dir)]).0, 0);
+    let server = Server::start_in(dir, 1, &[]);
+    server.process().wait_for_log("require-signatures");
+    let (bridge, machine) = (member(&server, Role::Bridge).await, member(&server, Role::Peer).await);
+    let [port] = free_ports();
+    let peer = Process::start(&["peer", "--port", &port.to_string(), "--data-dir", path(&machine)]);
+    let require =
+        |dir: &Path, flags: &[&str]| run(&[&["require-signatures", "--data-dir", path_of(dir)], flags].concat());
+
+    let (code, output) = require(bridge.path(), &["--force"]);
+    assert!(code == 2 && output.contains("not on this machine"), "{output}");
+    let (code, output) = require(server.dir(), &[]);
+    assert!(code == 1 && output.contains("  bridge  ") && output.contains("version unknown"), "{output}");
+    assert!(!is_required(server.dir()));
+
+    assert_eq!(require(server.dir(), &["--force"]).0, 0);
+    peer.wait_for_log("now requires signed updates");
+    assert!(is_required(machine.path()) && is_required(member(&server, Role::Peer).await.path()));
+    assert_eq!(require(server.dir(), &[]), (0, "Signatures are already required.\n".to_owned()));
+}
