@@ -65,7 +65,15 @@ impl<W: Write> Check<'_, W> {
     }
 
     fn check_peer_state(&mut self, path: &Path) -> Result<(), FsckError> {
-        let Err(error) = state::check(path) else { return Ok(()) };
+        let error = match state::damaged_records(path) {
+            Ok(None) => return Ok(()),
+            Ok(Some(damage)) => {
+                let message = format!("{}: {damage}", path.display());
+                let action = "dropped; the peer will fetch replacements from other peers";
+                return self.repairable(&message, action, || state::drop_damaged_records(path).is_ok());
+            }
+            Err(error) => error,
+        };
         let message = format!("{}: {}", path.display(), root_cause(&error));
         if error.is_damage() {
             let action = "quarantined; the peer will start empty and resync from other peers";

@@ -15,6 +15,7 @@ use shared::gossip::config::Config;
 use shared::gossip::io::JournalSeq;
 use shared::ids::{FileId, PeerId, Version};
 use shared::wire::rest::PeerSaysOut;
+use shared::wire::signed::SignedUpdate;
 use shared::wire::update::FileUpdate;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc::error::SendError;
@@ -148,6 +149,15 @@ impl PeerHandle {
         drop(self.commands.send(Command::Publish(update.into())).await);
     }
 
+    /// Like [`PeerHandle::publish`], for a signed update. The peer verifies it if signatures are required.
+    pub async fn publish_signed(&self, signed: Arc<SignedUpdate>) {
+        drop(self.commands.send(Command::PublishSigned(signed)).await);
+    }
+
+    pub(crate) fn commands(&self) -> mpsc::Sender<Command> {
+        self.commands.clone()
+    }
+
     /// Requests the peer's links and counters. Returns `None` if its command queue is full or closed.
     pub fn describe(&self) -> Option<oneshot::Receiver<PeerSaysOut>> {
         self.request(Command::Describe)
@@ -234,12 +244,13 @@ pub async fn spawn_reporting(
         None if config.new_identity => Identity::New,
         None => Identity::Kept,
     };
-    let persisted = state::load(config.data_dir.as_deref(), identity, &tasks).await?;
+    let (persisted, signatures) = state::load_signed(config.data_dir.as_deref(), identity, &tasks).await?;
     if let Some((quarantined, error)) = &persisted.set_aside {
         observers.state_was_damaged(quarantined, error);
     }
     let faults = config.faults.clone();
-    let actor = Actor::with_fleet(listener, config, persisted, observers, tasks.clone(), status.fleet.clone())?;
+    let actor =
+        Actor::with_fleet(listener, config, persisted, signatures, observers, tasks.clone(), status.fleet.clone())?;
     let credentials = actor.credentials();
     let handle = run(Box::new(actor), tasks.clone())?;
     let reporter = tracker.map(|tracker| status::start(tracker, status, credentials, faults, &tasks));

@@ -18,7 +18,6 @@ use shared::gossip::config::Config;
 use shared::ids::PeerId;
 use shared::wire::event::Event;
 use shared::wire::rest::PeerSaysOut;
-use shared::wire::update::FileUpdate;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -38,6 +37,7 @@ use crate::peer::{self, PeerConfig, PeerError, PeerHandle, listener};
 use crate::transfer::shared_blobs::SharedBlobs;
 use crate::transfer::{Follow, TransferConfig, TransferPolicy};
 
+mod origin;
 mod startup;
 
 /// Capacity of the command queue. Each sender waits for its reply.
@@ -47,8 +47,6 @@ const MAX_PORT_ATTEMPTS: u16 = 100;
 
 /// Timeout for a peer's status reply. A frozen peer never replies.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
-/// Timeout for copying the origin peer's catalogue. A million entries take under a second, but the peer may be busy.
-const CATALOGUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of stopped peers retained for a restart.
 const MAX_STOPPED: usize = 1000;
 
@@ -128,7 +126,8 @@ enum Command {
     Kill(PeerId, Reply<()>),
     Rejoin(PeerId, Reply<PeerId>),
     Describe(PeerId, Reply<Option<oneshot::Receiver<PeerSaysOut>>>),
-    Known(Reply<Option<oneshot::Receiver<Vec<Arc<FileUpdate>>>>>),
+    /// Returns the origin peer's command queue.
+    Origin(Reply<Option<mpsc::Sender<peer::actor::Command>>>),
     Close(Reply<()>),
 }
 
@@ -272,14 +271,6 @@ impl Supervisor {
         Ok(await_reply(self.request(|reply| Command::Describe(peer, reply)).await?, REPLY_TIMEOUT).await)
     }
 
-    /// Returns the origin peer's catalogue, including tombstones, or `None` if it is not running or does not reply.
-    ///
-    /// # Errors
-    /// Fails if the server is shutting down.
-    pub async fn known(&self) -> Result<Option<Vec<Arc<FileUpdate>>>, SupervisorError> {
-        Ok(await_reply(self.request(Command::Known).await?, CATALOGUE_TIMEOUT).await)
-    }
-
     /// Shuts down all peers gracefully and stops the supervisor.
     pub async fn close(&self) {
         // An error means that the supervisor has already stopped.
@@ -340,7 +331,7 @@ impl Actor {
                 Command::Kill(peer, reply) => drop(reply.send(self.kill(peer).await)),
                 Command::Rejoin(peer, reply) => drop(reply.send(self.rejoin(peer).await)),
                 Command::Describe(peer, reply) => drop(reply.send(Ok(self.describe(peer)))),
-                Command::Known(reply) => drop(reply.send(Ok(self.known()))),
+                Command::Origin(reply) => drop(reply.send(Ok(self.origin.as_ref().map(|(_, peer)| peer.commands())))),
                 Command::Close(reply) => {
                     self.close().await;
                     drop(reply.send(Ok(())));
@@ -355,11 +346,6 @@ impl Actor {
         let running = self.peers.values().filter_map(|slot| slot.handle.as_ref());
         let mut running = running.chain(self.origin.as_ref().map(|(_, origin)| origin));
         running.find(|handle| handle.id() == peer)?.describe()
-    }
-
-    fn known(&self) -> Option<oneshot::Receiver<Vec<Arc<FileUpdate>>>> {
-        let (_, origin) = self.origin.as_ref()?;
-        origin.known()
     }
 
     async fn start(&mut self) -> Result<PeerId, SupervisorError> {

@@ -21,28 +21,31 @@ use shared::gossip::config::Config;
 use shared::gossip::io::{HostName, Identity, Input, JournalSeq, LinkId, NodeEvent, Output};
 use shared::gossip::node::Node;
 use shared::hybrid_clock::Clock;
-use shared::ids::PeerId;
 use shared::time::Instant;
 use shared::wire::event::PeerState;
 use shared::wire::json_lines::Line;
 use shared::wire::peer::PeerMessage;
-use shared::wire::rest::{LinkOut, PeerSaysOut};
 use shared::wire::revocations::RevocationList;
+use shared::wire::signed::SignedUpdate;
 use shared::wire::status::SERVER_SUFFIX;
 use shared::wire::update::FileUpdate;
 use tokio::net::TcpListener;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tracing::{error, warn};
 
+pub use crate::peer::actor::commands::Command;
 use crate::peer::conn::{Conn, ConnContext, ConnEvent};
 use crate::peer::listener::{PeerAcceptor, PendingConnection};
 use crate::peer::observer::{Observer as _, Observers, PeerEndpoint};
 use crate::peer::send_buffers::SendBuffers;
-use crate::peer::state::{Change, Journal, PersistedState};
+use crate::peer::state::{Change, Journal, PersistedState, Record};
 use crate::peer::{PeerConfig, PeerError, dialling};
 use crate::transfer::Transfer;
 use crate::transfer::events::Reporter;
+
+mod commands;
+mod trust;
 
 /// Capacity of the connection event queue; an event holds at most one 16 KiB read. A full queue applies backpressure to
 /// remote peers.
@@ -59,17 +62,6 @@ const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 const VERSION_MISMATCH: &str = "peer protocol version";
 /// Backoff after `accept` fails, usually because file descriptors are exhausted.
 const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
-
-#[derive(Debug)]
-pub enum Command {
-    Publish(Arc<FileUpdate>),
-    /// Returns the peer's links and counters.
-    Describe(oneshot::Sender<PeerSaysOut>),
-    /// Returns all catalogue entries.
-    Known(oneshot::Sender<Vec<Arc<FileUpdate>>>),
-    /// Shuts down gracefully.
-    Leave,
-}
 
 /// Owns a peer's protocol state, connections and journal.
 #[derive(Debug)]
@@ -92,7 +84,7 @@ pub struct Actor {
     drained: mpsc::Receiver<Infallible>,
     journal: Option<Journal>,
     /// Updates to send to the journal at the next flush.
-    changes: Vec<(JournalSeq, Arc<FileUpdate>)>,
+    changes: Vec<(JournalSeq, Record)>,
     /// Without a journal: the sequence number to acknowledge as persisted at the next flush.
     pending_ack: Option<JournalSeq>,
     /// The peer addresses most recently persisted.
@@ -112,7 +104,8 @@ enum Next {
     Conn(ConnEvent),
     Command(Option<Command>),
     Stored(JournalSeq),
-    Revoked(Arc<RevocationList>),
+    /// The signature policy, the revocation list or the CA key changed.
+    TrustChanged,
     /// The certificate renewal addresses changed.
     Contacts(Vec<HostPort>),
     Wake,
@@ -131,14 +124,15 @@ impl Actor {
         observers: Observers,
         tasks: Tasks,
     ) -> Result<Self, PeerError> {
-        Self::with_fleet(listener, config, persisted, observers, tasks, None)
+        Self::with_fleet(listener, config, persisted, Vec::new(), observers, tasks, None)
     }
 
-    /// Creates an actor that passes inbound status connections to `fleet`.
+    /// Creates an actor that restores `signatures` and passes inbound status connections to `fleet`.
     pub(super) fn with_fleet(
         listener: TcpListener,
         config: PeerConfig,
         persisted: PersistedState,
+        signatures: Vec<SignedUpdate>,
         observers: Observers,
         tasks: Tasks,
         fleet: Option<Fleet>,
@@ -147,7 +141,13 @@ impl Actor {
         let listen = config.advertise.unwrap_or(bound);
         let me = config.cluster.credentials(&persisted.key, LeafKind::Peer)?;
         let endpoint = PeerEndpoint { peer: me.peer(), addr: wildcard_to_loopback(listen), bound };
+        if let Some(verifier) = config.cluster.verifier() {
+            observers.trust_changed(&verifier);
+        }
         observers.started(endpoint, &persisted.catalogue);
+        for signed in signatures.iter().filter(|_| me.uses_tls()) {
+            observers.signed(signed);
+        }
         let is_origin = fleet.as_ref().is_some_and(|fleet| fleet.server() == endpoint.peer);
         let identity = Identity {
             peer: endpoint.peer,
@@ -160,6 +160,7 @@ impl Actor {
         let gossip = Config { cluster: config.cluster.name().clone(), ..config.gossip.clone() };
         let original = gossip.original && !me.uses_tls();
         let node = Node::new(identity, gossip, persisted.catalogue, getrandom::u64()?, Instant::START);
+        let node = if me.uses_tls() { node.with_signatures(signatures) } else { node };
         let (events, inbox) = mpsc::channel(EVENT_QUEUE);
         let (open, drained) = mpsc::channel(1);
         let started_at = tokio::time::Instant::now();
@@ -255,7 +256,7 @@ impl Actor {
                 Next::Accepted(pending) => self.acceptor.look_at(pending, &self.context),
                 Next::Conn(event) => self.handle_events(event),
                 Next::Stored(seq) => self.feed(Input::Persisted { seq }),
-                Next::Revoked(list) => self.send_revocations(&self.links.all(), list),
+                Next::TrustChanged => self.apply_trust(),
                 Next::Contacts(contacts) => self.join_through(contacts),
                 Next::Wake => self.feed(Input::Wake),
                 Next::Command(Some(command)) => {
@@ -277,6 +278,7 @@ impl Actor {
     }
 
     fn bootstrap(&mut self) {
+        self.apply_trust();
         if !self.known.is_empty() {
             self.feed(Input::Recall { addrs: self.known.clone() });
         }
@@ -284,7 +286,9 @@ impl Actor {
         self.join_through(contacts);
         let mut clock = Clock::default();
         for (file, version) in std::mem::take(&mut self.config.inject) {
-            if self.node.catalogue().of_file(&file).is_none_or(|known| known.version < version) {
+            let is_newer = self.node.catalogue().of_file(&file).is_none_or(|known| known.version < version);
+            // Under enforcement, the node logs a rejection for any version.
+            if is_newer || self.config.cluster.requires_signatures() {
                 let update = FileUpdate::injected(file, version, clock.tick(clock::now_ms()), self.endpoint.peer);
                 self.feed(Input::Publish { update: update.into() });
             }
@@ -316,7 +320,7 @@ impl Actor {
             command = commands.recv(), if !busy => Next::Command(command),
             () = tokio::time::sleep(BUSY_POLL_INTERVAL), if busy => Next::Wake,
             seq = next_value(stored) => Next::Stored(seq),
-            list = next_revoked(self.revoked.as_mut()) => Next::Revoked(list),
+            _list = next_value(self.revoked.as_mut()) => Next::TrustChanged,
             contacts = next_value(self.contacts.as_mut()) => Next::Contacts(contacts),
             accepted = accept(&self.acceptor, &self.listener, self.accept_after) => match accepted {
                 Ok(pending) => {
@@ -332,26 +336,6 @@ impl Actor {
         }
     }
 
-    /// Handles `command` and a batch of queued commands. Returns `true` if the peer should shut down.
-    fn handle_commands(&mut self, command: Command, commands: &mut mpsc::Receiver<Command>) -> bool {
-        let (mut next, mut handled) = (Some(command), 0);
-        while let Some(command) = next {
-            match command {
-                Command::Publish(update) => self.feed(Input::Publish { update }),
-                Command::Describe(reply) => {
-                    // The requester may have gone.
-                    drop(reply.send(describe(&self.node)));
-                    self.feed(Input::Measure);
-                }
-                Command::Known(reply) => drop(reply.send(self.node.catalogue().iter().cloned().collect())),
-                Command::Leave => return true,
-            }
-            handled += 1;
-            next = if handled < MAX_BATCH_MESSAGES { commands.try_recv().ok() } else { None };
-        }
-        false
-    }
-
     /// Handles `event` and a batch of queued connection events.
     fn handle_events(&mut self, event: ConnEvent) {
         let mut handled = self.conn_event(event);
@@ -364,6 +348,7 @@ impl Actor {
 
     /// Handles one connection event and returns the number of messages it counts as.
     fn conn_event(&mut self, event: ConnEvent) -> usize {
+        self.refresh_trust();
         match event {
             ConnEvent::Dialled { addr, connection: Ok(connection) } => {
                 let remote = connection.remote();
@@ -426,15 +411,8 @@ impl Actor {
         self.opened += 1;
         let link = LinkId(self.opened);
         self.links.open(link, Conn::open(link, connection, codec, &self.context));
-        if let Some(list) = self.config.cluster.revocations().and_then(|revocations| revocations.newest()) {
-            self.send_revocations(&[link], list);
-        }
+        self.send_revocations(&[link]);
         link
-    }
-
-    /// Sends the revocation list. A send failure is detected with the next message.
-    fn send_revocations(&mut self, to: &[LinkId], list: Arc<RevocationList>) {
-        self.send(to, &PeerMessage::Revocations(list));
     }
 
     /// Returns the codec for a connection whose protocol is not yet known.
@@ -457,7 +435,11 @@ impl Actor {
                         inputs.extend(self.links.write(link));
                         self.links.close(link);
                     }
-                    Output::Persist { seq, update } => self.store(seq, update),
+                    Output::Persist { seq, update } => self.store(seq, Record::unsigned(update)),
+                    Output::PersistSigned { seq, signed } => {
+                        self.observers.signed(&signed);
+                        self.store(seq, Record::signed(&signed));
+                    }
                     Output::Event(event) => self.emit(&event),
                 }
             }
@@ -495,12 +477,13 @@ impl Actor {
     }
 
     /// Queues an update for the journal. Without a journal, it is acknowledged at the next flush.
-    fn store(&mut self, seq: JournalSeq, update: Arc<FileUpdate>) {
-        if let Some(transfer) = self.context.transfer.as_ref().filter(|_| has_content(&update)) {
-            transfer.news().changed(&update);
+    fn store(&mut self, seq: JournalSeq, record: Record) {
+        // If only the signature is new, the transfer task just confirms the blob, which the exporter may be waiting for.
+        if let Some(transfer) = self.context.transfer.as_ref().filter(|_| has_content(&record.update)) {
+            transfer.news().changed(&record.update);
         }
         if self.journal.is_some() {
-            self.changes.push((seq, update));
+            self.changes.push((seq, record));
         } else {
             self.pending_ack = Some(seq);
         }
@@ -533,7 +516,7 @@ impl Actor {
         let Some(journal) = &self.journal else { return };
         // The journal outlives the peer, so sending cannot fail.
         if !self.changes.is_empty() {
-            drop(journal.changes.send(Change::Updates(std::mem::take(&mut self.changes))).await);
+            drop(journal.changes.send(Change::Records(std::mem::take(&mut self.changes))).await);
         }
         let now = tokio::time::Instant::now();
         if self.save_addrs_at.take_if(|save_at| *save_at <= now).is_none() {
@@ -599,32 +582,9 @@ async fn accept(
     acceptor.accept(listener).await
 }
 
-/// Summarises the node's links and counters for the API.
-fn describe(node: &Node) -> PeerSaysOut {
-    let link = |(peer, round_trip, is_eager): (PeerId, Option<Duration>, bool)| LinkOut {
-        peer_id: peer.to_string(),
-        round_trip_us: round_trip.map(|time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX)),
-        is_eager,
-    };
-    PeerSaysOut {
-        links: node.active_view().map(link).collect(),
-        known_addresses: node.known().count(),
-        counters: node.stats().numbers().into_iter().collect(),
-    }
-}
-
 /// Waits until the journal task has written everything and exited.
 pub(super) async fn flushed(mut stored: watch::Receiver<JournalSeq>) {
     while stored.changed().await.is_ok() {}
-}
-
-/// Waits for the next revocation list. Never completes if the channel is absent or closed.
-async fn next_revoked(mut revoked: Option<&mut watch::Receiver<Option<Arc<RevocationList>>>>) -> Arc<RevocationList> {
-    loop {
-        if let Some(list) = next_value(revoked.as_deref_mut()).await {
-            return list;
-        }
-    }
 }
 
 /// Waits for the next value. Never completes if the channel is absent or closed.

@@ -46,6 +46,14 @@ impl Interner {
                         intern_update(updates, update);
                     }
                 }
+                PeerMessage::Broadcast { payload: Payload::Signed(signed), .. } => {
+                    intern_update(updates, &mut Arc::make_mut(signed).update);
+                }
+                PeerMessage::SignedState { entries, .. } => {
+                    for signed in entries {
+                        intern_update(updates, &mut Arc::make_mut(signed).update);
+                    }
+                }
                 PeerMessage::Records { entries, .. } => {
                     for record in entries {
                         intern_record(records, record);

@@ -183,6 +183,12 @@ impl PeerLogger {
             NodeEvent::Rejected { file, reason } => {
                 warn!(peer.addr = %me, "[P2P] rejected an update to {file}: {reason}");
             }
+            NodeEvent::Unverified { sender, file, version, reason } => {
+                let (update, sender) = (format!("{file} v{version}"), sender.unwrap_or((at.peer, me)));
+                if let Some(text) = self.lock().throttle.unverified(&update, sender, *reason, Instant::now()) {
+                    warn!(peer.addr = %me, "[P2P] {text}");
+                }
+            }
             NodeEvent::SeenAt { addr } => info!(peer.addr = %me, "[P2P] neighbours see this peer at {addr}"),
             NodeEvent::Unreached { .. }
             | NodeEvent::Misbehaved { .. }

@@ -1,6 +1,6 @@
 //! Persists a peer's key, catalogue and known addresses, using group commit.
 //!
-//! Corrupt state is quarantined, since the catalogue can be restored from neighbours.
+//! A corrupt database is quarantined and a damaged record is dropped, since neighbours can restore the catalogue.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -14,15 +14,21 @@ use grapevine_base::shutdown::Tasks;
 use grapevine_storage::sqlite::connections::{open_read_only, quick_check};
 use grapevine_storage::sqlite::quarantine::{is_usable, quarantine};
 use grapevine_storage::sqlite::{Db, DbError};
-use rusqlite::{Connection, params};
+use rusqlite::Connection;
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::JournalSeq;
+use shared::wire::signed::SignedUpdate;
 use shared::wire::update::FileUpdate;
 use tokio::sync::{mpsc, watch};
 use tokio::task;
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
 use crate::peer::PeerError;
+use crate::peer::state::catalogue_table::Rows;
+pub use crate::peer::state::record::Record;
+
+mod catalogue_table;
+mod record;
 
 /// Batches queued for the disk. A full queue blocks the peer, because the network can outpace the disk.
 const WRITE_QUEUE: usize = 64;
@@ -65,6 +71,8 @@ pub enum Change {
     Updates(Vec<(JournalSeq, Arc<FileUpdate>)>),
     /// Replaces the list of known peer addresses.
     Known(Vec<SocketAddr>),
+    /// Like [`Change::Updates`], for updates that may have a signature.
+    Records(Vec<(JournalSeq, Record)>),
 }
 
 /// Selects the identity key of a starting peer.
@@ -83,24 +91,49 @@ pub enum Identity {
 /// # Errors
 /// Fails if the directory, key or database is inaccessible.
 pub async fn load(dir: Option<&Path>, identity: Identity, tasks: &Tasks) -> Result<PersistedState, PeerError> {
+    Ok(load_signed(dir, identity, tasks).await?.0)
+}
+
+/// Like [`load`], but also returns the stored signatures.
+pub(super) async fn load_signed(
+    dir: Option<&Path>,
+    identity: Identity,
+    tasks: &Tasks,
+) -> Result<(PersistedState, Vec<SignedUpdate>), PeerError> {
     let Some(dir) = dir else {
         let key = match identity {
             Identity::Given(key) => key,
             Identity::Kept | Identity::New => Key::generate()?,
         };
         let (catalogue, known) = (Catalogue::default(), Vec::new());
-        return Ok(PersistedState { key, catalogue, known, journal: None, set_aside: None });
+        return Ok((PersistedState { key, catalogue, known, journal: None, set_aside: None }, Vec::new()));
     };
-    let dir = dir.to_owned();
+    let (dir, path) = (dir.to_owned(), dir.join(FILE));
     let opened = task::spawn_blocking(move || open(&dir, identity)).await;
-    let (key, db, Tables { catalogue, known }, set_aside) = opened.map_err(|_panicked| DbError::Closed)??;
+    let (key, db, Tables { rows, catalogue, known }, set_aside) = opened.map_err(|_panicked| DbError::Closed)??;
+    let signatures = rows.intact.iter().filter_map(Record::to_signed).collect();
+    repair(&db, &path, rows).await;
     let (changes, queue) = mpsc::channel(WRITE_QUEUE);
     let (done, stored) = watch::channel(JournalSeq::default());
     tasks.spawn(write(db, queue, done));
-    Ok(PersistedState { key, catalogue, known, journal: Some(Journal { changes, stored }), set_aside })
+    Ok((PersistedState { key, catalogue, known, journal: Some(Journal { changes, stored }), set_aside }, signatures))
+}
+
+/// Removes damaged rows and adds missing checksums. A failure, such as a full disk, does not prevent startup.
+async fn repair(db: &Db, path: &Path, rows: Rows) {
+    if let Some(damage) = rows.damage() {
+        warn!("[P2P] dropped {damage} from {}; fetching replacements from other peers", path.display());
+    }
+    if rows.needs_rewrite()
+        && let Err(failure) = db.write(move |db| catalogue_table::rewrite(db, &rows.intact)).await
+    {
+        let error = &failure as &dyn std::error::Error;
+        warn!(error, "[P2P] failed to rewrite the records in {}; retrying at the next start", path.display());
+    }
 }
 
 struct Tables {
+    rows: Rows,
     catalogue: Catalogue,
     known: Vec<SocketAddr>,
 }
@@ -151,35 +184,44 @@ fn quarantine_non_directory(dir: &Path) -> std::io::Result<Option<PathBuf>> {
 /// # Errors
 /// Fails if the database is corrupt or unreadable.
 pub fn check(path: &Path) -> Result<(), PeerError> {
+    damaged_records(path)?.map_or(Ok(()), |damage| Err(PeerError::Damaged(damage)))
+}
+
+/// Like [`check`], but returns a description of any damage that [`drop_damaged_records`] can repair.
+///
+/// # Errors
+/// Fails if the database as a whole is corrupt or unreadable.
+pub fn damaged_records(path: &Path) -> Result<Option<String>, PeerError> {
     if !is_usable(path) {
         return Err(PeerError::Damaged("not a regular file".to_owned()));
     }
     let db = open_read_only(path)?;
     quick_check(&db)?;
-    read_catalogue(&db)?;
-    read_known(&db).map(drop)
+    read_known(&db)?;
+    Ok(catalogue_table::read(&db)?.damage())
+}
+
+/// Removes the damaged records from a stopped peer's database. Blocking.
+///
+/// # Errors
+/// Fails if the database cannot be read or written.
+pub fn drop_damaged_records(path: &Path) -> Result<(), DbError> {
+    Db::open(path, || (), |db| catalogue_table::rewrite(db, &catalogue_table::read(db)?.intact)).map(drop)
 }
 
 fn read(db: &Connection) -> Result<Tables, PeerError> {
     quick_check(db)?;
     db.execute_batch(SCHEMA).map_err(DbError::from)?;
-    Ok(Tables { catalogue: read_catalogue(db)?, known: read_known(db)? })
-}
-
-fn read_catalogue(db: &Connection) -> Result<Catalogue, PeerError> {
-    let mut select = db.prepare("SELECT body FROM catalogue").map_err(DbError::from)?;
-    let rows = select.query_map([], |row| row.get::<_, String>(0)).map_err(DbError::from)?;
-    rows.map(|body| {
-        let body = body.map_err(DbError::from)?;
-        let update = serde_json::from_str::<FileUpdate>(&body);
-        update.map(Arc::new).map_err(|error| PeerError::Damaged(format!("{error}")))
-    })
-    .collect()
+    let rows = catalogue_table::read(db)?;
+    let catalogue = rows.intact.iter().map(|record| record.update.clone()).collect();
+    Ok(Tables { rows, catalogue, known: read_known(db)? })
 }
 
 fn read_known(db: &Connection) -> Result<Vec<SocketAddr>, PeerError> {
     let mut select = db.prepare("SELECT addr FROM known").map_err(DbError::from)?;
-    let rows = select.query_map([], |row| row.get::<_, String>(0)).map_err(DbError::from)?;
+    let rows = select
+        .query_map([], |row| Ok(row.get_ref(0)?.as_str().unwrap_or_default().to_owned()))
+        .map_err(DbError::from)?;
     rows.map(|addr| {
         let addr = addr.map_err(DbError::from)?;
         addr.parse().map_err(|error| PeerError::Damaged(format!("{error}: {addr}")))
@@ -195,7 +237,7 @@ async fn write(db: Db, mut queue: mpsc::Receiver<Change>, done: watch::Sender<Jo
         if !commit_with_retry(&db, &batch, &done).await {
             break;
         }
-        if let Some((seq, _)) = batch.updates.last() {
+        if let Some((seq, _)) = batch.records.last() {
             done.send_replace(*seq);
         }
     }
@@ -224,7 +266,7 @@ async fn commit_with_retry(db: &Db, batch: &Arc<Batch>, done: &watch::Sender<Jou
 /// Changes written in one transaction.
 #[derive(Debug, Default)]
 struct Batch {
-    updates: Vec<(JournalSeq, Arc<FileUpdate>)>,
+    records: Vec<(JournalSeq, Record)>,
     known: Option<Vec<SocketAddr>>,
 }
 
@@ -233,7 +275,10 @@ impl Batch {
         let mut batch = Self::default();
         for change in changes {
             match change {
-                Change::Updates(updates) => batch.updates.extend(updates),
+                Change::Updates(updates) => {
+                    batch.records.extend(updates.into_iter().map(|(seq, update)| (seq, Record::unsigned(update))));
+                }
+                Change::Records(records) => batch.records.extend(records),
                 Change::Known(known) => batch.known = Some(known),
             }
         }
@@ -243,14 +288,7 @@ impl Batch {
 
 async fn commit(db: &Db, batch: Arc<Batch>) -> Result<(), DbError> {
     let written = db.write(move |db| {
-        let mut upsert = db.prepare_cached(
-            "INSERT INTO catalogue (file, body) VALUES (?1, ?2) ON CONFLICT (file) DO UPDATE SET body = excluded.body",
-        )?;
-        for (_, update) in &batch.updates {
-            let body =
-                serde_json::to_string(update).map_err(|error| rusqlite::Error::ToSqlConversionFailure(error.into()))?;
-            upsert.execute(params![update.file.as_str(), body])?;
-        }
+        catalogue_table::upsert(db, batch.records.iter().map(|(_, record)| record))?;
         if let Some(known) = &batch.known {
             db.execute("DELETE FROM known", [])?;
             let mut insert = db.prepare_cached("INSERT INTO known VALUES (?1)")?;
@@ -301,8 +339,8 @@ mod tests {
                 bytes[4096..8192].fill(0);
                 std::fs::write(file, bytes).unwrap();
             }),
-            ("an invalid row", |file| {
-                let change = "UPDATE catalogue SET body = 'nonsense'";
+            ("an invalid address", |file| {
+                let change = "INSERT INTO known VALUES (CAST(x'ff' AS TEXT))";
                 Connection::open(file).unwrap().execute(change, []).unwrap();
             }),
         ];

@@ -1,9 +1,11 @@
 //! Throttles repeated peer warnings: logs the first occurrence, then periodic summaries.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use grapevine_base::log_throttle::{FailureReport, LogThrottle};
+use shared::gossip::close_reason::Refusal;
 use shared::gossip::io::NodeEvent;
 use shared::ids::PeerId;
 use tokio::time::Instant;
@@ -16,6 +18,7 @@ pub(super) struct WarningThrottle {
     neighbours: BTreeSet<PeerId>,
     unreached: LogThrottle,
     refused: RecurringWarning,
+    unverified: RecurringWarning,
     lines: RecurringWarning,
     duplicate_identity: RecurringWarning,
 }
@@ -29,10 +32,14 @@ struct RecurringWarning {
 
 impl RecurringWarning {
     fn record(&mut self, reason: &str, now: Instant) -> Option<String> {
+        Some(self.report(reason, now)?.to_string())
+    }
+
+    fn report(&mut self, reason: &str, now: Instant) -> Option<FailureReport> {
         if self.last.replace(now).is_some_and(|last| now - last >= QUIET_PERIOD) {
             self.outage = LogThrottle::default();
         }
-        Some(self.outage.failed(reason, now)?.to_string())
+        self.outage.failed(reason, now)
     }
 }
 
@@ -81,8 +88,26 @@ impl WarningThrottle {
             | NodeEvent::ClocksAgree
             | NodeEvent::Slow { .. }
             | NodeEvent::KeepsUp { .. }
+            | NodeEvent::Unverified { .. }
             | NodeEvent::Rejected { .. } => None,
         }
+    }
+
+    /// Warns of the first unverified update for each sender and reason, and summarises the rest.
+    pub(super) fn unverified(
+        &mut self,
+        update: &str,
+        (peer, addr): (PeerId, SocketAddr),
+        reason: Refusal,
+        now: Instant,
+    ) -> Option<String> {
+        let peer = peer.short();
+        let report = self.unverified.report(&format!("{peer} ({}): {reason}", addr.ip()), now)?;
+        let line = format!("rejected {update} from {peer} ({addr}): {reason}");
+        Some(match report {
+            FailureReport::Reason(_) => line,
+            FailureReport::Still { .. } => format!("{line}; verification is {report}"),
+        })
     }
 
     /// Warns of a failed dial only if the peer has no neighbours and the operator configured the address. The
@@ -110,6 +135,20 @@ impl WarningThrottle {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unverified_updates_warn_once_per_sender_and_are_then_summarised() {
+        let (begin, mut throttle) = (Instant::now(), WarningThrottle::default());
+        let mut reject = |update, peer, second: u16| {
+            let sender = (PeerId([peer; 32]), ([10, 0, 0, 1], second).into());
+            throttle.unverified(update, sender, Refusal::RevokedSigner, begin + Duration::from_secs(second.into()))
+        };
+        let first = format!("rejected a v1 from {} (10.0.0.1:1): the signer was revoked", PeerId([1; 32]).short());
+        assert_eq!(reject("a v1", 1, 1), Some(first));
+        assert_eq!(reject("b v1", 1, 2), None);
+        assert!(reject("b v1", 2, 3).is_some());
+        assert!(reject("c v1", 1, 61).unwrap().contains("4 failures"));
+    }
 
     #[test]
     fn unreachable_contact_warns_only_if_configured_and_peer_is_alone() {

@@ -1,0 +1,58 @@
+//! Queries and updates the origin peer's catalogue. Callers wait for the peer themselves, so that a busy peer never
+//! blocks the supervisor.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use shared::wire::signed::SignedUpdate;
+use shared::wire::update::FileUpdate;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
+
+use crate::peer::actor::Command as PeerCommand;
+use crate::supervisor::{Command, Supervisor, SupervisorError};
+
+/// Timeout for copying the origin peer's catalogue. A million entries take under a second, but the peer may be busy.
+const CATALOGUE_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Supervisor {
+    /// Returns the origin peer's catalogue, including tombstones, or `None` if it is not running or does not reply.
+    ///
+    /// # Errors
+    /// Fails if the server is shutting down.
+    pub async fn known(&self) -> Result<Option<Vec<Arc<FileUpdate>>>, SupervisorError> {
+        let origin = self.request(Command::Origin).await?;
+        Ok(query(origin, PeerCommand::Known).await)
+    }
+
+    /// Like [`Supervisor::known`], but omits entries without a valid signature if signatures are required.
+    pub async fn trusted(&self) -> Option<Vec<Arc<FileUpdate>>> {
+        query(self.origin().await, PeerCommand::Trusted).await
+    }
+
+    /// Returns the origin peer's entries whose signature a revocation or CA key rotation has invalidated, or `None` if
+    /// it is not running or does not reply.
+    pub async fn stale_signatures(&self) -> Option<Vec<Arc<SignedUpdate>>> {
+        query(self.origin().await, PeerCommand::StaleSignatures).await
+    }
+
+    /// Publishes a signed update through the origin peer, waiting while it is busy. Does nothing if it is not running.
+    pub async fn publish_signed(&self, signed: Arc<SignedUpdate>) {
+        if let Some(origin) = self.origin().await {
+            drop(origin.send(PeerCommand::PublishSigned(signed)).await);
+        }
+    }
+
+    async fn origin(&self) -> Option<mpsc::Sender<PeerCommand>> {
+        self.request(Command::Origin).await.ok()?
+    }
+}
+
+async fn query<T>(
+    peer: Option<mpsc::Sender<PeerCommand>>,
+    command: fn(oneshot::Sender<T>) -> PeerCommand,
+) -> Option<T> {
+    let (reply, response) = oneshot::channel();
+    timeout(CATALOGUE_TIMEOUT, peer?.send(command(reply))).await.ok()?.ok()?;
+    timeout(CATALOGUE_TIMEOUT, response).await.ok()?.ok()
+}
