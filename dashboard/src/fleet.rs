@@ -17,7 +17,9 @@ pub fn matching_machines<'a>(all: &'a [MachineOut], search: &str, state: Option<
     let mut rows: Vec<_> =
         all.iter().filter(|machine| state.is_none_or(|state| state == machine.state)).filter(is_match).collect();
     // Being behind does not affect the order, because rows would move during every healthy rollout.
-    rows.sort_by_key(|machine| (machine.files_failed == 0, machine.state, machine.conditions.is_empty()));
+    rows.sort_by_key(|machine| {
+        (machine.files_failed == 0, machine.state, machine.conditions.is_empty() && machine.rejected_updates == 0)
+    });
     rows
 }
 

@@ -1,7 +1,7 @@
 //! The machine table, its state filter and the details of one machine.
 
 use leptos::prelude::*;
-use shared::format::{age, printable};
+use shared::format::{age, counted, printable};
 use shared::ids::PeerId;
 use shared::wire::fleet::{MachineOut, MachineState};
 
@@ -42,7 +42,11 @@ pub fn table(machines: &[&MachineOut], selected: Option<PeerId>, age_s: Age) -> 
 }
 
 fn row(machine: &MachineOut, is_selected: bool, age_s: Age) -> AnyView {
-    let conditions: Vec<_> = machine.conditions.iter().map(|condition| condition_name(&condition.name)).collect();
+    let mut warnings: Vec<_> = machine.conditions.iter().map(|condition| condition_name(&condition.name)).collect();
+    let rejected = machine.rejected_updates;
+    if rejected > 0 {
+        warnings.push(format!("{} rejected", counted(rejected, "update")));
+    }
     let (tone, files) = files(machine);
     view! {
         <tr data-state=machine.state.to_string()>
@@ -53,7 +57,7 @@ fn row(machine: &MachineOut, is_selected: bool, age_s: Age) -> AnyView {
             </th>
             <td>
                 <span class="state-mark">{machine.state.to_string()}</span>
-                <small data-tone="wait">{conditions.join(", ")}</small>
+                <small data-tone="wait">{warnings.join(", ")}</small>
             </td>
             {labelled_cell("Last seen", Some(last_seen(machine, age_s)))}
             {labelled_cell("Version", version(machine))}
@@ -75,10 +79,13 @@ pub fn details(all: &[MachineOut], id: PeerId, age_s: Age, label: &dyn Fn(&PeerI
         None if machine.stores_content || machine.legacy || machine.last_seen.is_none() => None,
         None => Some("No data directory; holds no file content".to_owned()),
     };
+    let rejected =
+        |latest| format!("{}, most recently {}", counted(machine.rejected_updates, "update"), printable(latest));
     let facts = [
         ("State", Some(machine.state.to_string())),
         ("Last seen", Some(last_seen(machine, age_s))),
         ("Files", Some(files(machine).1)),
+        ("Rejected", machine.last_rejection.as_deref().map(rejected)),
         ("Disk", storage),
         ("Version", version(machine)),
         ("Process", machine.local.then(|| "Runs inside the server".to_owned())),

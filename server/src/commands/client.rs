@@ -36,7 +36,12 @@ pub(super) async fn run_status(flags: Status) -> anyhow::Result<()> {
 pub(super) async fn run_machines(flags: Machines) -> anyhow::Result<()> {
     let (client, mut out) = (client(flags.server)?, Output::default());
     match flags.action {
-        None => machines::print(client.machines().await?, flags.json, &mut out)?,
+        None => {
+            machines::print(client.machines().await?, flags.json, &mut out)?;
+            if !flags.json {
+                machines::print_server_rejections(&client, &mut out).await?;
+            }
+        }
         Some(MachineAction::Forget { name }) => {
             let forgotten = machines::forget(&client, &name).await;
             let machine = forgotten.map_err(|error| classify(error).context(format!("failed to forget {name:?}")))?;

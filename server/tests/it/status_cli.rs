@@ -181,3 +181,18 @@ async fn watch_names_machines_and_keeps_the_released_json_format() {
     json.wait_for_log(&file.id);
     assert_eq!(json.count("machine_changed"), 0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn machines_lists_rejections_without_naming_files() {
+    let mut fleet = Fleet::cluster(0, &[]);
+    let updates: Vec<_> = (1..=200).map(|number| format!("secret{number}:1")).collect();
+    let mut peer = fleet.peer("web", &["--inject", &updates.join(",")]);
+    fleet.wait_for_machines(|machines| machines.iter().any(|machine| machine.rejected_updates == 200)).await;
+    // The last report outlives both processes.
+    peer.kill();
+    fleet.server.stop();
+    fleet.server.restart();
+    let (table, _) = run(&fleet.url, "machines", 0);
+    assert!(table.contains("web rejected 200 updates, most recently from itself: the update is unsigned"), "{table}");
+    assert!(!run(&fleet.url, "machines --json", 0).0.contains("secret"));
+}

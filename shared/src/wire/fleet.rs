@@ -79,6 +79,11 @@ pub struct MachineOut {
     pub neighbours: Vec<PeerId>,
     /// Health problems that the machine reported.
     pub conditions: Vec<MachineCondition>,
+    /// Number of updates without a valid signature that the peer has rejected since it started.
+    #[serde(default)]
+    pub rejected_updates: u64,
+    /// The sender of the latest rejected update, and the reason.
+    pub last_rejection: Option<String>,
 }
 
 /// A health problem on a machine.

@@ -100,6 +100,26 @@ pub struct MachineInfo {
     pub free_bytes: Option<u64>,
     pub neighbours: Vec<PeerId>,
     pub conditions: Vec<MachineCondition>,
+    pub rejections: Option<Rejections>,
+}
+
+/// The updates that a peer has rejected since it started because they had no valid signature. Identifies no file, so
+/// every user may see it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rejections {
+    pub count: u64,
+    /// The sender of the latest one. `None` if it originated on the peer itself.
+    pub sender: Option<(PeerId, SocketAddr)>,
+    /// Why the latest one was rejected.
+    pub reason: String,
+}
+
+impl Rejections {
+    /// Counts one more rejection than `previous`.
+    pub fn after(previous: Option<&Self>, sender: Option<(PeerId, SocketAddr)>, reason: String) -> Self {
+        let count = previous.map_or(1, |previous| previous.count.saturating_add(1));
+        Self { count, sender, reason }
+    }
 }
 
 /// A version of a file. Includes a prefix of the content hash, because two servers can issue the same version number.
@@ -309,6 +329,7 @@ fn check_info(info: &MachineInfo) -> Result<(), StatusError> {
     limit("software version", info.version.len(), MAX_NAME_BYTES)?;
     limit("neighbour list", info.neighbours.len(), MAX_ITEMS)?;
     limit("condition list", info.conditions.len(), MAX_ITEMS)?;
+    limit("rejection reason", info.rejections.as_ref().map_or(0, |latest| latest.reason.len()), MAX_TEXT_BYTES)?;
     limit("pattern list", patterns.len(), MAX_ITEMS)?;
     patterns.iter().try_for_each(|pattern| limit("pattern", pattern.len(), MAX_TEXT_BYTES))?;
     info.conditions.iter().try_for_each(|condition| {

@@ -27,11 +27,31 @@ pub fn print(mut machines: Vec<MachineOut>, json: bool, out: &mut impl Write) ->
     if machines.is_empty() {
         return Ok(());
     }
-    machines.sort_by_key(|machine| (machine.state, machine.files_failed == 0 && machine.conditions.is_empty()));
+    machines.sort_by_key(|machine| {
+        (machine.state, machine.files_failed == 0 && machine.conditions.is_empty(), machine.rejected_updates == 0)
+    });
     let header = ["NAME", "STATE", "LAST SEEN", "ID", "ADDRESS", "VERSION", "FREE", "BEHIND", "NOTES"];
     let now = Timestamp::now();
     let rows = [header.map(str::to_owned)].into_iter().chain(machines.iter().map(|machine| row(machine, now)));
-    align(rows).iter().try_for_each(|line| writeln!(out, "{line}"))
+    align(rows).iter().try_for_each(|line| writeln!(out, "{line}"))?;
+    for machine in &machines {
+        if let Some(latest) = &machine.last_rejection {
+            let (name, count) = (printable(&machine.name), counted(machine.rejected_updates, "update"));
+            writeln!(out, "{name} rejected {count}, most recently {}", printable(latest))?;
+        }
+    }
+    Ok(())
+}
+
+/// Prints the recent rejections of the server itself, which is not in the roster. Prints nothing if the server is not
+/// ready or a proxy hides `/ready`, because neither should fail a listing.
+///
+/// # Errors
+/// Fails if `out` cannot be written.
+pub async fn print_server_rejections(client: &Client, out: &mut impl Write) -> io::Result<()> {
+    let conditions = client.conditions().await.unwrap_or_default();
+    let rejected = conditions.iter().find(|condition| condition.name == "updates_rejected");
+    rejected.map_or(Ok(()), |condition| writeln!(out, "{}", printable(&condition.detail)))
 }
 
 /// Forgets the machine with the given name, ID or unique ID prefix, and returns its last roster entry.

@@ -43,6 +43,7 @@ pub(crate) async fn maintain(fleet: Fleet) {
         }
         roster.publish_file_counts();
         roster.publish_conditions();
+        roster.publish_origin_rejections(started);
         pause = MAINTENANCE_INTERVAL.max(started.elapsed() * IDLE_FACTOR);
     }
 }

@@ -66,6 +66,7 @@ impl Machine {
             free_bytes: None,
             neighbours: Vec::new(),
             conditions: Vec::new(),
+            rejections: None,
         };
         Self {
             source: MachineSource::Unreported,
@@ -170,7 +171,13 @@ impl Machine {
         }
     }
 
-    pub(crate) fn out(&self, id: PeerId, ephemeral: bool, index: &VersionIndex) -> MachineOut {
+    pub(crate) fn out(
+        &self,
+        id: PeerId,
+        ephemeral: bool,
+        last_rejection: Option<String>,
+        index: &VersionIndex,
+    ) -> MachineOut {
         MachineOut {
             id,
             name: self.name.clone(),
@@ -187,6 +194,8 @@ impl Machine {
             files_failed: self.files_failed(index),
             neighbours: self.info.neighbours.clone(),
             conditions: self.info.conditions.clone(),
+            rejected_updates: self.info.rejections.as_ref().map_or(0, |rejections| rejections.count),
+            last_rejection,
         }
     }
 

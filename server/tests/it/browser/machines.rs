@@ -114,3 +114,18 @@ async fn viewer_sees_every_rollout_but_no_actions() {
     browser.click(".rollout-panel .curl summary").await;
     browser.wait_for_text("rollout", "Bearer $GRAPEVINE_TOKEN").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rejected_updates_are_shown_with_sender_and_reason() {
+    let fleet = Fleet::cluster(0, &[]);
+    let _peers = [fleet.peer("app", &[]), fleet.peer("web", &["--inject", "a:1,b:1"])];
+    let browser = open(&fleet, "#machines").await;
+    browser.wait_for_count("table.machines tr[data-state='online']", 2).await;
+    browser.wait_for_text("machines", "2 updates rejected").await;
+    // The machine with rejections is listed first.
+    browser.click("table.machines a").await;
+    browser.wait_for_text("machine-details", "2 updates, most recently from itself: the update is unsigned").await;
+    assert_accessible(&browser).await;
+    browser.screenshot("rejected-updates.png").await;
+    assert_eq!(browser.console_errors().await, Vec::<String>::new());
+}

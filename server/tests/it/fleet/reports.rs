@@ -25,6 +25,7 @@ fn hello(peer: PeerId, incarnation: u64) -> Report {
         free_bytes: None,
         neighbours: Vec::new(),
         conditions: Vec::new(),
+        rejections: None,
     };
     Report::Hello(Hello { cluster: ClusterName::default(), peer, incarnation, info })
 }

@@ -141,3 +141,11 @@ fn watch_retries_without_a_format_that_the_server_rejects() {
     let paths: Vec<_> = requests.try_iter().map(|request| request.split(' ').nth(1).unwrap().to_owned()).collect();
     assert_eq!(paths, ["/ws?format=9", "/ws"]);
 }
+
+#[test]
+fn machines_lists_the_servers_own_rejections() {
+    let ready = json!({"conditions": [{"name": "from_a_later_release", "detail": "unrelated"},
+        {"name": "updates_rejected", "detail": "the server\nrejected 1 update"}]});
+    let (url, _) = serve(vec![ok(&json!([])), ok(&ready)]);
+    assert_eq!(run(&url, "machines", 0).0, "no machines in the roster\nthe server rejected 1 update\n");
+}

@@ -79,6 +79,7 @@ impl Machine {
             free_bytes: Some(1 << 40),
             neighbours,
             conditions: Vec::new(),
+            rejections: None,
         };
         let mut rng = Rng::from_seed(key.public().first_chunk().copied().map_or(0, u64::from_le_bytes));
         let hello = Hello { cluster: cluster.name().clone(), peer: key.peer(), incarnation: rng.any(), info };

@@ -6,8 +6,9 @@ use std::time::Duration;
 use futures_util::{Stream, TryStreamExt as _};
 use jiff::Timestamp;
 use reqwest::Method;
+use serde::Deserialize;
 use shared::ids::PeerId;
-use shared::wire::fleet::{MachineOut, RolloutOut};
+use shared::wire::fleet::{MachineCondition, MachineOut, RolloutOut};
 use shared::wire::rest::{FileOut, RepublishOut};
 use url::form_urlencoded::byte_serialize;
 
@@ -59,6 +60,15 @@ impl Client {
     /// Fails if a request fails.
     pub async fn machines(&self) -> Result<Vec<MachineOut>, ClientError> {
         self.list("/machines", "").try_collect().await
+    }
+
+    /// Returns the conditions of a ready server, including those that this release does not know.
+    pub(crate) async fn conditions(&self) -> Result<Vec<MachineCondition>, ClientError> {
+        #[derive(Deserialize)]
+        struct Ready {
+            conditions: Vec<MachineCondition>,
+        }
+        Ok(self.fetch(Method::GET, "/ready", REQUEST_TIMEOUT).await?.json::<Ready>()?.conditions)
     }
 
     /// Removes a machine from the roster.

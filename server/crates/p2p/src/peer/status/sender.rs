@@ -114,7 +114,8 @@ impl Sender {
 
     fn hello(&self, free_bytes: Option<u64>) -> Hello {
         let (cluster, incarnation) = (self.tracker.cluster.name().clone(), self.tracker.incarnation);
-        Hello { cluster, peer: self.credentials.peer(), incarnation, info: self.tracker.info(free_bytes) }
+        let info = self.tracker.info(free_bytes, self.tracker.rejections());
+        Hello { cluster, peer: self.credentials.peer(), incarnation, info }
     }
 
     async fn stream(
@@ -126,7 +127,7 @@ impl Sender {
         let mut changed = self.tracker.changed.subscribe();
         let mut cursor = self.synchronise(&mut channel, &digests).await?;
         let mut free_space = FreeSpace::new(&self.tracker);
-        let mut free_bytes = free_space.measure().await;
+        let (mut free_bytes, mut rejections) = (free_space.measure().await, self.tracker.rejections());
         let (mut rng, mut heartbeat_at) = (Rng::from_seed(self.tracker.incarnation), Instant::now());
         // A peer paused by an injected fault goes offline like a suspended process.
         while timeout(OFFLINE_AFTER, self.faults.thawed(&self.credentials.peer())).await.is_ok() {
@@ -142,9 +143,9 @@ impl Sender {
                 channel.send(Report::Heartbeat).await?;
                 let jitter = rng.duration(Duration::ZERO, 2 * HEARTBEAT_JITTER);
                 heartbeat_at = Instant::now() + HEARTBEAT.saturating_sub(HEARTBEAT_JITTER) + jitter;
-                free_bytes = free_space.measure().await;
+                (free_bytes, rejections) = (free_space.measure().await, self.tracker.rejections());
             }
-            let info = self.tracker.info(free_bytes);
+            let info = self.tracker.info(free_bytes, rejections.clone());
             if sent_info.as_ref() != Some(&info) {
                 channel.send(Report::Info(sent_info.insert(info).clone())).await?;
             }

@@ -15,8 +15,8 @@ use shared::wire::condition::Condition;
 use shared::wire::event::PeerState;
 use shared::wire::fleet::MachineCondition;
 use shared::wire::status::{
-    DigestKey, Digests, FileReport, MAX_ITEMS, MAX_NAME_BYTES, MAX_TEXT_BYTES, MachineInfo, Phase, Progress, Revision,
-    SERVER_SUFFIX,
+    DigestKey, Digests, FileReport, MAX_ITEMS, MAX_NAME_BYTES, MAX_TEXT_BYTES, MachineInfo, Phase, Progress,
+    Rejections, Revision, SERVER_SUFFIX,
 };
 use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
@@ -70,6 +70,7 @@ struct State {
     received: Option<(PeerId, Option<u16>)>,
     neighbours: BTreeMap<PeerId, SocketAddr>,
     conditions: BTreeMap<Condition, String>,
+    rejections: Option<Rejections>,
 }
 
 impl Tracker {
@@ -92,6 +93,7 @@ impl Tracker {
             free_bytes: None,
             neighbours: Vec::new(),
             conditions: Vec::new(),
+            rejections: None,
         };
         let tracker = Arc::new(Self {
             cluster: peer.cluster.clone(),
@@ -111,7 +113,12 @@ impl Tracker {
         Ok(tracker)
     }
 
-    pub(super) fn info(&self, free_bytes: Option<u64>) -> MachineInfo {
+    pub(super) fn rejections(&self) -> Option<Rejections> {
+        self.lock().rejections.clone()
+    }
+
+    /// Describes the machine. The arguments can change constantly, so senders sample them once per heartbeat.
+    pub(super) fn info(&self, free_bytes: Option<u64>, rejections: Option<Rejections>) -> MachineInfo {
         let condition = |(condition, detail): (&Condition, &String)| {
             let name = serde_json::to_value(condition).ok()?.as_str()?.to_owned();
             Some(MachineCondition { name, detail: truncated(detail, MAX_TEXT_BYTES).to_owned() })
@@ -119,7 +126,7 @@ impl Tracker {
         let state = self.lock();
         let neighbours = state.neighbours.keys().take(MAX_ITEMS).copied().collect();
         let conditions = state.conditions.iter().filter_map(condition).collect();
-        MachineInfo { free_bytes, neighbours, conditions, ..self.description.clone() }
+        MachineInfo { free_bytes, neighbours, conditions, rejections, ..self.description.clone() }
     }
 
     /// Returns the next batch of files that changed after `cursor`, and advances it.
@@ -255,6 +262,12 @@ impl Observer for Tracker {
             NodeEvent::Recorded { record } if record.version.ends_with(SERVER_SUFFIX) && !record.left => {
                 return self.add_server(record.peer, record.addr);
             }
+            NodeEvent::Unverified { sender, reason, .. } => {
+                // Do not wake the senders: a flood of updates must not become a flood of reports.
+                let mut state = self.lock();
+                return state.rejections =
+                    Some(Rejections::after(state.rejections.as_ref(), *sender, reason.to_string()));
+            }
             NodeEvent::Applied { update, .. } => self.applied(update),
             NodeEvent::NeighbourUp { peer, addr, .. } => drop(self.lock().neighbours.insert(*peer, *addr)),
             NodeEvent::NeighbourDown { peer, .. } => drop(self.lock().neighbours.remove(peer)),
@@ -297,5 +310,32 @@ impl Observer for Tracker {
             ContentEvent::Failed { update, reason } => self.modify(update, |status| status.interrupted(reason, true)),
             ContentEvent::Gone(_) | ContentEvent::Damaged { .. } | ContentEvent::Left { .. } => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use shared::gossip::close_reason::Refusal;
+    use shared::ids::Version;
+
+    use super::*;
+
+    #[test]
+    fn rejections_are_counted_without_triggering_reports() {
+        let addr = "127.0.0.1:1".parse().unwrap();
+        let at = PeerEndpoint { peer: PeerId([1; 32]), addr, bound: addr };
+        let tracker = Tracker::new("web", addr, &PeerConfig::default(), &StatusConfig::default()).unwrap();
+        let (changed, sender) = (tracker.changed.subscribe(), Some((PeerId([2; 32]), addr)));
+        for (sender, reason) in [(None, Refusal::Unsigned), (sender, Refusal::BadSignature)] {
+            tracker.observe(
+                at,
+                &NodeEvent::Unverified { sender, file: "f".parse().unwrap(), version: Version(1), reason },
+            );
+        }
+        assert_eq!(
+            tracker.rejections(),
+            Some(Rejections { count: 2, sender, reason: Refusal::BadSignature.to_string() })
+        );
+        assert!(!changed.has_changed().unwrap());
     }
 }
