@@ -514,7 +514,7 @@ async fn store_file(store: &Store) -> FileId {
 }
 
 /// Stores a file as if the broker had confirmed its event.
-async fn store_published_file(store: &Store) -> FileId {
+pub(crate) async fn store_published_file(store: &Store) -> FileId {
     let file = store_file(store).await;
     confirm_outbox(store).await;
     file

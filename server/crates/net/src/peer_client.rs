@@ -3,9 +3,12 @@
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use shared::wire::frame::{self, FrameError};
-use shared::wire::peer::{DURABLE, Hello, MAJOR, MINOR, Mismatch, PeerMessage, Purpose};
+use shared::wire::peer::{DURABLE, Feature, Hello, MAJOR, MINOR, Mismatch, PeerMessage, Purpose, SIGNATURES};
+use shared::wire::signed::{Signature, SignedUpdate};
+use shared::wire::update::FileUpdate;
 use tokio::time::timeout;
 
 use crate::connection::codec::{Codec, Decoded};
@@ -43,6 +46,8 @@ pub enum LinkError {
     Major(u16),
     #[error("the peer belongs to the cluster {0:?}")]
     Cluster(String),
+    #[error("the peer does not support signatures, which this cluster requires; upgrade it or add another --peer")]
+    NoSignatures,
 }
 
 /// A client connection that has completed the hello exchange.
@@ -54,6 +59,7 @@ pub struct Link {
     pub addr: SocketAddr,
     /// Whether the peer persists the changes it accepts.
     pub durable: bool,
+    supports_signatures: bool,
     credentials: Credentials,
     connection: Connection,
     codec: Codec,
@@ -75,6 +81,7 @@ impl Link {
             entry,
             addr: connection.remote(),
             durable: false,
+            supports_signatures: false,
             credentials: credentials.clone(),
             connection,
             codec: Codec::Unknown { original: true },
@@ -89,13 +96,46 @@ impl Link {
             listen: None,
             purpose: Purpose::Submit,
             presence: None,
-            features: Vec::new(),
+            features: vec![Feature { name: SIGNATURES.to_owned(), version: 1 }],
         };
         link.send(&PeerMessage::Hello(hello)).await?;
-        let first =
-            timeout(HELLO_TIMEOUT, link.receive()).await.map_err(|_elapsed| LinkError::Silent("send its hello"))??;
-        link.durable = check_hello(first, cluster, link.connection.member())?;
+        let first = timeout(HELLO_TIMEOUT, link.next_message())
+            .await
+            .map_err(|_elapsed| LinkError::Silent("send its hello"))??;
+        let theirs = check_hello(first, cluster, link.connection.member())?;
+        link.durable = theirs.offers(DURABLE).is_some();
+        link.supports_signatures = theirs.offers(SIGNATURES).is_some();
+        link.check_signature_support()?;
         Ok(link)
+    }
+
+    /// Submits an update, with its signature if the peer supports signatures.
+    ///
+    /// # Errors
+    /// Fails like [`Self::send`], or if the cluster requires signatures and the peer does not support them.
+    pub async fn submit(
+        &mut self,
+        request: u64,
+        update: Arc<FileUpdate>,
+        signature: Option<Signature>,
+        content_at: Option<SocketAddr>,
+    ) -> Result<(), LinkError> {
+        self.check_signature_support()?;
+        let message = match signature.filter(|_| self.supports_signatures) {
+            Some(signature) => {
+                PeerMessage::SignedSubmit { request, signed: Arc::new(SignedUpdate { update, signature }), content_at }
+            }
+            None => PeerMessage::Submit { request, update, content_at },
+        };
+        self.send(&message).await
+    }
+
+    /// Fails if the peer would lose a required signature. The requirement can begin while the link is open.
+    fn check_signature_support(&self) -> Result<(), LinkError> {
+        if !self.supports_signatures && self.credentials.requires_signatures() {
+            return Err(LinkError::NoSignatures);
+        }
+        Ok(())
     }
 
     /// Sends one message.
@@ -111,8 +151,14 @@ impl Link {
     /// Receives the next message. Cancel safe.
     ///
     /// # Errors
-    /// Fails if the connection closes or the peer sends invalid data.
+    /// Fails if the connection closes, the peer sends invalid data, or it lacks signature support that is now required.
     pub async fn receive(&mut self) -> Result<PeerMessage, LinkError> {
+        let message = self.next_message().await?;
+        self.check_signature_support()?;
+        Ok(message)
+    }
+
+    async fn next_message(&mut self) -> Result<PeerMessage, LinkError> {
         loop {
             match self.pending.pop_front() {
                 Some(PeerMessage::Revocations(list)) if self.credentials.tls_context().is_some() => {
@@ -143,14 +189,14 @@ impl Link {
     }
 }
 
-/// Validates the peer's hello and returns whether the peer persists changes.
-fn check_hello(first: PeerMessage, cluster: &str, member: Option<Member>) -> Result<bool, LinkError> {
+/// Validates and returns the peer's hello.
+fn check_hello(first: PeerMessage, cluster: &str, member: Option<Member>) -> Result<Hello, LinkError> {
     match first {
         PeerMessage::Hello(hello) if member.is_some_and(|member| member.disagrees_with(&hello).is_some()) => {
             Err(LinkError::Another)
         }
         PeerMessage::Hello(hello) => match hello.check(cluster) {
-            Ok(()) => Ok(hello.offers(DURABLE).is_some()),
+            Ok(()) => Ok(hello),
             Err(Mismatch::Major(theirs)) => Err(LinkError::Major(theirs)),
             Err(Mismatch::Cluster(theirs)) => Err(LinkError::Cluster(theirs)),
         },

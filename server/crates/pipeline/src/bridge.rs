@@ -4,6 +4,8 @@
 //! If the peer is slow, the change is hedged to a second peer and the first response wins. If the peer is down, the
 //! bridge holds its deliveries and tries the next one. Malformed messages are dead-lettered immediately.
 //!
+//! The bridge passes signatures on unchanged. The entry peer verifies them.
+//!
 //! ```text
 //! bridge -> peer   Hello{listen: None}, Submit{1}, Submit{2}, Submit{3}, Pong
 //! peer -> bridge   Hello, Accepted{1}, Refused{2}, Deferred{3}, Ping, Goodbye
@@ -27,7 +29,6 @@ use shared::rng::Rng;
 use shared::wire::condition::Condition;
 use shared::wire::event::{Event, PartState};
 use shared::wire::peer::{Fingerprint, Partner, PeerMessage};
-use shared::wire::queue::FileEvent;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -35,9 +36,10 @@ use tracing::{debug, info, warn};
 use uuid::Uuid;
 
 use crate::bridge::links::{HEDGE_DELAY, LinkEvent, LinkId, Links};
-use crate::bridge::pending::{Forwarded, Pending};
+use crate::bridge::pending::{Forwarded, MessageKey, Pending};
 use crate::bridge::subscription::{Subscription, SubscriptionEvent};
 use crate::broker::{Broker, BrokerError, Delivery, PREFETCH};
+use crate::message_body;
 
 mod links;
 mod pending;
@@ -168,18 +170,19 @@ impl<B: Broker> Bridge<B> {
 
     async fn on_delivery(&mut self, delivery: Delivery) {
         let Delivery { id, body, tag, redelivered: _ } = delivery;
-        if self.forwarded.contains(id) {
+        let key = MessageKey::new(id, &body);
+        if self.forwarded.contains(key) {
             return self.ack(vec![tag]).await;
         }
-        if let Some(pending) = self.pending.values_mut().find(|pending| pending.message == id) {
+        if let Some(pending) = self.pending.values_mut().find(|pending| pending.message == key) {
             return pending.tags.push(tag);
         }
-        match FileEvent::read(&body).map(|event| (event.to_update(), event.content_at)) {
-            Ok((Some(update), content_at)) => {
+        match message_body::decode(&body).map(|(event, signature)| (event.to_update(), signature, event.content_at)) {
+            Ok((Some(update), signature, content_at)) => {
                 self.last_request += 1;
-                self.pending.insert(self.last_request, Pending::new(id, tag, update.into(), content_at));
+                self.pending.insert(self.last_request, Pending::new(key, tag, update.into(), signature, content_at));
             }
-            Ok((None, _)) => {
+            Ok((None, ..)) => {
                 debug!(message.id = %id, "message has no file update to forward");
                 self.ack(vec![tag]).await;
             }
@@ -204,8 +207,7 @@ impl<B: Broker> Bridge<B> {
         let Some(link) = self.links.get(id) else { return };
         let Some(pending) = self.pending.get_mut(&request) else { return };
         pending.submitted(id, Instant::now());
-        let (update, content_at) = (pending.update.clone(), pending.content_at);
-        match link.send(&PeerMessage::Submit { request, update, content_at }).await {
+        match link.submit(request, pending.update.clone(), pending.signature.clone(), pending.content_at).await {
             Ok(()) => {}
             // The message cannot be encoded, so another link would not help.
             Err(LinkError::Frame(error)) => self.give_up(request, explain(&error)).await,
@@ -353,7 +355,7 @@ impl<B: Broker> Bridge<B> {
     async fn give_up(&mut self, request: u64, reason: String) {
         let Some(Pending { message, tags, .. }) = self.pending.remove(&request) else { return };
         self.clear_deferrals_if_done();
-        self.dead_letter(message, tags, reason).await;
+        self.dead_letter(message.id, tags, reason).await;
     }
 
     async fn dead_letter(&mut self, message: Uuid, mut tags: Vec<u64>, reason: String) {

@@ -2,6 +2,7 @@
 
 pub mod bridge;
 pub mod broker;
+mod message_body;
 pub mod outbox_depth;
 pub mod queue_monitor;
 pub mod relay;

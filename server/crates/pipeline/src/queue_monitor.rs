@@ -11,6 +11,7 @@ use futures_util::FutureExt as _;
 use grapevine_base::error_chain::explain;
 use grapevine_base::events::Hub;
 use grapevine_base::log_throttle::LogThrottle;
+use grapevine_net::pki::Cluster;
 use grapevine_storage::store::Store;
 use shared::wire::condition::Condition;
 use shared::wire::event::Event;
@@ -71,13 +72,14 @@ pub struct QueueMonitorDeps {
 
 /// Monitors the broker until `token` is cancelled, for a process without an origin peer.
 pub async fn run(deps: QueueMonitorDeps, config: QueueMonitorConfig, token: CancellationToken) {
-    run_with_origin(deps, || ready(Some(Vec::new())), config, token).await;
+    run_with_origin(deps, Cluster::default(), || ready(Some(Vec::new())), config, token).await;
 }
 
-/// Monitors the broker until `token` is cancelled. `origin` fetches the origin peer's catalogue, which shows the changes
-/// that have reached the overlay, or `None` if the peer does not respond.
+/// Monitors the broker until `token` is cancelled. `origin` fetches the origin peer's trusted catalogue, which shows the
+/// changes that have reached the overlay, or `None` if the peer does not respond.
 pub async fn run_with_origin<F>(
     deps: QueueMonitorDeps,
+    cluster: Cluster,
     origin: impl Fn() -> F + Send + Sync + 'static,
     config: QueueMonitorConfig,
     token: CancellationToken,
@@ -87,7 +89,8 @@ pub async fn run_with_origin<F>(
     let QueueMonitorDeps { broker, store, hub, depths, alone_from } = deps;
     let alarms = watch_alarms(broker.alarm(), hub.clone());
     let detector = LossDetector::new(config.taken_after, config.vanished_after);
-    let republisher = Republisher::new(store.clone(), hub.clone(), Box::new(move || origin().boxed()), detector);
+    let republisher =
+        Republisher::new(store.clone(), hub.clone(), cluster, Box::new(move || origin().boxed()), detector);
     let monitor = QueueMonitor {
         broker,
         store,

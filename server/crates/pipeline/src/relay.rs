@@ -2,6 +2,7 @@
 //! its consumer has taken responsibility for it. During a broker outage, rows stay on disk.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -9,11 +10,13 @@ use grapevine_base::deadline::at;
 use grapevine_base::error_chain::explain;
 use grapevine_base::events::Hub;
 use grapevine_base::log_throttle::LogThrottle;
+use grapevine_net::pki::Cluster;
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::{OutboxRow, Store};
 use shared::rng::Rng;
 use shared::wire::event::{Event, PartState};
 use shared::wire::queue::ChangeKind;
+use shared::wire::signed::Signature;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
@@ -21,14 +24,28 @@ use tracing::{info, warn};
 use uuid::Uuid;
 
 use crate::broker::{Broker, BrokerError, Message, Outcome, Publisher, RECONNECT_BACKOFF, WINDOW};
+use crate::message_body;
 
 /// Interval for polling the outbox in the absence of change notifications.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Publishes outbox rows until `token` is cancelled.
+/// Publishes outbox rows, unsigned, until `token` is cancelled.
 ///
 /// `content_at` holds the address of the peer that serves this server's uploads, while that peer is reachable.
 pub async fn run<B: Broker>(
+    store: Store,
+    broker: B,
+    hub: Hub,
+    content_at: watch::Receiver<Option<SocketAddr>>,
+    token: CancellationToken,
+) {
+    run_in_cluster(Cluster::default(), store, broker, hub, content_at, token).await;
+}
+
+/// Like [`run`], but an `api` member of `cluster` signs each update. It signs when it publishes, so that a row that
+/// waited through a CA key rotation is still valid.
+pub async fn run_in_cluster<B: Broker>(
+    cluster: Cluster,
     store: Store,
     broker: B,
     hub: Hub,
@@ -43,6 +60,7 @@ pub async fn run<B: Broker>(
     let rng = Rng::from_seed(u64::from_le_bytes(seed));
     let relay = Relay {
         broker_name: broker.place(),
+        cluster,
         store,
         hub,
         changes,
@@ -64,10 +82,13 @@ enum RelayError {
     Broker(#[from] BrokerError),
     #[error("failed to access the outbox")]
     Store(#[from] StoreError),
+    #[error("failed to sign an update with this machine's key")]
+    Sign(#[source] io::Error),
 }
 
 struct Relay {
     broker_name: String,
+    cluster: Cluster,
     store: Store,
     hub: Hub,
     changes: watch::Receiver<u64>,
@@ -145,7 +166,8 @@ impl Relay {
                 continue;
             }
             row.event.content_at = row.event.manifest.and(*self.content_at.borrow());
-            match message(&row) {
+            let signature = row.event.to_update().map_or(Ok(None), |update| self.cluster.sign_update(&update));
+            match message(&row, signature.map_err(RelayError::Sign)?.as_ref()) {
                 Ok(message) => {
                     messages.push(message);
                     self.in_flight.insert(row.message_id, InFlight { row, reported: false });
@@ -238,8 +260,8 @@ impl Relay {
     }
 }
 
-fn message(row: &OutboxRow) -> Result<Message, serde_json::Error> {
-    let body = serde_json::to_vec(&row.event)?;
+fn message(row: &OutboxRow, signature: Option<&Signature>) -> Result<Message, serde_json::Error> {
+    let body = message_body::encode(&row.event, signature)?;
     Ok(Message { id: row.message_id, routing_key: row.event.event.routing_key().to_owned(), body })
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shared::rng::Rng;
+use shared::wire::signed::Signature;
 use shared::wire::update::FileUpdate;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -23,12 +24,26 @@ const CONGESTED_DEFERRAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of forwarded message IDs kept for deduplication: 256 times the relay's in-flight limit.
 const DEDUP_CAPACITY: usize = 65_536;
 
+/// Identifies duplicates of a message. It covers the body, so that an altered copy cannot displace the original.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct MessageKey {
+    pub(super) id: Uuid,
+    body: blake3::Hash,
+}
+
+impl MessageKey {
+    pub(super) fn new(id: Uuid, body: &[u8]) -> Self {
+        Self { id, body: blake3::hash(body) }
+    }
+}
+
 /// A change waiting to be accepted by an entry peer.
 pub(super) struct Pending {
-    pub(super) message: Uuid,
+    pub(super) message: MessageKey,
     /// Delivery tags: several if the message was duplicated, none if the subscription was lost.
     pub(super) tags: Vec<u64>,
     pub(super) update: Arc<FileUpdate>,
+    pub(super) signature: Option<Signature>,
     /// Address of the origin peer, if the event included one.
     pub(super) content_at: Option<SocketAddr>,
     /// Links with an outstanding submission, and when each was sent.
@@ -47,8 +62,23 @@ struct Deferred {
 }
 
 impl Pending {
-    pub(super) fn new(message: Uuid, tag: u64, update: Arc<FileUpdate>, content_at: Option<SocketAddr>) -> Self {
-        Self { message, tags: vec![tag], update, content_at, submitted: Vec::new(), hedged: false, deferred: None }
+    pub(super) fn new(
+        message: MessageKey,
+        tag: u64,
+        update: Arc<FileUpdate>,
+        signature: Option<Signature>,
+        content_at: Option<SocketAddr>,
+    ) -> Self {
+        Self {
+            message,
+            tags: vec![tag],
+            update,
+            signature,
+            content_at,
+            submitted: Vec::new(),
+            hedged: false,
+            deferred: None,
+        }
     }
 
     /// Returns the links on which to submit the change now. `links` is in order of preference.
@@ -135,17 +165,17 @@ impl Pending {
 /// IDs of the last [`DEDUP_CAPACITY`] forwarded messages.
 #[derive(Default)]
 pub(super) struct Forwarded {
-    order: VecDeque<Uuid>,
-    ids: HashSet<Uuid>,
+    order: VecDeque<MessageKey>,
+    ids: HashSet<MessageKey>,
 }
 
 impl Forwarded {
-    pub(super) fn contains(&self, id: Uuid) -> bool {
+    pub(super) fn contains(&self, id: MessageKey) -> bool {
         self.ids.contains(&id)
     }
 
     /// Records a forwarded message, evicting the oldest ID when full.
-    pub(super) fn insert(&mut self, id: Uuid) {
+    pub(super) fn insert(&mut self, id: MessageKey) {
         if !self.ids.insert(id) {
             return;
         }
@@ -167,7 +197,7 @@ mod tests {
 
     fn pending() -> Pending {
         let update = FileUpdate::injected("f".parse().unwrap(), Version::FIRST, Stamp(1), PeerId([1; 32]));
-        Pending::new(Uuid::from_u128(1), 1, Arc::new(update), None)
+        Pending::new(MessageKey::new(Uuid::from_u128(1), b""), 1, Arc::new(update), None, None)
     }
 
     #[test]
@@ -229,7 +259,7 @@ mod tests {
     #[test]
     fn oldest_forwarded_id_is_evicted_first() {
         let mut forwarded = Forwarded::default();
-        let id = |number: usize| Uuid::from_u128(number.try_into().unwrap());
+        let id = |number: usize| MessageKey::new(Uuid::from_u128(number.try_into().unwrap()), b"");
         (0..=DEDUP_CAPACITY).for_each(|number| forwarded.insert(id(number)));
         assert!(!forwarded.contains(id(0)));
         assert!(forwarded.contains(id(1)) && forwarded.contains(id(DEDUP_CAPACITY)));

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use grapevine_base::clock::now_ms;
 use grapevine_base::events::Hub;
+use grapevine_net::pki::Cluster;
 use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
 use shared::hybrid_clock::Stamp;
@@ -26,12 +27,13 @@ const MAX_TRACKED: usize = 50_000;
 /// Interval between full scans. They find changes that were stamped before the cursor because the clock was set back.
 const RESCAN_INTERVAL: Duration = Duration::from_hours(1);
 
-/// Fetches the origin peer's catalogue, or `None` if the peer does not respond.
+/// Fetches the origin peer's trusted catalogue, or `None` if the peer does not respond.
 pub(super) type OriginCatalogue = Box<dyn Fn() -> BoxFuture<'static, Option<Vec<Arc<FileUpdate>>>> + Send + Sync>;
 
 pub(super) struct Republisher {
     store: Store,
     hub: Hub,
+    cluster: Cluster,
     origin: OriginCatalogue,
     detector: LossDetector,
     /// The last change read. Each run starts at the beginning, to find changes lost while the server was down.
@@ -43,10 +45,17 @@ pub(super) struct Republisher {
 }
 
 impl Republisher {
-    pub(super) fn new(store: Store, hub: Hub, origin: OriginCatalogue, detector: LossDetector) -> Self {
+    pub(super) fn new(
+        store: Store,
+        hub: Hub,
+        cluster: Cluster,
+        origin: OriginCatalogue,
+        detector: LossDetector,
+    ) -> Self {
         Self {
             store,
             hub,
+            cluster,
             origin,
             detector,
             cursor: None,
@@ -72,12 +81,15 @@ impl Republisher {
         }
         let is_observable = self.hub.read(can_observe_delivery);
         self.track_new_changes(is_observable).await?;
-        self.hub.read(|overview| {
-            self.detector.forget_if(|file, version, stamp| {
-                let is_from_this_run = stamp.wall_ms() >= self.started_ms;
-                overview.files.get(file).is_some_and(|view| is_delivered(view, version, is_from_this_run))
+        // The hub cannot tell a signed copy from an unsigned or stale one.
+        if !self.cluster.requires_signatures() {
+            self.hub.read(|overview| {
+                self.detector.forget_if(|file, version, stamp| {
+                    let is_from_this_run = stamp.wall_ms() >= self.started_ms;
+                    overview.files.get(file).is_some_and(|view| is_delivered(view, version, is_from_this_run))
+                });
             });
-        });
+        }
         if self.detector.tracked() == 0 {
             return Ok(());
         }
@@ -125,10 +137,10 @@ fn can_observe_delivery(overview: &Overview) -> bool {
 }
 
 /// Returns whether the event hub shows that a version reached a peer. The hub omits the origin peer and older files.
-/// It also omits stamps, so its holders prove nothing about an earlier run's change, which may have been restamped.
+/// It also omits stamps, and an earlier run's change may have been restamped, so it counts only if its arrival was seen.
 fn is_delivered(view: &FileView, version: Version, is_from_this_run: bool) -> bool {
     (view.version >= version && view.forwarded_ms.is_some())
-        || (is_from_this_run && view.holders.values().any(|holding| holding.version >= version))
+        || view.holders.values().any(|held| held.version >= version && (is_from_this_run || held.since_ms.is_some()))
 }
 
 #[cfg(test)]
