@@ -187,7 +187,8 @@ async fn peer_rejoins_and_exports_only_new_changes() {
     let readiness: Value = api.get("admin", "/ready").await.json().await.unwrap();
     // A low limit on open files depends on the test machine, not on the data.
     let conditions = readiness["conditions"].as_array().unwrap();
-    assert!(conditions.iter().all(|condition| condition["name"] == "few_open_files"), "{readiness}");
+    let names = conditions.iter().map(|condition| &condition["name"]).filter(|name| *name != "few_open_files");
+    assert_eq!(names.collect::<Vec<_>>(), ["signatures_optional"], "{readiness}");
 
     assert!(peer.terminate().success());
     deployment.run(&format!("cluster renew {contact} --data-dir peer"));

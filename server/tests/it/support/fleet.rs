@@ -38,12 +38,19 @@ impl Fleet {
         Self::start(dir, true, local_peers, flags)
     }
 
+    /// Like [`Self::cluster`], but the cluster does not require signatures.
+    pub(crate) fn cluster_allowing_unsigned(local_peers: u32, flags: &[&str]) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        cluster_command(dir.path(), &["init", "--allow-unsigned"]);
+        Self::start(dir, true, local_peers, flags)
+    }
+
     /// Enrols and starts another server in this cluster, without local peers.
     pub(crate) fn second_server(&self) -> Self {
         Self::start(self.enrol(&["--role", "api"]), true, 0, &[])
     }
 
-    fn start(dir: TempDir, is_cluster: bool, local_peers: u32, flags: &[&str]) -> Self {
+    pub(crate) fn start(dir: TempDir, is_cluster: bool, local_peers: u32, flags: &[&str]) -> Self {
         let [api, port, ..] = free_ports::<7>();
         let args = format!("serve --machine-name server --port {api} --peer-port {port} --peers {local_peers}");
         let args: Vec<&str> = args.split(' ').chain(flags.iter().copied()).collect();
@@ -65,13 +72,15 @@ impl Fleet {
         dir
     }
 
-    /// Starts a peer with a new data directory, enrolled if the server is in a cluster.
+    /// Creates a peer's data directory, enrolled if the server is in a cluster.
+    pub(crate) fn peer_dir(&self) -> TempDir {
+        if self.is_cluster { self.enrol(&[]) } else { tempfile::tempdir().unwrap() }
+    }
+
+    /// Starts a peer in a new [`Self::peer_dir`].
     pub(crate) fn peer(&self, name: &str, flags: &[&str]) -> Node {
-        if self.is_cluster {
-            Node::peer(self.enrol(&[]), name, flags)
-        } else {
-            Node::peer(tempfile::tempdir().unwrap(), name, &[&["--peer", &self.server.addr], flags].concat())
-        }
+        let contact: &[&str] = if self.is_cluster { &[] } else { &["--peer", &self.server.addr] };
+        Node::peer(self.peer_dir(), name, &[contact, flags].concat())
     }
 
     /// Starts peers named `web-01`, `web-02` and so on, and waits until they are online.
