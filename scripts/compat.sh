@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Runs release 0.1.0 and the working tree in one overlay on loopback, first unauthenticated and then as a cluster.
+# Then upgrades a 0.1.0 cluster one machine at a time and requires signatures.
 # Needs curl, jq and RabbitMQ; starts a private RabbitMQ node.
 #
 #   GRAPEVINE_COMPAT_BINARY      use this 0.1.0 binary instead of building the release
@@ -36,6 +37,7 @@ build_release() {
 
 # start NAME COMMAND...: runs a command in its own process group, with its output in NAME.log.
 start() {
+    if [ -e "$1.log" ]; then mv --backup=numbered "$1.log" "$1.log.earlier"; fi
     setsid "${@:2}" </dev/null >"$1.log" 2>&1 &
     PIDS[$1]=$!
 }
@@ -105,8 +107,27 @@ enrol() {
     "$1" cluster join "$invitation" --data-dir "$2" >>cluster.log
 }
 
-# start_peer BINARY NAME CONTACT
-start_peer() { start "$2" "$1" peer --port 0 --peer "$3" --data-dir "$2" --export "$2-export"; }
+# begin NAME: gives a scenario its own directory and queue.
+begin() {
+    mkdir -p "$WORK/$1/bridge"
+    cd "$WORK/$1"
+    BROKER=(--amqp-url "$AMQP_URL" --queue "compat.$1")
+    ENTRY=127.0.0.1:0
+}
+
+# start_server BINARY: a restarted server keeps its peer address.
+start_server() {
+    SERVER=$1
+    start server "$SERVER" serve --port 0 --peer-port "${ENTRY#*:}" --peers 1 --data-dir server --no-bridge "${BROKER[@]}"
+    eventually logged server 'Grapevine is ready'
+    URL=$(grep -m1 -oP 'Grapevine is ready: open \Khttp://[0-9.:]+' server.log)
+    ENTRY=$(address server)
+}
+
+start_bridge() { start bridge "$1" bridge --peer "$ENTRY" --data-dir bridge "${BROKER[@]}"; }
+
+# start_peer BINARY NAME CONTACT [FLAG...]
+start_peer() { start "$2" "$1" peer --port 0 --peer "$3" --data-dir "$2" --export "$2-export" "${@:4}"; }
 exported() { eventually cmp -s "$2" "$1-export/alice/$2"; }
 
 # responds PATH FILTER: checks a response with a jq filter.
@@ -140,22 +161,18 @@ check_legacy() {
 
 # scenario open|cluster NAME SERVER OTHER: the server runs one binary; its bridge, clients and first peer run the other.
 scenario() {
-    local mode=$1 name=$1-$2 other=$4 id deleted
-    local broker=(--amqp-url "$AMQP_URL" --queue "compat.$name")
-    SERVER=$3
+    local mode=$1 other=$4 id deleted init=(cluster init compat --data-dir server)
     say "$mode overlay, $2 server"
-    mkdir -p "$WORK/$name/bridge"
-    cd "$WORK/$name"
-    if [ "$mode" = cluster ]; then "$SERVER" cluster init compat --data-dir server >cluster.log; fi
-    start server "$SERVER" serve --port 0 --peer-port 0 --peers 1 --data-dir server --no-bridge "${broker[@]}"
-    eventually logged server 'Grapevine is ready'
-    URL=$(grep -m1 -oP 'Grapevine is ready: open \Khttp://[0-9.:]+' server.log)
-    ENTRY=$(address server)
+    begin "$mode-$2"
+    # A 0.1.0 bridge does not forward signatures.
+    if [ "$2" = new ]; then init+=(--allow-unsigned); fi
+    if [ "$mode" = cluster ]; then "$3" "${init[@]}" >cluster.log; fi
+    start_server "$3"
     if [ "$mode" = cluster ]; then
         enrol "$other" bridge bridge
         enrol "$other" first peer
     fi
-    start bridge "$other" bridge --peer "$ENTRY" --data-dir bridge "${broker[@]}"
+    start_bridge "$other"
     # Without --json, watch decodes every frame and logs a warning if it cannot.
     start watch "$other" watch "$URL" --log-format json
     eventually test -s watch.log
@@ -195,6 +212,109 @@ scenario() {
     stop second third
 }
 
+# deliver FILE PEER...: uploads the first or next version of FILE and waits until the peers have exported it.
+deliver() {
+    local peer
+    echo "another line of $1" >>"$1"
+    if [ -e "$1.id" ]; then
+        api "/files/$(<"$1.id")" -X PUT -H 'If-Match: *' -F "uploaded=@$1" >/dev/null
+    else
+        api /files -F "uploaded=@$1" | jq -er .id >"$1.id"
+    fi
+    for peer in "${@:2}"; do exported "$peer" "$1"; done
+}
+
+# Upgrades every machine of a 0.1.0 cluster except the peer "second".
+rolling_upgrade() {
+    local peer
+    say "rolling upgrade of a 0.1.0 cluster"
+    begin upgrade
+    "$OLD" cluster init compat --data-dir server >cluster.log
+    start_server "$OLD"
+    enrol "$OLD" bridge bridge
+    start_bridge "$OLD"
+    for peer in first second; do
+        enrol "$OLD" "$peer" peer
+        start_peer "$OLD" "$peer" "$ENTRY"
+    done
+    deliver unchanged.conf first second
+    deliver app.conf first second
+
+    stop first
+    start_peer "$NEW" first "$ENTRY"
+    deliver app.conf first second
+    stop server
+    start_server "$NEW"
+    deliver app.conf first second
+    stop bridge
+    start_bridge "$NEW"
+    deliver app.conf first second
+}
+
+# Continues rolling_upgrade: turns enforcement on while "second" still runs 0.1.0.
+require_signatures() {
+    local require=("$NEW" cluster require-signatures --data-dir server) old_id before high=4294967296
+    local optional='any(.conditions[]; .name == "signatures_optional")'
+    say "requiring signatures with a 0.1.0 peer"
+    old_id=$("$OLD" cluster status --json --data-dir second | jq -er '.machine[:8]')
+    before=$(stat -c '%i %y' {first,second}-export/alice/unchanged.conf)
+    eventually responds /ready "$optional"
+    eventually responds /machines 'any(.legacy)'
+    eventually lists_as_too_old "$old_id" "${require[@]}"
+    "${require[@]}" --force >>cluster.log
+    eventually responds /ready "$optional | not"
+    eventually logged first 'now requires signed updates'
+    deliver app.conf first second
+
+    # A newcomer accepts only signed updates, so the server must have signed the files that 0.1.0 published.
+    enrol "$NEW" third peer
+    start_peer "$NEW" third "$ENTRY"
+    exported third unchanged.conf
+
+    # The old peer can freeze only its own copy, and only until it is upgraded.
+    stop second
+    start_peer "$OLD" second "$(address first)" --inject "$(<app.conf.id):$high"
+    eventually logged second "v$high"
+    deliver marker first second third
+    deliver app.conf first third
+    stop second
+    start_peer "$NEW" second "$ENTRY"
+    exported second app.conf
+    if grep "applied.*v$high" {server,first,third}.log; then die "an injected version spread"; fi
+    [ "$(stat -c '%i %y' {first,second}-export/alice/unchanged.conf)" = "$before" ] ||
+        die "an unchanged file was exported again"
+    stop first second third bridge server
+}
+
+# lists_as_too_old ID COMMAND...
+lists_as_too_old() {
+    if "${@:2}" >require.log 2>&1; then die "require-signatures ignored a 0.1.0 peer"; fi
+    grep -q "^$1.*too old" require.log
+}
+
+join_enforcing_cluster() {
+    say "0.1.0 peer and bridge in a new cluster that requires signatures"
+    begin enforcing
+    "$NEW" cluster init compat --data-dir server >cluster.log
+    start_server "$NEW"
+    enrol "$OLD" bridge bridge
+    start_bridge "$OLD"
+    # The update waits in the queue until the bridge is upgraded.
+    deliver app.conf
+    eventually logged bridge 'upgrade the bridge'
+    stop bridge
+    start_bridge "$NEW"
+    eventually logged bridge "[Bridge] forwarded event: $(<app.conf.id) -> v1"
+
+    enrol "$OLD" first peer
+    start_peer "$OLD" first "$ENTRY"
+    exported first app.conf
+    deliver app.conf first
+    api "/files/$(<app.conf.id)" -X DELETE -H 'If-Match: *'
+    eventually test ! -e first-export/alice/app.conf
+    stop first bridge server
+}
+
 for tool in curl jq epmd "$RABBITMQ"; do
     have "$tool" || die "$tool is missing; run 'apt-get install curl jq rabbitmq-server'"
 done
@@ -217,4 +337,7 @@ for mode in open cluster; do
     scenario "$mode" new "$NEW" "$OLD"
     scenario "$mode" old "$OLD" "$NEW"
 done
+rolling_upgrade
+require_signatures
+join_enforcing_cluster
 say "$("$NEW" --version) interoperates with release 0.1.0"
