@@ -20,6 +20,12 @@ impl Trust {
         Self(Some(verifier))
     }
 
+    /// Returns whether an update from `publisher` may take effect now.
+    pub fn accepts(&self, publisher: &Publisher) -> bool {
+        let Some(verifier) = &self.0 else { return true };
+        publisher.as_deref().is_some_and(|certificate| verifier.check_publisher(certificate).is_ok())
+    }
+
     /// Ranks a trusted publisher above a formerly trusted one, and both above none.
     pub fn compare(&self, left: &Publisher, right: &Publisher) -> Ordering {
         let Some(verifier) = self.0.as_ref().filter(|_| left != right) else { return Ordering::Equal };

@@ -88,7 +88,7 @@ impl Desired {
             Some(known) => update.rank().cmp(&known.rank()),
             None => Some(update.version).cmp(&entry.exported),
         });
-        if order.is_ge() {
+        if order.is_ge() && self.trust.accepts(&publisher) {
             entry.publisher = publisher;
         } else if !is_repeat {
             return;
@@ -108,8 +108,9 @@ impl Desired {
         }
     }
 
+    /// Returns `None` if the file must stay as it is, because no trusted version is known.
     pub(super) fn goal(&self, file: &FileId) -> Option<Goal> {
-        let entry = self.files.get(file)?;
+        let entry = self.files.get(file).filter(|entry| self.trust.accepts(&entry.publisher))?;
         let update = entry.update.clone()?;
         let target = match self.path(file) {
             _ if update.deleted => Target::Deleted,

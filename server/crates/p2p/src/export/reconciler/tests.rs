@@ -262,7 +262,9 @@ impl Verifier for Trusts {
 async fn only_a_more_trusted_publisher_lowers_the_version() {
     // The trusted publisher; the update's publisher, version and content; the resulting export and hook runs.
     let steps = [
-        ("forged", 1, None, 9, Some("four"), "a=four", 1),
+        ("unsigned", 1, None, 10, Some("two"), "a=four", 0),
+        ("unsigned deletion", 1, None, 11, None, "a=four", 0),
+        ("untrusted", 1, Some(7), 12, Some("two"), "a=four", 0),
         ("signed", 1, Some(1), 3, Some("three"), "a=three", 1),
         ("lagging peer, forged", 1, None, 9, Some("four"), "a=three", 0),
         ("lagging peer, signed", 1, Some(1), 2, Some("two"), "a=three", 0),
@@ -278,6 +280,8 @@ async fn only_a_more_trusted_publisher_lowers_the_version() {
     ];
     for restarts in [false, true] {
         let mut machine = Machine::new().await;
+        machine.put("f", 9, "a", "four").await;
+        machine.hook_runs = 0;
         for (step, trusted, publisher, version, content, exported, hook_runs) in steps {
             if restarts {
                 machine = Machine::open(machine.stop().await).await;
@@ -293,6 +297,21 @@ async fn only_a_more_trusted_publisher_lowers_the_version() {
             assert_eq!(std::mem::take(&mut machine.hook_runs), hook_runs, "{step}, restarts: {restarts}");
         }
     }
+}
+
+#[tokio::test]
+async fn download_from_a_revoked_publisher_is_not_exported_until_signed_again() {
+    let mut machine = Machine::new().await;
+    let (exporter, update) = (Arc::clone(&machine.reconciler.exporter), update("f", 1, "a", Some("one")));
+    exporter.desired().trust = Trust::new(Arc::new(Trusts(1)));
+    exporter.desired().merge(&update, Some([1].into()), None);
+    exporter.desired().trust = Trust::new(Arc::new(Trusts(2)));
+    machine.receive(&update, true);
+    machine.settle().await;
+    assert_eq!((machine.files().len(), machine.hook_runs), (0, 0));
+    exporter.desired().merge(&update, Some([2].into()), None);
+    machine.settle().await;
+    assert_eq!((machine.files().len(), machine.hook_runs), (1, 1));
 }
 
 #[tokio::test]
