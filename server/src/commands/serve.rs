@@ -17,8 +17,8 @@ use grapevine_fleet::{Fleet, FleetConfig};
 use grapevine_lab::concurrency::Lab;
 use grapevine_net::pki::{Cluster, host_name};
 use grapevine_net::tls::{ServerCertificate, self_signed};
-use grapevine_p2p::repair;
 use grapevine_p2p::supervisor::{LocalBlobConfig, Supervisor, SupervisorConfig};
+use grapevine_p2p::{repair, resigning};
 use grapevine_pipeline::bridge::{self, BridgeConfig};
 use grapevine_pipeline::broker::Broker;
 use grapevine_pipeline::broker::amqp::Amqp;
@@ -83,7 +83,7 @@ pub(super) async fn run(
         ShutdownSequence { bridge: None, supervisor, tasks, store }.run().await;
         return Ok(());
     };
-    reconcile_with_peers(&store, &supervisor).await?;
+    reconcile_with_peers(&store, &supervisor).await;
     let bridge_tasks = tasks.child();
     let alone_from = watch::Sender::new(None);
     let parts = PipelineParts {
@@ -142,12 +142,11 @@ fn check_listeners(flags: &Serve, cluster: &Cluster, requires_auth: bool) -> any
 
 /// Republishes updates that peers have lost and reports versions missing from the catalogue. Runs before the API
 /// starts, so that clients cannot modify a file for which peers have a newer version.
-async fn reconcile_with_peers(store: &Store, supervisor: &Supervisor) -> anyhow::Result<()> {
+async fn reconcile_with_peers(store: &Store, supervisor: &Supervisor) {
     store.tell_forgetful_peers().await;
-    if let Some(known) = supervisor.known().await? {
+    if let Some(known) = resigning::authentic_entries(supervisor).await {
         store.compare(&known).await;
     }
-    Ok(())
 }
 
 fn log_ready(scheme: &'static str, bound: SocketAddr, requires_auth: bool) {
@@ -305,13 +304,14 @@ impl PipelineParts<'_> {
         let (supervisor, token) = (self.supervisor.clone(), self.tasks.token().clone());
         let origin = move || {
             let supervisor = supervisor.clone();
-            async move { supervisor.known().await.ok().flatten() }
+            async move { supervisor.trusted().await }
         };
-        self.tasks.spawn(queue_monitor::run_with_origin(parts, origin, QueueMonitorConfig::default(), token));
+        let cluster = self.supervisor.cluster().clone();
+        self.tasks.spawn(queue_monitor::run_with_origin(parts, cluster, origin, QueueMonitorConfig::default(), token));
         depths
     }
 
-    /// Starts the relay, outbox depth monitor, scrub, repair and bridge. Returns the bridge task unless it is disabled.
+    /// Starts the relay, outbox depth monitor, scrub, repair, re-signing and bridge. Returns the bridge task, if any.
     fn start<B: Broker>(&self, flags: &Serve, broker: B) -> anyhow::Result<Option<JoinHandle<()>>> {
         let (token, cluster) = (self.tasks.token(), self.supervisor.cluster().clone());
         let bridge = if flags.no_bridge {
@@ -328,11 +328,13 @@ impl PipelineParts<'_> {
             )))
         };
         let content_at = self.supervisor.content_at();
-        self.tasks.spawn(relay::run(self.store.clone(), broker, self.hub.clone(), content_at, token.clone()));
+        let (store, hub) = (self.store.clone(), self.hub.clone());
+        self.tasks.spawn(relay::run_in_cluster(cluster.clone(), store, broker, hub, content_at, token.clone()));
         self.tasks.spawn(outbox_depth::run(self.store.clone(), self.hub.clone(), token.clone()));
         let (blobs, store) = (self.supervisor.shared_blobs(), self.store.clone());
         start_scrub(&flags.contents, &flags.data_dir, blobs, Some(store), self.tasks);
         self.tasks.spawn(repair::run(self.store.clone(), self.hub.clone(), cluster, token.clone()));
+        self.tasks.spawn(resigning::run(self.store.clone(), self.supervisor.clone(), token.clone()));
         Ok(bridge)
     }
 }

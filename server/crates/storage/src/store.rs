@@ -19,6 +19,7 @@ pub mod outbox;
 pub mod precondition;
 mod recovery;
 pub mod schema;
+mod signing;
 pub mod startup;
 pub mod status;
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
+use grapevine_p2p::resigning::authentic_entries;
 use serde::Deserialize;
 use shared::wire::rest::RecoverOut;
 use utoipa::IntoParams;
@@ -47,7 +48,7 @@ pub(crate) async fn recover(
     let origin = query?.0.origin.map_or(Ok(local_id), |id| id.parse());
     let origin = origin.map_err(|error| ApiError::Invalid(format!("`origin` must be a server ID: {error}")))?;
     let silent = || ApiError::PeerSilent("the origin peer is too busy to list its files; retry later".to_owned());
-    let known = state.swarm.known().await?.ok_or_else(silent)?;
+    let known = authentic_entries(&state.swarm).await.ok_or_else(silent)?;
     let mut elsewhere = BTreeMap::new();
     for update in known.iter().filter(|update| update.origin != local_id && update.content.is_some()) {
         *elsewhere.entry(update.origin.to_string()).or_default() += 1;

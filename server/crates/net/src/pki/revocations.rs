@@ -138,7 +138,7 @@ impl Revocations {
         self.has(&self.own)
     }
 
-    pub(super) fn has(&self, machine: &PeerId) -> bool {
+    pub fn has(&self, machine: &PeerId) -> bool {
         is_listed(self.newest.borrow().as_ref(), machine)
     }
 

@@ -46,13 +46,13 @@ impl Divergence {
         queued.max(self.files.get(file).map(|gap| gap.peer_version))
     }
 
-    /// Records comparison results without overwriting newer updates that arrived in the meantime.
+    /// Records comparison results without overwriting newer updates that arrived in the meantime. A queued update
+    /// is the origin peer's current entry even if its version is lower, because it may have replaced an untrusted one.
     fn record(&mut self, found: Vec<Comparison>) {
         for (update, ahead) in found {
             if self.queued.get(&update.file).is_some_and(|queued| Arc::ptr_eq(queued, &update)) {
                 self.queued.remove(&update.file);
-            }
-            if self.files.get(&update.file).is_some_and(|gap| gap.peer_version > update.version) {
+            } else if self.files.get(&update.file).is_some_and(|gap| gap.peer_version > update.version) {
                 continue;
             }
             match ahead {
@@ -107,6 +107,32 @@ impl Store {
             Some(detail) => self.inner.hub.raise(Condition::CatalogueBehind, detail),
             None => self.inner.hub.clear(Condition::CatalogueBehind),
         }
+    }
+
+    /// Discards the versions received from peers so far. The next [`Store::compare`] updates the condition.
+    pub fn reset_divergence(&self) {
+        *self.inner.divergence() = Divergence::default();
+    }
+
+    /// Returns the latest version of each of `files` that is in the catalogue, including deleted ones.
+    ///
+    /// # Errors
+    /// Fails on a database error.
+    pub async fn latest_versions(&self, files: &[FileId]) -> Result<BTreeMap<FileId, Version>, StoreError> {
+        let mut found = BTreeMap::new();
+        for batch in files.chunks(BATCH_SIZE) {
+            let batch = batch.to_vec();
+            let select = move |connection: &Connection| {
+                let find = |file| {
+                    metadata::file_state(connection, &file)
+                        .map(|state| state.map(|state| (file, state.version)))
+                        .transpose()
+                };
+                batch.into_iter().filter_map(find).collect::<Result<Vec<_>, _>>()
+            };
+            found.extend(self.db.read(select).await?);
+        }
+        Ok(found)
     }
 
     /// Compares the catalogue with the updates queued since the last comparison.
