@@ -6,8 +6,9 @@ use std::time::Duration;
 use grapevine_base::events::Hub;
 use grapevine_base::shutdown::Tasks;
 use grapevine_net::connection::{Arrival, Connection};
-use grapevine_net::pki::Cluster;
+use grapevine_net::peer_client::Link;
 use grapevine_net::pki::certificates::LeafKind;
+use grapevine_net::pki::{Cluster, admin};
 use grapevine_pipeline::broker::{Broker as _, Deliveries as _, Delivery, Message, Outcome, Publisher as _};
 use grapevine_pipeline::queue_monitor::{self, QueueMonitorConfig, QueueMonitorDeps};
 use grapevine_storage::store::{Store, StoreConfig};
@@ -18,6 +19,7 @@ use shared::wire::event::Event;
 use shared::wire::fleet::RolloutState;
 use shared::wire::frame;
 use shared::wire::peer::{Hello, MAJOR, MINOR, PeerMessage, Purpose};
+use shared::wire::queue::FileEvent;
 use shared::wire::rest::ReadyOut;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -92,6 +94,28 @@ async fn forwarded_change_without_a_trusted_copy_is_republished() {
     tasks.spawn(queue_monitor::run_with_origin(deps, cluster, trusted, config, tasks.token().clone()));
     eventually("the change is republished", async || store.outbox_files().await.unwrap().contains(&file)).await;
     tasks.shut_down(TIMEOUT).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn earlier_message_is_unsigned_and_refused_once_the_bridge_has_the_policy() {
+    let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
+    let flags = ["--no-bridge", "--amqp-url", &rabbit.url(), "--queue", "unenforced"];
+    let mut fleet = Fleet::cluster_allowing_unsigned(0, &flags);
+    let entry = fleet.peer("entry", &[]);
+    let mut deliveries = rabbit.broker_on("unenforced").subscribe().await.unwrap();
+    fleet.upload("a.conf", b"1").await;
+    let body = timeout(TIMEOUT, deliveries.next()).await.unwrap().unwrap().body;
+    assert_eq!(serde_json::from_slice::<Value>(&body).unwrap().get("signature"), None);
+
+    // With the server stopped, only the open link can give the peer the policy.
+    fleet.server.stop();
+    let cluster = Cluster::of(fleet.server.dir()).unwrap().unwrap();
+    let credentials = cluster.passing(LeafKind::Bridge).unwrap();
+    let mut link = Link::open(entry.addr.parse().unwrap(), &credentials, cluster.name().as_str()).await.unwrap();
+    admin::require_signatures(fleet.server.dir()).unwrap();
+    cluster.refresh(fleet.server.dir()).unwrap();
+    link.submit(1, FileEvent::read(&body).unwrap().to_update().unwrap().into(), None, None).await.unwrap();
+    entry.process().wait_for_log("the update is unsigned");
 }
 
 /// Returns copies that claim version 9, with the original signature, none and a malformed one.

@@ -72,6 +72,28 @@ pub struct FileEvent {
     pub target: Option<UserId>,
 }
 
+/// A [`Signature`](crate::wire::signed::Signature) with both fields in base64.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct EncodedSignature {
+    pub certificate: String,
+    pub bytes: String,
+}
+
+/// A message body as the relay writes it.
+#[derive(Debug, Serialize)]
+pub struct SignedEvent<'a> {
+    #[serde(flatten)]
+    pub event: &'a FileEvent,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub signature: Option<EncodedSignature>,
+}
+
+/// The part of a [`SignedEvent`] that [`FileEvent::read`] ignores.
+#[derive(Debug, Deserialize)]
+pub struct SignatureField {
+    pub signature: Option<EncodedSignature>,
+}
+
 fn uploaded() -> ChangeKind {
     ChangeKind::Uploaded
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use shared::wire::frame::{self, FrameError};
 use shared::wire::peer::{DURABLE, Feature, Hello, MAJOR, MINOR, Mismatch, PeerMessage, Purpose, SIGNATURES};
+use shared::wire::revocations::RevocationList;
 use shared::wire::signed::{Signature, SignedUpdate};
 use shared::wire::update::FileUpdate;
 use tokio::time::timeout;
@@ -60,6 +61,7 @@ pub struct Link {
     /// Whether the peer persists the changes it accepts.
     pub durable: bool,
     supports_signatures: bool,
+    sent_revocations: Option<Arc<RevocationList>>,
     credentials: Credentials,
     connection: Connection,
     codec: Codec,
@@ -82,6 +84,7 @@ impl Link {
             addr: connection.remote(),
             durable: false,
             supports_signatures: false,
+            sent_revocations: None,
             credentials: credentials.clone(),
             connection,
             codec: Codec::Unknown { original: true },
@@ -121,6 +124,7 @@ impl Link {
         content_at: Option<SocketAddr>,
     ) -> Result<(), LinkError> {
         self.check_signature_support()?;
+        self.send_new_revocations().await?;
         let message = match signature.filter(|_| self.supports_signatures) {
             Some(signature) => {
                 PeerMessage::SignedSubmit { request, signed: Arc::new(SignedUpdate { update, signature }), content_at }
@@ -128,6 +132,16 @@ impl Link {
             None => PeerMessage::Submit { request, update, content_at },
         };
         self.send(&message).await
+    }
+
+    /// Sends the revocation list if it has changed. It carries the policy without which a peer drops signatures.
+    async fn send_new_revocations(&mut self) -> Result<(), LinkError> {
+        let newest = self.credentials.tls_context().and_then(|tls| tls.revocations.newest());
+        if let Some(list) = newest.filter(|list| self.sent_revocations.as_ref() != Some(list)) {
+            self.send(&PeerMessage::Revocations(list.clone())).await?;
+            self.sent_revocations = Some(list);
+        }
+        Ok(())
     }
 
     /// Fails if the peer would lose a required signature. The requirement can begin while the link is open.

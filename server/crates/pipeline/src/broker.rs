@@ -32,7 +32,7 @@ pub struct Message {
     pub id: Uuid,
     /// The event type, such as `file.uploaded`.
     pub routing_key: String,
-    /// The JSON of a [`FileEvent`](shared::wire::queue::FileEvent), with its signature in a cluster.
+    /// The JSON of a [`FileEvent`](shared::wire::queue::FileEvent), with its signature if any.
     pub body: Vec<u8>,
 }
 

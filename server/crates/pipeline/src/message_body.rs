@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde::{Deserialize, Serialize};
-use shared::wire::queue::{FileEvent, QueueError};
+use shared::wire::queue::{EncodedSignature, FileEvent, QueueError, SignatureField, SignedEvent};
 use shared::wire::revocations::SIGNATURE_BYTES;
 use shared::wire::signed::{MAX_CERTIFICATE_BYTES, Signature};
 
@@ -19,31 +18,12 @@ pub(crate) enum BodyError {
     Field { field: &'static str, limit: usize },
 }
 
-#[derive(Serialize, Deserialize)]
-struct EncodedSignature {
-    certificate: String,
-    bytes: String,
-}
-
-#[derive(Serialize)]
-struct Body<'a> {
-    #[serde(flatten)]
-    event: &'a FileEvent,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    signature: Option<EncodedSignature>,
-}
-
-#[derive(Deserialize)]
-struct SignatureField {
-    signature: Option<EncodedSignature>,
-}
-
 pub(crate) fn encode(event: &FileEvent, signature: Option<&Signature>) -> serde_json::Result<Vec<u8>> {
     let signature = signature.map(|Signature { certificate, bytes }| EncodedSignature {
         certificate: STANDARD.encode(certificate),
         bytes: STANDARD.encode(bytes),
     });
-    serde_json::to_vec(&Body { event, signature })
+    serde_json::to_vec(&SignedEvent { event, signature })
 }
 
 /// Parses a body in JSON or the legacy text format. Does not verify the signature.

@@ -42,7 +42,7 @@ pub async fn run<B: Broker>(
     run_in_cluster(Cluster::default(), store, broker, hub, content_at, token).await;
 }
 
-/// Like [`run`], but an `api` member of `cluster` signs each update. It signs when it publishes, so that a row that
+/// Like [`run`], but signs each update if `cluster` requires it. Signs at publication, so that a row that
 /// waited through a CA key rotation is still valid.
 pub async fn run_in_cluster<B: Broker>(
     cluster: Cluster,
@@ -166,7 +166,9 @@ impl Relay {
                 continue;
             }
             row.event.content_at = row.event.manifest.and(*self.content_at.borrow());
-            let signature = row.event.to_update().map_or(Ok(None), |update| self.cluster.sign_update(&update));
+            // A version signed before enforcement could later be replayed over a newer, unsigned one.
+            let update = self.cluster.requires_signatures().then(|| row.event.to_update()).flatten();
+            let signature = update.map_or(Ok(None), |update| self.cluster.sign_update(&update));
             match message(&row, signature.map_err(RelayError::Sign)?.as_ref()) {
                 Ok(message) => {
                     messages.push(message);
