@@ -87,6 +87,7 @@ impl Observer for TimingObserver {
             | NodeEvent::Learned { .. }
             | NodeEvent::Slow { .. }
             | NodeEvent::KeepsUp { .. }
+            | NodeEvent::Unverified { .. }
             | NodeEvent::Rejected { .. }
             | NodeEvent::ClockWrong { .. }
             | NodeEvent::ClocksAgree

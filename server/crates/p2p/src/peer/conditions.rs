@@ -65,6 +65,7 @@ pub(super) fn change(at: PeerEndpoint, event: &NodeEvent) -> Option<ConditionCha
         | NodeEvent::NotUnderstood { .. }
         | NodeEvent::Slow { .. }
         | NodeEvent::KeepsUp { .. }
+        | NodeEvent::Unverified { .. }
         | NodeEvent::Rejected { .. }
         | NodeEvent::Misbehaved { .. } => return None,
     })

@@ -67,7 +67,7 @@ impl SendBuffers {
     /// Fails if the message cannot be encoded.
     pub fn append(&mut self, to: &[LinkId], message: &PeerMessage) -> Result<Vec<Input>, FrameError> {
         let frame = frame::encode(message)?;
-        if matches!(message, PeerMessage::Broadcast { payload: Payload::Update(_), .. }) {
+        if matches!(message, PeerMessage::Broadcast { payload: Payload::Update(_) | Payload::Signed(_), .. }) {
             self.pushed.clear();
             self.pushed.extend_from_slice(to);
         } else {
