@@ -7,7 +7,7 @@ use shared::wire::update::FileUpdate;
 use crate::export::names::ExportPath;
 use crate::export::state::{FileCopy, Recorded};
 
-/// What is on disk at the recorded and desired paths of one file. Vacant paths have no entry.
+/// The observed state of the recorded and desired paths of one file. Vacant paths have no entry.
 pub(super) type Observed = BTreeMap<ExportPath, Found>;
 
 #[derive(Debug, Clone)]
