@@ -267,6 +267,7 @@ async fn run_bench(flags: Bench) -> anyhow::Result<()> {
         Bench::Gossip(args) => grapevine_bench::run(&args, &mut Output::default()).await?,
         Bench::Content(args) => content::run(&args, &mut Output::default()).await?,
         Bench::Fleet(args) => grapevine_bench::fleet::run(&args, &mut Output::default()).await?,
+        Bench::Signatures(args) => grapevine_bench::signatures::run(&args, &mut Output::default()).await?,
         Bench::Child(charge) => child::run(charge).await?,
     }
     Ok(())

@@ -68,6 +68,18 @@ fn content_bench_reports_ratios_to_baseline() {
 }
 
 #[test]
+fn signatures_bench_measures_both_policies() {
+    let args = "bench signatures --nodes 2 --rounds 2 --files 20 --json";
+    let output = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(args.split(' ')).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let figures: Value = serde_json::from_slice(&output.stdout).unwrap();
+    for policy in ["unsigned", "signed"] {
+        assert!(figures[policy]["update_ms"]["p50"].as_f64().unwrap() > 0.0, "{figures:#}");
+        assert!(figures[policy]["catch_up_seconds"].as_f64().unwrap() > 0.0, "{figures:#}");
+    }
+}
+
+#[test]
 fn fleet_bench_measures_processes_and_two_simulated_fleets() {
     let args =
         "bench fleet --nodes 2 --machines 3 --files 20 --rounds 2 --runs 1 --rest 0 --idle 0.1 --busy 0.1 --json";

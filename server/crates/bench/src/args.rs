@@ -27,6 +27,11 @@ pub enum Bench {
     /// loopback interface, so use a quiet machine or a dedicated network namespace. Takes about 15 minutes.
     #[command(after_help = "Examples:\n  grapevine bench fleet --nodes 8 --busy 30 --machines 100 --files 1000")]
     Fleet(BenchFleet),
+    /// Measure the cost of signed updates: the latency of one update, and a new peer's catch-up.
+    ///
+    /// Runs a TLS cluster twice, without and with required signatures. Takes about five minutes.
+    #[command(after_help = "Examples:\n  grapevine bench signatures --nodes 4 --files 10000")]
+    Signatures(BenchSignatures),
     /// Run a worker process for `bench gossip` (internal).
     #[command(hide = true)]
     Child(BenchChild),
@@ -151,6 +156,23 @@ pub struct BenchFleet {
     /// Duration of the CPU load, during which no peer process should appear offline.
     #[arg(long, default_value = "600", value_name = "DURATION", value_parser = seconds, env = "GRAPEVINE_BENCH_BUSY")]
     pub busy: Duration,
+    /// Print the results as one JSON object.
+    #[arg(long, env = "GRAPEVINE_BENCH_JSON")]
+    pub json: bool,
+}
+
+/// Arguments of `grapevine bench signatures`.
+#[derive(Debug, Clone, Copy, Args)]
+pub struct BenchSignatures {
+    /// Number of peer processes that receive the timed updates.
+    #[arg(long, default_value_t = 16, value_name = "N", value_parser = count(1..=256), env = "GRAPEVINE_BENCH_NODES")]
+    pub nodes: usize,
+    /// Number of updates to time.
+    #[arg(long, default_value_t = 100, value_name = "N", value_parser = count(1..=100_000), env = "GRAPEVINE_BENCH_ROUNDS")]
+    pub rounds: usize,
+    /// Number of files in the catalogue that a new peer fetches.
+    #[arg(long, default_value_t = 100_000, value_name = "N", value_parser = count(1..=1_000_000), env = "GRAPEVINE_BENCH_FILES")]
+    pub files: usize,
     /// Print the results as one JSON object.
     #[arg(long, env = "GRAPEVINE_BENCH_JSON")]
     pub json: bool,

@@ -12,7 +12,7 @@ use crate::fleet::scale::ScaleReport;
 
 mod peers;
 mod scale;
-mod server;
+pub(crate) mod server;
 mod simulated;
 
 /// Results of the fleet benchmark, as printed by `--json`.

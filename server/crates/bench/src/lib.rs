@@ -33,6 +33,7 @@ mod procfs;
 pub mod rejoin;
 pub mod report;
 mod rest;
+pub mod signatures;
 pub mod steady_state;
 mod timeouts;
 mod update_ids;

@@ -99,7 +99,7 @@ impl Peer {
 }
 
 pub(super) async fn run(args: &BenchFleet) -> Result<PeersReport, BenchError> {
-    let (mut server, nodes) = (Server::start().await?, args.nodes);
+    let (mut server, nodes) = (Server::start(true).await?, args.nodes);
     let mut peers = Vec::new();
     for name in (0..nodes).map(|node| format!("peer-{node}")) {
         let dir = server.enrol(&name).await?;

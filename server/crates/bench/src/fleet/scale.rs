@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Serialize;
 use shared::wire::rest::FileOut;
 use tokio::task::JoinSet;
@@ -15,7 +14,6 @@ use crate::fleet::simulated::{Catalogue, Machine};
 use crate::latency::{Latency, counter_delta, to_f64};
 use crate::{BenchError, procfs};
 
-const CONCURRENT_UPLOADS: usize = 32;
 /// Ratio between the two fleet sizes.
 const SIZE_RATIO: usize = 10;
 /// Number of neighbours that each machine reports.
@@ -52,9 +50,8 @@ impl ScaleReport {
 }
 
 pub(super) async fn run(args: &BenchFleet) -> Result<Vec<ScaleReport>, BenchError> {
-    let mut server = Server::start().await?;
-    let uploads = stream::iter(1..args.files).map(|number| server.rest.upload(None, number.to_string().into()));
-    let mut files: Vec<FileOut> = uploads.buffered(CONCURRENT_UPLOADS).try_collect().await?;
+    let mut server = Server::start(true).await?;
+    let mut files = server.upload_many(args.files.saturating_sub(1)).await?;
     let newest = server.rest.upload(None, "newest".into()).await?;
     files.push(newest.clone());
     let catalogue = Arc::new(Catalogue::new(&files)?);

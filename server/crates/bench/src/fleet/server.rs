@@ -1,9 +1,10 @@
-//! The server process of the fleet benchmark, which is also the cluster's CA.
+//! The server process of a cluster benchmark, which is also the cluster's CA.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use grapevine_base::log_lines::{LISTENING, READY};
 use grapevine_base::shutdown::Tasks;
 use grapevine_net::pki::{self, admin};
@@ -21,45 +22,55 @@ use crate::timeouts::STALL_TIMEOUT;
 use crate::{BenchError, process};
 
 const DATA_DIR: &str = "server";
+const CONCURRENT_UPLOADS: usize = 32;
 /// Resolution of the measurements that take seconds.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub(super) struct Server {
-    pub(super) rest: Rest,
-    pub(super) peer_addr: SocketAddr,
+pub(crate) struct Server {
+    pub(crate) rest: Rest,
+    pub(crate) peer_addr: SocketAddr,
     /// Tasks that drain the processes' logs.
-    pub(super) readers: Tasks,
+    pub(crate) readers: Tasks,
     process: Child,
     dir: TempDir,
 }
 
 impl Server {
-    pub(super) async fn start() -> Result<Self, BenchError> {
+    pub(crate) async fn start(requires_signatures: bool) -> Result<Self, BenchError> {
         let (dir, readers) = (tempfile::Builder::new().prefix("grapevine-bench").tempdir()?, Tasks::default());
         std::fs::create_dir(dir.path().join(DATA_DIR))?;
         pki::init(&dir.path().join(DATA_DIR), &ClusterName::default())?;
+        if requires_signatures {
+            admin::require_signatures(&dir.path().join(DATA_DIR))?;
+        }
         let (process, [peer_addr, api]) = spawn(dir.path(), [0, 0], &readers).await?;
         Ok(Self { rest: Rest::new(api)?, peer_addr, readers, process, dir })
     }
 
-    pub(super) fn pid(&self) -> u32 {
+    pub(crate) fn pid(&self) -> u32 {
         self.process.id().unwrap_or_default()
     }
 
     /// Enrols a machine and returns its data directory.
-    pub(super) async fn enrol(&self, name: &str) -> Result<PathBuf, BenchError> {
+    pub(crate) async fn enrol(&self, name: &str) -> Result<PathBuf, BenchError> {
         let [ca, dir] = [DATA_DIR, name].map(|name| self.dir.path().join(name));
         std::fs::create_dir(&dir)?;
         pki::join(&dir, &admin::invite(&ca, &self.peer_addr.into(), Role::Peer, 1, STALL_TIMEOUT)?).await?;
         Ok(dir)
     }
 
-    pub(super) async fn rollout(&self, file: &FileOut) -> Result<RolloutOut, BenchError> {
+    /// Uploads `count` files with distinct content.
+    pub(crate) async fn upload_many(&self, count: usize) -> Result<Vec<FileOut>, BenchError> {
+        let uploads = stream::iter(0..count).map(|number| self.rest.upload(None, number.to_string().into()));
+        uploads.buffered(CONCURRENT_UPLOADS).try_collect().await
+    }
+
+    pub(crate) async fn rollout(&self, file: &FileOut) -> Result<RolloutOut, BenchError> {
         self.rest.get(&format!("/files/{}/rollout", file.id)).await
     }
 
     /// Waits until exactly `count` machines in the rollout of `file` satisfy `condition`.
-    pub(super) async fn wait_for(
+    pub(crate) async fn wait_for(
         &self,
         what: &'static str,
         file: &FileOut,
@@ -76,13 +87,13 @@ impl Server {
         Ok(())
     }
 
-    pub(super) async fn kill(&mut self) -> Result<(), BenchError> {
+    pub(crate) async fn kill(&mut self) -> Result<(), BenchError> {
         Ok(self.process.kill().await?)
     }
 
     /// Starts the killed server. Returns the seconds from spawning it until the `running` machines have reported again
     /// and no other machine is online.
-    pub(super) async fn restart(&mut self, file: &FileOut, running: usize) -> Result<f64, BenchError> {
+    pub(crate) async fn restart(&mut self, file: &FileOut, running: usize) -> Result<f64, BenchError> {
         let (started, since) = (Instant::now(), Timestamp::now());
         self.process = spawn(self.dir.path(), [self.peer_addr.port(), self.rest.addr.port()], &self.readers).await?.0;
         let has_reported = |machine: &RolloutMachine| {
@@ -94,11 +105,11 @@ impl Server {
     }
 }
 
-pub(super) fn is_online(machine: &RolloutMachine) -> bool {
+pub(crate) fn is_online(machine: &RolloutMachine) -> bool {
     machine.machine_state == MachineState::Online
 }
 
-pub(super) fn is_up_to_date(machine: &RolloutMachine) -> bool {
+pub(crate) fn is_up_to_date(machine: &RolloutMachine) -> bool {
     is_online(machine) && machine.state == RolloutState::Done
 }
 

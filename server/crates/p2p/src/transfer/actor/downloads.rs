@@ -136,6 +136,10 @@ impl Actor {
             self.report(ContentEvent::Waits { update, reason: self.explain_stall(name, reason) });
         } else if self.fetcher.rest_bytes(name).is_none() {
             match self.inventory.partial(name) {
+                // `start_download` would visit every file that shares the blob.
+                None if self.policy.follow != Follow::Origin && !self.policy.follow.wants(&update.name) => {
+                    self.report(ContentEvent::Gone(update));
+                }
                 None => self.start_download(name, Vec::new()),
                 // Complete and waiting to be committed.
                 Some(blob) if blob.servable_runs().is_none() => {
