@@ -16,6 +16,7 @@ use crate::cli::cluster::Cluster;
 use crate::cli::concurrency::Concurrency;
 use crate::cli::fsck::Fsck;
 use crate::cli::machines::Machines;
+use crate::cli::names::{History, List, Pull, Push, Remove, Rollback};
 use crate::cli::peer::Peer;
 use crate::cli::republish::Republish;
 use crate::cli::serve::Serve;
@@ -31,9 +32,11 @@ pub mod cluster;
 pub mod concurrency;
 mod content_selection;
 pub mod contents;
+mod deploy;
 pub mod fsck;
 pub mod limits;
 pub mod machines;
+pub mod names;
 pub mod peer;
 pub mod republish;
 pub mod serve;
@@ -87,7 +90,6 @@ impl fmt::Debug for Cli {
 
 /// Top-level `grapevine` commands.
 #[derive(Debug, Subcommand)]
-#[expect(clippy::large_enum_variant, reason = "parsed once, and boxing `Peer` would change a released type")]
 pub enum Command {
     /// Run the server: REST API, dashboard, broker, bridge, local peers and concurrency lab.
     #[command(after_help = "Examples:\n  \
@@ -98,7 +100,8 @@ pub enum Command {
     /// Run a standalone gossip peer.
     #[command(after_help = "Examples:\n  \
         grapevine peer --port 9101 --peer 127.0.0.1:9001\n  \
-        grapevine peer --port 9101 --peer 127.0.0.1:9001 --data-dir data --export out")]
+        grapevine peer --port 9101 --peer 127.0.0.1:9001 --data-dir data --export out\n  \
+        grapevine peer --port 0 --peer 127.0.0.1:9001 --data-dir data --deploy ci/site=/srv/site --once")]
     Peer(Peer),
     /// Run a standalone bridge that forwards updates from RabbitMQ to the peers.
     #[command(after_help = "Examples:\n  grapevine bridge --peer 127.0.0.1:9001 --peer 127.0.0.1:9002")]
@@ -106,6 +109,35 @@ pub enum Command {
     /// Run the concurrency lab: a demo of producers, consumers, a semaphore, a lock and a race condition.
     #[command(after_help = "Examples:\n  grapevine concurrency --producers 4 --consumers 2 --permits 2")]
     Concurrency(Concurrency),
+    /// Publish a file or directory under a name, and optionally wait until every machine has it.
+    #[command(after_help = "Exit status:\n\n\
+        - 0: published or unchanged and, with `--wait`, every expected machine (or `--min`) is done\n\
+        - 1: a machine or a request failed\n\
+        - 2: invalid arguments or an unusable source; nothing was published\n\
+        - 3: the wait timed out and no machine has failed\n\
+        - 4: a newer version superseded the incomplete rollout\n\n\
+        Examples:\n  \
+        grapevine push app.conf --user alice\n  \
+        grapevine push ./nginx --name web/nginx --exclude .git --wait 2m\n  \
+        grapevine push - --name reports/daily --wait --min 95% --json")]
+    Push(Push),
+    /// Download a named file or directory.
+    #[command(after_help = "Examples:\n  grapevine pull web/nginx\n  grapevine pull web/nginx old --version 7")]
+    Pull(Pull),
+    /// List your names with their latest versions.
+    #[command(after_help = "Examples:\n  grapevine ls\n  grapevine ls web/ --json")]
+    Ls(List),
+    /// Delete a name and all its versions. Machines that deploy it keep their live release.
+    #[command(after_help = "Examples:\n  grapevine rm web/nginx")]
+    Rm(Remove),
+    /// List the versions of a name, and mark those whose content was pruned.
+    #[command(after_help = "Examples:\n  grapevine history web/nginx")]
+    History(History),
+    /// Publish the content of an earlier version as a new version. Exit statuses are those of `push`.
+    #[command(
+        after_help = "Examples:\n  grapevine rollback web/nginx --wait 2m\n  grapevine rollback web/nginx --to 7"
+    )]
+    Rollback(Rollback),
     /// Show which machines have a file, and why the others do not.
     #[command(after_help = "Exit status:\n\n\
         - 0: at least one machine is expected, and all expected machines are done\n\
@@ -214,7 +246,12 @@ impl Command {
             Self::Bridge(bridge) => bridge.validation_error(),
             Self::Peer(peer) => peer.validation_error(),
             Self::Status(status) => status.validation_error(),
+            Self::Push(Push { waiting, .. }) | Self::Rollback(Rollback { waiting, .. }) => waiting.validation_error(),
+            Self::Pull(pull) => pull.validation_error(),
             Self::Concurrency(_)
+            | Self::Ls(_)
+            | Self::Rm(_)
+            | Self::History(_)
             | Self::Machines(_)
             | Self::Watch(_)
             | Self::Way(_)

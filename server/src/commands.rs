@@ -12,6 +12,7 @@ use grapevine_base::rlimit;
 use grapevine_base::shutdown::{StopSignals, Tasks};
 use grapevine_bench::args::Bench;
 use grapevine_bench::{child, content};
+use grapevine_client::publish::error::PublishError;
 use grapevine_lab::concurrency;
 use grapevine_lab::simulate::{self, SimulateError, SimulateOptions};
 use grapevine_net::pki::ClusterError;
@@ -54,6 +55,8 @@ mod cluster;
 mod data_dir;
 mod export_dir;
 mod membership;
+mod names;
+pub mod once;
 mod peer;
 mod serve;
 
@@ -137,6 +140,9 @@ pub enum BadInput {
     Unresolved(String),
     #[error("cannot export to {0}: {1}; choose another --export directory")]
     Export(PathBuf, String),
+    /// A source, name, version or destination is unusable.
+    #[error(transparent)]
+    Publish(PublishError),
 }
 
 fn port_in_use_hint(error: &std::io::Error) -> &'static str {
@@ -207,6 +213,12 @@ pub fn run(command: Command) -> anyhow::Result<()> {
             Command::Watch(flags) => client::run_watch(flags, signals()?).await,
             Command::Bench(flags) => run_bench(flags).await,
             Command::Republish(flags) => client::run_republish(flags).await,
+            Command::Push(flags) => names::push(flags).await,
+            Command::Pull(flags) => names::pull(flags).await,
+            Command::Ls(flags) => names::list(flags).await,
+            Command::Rm(flags) => names::remove(flags).await,
+            Command::History(flags) => names::history(flags).await,
+            Command::Rollback(flags) => names::roll_back(flags).await,
             Command::Status(flags) => client::run_status(flags).await,
             Command::Machines(flags) => client::run_machines(flags).await,
             Command::Way(flags) => client::run_trace(flags).await,

@@ -83,9 +83,14 @@ pub fn read(
     let mut cli =
         Cli::from_arg_matches(&matches).map_err(|error| ConfigError::Flags(layers.format_error(error, &command)))?;
     apply_url_flag(&mut cli.command, &matches)?;
-    if let cli::Command::Serve(serve) = &mut cli.command {
-        serve.keep_versions_given = innermost(&matches).value_source("keep_versions") == Some(ValueSource::CommandLine)
-            || layers.presets.iter().any(|preset| preset.flag == "keep-versions");
+    let is_given = |flag: &str| {
+        innermost(&matches).value_source(&flag.replace('-', "_")) == Some(ValueSource::CommandLine)
+            || layers.presets.iter().any(|preset| preset.flag == flag)
+    };
+    match &mut cli.command {
+        cli::Command::Serve(serve) => serve.keep_versions_given = is_given("keep-versions"),
+        cli::Command::Peer(peer) => peer.content_given = is_given("content"),
+        _ => {}
     }
     match cli.command.contradiction() {
         Some(message) => Err(ConfigError::Flags(message)),

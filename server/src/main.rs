@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use grapevine_base::error_chain::explain;
 use grapevine_base::secret;
 use grapevine_client::status::Incomplete;
+use server::commands::once::OnceError;
 use server::config::{self, ConfigError, Settings};
 use server::{commands, init, logging, output};
 use tracing::info;
@@ -39,7 +40,10 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if output::is_stdout_closed(&error) => ExitCode::SUCCESS,
         Err(error) if error.is::<commands::BadInput>() => fail(&error, BAD_INPUT),
-        Err(error) => fail(&error, error.downcast_ref().copied().map_or(1, Incomplete::exit_status)),
+        Err(error) => {
+            let of_rollout = error.downcast_ref().copied().map(Incomplete::exit_status);
+            fail(&error, of_rollout.or(error.downcast_ref().map(OnceError::exit_status)).unwrap_or(1))
+        }
     }
 }
 

@@ -2,16 +2,18 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
-use grapevine_base::flag_values::path;
+use grapevine_base::flag_values::{path, seconds};
 use grapevine_net::dial::HostPort;
+use grapevine_p2p::deploy::Deployment;
 use shared::ids::{FileId, Version};
 
-use crate::cli::OverlayFlags;
 use crate::cli::cluster::JoinFlags;
 use crate::cli::contents::ContentFlags;
 use crate::cli::values::{dialable, injection, machine_name};
+use crate::cli::{OverlayFlags, deploy};
 
 /// Arguments of `grapevine peer`.
 #[derive(Debug, Args)]
@@ -58,6 +60,23 @@ pub struct Peer {
     /// cluster's address and at the address it announces in the overlay.
     #[arg(long, value_name = "HOST:PORT", env = "GRAPEVINE_REPORT_TO", value_delimiter = ',', help_heading = "Status")]
     pub report_to: Vec<HostPort>,
+    /// Keep the published file or directory NAME of the user OWNER live at PATH, which becomes a symlink that is swapped
+    /// atomically (repeatable). For a check, a reload command or an owner, use a `[[peer.deploy]]` table in the
+    /// configuration file. Unless `--export`, `--on-held` or `--content` is set, the peer downloads only these names.
+    #[arg(long, value_name = "OWNER/NAME=PATH", value_parser = deploy::deployment, env = "GRAPEVINE_DEPLOY",
+        help_heading = "Deployments")]
+    pub deploy: Vec<Deployment>,
+    /// Synchronise, download, export and deploy once, then exit: with status 0 if all succeeded, 1 after a failure or
+    /// if a deployed name does not exist, and 3 after a timeout.
+    #[arg(long, env = "GRAPEVINE_ONCE", help_heading = "Deployments")]
+    pub once: bool,
+    /// Time limit of `--once`, in seconds or with a unit.
+    #[arg(long, default_value = "600", value_name = "DURATION", value_parser = seconds, env = "GRAPEVINE_ONCE_TIMEOUT",
+        help_heading = "Deployments")]
+    pub once_timeout: Duration,
+    /// Whether `--content` was set explicitly.
+    #[arg(skip)]
+    pub content_given: bool,
     #[command(flatten, next_help_heading = "Cluster")]
     pub join: JoinFlags,
     #[command(flatten, next_help_heading = "File transfer and export")]
@@ -69,13 +88,15 @@ pub struct Peer {
 impl Peer {
     pub(super) fn validation_error(&self) -> Option<String> {
         if self.data_dir.is_some() {
-            return None;
+            return deploy::conflict(&self.deploy);
         }
         let exports = self.contents.export.is_some() || self.contents.on_held.is_some();
         let message = if self.new_identity {
             "--new-identity requires --data-dir, where the peer stores its identity"
         } else if exports {
             "--export and --on-held require --data-dir, where the peer stores downloaded files"
+        } else if !self.deploy.is_empty() || self.once {
+            "--deploy and --once require --data-dir, where the peer stores downloaded files"
         } else if !self.contents.content.patterns().is_empty() {
             "--content requires --data-dir, where the peer stores downloaded files"
         } else {

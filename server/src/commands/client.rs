@@ -80,7 +80,7 @@ pub(super) async fn run_trace(flags: Trace) -> anyhow::Result<()> {
     Ok(trace::run(&endpoint, trust.as_ref(), &flags.file, flags.user.as_ref(), &mut Output::default()).await?)
 }
 
-fn client(flags: ServerFlags) -> anyhow::Result<Client> {
+pub(super) fn client(flags: ServerFlags) -> anyhow::Result<Client> {
     let trust = load_trust_roots(flags.url.encrypted, &flags.client.authorities)?;
     Ok(Client::new(&flags.url.with(flags.client.token), trust.as_ref(), flags.user.as_ref())?)
 }

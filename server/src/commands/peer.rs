@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context;
 use grapevine_api::limits::Limits;
@@ -10,16 +11,17 @@ use grapevine_api::{HttpConfig, listener};
 use grapevine_base::events::Hub;
 use grapevine_base::log_lines::Line;
 use grapevine_base::shutdown::{StopSignals, Tasks};
-use grapevine_net::pki::host_name;
+use grapevine_net::pki::{Cluster, host_name};
+use grapevine_p2p::deploy::Deployer;
 use grapevine_p2p::peer::event_publisher::EventPublisher;
 use grapevine_p2p::peer::known_files::KnownFiles;
 use grapevine_p2p::peer::log::PeerLoggers;
 use grapevine_p2p::peer::metrics::EventCounters;
 use grapevine_p2p::peer::observer::Observers;
 use grapevine_p2p::peer::status::StatusConfig;
-use grapevine_p2p::peer::{self, PeerConfig};
-use grapevine_p2p::transfer::TransferConfig;
+use grapevine_p2p::peer::{self, PeerConfig, PeerHandle};
 use grapevine_p2p::transfer::shared_blobs::SharedBlobs;
+use grapevine_p2p::transfer::{Follow, TransferConfig, TransferPolicy};
 use grapevine_storage::blobs::BlobStore;
 use grapevine_storage::store::startup::CATALOGUE_FILE;
 use shared::wire::enrolment::Role;
@@ -30,6 +32,7 @@ use tracing::info;
 use crate::assets::DASHBOARD;
 use crate::cli::peer::Peer;
 use crate::commands::data_dir::lock;
+use crate::commands::once::{self, OnceError};
 use crate::commands::{
     BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, check_exposure, gossip_config, listen, membership, start_exporter,
     start_scrub, transfer_policy,
@@ -45,12 +48,7 @@ pub(super) async fn run(flags: Peer, mut signals: StopSignals, runtime: Handle) 
         joined = membership::join_if_invited(&flags.join, data_dir, flags.machine_name.as_deref()) => joined?,
         () = signals.asked_to_stop() => return Ok(()),
     }
-    let cluster = membership::load(&flags.overlay.cluster, data_dir, Role::Peer).await?;
-    membership::refuse_new_identity(flags.new_identity, &cluster)?;
-    check_exposure(flags.host, flags.overlay.allow_unauthenticated || cluster.role().is_some())?;
-    if let Some(address) = flags.ui_listen {
-        check_exposure(address.ip(), flags.overlay.allow_unauthenticated)?;
-    }
+    let cluster = load_cluster(&flags).await?;
     let _lock = flags.data_dir.as_deref().map(lock).transpose()?;
     membership::spawn_maintenance(&cluster, data_dir, None, &tasks);
     let address = SocketAddr::new(flags.host, flags.port);
@@ -59,10 +57,12 @@ pub(super) async fn run(flags: Peer, mut signals: StopSignals, runtime: Handle) 
         Some(dir) => start_exporter(&flags.contents, dir, &tasks).await?,
         None => None,
     };
+    let deployer =
+        (!flags.deploy.is_empty()).then(|| Deployer::start(flags.deploy.clone(), flags.contents.keep_free, &tasks));
     let transfer = flags.data_dir.as_ref().map(|dir| TransferConfig {
         dir: dir.join("contents"),
         depot: SharedBlobs::default(),
-        rules: transfer_policy(&flags.contents),
+        rules: policy(&flags),
         runtime,
     });
     if let Some((dir, transfer)) = data_dir.zip(transfer.as_ref()) {
@@ -92,16 +92,61 @@ pub(super) async fn run(flags: Peer, mut signals: StopSignals, runtime: Handle) 
         ),
         servers: flags.report_to,
         exports: exporter.as_ref().map(|exporter| exporter.results()),
+        deployments: deployer.as_ref().map(|deployer| deployer.results()),
+        is_ephemeral: flags.once,
         fleet: None,
     };
     if let Some(exporter) = exporter {
         observers = observers.and(exporter);
     }
+    if let Some(deployer) = deployer.clone() {
+        observers = observers.and(deployer);
+    }
     let peer = peer::spawn_reporting(listener, config, status, observers, &tasks).await?;
-    signals.asked_to_stop().await;
+    let outcome = run_until_done(&peer, deployer.as_deref(), flags.once.then_some(flags.once_timeout), signals).await;
     peer.leave().await;
     tasks.shut_down(SHUTDOWN_TIMEOUT).await;
-    Ok(())
+    Ok(outcome?)
+}
+
+/// Runs until a signal or, given the time limit of `--once`, until everything is synchronised.
+async fn run_until_done(
+    peer: &PeerHandle,
+    deployer: Option<&Deployer>,
+    once: Option<Duration>,
+    mut signals: StopSignals,
+) -> Result<(), OnceError> {
+    let Some(limit) = once else {
+        signals.asked_to_stop().await;
+        return Ok(());
+    };
+    tokio::select! {
+        outcome = once::run(peer, deployer, limit) => outcome,
+        () = signals.asked_to_stop() => Err(OnceError::Interrupted),
+    }
+}
+
+/// Loads the cluster membership, and checks that the listeners are not exposed without it.
+async fn load_cluster(flags: &Peer) -> anyhow::Result<Cluster> {
+    let cluster = membership::load(&flags.overlay.cluster, flags.data_dir.as_deref(), Role::Peer).await?;
+    membership::refuse_new_identity(flags.new_identity, &cluster)?;
+    check_exposure(flags.host, flags.overlay.allow_unauthenticated || cluster.role().is_some())?;
+    if let Some(address) = flags.ui_listen {
+        check_exposure(address.ip(), flags.overlay.allow_unauthenticated)?;
+    }
+    Ok(cluster)
+}
+
+/// Adds the deployed names to the download filter. They are all that a peer selects unless it has another use for files.
+fn policy(flags: &Peer) -> TransferPolicy {
+    let policy = transfer_policy(&flags.contents);
+    if flags.deploy.is_empty() {
+        return policy;
+    }
+    let wants_others = flags.content_given || flags.contents.export.is_some() || flags.contents.on_held.is_some();
+    let rest = Box::new(if wants_others { policy.follow } else { Follow::Nothing });
+    let names = flags.deploy.iter().map(|deployment| deployment.name.clone()).collect();
+    TransferPolicy { follow: Follow::Deploying { names, rest }, ..policy }
 }
 
 /// Starts the peer's dashboard, offering downloads from `contents`. Returns `observers` plus the dashboard's own.

@@ -100,6 +100,7 @@ fn to_arg_values(value: &Value, arg: &Arg) -> Result<Vec<String>, &'static str> 
         Value::Array(items) => {
             return Ok(items.iter().map(|item| to_arg_values(item, arg)).collect::<Result<Vec<_>, _>>()?.concat());
         }
+        Value::Table(_) if arg_name(arg) == "deploy" => value.to_string(),
         Value::Table(_) => return Err("expected a value, not a table"),
     };
     Ok(vec![text])

@@ -104,6 +104,8 @@ pub enum Input {
     RequireSignatures { verifier: Arc<dyn Verifier> },
     /// Verify, apply and broadcast a local signed update.
     PublishSigned { signed: Arc<SignedUpdate> },
+    /// Ping the neighbours whose catalogue fingerprint has never matched, to learn their current one.
+    CompareCatalogues,
 }
 
 /// An action that the driver must perform for a node.

@@ -29,6 +29,7 @@ use crate::ids::PeerId;
 use crate::time::Instant;
 use crate::wire::peer::{Payload, PeerMessage};
 
+mod catch_up;
 mod dissemination;
 mod legacy_input;
 mod link_setup;
@@ -118,6 +119,7 @@ impl Node {
             Input::Congested { link } => self.on_congested(link),
             Input::Drained { link } => self.on_drained(link),
             Input::Clock { wall_ms } => self.rt.set_wall(wall_ms),
+            Input::CompareCatalogues => self.compare_catalogues(),
             Input::Leave => self.leave(),
         }
         self.tick();

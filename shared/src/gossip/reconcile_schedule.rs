@@ -17,6 +17,7 @@ pub struct ReconcileSchedule {
     deferred: bool,
     /// The latest local and remote fingerprints, if they differed.
     difference: Option<Difference>,
+    has_matched: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,6 +45,11 @@ impl ReconcileSchedule {
         self.deferred
     }
 
+    /// Whether both fingerprints have ever been equal.
+    pub fn has_matched(&self) -> bool {
+        self.has_matched
+    }
+
     /// Clears the recorded fingerprint mismatch.
     pub fn is_settled(&mut self) {
         self.difference = None;
@@ -53,7 +59,7 @@ impl ReconcileSchedule {
     /// mismatches, so a mismatch must be stable and `grace_period` old, or have lasted 30 seconds.
     pub fn differs(&mut self, mine: Fingerprint, theirs: Fingerprint, now: Instant, grace_period: Duration) -> bool {
         if mine == theirs {
-            self.difference = None;
+            (self.difference, self.has_matched) = (None, true);
             return false;
         }
         let Difference { since, .. } = *self.difference.get_or_insert(Difference { mine, theirs, since: now });

@@ -20,7 +20,7 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{ClusterName, ContentHash, FileId, PeerId, Version};
+use crate::ids::{ClusterName, ContentHash, FileId, PeerId, UserId, Version};
 use crate::wire::fleet::MachineCondition;
 use crate::wire::update::FileUpdate;
 
@@ -41,6 +41,8 @@ pub const MAX_NAME_BYTES: usize = 128;
 pub const MAX_TEXT_BYTES: usize = 2048;
 /// Maximum number of neighbours, download sources, conditions or patterns.
 pub const MAX_ITEMS: usize = 32;
+/// Maximum number of names that one machine deploys.
+pub const MAX_DEPLOYMENTS: usize = 256;
 /// Number of buckets into which files are hashed, so that a reconnecting machine resends only those that differ.
 pub const BUCKETS: usize = 64;
 
@@ -101,6 +103,21 @@ pub struct MachineInfo {
     pub neighbours: Vec<PeerId>,
     pub conditions: Vec<MachineCondition>,
     pub rejections: Option<Rejections>,
+    /// The names that the machine deploys, and wants regardless of `patterns`.
+    #[serde(default)]
+    pub deployments: Vec<NameKey>,
+}
+
+/// A hash of an owner and a name, so that every deployment fits in one frame however long the names are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NameKey([u8; 16]);
+
+impl NameKey {
+    /// `name` must be in Unicode normalisation form C.
+    pub fn new(owner: &UserId, name: &str) -> Self {
+        let hash = blake3::hash(format!("{owner}\0{name}").as_bytes());
+        Self(hash.as_bytes().first_chunk().copied().unwrap_or_default())
+    }
 }
 
 /// The updates that a peer has rejected since it started because they had no valid signature. Identifies no file, so
@@ -330,6 +347,7 @@ fn check_info(info: &MachineInfo) -> Result<(), StatusError> {
     limit("neighbour list", info.neighbours.len(), MAX_ITEMS)?;
     limit("condition list", info.conditions.len(), MAX_ITEMS)?;
     limit("rejection reason", info.rejections.as_ref().map_or(0, |latest| latest.reason.len()), MAX_TEXT_BYTES)?;
+    limit("deployment list", info.deployments.len(), MAX_DEPLOYMENTS)?;
     limit("pattern list", patterns.len(), MAX_ITEMS)?;
     patterns.iter().try_for_each(|pattern| limit("pattern", pattern.len(), MAX_TEXT_BYTES))?;
     info.conditions.iter().try_for_each(|condition| {

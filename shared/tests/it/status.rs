@@ -4,7 +4,7 @@ use shared::ids::{PeerId, Version};
 use shared::wire::fleet::MachineCondition;
 use shared::wire::status::{
     Arrival, DigestKey, FileReport, Hello, MAX_FRAME_BYTES, MAX_ITEMS, MAX_NAME_BYTES, MAX_TEXT_BYTES, MachineInfo,
-    Message, Phase, Progress, Rejections, Report, Revision, ServerMessage, StatusError, pages,
+    Message, NameKey, Phase, Progress, Rejections, Report, Revision, ServerMessage, StatusError, pages,
 };
 
 use crate::corpus::check;
@@ -24,6 +24,7 @@ fn info() -> MachineInfo {
         neighbours: vec![PEER],
         conditions: vec![MachineCondition { name: "peer_alone".to_owned(), detail: "no neighbour".to_owned() }],
         rejections: Some(rejections(4)),
+        deployments: vec![NameKey::new(&"ci".parse().unwrap(), "web/nginx")],
     }
 }
 

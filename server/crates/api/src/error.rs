@@ -8,6 +8,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::http::{HeaderValue, Response, StatusCode, header};
 use axum::response::IntoResponse;
 use grapevine_base::error_chain::explain;
+use grapevine_base::names::NameError;
 use grapevine_fleet::ForgetError;
 use grapevine_lab::concurrency::LabError;
 use grapevine_p2p::fault_injection::InjectionError;
@@ -19,6 +20,7 @@ use grapevine_storage::sqlite::DbError;
 use grapevine_storage::store::error::StoreError;
 use shared::ids::{IdError, UserId, Version};
 use shared::wire::accounts::UserRole;
+use shared::wire::directory::DirectoryError;
 use shared::wire::rest::{Problem, USER_HEADER};
 use tokio::task::JoinError;
 use tracing::error;
@@ -289,7 +291,9 @@ impl From<StoreError> for ApiError {
             StoreError::KeyReused => Self::KeyReused,
             StoreError::KeySpent => Self::KeySpent,
             StoreError::SharedWithOwner => Self::Invalid(error.to_string()),
-            StoreError::NoMoreVersions | StoreError::Republishing => Self::Conflict(error.to_string()),
+            StoreError::NoMoreVersions | StoreError::Republishing | StoreError::Name(_) => {
+                Self::Conflict(error.to_string())
+            }
             StoreError::Db(DbError::Displaced(_)) => Self::Displaced,
             StoreError::Db(DbError::Commit(_)) => Self::CommitFailed,
             StoreError::Db(_)
@@ -373,6 +377,25 @@ impl From<JoinError> for ApiError {
 impl From<IdError> for ApiError {
     fn from(error: IdError) -> Self {
         Self::Invalid(error.to_string())
+    }
+}
+
+impl From<NameError> for ApiError {
+    fn from(error: NameError) -> Self {
+        Self::Invalid(error.to_string())
+    }
+}
+
+impl From<DirectoryError> for ApiError {
+    fn from(error: DirectoryError) -> Self {
+        match error {
+            DirectoryError::Io(_) => Self::Internal(error.into()),
+            DirectoryError::NotMarked
+            | DirectoryError::Malformed(_)
+            | DirectoryError::Refused { .. }
+            | DirectoryError::TooManyEntries
+            | DirectoryError::TooLarge => Self::Invalid(error.to_string()),
+        }
     }
 }
 

@@ -3,3 +3,4 @@
 pub mod json;
 pub mod multipart;
 pub mod path;
+pub(crate) mod raw;

@@ -50,14 +50,14 @@ use crate::middleware::{base_path, cache, origin_check};
 use crate::public_url::{AllowedHost, BasePath};
 use crate::routes::ui::{self, Asset};
 use crate::routes::{
-    accounts, download, events, faults, files, health, history, lab, machines, openapi, peers, recover, replicas,
-    republish, rollouts, shares, signin, stream,
+    accounts, download, entries, events, faults, files, health, history, lab, machines, names, openapi, peers, recover,
+    replicas, republish, rollouts, shares, signin, stream,
 };
 
 /// Minimum size at which JSON is compressed. Smaller bodies fit in one packet anyway.
 pub(crate) const MIN_COMPRESS_BYTES: u64 = 1024;
 /// Routes whose names release 0.1.0 accepted as a base path. Under such a base path, they require the prefix.
-const UNRESERVED_ROUTES: [&str; 4] = ["/machines", "/machines/{id}", "/me", "/rollouts"];
+const UNRESERVED_ROUTES: [&str; 6] = ["/machines", "/machines/{id}", "/me", "/names", "/names/{*name}", "/rollouts"];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpConfig {
@@ -208,6 +208,10 @@ fn api() -> OpenApiRouter<AppState> {
         .routes(routes!(replicas::receipts))
         .routes(routes!(replicas::from_peer))
         .routes(routes!(history::history))
+        .routes(routes!(history::rollback))
+        .routes(routes!(entries::entries))
+        .routes(routes!(names::list_names))
+        .routes(routes!(names::publish, names::download_name, names::delete_name))
         .routes(routes!(history::trace))
         .routes(routes!(history::way))
         .routes(routes!(rollouts::rollout))

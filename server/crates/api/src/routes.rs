@@ -2,6 +2,7 @@
 
 pub mod accounts;
 pub mod download;
+pub(crate) mod entries;
 pub mod events;
 pub mod faults;
 pub mod files;
@@ -9,6 +10,7 @@ pub mod health;
 pub mod history;
 pub mod lab;
 pub(crate) mod machines;
+pub(crate) mod names;
 pub mod openapi;
 pub mod peers;
 pub mod recover;

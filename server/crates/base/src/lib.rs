@@ -10,6 +10,7 @@ pub mod identity;
 pub mod log_lines;
 pub mod log_throttle;
 pub mod name_filter;
+pub mod names;
 pub mod paths;
 pub mod pem;
 pub mod private_file;

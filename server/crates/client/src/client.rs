@@ -1,4 +1,4 @@
-//! The REST client that all commands use. This module is the transport; `routes` has the typed requests.
+//! The REST client that all commands use. This module is the transport; `routes` and `names` have the typed requests.
 
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use crate::endpoint::{self, CONNECT_TIMEOUT, Endpoint};
 use crate::error::ClientError;
 
+pub(crate) mod names;
 pub mod routes;
 
 /// Timeout of an ordinary request, including connecting.
@@ -68,8 +69,12 @@ impl Client {
 
     /// Sends a request without a body and reads the response, all within `limit`.
     pub(crate) async fn fetch(&self, method: Method, path: &str, limit: Duration) -> Result<Buffered, ClientError> {
+        self.exchange(self.request(method, path), limit).await
+    }
+
+    async fn exchange(&self, request: RequestBuilder, limit: Duration) -> Result<Buffered, ClientError> {
         let exchange = async {
-            let mut response = self.send(self.request(method, path)).await?;
+            let mut response = self.send(request).await?;
             Ok(Buffered { body: self.read(&mut response).await?, headers: response.headers().clone() })
         };
         timeout(limit, exchange).await.map_err(|_elapsed| ClientError::Timeout(limit))?

@@ -4,6 +4,7 @@ pub mod client;
 pub mod endpoint;
 pub mod error;
 pub mod machines;
+pub mod publish;
 pub mod republish;
 pub mod request;
 pub mod status;

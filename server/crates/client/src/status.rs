@@ -8,8 +8,8 @@ use crate::error::ClientError;
 use crate::status::wait::Wait;
 
 mod lookup;
-mod print;
-mod wait;
+pub(crate) mod print;
+pub(crate) mod wait;
 
 #[derive(Debug)]
 pub enum Report {

@@ -25,7 +25,10 @@ pub(crate) fn align<const N: usize>(rows: impl IntoIterator<Item = [String; N]>)
 }
 
 /// Prints one line of JSON. Also escapes the C1 controls and bidirectional overrides that JSON allows in strings.
-pub(crate) fn print_json(value: &impl Serialize, out: &mut impl Write) -> io::Result<()> {
+///
+/// # Errors
+/// Fails if `out` cannot be written.
+pub fn print_json(value: &impl Serialize, out: &mut impl Write) -> io::Result<()> {
     let json = serde_json::to_string(value)?;
     let mut line = Vec::with_capacity(json.len() + 1);
     // `printable` replaces characters one for one, and only in the Basic Multilingual Plane.

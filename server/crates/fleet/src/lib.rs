@@ -32,10 +32,13 @@ use shared::wire::roster::MachineSource;
 use shared::wire::signed::SignedUpdate;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
 
 pub use crate::rollout::LegacyProbes;
 use crate::roster::{MAX_MACHINES, Roster};
 use crate::store::{Loaded, Store, StoreError};
+
+const RECONNECTION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Clone)]
 pub struct FleetConfig {
@@ -79,6 +82,7 @@ struct Inner {
     changes: watch::Sender<()>,
     connections: Semaphore,
     refused_reports: AtomicU64,
+    started: Instant,
     tasks: Tasks,
 }
 
@@ -108,6 +112,7 @@ impl Fleet {
             changes: watch::Sender::new(()),
             connections: Semaphore::new(config.max_connections.min(MAX_MACHINES)),
             refused_reports: AtomicU64::new(0),
+            started: Instant::now(),
             tasks: tasks.clone(),
             config,
         }));
@@ -190,6 +195,13 @@ impl Fleet {
     /// Returns a receiver that is notified after each batch of changes.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.0.changes.subscribe()
+    }
+
+    /// Waits until the server has learnt what the reconnecting machines know, but only until `window` after its start.
+    pub async fn wait_for_reconnection(&self, window: Duration) {
+        while self.0.started.elapsed() < window && !self.lock().has_caught_up() {
+            sleep(RECONNECTION_POLL_INTERVAL).await;
+        }
     }
 
     /// Indexes the catalogue with which a peer in this process started.

@@ -4,9 +4,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use grapevine_base::clock;
 use grapevine_base::name_filter::NameFilter;
+use grapevine_base::names::name_key;
 use roaring::RoaringBitmap;
 use shared::format::printable;
-use shared::ids::PeerId;
+use shared::ids::{PeerId, UserId};
 use shared::wire::fleet::{MachineOut, MachineState, MachineView};
 use shared::wire::roster::{MachineSource, StoredMachine};
 use shared::wire::status::{MachineInfo, Phase};
@@ -67,6 +68,7 @@ impl Machine {
             neighbours: Vec::new(),
             conditions: Vec::new(),
             rejections: None,
+            deployments: Vec::new(),
         };
         Self {
             source: MachineSource::Unreported,
@@ -130,9 +132,14 @@ impl Machine {
         self.state == MachineState::Online
     }
 
-    /// Returns whether the machine's last known filter selects a file name.
-    pub(crate) fn selects(&self, name: &str) -> bool {
-        self.filter.as_ref().is_none_or(|filter| filter.matches(name))
+    /// Returns whether the machine's last known configuration selects a file.
+    pub(crate) fn selects(&self, owner: Option<&UserId>, name: &str) -> bool {
+        self.filter.as_ref().is_none_or(|filter| filter.matches(name)) || self.deploys(owner, name)
+    }
+
+    pub(crate) fn deploys(&self, owner: Option<&UserId>, name: &str) -> bool {
+        let deployments = &self.info.deployments;
+        !deployments.is_empty() && owner.is_some_and(|owner| deployments.contains(&name_key(owner, name)))
     }
 
     fn addr(&self) -> Option<SocketAddr> {
@@ -147,8 +154,8 @@ impl Machine {
     fn files_behind(&self, index: &VersionIndex) -> Option<u32> {
         let unreported = self.files.unreported(index);
         let unreported = if self.filter.is_some() {
-            let names = unreported.iter().filter_map(|position| index.live_name(position));
-            u32::try_from(names.filter(|name| self.selects(name)).count())
+            let files = unreported.iter().filter_map(|position| index.latest_at(position));
+            u32::try_from(files.filter(|file| self.selects(file.owner.as_ref(), &file.name)).count())
         } else {
             u32::try_from(unreported.len())
         };

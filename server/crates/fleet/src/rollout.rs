@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use grapevine_base::clock;
 use shared::format::{self, printable};
-use shared::ids::{FileId, PeerId, Version};
+use shared::ids::{FileId, PeerId, UserId, Version};
 use shared::wire::fleet::{MachineState, RolloutCounts, RolloutMachine, RolloutState};
 use shared::wire::roster::MachineSource;
 use shared::wire::status::{Phase, Revision};
@@ -25,6 +25,7 @@ pub struct LegacyProbes {
 #[derive(Debug)]
 pub(crate) struct Rollout<'a> {
     pub(crate) file: &'a FileId,
+    pub(crate) owner: Option<&'a UserId>,
     pub(crate) name: &'a str,
     pub(crate) revision: Revision,
     pub(crate) size_bytes: u64,
@@ -77,7 +78,7 @@ impl Rollout<'_> {
         };
         let state = match phase {
             Some(Phase::Skipped) => RolloutState::Skipped,
-            None if !machine.selects(self.name) => RolloutState::Skipped,
+            None if !machine.selects(self.owner, self.name) => RolloutState::Skipped,
             Some(Phase::Done) if !is_conflict => RolloutState::Done,
             _ if !machine.is_online() => RolloutState::Offline,
             _ if is_conflict => RolloutState::Failed,
@@ -129,6 +130,7 @@ impl Rollout<'_> {
 
     fn detail(&self, machine: &Machine, assessment: &Assessment<'_>, held_bytes: Option<u64>) -> String {
         let share = |held_bytes| format!("{} of {}", format::bytes(held_bytes), format::bytes(self.size_bytes));
+        let deploys = machine.deploys(self.owner, self.name);
         match assessment.state {
             RolloutState::Failed => error(assessment).unwrap_or_default().lines().take(1).collect(),
             RolloutState::Offline => match error(assessment).as_deref().and_then(|error| error.lines().next()) {
@@ -138,7 +140,8 @@ impl Rollout<'_> {
             _ if machine.source == MachineSource::Legacy && !machine.info.stores_content => {
                 "too old to report, and holds no bytes without a data directory".to_owned()
             }
-            RolloutState::Skipped => "excluded by --content".to_owned(),
+            RolloutState::Skipped if machine.info.deployments.is_empty() => "excluded by --content".to_owned(),
+            RolloutState::Skipped => "deploys other names".to_owned(),
             _ if machine.source == MachineSource::Legacy => match held_bytes {
                 Some(held_bytes) => format!("holds {}; too old to report its export and hook", share(held_bytes)),
                 None => "too old to report, and did not respond to a probe".to_owned(),
@@ -147,6 +150,7 @@ impl Rollout<'_> {
                 Some(newer) => format!("moved on to v{}; no result is recorded for this version", newer.version),
                 None => "waiting for the announcement".to_owned(),
             },
+            RolloutState::Fetching if assessment.holds && deploys => "downloaded; deploying".to_owned(),
             RolloutState::Fetching if assessment.holds => "downloaded; syncing, exporting or running the hook".into(),
             RolloutState::Fetching => {
                 let activity = match assessment.reported {
@@ -160,6 +164,7 @@ impl Rollout<'_> {
                 format!("{}{activity}{}", share(held_bytes.unwrap_or(0)), limit.unwrap_or_default())
             }
             RolloutState::Done if !machine.is_online() => format!("finished earlier; {}", absence(machine)),
+            RolloutState::Done if deploys => "deployed".to_owned(),
             RolloutState::Done if machine.info.stores_content => "stored and verified".to_owned(),
             RolloutState::Done => "announcement only; holds no bytes without a data directory".to_owned(),
         }
@@ -176,7 +181,7 @@ fn error(assessment: &Assessment<'_>) -> Option<String> {
 
 /// Describes a failure whose reason was not reported or not kept.
 pub(crate) fn unspecified_failure(phase: Phase) -> String {
-    let step = if phase == Phase::DownloadFailed { "download" } else { "export or hook" };
+    let step = if phase == Phase::DownloadFailed { "download" } else { "export, hook or deployment" };
     format!("the {step} failed; see the machine's log")
 }
 

@@ -205,6 +205,7 @@ impl Roster {
         let highest_signed = self.index.signed_version(&file.id).map(|signed| signed.max(latest));
         Rollout {
             file: &file.id,
+            owner: Some(&file.owner),
             name: &file.name,
             revision,
             size_bytes: file.size_bytes,

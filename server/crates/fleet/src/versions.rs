@@ -137,8 +137,8 @@ impl VersionIndex {
         &self.live
     }
 
-    pub(crate) fn live_name(&self, position: u32) -> Option<&str> {
-        self.latest(self.by_position.get(&position)?).map(|update| &*update.name)
+    pub(crate) fn latest_at(&self, position: u32) -> Option<&Arc<FileUpdate>> {
+        self.latest(self.by_position.get(&position)?)
     }
 
     pub(crate) fn newest(&self) -> &RoaringBitmap {

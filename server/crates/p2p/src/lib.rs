@@ -1,5 +1,6 @@
 //! Gossip driver, blob transfer and file export.
 
+pub mod deploy;
 pub mod export;
 pub mod fault_injection;
 mod fleet_feed;

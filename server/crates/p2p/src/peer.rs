@@ -45,6 +45,7 @@ pub mod log;
 pub mod metrics;
 pub mod observer;
 pub mod send_buffers;
+pub mod settling;
 pub mod state;
 pub mod status;
 
@@ -130,6 +131,7 @@ pub struct PeerHandle {
     transfer: Option<JoinHandle<()>>,
     /// The status reporting task. Completes after its goodbyes.
     reporter: Option<JoinHandle<()>>,
+    tracker: Option<Arc<Tracker>>,
     /// Last persisted journal sequence number. The channel closes with the journal.
     stored: Option<watch::Receiver<JournalSeq>>,
 }
@@ -253,8 +255,8 @@ pub async fn spawn_reporting(
         Actor::with_fleet(listener, config, persisted, signatures, observers, tasks.clone(), status.fleet.clone())?;
     let credentials = actor.credentials();
     let handle = run(Box::new(actor), tasks.clone())?;
-    let reporter = tracker.map(|tracker| status::start(tracker, status, credentials, faults, &tasks));
-    Ok(PeerHandle { reporter, ..handle })
+    let reporter = tracker.clone().map(|tracker| status::start(tracker, status, credentials, faults, &tasks));
+    Ok(PeerHandle { reporter, tracker, ..handle })
 }
 
 /// Starts a peer from already loaded state. It runs until `tasks` is cancelled.
@@ -278,5 +280,5 @@ fn run(mut actor: Box<Actor>, tasks: Tasks) -> Result<PeerHandle, PeerError> {
     let transfer = actor.begin_transfers()?;
     let PeerEndpoint { peer: id, addr, bound: _ } = actor.place();
     let actor = tasks.spawn(actor.run(inbox));
-    Ok(PeerHandle { id, addr, commands, tasks, actor, transfer, reporter: None, stored })
+    Ok(PeerHandle { id, addr, commands, tasks, actor, transfer, reporter: None, tracker: None, stored })
 }

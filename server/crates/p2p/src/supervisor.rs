@@ -466,9 +466,9 @@ impl Actor {
         let config = PeerConfig { new_identity, transfer: self.transfer(&name), ..self.peer_config(&name, addr) };
         let status = StatusConfig {
             name: Some(self.machine_name.clone()),
-            servers: Vec::new(),
             exports: self.exporter.as_deref().map(Exporter::results),
             fleet: Some(self.fleet.clone()),
+            ..StatusConfig::default()
         };
         let observers = self.observers(self.publisher.clone());
         let handle = peer::spawn_reporting(listener, config, status, observers, &self.tasks).await?;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use glob::Pattern;
 use grapevine_base::name_filter::NameFilter;
+use grapevine_base::names::QualifiedName;
 use grapevine_base::shutdown::Tasks;
 use grapevine_net::connection::{Connection, HELLO_TIMEOUT};
 use grapevine_net::pki::credentials::Credentials;
@@ -96,6 +97,8 @@ pub enum Follow {
     Nothing,
     /// Downloads nothing and serves the blobs that the server's store writes to the directory.
     Origin,
+    /// Downloads the deployed names, and the files that `rest` selects.
+    Deploying { names: Arc<[QualifiedName]>, rest: Box<Self> },
 }
 
 impl Follow {
@@ -106,15 +109,26 @@ impl Follow {
             Self::Matching(pattern) => NameFilter::from_iter([pattern.clone()]).to_report(),
             Self::Filter(filter) => filter.to_report(),
             Self::Nothing | Self::Origin => Some(Vec::new()),
+            Self::Deploying { rest, .. } => rest.patterns(),
         }
     }
 
-    pub(crate) fn wants(&self, name: &str) -> bool {
+    pub(crate) fn deployed_names(&self) -> &[QualifiedName] {
+        if let Self::Deploying { names, .. } = self { names } else { &[] }
+    }
+
+    pub(crate) fn deploys(&self, update: &FileUpdate) -> bool {
+        self.deployed_names().iter().any(|name| name.matches(update))
+    }
+
+    pub(crate) fn wants(&self, update: &FileUpdate) -> bool {
+        let name = &update.name;
         match self {
             Self::All => true,
             Self::Matching(pattern) => NameFilter::from_iter([pattern.clone()]).matches(name),
             Self::Filter(filter) => filter.matches(name),
             Self::Nothing | Self::Origin => false,
+            Self::Deploying { rest, .. } => self.deploys(update) || rest.wants(update),
         }
     }
 }

@@ -7,6 +7,7 @@
 //! unreferenced blob is quarantined, never deleted.
 
 pub mod bad_blobs;
+mod changes;
 mod divergence;
 pub mod error;
 mod idempotency;
@@ -15,6 +16,7 @@ mod inherited;
 pub mod known_queues;
 pub mod maintenance;
 pub mod metadata;
+pub mod names;
 pub mod outbox;
 pub mod precondition;
 mod recovery;
@@ -24,20 +26,19 @@ pub mod startup;
 pub mod status;
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use grapevine_base::clock;
 use grapevine_base::events::Hub;
 use grapevine_base::identity::Key;
 use grapevine_base::log_throttle::LogThrottle;
 use rusqlite::Connection;
 use shared::content::manifest::Manifest;
-use shared::gossip::config::VERSION_STEP;
-use shared::hybrid_clock::{Clock, Stamp};
+use shared::hybrid_clock::Clock;
 use shared::ids::{ContentHash, FileId, ManifestHash, PeerId, UserId, Version};
 use shared::wire::event::{Audience, Event};
 use shared::wire::queue::{ChangeKind, FileEvent};
@@ -53,7 +54,7 @@ use crate::blobs::disk_space::DiskSpace;
 use crate::blobs::error::BlobError;
 use crate::blobs::reader::{BlobRange, BlobReader};
 use crate::blobs::writer::{BlobWriter, StagedBlob};
-use crate::blobs::{BlobStore, manifests};
+use crate::blobs::{BlobStore, manifests, open_file};
 use crate::sqlite::Db;
 use crate::sqlite::inode_guard::InodeGuard;
 use crate::store::bad_blobs::{BadBlob, BadBlobs};
@@ -61,7 +62,6 @@ use crate::store::divergence::Divergence;
 use crate::store::error::StoreError;
 use crate::store::in_flight::InFlight;
 use crate::store::metadata::{FileRecord, ShareRecord, describe};
-use crate::store::outbox::Change;
 use crate::store::precondition::Precondition;
 use crate::store::startup::{OpenParams, Opened};
 
@@ -151,6 +151,7 @@ impl Store {
             .await
             .map_err(|_panicked| StoreError::Interrupted)??;
         store.settle().await;
+        store.index_names().await;
         store.clear_pending_deletions(pending_deletions).await;
         Ok(store)
     }
@@ -259,6 +260,18 @@ impl Store {
             self.inner.mark_bad(file, hash, fault);
         }
         Ok(opened?)
+    }
+
+    /// Opens a version's blob for random access. Only its size is checked.
+    ///
+    /// # Errors
+    /// Fails like [`Store::open_content`].
+    pub async fn open_unverified(&self, file: &FileRecord) -> Result<File, StoreError> {
+        self.open_content(file, 0..0).await?;
+        let path = self.inner.blobs.path(file.content.ok_or(StoreError::NotFound)?);
+        let opened =
+            task::spawn_blocking(move || open_file(&path)).await.map_err(|_panicked| StoreError::Interrupted)?;
+        Ok(opened?.0)
     }
 
     /// Records an error that occurred during a download, marking the blob as bad if it is missing or damaged.
@@ -549,6 +562,10 @@ impl Store {
     }
 }
 
+fn new_file_id() -> Result<FileId, StoreError> {
+    Uuid::now_v7().to_string().parse().map_err(|_invalid| StoreError::Interrupted)
+}
+
 /// Returns the latest version of a file if `user` has read access.
 fn latest_if_visible(connection: &Connection, file: &FileId, user: &UserId) -> Result<FileRecord, StoreError> {
     let latest = metadata::latest(connection, file)?.ok_or(StoreError::NotFound)?;
@@ -572,167 +589,4 @@ fn latest_if_owner(
     }
     precondition.check(latest.version)?;
     Ok(latest)
-}
-
-/// Methods that take a connection run on the database writer, inside a transaction.
-impl StoreInner {
-    /// Records that a read found the blob of `file` missing or damaged.
-    fn mark_bad(&self, file: &FileRecord, hash: ContentHash, fault: BlobFault) {
-        let found = BadBlob { content: hash, fault, files: describe(&file.id, file.version, &file.name) };
-        // Check again: the blob may have been repaired since the reader opened it.
-        self.bad_blobs.found(vec![found], |found| self.blobs.still_has(found.fault, hash, file.size_bytes));
-    }
-
-    fn create_idempotent(
-        &self,
-        connection: &Connection,
-        owner: UserId,
-        new: NewContent,
-        key: Option<&str>,
-    ) -> Result<Created, StoreError> {
-        let Some(key) = key else {
-            return Ok(Created { file: self.create(connection, owner, new)?, is_repeated: false });
-        };
-        if let Some(file) = idempotency::lookup(connection, &owner, key, &new)? {
-            if metadata::is_used(connection, new.received.hash)? {
-                // Prefer the freshly hashed copy; the stored one may have been damaged since.
-                self.persist_blob(connection, new.received)?;
-            }
-            return Ok(Created { file, is_repeated: true });
-        }
-        let fingerprint = new.fingerprint();
-        let file = self.create(connection, owner, new)?;
-        idempotency::record(connection, key, fingerprint, &file)?;
-        Ok(Created { file, is_repeated: false })
-    }
-
-    fn create(&self, connection: &Connection, owner: UserId, new: NewContent) -> Result<FileRecord, StoreError> {
-        let id = Uuid::now_v7().to_string().parse().map_err(|_invalid| StoreError::Interrupted)?;
-        let file = new.first_version(id, owner, clock::now_ms());
-        self.persist_blob(connection, new.received)?;
-        metadata::insert_file(connection, &file)?;
-        self.add_version(connection, &file, ChangeKind::Uploaded)?;
-        Ok(file)
-    }
-
-    /// Adds a version. Returns it together with the blobs of any pruned versions.
-    fn replace(
-        &self,
-        connection: &Connection,
-        previous: FileRecord,
-        new: NewContent,
-    ) -> Result<(FileRecord, Vec<ContentHash>), StoreError> {
-        let file = FileRecord {
-            name: new.name,
-            content_type: new.content_type,
-            size_bytes: new.received.size_bytes,
-            content: Some(new.received.hash),
-            sha256: Some(new.received.sha256),
-            manifest: Some(new.received.manifest.name),
-            ..self.next_version(connection, previous, false)?
-        };
-        self.persist_blob(connection, new.received)?;
-        self.add_version(connection, &file, ChangeKind::Updated)?;
-        let pruned = self.prune_versions(connection, &file.id)?;
-        Ok((file, pruned))
-    }
-
-    fn delete(
-        &self,
-        connection: &Connection,
-        previous: FileRecord,
-    ) -> Result<(FileRecord, Vec<ContentHash>), StoreError> {
-        let file = FileRecord {
-            size_bytes: 0,
-            content: None,
-            sha256: None,
-            manifest: None,
-            ..self.next_version(connection, previous, true)?
-        };
-        let blobs = self.release_blobs(connection, &file.id)?;
-        self.add_version(connection, &file, ChangeKind::Deleted)?;
-        Ok((file, blobs))
-    }
-
-    /// Drops the blob references of versions beyond the retention limit. Returns the blobs, which other versions may
-    /// still reference.
-    fn prune_versions(&self, connection: &Connection, file: &FileId) -> Result<Vec<ContentHash>, StoreError> {
-        let pruned = match self.keep_versions {
-            0 => Vec::new(),
-            kept => metadata::prune_versions(connection, file, kept, self.exempt_until_ms(connection)?)?,
-        };
-        self.schedule_deletion(connection, pruned)
-    }
-
-    /// Drops a deleted file's shares and blob references. Returns the blobs, which other files may still reference.
-    fn release_blobs(&self, connection: &Connection, file: &FileId) -> Result<Vec<ContentHash>, StoreError> {
-        self.schedule_deletion(connection, metadata::release_blobs(connection, file)?)
-    }
-
-    /// Schedules `blobs` for deletion after the commit, and returns them. Unlike markers, the rows survive power loss.
-    fn schedule_deletion(
-        &self,
-        connection: &Connection,
-        blobs: Vec<ContentHash>,
-    ) -> Result<Vec<ContentHash>, StoreError> {
-        metadata::insert_pending_deletions(connection, &blobs, clock::now_ms())?;
-        blobs.iter().try_for_each(|hash| self.in_flight.mark(connection, &self.blobs, *hash))?;
-        Ok(blobs)
-    }
-
-    /// Creates or finds a share. The file is returned only if the share is new.
-    fn share(
-        &self,
-        connection: &Connection,
-        file: FileRecord,
-        target: UserId,
-    ) -> Result<(ShareRecord, Option<FileRecord>), StoreError> {
-        if target == file.owner {
-            return Err(StoreError::SharedWithOwner);
-        }
-        if let Some(share) = metadata::share(connection, &file.id, &target)? {
-            return Ok((share, None));
-        }
-        let share = ShareRecord { id: Uuid::now_v7().to_string(), target: target.clone() };
-        metadata::insert_share(connection, &file.id, &share, clock::now_ms())?;
-        let (kind, stamp, origin) = (ChangeKind::Shared, self.tick(), self.key.peer());
-        outbox::add(connection, Change { kind, file: &file, stamp, origin, target: Some(target) })?;
-        Ok((share, Some(file)))
-    }
-
-    fn persist_blob(&self, connection: &Connection, received: StagedBlob) -> Result<(), StoreError> {
-        let hash = received.hash;
-        self.in_flight.mark(connection, &self.blobs, hash)?;
-        self.blobs.keep(received)?;
-        self.bad_blobs.gone(hash);
-        Ok(())
-    }
-
-    /// Advances the file to its next version number. Skips past versions that peers already have, since they would
-    /// ignore a lower one, unless the number would be too high for a new peer to accept.
-    fn next_version(
-        &self,
-        connection: &Connection,
-        previous: FileRecord,
-        deleted: bool,
-    ) -> Result<FileRecord, StoreError> {
-        let known = self.divergence().peer_version(&previous.id).filter(|known| known.0 < VERSION_STEP);
-        let latest = known.map_or(previous.version, |known| known.max(previous.version));
-        let version = latest.next().ok_or(StoreError::NoMoreVersions)?;
-        if !metadata::advance(connection, &previous.id, previous.version, version, deleted)? {
-            return Err(StoreError::VersionMismatch { current: previous.version });
-        }
-        Ok(FileRecord { version, stored_ms: clock::now_ms(), ..previous })
-    }
-
-    fn add_version(&self, connection: &Connection, file: &FileRecord, kind: ChangeKind) -> Result<(), StoreError> {
-        let stamp = self.tick();
-        metadata::insert_version(connection, file, stamp)?;
-        outbox::add(connection, Change { kind, file, stamp, origin: self.key.peer(), target: None })?;
-        Ok(())
-    }
-
-    fn tick(&self) -> Stamp {
-        self.clock.lock().unwrap_or_else(PoisonError::into_inner).tick(clock::now_ms())
-    }
 }

@@ -26,6 +26,7 @@ fn hello(peer: PeerId, incarnation: u64) -> Report {
         neighbours: Vec::new(),
         conditions: Vec::new(),
         rejections: None,
+        deployments: Vec::new(),
     };
     Report::Hello(Hello { cluster: ClusterName::default(), peer, incarnation, info })
 }

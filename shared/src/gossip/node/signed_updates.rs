@@ -81,7 +81,7 @@ impl Node {
         set == Set::Catalogue && self.updates.requires_signatures()
     }
 
-    fn supports_signatures(&self, link: LinkId) -> bool {
+    pub(super) fn supports_signatures(&self, link: LinkId) -> bool {
         self.rt.links.get(link).is_some_and(|link| link.signatures)
     }
 }

@@ -14,10 +14,10 @@ use axum::http::{HeaderMap, header};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use grapevine_base::error_chain::root_cause;
+use grapevine_base::names::check_file_name;
 use grapevine_storage::store::NewContent;
 use grapevine_storage::store::metadata::DEFAULT_MEDIA_TYPE;
 use multer::{Field, Multipart};
-use shared::wire::update::MAX_NAME_BYTES;
 use tokio::time::{Instant, timeout};
 
 use crate::AppState;
@@ -31,7 +31,7 @@ use crate::min_rate::MinRate;
 
 /// Accepted names for the file field: the documented one and a common client default.
 const FIELDS: [&str; 2] = ["uploaded", "file"];
-/// Maximum multipart overhead, such as part headers and other fields. Many times [`MAX_NAME_BYTES`].
+/// Maximum multipart overhead, such as part headers and other fields. Many times the longest name.
 const MAX_OVERHEAD_BYTES: u64 = 64 * 1024;
 
 /// Writes the file in a multipart body to disk.
@@ -50,7 +50,7 @@ pub async fn receive(state: &AppState, headers: &HeaderMap, body: Body) -> Resul
     form.receive(state).await
 }
 
-fn content_length(headers: &HeaderMap) -> Option<u64> {
+pub(crate) fn content_length(headers: &HeaderMap) -> Option<u64> {
     headers.get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok())
 }
 
@@ -137,7 +137,7 @@ impl Form {
     }
 }
 
-async fn read_with_timeout<T, E: Error + 'static>(
+pub(crate) async fn read_with_timeout<T, E: Error + 'static>(
     min_rate: &mut MinRate,
     next: impl Future<Output = Result<T, E>>,
 ) -> Result<T, ApiError> {
@@ -160,22 +160,12 @@ fn refuse_other_file(field: &FormField) -> Result<(), ApiError> {
     Err(ApiError::Invalid(format!("unexpected file in field {name:?}; name the field {}", FIELDS.join(" or "))))
 }
 
-/// Bidirectional control characters (Unicode Standard Annex 9, section 2), which can disguise a file's extension.
-/// Right-to-left scripts do not need them.
-const BIDI_CONTROLS: [char; 9] =
-    ['\u{202a}', '\u{202b}', '\u{202c}', '\u{202d}', '\u{202e}', '\u{2066}', '\u{2067}', '\u{2068}', '\u{2069}'];
-
 fn checked_name(name: Option<String>) -> Result<String, ApiError> {
     let name = name.unwrap_or_default();
     if name.is_empty() {
         return Err(ApiError::Invalid("the file has no name; with curl, use -F uploaded=@FILE".to_owned()));
     }
-    if name.len() > MAX_NAME_BYTES {
-        return Err(ApiError::Invalid(format!("the file name is longer than {MAX_NAME_BYTES} bytes")));
-    }
-    if name.chars().any(|c| c.is_control() || BIDI_CONTROLS.contains(&c)) {
-        return Err(ApiError::Invalid("the file name contains control characters".to_owned()));
-    }
+    check_file_name(&name)?;
     Ok(name)
 }
 

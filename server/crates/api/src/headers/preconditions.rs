@@ -46,6 +46,13 @@ pub fn for_write(headers: &HeaderMap, file: &FileRecord) -> Result<Precondition,
     Ok(Precondition { these, others })
 }
 
+/// Returns the preconditions of a write that does not require any, for the store to check in its transaction.
+pub(crate) fn optional(headers: &HeaderMap) -> Precondition {
+    let these = Tags::read(headers, &header::IF_MATCH).map_or(Versions::Any, |tags| tags.strong_versions());
+    let others = Tags::read(headers, &header::IF_NONE_MATCH).map(|tags| tags.weak_versions());
+    Precondition { these, others: others.unwrap_or(Versions::OneOf(Vec::new())) }
+}
+
 /// Returns the preconditions if they match the previous version, in which case the request may be a retry of the latest
 /// write.
 pub fn for_retried_write(headers: &HeaderMap, file: &FileRecord) -> Option<Precondition> {

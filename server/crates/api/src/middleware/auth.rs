@@ -48,16 +48,18 @@ enum Permission {
 }
 
 /// Each route with its read and write permissions. Unlisted routes require [`Permission::Admin`].
-const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 36] = [
+const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 40] = [
     ("/events", Permission::Read, Permission::Admin),
     ("/faults", Permission::Read, Permission::Admin),
     ("/faults/{number}", Permission::Read, Permission::Admin),
     ("/files", Permission::Read, Permission::WriteFiles),
     ("/files/{id}", Permission::Read, Permission::WriteFiles),
+    ("/files/{id}/entries", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/history", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/holders", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/meta", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/receipts", Permission::Read, Permission::WriteFiles),
+    ("/files/{id}/rollback", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/rollout", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/trace", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/way", Permission::Read, Permission::WriteFiles),
@@ -67,6 +69,8 @@ const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 36] = [
     ("/machines", Permission::Read, Permission::Admin),
     ("/machines/{id}", Permission::Read, Permission::Admin),
     ("/me", Permission::Health, Permission::Health),
+    ("/names", Permission::Read, Permission::WriteFiles),
+    ("/names/{*name}", Permission::Read, Permission::WriteFiles),
     ("/peers", Permission::Read, Permission::Admin),
     ("/peers/{id}", Permission::Read, Permission::Admin),
     ("/peers/{id}/actions", Permission::Read, Permission::Admin),
@@ -90,7 +94,7 @@ const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 36] = [
 /// Path prefixes served without authentication. These pages contain no secrets.
 pub(crate) const PUBLIC_PATHS: [&str; 6] = ["/", "/ui", "/docs", "/openapi.json", "/signin", "/signout"];
 /// Downloads accept the query parameter `user` in place of `X-User-Id`, because a link cannot set headers.
-const DOWNLOAD_ROUTES: [&str; 2] = ["/files/{id}", "/peers/{id}/files/{file_id}"];
+const DOWNLOAD_ROUTES: [&str; 3] = ["/files/{id}", "/names/{*name}", "/peers/{id}/files/{file_id}"];
 /// Unauthenticated requests for this path are redirected to the sign-in page.
 const DASHBOARD: &str = "/ui/";
 

@@ -15,7 +15,8 @@ use grapevine_storage::blobs::error::BlobError;
 use grapevine_storage::blobs::reader::BlobReader;
 use grapevine_storage::store::metadata::FileRecord;
 use serde::Deserialize;
-use shared::ids::Version;
+use shared::ids::{FileId, UserId, Version};
+use shared::wire::directory;
 use utoipa::IntoParams;
 
 use crate::error::ApiError;
@@ -71,8 +72,19 @@ pub(crate) async fn download(
     query: Result<Query<VersionQuery>, QueryRejection>,
     request: Parts,
 ) -> Result<Response<Body>, ApiError> {
-    let version = query?.0.version.map(|version| version.to_string().parse::<Version>()).transpose()?;
-    let file = state.store.file(file_id(&id)?, user.clone(), version).await?;
+    let Query(query) = query?;
+    download_file(&state, user, file_id(&id)?, &query, &request).await
+}
+
+pub(crate) async fn download_file(
+    state: &AppState,
+    user: UserId,
+    id: FileId,
+    query: &VersionQuery,
+    request: &Parts,
+) -> Result<Response<Body>, ApiError> {
+    let version = query.version.map(Version::try_from).transpose()?;
+    let file = state.store.file(id, user.clone(), version).await?;
     let has_date =
         [header::IF_MODIFIED_SINCE, header::IF_UNMODIFIED_SINCE].iter().any(|name| request.headers.contains_key(name));
     let previous_ms = if has_date && version.is_none() && file.version.previous().is_some() {
@@ -85,7 +97,7 @@ pub(crate) async fn download(
     };
     let (store, requested) = (state.store.clone(), file.clone());
     let open = async |part| Ok(state.store.open_content(&file, part).await?);
-    respond(&request, &file, previous_ms, open, move |error| store.report_content(&requested, error)).await
+    respond(request, &file, previous_ms, open, move |error| store.report_content(&requested, error)).await
 }
 
 /// Builds a download response. `open` opens the requested byte range, and `report` receives streaming errors. For
@@ -125,7 +137,12 @@ pub(crate) fn content_headers(file: &FileRecord) -> HeaderMap {
     insert_header(&mut headers, header::ETAG, etag::of(file.version));
     insert_header(&mut headers, header::LAST_MODIFIED, clock::http_date(file.stored_ms));
     insert_header(&mut headers, header::CONTENT_TYPE, disposition::safe_type(&file.content_type).to_owned());
-    insert_header(&mut headers, header::CONTENT_DISPOSITION, disposition::attachment(&file.name));
+    let extension = if file.content_type == directory::MEDIA_TYPE { ".tar" } else { "" };
+    insert_header(
+        &mut headers,
+        header::CONTENT_DISPOSITION,
+        disposition::attachment(&[&file.name, extension].concat()),
+    );
     insert_header(&mut headers, header::ACCEPT_RANGES, "bytes".to_owned());
     insert_header(&mut headers, header::CONTENT_SECURITY_POLICY, csp::DOWNLOAD.to_owned());
     if let Some(sha256) = file.sha256 {

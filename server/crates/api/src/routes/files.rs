@@ -215,7 +215,7 @@ pub(crate) async fn owned_file(state: &AppState, id: &str, user: &UserId) -> Res
 }
 
 /// Runs a write in its own task, so that it completes and emits its event even if the client disconnects.
-async fn run_to_completion<T: Send + 'static>(
+pub(crate) async fn run_to_completion<T: Send + 'static>(
     state: &AppState,
     work: impl Future<Output = Result<T, StoreError>> + Send + 'static,
 ) -> Result<T, ApiError> {

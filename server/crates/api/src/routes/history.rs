@@ -1,24 +1,27 @@
-//! Routes for a file's metadata, propagation trace and version history.
+//! Routes for a file's metadata, propagation trace, version history and rollback.
 
 use axum::Json;
 use axum::body::Body;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Extension, Query, State};
-use axum::http::Response;
+use axum::http::{HeaderMap, Response};
 use axum::response::IntoResponse;
 use dashboard::terminal;
 use grapevine_storage::store::metadata::FileRecord;
 use serde::Deserialize;
 use shared::ids::Version;
+use shared::wire::names::{PublishOut, RollbackIn, VersionOut};
 use shared::wire::rest::FileOut;
 use utoipa::IntoParams;
 
 use crate::error::ApiError;
+use crate::extract::json::JsonBody;
 use crate::extract::path::Path;
-use crate::headers::pagination;
+use crate::headers::{pagination, preconditions};
 use crate::middleware::auth::{Caller, StatusScope};
 use crate::middleware::cache::Describes;
-use crate::routes::files::{describe, describe_latest};
+use crate::routes::files::{describe, describe_latest, run_to_completion};
+use crate::routes::names;
 use crate::{AppState, file_id, probe};
 
 /// Query parameters for listing versions.
@@ -100,7 +103,7 @@ pub(crate) async fn way(
 #[utoipa::path(get, path = "/files/{id}/history", tag = "files", security(("user" = [])),
     params(("id" = String, Path, description = "File ID"), HistoryQuery),
     responses(
-        (status = 200, description = "A page of versions", body = Vec<FileOut>,
+        (status = 200, description = "A page of versions", body = Vec<VersionOut>,
             headers(("link" = String, description = "URL of the next page, if any"))),
         (status = 304, description = "Not modified (If-None-Match)"),
         (status = 401, description = "Authentication required"),
@@ -121,8 +124,47 @@ pub(crate) async fn history(
         format!("/files/{}/history?limit={limit}&before={}", last.id, last.version)
     });
     let describe = |file: &FileRecord| {
-        if file.version == newest { describe_latest(state.swarm.fleet(), file) } else { describe(file) }
+        let out = if file.version == newest { describe_latest(state.swarm.fleet(), file) } else { describe(file) };
+        VersionOut { file: out, pruned: file.content.is_none() }
     };
-    let versions: Vec<FileOut> = versions.iter().map(describe).collect();
+    let versions: Vec<VersionOut> = versions.iter().map(describe).collect();
     Ok((link, Json(versions)).into_response())
+}
+
+/// Roll back to an earlier version
+///
+/// Publishes the content of a retained version as a new version. Creates none if the latest version has that content,
+/// so the request is safe to repeat.
+#[utoipa::path(post, path = "/files/{id}/rollback", tag = "files", security(("user" = [])),
+    params(("id" = String, Path, description = "File ID"),
+        ("if-match" = Option<String>, Header, description = "The expected `ETag` of the latest version")),
+    request_body = RollbackIn,
+    responses(
+        (status = 200, description = "Version added, or content unchanged", body = PublishOut,
+            headers(("etag" = String, description = "The latest version in quotes"))),
+        (status = 401, description = "Authentication required"),
+        (status = 403, description = "Only the owner may roll back"),
+        (status = 404, description = "The file or version does not exist, or you do not have access"),
+        (status = 408, description = "Timed out reading the request body"),
+        (status = 409, description = "The version's content was pruned"),
+        (status = 412, description = "Version mismatch; `ETag` holds the current version"),
+        (status = 413, description = "The body is larger than 64 KiB"),
+        (status = 415, description = "The body must be uncompressed application/json"),
+        (status = 422, description = "The version is missing or invalid, or a field is unknown"),
+        (status = 500, description = "The version's content is missing or corrupt on the server's disk"),
+        (status = 503, description = "The catalogue was moved or removed, or a commit failed and may still take effect"),
+        (status = 507, description = "The disk is full"),
+    ))]
+pub(crate) async fn rollback(
+    State(state): State<AppState>,
+    Caller(user): Caller,
+    Path(id): Path<String>,
+    headers: HeaderMap,
+    body: Result<JsonBody<RollbackIn>, ApiError>,
+) -> Result<Response<Body>, ApiError> {
+    let (id, version) = (file_id(&id)?, Version::try_from(body?.0.version)?);
+    let (store, precondition) = (state.store.clone(), preconditions::optional(&headers));
+    state.swarm.fleet().wait_for_reconnection(names::STARTUP_WINDOW).await;
+    let published = run_to_completion(&state, async move { store.roll_back(id, user, precondition, version).await });
+    Ok(names::respond(&state, &published.await?))
 }

@@ -29,6 +29,9 @@ pub fn base_document() -> OpenApi {
 /// responses.
 pub fn finish(mut api: OpenApi, base_path: &BasePath) -> OpenApi {
     api.servers = Some(vec![Server::new(base_path.to_string())]);
+    // OpenAPI has no syntax for axum's wildcard parameters.
+    let paths = std::mem::take(&mut api.paths.paths).into_iter();
+    api.paths.paths = paths.map(|(path, item)| (path.replace("{*", "{"), item)).collect();
     for operation in api.paths.paths.values_mut().flat_map(operations) {
         let area = operation.tags.iter().flatten().next().cloned().unwrap_or_default();
         operation.operation_id = operation.operation_id.take().map(|name| format!("{area}_{name}"));

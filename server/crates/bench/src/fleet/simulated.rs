@@ -80,6 +80,7 @@ impl Machine {
             neighbours,
             conditions: Vec::new(),
             rejections: None,
+            deployments: Vec::new(),
         };
         let mut rng = Rng::from_seed(key.public().first_chunk().copied().map_or(0, u64::from_le_bytes));
         let hello = Hello { cluster: cluster.name().clone(), peer: key.peer(), incarnation: rng.any(), info };

@@ -102,10 +102,10 @@ impl Client {
 }
 
 /// Formats `&name=value`, or nothing if there is no value.
-fn parameter(name: &str, value: Option<impl Display>) -> String {
+pub(super) fn parameter(name: &str, value: Option<impl Display>) -> String {
     value.map(|value| format!("&{name}={}", percent_encode(&value.to_string()))).unwrap_or_default()
 }
 
-fn percent_encode(text: &str) -> String {
+pub(super) fn percent_encode(text: &str) -> String {
     byte_serialize(text.as_bytes()).collect::<String>().replace('+', "%20")
 }

@@ -28,7 +28,16 @@ impl Report {
 fn print_file(rollout: &RolloutOut, out: &mut impl Write) -> io::Result<()> {
     let superseded = if rollout.superseded { " (superseded)" } else { "" };
     writeln!(out, "{} v{}{superseded}: {}", printable(&rollout.filename), rollout.version, rollout.counts)?;
-    for (line, machine) in align(rollout.machines.iter().map(machine_row)).iter().zip(&rollout.machines) {
+    print_machines(&rollout.machines.iter().collect::<Vec<_>>(), timed_detail, out)
+}
+
+pub(crate) fn print_machines(
+    machines: &[&RolloutMachine],
+    detail: impl Fn(&RolloutMachine) -> String,
+    out: &mut impl Write,
+) -> io::Result<()> {
+    let rows = machines.iter().map(|machine| [machine.name.clone(), machine.state.to_string(), detail(machine)]);
+    for (line, machine) in align(rows).iter().zip(machines) {
         writeln!(out, "  {line}")?;
         // The error's first line is the detail. The bar keeps hook output from passing for another machine's row.
         for output in machine.error.as_deref().unwrap_or_default().lines().skip(1) {
@@ -38,13 +47,12 @@ fn print_file(rollout: &RolloutOut, out: &mut impl Write) -> io::Result<()> {
     Ok(())
 }
 
-fn machine_row(machine: &RolloutMachine) -> [String; 3] {
-    let detail = match machine.done_ms {
+fn timed_detail(machine: &RolloutMachine) -> String {
+    match machine.done_ms {
         Some(ms @ ..=999) => format!("in {ms} ms; {}", machine.detail),
         Some(ms) => format!("in {}.{} s; {}", ms / 1000, ms % 1000 / 100, machine.detail),
         None => machine.detail.clone(),
-    };
-    [machine.name.clone(), machine.state.to_string(), detail]
+    }
 }
 
 fn print_all(rollouts: &[RolloutOut], machines: MachineCounts, out: &mut impl Write) -> io::Result<()> {

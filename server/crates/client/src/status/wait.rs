@@ -17,29 +17,36 @@ const MAX_POLL: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A time limit shared by several requests. With a limit of zero, each request is sent once.
-pub(super) struct Wait<'a> {
+pub(crate) struct Wait<'a> {
     client: &'a Client,
     started: Instant,
     limit: Duration,
     accept_legacy: bool,
+    max_poll: Duration,
 }
 
 impl<'a> Wait<'a> {
-    pub(super) fn start(client: &'a Client, query: RolloutQuery) -> Self {
+    pub(crate) fn start(client: &'a Client, query: RolloutQuery) -> Self {
         Self {
             client,
             started: Instant::now(),
             limit: query.wait.unwrap_or_default(),
             accept_legacy: query.accept_legacy,
+            max_poll: MAX_POLL,
         }
     }
 
-    pub(super) fn is_over(&self) -> bool {
+    /// Shortens the polls, in order to see intermediate states.
+    pub(crate) fn polling(self, max_poll: Duration) -> Self {
+        Self { max_poll, ..self }
+    }
+
+    pub(crate) fn is_over(&self) -> bool {
         self.remaining().is_zero()
     }
 
     /// Repeats `request` after transient errors until the wait is over.
-    pub(super) async fn retry<T, F>(&self, request: impl Fn() -> F) -> Result<T, ClientError>
+    pub(crate) async fn retry<T, F>(&self, request: impl Fn() -> F) -> Result<T, ClientError>
     where
         F: Future<Output = Result<T, ClientError>>,
     {
@@ -58,9 +65,18 @@ impl<'a> Wait<'a> {
     }
 
     /// Polls the version of `rollout` until it is complete or superseded, or the wait is over.
-    pub(super) async fn follow(&self, mut rollout: RolloutOut) -> Result<RolloutOut, ClientError> {
+    pub(crate) async fn follow(&self, rollout: RolloutOut) -> Result<RolloutOut, ClientError> {
+        self.follow_until(rollout, |rollout| rollout.complete).await
+    }
+
+    /// Like [`Self::follow`], with `is_decided` in place of completeness.
+    pub(crate) async fn follow_until(
+        &self,
+        mut rollout: RolloutOut,
+        mut is_decided: impl FnMut(&RolloutOut) -> bool,
+    ) -> Result<RolloutOut, ClientError> {
         let mut earliest = Instant::now();
-        while !(rollout.complete || rollout.superseded || self.is_over()) {
+        while !(is_decided(&rollout) || rollout.superseded || self.is_over()) {
             debug!("waiting for {:?} v{}: {}", rollout.filename, rollout.version, rollout.counts);
             // A server that is shutting down ends polls early.
             sleep_until(earliest).await;
@@ -70,8 +86,8 @@ impl<'a> Wait<'a> {
         Ok(rollout)
     }
 
-    async fn poll(&self, last: &RolloutOut) -> Result<RolloutOut, ClientError> {
-        let wait = Some(self.remaining().min(MAX_POLL));
+    pub(crate) async fn poll(&self, last: &RolloutOut) -> Result<RolloutOut, ClientError> {
+        let wait = Some(self.remaining().min(self.max_poll));
         let query = RolloutQuery { version: Some(last.version), wait, accept_legacy: self.accept_legacy };
         let missing = match self.client.rollout(&last.id, query).await {
             Err(error) if error.is_not_found() => error,

@@ -101,6 +101,7 @@ impl Roster {
         let Some(update) = self.index.latest(file) else { return };
         let rollout = Rollout {
             file,
+            owner: update.owner.as_ref(),
             name: &update.name,
             revision: Revision::of(update),
             size_bytes: update.size_bytes,

@@ -87,6 +87,18 @@ impl Roster {
         }
     }
 
+    /// Returns whether the server's peers have every version that the remote machines have reported. If such machines
+    /// are known, at least one must have reported since the server started.
+    pub(crate) fn has_caught_up(&self) -> bool {
+        let remote = || self.machines.values().filter(|machine| machine.source == MachineSource::Remote);
+        let is_ahead = |machine: &Machine| {
+            let is_syncing = machine.connection.as_ref().is_some_and(|open| open.syncing.is_some());
+            machine.is_online() && (is_syncing || machine.files.unindexed_files().next().is_some())
+        };
+        let is_expected = |machine: &Machine| machine.state == MachineState::Offline;
+        (remote().any(|machine| machine.was_online) || !remote().any(is_expected)) && !remote().any(is_ahead)
+    }
+
     /// Applies a report. Returns digests if the machine must synchronise again.
     pub(crate) fn report(&mut self, ticket: Ticket, report: Report) -> Result<Option<Digests>, Refusal> {
         let (peer, now_ms) = (ticket.peer, clock::now_ms());

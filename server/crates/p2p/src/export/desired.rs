@@ -103,7 +103,7 @@ impl Desired {
         self.dirty.insert(file.clone(), Trigger::Changed);
         // A version without content leaves the previous export in place.
         if update.deleted || update.manifest.is_some() {
-            let is_selected = !update.deleted && self.filter.wants(&update.name);
+            let is_selected = !update.deleted && self.filter.wants(update);
             self.set_preferred(file, is_selected.then(|| ExportPath::preferred(update)));
         }
     }

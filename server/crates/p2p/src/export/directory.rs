@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use cap_std::fs::{Dir, Metadata, MetadataExt as _, OpenOptions, OpenOptionsExt as _};
 use grapevine_storage::blobs::{BlobStore, DAMAGED_DIR};
-use shared::format::bytes;
 use tracing::warn;
 
 use crate::export::atomic_replace::{self, MINE, TEMP_NAME, clean_up_displaced, hash_at, hash_of};
@@ -16,7 +15,7 @@ use crate::export::names::ExportPath;
 use crate::export::plan::{Action, Found, Observed};
 use crate::export::root::Root;
 use crate::export::state::{FileCopy, Recorded};
-use crate::transfer::space_budget::SpaceBudget;
+use crate::transfer::space_budget::check_free_space;
 
 #[derive(Debug)]
 pub(super) struct ExportDir {
@@ -108,7 +107,7 @@ impl ExportDir {
     fn stage(&self, dir: &Dir, copy: &FileCopy, like: &ExportPath, blobs: &[Arc<Path>]) -> io::Result<String> {
         let mut blob = File::open(find_blob(blobs, &copy.content)?.join(&copy.content))?;
         drop(dir.remove_file(TEMP_NAME));
-        self.check_space(&copy.path.owner, blob.metadata()?.len())?;
+        check_free_space(&self.root.path.join(&copy.path.owner), blob.metadata()?.len(), self.keep_free_bytes)?;
         let has_model = self.root.dir.symlink_metadata(like.to_string()).is_ok_and(|found| found.is_file());
         // The content stays private until it has the old file's permissions.
         let mode = if has_model { 0o600 } else { 0o666 };
@@ -124,20 +123,6 @@ impl ExportDir {
         }
         file.sync_all()?;
         Ok(fingerprint(&dir.symlink_metadata(TEMP_NAME)?))
-    }
-
-    fn check_space(&self, owner: &str, size_bytes: u64) -> io::Result<()> {
-        let budget = SpaceBudget::of_disk(&self.root.path.join(owner), self.keep_free_bytes);
-        let available = budget.map_or(u64::MAX, SpaceBudget::available_bytes);
-        if size_bytes <= available {
-            return Ok(());
-        }
-        let (needed, available) = (bytes(size_bytes), bytes(available));
-        let message = format!(
-            "not enough disk space ({needed} needed, {available} available after subtracting --keep-free); free space \
-             or lower --keep-free"
-        );
-        Err(io::Error::new(io::ErrorKind::StorageFull, message))
     }
 
     fn rename(&self, from: &ExportPath, to: &ExportPath, ours: &[String]) -> io::Result<()> {
@@ -188,7 +173,7 @@ impl ExportDir {
 }
 
 /// Verifies a blob and returns its path. A corrupt blob is quarantined, which makes the peer download it again.
-pub(super) fn verified_blob(blob_dirs: &[Arc<Path>], content: &str) -> io::Result<PathBuf> {
+pub(crate) fn verified_blob(blob_dirs: &[Arc<Path>], content: &str) -> io::Result<PathBuf> {
     let blob_dir = find_blob(blob_dirs, content)?;
     let path = blob_dir.join(content);
     if hash_of(File::open(&path)?)? == content {

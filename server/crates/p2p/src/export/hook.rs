@@ -1,5 +1,6 @@
-//! Runs the user's export hook without a shell, passing the file's details as arguments and environment variables.
+//! Runs a user's hook without a shell, passing the file's details in environment variables.
 
+use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -28,17 +29,40 @@ pub struct Hook {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct HookArgs {
-    pub(super) file: FileId,
-    pub(super) version: Version,
+pub(crate) struct HookArgs {
+    pub(crate) file: FileId,
+    pub(crate) version: Version,
     /// The file name as uploaded. Untrusted input.
-    pub(super) name: String,
+    pub(crate) name: String,
     /// Path of the file's content on disk.
-    pub(super) path: PathBuf,
-    pub(super) content: ContentHash,
+    pub(crate) path: PathBuf,
+    pub(crate) content: ContentHash,
+}
+
+#[derive(Debug)]
+pub(crate) struct HookFailure {
+    pub(crate) reason: String,
+    /// The end of the hook's standard error.
+    pub(crate) output: String,
+}
+
+impl From<String> for HookFailure {
+    fn from(reason: String) -> Self {
+        Self { reason, output: String::new() }
+    }
 }
 
 impl HookArgs {
+    fn variables(&self) -> [(&'static str, OsString); 5] {
+        [
+            ("GRAPEVINE_FILE", self.file.as_str().into()),
+            ("GRAPEVINE_VERSION", self.version.to_string().into()),
+            ("GRAPEVINE_NAME", self.name.clone().into()),
+            ("GRAPEVINE_PATH", self.path.clone().into()),
+            ("GRAPEVINE_HASH", self.content.to_string().into()),
+        ]
+    }
+
     pub(super) fn new(update: &FileUpdate, content: ContentHash, path: PathBuf) -> Self {
         // Arguments cannot contain NUL.
         let (file, version, name) = (update.file.clone(), update.version, update.name.replace('\0', "\u{FFFD}"));
@@ -59,19 +83,23 @@ impl Drop for ProcessGroupGuard {
 }
 
 impl Hook {
-    pub(super) async fn run(&self, args: &HookArgs) -> Result<(), String> {
-        let HookArgs { file, version, name, path, content } = args;
-        let (version, content) = (version.0.to_string(), content.to_string());
-        let variables: [(&str, &Path); 5] = [
-            ("GRAPEVINE_FILE", Path::new(file.as_str())),
-            ("GRAPEVINE_VERSION", Path::new(&version)),
-            ("GRAPEVINE_NAME", Path::new(name)),
-            ("GRAPEVINE_PATH", path),
-            ("GRAPEVINE_HASH", Path::new(&content)),
-        ];
+    /// Runs an export hook, which also receives the details as arguments.
+    pub(super) async fn run(&self, details: &HookArgs) -> Result<(), String> {
         let mut command = Command::new(&self.path);
-        command.args(variables.iter().map(|(_, value)| value)).envs(variables).stdin(Stdio::null()).process_group(0);
-        command.stderr(Stdio::piped());
+        command.args(details.variables().map(|(_, value)| value));
+        let result = self.supervise(command, details).await;
+        result.map_err(|HookFailure { reason, output }| format!("{reason}\n{output}").trim_end().to_owned())
+    }
+
+    /// Runs a deployment's hook in the working directory `dir`.
+    pub(crate) async fn run_in(&self, dir: &Path, args: &[String], details: &HookArgs) -> Result<(), HookFailure> {
+        let mut command = Command::new(&self.path);
+        command.args(args).current_dir(dir).env("PWD", dir);
+        self.supervise(command, details).await
+    }
+
+    async fn supervise(&self, mut command: Command, details: &HookArgs) -> Result<(), HookFailure> {
+        command.envs(details.variables()).stdin(Stdio::null()).stderr(Stdio::piped()).process_group(0);
         let mut child = match command.spawn() {
             Ok(child) => child,
             Err(error) => {
@@ -79,11 +107,12 @@ impl Hook {
                     ErrorKind::NotFound => "its interpreter or dynamic loader is missing".to_owned(),
                     _ => error.to_string(),
                 });
-                return Err(format!("failed to start the hook {}: {cause}", self.path.display()));
+                return Err(format!("failed to start the hook {}: {cause}", self.path.display()).into());
             }
         };
         let mut group = ProcessGroupGuard(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));
-        let mut stderr = StderrTail::new(child.stderr.take().ok_or("failed to capture the hook's standard error")?);
+        let pipe = child.stderr.take().ok_or_else(|| "failed to capture the hook's standard error".to_owned())?;
+        let mut stderr = StderrTail::new(pipe);
         let ended = stderr.copy_until(timeout(self.limit, child.wait())).await;
         if ended.is_ok() {
             group.0 = None;
@@ -100,7 +129,7 @@ impl Hook {
             Ok(Err(error)) => format!("failed to wait for the hook: {error}"),
             Err(_elapsed) => format!("the hook timed out and was killed after {:?}", self.limit),
         };
-        Err(format!("{reason} ({})\n{output}", self.path.display()).trim_end().to_owned())
+        Err(HookFailure { reason: format!("{reason} ({})", self.path.display()), output })
     }
 
     /// Repeats the startup check, because the program may have changed since.

@@ -9,32 +9,32 @@ use std::time::UNIX_EPOCH;
 use cap_std::fs::Dir;
 
 #[derive(Debug)]
-pub(super) struct Root {
+pub(crate) struct Root {
     /// File names and symlinks cannot escape this handle.
-    pub(super) dir: Dir,
-    pub(super) path: PathBuf,
+    pub(crate) dir: Dir,
+    pub(crate) path: PathBuf,
     opened: Metadata,
 }
 
 impl Root {
     /// Opens or creates the directory, and locks it: two exporters would mistake each other's files for local edits.
-    pub(super) fn open(path: &Path) -> io::Result<Self> {
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
         fs::create_dir_all(path)?;
         let handle = File::open(path)?;
         // Other errors mean that the file system cannot lock directories.
         if let Err(TryLockError::WouldBlock) = handle.try_lock() {
-            return Err(io::Error::other("another grapevine process is exporting to this directory"));
+            return Err(io::Error::other("another grapevine process is exporting or deploying to this directory"));
         }
         Ok(Self { opened: handle.metadata()?, dir: Dir::from_std_file(handle), path: path.to_owned() })
     }
 
     /// Whether the path still leads to this directory.
-    pub(super) fn is_current(&self) -> bool {
+    pub(crate) fn is_current(&self) -> bool {
         fs::metadata(&self.path).is_ok_and(|found| (found.dev(), found.ino()) == (self.opened.dev(), self.opened.ino()))
     }
 
     /// Identifies the directory across restarts. Includes the creation time, because inode numbers are reused.
-    pub(super) fn identity(&self) -> String {
+    pub(crate) fn identity(&self) -> String {
         let created = self.opened.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
         format!("{}:{}:{}", self.opened.dev(), self.opened.ino(), created.unwrap_or_default().as_nanos())
     }

@@ -28,11 +28,15 @@ pub struct StatusConfig {
     pub servers: Vec<HostPort>,
     /// The results of an exporter that must also succeed before a file is done.
     pub exports: Option<ExportResults>,
+    /// The results of the deployments, which must succeed before a deployed name is done.
+    pub deployments: Option<ExportResults>,
+    /// Whether servers should forget the machine some time after it stops.
+    pub is_ephemeral: bool,
     /// The roster of the server in this process. The peer passes inbound status connections to it.
     pub fleet: Option<Fleet>,
 }
 
-/// Passes an exporter's results to the peers that share it. Clones share state.
+/// Passes an exporter's or a deployer's results to the peers that share it. Clones share state.
 #[derive(Debug, Clone, Default)]
 pub struct ExportResults(Arc<Mutex<Subscribers>>);
 
@@ -46,6 +50,10 @@ struct Subscribers {
 impl ExportResults {
     pub(crate) fn publish(&self, update: &FileUpdate, result: Result<(), &str>) {
         self.lock().trackers.iter().filter_map(Weak::upgrade).for_each(|tracker| tracker.exported(update, result));
+    }
+
+    pub(crate) fn publish_deployment(&self, update: &FileUpdate, result: Result<(), &str>) {
+        self.lock().trackers.iter().filter_map(Weak::upgrade).for_each(|tracker| tracker.deployed(update, result));
     }
 
     pub(crate) fn set_drift(&self, detail: Option<String>) {

@@ -1,5 +1,6 @@
 //! The disk space that a peer's downloads may still use, and the limit that determines it.
 
+use std::io;
 use std::path::Path;
 
 use rustix::fs::statvfs;
@@ -65,4 +66,19 @@ impl SpaceBudget {
         let others = if needed_bytes <= self.available_bytes() { " after other downloads" } else { "" };
         format!("{NO_SPACE} in {}: {} more is needed{others}, but {limit}", dir.display(), bytes(needed_bytes))
     }
+}
+
+/// Checks that `size_bytes` fit on the disk that holds `dir`. Blocking.
+pub(crate) fn check_free_space(dir: &Path, size_bytes: u64, keep_free_bytes: Option<u64>) -> io::Result<()> {
+    let budget = SpaceBudget::of_disk(dir, keep_free_bytes);
+    let available = budget.map_or(u64::MAX, SpaceBudget::available_bytes);
+    if size_bytes <= available {
+        return Ok(());
+    }
+    let (needed, available) = (bytes(size_bytes), bytes(available));
+    let message = format!(
+        "not enough disk space ({needed} needed, {available} available after subtracting --keep-free); free space \
+             or lower --keep-free"
+    );
+    Err(io::Error::new(io::ErrorKind::StorageFull, message))
 }

@@ -4,7 +4,7 @@
 //! slower than the disk.
 
 use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -63,6 +63,13 @@ pub struct StagedBlob {
     pub sha256: [u8; 32],
     pub size_bytes: u64,
     pub manifest: Scanned,
+}
+
+impl StagedBlob {
+    /// Returns the path of the temporary file.
+    pub fn path(&self) -> &Path {
+        &self.temporary
+    }
 }
 
 impl BlobWriter {

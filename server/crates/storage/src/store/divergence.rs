@@ -26,10 +26,20 @@ pub(super) struct Divergence {
     /// Updates received by the origin peer and not compared yet.
     queued: BTreeMap<FileId, Arc<FileUpdate>>,
     files: BTreeMap<FileId, VersionGap>,
+    /// The entries behind `files`, and those of other servers' files.
+    entries: BTreeMap<FileId, Arc<FileUpdate>>,
 }
 
-/// An update from peers, and the version gap if the catalogue is behind it.
-type Comparison = (Arc<FileUpdate>, Option<VersionGap>);
+/// An update from peers, and how it relates to the catalogue.
+type Comparison = (Arc<FileUpdate>, Finding);
+
+#[derive(Debug, Clone, Copy)]
+enum Finding {
+    UpToDate,
+    Behind(VersionGap),
+    /// A live file of another server.
+    Foreign,
+}
 
 /// The catalogue's version of a file and the newer one that peers have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,18 +56,37 @@ impl Divergence {
         queued.max(self.files.get(file).map(|gap| gap.peer_version))
     }
 
+    /// Returns the peers' entry for a file if the catalogue may lack it.
+    pub(super) fn peer_entry(&self, file: &FileId) -> Option<&Arc<FileUpdate>> {
+        self.queued.get(file).or_else(|| self.entries.get(file))
+    }
+
+    /// Returns the entries that the catalogue may lack and that `selects` accepts, oldest file first.
+    pub(super) fn peer_entries(&self, selects: impl Fn(&FileUpdate) -> bool) -> Vec<Arc<FileUpdate>> {
+        let compared =
+            self.entries.values().filter(|update| selects(update) && !self.queued.contains_key(&update.file));
+        let mut found: Vec<_> =
+            compared.chain(self.queued.values().filter(|update| selects(update))).cloned().collect();
+        found.sort_by(|a, b| a.file.cmp(&b.file));
+        found
+    }
+
     /// Records comparison results without overwriting newer updates that arrived in the meantime. A queued update
     /// is the origin peer's current entry even if its version is lower, because it may have replaced an untrusted one.
     fn record(&mut self, found: Vec<Comparison>) {
-        for (update, ahead) in found {
+        for (update, finding) in found {
             if self.queued.get(&update.file).is_some_and(|queued| Arc::ptr_eq(queued, &update)) {
                 self.queued.remove(&update.file);
             } else if self.files.get(&update.file).is_some_and(|gap| gap.peer_version > update.version) {
                 continue;
             }
-            match ahead {
-                Some(ahead) => drop(self.files.insert(update.file.clone(), ahead)),
-                None => drop(self.files.remove(&update.file)),
+            match finding {
+                Finding::Behind(gap) => drop(self.files.insert(update.file.clone(), gap)),
+                Finding::UpToDate | Finding::Foreign => drop(self.files.remove(&update.file)),
+            }
+            match finding {
+                Finding::Behind(_) | Finding::Foreign => drop(self.entries.insert(update.file.clone(), update)),
+                Finding::UpToDate => drop(self.entries.remove(&update.file)),
             }
         }
     }
@@ -150,7 +179,7 @@ impl StoreInner {
     }
 }
 
-/// Pairs each update with its version gap. A gap exists if the catalogue has an older version, or lacks a file that
+/// Compares each update with the catalogue. A gap exists if the catalogue has an older version, or lacks a file that
 /// this server created. Locally deleted files are ignored because they cannot get new versions.
 fn find_gaps(
     connection: &Connection,
@@ -159,15 +188,14 @@ fn find_gaps(
 ) -> Result<Vec<Comparison>, StoreError> {
     let compare = |update: Arc<FileUpdate>| {
         let peer_version = update.version;
-        let gap = match metadata::file_state(connection, &update.file)? {
-            Some(state) if state.is_deleted || state.version >= peer_version => None,
-            Some(state) => Some(VersionGap { local: Some(state.version), peer_version }),
-            None => {
-                let is_missed = update.origin == local && update.owner.is_some() && !update.deleted;
-                is_missed.then_some(VersionGap { local: None, peer_version })
-            }
+        let finding = match metadata::file_state(connection, &update.file)? {
+            Some(state) if state.is_deleted || state.version >= peer_version => Finding::UpToDate,
+            Some(state) => Finding::Behind(VersionGap { local: Some(state.version), peer_version }),
+            None if update.owner.is_none() || update.deleted => Finding::UpToDate,
+            None if update.origin == local => Finding::Behind(VersionGap { local: None, peer_version }),
+            None => Finding::Foreign,
         };
-        Ok((update, gap))
+        Ok((update, finding))
     };
     updates.into_iter().map(compare).collect()
 }
@@ -185,7 +213,8 @@ mod tests {
             Arc::new(FileUpdate::injected(file, Version(version), Stamp(0), PeerId([1; 32])))
         };
         let (old, new) = (update(2), update(3));
-        let gap = |peer_version| Some(VersionGap { local: Some(Version(1)), peer_version: Version(peer_version) });
+        let gap =
+            |peer_version| Finding::Behind(VersionGap { local: Some(Version(1)), peer_version: Version(peer_version) });
         let mut divergence = Divergence::default();
         divergence.queued.insert(new.file.clone(), Arc::clone(&new));
         divergence.record(vec![(Arc::clone(&old), gap(2))]);
@@ -195,11 +224,11 @@ mod tests {
             "queued updates count before they are compared"
         );
         divergence.record(vec![(Arc::clone(&new), gap(3))]);
-        divergence.record(vec![(old, None)]);
+        divergence.record(vec![(old, Finding::UpToDate)]);
         assert!(
             divergence.queued.is_empty() && divergence.explain().is_some_and(|detail| detail.contains("peers: v3"))
         );
-        divergence.record(vec![(new, None)]);
+        divergence.record(vec![(new, Finding::UpToDate)]);
         assert_eq!(divergence.explain(), None);
     }
 }

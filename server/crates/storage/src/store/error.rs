@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use grapevine_base::identity::KeyError;
-use shared::ids::Version;
+use shared::ids::{PeerId, Version};
 
 use crate::blobs::error::BlobError;
 use crate::sqlite::DbError;
@@ -74,6 +74,25 @@ pub enum StoreError {
     KeySpent,
     #[error("cannot share a file with its owner")]
     SharedWithOwner,
+    #[error(transparent)]
+    Name(#[from] NameConflict),
+}
+
+/// A change by name, or a rollback, that the catalogue's state rules out.
+#[derive(Debug, thiserror::Error)]
+pub enum NameConflict {
+    #[error(
+        "the peers have a file with this name from the server {0}; publish there or, if that server is lost, adopt \
+         its files with POST /recover?origin={0}"
+    )]
+    Elsewhere(PeerId),
+    #[error(
+        "other files have this name, and the next oldest would take it over; first delete them with DELETE \
+         /files/ID: {0}"
+    )]
+    Duplicates(String),
+    #[error("the content of version {0} was pruned; the server retains only the newest versions (--keep-versions)")]
+    Pruned(Version),
 }
 
 impl StoreError {
@@ -94,7 +113,8 @@ impl StoreError {
             | Self::Republishing
             | Self::KeyReused
             | Self::KeySpent
-            | Self::SharedWithOwner => false,
+            | Self::SharedWithOwner
+            | Self::Name(_) => false,
         }
     }
 }

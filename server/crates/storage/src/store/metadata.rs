@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::error::Error;
 use std::str::FromStr;
 
+use grapevine_base::names::QualifiedName;
 use rusqlite::types::Type;
 use rusqlite::{Connection, OptionalExtension as _, Row, named_params, params};
 use shared::hybrid_clock::Stamp;
@@ -327,6 +328,44 @@ pub(super) fn list(
     let mut select = connection.prepare_cached(select)?;
     let rows = select.query_map(named_params! { ":user": user.as_str(), ":after": after, ":limit": limit }, record)?;
     Ok(rows.collect::<Result<_, _>>()?)
+}
+
+/// Returns up to `limit` files with `name`, oldest first.
+pub(super) fn named(connection: &Connection, name: &QualifiedName, limit: u32) -> Result<Vec<FileRecord>, DbError> {
+    // The unary plus keeps the planner from scanning the owner's files instead of using the name index.
+    let select = select_versions!(
+        "AND v.version = f.version WHERE v.name IN (?1, ?2) AND +f.owner = ?3 AND f.deleted = 0 ORDER BY +f.id LIMIT ?4"
+    );
+    let parameters = params![name.name.as_str(), name.name.decomposed(), name.owner.as_str(), limit];
+    Ok(connection.prepare_cached(select)?.query_map(parameters, record)?.collect::<Result<_, _>>()?)
+}
+
+/// Returns the highest version number that has ever had `name`.
+pub(super) fn last_version_named(connection: &Connection, name: &QualifiedName) -> Result<Option<Version>, DbError> {
+    let select = "SELECT max(v.version) FROM versions v CROSS JOIN files f ON f.id = v.file
+                  WHERE v.name IN (?1, ?2) AND f.owner = ?3";
+    let parameters = params![name.name.as_str(), name.name.decomposed(), name.owner.as_str()];
+    let last: Option<i64> = connection.prepare_cached(select)?.query_row(parameters, |row| row.get(0))?;
+    Ok(last.map(|last| Version(last.cast_unsigned())))
+}
+
+/// Returns the oldest file of up to `limit` names that begin with `prefix` and sort after `after`, sorted by name.
+pub(super) fn names(
+    connection: &Connection,
+    owner: &UserId,
+    prefix: &str,
+    after: &str,
+    limit: u32,
+) -> Result<Vec<FileRecord>, DbError> {
+    // With `min`, SQLite takes the other columns from the same row.
+    let select = "SELECT min(f.id), f.owner, v.version, v.name, v.content_type, v.size_bytes, v.content, v.sha256,
+                         f.created_ms, v.stored_ms, v.manifest
+                  FROM versions v CROSS JOIN files f ON f.id = v.file AND f.version = v.version
+                  WHERE v.name >= max(?2, ?3) AND v.name <> ?3 AND v.name < ?2 || char(1114111)
+                    AND f.owner = ?1 AND f.deleted = 0
+                  GROUP BY v.name ORDER BY v.name LIMIT ?4";
+    let mut select = connection.prepare_cached(select)?;
+    Ok(select.query_map(params![owner.as_str(), prefix, after, limit], record)?.collect::<Result<_, _>>()?)
 }
 
 /// Like [`list`], but `user` and the exact `name` are optional filters, which scan the catalogue.

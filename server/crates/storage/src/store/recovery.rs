@@ -63,7 +63,11 @@ impl StoreInner {
     }
 
     /// Imports one update. Returns the blobs of pruned versions, or `None` if the update was skipped.
-    fn import(&self, connection: &Connection, update: &FileUpdate) -> Result<Option<Vec<ContentHash>>, StoreError> {
+    pub(super) fn import(
+        &self,
+        connection: &Connection,
+        update: &FileUpdate,
+    ) -> Result<Option<Vec<ContentHash>>, StoreError> {
         let state = metadata::file_state(connection, &update.file)?;
         let Some(mut file) = record(update, state.as_ref()) else { return Ok(None) };
         if let Some(previous) = metadata::latest(connection, &file.id)? {

@@ -77,8 +77,8 @@ fn check_shebang(line: &[u8]) -> Result<(), ProgramError> {
     }
 }
 
-/// Finds `program` as `execvp` does, but falls back to a file that is not executable.
-fn locate(program: &Path) -> Option<PathBuf> {
+/// Finds `program` as `execvp` does, but falls back to a file that is not executable. Blocking.
+pub fn locate(program: &Path) -> Option<PathBuf> {
     if program.as_os_str().as_bytes().contains(&b'/') {
         return program.exists().then(|| program.to_owned());
     }

@@ -27,6 +27,8 @@ pub enum Command {
     Trusted(oneshot::Sender<Vec<Arc<FileUpdate>>>),
     /// Returns the entries whose signature is no longer valid.
     StaleSignatures(oneshot::Sender<Vec<Arc<SignedUpdate>>>),
+    /// Returns [`Node::has_caught_up`], and pings the neighbours that it is waiting for.
+    HasCaughtUp(oneshot::Sender<bool>),
 }
 
 impl Actor {
@@ -46,6 +48,11 @@ impl Actor {
                 Command::Known(reply) => drop(reply.send(self.node.catalogue().iter().cloned().collect())),
                 Command::Trusted(reply) => drop(reply.send(self.node.trusted_catalogue().iter().cloned().collect())),
                 Command::StaleSignatures(reply) => drop(reply.send(self.node.stale_signatures().cloned().collect())),
+                Command::HasCaughtUp(reply) => {
+                    // The requester may have gone.
+                    let _sent = reply.send(self.node.has_caught_up());
+                    self.feed(Input::CompareCatalogues);
+                }
                 Command::Leave => return true,
             }
             handled += 1;

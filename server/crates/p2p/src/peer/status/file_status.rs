@@ -5,14 +5,18 @@ use shared::ids::{FileId, PeerId};
 use shared::wire::status::{Arrival, FileReport, MAX_TEXT_BYTES, Phase, Progress, Revision};
 use tokio::time::Instant;
 
+/// The result of a step. `None` while it is outstanding.
+type Outcome = Option<Result<(), Box<str>>>;
+
 #[derive(Debug)]
 pub(super) struct FileStatus {
     pub(super) revision: Revision,
     /// The tracker's change number of the last modification.
     pub(super) changed: u64,
     download: Download,
-    /// The result of the export and hook. `None` while it is outstanding.
-    export: Option<Result<(), Box<str>>>,
+    /// The export and its hook.
+    export: Outcome,
+    deployment: Outcome,
     /// `None` for a version known at startup.
     arrival: Option<Box<(Instant, Arrival)>>,
 }
@@ -40,8 +44,9 @@ pub(super) struct Activity {
 }
 
 impl FileStatus {
-    pub(super) fn new(revision: Revision, download: Download, needs_export: bool) -> Self {
-        Self { revision, changed: 0, download, export: (!needs_export).then_some(Ok(())), arrival: None }
+    pub(super) fn new(revision: Revision, download: Download, needs_export: bool, needs_deployment: bool) -> Self {
+        let [export, deployment] = [needs_export, needs_deployment].map(|is_needed| (!is_needed).then_some(Ok(())));
+        Self { revision, changed: 0, download, export, deployment, arrival: None }
     }
 
     pub(super) fn arrived(&mut self, from: Option<PeerId>, hops: Option<u16>) {
@@ -50,13 +55,22 @@ impl FileStatus {
     }
 
     pub(super) fn phase(&self) -> Phase {
-        match (&self.download, &self.export) {
+        match (&self.download, self.outcome()) {
             (Download::Skipped, _) => Phase::Skipped,
             (Download::Active(activity), _) if activity.has_failed => Phase::DownloadFailed,
             (Download::Queued | Download::Active(_), _) => Phase::Announced,
             (Download::Verified, _) | (Download::Finished, None) => Phase::Stored,
             (Download::Finished, Some(Ok(()))) => Phase::Done,
             (Download::Finished, Some(Err(_))) => Phase::ExportFailed,
+        }
+    }
+
+    /// Combines the export and the deployment. A failure of either takes precedence.
+    fn outcome(&self) -> Option<&Result<(), Box<str>>> {
+        match (&self.export, &self.deployment) {
+            (outcome @ Some(Err(_)), _) | (_, outcome @ (Some(Err(_)) | None)) | (outcome, Some(Ok(()))) => {
+                outcome.as_ref()
+            }
         }
     }
 
@@ -88,6 +102,11 @@ impl FileStatus {
         self.record_times(false);
     }
 
+    pub(super) fn deployed(&mut self, result: Result<(), &str>) {
+        self.deployment = Some(result.map_err(|reason| truncated(reason, MAX_TEXT_BYTES).into()));
+        self.record_times(false);
+    }
+
     fn record_times(&mut self, is_stored: bool) {
         let is_done = self.phase() == Phase::Done;
         let Some((at, arrival)) = self.arrival.as_deref_mut() else { return };
@@ -110,7 +129,7 @@ impl FileStatus {
             age_ms: u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX),
             ..*arrival
         });
-        let (progress, error) = match (&self.download, &self.export) {
+        let (progress, error) = match (&self.download, self.outcome()) {
             (Download::Active(activity), _) => (activity.progress.clone(), activity.error.clone()),
             (Download::Finished, Some(Err(reason))) => (None, Some(reason.to_string())),
             _ => (None, None),
@@ -129,7 +148,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn download_rate_is_averaged() {
-        let mut status = FileStatus::new(Revision::new(Version::FIRST, None), Download::Queued, false);
+        let mut status = FileStatus::new(Revision::new(Version::FIRST, None), Download::Queued, false, false);
         for held_bytes in [100, 110, 300] {
             tokio::time::advance(Duration::from_secs(1)).await;
             status.progressed(Progress { held_bytes, bytes_per_second: 999, sources: Vec::new() });

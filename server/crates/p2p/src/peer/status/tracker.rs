@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use grapevine_base::names::QualifiedName;
 use grapevine_net::pki::Cluster;
 use shared::format::truncated;
 use shared::gossip::catalogue::Catalogue;
@@ -86,7 +87,7 @@ impl Tracker {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             addr: peer.advertise.unwrap_or(bound),
             // A server's local peers come and go with its configuration.
-            ephemeral: peer.data_dir.is_none() || status.fleet.is_some(),
+            ephemeral: status.is_ephemeral || peer.data_dir.is_none() || status.fleet.is_some(),
             stores_content: policy.is_some(),
             patterns: policy.and_then(|policy| policy.follow.patterns()),
             download_limit: policy.and_then(|policy| policy.down.limit()),
@@ -94,6 +95,11 @@ impl Tracker {
             neighbours: Vec::new(),
             conditions: Vec::new(),
             rejections: None,
+            deployments: policy
+                .iter()
+                .flat_map(|policy| policy.follow.deployed_names())
+                .map(QualifiedName::key)
+                .collect(),
         };
         let tracker = Arc::new(Self {
             cluster: peer.cluster.clone(),
@@ -107,8 +113,9 @@ impl Tracker {
             lifecycle: watch::Sender::new(Lifecycle::Running),
             servers: watch::Sender::default(),
         });
-        if let Some(exports) = &status.exports {
-            exports.subscribe(&tracker);
+        // In this order, the exporter's drift condition stays set.
+        for results in status.deployments.iter().chain(&status.exports) {
+            results.subscribe(&tracker);
         }
         Ok(tracker)
     }
@@ -165,6 +172,20 @@ impl Tracker {
         self.modify(update, |status| status.exported(result));
     }
 
+    pub(super) fn deployed(&self, update: &FileUpdate, result: Result<(), &str>) {
+        self.modify(update, |status| status.deployed(result));
+    }
+
+    /// Returns the number of files in progress, and the failed ones with their errors.
+    pub(crate) fn unfinished(&self) -> (usize, Vec<(FileId, String)>) {
+        let state = self.lock();
+        let in_progress =
+            state.files.values().filter(|status| matches!(status.phase(), Phase::Announced | Phase::Stored));
+        let failed = state.files.iter().filter(|(_, status)| status.phase().is_failure());
+        let failed = failed.map(|(file, status)| (file.clone(), status.report(file).error.unwrap_or_default()));
+        (in_progress.count(), failed.collect())
+    }
+
     pub(super) fn set_drift(&self, detail: Option<String>) {
         self.notify(Some(match detail {
             Some(detail) => ConditionChange::Raise(Condition::ExportDrift, detail),
@@ -174,11 +195,13 @@ impl Tracker {
 
     fn initial_status(&self, update: &FileUpdate) -> FileStatus {
         let download = match &self.follow {
-            Some(follow) if !follow.wants(&update.name) => Download::Skipped,
+            Some(follow) if !follow.wants(update) => Download::Skipped,
             Some(_) if update.content.is_some() && !update.deleted => Download::Queued,
             Some(_) | None => Download::Finished,
         };
-        FileStatus::new(Revision::of(update), download, self.exports && (update.deleted || update.content.is_some()))
+        let needs_export = self.exports && (update.deleted || update.content.is_some());
+        let is_deployed = self.follow.as_ref().is_some_and(|follow| follow.deploys(update));
+        FileStatus::new(Revision::of(update), download, needs_export, is_deployed && !update.deleted)
     }
 
     fn applied(&self, update: &FileUpdate) {

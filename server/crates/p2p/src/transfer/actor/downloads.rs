@@ -137,7 +137,7 @@ impl Actor {
         } else if self.fetcher.rest_bytes(name).is_none() {
             match self.inventory.partial(name) {
                 // `start_download` would visit every file that shares the blob.
-                None if self.policy.follow != Follow::Origin && !self.policy.follow.wants(&update.name) => {
+                None if self.policy.follow != Follow::Origin && !self.policy.follow.wants(&update) => {
                     self.report(ContentEvent::Gone(update));
                 }
                 None => self.start_download(name, Vec::new()),
@@ -182,7 +182,7 @@ impl Actor {
             self.missing.entry(name).or_insert(None);
         }
         // Files with different names can share a blob.
-        if !self.files.referring_to(name).any(|update| self.policy.follow.wants(&update.name)) {
+        if !self.files.referring_to(name).any(|update| self.policy.follow.wants(update)) {
             if self.policy.follow != Follow::Origin {
                 self.report_files(name, ContentEvent::Gone);
             }

@@ -1,0 +1,239 @@
+//! Routes to publish, download, list and delete the caller's files by name.
+
+use std::fs::File;
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, State};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, Response, StatusCode, header};
+use axum::response::IntoResponse as _;
+use grapevine_base::names::QualifiedName;
+use grapevine_base::unicode::nfc;
+use grapevine_storage::blobs::writer::StagedBlob;
+use grapevine_storage::store::NewContent;
+use grapevine_storage::store::error::StoreError;
+use grapevine_storage::store::metadata::{DEFAULT_MEDIA_TYPE, FileRecord};
+use grapevine_storage::store::names::Published;
+use serde::Deserialize;
+use shared::ids::UserId;
+use shared::wire::directory::{self, DirectoryError};
+use shared::wire::names::PublishOut;
+use shared::wire::queue::ChangeKind;
+use shared::wire::rest::FileOut;
+use tokio::task::spawn_blocking;
+use utoipa::IntoParams;
+
+use crate::error::ApiError;
+use crate::extract::path::Path;
+use crate::extract::raw;
+use crate::headers::{pagination, preconditions};
+use crate::middleware::auth::Caller;
+use crate::routes::download::{VersionQuery, download_file};
+use crate::routes::files::{describe_latest, insert_header, run_to_completion};
+use crate::{AppState, etag};
+
+/// For this long after the server starts, publishing waits for the machines to reconnect. They may know names and
+/// versions that a restored catalogue lacks.
+pub(crate) const STARTUP_WINDOW: Duration = Duration::from_secs(10);
+
+/// Query parameters for publishing.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct PublishQuery {
+    /// Accept an empty file or directory.
+    #[serde(default)]
+    allow_empty: bool,
+}
+
+/// Publish a file or directory under a name
+///
+/// Creates the name or adds a version. The body is the raw content, as sent by `curl -T`. Content identical to the
+/// latest version creates no version. A directory archive is validated.
+#[utoipa::path(put, path = "/names/{*name}", tag = "names", security(("user" = [])),
+    params(("name" = String, Path, description = "The name, which may contain slashes"), PublishQuery,
+        ("if-match" = Option<String>, Header, description = "The expected `ETag`, a list of them, or `*`"),
+        ("if-none-match" = Option<String>, Header, description = "`*` to fail if the name exists"),
+        ("repr-digest" = Option<String>, Header, description = "Digest of the content to verify, as `sha-256=:BASE64:`")),
+    request_body(content = Vec<u8>, content_type = "application/octet-stream"),
+    responses(
+        (status = 200, description = "Version added, or content unchanged", body = PublishOut,
+            headers(("etag" = String, description = "The latest version in quotes"))),
+        (status = 201, description = "Name created", body = PublishOut,
+            headers(("location" = String, description = "The file's path"),
+                ("etag" = String, description = "The version in quotes"))),
+        (status = 400, description = "Partial body, or digest mismatch"),
+        (status = 401, description = "Authentication required"),
+        (status = 403, description = "Cross-origin request rejected"),
+        (status = 408, description = "Timed out reading the request body"),
+        (status = 409, description = "The peers have this name from another server"),
+        (status = 412, description = "Precondition failed"),
+        (status = 413, description = "The content is larger than allowed"),
+        (status = 415, description = "The body is compressed or multipart"),
+        (status = 422, description = "The name is invalid, the content is empty, or the directory archive is unsafe"),
+        (status = 503, description = "The catalogue was moved or removed, or a commit failed and may still take effect"),
+        (status = 507, description = "The disk is full"),
+    ))]
+pub(crate) async fn publish(
+    State(state): State<AppState>,
+    Caller(user): Caller,
+    Path(name): Path<String>,
+    query: Result<Query<PublishQuery>, QueryRejection>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response<Body>, ApiError> {
+    let (name, allow_empty, declared) = (qualify(user, &name)?, query?.allow_empty, raw::media_type(&headers)?);
+    let (precondition, may_create) = (preconditions::optional(&headers), !headers.contains_key(header::IF_MATCH));
+    let (received, entries) = inspect(raw::receive(&state, &headers, body).await?).await?;
+    if !allow_empty && entries.unwrap_or(received.size_bytes) == 0 {
+        return Err(ApiError::Invalid("the content is empty; add ?allow_empty=true to publish it".to_owned()));
+    }
+    let content_type = match entries {
+        Some(_) => directory::MEDIA_TYPE.to_owned(),
+        None if declared == directory::MEDIA_TYPE => DEFAULT_MEDIA_TYPE.to_owned(),
+        None => declared,
+    };
+    state.swarm.fleet().wait_for_reconnection(STARTUP_WINDOW).await;
+    let (store, new) = (state.store.clone(), NewContent { name: name.name.to_string(), content_type, received });
+    match run_to_completion(&state, async move { store.publish(name, precondition, may_create, new).await }).await {
+        Ok(published) => Ok(respond(&state, &published)),
+        Err(ApiError::NotFound) => Err(ApiError::PreconditionFailed),
+        Err(error) => Err(error),
+    }
+}
+
+/// Validates a directory archive and counts its entries. Returns `None` for other content.
+async fn inspect(blob: StagedBlob) -> Result<(StagedBlob, Option<u64>), ApiError> {
+    let count = move || {
+        let file = File::open(blob.path()).map_err(DirectoryError::Io)?;
+        match directory::read(file, |_entry, _offset| Ok(())) {
+            Err(DirectoryError::NotMarked) => Ok((blob, None)),
+            counted => counted.map(|entries| (blob, Some(entries))),
+        }
+    };
+    Ok(spawn_blocking(count).await??)
+}
+
+pub(crate) fn respond(state: &AppState, Published { file, change }: &Published) -> Response<Body> {
+    let (mut headers, is_new) = (HeaderMap::new(), *change == Some(ChangeKind::Uploaded));
+    insert_header(&mut headers, header::ETAG, etag::of(file.version));
+    if is_new {
+        insert_header(&mut headers, header::LOCATION, format!("/files/{}", file.id));
+    }
+    let body = PublishOut { file: describe_latest(state.swarm.fleet(), file), changed: change.is_some() };
+    (if is_new { StatusCode::CREATED } else { StatusCode::OK }, headers, Json(body)).into_response()
+}
+
+/// Download a file by name
+///
+/// Behaves like `GET /files/{id}`, including ranges and preconditions. A directory downloads as a tar archive.
+#[utoipa::path(get, path = "/names/{*name}", tag = "names", security(("user" = [])),
+    params(("name" = String, Path, description = "The name, which may contain slashes"), VersionQuery),
+    responses(
+        (status = 200, description = "The content", body = Vec<u8>, content_type = "application/octet-stream",
+            headers(("etag" = String, description = "The version in quotes"))),
+        (status = 206, description = "The requested byte range"),
+        (status = 304, description = "Not modified (If-None-Match, If-Modified-Since)"),
+        (status = 401, description = "Authentication required"),
+        (status = 404, description = "You have no file with this name, or the version does not exist"),
+        (status = 412, description = "Precondition failed (If-Match, If-Unmodified-Since)"),
+        (status = 416, description = "The range is outside the file"),
+        (status = 422, description = "The name or a parameter is invalid"),
+        (status = 500, description = "The content is missing or corrupt on the server's disk"),
+    ))]
+pub(crate) async fn download_name(
+    State(state): State<AppState>,
+    Caller(user): Caller,
+    Path(name): Path<String>,
+    query: Result<Query<VersionQuery>, QueryRejection>,
+    request: Parts,
+) -> Result<Response<Body>, ApiError> {
+    let file = state.store.named(qualify(user.clone(), &name)?).await?;
+    download_file(&state, user, file.id, &query?.0, &request).await
+}
+
+/// Delete a name
+///
+/// Deletes the file and all its versions. Machines that deploy the name keep their live release.
+#[utoipa::path(delete, path = "/names/{*name}", tag = "names", security(("user" = [])),
+    params(("name" = String, Path, description = "The name, which may contain slashes"),
+        ("if-match" = Option<String>, Header, description = "The expected `ETag`, a list of them, or `*`")),
+    responses(
+        (status = 204, description = "Name deleted"),
+        (status = 401, description = "Authentication required"),
+        (status = 403, description = "Cross-origin request rejected"),
+        (status = 404, description = "You have no file with this name"),
+        (status = 409, description = "Several files have this name"),
+        (status = 412, description = "Version mismatch; `ETag` holds the current version"),
+        (status = 422, description = "The name is invalid"),
+        (status = 503, description = "The catalogue was moved or removed, or a commit failed and may still take effect"),
+        (status = 507, description = "The disk is full and the reserved space is used up"),
+    ))]
+pub(crate) async fn delete_name(
+    State(state): State<AppState>,
+    Caller(user): Caller,
+    Path(name): Path<String>,
+    headers: HeaderMap,
+) -> Result<StatusCode, ApiError> {
+    let (store, name, precondition) = (state.store.clone(), qualify(user, &name)?, preconditions::optional(&headers));
+    run_to_completion(&state, async move { store.delete_name(name, precondition).await }).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Query parameters for listing names.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct NamesQuery {
+    /// Page size, from 1 to 500. Defaults to 100.
+    limit: Option<u32>,
+    /// Start the page after this name.
+    after: Option<String>,
+    /// Return only names that begin with this text.
+    prefix: Option<String>,
+    /// Return only this name, ignoring `after` and `prefix`.
+    name: Option<String>,
+}
+
+/// List your names
+///
+/// Returns the latest version of the file that each name refers to, sorted by name. The `Link` header points to the
+/// next page.
+#[utoipa::path(get, path = "/names", tag = "names", security(("user" = [])), params(NamesQuery),
+    responses(
+        (status = 200, description = "A page of files", body = Vec<FileOut>,
+            headers(("link" = String, description = "URL of the next page, if any"))),
+        (status = 304, description = "Not modified (If-None-Match)"),
+        (status = 401, description = "Authentication required"),
+        (status = 422, description = "A parameter is invalid"),
+    ))]
+pub(crate) async fn list_names(
+    State(state): State<AppState>,
+    Caller(user): Caller,
+    query: Result<Query<NamesQuery>, QueryRejection>,
+) -> Result<Response<Body>, ApiError> {
+    let Query(NamesQuery { limit, after, prefix, name }) = query?;
+    let (limit, prefix) = (pagination::limit(limit)?, prefix.map(|prefix| nfc(&prefix).into_owned()));
+    let mut files = match name {
+        Some(name) => match state.store.named(qualify(user, &name)?).await {
+            Err(StoreError::NotFound) => Vec::new(),
+            found => vec![found?],
+        },
+        None => {
+            state.store.names(user, prefix.clone().unwrap_or_default(), after.unwrap_or_default(), limit + 1).await?
+        }
+    };
+    let link = pagination::paginate(&mut files, limit, |last: &FileRecord| {
+        let rest = [("prefix", prefix.as_deref()), ("after", Some(last.name.as_str()))];
+        format!("/names?limit={limit}{}", rest.map(|(name, value)| pagination::parameter(name, value)).concat())
+    });
+    let files: Vec<FileOut> = files.iter().map(|file| describe_latest(state.swarm.fleet(), file)).collect();
+    Ok((link, Json(files)).into_response())
+}
+
+fn qualify(owner: UserId, name: &str) -> Result<QualifiedName, ApiError> {
+    Ok(QualifiedName { owner, name: name.parse()? })
+}

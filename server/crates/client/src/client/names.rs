@@ -1,0 +1,101 @@
+//! Typed requests for publishing by name, history and downloads.
+
+use std::time::Duration;
+
+use futures_util::{Stream, TryStreamExt as _};
+use grapevine_base::names::Name;
+use reqwest::header::{CONTENT_LENGTH, IF_MATCH, RANGE};
+use reqwest::{Body, Method, Response, StatusCode};
+use shared::wire::names::{PublishOut, RollbackIn, VersionOut};
+use shared::wire::rest::FileOut;
+use tokio::time::timeout;
+
+use crate::client::routes::{parameter, percent_encode};
+use crate::client::{Client, REQUEST_TIMEOUT};
+use crate::error::ClientError;
+
+/// How long a transfer may make no progress. A server that has just started delays changes by up to 10 seconds.
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_mins(1);
+
+impl Client {
+    /// Streams the user's names that begin with `prefix`, in order.
+    pub fn names(&self, prefix: Option<&str>) -> impl Stream<Item = Result<FileOut, ClientError>> {
+        self.list("/names", &parameter("prefix", prefix))
+    }
+
+    /// Returns the latest version of the user's file with `name`, if there is one.
+    ///
+    /// # Errors
+    /// Fails if the request fails.
+    pub async fn named(&self, name: &Name) -> Result<Option<FileOut>, ClientError> {
+        let path = format!("/names?name={}", percent_encode(name.as_str()));
+        Ok(self.fetch(Method::GET, &path, REQUEST_TIMEOUT).await?.json::<Vec<FileOut>>()?.pop())
+    }
+
+    /// Returns a file's versions, newest first, for as long as `is_wanted` holds.
+    ///
+    /// # Errors
+    /// Fails if a request fails or the file does not exist.
+    pub async fn history(
+        &self,
+        id: &str,
+        is_wanted: impl Fn(&VersionOut) -> bool,
+    ) -> Result<Vec<VersionOut>, ClientError> {
+        let path = format!("/files/{}/history", percent_encode(id));
+        self.list(&path, "").try_take_while(|version| std::future::ready(Ok(is_wanted(version)))).try_collect().await
+    }
+
+    /// Publishes the content of an earlier version, provided that `latest` is still the latest.
+    ///
+    /// # Errors
+    /// Fails if the request fails, the file has changed or the version is not retained.
+    pub async fn roll_back(&self, latest: &FileOut, version: u64) -> Result<PublishOut, ClientError> {
+        let request = self.request(Method::POST, &format!("/files/{}/rollback", percent_encode(&latest.id)));
+        let request = request.header(IF_MATCH, etag(latest)).json(&RollbackIn { version });
+        self.exchange(request, STALL_TIMEOUT).await?.json()
+    }
+
+    /// Deletes `name`, provided that `latest` is still its latest version.
+    ///
+    /// # Errors
+    /// Fails if the request fails, or the file has changed or does not exist.
+    pub async fn delete_name(&self, name: &Name, latest: &FileOut) -> Result<(), ClientError> {
+        let request = self.request(Method::DELETE, &name_path(name)).header(IF_MATCH, etag(latest));
+        self.exchange(request, STALL_TIMEOUT).await.map(drop)
+    }
+
+    /// Uploads `body`, which the caller has checked for emptiness. The caller sets the timeout.
+    pub(crate) async fn put(&self, name: &Name, body: Body, size_bytes: u64) -> Result<PublishOut, ClientError> {
+        let request = self.request(Method::PUT, &format!("{}?allow_empty=true", name_path(name)));
+        self.exchange(request.header(CONTENT_LENGTH, size_bytes).body(body), Duration::MAX).await?.json()
+    }
+
+    /// Starts downloading a version at `offset`. Returns the response and the offset at which it begins, which is 0 if
+    /// a proxy ignores the range.
+    pub(crate) async fn download(&self, file: &FileOut, offset: u64) -> Result<(Response, u64), ClientError> {
+        let path = format!("/files/{}?version={}", percent_encode(&file.id), file.version);
+        let mut request = self.request(Method::GET, &path);
+        if offset > 0 {
+            request = request.header(RANGE, format!("bytes={offset}-"));
+        }
+        let response = timeout(STALL_TIMEOUT, self.send(request)).await;
+        let response = response.map_err(|_elapsed| ClientError::Timeout(STALL_TIMEOUT))??;
+        let start = if response.status() == StatusCode::PARTIAL_CONTENT { offset } else { 0 };
+        Ok((response, start))
+    }
+
+    pub(crate) async fn next_chunk(&self, response: &mut Response) -> Result<Option<axum::body::Bytes>, ClientError> {
+        let chunk = timeout(STALL_TIMEOUT, response.chunk()).await;
+        let chunk = chunk.map_err(|_elapsed| ClientError::Timeout(STALL_TIMEOUT))?;
+        chunk.map_err(|error| ClientError::from_transport(&error, &self.endpoint))
+    }
+}
+
+/// Keeps the slashes, because some proxies reject `%2F`.
+fn name_path(name: &Name) -> String {
+    format!("/names/{}", percent_encode(name.as_str()).replace("%2F", "/"))
+}
+
+fn etag(file: &FileOut) -> String {
+    format!("\"{}\"", file.version)
+}

@@ -1,0 +1,105 @@
+//! The commands that work with names: `push`, `pull`, `ls`, `rm`, `history` and `rollback`.
+
+use std::time::Duration;
+
+use futures_util::TryStreamExt as _;
+use grapevine_base::names::Name;
+use shared::wire::names::{PublishOut, VersionOut};
+use shared::wire::rest::FileOut;
+
+use crate::client::Client;
+use crate::error::ClientError;
+use crate::publish::error::PublishError;
+use crate::publish::retry::Retry;
+
+mod body;
+pub mod error;
+pub mod print;
+mod progress;
+pub mod pull;
+pub mod push;
+mod retry;
+pub mod rollout;
+
+/// A client that retries transient failures.
+#[derive(Debug, Clone)]
+pub struct Session {
+    pub client: Client,
+    /// How long an operation keeps retrying after its first failure.
+    pub retry_for: Duration,
+}
+
+impl Session {
+    /// Returns the names that begin with `prefix`.
+    ///
+    /// # Errors
+    /// Fails if a request fails.
+    pub async fn list(&self, prefix: Option<&str>) -> Result<Vec<FileOut>, ClientError> {
+        self.retry().run(async || self.client.names(prefix).try_collect().await).await
+    }
+
+    /// Returns all versions of `name`, newest first.
+    ///
+    /// # Errors
+    /// Fails if a request fails or the name does not exist.
+    pub async fn history(&self, name: &Name) -> Result<Vec<VersionOut>, PublishError> {
+        let latest = self.latest(name).await?;
+        Ok(self.retry().run(async || self.client.history(&latest.id, |_| true).await).await?)
+    }
+
+    /// Deletes `name` and returns its last version.
+    ///
+    /// # Errors
+    /// Fails if a request fails, the name does not exist, or it gains a version meanwhile.
+    pub async fn remove(&self, name: &Name) -> Result<FileOut, PublishError> {
+        let latest = self.latest(name).await?;
+        match self.retry().run(async || self.client.delete_name(name, &latest).await).await {
+            // An attempt whose response was lost has deleted it.
+            Err(error) if error.is_not_found() => Ok(latest),
+            deleted => Ok(deleted.map(|()| latest)?),
+        }
+    }
+
+    /// Publishes the content of version `to` again. Returns the result and that version's number. Defaults to the
+    /// newest version whose content differs from the latest.
+    ///
+    /// # Errors
+    /// Fails if a request fails, the version is not retained, or the name gains a version meanwhile.
+    pub async fn roll_back(&self, name: &Name, to: Option<u64>) -> Result<(PublishOut, u64), PublishError> {
+        let latest = self.latest(name).await?;
+        let target = match to {
+            Some(version) => self.version(name, &latest, version).await?,
+            None => self.predecessor(name, &latest).await?,
+        };
+        let published = self.retry().run(async || self.client.roll_back(&latest, target.version).await).await?;
+        Ok((published, target.version))
+    }
+
+    async fn latest(&self, name: &Name) -> Result<FileOut, PublishError> {
+        let found = self.retry().run(async || self.client.named(name).await).await?;
+        found.ok_or_else(|| {
+            PublishError::Refused(format!("you have no file named {name}; list names with `grapevine ls`"))
+        })
+    }
+
+    async fn predecessor(&self, name: &Name, latest: &FileOut) -> Result<FileOut, PublishError> {
+        let retained = self.retry().run(async || self.client.history(&latest.id, |old| !old.pruned).await).await?;
+        let found = retained.into_iter().map(|old| old.file).find(|old| old.content_hash != latest.content_hash);
+        found.ok_or_else(|| PublishError::Refused(format!("{name} has no earlier version whose content is retained")))
+    }
+
+    /// Returns a retained version.
+    async fn version(&self, name: &Name, latest: &FileOut, version: u64) -> Result<FileOut, PublishError> {
+        let newer = self.retry().run(async || self.client.history(&latest.id, |old| old.file.version >= version).await);
+        let problem = match newer.await?.pop().filter(|oldest| oldest.file.version == version) {
+            Some(VersionOut { file, pruned: false }) => return Ok(file),
+            Some(_) => "was pruned, because the server retains only the newest versions",
+            None => "does not exist",
+        };
+        Err(PublishError::Refused(format!("version {version} of {name} {problem}; see `grapevine history`")))
+    }
+
+    fn retry(&self) -> Retry {
+        Retry::new(self.retry_for)
+    }
+}

@@ -1,0 +1,143 @@
+//! `grapevine push`: uploads a file, a directory or standard input under a name.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::unix::fs::FileTypeExt as _;
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use grapevine_base::names::Name;
+use grapevine_tree::TreeError;
+use grapevine_tree::exclude::Exclude;
+use grapevine_tree::pack::Source;
+use shared::wire::names::PublishOut;
+use shared::wire::rest::FileOut;
+use tempfile::NamedTempFile;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use crate::client::names::STALL_TIMEOUT;
+use crate::error::ClientError;
+use crate::publish::Session;
+use crate::publish::body::{self, Upload};
+use crate::publish::error::PublishError;
+use crate::publish::progress::Progress;
+
+/// The path that means standard input or output.
+pub const STDIO: &str = "-";
+/// Time for the server to sync and commit a complete upload.
+const COMMIT_TIMEOUT: Duration = Duration::from_mins(10);
+
+#[derive(Debug, Clone)]
+pub struct PushOptions {
+    pub path: PathBuf,
+    /// Defaults to the last component of `path`.
+    pub name: Option<Name>,
+    pub excludes: Vec<Exclude>,
+    pub allow_empty: bool,
+}
+
+impl Session {
+    /// Publishes the source. A retry never publishes over a version that followed an earlier, successful attempt.
+    ///
+    /// # Errors
+    /// Fails if the source is unusable or changes while it is read, or if the server rejects it or stays unavailable.
+    pub async fn push(&self, options: PushOptions) -> Result<PublishOut, PublishError> {
+        let name = options.name.clone().map_or_else(|| default_name(&options.path), Ok)?;
+        let (source, _spooled) = spawn_blocking(move || prepare(options)).await??;
+        // This also reports a wrong URL or token before the upload.
+        let before = self.retry().run(async || self.client.named(&name).await).await?;
+        let mut retry = self.retry();
+        loop {
+            let (response, hash) = self.upload(&name, &source).await?;
+            match response {
+                Ok(published) if Some(&published.file.content_hash) == hash.as_ref() => return Ok(published),
+                Ok(_) => return Err(PublishError::Corrupted),
+                Err(error) => retry.pause(error).await?,
+            }
+            if let Some(hash) = hash
+                && let Some(file) =
+                    self.retry().run(async || self.find_since(&name, before.as_ref(), &hash).await).await?
+            {
+                return Ok(PublishOut { file, changed: true });
+            }
+        }
+    }
+
+    /// Makes one attempt. Returns the response and, if the whole source was sent, its hash.
+    async fn upload(
+        &self,
+        name: &Name,
+        source: &Arc<Source>,
+    ) -> Result<(Result<PublishOut, ClientError>, Option<String>), PublishError> {
+        let (Upload { body, mut sent, reader, guard }, total) = (body::start(Arc::clone(source)), source.size_bytes());
+        let (mut request, mut progress) = (pin!(self.client.put(name, body, total)), Progress::new("uploading"));
+        let response = loop {
+            let done = *sent.borrow_and_update();
+            progress.set_bytes(done, total);
+            let limit = if done < total { STALL_TIMEOUT } else { COMMIT_TIMEOUT };
+            tokio::select! {
+                response = &mut request => break response,
+                Ok(()) = sent.changed() => {}
+                () = sleep(limit) => break Err(ClientError::Timeout(limit)),
+            }
+        };
+        drop(guard);
+        match reader.await? {
+            Ok(hash) => Ok((response, Some(hash))),
+            Err(TreeError::Output(_)) => Ok((response, None)),
+            Err(error) => Err(PublishError::Source(error)),
+        }
+    }
+
+    /// Returns a version with the content `hash` that was created after `before`.
+    async fn find_since(
+        &self,
+        name: &Name,
+        before: Option<&FileOut>,
+        hash: &str,
+    ) -> Result<Option<FileOut>, ClientError> {
+        let Some(latest) = self.client.named(name).await? else { return Ok(None) };
+        let known = before.filter(|before| before.id == latest.id).map_or(0, |before| before.version);
+        let newer = self.client.history(&latest.id, |version| version.file.version > known).await?;
+        Ok(newer.into_iter().map(|version| version.file).find(|file| file.content_hash == hash))
+    }
+}
+
+fn default_name(path: &Path) -> Result<Name, PublishError> {
+    let absolute = path.canonicalize().ok();
+    let name = path.file_name().or_else(|| absolute.as_ref()?.file_name()).filter(|_| !is_stream(path));
+    let name = name.and_then(|name| name.to_str()?.parse().ok());
+    name.ok_or_else(|| PublishError::Refused(format!("cannot derive a name from {}; pass --name", path.display())))
+}
+
+fn is_stream(path: &Path) -> bool {
+    path == Path::new(STDIO) || path.metadata().is_ok_and(|found| found.file_type().is_fifo())
+}
+
+/// Scans the source. A stream is first copied to a temporary file, so that a retry can read it again. Blocking.
+fn prepare(options: PushOptions) -> Result<(Arc<Source>, Option<NamedTempFile>), PublishError> {
+    let PushOptions { path, excludes, allow_empty, .. } = options;
+    let spooled = match &path {
+        path if path == Path::new(STDIO) => Some(spool(io::stdin())?),
+        path if is_stream(path) => Some(spool(File::open(path).map_err(TreeError::io("read", path))?)?),
+        path if path.metadata().is_ok_and(|found| !found.is_file() && !found.is_dir()) => {
+            return Err(PublishError::Refused(format!("{} is a device or socket, not a file", path.display())));
+        }
+        _ => None,
+    };
+    let source = Source::scan(spooled.as_ref().map_or(&path, NamedTempFile::path), excludes);
+    let source = source.map_err(PublishError::Source)?;
+    if !allow_empty && source.entries().unwrap_or(source.size_bytes()) == 0 {
+        let what = if path == Path::new(STDIO) { "standard input".to_owned() } else { path.display().to_string() };
+        return Err(PublishError::Refused(format!("{what} is empty; pass --allow-empty to publish it anyway")));
+    }
+    Ok((Arc::new(source), spooled))
+}
+
+fn spool(mut input: impl Read) -> Result<NamedTempFile, TreeError> {
+    let copied = NamedTempFile::new().and_then(|mut file| io::copy(&mut input, &mut file).map(|_bytes| file));
+    copied.map_err(TreeError::io("copy the input to", &std::env::temp_dir()))
+}

@@ -1,0 +1,12 @@
+//! Packs directories into the format of [`shared::wire::directory`] and unpacks them. All functions block.
+
+mod error;
+pub mod exclude;
+pub mod pack;
+pub mod remove;
+pub mod unpack;
+
+pub use self::error::TreeError;
+
+#[cfg(test)]
+mod tests;

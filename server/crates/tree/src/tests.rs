@@ -1,0 +1,225 @@
+//! Tests of packing and unpacking real directories.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs::{self, File, Permissions};
+use std::io::{self, Write};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
+use std::os::unix::net::UnixListener;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::UNIX_EPOCH;
+
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+use shared::wire::deployment::Attributes;
+use tempfile::{TempDir, tempdir};
+
+use crate::TreeError;
+use crate::pack::Source;
+use crate::remove::remove_tree;
+use crate::unpack::Plan;
+
+fn write(root: &Path, path: impl AsRef<Path>, content: &[u8], mode: u32) {
+    let path = root.join(path);
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(&path, content).unwrap();
+    fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
+}
+
+fn pack(root: &Path) -> Vec<u8> {
+    let (source, mut archive) = (Source::scan(root, Vec::new()).unwrap(), Vec::new());
+    source.write(&mut archive).unwrap();
+    assert_eq!(archive.len() as u64, source.size_bytes());
+    archive
+}
+
+fn unpack(archive: &[u8], base: Option<&Path>) -> TempDir {
+    let (mut blob, destination) = (tempfile::tempfile().unwrap(), tempdir().unwrap());
+    blob.write_all(archive).unwrap();
+    Plan::new(&blob, "single".as_ref(), base, Attributes::default()).unwrap().unpack(destination.path()).unwrap();
+    destination
+}
+
+/// Maps each path to its type and mode, and its content or link target.
+fn snapshot(root: &Path) -> BTreeMap<PathBuf, (u32, Vec<u8>)> {
+    let (mut entries, mut pending) = (BTreeMap::new(), vec![root.to_owned()]);
+    while let Some(path) = pending.pop() {
+        let found = path.symlink_metadata().unwrap();
+        let content = if found.is_dir() {
+            pending.extend(fs::read_dir(&path).unwrap().map(|child| child.unwrap().path()));
+            Vec::new()
+        } else if found.is_symlink() {
+            path.read_link().unwrap().as_os_str().as_bytes().to_vec()
+        } else {
+            fs::read(&path).unwrap()
+        };
+        entries.insert(path.strip_prefix(root).unwrap().to_owned(), (found.mode(), content));
+    }
+    entries
+}
+
+fn varied_tree() -> TempDir {
+    let dir = tempdir().unwrap();
+    let (root, long) = (dir.path(), "n".repeat(200));
+    write(root, "bin/run.sh", b"#!/bin/sh\n", 0o755);
+    write(root, "bin.txt", &[7; 512], 0o600);
+    write(root, ".hidden", b"", 0o644);
+    write(root, format!("{long}/{long}"), &vec![1; 200_000], 0o444);
+    write(root, "x".repeat(100), b"fills the name field", 0o644);
+    write(root, OsStr::from_bytes(b"not\xffUTF-8\n"), b"a", 0o644);
+    fs::create_dir(root.join("empty")).unwrap();
+    symlink("./bin//../bin/", root.join("relative")).unwrap();
+    symlink(format!("/missing/{long}"), root.join("absolute")).unwrap();
+    dir
+}
+
+#[test]
+fn round_trip_preserves_the_tree_and_tar_reads_the_archive() {
+    let (source, by_tar) = (varied_tree(), tempdir().unwrap());
+    let archive = pack(source.path());
+    assert_eq!(snapshot(unpack(&archive, None).path()), snapshot(source.path()));
+
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, &archive).unwrap();
+    let output = Command::new("tar").arg("-xpf").arg(file.path()).current_dir(&by_tar).output().unwrap();
+    assert_eq!((output.status.code(), String::from_utf8(output.stderr).unwrap()), (Some(0), String::new()));
+    assert_eq!(snapshot(by_tar.path()), snapshot(source.path()));
+}
+
+#[test]
+fn archive_ignores_times_and_inherited_setgid() {
+    let (one, other) = (varied_tree(), varied_tree());
+    File::open(other.path().join("bin.txt")).unwrap().set_modified(UNIX_EPOCH).unwrap();
+    let mode = other.path().join("empty").metadata().unwrap().mode();
+    fs::set_permissions(other.path().join("empty"), Permissions::from_mode(mode | 0o2000)).unwrap();
+    assert!(pack(one.path()) == pack(other.path()));
+}
+
+#[test]
+fn only_identical_files_are_reused_and_the_others_are_newer() {
+    let source = tempdir().unwrap();
+    for name in ["a/same", "a/content", "a/mode", "a/edited"] {
+        write(source.path(), name, b"one", 0o644);
+    }
+    let first = unpack(&pack(source.path()), None);
+    write(source.path(), "a/content", b"two", 0o644);
+    write(source.path(), "a/mode", b"one", 0o755);
+    write(first.path(), "a/edited", b"bad", 0o644);
+    let second = unpack(&pack(source.path()), Some(first.path()));
+    assert_eq!(snapshot(second.path()), snapshot(source.path()));
+    for name in ["a/same", "a/content", "a/mode", "a/edited"] {
+        let [old, new] = [&first, &second].map(|tree| tree.path().join(name).metadata().unwrap());
+        let is_reused = name == "a/same";
+        assert_eq!((old.ino() == new.ino(), old.mtime() < new.mtime()), (is_reused, !is_reused), "{name}");
+    }
+}
+
+#[test]
+fn symlink_in_the_earlier_tree_is_not_followed() {
+    let (source, base, outside) = (tempdir().unwrap(), tempdir().unwrap(), tempdir().unwrap());
+    write(source.path(), "dir/file", b"same", 0o644);
+    write(outside.path(), "file", b"same", 0o644);
+    symlink(outside.path(), base.path().join("dir")).unwrap();
+    let unpacked = unpack(&pack(source.path()), Some(base.path()));
+    assert_eq!(unpacked.path().join("dir/file").metadata().unwrap().nlink(), 1);
+}
+
+#[test]
+fn ordinary_tar_is_a_single_file() {
+    let source = varied_tree();
+    let archive = Command::new("tar").args(["-c", "."]).current_dir(&source).output().unwrap().stdout;
+    assert_eq!(fs::read(unpack(&archive, None).path().join("single")).unwrap(), archive);
+}
+
+#[test]
+fn special_and_setuid_files_are_refused_unless_excluded() {
+    let source = tempdir().unwrap();
+    write(source.path(), "a", b"", 0o4755);
+    let _socket = UnixListener::bind(source.path().join("b")).unwrap();
+    let scan = |excludes: &[&str]| Source::scan(source.path(), excludes.iter().map(|e| e.parse().unwrap()).collect());
+    assert!(scan(&["b"]).unwrap_err().to_string().contains("setuid"));
+    assert!(scan(&["a"]).unwrap_err().to_string().contains("socket"));
+    assert_eq!(scan(&["a", "b"]).unwrap().entries(), Some(0));
+}
+
+/// Runs a function when it has received more than 10,000 bytes.
+struct Interrupting<F>(usize, Option<F>);
+
+impl<F: FnOnce()> Write for Interrupting<F> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0 += bytes.len();
+        if let Some(interrupt) = self.1.take_if(|_| self.0 > 10_000) {
+            interrupt();
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[test]
+fn any_change_during_packing_is_detected() {
+    let changes: [fn(&Path); 6] = [
+        |root| write(root, "a-written", b"longer", 0o644),
+        |root| write(root, "m-current", b"shorter", 0o644),
+        |root| write(root, "m-current", &vec![2; 500_000], 0o644),
+        |root| write(root, "z-later", b"longer", 0o644),
+        |root| write(root, "b-new", b"", 0o644),
+        |root| fs::remove_file(root.join("z-later")).unwrap(),
+    ];
+    for (number, change) in changes.into_iter().enumerate() {
+        let dir = tempdir().unwrap();
+        for (name, size) in [("a-written", 1), ("m-current", 500_000), ("z-later", 1)] {
+            write(dir.path(), name, &vec![1; size], 0o644);
+            File::open(dir.path().join(name)).unwrap().set_modified(UNIX_EPOCH).unwrap();
+        }
+        let source = Source::scan(dir.path(), Vec::new()).unwrap();
+        let result = source.write(&mut Interrupting(0, Some(|| change(dir.path()))));
+        assert!(matches!(result, Err(TreeError::Changed(_))), "change {number}: {result:?}");
+    }
+}
+
+#[test]
+fn read_only_directories_are_filled_and_removed() {
+    let source = tempdir().unwrap();
+    write(source.path(), "dir/file", b"a", 0o400);
+    fs::set_permissions(source.path().join("dir"), Permissions::from_mode(0o500)).unwrap();
+    let unpacked = unpack(&pack(source.path()), None);
+    assert_eq!(snapshot(unpacked.path()), snapshot(source.path()));
+    for tree in [source, unpacked] {
+        remove_tree(tree.path()).unwrap();
+        assert!(!tree.path().exists());
+    }
+}
+
+/// Creates entries at paths of the letters `a` and `b`, skipping those that conflict with earlier ones.
+fn tree_of(entries: &[(String, u8)]) -> TempDir {
+    let dir = tempdir().unwrap();
+    for (path, kind) in entries {
+        let path = dir.path().join(path);
+        drop(fs::create_dir_all(path.parent().unwrap()).and_then(|()| match kind {
+            0 => fs::create_dir(&path),
+            1 => symlink("missing/target", &path),
+            byte => File::create_new(&path)?.write_all(&[*byte]),
+        }));
+    }
+    dir
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 48, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn result_is_independent_of_the_earlier_tree(
+        trees in proptest::array::uniform2(proptest::collection::vec(("[ab]-?(/[ab]){0,2}", 0..4_u8), 0..8)),
+    ) {
+        let [base, source] = trees.map(|entries| tree_of(&entries));
+        let before = snapshot(base.path());
+        prop_assert_eq!(snapshot(unpack(&pack(source.path()), Some(base.path())).path()), snapshot(source.path()));
+        prop_assert_eq!(snapshot(base.path()), before);
+    }
+}

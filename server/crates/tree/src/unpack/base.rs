@@ -1,0 +1,69 @@
+//! Follows an archive's entries through an earlier tree. Anything unreadable there counts as changed.
+
+use std::fs::File;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::Path;
+
+use rustix::fs::{AtFlags, Mode, OFlags, openat, statat};
+use shared::wire::deployment::Attributes;
+use shared::wire::directory::{Entry, Kind};
+
+const COMPARE_BYTES: u64 = 64 * 1024;
+
+#[derive(Debug)]
+pub(super) struct Base {
+    /// The directories from the root down to the current entry. `None` where the earlier tree has none.
+    dirs: Vec<Option<File>>,
+}
+
+impl Base {
+    pub(super) fn open(root: Option<&Path>) -> Self {
+        Self { dirs: vec![root.and_then(|root| File::open(root).ok())] }
+    }
+
+    /// Moves to `entry`, which must follow the previous one in archive order.
+    pub(super) fn advance(&mut self, entry: &Entry) {
+        if entry.depth() > 0 {
+            self.dirs.truncate(entry.depth());
+            if entry.kind == Kind::Directory {
+                self.dirs.push(self.open_entry(entry, OFlags::DIRECTORY));
+            }
+        }
+    }
+
+    pub(super) fn parent(&self, entry: &Entry) -> Option<&File> {
+        self.dirs.get(entry.depth().checked_sub(1)?)?.as_ref()
+    }
+
+    /// Returns the modification time of the earlier entry, in Unix seconds.
+    pub(super) fn modified(&self, entry: &Entry) -> Option<u64> {
+        let found = statat(self.parent(entry)?, entry.name(), AtFlags::SYMLINK_NOFOLLOW).ok()?;
+        u64::try_from(found.st_mtime).ok()
+    }
+
+    /// Compares the content itself, so that a local edit never carries over to the next release.
+    pub(super) fn has_same_file(&self, entry: &Entry, attributes: Attributes, blob: &File, offset: u64) -> bool {
+        let Kind::File { size_bytes } = entry.kind else { return false };
+        let Some(file) = self.open_entry(entry, OFlags::NONBLOCK) else { return false };
+        let has_same_metadata = file.metadata().is_ok_and(|found| {
+            found.is_file()
+                && (found.len(), found.mode() & 0o7777) == (size_bytes, entry.mode)
+                && attributes.uid.is_none_or(|uid| uid == found.uid())
+                && attributes.gid.is_none_or(|gid| gid == found.gid())
+        });
+        let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+        has_same_metadata
+            && (0..size_bytes.div_ceil(COMPARE_BYTES)).map(|block| block * COMPARE_BYTES).all(|at| {
+                let len = usize::try_from(COMPARE_BYTES.min(size_bytes - at)).unwrap_or_default();
+                ours.resize(len, 0);
+                theirs.resize(len, 0);
+                blob.read_exact_at(&mut ours, offset + at).and(file.read_exact_at(&mut theirs, at)).is_ok()
+                    && ours == theirs
+            })
+    }
+
+    fn open_entry(&self, entry: &Entry, flags: OFlags) -> Option<File> {
+        let flags = flags | OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        openat(self.parent(entry)?, entry.name(), flags, Mode::empty()).ok().map(File::from)
+    }
+}

@@ -1,0 +1,148 @@
+//! Creates the entries of a new tree. Each directory stays private until its content is complete.
+
+use std::ffi::OsStr;
+use std::fs::{File, Permissions};
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{PermissionsExt as _, fchown};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use rustix::fs::{AtFlags, Gid, Mode, OFlags, Uid, chownat, linkat, mkdirat, openat, symlinkat, syncfs};
+use rustix::io::Errno;
+use shared::wire::deployment::Attributes;
+use shared::wire::directory::Entry;
+
+use crate::error::TreeError;
+
+/// Up to this many entries are synced one by one. Beyond that, one `syncfs` is faster, although it also waits for other
+/// programs' data.
+const MAX_SINGLE_SYNCS: usize = 64;
+/// Mode of the root directory if the archive has no entry for it.
+const DEFAULT_ROOT_MODE: u32 = 0o755;
+
+#[derive(Debug)]
+pub(super) struct Writer<'a> {
+    destination: &'a Path,
+    attributes: Attributes,
+    syncs_singly: bool,
+    root: OpenDir,
+    /// The directories below the root, down to the current entry's parent.
+    open: Vec<OpenDir>,
+}
+
+#[derive(Debug)]
+struct OpenDir {
+    handle: File,
+    mode: u32,
+    location: PathBuf,
+}
+
+impl<'a> Writer<'a> {
+    /// `written` is the number of entries that will not be hard links.
+    pub(super) fn open(destination: &'a Path, attributes: Attributes, written: usize) -> Result<Self, TreeError> {
+        let handle = File::open(destination).map_err(TreeError::io("open", destination))?;
+        let root = OpenDir { handle, mode: DEFAULT_ROOT_MODE, location: destination.to_owned() };
+        Ok(Self { destination, attributes, syncs_singly: written <= MAX_SINGLE_SYNCS, root, open: Vec::new() })
+    }
+
+    /// Completes the directories that are not ancestors of an entry at `depth`.
+    pub(super) fn leave_until(&mut self, depth: usize) -> Result<(), TreeError> {
+        while self.open.len() >= depth
+            && let Some(dir) = self.open.pop()
+        {
+            self.complete(&dir.handle, dir.mode, &dir.location)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn directory(&mut self, entry: &Entry) -> Result<(), TreeError> {
+        if entry.path.is_empty() {
+            self.root.mode = entry.mode;
+            return Ok(());
+        }
+        let (location, flags) = (self.locate(entry), OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC);
+        let created = mkdirat(self.parent(), entry.name(), Mode::RWXU)
+            .and_then(|()| openat(self.parent(), entry.name(), flags, Mode::empty()));
+        let handle = created.map_err(TreeError::io("create", &location))?.into();
+        self.open.push(OpenDir { handle, mode: entry.mode, location });
+        Ok(())
+    }
+
+    pub(super) fn symlink(&self, entry: &Entry, target: &[u8]) -> Result<(), TreeError> {
+        let location = self.locate(entry);
+        symlinkat(target, self.parent(), entry.name()).map_err(TreeError::io("create", &location))?;
+        let (uid, gid) = (self.attributes.uid.map(Uid::from_raw), self.attributes.gid.map(Gid::from_raw));
+        if uid.is_some() || gid.is_some() {
+            chownat(self.parent(), entry.name(), uid, gid, AtFlags::SYMLINK_NOFOLLOW)
+                .map_err(TreeError::io("set the owner of", &location))?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the link was created. Some file systems have no hard links.
+    pub(super) fn hard_link(&self, entry: &Entry, original_dir: &File) -> bool {
+        linkat(original_dir, entry.name(), self.parent(), entry.name(), AtFlags::empty()).is_ok()
+    }
+
+    /// Copies a file's data from `blob`. `replaced` is the modification time of its predecessor, in Unix seconds.
+    pub(super) fn file(&self, entry: &Entry, blob: &File, offset: u64, replaced: Option<u64>) -> Result<(), TreeError> {
+        let (location, flags) = (self.locate(entry), OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC);
+        let created = openat(self.parent(), entry.name(), flags, Mode::RUSR | Mode::WUSR);
+        let file = File::from(created.map_err(TreeError::io("create", &location))?);
+        copy(blob, offset, entry.size_bytes(), &file).map_err(TreeError::io("write", &location))?;
+        // Web servers and interpreters compare whole seconds to detect a change.
+        let earliest = replaced.and_then(|seconds| UNIX_EPOCH.checked_add(Duration::from_secs(seconds + 1)));
+        // The kernel's file times lag behind the system clock by up to one tick.
+        if let Some(earliest) = earliest.filter(|earliest| *earliest + Duration::from_secs(1) > SystemTime::now()) {
+            file.set_modified(earliest).map_err(TreeError::io("set the modification time of", &location))?;
+        }
+        self.complete(&file, entry.mode, &location)
+    }
+
+    pub(super) fn finish(mut self) -> Result<(), TreeError> {
+        self.leave_until(0)?;
+        self.complete(&self.root.handle, self.root.mode, self.destination)?;
+        if !self.syncs_singly {
+            match syncfs(&self.root.handle) {
+                // A sandbox may lack or forbid the call.
+                Err(Errno::NOSYS | Errno::PERM) => rustix::fs::sync(),
+                synced => synced.map_err(TreeError::io("sync", self.destination))?,
+            }
+        }
+        Ok(())
+    }
+
+    fn complete(&self, handle: &File, mode: u32, location: &Path) -> Result<(), TreeError> {
+        let Attributes { uid, gid, .. } = self.attributes;
+        if uid.is_some() || gid.is_some() {
+            fchown(handle, uid, gid).map_err(TreeError::io("set the owner of", location))?;
+        }
+        handle.set_permissions(Permissions::from_mode(mode)).map_err(TreeError::io("set the mode of", location))?;
+        match self.syncs_singly.then(|| handle.sync_all()) {
+            // Some file systems cannot sync directories.
+            Some(Err(error)) if error.kind() != io::ErrorKind::InvalidInput => {
+                Err(TreeError::io("sync", location)(error))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn parent(&self) -> &File {
+        &self.open.last().unwrap_or(&self.root).handle
+    }
+
+    fn locate(&self, entry: &Entry) -> PathBuf {
+        self.destination.join(OsStr::from_bytes(&entry.path))
+    }
+}
+
+/// Restores the blob's position afterwards, because the archive reader seeks relative to it.
+fn copy(mut blob: &File, offset: u64, size_bytes: u64, mut file: &File) -> io::Result<()> {
+    let position = blob.stream_position()?;
+    blob.seek(SeekFrom::Start(offset))?;
+    if io::copy(&mut blob.take(size_bytes), &mut file)? < size_bytes {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    blob.seek(SeekFrom::Start(position)).map(drop)
+}

@@ -1,0 +1,97 @@
+//! `grapevine push`, `pull`, `ls`, `rm`, `history` and `rollback`.
+
+use std::io::{self, Write as _};
+
+use grapevine_client::client::routes::RolloutQuery;
+use grapevine_client::publish::error::PublishError;
+use grapevine_client::publish::pull::Pulled;
+use grapevine_client::publish::push::PushOptions;
+use grapevine_client::publish::rollout::Quorum;
+use grapevine_client::publish::{Session, print};
+use shared::wire::names::{PublishOut, PushReport};
+
+use crate::cli::names::{History, List, NameFlags, Pull, Push, Remove, Rollback, WaitFlags};
+use crate::commands::BadInput;
+use crate::commands::client::client;
+use crate::output::Output;
+
+pub(super) async fn push(flags: Push) -> anyhow::Result<()> {
+    let Push { path, name, exclude, allow_empty, waiting, common } = flags;
+    let session = session(&common)?;
+    let published = session.push(PushOptions { path, name, excludes: exclude, allow_empty }).await.map_err(classify)?;
+    report(&session, published, None, &waiting, common.json).await
+}
+
+pub(super) async fn roll_back(Rollback { name, to, waiting, common }: Rollback) -> anyhow::Result<()> {
+    let session = session(&common)?;
+    let (published, restored) = session.roll_back(&name, to.map(|version| version.0)).await.map_err(classify)?;
+    report(&session, published, Some(restored), &waiting, common.json).await
+}
+
+/// Prints a published version, after waiting for its rollout if requested.
+async fn report(
+    session: &Session,
+    published: PublishOut,
+    restored: Option<u64>,
+    waiting: &WaitFlags,
+    json: bool,
+) -> anyhow::Result<()> {
+    let mut out = Output::default();
+    if waiting.wait.is_none() {
+        return Ok(if json {
+            print::json(&PushReport { published, wait: None }, &mut out)
+        } else {
+            print::published(&published, restored, &mut out)
+        }?);
+    }
+    // Standard error may be closed.
+    drop(print::published(&published, restored, &mut io::stderr()));
+    let query = RolloutQuery { version: None, wait: waiting.wait, accept_legacy: waiting.accept_legacy };
+    let quorum = waiting.min.unwrap_or(Quorum::ALL);
+    let rollout = session.wait(&published.file, query, quorum).await?;
+    let verdict = quorum.verdict(&rollout);
+    let printed = if json {
+        let mut published = published;
+        published.file.rollout = Some(rollout.counts);
+        (published.file.peers_reached, published.file.peers_holding) =
+            (Some(rollout.counts.reached), Some(rollout.counts.holding));
+        print::json(&PushReport { published, wait: Some(rollout) }, &mut out)
+    } else {
+        print::rollout(&rollout, &mut out)
+    };
+    // A closed pipe normally means status 0, which must not hide an incomplete rollout.
+    verdict.map_or_else(|| Ok(printed?), |incomplete| Err(incomplete.into()))
+}
+
+pub(super) async fn pull(Pull { name, dest, version, common }: Pull) -> anyhow::Result<()> {
+    let pulled = session(&common)?.pull(&name, version.map(|version| version.0), dest).await;
+    let mut out = Output::default();
+    Ok(match pulled.map_err(classify)? {
+        (_, Pulled::Stream(mut content)) => io::copy(&mut content, &mut out).and_then(|_bytes| out.flush()),
+        (file, Pulled::Saved(_)) if common.json => print::json(&file, &mut out),
+        (file, Pulled::Saved(path)) => print::pulled(&file, &path, &mut out),
+    }?)
+}
+
+pub(super) async fn list(List { prefix, common }: List) -> anyhow::Result<()> {
+    let (files, mut out) = (session(&common)?.list(prefix.as_deref()).await?, Output::default());
+    Ok(if common.json { print::json(&files, &mut out) } else { print::names(&files, &mut out) }?)
+}
+
+pub(super) async fn remove(Remove { name, common }: Remove) -> anyhow::Result<()> {
+    let (file, mut out) = (session(&common)?.remove(&name).await.map_err(classify)?, Output::default());
+    Ok(if common.json { print::json(&file, &mut out) } else { print::removed(&file, &mut out) }?)
+}
+
+pub(super) async fn history(History { name, common }: History) -> anyhow::Result<()> {
+    let (versions, mut out) = (session(&common)?.history(&name).await.map_err(classify)?, Output::default());
+    Ok(if common.json { print::json(&versions, &mut out) } else { print::history(&versions, &mut out) }?)
+}
+
+fn session(flags: &NameFlags) -> anyhow::Result<Session> {
+    Ok(Session { client: client(flags.server.clone())?, retry_for: flags.retry_for })
+}
+
+fn classify(error: PublishError) -> anyhow::Error {
+    if error.is_bad_input() { BadInput::Publish(error).into() } else { error.into() }
+}

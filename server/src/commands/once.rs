@@ -1,0 +1,55 @@
+//! `grapevine peer --once`: waits for one complete synchronisation and judges its result.
+
+use std::time::Duration;
+
+use grapevine_p2p::deploy::Deployer;
+use grapevine_p2p::peer::PeerHandle;
+use grapevine_p2p::peer::settling::Unfinished;
+use shared::format::{counted, printable};
+use tokio::time::{Instant, timeout_at};
+use tracing::info;
+
+/// Why `peer --once` did not succeed.
+#[derive(Debug, thiserror::Error)]
+pub enum OnceError {
+    #[error("timed out after {0:?} before the catalogue was synchronised; check --peer and that a peer is running")]
+    NotSynchronised(Duration),
+    #[error("timed out after {limit:?} with {} unfinished", counted(*files as u64, "file"))]
+    Unfinished { limit: Duration, files: usize },
+    #[error("{} failed; {first}", counted(*files as u64, "file"))]
+    Failed { files: usize, first: String },
+    #[error("the peers have no file named {0}; check the owner and the name")]
+    UnknownName(String),
+    #[error("stopped by a signal before finishing")]
+    Interrupted,
+}
+
+impl OnceError {
+    pub fn exit_status(&self) -> u8 {
+        match self {
+            Self::NotSynchronised(_) | Self::Unfinished { .. } => 3,
+            Self::Failed { .. } | Self::UnknownName(_) | Self::Interrupted => 1,
+        }
+    }
+}
+
+pub(super) async fn run(peer: &PeerHandle, deployer: Option<&Deployer>, limit: Duration) -> Result<(), OnceError> {
+    let deadline = Instant::now() + limit;
+    timeout_at(deadline, peer.caught_up()).await.map_err(|_elapsed| OnceError::NotSynchronised(limit))?;
+    // After a timeout, the files in progress are counted below.
+    drop(timeout_at(deadline, peer.settled()).await);
+    let Unfinished { in_progress, mut failed } = peer.unfinished();
+    failed.retain(|(file, _)| deployer.is_none_or(|deployer| !deployer.is_shadowed(file)));
+    if let Some((file, reason)) = failed.iter().min() {
+        let first = format!("{file}: {}", printable(reason.lines().next().unwrap_or_default()));
+        return Err(OnceError::Failed { files: failed.len(), first });
+    }
+    if let Some(name) = deployer.and_then(|deployer| deployer.unknown_names().pop()) {
+        return Err(OnceError::UnknownName(name.to_string()));
+    }
+    if in_progress > 0 {
+        return Err(OnceError::Unfinished { limit, files: in_progress });
+    }
+    info!("every selected file is up to date");
+    Ok(())
+}

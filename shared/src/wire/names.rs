@@ -1,0 +1,64 @@
+//! Request and response bodies for publishing by name, version history and directory listings.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::wire::fleet::RolloutOut;
+use crate::wire::rest::FileOut;
+
+/// Response to `PUT /names/{name}` and `POST /files/{id}/rollback`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PublishOut {
+    #[serde(flatten)]
+    pub file: FileOut,
+    /// Whether a version was created. `false` if the latest version already had this content.
+    pub changed: bool,
+}
+
+/// An entry of a file's history.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct VersionOut {
+    #[serde(flatten)]
+    pub file: FileOut,
+    /// Whether the content was deleted to stay within the server's `--keep-versions`.
+    pub pruned: bool,
+}
+
+/// Body of `POST /files/{id}/rollback`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RollbackIn {
+    /// The retained version whose content to publish again.
+    pub version: u64,
+}
+
+/// An entry of a published directory.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct EntryOut {
+    /// Relative path. Bytes that are not UTF-8 are replaced.
+    pub path: String,
+    pub kind: EntryKind,
+    /// Permission bits in octal, such as `0644`.
+    pub mode: String,
+    /// Size of a file; 0 for other kinds.
+    pub size_bytes: u64,
+    /// Target of a symlink.
+    pub target: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum EntryKind {
+    Directory,
+    File,
+    Symlink,
+}
+
+/// The `--json` output of `grapevine push` and `grapevine rollback`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PushReport {
+    #[serde(flatten)]
+    pub published: PublishOut,
+    /// The rollout at the end of `--wait`.
+    pub wait: Option<RolloutOut>,
+}
