@@ -19,7 +19,7 @@ use crate::components::reactive::{
     Content, click, dynamic, effect, flag, frames_while_visible, memo, part, rows, text,
 };
 use crate::components::shell_commands::Curl;
-use crate::components::upload::upload_button;
+use crate::components::upload::picker::upload_button;
 use crate::pages::file::OneFile;
 use crate::pages::requests::{RequestScope, Throttle};
 use crate::pages::uploads::Uploads;

@@ -1,5 +1,6 @@
 //! The upload queue, with limited concurrency, progress and retries.
 
+mod duplicates;
 mod rollouts;
 mod tray;
 
@@ -25,12 +26,13 @@ use web_sys::File;
 use self::rollouts::Rollouts;
 use crate::components::reactive::effect;
 use crate::components::shell_commands::Curl;
-use crate::components::upload::{PICKER_ID, UploadItem, UploadPicker};
+use crate::components::upload::UploadItem;
+use crate::components::upload::picker::{PICKER_ID, UploadPicker};
 use crate::recent_frames::now_ms;
 use crate::rest::upload::{self, Progress, Running, Target, byte_count};
 use crate::session::Session;
 use crate::user::{curl_auth, permissions};
-use crate::{rest, server_url, tasks};
+use crate::{server_url, tasks};
 
 /// Maximum concurrent uploads. Browsers allow six connections per server, and the dashboard needs some of them.
 const MAX_CONCURRENT: usize = 3;
@@ -62,14 +64,6 @@ impl Job {
     }
 }
 
-/// The user's choice for uploads whose names already exist.
-#[derive(Clone, Copy)]
-enum NameChoice {
-    NewVersion,
-    KeepBoth,
-    Skip,
-}
-
 /// The upload queue. Copies share state.
 #[derive(Clone, Copy)]
 pub struct Uploads {
@@ -84,7 +78,7 @@ pub struct Uploads {
     running: StoredValue<BTreeMap<u32, Running>, LocalStorage>,
     last_id: StoredValue<u32>,
     is_checking_name: StoredValue<bool>,
-    /// The IDs of unlisted uploads that await a [`NameChoice`], each with the file that has its name.
+    /// The IDs of unlisted uploads that await a [`duplicates::NameChoice`], each with the file that has its name.
     duplicates: RwSignal<Vec<(u32, FileOut)>>,
     /// Whether the tray is expanded.
     is_open: RwSignal<bool>,
@@ -228,18 +222,6 @@ impl Uploads {
         }
     }
 
-    fn resolve_duplicates(self, choice: NameChoice) {
-        for (id, existing) in self.duplicates.try_update(std::mem::take).unwrap_or_default() {
-            let Some(job) = self.job(id) else { continue };
-            self.dismiss(id);
-            match choice {
-                NameChoice::NewVersion => self.add_job(Job { target: next_version(&existing), ..job }),
-                NameChoice::KeepBoth => self.add_job(job),
-                NameChoice::Skip => self.start_next(),
-            }
-        }
-    }
-
     /// Marks an upload as failed. After a conflict, a retry replaces the version that is current now, but no later one.
     fn fail(self, id: u32, error: &RestError) {
         let Some(mut job) = self.job(id) else { return };
@@ -295,43 +277,6 @@ impl Uploads {
 
     fn is_tray_shown(self) -> bool {
         matches!(untrack(|| self.session().view()).place, Tab::Live | Tab::Files)
-    }
-
-    /// Looks up the next unchecked name. An upload waits for active ones with the same name, whose files it must find.
-    fn check_next_name(self) {
-        if self.is_checking_name.get_value() || self.session().stale.get_untracked() {
-            return;
-        }
-        let next = self.jobs.with_value(|jobs| {
-            let active = || jobs.iter().filter(|(_, job)| !job.phase.with_untracked(UploadPhase::is_over));
-            let is_blocked = |job: &Job| active().any(|(_, other)| !other.needs_name_check && other.name == job.name);
-            active().find(|(_, job)| job.needs_name_check && !is_blocked(job)).map(|(id, job)| (*id, job.clone()))
-        });
-        let Some((id, job)) = next else { return };
-        self.is_checking_name.set_value(true);
-        tasks::spawn(async move {
-            let found = rest::files::find_owned(&job.user, &job.name).await;
-            self.is_checking_name.set_value(false);
-            if !job.phase.with_untracked(UploadPhase::is_over) {
-                match found {
-                    Ok(existing) => self.name_checked(id, job, existing),
-                    // The request has already backed off. The upload stays queued.
-                    Err(RestError::Unreachable) => {}
-                    Err(error) => self.fail(id, &error),
-                }
-            }
-            self.start_next();
-        });
-    }
-
-    fn name_checked(self, id: u32, job: Job, existing: Option<FileOut>) {
-        self.jobs.update_value(|jobs| drop(jobs.insert(id, Job { needs_name_check: false, ..job })));
-        let Some(existing) = existing else { return self.enqueue(id) };
-        if !self.is_tray_shown() {
-            self.session().say(format!("{} already exists. Open Files to upload a new version.", existing.filename));
-        }
-        self.list.update(|list| list.retain(|item| item.id != id));
-        self.duplicates.update(|duplicates| duplicates.push((id, existing)));
     }
 
     fn start_next(self) {

@@ -7,7 +7,8 @@ use leptos::html::Button;
 use leptos::prelude::*;
 use shared::wire::rest::FileOut;
 
-use super::{NameChoice, Uploads};
+use super::Uploads;
+use super::duplicates::NameChoice;
 use crate::components::focus;
 use crate::components::reactive::{Part, click, flag, memo, part, text};
 use crate::components::upload::{UploadActions, UploadList};

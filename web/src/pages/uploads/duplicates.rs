@@ -1,0 +1,68 @@
+//! Finds uploads whose names already exist and applies the user's choice to them.
+
+use dashboard::api::RestError;
+use dashboard::model::upload::UploadPhase;
+use leptos::prelude::*;
+use shared::wire::rest::FileOut;
+
+use super::{Job, Uploads, next_version};
+use crate::{rest, tasks};
+
+/// The user's choice for uploads whose names already exist.
+#[derive(Clone, Copy)]
+pub(super) enum NameChoice {
+    NewVersion,
+    KeepBoth,
+    Skip,
+}
+
+impl Uploads {
+    /// Looks up the next unchecked name. An upload waits for active ones with the same name, whose files it must find.
+    pub(super) fn check_next_name(self) {
+        if self.is_checking_name.get_value() || self.session().stale.get_untracked() {
+            return;
+        }
+        let next = self.jobs.with_value(|jobs| {
+            let active = || jobs.iter().filter(|(_, job)| !job.phase.with_untracked(UploadPhase::is_over));
+            let is_blocked = |job: &Job| active().any(|(_, other)| !other.needs_name_check && other.name == job.name);
+            active().find(|(_, job)| job.needs_name_check && !is_blocked(job)).map(|(id, job)| (*id, job.clone()))
+        });
+        let Some((id, job)) = next else { return };
+        self.is_checking_name.set_value(true);
+        tasks::spawn(async move {
+            let found = rest::files::find_owned(&job.user, &job.name).await;
+            self.is_checking_name.set_value(false);
+            if !job.phase.with_untracked(UploadPhase::is_over) {
+                match found {
+                    Ok(existing) => self.name_checked(id, job, existing),
+                    // The request has already backed off. The upload stays queued.
+                    Err(RestError::Unreachable) => {}
+                    Err(error) => self.fail(id, &error),
+                }
+            }
+            self.start_next();
+        });
+    }
+
+    fn name_checked(self, id: u32, job: Job, existing: Option<FileOut>) {
+        self.jobs.update_value(|jobs| drop(jobs.insert(id, Job { needs_name_check: false, ..job })));
+        let Some(existing) = existing else { return self.enqueue(id) };
+        if !self.is_tray_shown() {
+            self.session().say(format!("{} already exists. Open Files to upload a new version.", existing.filename));
+        }
+        self.list.update(|list| list.retain(|item| item.id != id));
+        self.duplicates.update(|duplicates| duplicates.push((id, existing)));
+    }
+
+    pub(super) fn resolve_duplicates(self, choice: NameChoice) {
+        for (id, existing) in self.duplicates.try_update(std::mem::take).unwrap_or_default() {
+            let Some(job) = self.job(id) else { continue };
+            self.dismiss(id);
+            match choice {
+                NameChoice::NewVersion => self.add_job(Job { target: next_version(&existing), ..job }),
+                NameChoice::KeepBoth => self.add_job(job),
+                NameChoice::Skip => self.start_next(),
+            }
+        }
+    }
+}
