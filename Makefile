@@ -1,5 +1,5 @@
 # Entry points; the logic is in scripts/.
-.PHONY: help setup build run install uninstall dev lint check test compat fuzz soak bench bench-report fix clean
+.PHONY: help setup build run install uninstall dev lint check test compat fuzz soak bench bench-fleet bench-report fix clean
 
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 RELEASE := $(TARGET)/release/grapevine
@@ -55,6 +55,9 @@ soak: ## run the fault simulations with more seeds: make soak SEEDS=5000..9000 (
 
 bench: ## benchmark the codec, merging, reconciliation and the simulator
 	@cargo bench -p shared --bench core
+
+bench-fleet: build ## compare delivery to many machines with other tools (needs root): make bench-fleet ROWS="baseline update" REPEAT=3
+	@scripts/bench-fleet.sh --repeat $(or $(REPEAT),1) $(ROWS)
 
 bench-report: build ## benchmark the overlay over TCP and write docs/BENCHMARKS.md (25 minutes; needs node, and root and nft for partitions)
 	@node scripts/bench-report.mjs $(RUNS)

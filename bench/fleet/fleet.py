@@ -1,0 +1,153 @@
+#!/usr/bin/env python3
+"""Measure the time from files on the source's disk to identical plain files on every receiver.
+
+Prints one JSON object per tool, and exits with status 1 if a measurement failed.
+"""
+
+import argparse
+import json
+import os
+import shutil
+import signal
+import sys
+import tempfile
+from pathlib import Path
+
+from driver import Driver, Setup
+from grapevine_drivers import Cluster, Export, Push
+from hosts import MAX_HOSTS, BenchmarkError, Hosts, isolate
+from measure import Fields, measure
+from other_drivers import CompressedRsync, Libtorrent, Rsync, Syncthing
+from payloads import TREE_FILES, Flat, Payload, Tree
+
+DRIVERS: dict[str, type[Driver]] = {
+    "grapevine": Export,
+    "push": Push,
+    "rsync": Rsync,
+    "rsync_z": CompressedRsync,
+    "libtorrent": Libtorrent,
+    "syncthing": Syncthing,
+}
+REPOSITORY = Path(__file__).resolve().parents[2]
+DEFAULT_BINARY = REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target") / "release/grapevine"
+# /tmp is often a tmpfs, where fsync costs nothing.
+DEFAULT_SCRATCH = Path("/var/tmp")
+DEFAULT_KIB = 65_536
+# Leaves enough files that are large enough to shrink.
+MIN_TREE_FILES = 30
+
+
+def positive(text: str) -> int:
+    if int(text) < 1:
+        raise argparse.ArgumentTypeError("must be at least 1")
+    return int(text)
+
+
+def tool_names(text: str) -> list[str]:
+    names = text.split(",")
+    for name in names:
+        if name not in DRIVERS:
+            raise argparse.ArgumentTypeError(f"unknown tool '{name}'; choose from {', '.join(DRIVERS)}")
+    return names
+
+
+def absolute(text: str) -> Path:
+    return Path(text).resolve()
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__)
+    add = parser.add_argument
+    add("--tools", type=tool_names, default="push,rsync", help=f"from {','.join(DRIVERS)} (default: push,rsync)")
+    add("--binary", type=absolute, default=DEFAULT_BINARY, help="Grapevine binary (default: the release build)")
+    add("--local-peers", type=int, default=0, metavar="N", help="value of `serve --peers` (default: 0)")
+    add("-n", type=positive, default=8, help="number of receivers (default: 8)")
+    add("--mbit", type=float, default=100, help="rate of every link, or 0 for unlimited (default: 100)")
+    add("--slow", type=float, metavar="MBIT", help="rate of the first receiver's link, if it differs")
+    add("--rtt", type=float, default=0, metavar="MS", help="round-trip time to add between hosts; requires netem")
+    add("--files", type=positive, help=f"number of files (default: 1, or {TREE_FILES} with --update)")
+    shape = parser.add_mutually_exclusive_group()
+    shape.add_argument("--kib", type=positive, help=f"size of each file (default: {DEFAULT_KIB})")
+    shape.add_argument("--update", action="store_true", help="deliver a tree, then measure a change to three files")
+    add("--text", action="store_true", help="generate JSON lines instead of random bytes")
+    add("--seed", type=int, default=1, help="seed of the payload (default: 1)")
+    add("--rounds", type=positive, default=1, help="deliveries with new content to the same daemons (default: 1)")
+    add("--timeout", type=positive, default=330, metavar="S", help="limit of startup and each delivery (default: 330)")
+    add("--scratch", type=absolute, default=DEFAULT_SCRATCH, metavar="DIR", help="work in DIR (default: %(default)s)")
+    add("--logs", type=absolute, metavar="DIR", help="copy each run's logs to a new directory in DIR")
+    args = parser.parse_args()
+
+    args.files = args.files or (TREE_FILES if args.update else 1)
+    if args.n >= MAX_HOSTS:
+        parser.error(f"-n must be less than {MAX_HOSTS}")
+    if min(args.local_peers, args.mbit, args.slow or 0, args.rtt) < 0:
+        parser.error("--local-peers, --mbit, --slow and --rtt must not be negative")
+    if args.update and args.files < MIN_TREE_FILES:
+        parser.error(f"--update requires at least {MIN_TREE_FILES} files")
+    if not args.scratch.is_dir():
+        parser.error(f"--scratch: {args.scratch} is not a directory")
+    for tool in args.tools:
+        if (args.update or args.rounds > 1) and not DRIVERS[tool].delivers_revisions:
+            parser.error(f"the {tool} driver does not support --update or --rounds")
+        if issubclass(DRIVERS[tool], Cluster) and not args.binary.is_file():
+            parser.error(f"{args.binary} not found; run `make build` or pass --binary")
+    return args
+
+
+def generate(directory: Path, args: argparse.Namespace) -> Payload:
+    if args.update:
+        return Tree(directory, args.seed, args.text, files=args.files)
+    return Flat(directory, args.seed, args.text, files=args.files, file_bytes=(args.kib or DEFAULT_KIB) * 1024)
+
+
+def run_tool(tool: str, hosts: Hosts, args: argparse.Namespace) -> Fields:
+    with tempfile.TemporaryDirectory(prefix="fleet-", dir=args.scratch) as scratch:
+        root = Path(scratch)
+        try:
+            driver = DRIVERS[tool](Setup(hosts, generate(root / "source", args), root, args.binary, args.local_peers))
+            return measure(driver, rounds=args.rounds, update=args.update, mbit=args.mbit, timeout_s=args.timeout)
+        finally:
+            hosts.stop()
+            if args.logs:
+                logs = args.logs / f"{tool}-{root.name}"
+                logs.mkdir(parents=True)
+                for log in root.glob("*.log"):
+                    shutil.copy(log, logs)
+
+
+def report(tool: str, result: Fields | BenchmarkError) -> None:
+    if isinstance(result, BenchmarkError):
+        line = json.dumps({"tool": tool, "failed": str(result)})
+    else:
+        line = json.dumps({"tool": tool} | {name: round(value, 4) for name, value in result.items()})
+    print(line, flush=True)
+
+
+def main() -> int:
+    args = parse_arguments()
+    # Stop the daemons and delete the scratch files on these signals too.
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, signal.default_int_handler)
+    first_mbit = args.mbit if args.slow is None else args.slow
+    try:
+        isolate()
+        hosts = Hosts([args.mbit, first_mbit] + [args.mbit] * (args.n - 1), args.rtt)
+    except BenchmarkError as error:
+        for tool in args.tools:
+            report(tool, error)
+        return 1
+    status = 0
+    for tool in args.tools:
+        try:
+            report(tool, run_tool(tool, hosts, args))
+        except BenchmarkError as error:
+            report(tool, error)
+            status = 1
+    return status
+
+
+if __name__ == "__main__":
+    try:
+        sys.exit(main())
+    except KeyboardInterrupt:
+        sys.exit(130)

@@ -1,0 +1,100 @@
+"""Drivers for Grapevine: a TLS cluster with the server on the source host and one peer on each receiver."""
+
+import json
+import re
+import time
+from abc import abstractmethod
+from pathlib import Path
+
+from driver import SETTLE_S, Driver
+from hosts import Argument, BenchmarkError
+
+API_PORT = 8000
+PEER_PORT = 9001
+API = f"http://127.0.0.1:{API_PORT}"
+USER = "u"
+NAME = "source"
+PARALLEL_UPLOADS = 16
+
+
+class Cluster(Driver):
+    @abstractmethod
+    def peer_flags(self, host: int) -> list[Argument]:
+        """Returns the flags that make a peer write the payload to its target."""
+
+    @abstractmethod
+    def idle_client(self) -> list[Argument]:
+        """Returns a client command that makes one request and transfers no payload."""
+
+    def start(self) -> None:
+        binary, data = self.setup.binary, ("--data-dir", self.data(0))
+        self.hosts.run(0, binary, "cluster", "init", "bench", *data)
+        self.start_daemon(0, binary, "serve", "--peers", self.setup.local_peers, "--peer-host", "0.0.0.0", *data)
+        self.wait_for_port(0, API_PORT)
+        for host in self.hosts.receivers:
+            self._start_peer(host)
+        self.wait_until(self._all_online)
+        time.sleep(SETTLE_S)
+        self.run_commands("client", {0: self.idle_client()})
+        self.idle_kib["client"] = self.peak_kib.pop("client")
+
+    def _start_peer(self, host: int) -> None:
+        binary, data = self.setup.binary, ("--data-dir", self.data(host))
+        address = f"{self.hosts.ip(0)}:{PEER_PORT}"
+        output = self.hosts.run(0, binary, "cluster", "invite", "--address", address, "--data-dir", self.data(0))
+        invitation = re.search(r"gv1\.\S+", output)
+        if invitation is None:
+            raise BenchmarkError(f"`cluster invite` printed no invitation: {output}")
+        self.hosts.run(host, binary, "cluster", "join", invitation[0], *data)
+        identity: list[Argument] = ["--host", "0.0.0.0", "--port", PEER_PORT, "--machine-name", f"h{host}"]
+        self.start_daemon(host, binary, "peer", *identity, *data, *self.peer_flags(host))
+
+    def _all_online(self) -> bool:
+        machines = json.loads(self.hosts.run(0, self.setup.binary, "machines", "--json", "--url", API))
+        online = sum(machine["state"] == "online" for machine in machines)
+        return online == len(machines) >= len(self.hosts.receivers) + self.setup.local_peers
+
+
+class Export(Cluster):
+    """curl uploads each file, and the peers export them."""
+
+    def peer_flags(self, host: int) -> list[Argument]:
+        return ["--export", self.out(host)]
+
+    def idle_client(self) -> list[Argument]:
+        return ["curl", "--silent", "--fail", f"{API}/ready"]
+
+    def target(self, host: int) -> Path:
+        return self.out(host) / USER
+
+    def deliver(self) -> list[float]:
+        request = f'url={API}/files\nheader="X-User-Id: {USER}"\nfail\nform="uploaded=@{{}}"\n'
+        config = self.setup.root / "uploads.curl"
+        config.write_text("next\n".join(request.format(file) for file in self.setup.payload.files))
+        parallel: list[Argument] = ["--parallel", "--parallel-immediate", "--parallel-max", PARALLEL_UPLOADS]
+        self.run_commands("client", {0: ["curl", "--no-progress-meter", "--fail-early", *parallel, "--config", config]})
+        return self.wait_for_files()
+
+
+class Push(Cluster):
+    """`grapevine push --wait` publishes the payload, and the peers deploy it."""
+
+    delivers_revisions = True
+
+    def peer_flags(self, host: int) -> list[Argument]:
+        path = self.target(host) / self._published().relative_to(self.source)
+        path.parent.mkdir(exist_ok=True)
+        return ["--deploy", f"{USER}/{NAME}={path}"]
+
+    def idle_client(self) -> list[Argument]:
+        return [self.setup.binary, "ls", "--user", USER]
+
+    def deliver(self) -> list[float]:
+        flags = ["--name", NAME, "--user", USER, "--wait", "5m"]
+        self.run_commands("client", {0: [self.setup.binary, "push", self._published(), *flags]})
+        return []
+
+    def _published(self) -> Path:
+        """A single file is published as a file, without its directory."""
+        files = self.setup.payload.files
+        return files[0] if len(files) == 1 else self.source

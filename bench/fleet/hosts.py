@@ -1,0 +1,158 @@
+"""Test hosts: network namespaces on a private bridge, with shaped links, and the processes that run on them."""
+
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+Argument = str | int | Path
+Process = subprocess.Popen[str]
+
+MAX_HOSTS = 254
+STOP_TIMEOUT_S = 20
+# Holds the network namespace that the benchmark was started in.
+OUTER_NAMESPACE = "FLEET_OUTER_NAMESPACE"
+# Proxy settings and GRAPEVINE_* variables would change what is measured, so no process inherits them.
+ENVIRONMENT = {"PATH": f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin", "HOME": "/nonexistent"} | {
+    name: value for name, value in os.environ.items() if name == "RUST_LOG"
+}
+
+
+class BenchmarkError(Exception):
+    """A measurement could not be taken."""
+
+
+def run(*command: Argument) -> str:
+    """Runs a command to completion and returns its standard output and standard error."""
+    arguments = [str(argument) for argument in command]
+    try:
+        result = subprocess.run(
+            arguments,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            env=ENVIRONMENT,
+            text=True,
+            check=False,
+        )
+    except OSError as error:
+        raise BenchmarkError(f"failed to run {arguments[0]}: {error.strerror}") from error
+    if result.returncode != 0:
+        output = result.stdout.strip()[-1000:]
+        raise BenchmarkError(f"`{' '.join(arguments)}` exited with status {result.returncode}: {output}")
+    return result.stdout
+
+
+def isolate() -> None:
+    """Re-executes the program in new network and mount namespaces, so that no packet can leave the machine."""
+    current = str(Path("/proc/self/ns/net").readlink())
+    if os.environ.get(OUTER_NAMESPACE, current) == current:
+        if os.geteuid() != 0:
+            raise BenchmarkError("creating network namespaces requires root")
+        command = ["unshare", "--net", "--mount", sys.executable, *sys.orig_argv[1:]]
+        os.execvpe(command[0], command, os.environ | {OUTER_NAMESPACE: current})
+    Path("/run/netns").mkdir(exist_ok=True)
+    run("mount", "-t", "tmpfs", "none", "/run/netns")
+
+
+@dataclass(frozen=True)
+class Traffic:
+    """Bytes that each host has sent and received, including packet headers."""
+
+    sent: list[int]
+    received: list[int]
+
+    def since(self, earlier: "Traffic") -> "Traffic":
+        return Traffic(
+            [now - then for now, then in zip(self.sent, earlier.sent, strict=True)],
+            [now - then for now, then in zip(self.received, earlier.received, strict=True)],
+        )
+
+
+class Hosts:
+    """Host 0 is the source. `mbit[i]` limits host i in both directions; 0 means unlimited. Call `isolate` first."""
+
+    def __init__(self, mbit: Sequence[float], rtt_ms: float) -> None:
+        self.all = range(len(mbit))
+        self.receivers = self.all[1:]
+        self._processes: list[Process] = []
+        run("ip", "link", "add", "br0", "up", "type", "bridge")
+        for host, rate in enumerate(mbit):
+            self._connect(host)
+            self._shape(host, rate, rtt_ms)
+
+    @staticmethod
+    def ip(host: int) -> str:
+        return f"10.77.0.{host + 1}"
+
+    def run(self, host: int, *command: Argument) -> str:
+        return run(*self._enter(host), *command)
+
+    def start(self, host: int, *command: Argument, log: Path, piped: bool = False) -> Process:
+        """Starts a process that `stop` ends. Its output goes to `log`, unless `piped` connects stdin and stdout."""
+        with log.open("a") as output:
+            process = subprocess.Popen(
+                [*self._enter(host), *map(str, command)],
+                stdin=subprocess.PIPE if piped else subprocess.DEVNULL,
+                stdout=subprocess.PIPE if piped else output,
+                stderr=output,
+                env=ENVIRONMENT,
+                text=True,
+                start_new_session=True,
+            )
+        self._processes.append(process)
+        return process
+
+    def stop(self) -> None:
+        """Ends every started process and its children."""
+        running = [process for process in self._processes if process.poll() is None]
+        self._processes.clear()
+        for process in running:
+            os.killpg(process.pid, signal.SIGTERM)
+        for process in running:
+            with suppress(subprocess.TimeoutExpired):
+                process.wait(STOP_TIMEOUT_S)
+            # rsync's children outlive their parent.
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+            process.wait()
+
+    def traffic(self) -> Traffic:
+        rows = (line.split(":") for line in Path("/proc/net/dev").read_text().splitlines() if ":" in line)
+        counters = {name.strip(): values.split() for name, values in rows}
+        # These are the bridge's ends of the links, which receive what the hosts send.
+        ports = [counters[f"v{host}"] for host in self.all]
+        return Traffic(sent=[int(port[0]) for port in ports], received=[int(port[8]) for port in ports])
+
+    @staticmethod
+    def _enter(host: int) -> list[str]:
+        # `ip netns exec` also remounts /sys, which would count towards the time of short commands.
+        return ["nsenter", f"--net=/run/netns/h{host}"]
+
+    def _connect(self, host: int) -> None:
+        namespace, port = f"h{host}", f"v{host}"
+        run("ip", "netns", "add", namespace)
+        run("ip", "link", "add", port, "type", "veth", "peer", "name", "eth0", "netns", namespace)
+        run("ip", "link", "set", port, "master", "br0", "up")
+        run("ip", "-n", namespace, "address", "add", f"{self.ip(host)}/24", "dev", "eth0")
+        run("ip", "-n", namespace, "link", "set", "eth0", "up")
+        run("ip", "-n", namespace, "link", "set", "lo", "up")
+
+    def _shape(self, host: int, mbit: float, rtt_ms: float) -> None:
+        add_to_port = ["tc", "qdisc", "add", "dev", f"v{host}"]
+        if rtt_ms:
+            # A round trip leaves the bridge twice. The default limit of 1,000 packets would drop packets in flight.
+            try:
+                run(*add_to_port, "root", "handle", "1:", "netem", "delay", f"{rtt_ms / 2}ms", "limit", 1_000_000)
+            except BenchmarkError as error:
+                if "qdisc kind is unknown" in str(error):
+                    raise BenchmarkError("--rtt requires netem (sch_netem), which this kernel lacks") from error
+                raise
+        if mbit:
+            limit = ["tbf", "rate", f"{mbit}mbit", "burst", "128k", "latency", "50ms"]
+            run(*add_to_port, *(["parent", "1:1"] if rtt_ms else ["root"]), *limit)
+            self.run(host, "tc", "qdisc", "add", "dev", "eth0", "root", *limit)

@@ -1,0 +1,107 @@
+"""Seeded payloads. Files are written block by block, so their size is not limited by memory."""
+
+import os
+import random
+from abc import ABC, abstractmethod
+from pathlib import Path
+
+BLOCK_BYTES = 1 << 20
+FIRST_MTIME_S = 1_700_000_000
+
+TREE_FILES = 7_912
+TREE_BYTES = 121_000_000
+# Log-normal file sizes with this shape have a median of about 4 kB, and the largest files have a few MB.
+TREE_SIZE_SIGMA = 1.65
+TREE_FILES_PER_DIRECTORY = 10
+TREE_MAX_DEPTH = 6
+# Larger than a tar block, so that growing or shrinking a file shifts the rest of an archive.
+RESIZE_BYTES = 1_000
+EDIT_BYTES = 100
+
+
+class Payload(ABC):
+    """A generated directory. The same seed produces the same content and the same revisions."""
+
+    def __init__(self, directory: Path, seed: int, text: bool) -> None:
+        self.directory = directory
+        self.files: list[Path] = []
+        self._random = random.Random(seed)
+        self._text = text
+        self._revision = 0
+        directory.mkdir()
+
+    def size_bytes(self) -> int:
+        return sum(file.stat().st_size for file in self.files)
+
+    def revise(self) -> None:
+        """Changes the content for another delivery."""
+        self._revision += 1
+        self._change()
+
+    @abstractmethod
+    def _change(self) -> None: ...
+
+    def _write(self, file: Path, size_bytes: int) -> None:
+        with file.open("wb") as output:
+            for offset in range(0, size_bytes, BLOCK_BYTES):
+                output.write(self._block(min(BLOCK_BYTES, size_bytes - offset)))
+        self._stamp(file)
+
+    def _stamp(self, file: Path) -> None:
+        # rsync skips a file whose size and mtime, in whole seconds, are unchanged.
+        mtime = FIRST_MTIME_S + 60 * self._revision
+        os.utime(file, (mtime, mtime))
+
+    def _block(self, size_bytes: int) -> bytes:
+        if not self._text:
+            return self._random.randbytes(size_bytes)
+        draw, block = self._random.randrange, bytearray()
+        while len(block) < size_bytes:
+            line = b'{"host":"web-%d","status":200,"latency_ms":%d,"path":"/api/v1/items/%d"}\n'
+            block += line % (draw(99), draw(999), draw(10**6))
+        return bytes(block[:size_bytes])
+
+
+class Flat(Payload):
+    """Files of one size in one directory. A revision replaces the content of every file."""
+
+    def __init__(self, directory: Path, seed: int, text: bool, *, files: int, file_bytes: int) -> None:
+        super().__init__(directory, seed, text)
+        self.files = [directory / f"f{number}" for number in range(files)]
+        self._file_bytes = file_bytes
+        self._change()
+
+    def _change(self) -> None:
+        for file in self.files:
+            self._write(file, self._file_bytes)
+
+
+class Tree(Payload):
+    """Nested files of varied sizes. In a revision, one file grows, one is edited in place and one shrinks."""
+
+    def __init__(self, directory: Path, seed: int, text: bool, *, files: int) -> None:
+        super().__init__(directory, seed, text)
+        directories = [directory]
+        for number in range(files // TREE_FILES_PER_DIRECTORY):
+            parents = [path for path in directories if len(path.parts) - len(directory.parts) < TREE_MAX_DEPTH]
+            directories.append(self._random.choice(parents) / f"d{number}")
+            directories[-1].mkdir()
+        self.files = sorted(self._random.choice(directories) / f"f{number}" for number in range(files))
+        weights = [self._random.lognormvariate(0, TREE_SIZE_SIGMA) for _ in self.files]
+        scale = TREE_BYTES * files / TREE_FILES / sum(weights)
+        for file, weight in zip(self.files, weights, strict=True):
+            self._write(file, round(weight * scale))
+
+    def _change(self) -> None:
+        candidates = [file for file in self.files if file.stat().st_size > 2 * RESIZE_BYTES]
+        # One file from each third of the tree, so that the changes are unlikely to share a chunk.
+        third = len(candidates) // 3
+        grown, edited, shrunk = (candidates[part * third + self._random.randrange(third)] for part in range(3))
+        with grown.open("ab") as output:
+            output.write(self._block(RESIZE_BYTES))
+        with edited.open("r+b") as output:
+            output.seek(edited.stat().st_size // 2)
+            output.write(self._block(EDIT_BYTES))
+        os.truncate(shrunk, shrunk.stat().st_size - RESIZE_BYTES)
+        for file in (grown, edited, shrunk):
+            self._stamp(file)
