@@ -17,6 +17,28 @@ for script in scripts/*.sh; do
     esac
 done
 
+VENV=${CARGO_TARGET_DIR:-target}/python-lint
+REQUIREMENTS=bench/fleet/requirements-lint.txt
+
+install_python_linters() {
+    python3 -c 'import ensurepip' 2>/dev/null || { have apt-get && apt_install python3-venv; } ||
+        die "python3 with the venv module not found in PATH; install it"
+    python3 -m venv --clear "$VENV" &&
+        "$VENV/bin/python" -m pip install --quiet --disable-pip-version-check --requirement "$REQUIREMENTS" &&
+        cp "$REQUIREMENTS" "$VENV/installed.txt"
+}
+
+# A cached environment can outlive the interpreter that it links to.
+have_python_linters() {
+    cmp -s "$REQUIREMENTS" "$VENV/installed.txt" && "$VENV/bin/python" -m mypy --version >/dev/null 2>&1
+}
+
+check_python() {
+    "$VENV/bin/ruff" check --quiet --no-cache bench/fleet &&
+        "$VENV/bin/ruff" format --check --quiet --no-cache bench/fleet &&
+        "$VENV/bin/python" -m mypy --strict --config-file bench/fleet/pyproject.toml --cache-dir "$VENV/cache" bench/fleet
+}
+
 check_format() {
     cargo fmt --all --check &&
         cargo fmt --manifest-path scripts/pack/Cargo.toml --check &&
@@ -25,6 +47,8 @@ check_format() {
 
 stage "rustfmt" check_format
 stage "shellcheck" shellcheck --external-sources "${scripts[@]}"
+have_python_linters || stage "install ruff and mypy" install_python_linters
+stage "ruff and mypy" check_python
 stage "clippy" cargo clippy --workspace --exclude web --all-targets -- -D warnings
 # The release profile shares compiled macros with the dashboard build.
 stage "clippy (WASM)" cargo clippy -p web --target wasm32-unknown-unknown --profile wasm-release \
