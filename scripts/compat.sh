@@ -159,6 +159,16 @@ check_legacy() {
     eventually responds "/files/$marker/rollout?accept_legacy=true" '.complete and .done == 2'
 }
 
+# Checks that the 0.1.0 peer "first" exports a pushed directory as a tar file.
+check_directory() {
+    mkdir -p site/docs unpacked
+    echo page >site/docs/index.html
+    "$NEW" push site --url "$URL" --user alice --wait "$TIMEOUT_SECONDS" --accept-legacy >push.log 2>&1
+    eventually test -e first-export/alice/site
+    tar -xf first-export/alice/site -C unpacked
+    diff -r site unpacked
+}
+
 # scenario open|cluster NAME SERVER OTHER: the server runs one binary; its bridge, clients and first peer run the other.
 scenario() {
     local mode=$1 other=$4 id deleted init=(cluster init compat --data-dir server)
@@ -193,7 +203,10 @@ scenario() {
     eventually logged bridge "[Bridge] forwarded event: $id -> v2"
 
     eventually grep -q "$id.*v2" watch.log
-    if [ "$2" = new ]; then check_legacy "$id"; fi
+    if [ "$2" = new ]; then
+        check_legacy "$id"
+        check_directory
+    fi
     if grep -E '"level":"(WARN|ERROR)"' ./*watch.log; then die "watch failed to follow the event stream"; fi
     "$other" way data.bin "$URL" --user alice >way.log
     logged way data.bin || die "way printed no trace of data.bin"

@@ -19,6 +19,8 @@ use crate::support::ports::free_ports;
 use crate::support::process::{Process, applied, forwarded};
 use crate::support::rabbit::Rabbit;
 
+mod tutorial;
+
 /// Runs before each block. Makes HTTP errors fatal and carries shell variables over from the previous block.
 const PRELUDE: &str = r#"
 curl() { command curl --fail-with-body --show-error "$@"; }
@@ -84,7 +86,7 @@ impl Machine {
     }
 
     fn bash(&self) -> Command {
-        let path = format!("{}:{}", self.path("target/quick").display(), std::env::var("PATH").unwrap());
+        let path = format!("{}:{}:/usr/sbin", self.path("target/quick").display(), std::env::var("PATH").unwrap());
         let mut bash = Command::new("bash");
         bash.arg("-c").current_dir(self.0.path()).env("PATH", path).env("HOME", self.0.path());
         bash.env("ROOT", root()).env("CARGO", env!("CARGO")).env_remove("MAKEFLAGS");
@@ -123,7 +125,9 @@ async fn quick_start_exports_an_upload() {
     machine.run(&run);
     machine.run(&test);
     let server = machine.serve(api, local);
-    machine.run(&upload);
+    machine.run("mkdir docs && cp README.md docs");
+    let uploaded = machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api}\n{upload}"));
+    assert!(uploaded.contains("docs v1: 1 of 1 machine done"), "{uploaded}");
     server.wait_for_log(HOLDS);
     let _peer = machine.start(&export, HOLDS);
     machine.wait_for_file("machine-files/alice/README.md", &machine.read("README.md")).await;
@@ -162,39 +166,24 @@ fn install_commands_are_valid() {
     }
 }
 
-#[tokio::test]
-async fn tutorial_replicates_across_three_machines() {
-    let (a, b, c) = (Machine::new(), Machine::new(), Machine::new());
-    let [api, local, _origin, port_b, port_c] = free_ports();
-    let [init, serve, invite, join, start_b, script, start_c, upload, check, update] =
-        examples("docs/TUTORIAL.md", &[(8000, api), (9001, local)]);
-    let start_b = replace_ports(&start_b, &[(local, port_b)]);
-    let start_c = replace_ports(&start_c, &[(local, port_c)]);
+#[test]
+fn publishing_and_deployment_examples_run() {
+    let (machine, [api, local, _origin]) = (Machine::new(), free_ports());
+    let [commands, canary] = examples("docs/PUBLISHING.md", &[]);
+    let [config, once] = examples("docs/DEPLOYMENTS.md", &[(9001, local)]);
+    let _server = machine.serve(api, local);
+    machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api}\n{commands}"));
+    assert_eq!(machine.read("copy/index.html"), "one\n");
+    machine.run(&canary);
+    machine.run(&once);
+    assert_eq!(machine.read("site-live/index.html"), "two\n");
 
-    a.run(&init);
-    let _server = a.start(&format!("{} --port {api} --peer-port {local}", serve.trim_end()), READY);
-    let invitation = a.run(&invite);
-    assert!(invitation.starts_with(join.trim_end_matches(['…', '\n'])), "{invitation}");
-    b.run(&invitation);
-    c.run(&invitation);
-    c.run(&script);
-    let peer_b = b.start(&start_b, LISTENING);
-    let _peer_c = c.start(&start_c, LISTENING);
-
-    a.run(&upload);
-    b.wait_for_file("files/alice/app.conf", "workers = 4\n").await;
-    c.wait_for_file("reload.log", "app.conf v1\n").await;
-    let status = a.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api}\n{check}"));
-    assert!(status.contains("3 of 3 machines done"), "{status}");
-
-    assert!(peer_b.terminate().success());
-    fs::write(b.path("files/alice/app.conf"), "local edit").unwrap();
-    a.run(&update);
-    c.wait_for_file("reload.log", "app.conf v1\napp.conf v2\n").await;
-    assert_eq!(c.read("files/alice/app.conf"), "workers = 8\n");
-    let _restarted = b.start(&start_b, LISTENING);
-    b.wait_for_file("files/alice/app.conf", "workers = 8\n").await;
-    b.wait_for_file("files/alice/app.conf.mine", "local edit").await;
+    let config = config.replace("/usr/local/bin/check-nginx", "true").replace("systemctl", "true");
+    fs::write(machine.path("grapevine.toml"), config.replace("www-data", "root")).unwrap();
+    let args = ["grapevine".into(), "peer".into(), "--config".into(), machine.path("grapevine.toml").into()];
+    let settings = server::config::read(args, |_variable| None).unwrap();
+    let server::cli::Command::Peer(peer) = settings.cli.command else { panic!("expected the peer command") };
+    assert_eq!(peer.deploy[0].reload.as_ref().unwrap().args, ["reload", "nginx"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -237,7 +226,7 @@ fn api_examples_run_in_order() {
     let (machine, [api]) = (Machine::new(), free_ports());
     let _server = machine.serve(api, 0);
     machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api}"));
-    for block in examples::<7>("docs/API.md", &[(8000, api)]) {
+    for block in examples::<8>("docs/API.md", &[(8000, api)]) {
         machine.run(&block);
     }
     assert_eq!(machine.read("first.txt"), "first draft\n");

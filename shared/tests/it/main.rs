@@ -6,6 +6,7 @@ mod content;
 mod contention;
 mod convergence;
 mod corpus;
+mod directory;
 mod event_log;
 mod fetch;
 mod forward_compat;

@@ -71,8 +71,30 @@ impl Session {
             Some(version) => self.version(name, &latest, version).await?,
             None => self.predecessor(name, &latest).await?,
         };
-        let published = self.retry().run(async || self.client.roll_back(&latest, target.version).await).await?;
-        Ok((published, target.version))
+        let mut retry = self.retry();
+        loop {
+            match self.client.roll_back(&latest, target.version).await {
+                Ok(published) => return Ok((published, target.version)),
+                Err(error) => retry.pause(error).await?,
+            }
+            if let Some(file) = self.find_since(name, Some(&latest), &target.content_hash).await? {
+                return Ok((PublishOut { file, changed: true }, target.version));
+            }
+        }
+    }
+
+    /// Finds the result of an attempt whose response was lost: a version after `before` with the content `hash`.
+    async fn find_since(
+        &self,
+        name: &Name,
+        before: Option<&FileOut>,
+        hash: &str,
+    ) -> Result<Option<FileOut>, ClientError> {
+        let Some(latest) = self.retry().run(async || self.client.named(name).await).await? else { return Ok(None) };
+        let known = before.filter(|before| before.id == latest.id).map_or(0, |before| before.version);
+        let newer =
+            self.retry().run(async || self.client.history(&latest.id, |version| version.file.version > known).await);
+        Ok(newer.await?.into_iter().map(|version| version.file).find(|file| file.content_hash == hash))
     }
 
     async fn latest(&self, name: &Name) -> Result<FileOut, PublishError> {

@@ -13,7 +13,6 @@ use grapevine_tree::TreeError;
 use grapevine_tree::exclude::Exclude;
 use grapevine_tree::pack::Source;
 use shared::wire::names::PublishOut;
-use shared::wire::rest::FileOut;
 use tempfile::NamedTempFile;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -58,8 +57,7 @@ impl Session {
                 Err(error) => retry.pause(error).await?,
             }
             if let Some(hash) = hash
-                && let Some(file) =
-                    self.retry().run(async || self.find_since(&name, before.as_ref(), &hash).await).await?
+                && let Some(file) = self.find_since(&name, before.as_ref(), &hash).await?
             {
                 return Ok(PublishOut { file, changed: true });
             }
@@ -90,19 +88,6 @@ impl Session {
             Err(TreeError::Output(_)) => Ok((response, None)),
             Err(error) => Err(PublishError::Source(error)),
         }
-    }
-
-    /// Returns a version with the content `hash` that was created after `before`.
-    async fn find_since(
-        &self,
-        name: &Name,
-        before: Option<&FileOut>,
-        hash: &str,
-    ) -> Result<Option<FileOut>, ClientError> {
-        let Some(latest) = self.client.named(name).await? else { return Ok(None) };
-        let known = before.filter(|before| before.id == latest.id).map_or(0, |before| before.version);
-        let newer = self.client.history(&latest.id, |version| version.file.version > known).await?;
-        Ok(newer.into_iter().map(|version| version.file).find(|file| file.content_hash == hash))
     }
 }
 

@@ -1,0 +1,95 @@
+//! Recovery from SIGKILL in each phase of a deployment.
+
+use std::fs;
+use std::time::Duration;
+
+use shared::rng::Rng;
+
+use crate::deployments::Site;
+use crate::support::app::eventually;
+
+/// Pushes `page`, and kills the peer while the hook `step` runs for it.
+async fn kill_during(site: &mut Site, step: &str, page: &str) {
+    site.take_hook_runs();
+    site.workspace.write(&format!("hold-{step}"), "");
+    site.workspace.write("site/page", page);
+    site.workspace.run("push site");
+    eventually("the hook runs", async || site.workspace.read("hooks.log").contains(&format!("{step} {page}"))).await;
+    site.web.kill();
+    fs::remove_file(site.workspace.path(&format!("hold-{step}"))).unwrap();
+    site.take_hook_runs();
+}
+
+#[tokio::test]
+async fn interrupted_check_and_reload_are_repeated() {
+    let mut site = Site::start("", &[]).await;
+    site.push("a", 0);
+    kill_during(&mut site, "check", "b").await;
+    assert_eq!(site.live_page(), "a");
+    site.web.restart();
+    site.push("b", 0);
+    assert_eq!(site.take_hook_runs(), ["check b a", "reload b b"]);
+
+    kill_during(&mut site, "reload", "c").await;
+    // The reload is owed even if the name is gone.
+    site.workspace.run("rm site");
+    site.web.restart();
+    site.web.process().wait_for_log("v3 is live");
+    assert_eq!(site.take_hook_runs(), ["reload c c"]);
+    eventually("the leftovers are deleted", async || site.releases() == ["v2", "v3"]).await;
+}
+
+#[tokio::test]
+async fn interrupted_restore_is_completed() {
+    let mut site = Site::start("", &[]).await;
+    site.push("good", 0);
+    site.take_hook_runs();
+    site.workspace.write("site/fail-reload", "");
+    site.workspace.write("hold-reload", "");
+    site.workspace.write("site/page", "bad");
+    site.workspace.run("push site");
+    eventually("the restore runs", async || site.workspace.read("hooks.log").ends_with("reload good good\n")).await;
+    site.web.kill();
+    fs::remove_file(site.workspace.path("hold-reload")).unwrap();
+    site.workspace.run("rollback site");
+    site.take_hook_runs();
+    site.web.restart();
+    site.workspace.run("status site --wait 1m");
+    assert_eq!(
+        (site.take_hook_runs().last().unwrap().as_str(), site.live_page().as_str()),
+        ("reload good good", "good")
+    );
+}
+
+#[tokio::test]
+async fn live_tree_is_complete_after_a_kill_at_any_time() {
+    const FILES: usize = 300;
+    let (mut site, mut rng) = (Site::start("", &[]).await, Rng::from_seed(7));
+    let write = |site: &Site, round: u32| {
+        let names = (1..FILES).map(|number| format!("site/{}/{number}", number % 10));
+        names.chain(["site/page".to_owned()]).for_each(|name| site.workspace.write(&name, round.to_string()));
+    };
+    let assert_complete = |site: &Site| {
+        let page = site.live_page();
+        let is_same = |number: usize| site.workspace.read(&format!("srv/live/{}/{number}", number % 10)) == page;
+        assert!(!page.is_empty() && (1..FILES).all(is_same), "mixed or partial release {page:?}");
+    };
+    write(&site, 0);
+    site.push("0", 0);
+    for round in 1..=12 {
+        write(&site, round);
+        site.workspace.run("push site");
+        let release = format!("v{}", round + 1);
+        while !site.releases().contains(&release) {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        tokio::time::sleep(rng.duration(Duration::ZERO, Duration::from_millis(80))).await;
+        site.web.kill();
+        assert_complete(&site);
+        site.web.restart();
+    }
+    site.push("12", 0);
+    assert_complete(&site);
+    assert_eq!(site.take_hook_runs().last().unwrap(), "reload 12 12");
+    eventually("partial releases are deleted", async || site.releases().len() == 2).await;
+}

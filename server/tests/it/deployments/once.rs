@@ -1,0 +1,51 @@
+//! The exit status of `peer --once`.
+
+use std::fs;
+
+use crate::deployments::Site;
+use crate::support::client::Workspace;
+use crate::support::fleet::Fleet;
+
+#[tokio::test]
+async fn once_deploys_the_latest_version_from_a_peer_while_the_server_is_down() {
+    let mut site = Site::start("", &[]).await;
+    let dir = site.fleet.peer_dir();
+    let once = format!("peer --once --port 0 --peer {} --data-dir {}", site.web.addr, dir.path().display());
+    let deploy = format!("{once} --deploy alice/site=image/site");
+    for page in ["a", "b"] {
+        site.workspace.write("site/page", page);
+        site.workspace.run("push site --wait 1m --min 1");
+        site.fleet.server.kill();
+        site.workspace.run(&deploy);
+        assert_eq!(site.workspace.read("image/site/page"), page);
+        site.fleet.server.restart();
+    }
+
+    assert!(
+        site.workspace.expect(1, &format!("{once} --deploy alice/typo=x")).stderr.contains("no file named alice/typo")
+    );
+    site.workspace.write("taken/file", "mine");
+    assert!(site.workspace.expect(1, &format!("{once} --deploy alice/site=taken")).stderr.contains("did not create"));
+    site.fleet.server.kill();
+    site.web.kill();
+    let outcome = site.workspace.expect(3, &format!("{deploy} --once-timeout 1"));
+    assert!(outcome.stderr.contains("before the catalogue was synchronised"), "{outcome:?}");
+}
+
+#[tokio::test]
+async fn once_waits_for_exports_and_ignores_a_duplicate_of_a_deployed_name() {
+    let fleet = Fleet::open(1, &[]);
+    let workspace = Workspace::new(&fleet);
+    let mut last = fleet.upload("app", b"oldest").await;
+    for number in 0..50 {
+        last = fleet.upload(if number == 0 { "app" } else { "other" }, number.to_string().as_bytes()).await;
+    }
+    fleet.wait_for_rollout(&last, |rollout| rollout.complete).await;
+    let once = format!("peer --once --port 0 --peer {} --data-dir data --export out", fleet.server.addr);
+    workspace.run(&format!("{once} --deploy alice/app=live"));
+    assert_eq!(
+        (fs::read_dir(workspace.path("out/alice")).unwrap().count(), workspace.read("live")),
+        (51, "oldest".into())
+    );
+    assert!(workspace.expect(1, &format!("{once} --on-held false")).stderr.contains("51 files failed"));
+}

@@ -1,0 +1,7 @@
+//! Publishing by name, through the API and the client commands, against a server in its own process.
+
+mod api;
+mod commands;
+mod restore;
+mod retries;
+mod waiting;

@@ -1,0 +1,85 @@
+//! Runs the client commands against a [`Fleet`], in a scratch directory, as the user `alice`.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::{Command, Output, Stdio};
+
+use serde::de::DeserializeOwned;
+use tempfile::TempDir;
+
+use crate::support::fleet::Fleet;
+
+pub(crate) struct Workspace {
+    url: String,
+    dir: TempDir,
+}
+
+#[derive(Debug)]
+pub(crate) struct Outcome {
+    pub(crate) status: Option<i32>,
+    pub(crate) stdout: String,
+    pub(crate) stderr: String,
+}
+
+impl From<Output> for Outcome {
+    fn from(output: Output) -> Self {
+        let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        Self { status: output.status.code(), stdout, stderr }
+    }
+}
+
+impl Workspace {
+    pub(crate) fn new(fleet: &Fleet) -> Self {
+        Self { url: fleet.url.clone(), dir: tempfile::tempdir().unwrap() }
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    /// Writes a file, creating its parent directories.
+    pub(crate) fn write(&self, name: &str, content: impl AsRef<[u8]>) {
+        fs::create_dir_all(self.path(name).parent().unwrap()).unwrap();
+        fs::write(self.path(name), content).unwrap();
+    }
+
+    /// Returns a file's text, or an empty string if it cannot be read.
+    pub(crate) fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).unwrap_or_default()
+    }
+
+    /// Prepares `grapevine` with the space-separated `args`.
+    pub(crate) fn command(&self, args: &str) -> Command {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_grapevine"));
+        command.args(args.split(' ')).current_dir(&self.dir).env("GRAPEVINE_URL", &self.url);
+        command.env("GRAPEVINE_USER", "alice").env_remove("RUST_LOG");
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+    }
+
+    /// Runs a command and asserts its exit status.
+    #[track_caller]
+    pub(crate) fn expect(&self, status: i32, args: &str) -> Outcome {
+        let outcome = Outcome::from(self.command(args).output().unwrap());
+        assert_eq!(outcome.status, Some(status), "{args}: {outcome:#?}");
+        outcome
+    }
+
+    /// Runs a command that must succeed, and returns its standard output.
+    #[track_caller]
+    pub(crate) fn run(&self, args: &str) -> String {
+        self.expect(0, args).stdout
+    }
+
+    #[track_caller]
+    pub(crate) fn json<T: DeserializeOwned>(&self, args: &str) -> T {
+        serde_json::from_str(&self.run(&format!("{args} --json"))).unwrap()
+    }
+
+    /// Asserts that a command prints one line that contains `reason`, and exits with status 2.
+    #[track_caller]
+    pub(crate) fn refuses(&self, args: &str, reason: &str) {
+        let Outcome { stdout, stderr, .. } = self.expect(2, args);
+        assert!(stdout.is_empty() && stderr.lines().count() == 1 && stderr.contains(reason), "{args}: {stderr}");
+    }
+}
