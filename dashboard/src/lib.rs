@@ -5,6 +5,7 @@
 //! The `views` feature adds the Leptos views, which the server does not need.
 
 pub mod api;
+pub mod archive;
 pub mod fleet;
 pub mod format;
 #[cfg(feature = "views")]

@@ -3,6 +3,7 @@
 //! Each function renders plain data and reads no signals. `web` calls them from reactive closures, and Leptos patches
 //! the existing DOM nodes with the result. They return `AnyView` because deeply nested view types compile slowly.
 
+pub mod directory;
 pub mod events;
 pub mod inspector;
 pub mod lab;

@@ -5,6 +5,7 @@
 
 pub mod app;
 pub mod components;
+pub mod folder;
 pub mod lazy_modules;
 pub mod pages;
 pub mod recent_frames;

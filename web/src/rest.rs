@@ -4,6 +4,7 @@ pub(crate) mod files;
 pub mod fleet;
 mod request;
 pub mod upload;
+pub(crate) mod versions;
 
 use dashboard::api::{RestError, next_page};
 use serde::de::DeserializeOwned;
@@ -74,7 +75,7 @@ pub async fn share_file(user: &UserId, id: &str, target: &UserId) -> Result<(), 
     ApiRequest::new("POST", &path, user).with_json(&body).send().await.map(drop)
 }
 
-/// Fetches a file's retained versions, newest first.
+/// Fetches a file's versions, newest first, without marking the pruned ones.
 ///
 /// # Errors
 /// Fails if the server is unreachable or rejects the request.

@@ -6,6 +6,7 @@ use leptos::callback::{Callable, Callback, UnsyncCallback};
 use leptos::html::{Button, Div, Input};
 use leptos::prelude::*;
 use shared::ids::UserId;
+use shared::wire::directory;
 use shared::wire::rest::FileOut;
 use web_sys::File;
 
@@ -64,6 +65,7 @@ pub fn FileTableRow(
         <tr data-testid="file-row" data-file-id=id.clone()>
             <td class="wide">
                 <a class="name" href=href title="Show rollout, versions and shares">{text(move || file.get().filename)}</a>
+                {part(move || file.with(is_directory).then(|| view! { " "<span class="tag">"directory"</span> }))}
             </td>
             <td class="muted owner">{text(move || if is_owner.get() { "you".to_owned() } else { file.get().owner_id })}</td>
             <td class="figure">{text(move || format!("v{}", file.get().version))}</td>
@@ -192,7 +194,11 @@ fn owner_buttons(
         }
     };
     view! {
-        <label class="button quiet" aria-disabled=text(move || actions.off.get().to_string())>
+        <label
+            class="button quiet"
+            hidden=flag(move || file.with(is_directory))
+            aria-disabled=text(move || actions.off.get().to_string())
+        >
             "Replace"
             <input
                 type="file"
@@ -312,7 +318,11 @@ fn delete_panel(
     }
 }
 
-fn may_change(user: &UserId, file: &FileOut) -> bool {
+pub(crate) fn is_directory(file: &FileOut) -> bool {
+    file.content_type == directory::MEDIA_TYPE
+}
+
+pub(crate) fn may_change(user: &UserId, file: &FileOut) -> bool {
     file.owner_id == user.as_str() && permissions().write_files
 }
 
@@ -339,7 +349,9 @@ fn curl_lines(api: &str, user: &UserId, file: &FileOut) -> Vec<String> {
         let escaped = file.filename.replace('\\', "\\\\").replace('"', "\\\"");
         let field = format::quoted(&format!("uploaded=@FILE;filename=\"{escaped}\""));
         let if_match = format!("-H 'If-Match: \"{version}\"'");
-        lines.push(format!("curl -X PUT {auth} {if_match} -F {field} {api}/files/{id}"));
+        if !is_directory(file) {
+            lines.push(format!("curl -X PUT {auth} {if_match} -F {field} {api}/files/{id}"));
+        }
         lines.push(format!(
             "curl {auth} -H 'Content-Type: application/json' -d '{{\"target_user_id\":\"bob\"}}' {api}/shares/{id}"
         ));

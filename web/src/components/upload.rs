@@ -8,6 +8,7 @@ use dashboard::route::Tab;
 use dashboard::{format, views};
 use leptos::callback::{Callable, Callback};
 use leptos::prelude::*;
+use shared::ids::Version;
 use shared::wire::fleet::RolloutCounts;
 use shared::wire::rest::FileOut;
 
@@ -26,6 +27,8 @@ pub struct UploadItem {
     pub size: u64,
     /// The ID of the file being replaced, if any.
     pub replaces: Option<String>,
+    /// The version that a folder is to replace. The server responds with this version if the content is identical.
+    pub base_version: Option<Version>,
     pub phase: ArcRwSignal<UploadPhase>,
     /// The stored version's propagation trace, and its timeline as HTML.
     pub way: ArcMemo<(Trace, String)>,
@@ -61,7 +64,7 @@ pub fn UploadList(
 
 #[component]
 fn UploadRow(item: UploadItem, actions: UploadActions, counts: Option<CountsLookup>) -> impl IntoView {
-    let UploadItem { id, title, size, replaces, phase, way } = item;
+    let UploadItem { id, title, size, replaces, base_version, phase, way } = item;
     let (body_phase, button, retry_phase) = (phase.clone(), phase.clone(), phase.clone());
     let percent = move || match phase.get() {
         UploadPhase::Waiting => Some(0),
@@ -93,7 +96,11 @@ fn UploadRow(item: UploadItem, actions: UploadActions, counts: Option<CountsLook
     });
     let body = part(move || {
         Some(match body_phase.get() {
-            UploadPhase::Stored(file) => propagation(*file, way.clone(), counts),
+            UploadPhase::Stored(file) => {
+                let is_unchanged = base_version == Some(Version(file.version));
+                let note = is_unchanged.then(|| format!("Unchanged: v{} already has this content", file.version));
+                (note, propagation(*file, way.clone(), counts)).into_any()
+            }
             phase => phase_status(&phase, size).into_any(),
         })
     });

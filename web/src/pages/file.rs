@@ -1,4 +1,7 @@
-//! The file detail view: rollout, propagation trace, versions, shares and events.
+//! The file detail view: rollout, propagation trace, versions, directory entries, shares and events.
+
+mod entries;
+mod versions;
 
 use std::time::Duration;
 
@@ -6,17 +9,18 @@ use dashboard::api::RestError;
 use dashboard::model::Model;
 use dashboard::model::trace::{Rollout, Trace};
 use dashboard::route::Tab;
-use dashboard::{format, views};
+use dashboard::views;
 use leptos::prelude::*;
 use shared::ids::{FileId, Version};
 use shared::wire::event::Entry;
 use shared::wire::fleet::MachineState;
+use shared::wire::names::VersionOut;
 use shared::wire::overview::Overview;
 use shared::wire::queue::ChangeKind;
 use shared::wire::rest::{FileOut, ShareOut};
 
 use crate::components::dropdown::Choice;
-use crate::components::file_row::{FileActions, action_controls, last_found, local_time};
+use crate::components::file_row::{FileActions, action_controls, last_found};
 use crate::components::reactive::{click, dynamic, effect, flag, memo, part, rows, text};
 use crate::components::rollout::RolloutTable;
 use crate::pages::requests::{RequestScope, Throttle};
@@ -34,7 +38,7 @@ struct FileDetails {
     session: Session,
     requests: RequestScope,
     id: StoredValue<String>,
-    versions: RwSignal<Vec<FileOut>>,
+    versions: RwSignal<Vec<VersionOut>>,
     /// Why the file cannot be shown.
     problem: RwSignal<Option<String>>,
     shares: RwSignal<Vec<ShareOut>>,
@@ -51,7 +55,15 @@ impl FileDetails {
             let (id, user) = (self.id.get_value(), self.session.user.get_untracked());
             let events = rest::events(&user, &format!("limit={EVENTS}&file={id}")).await;
             let lacks_details = self.lacks_details();
-            let versions = if self.is_deleted() { Ok(Vec::new()) } else { rest::history(&user, &id).await };
+            let versions = if self.is_deleted() {
+                Ok(Vec::new())
+            } else if self.session.model.with_untracked(Model::is_a_peers) {
+                // A standalone peer returns only the latest version, without the `pruned` field.
+                let retained = |file| VersionOut { file, pruned: false };
+                rest::history(&user, &id).await.map(|files| files.into_iter().map(retained).collect())
+            } else {
+                rest::versions::list(&user, &id).await
+            };
             // Users who may not list shares see an empty list.
             let shares = if lacks_details { Ok(Vec::new()) } else { rest::shares(&user, &id).await };
             if !is_current() {
@@ -83,8 +95,12 @@ impl FileDetails {
         self.session.model.with_untracked(change) == Some(ChangeKind::Deleted)
     }
 
+    fn latest(self) -> Option<FileOut> {
+        self.versions.with(|versions| versions.first().map(|latest| latest.file.clone()))
+    }
+
     fn name(self) -> String {
-        let latest = self.versions.with(|versions| versions.first().map(|file| file.filename.clone()));
+        let latest = self.latest().map(|file| file.filename);
         // A deleted file has no versions, so fall back to the cached name.
         let listed = || self.session.names.with(|names| names.get(&self.id.get_value()).cloned());
         latest.or_else(listed).unwrap_or_else(|| self.id.get_value())
@@ -195,10 +211,11 @@ pub fn OneFile(session: Session, file: FileId, actions: FileActions) -> impl Int
             {rollout}
             <div class="way-of-file">{trace}</div>
             <div class="facts" hidden=flag(move || details.versions.with(Vec::is_empty))>
-                <Versions details=details />
+                {versions::section(details)}
                 <MachineDownload details=details />
                 <Shares details=details />
             </div>
+            {entries::section(details)}
             <h3>"File events"</h3>
             <ol class="events" aria-label="File events" data-testid="file-events">{events}</ol>
             <p class="muted" hidden=flag(move || details.events.with(|events| events.len() < EVENTS))>
@@ -221,7 +238,7 @@ fn ActionBar(details: FileDetails, actions: FileActions) -> impl IntoView {
     let actions = FileActions { delete: Callback::new(move |file| details.delete(file)), ..actions };
     let exists = memo(move || details.versions.with(|versions| !versions.is_empty()));
     let controls = move || {
-        let latest = last_found(move || details.versions.with(|versions| versions.first().cloned()))?;
+        let latest = last_found(move || details.latest())?;
         let (buttons, panel) =
             action_controls(latest, details.session.user.into(), server_url::api(), actions, NodeRef::new());
         Some(view! {
@@ -230,29 +247,6 @@ fn ActionBar(details: FileDetails, actions: FileActions) -> impl IntoView {
         })
     };
     part(move || exists.get().then(controls))
-}
-
-#[component]
-fn Versions(details: FileDetails) -> impl IntoView {
-    let row = move |file: FileOut| {
-        let label =
-            format!("v{} · {} · {}", file.version, format::bytes(file.size_bytes), local_time(&file.updated_at));
-        let path = format!("{}?version={}", rest::file_path(&file.id), file.version);
-        view! {
-            <li>
-                <span>{label}</span>
-                <button type="button" class="quiet" on:click=click(move |_| details.save(path.clone()))>"Download"</button>
-            </li>
-        }
-    };
-    view! {
-        <section aria-labelledby="versions-title">
-            <h3 id="versions-title">"Versions"</h3>
-            <ul class="made" data-testid="versions">
-                {rows(move || details.versions.get(), |file| file.version.to_string(), row)}
-            </ul>
-        </section>
-    }
 }
 
 /// Downloads the file from one machine instead of the server.

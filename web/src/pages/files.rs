@@ -19,7 +19,7 @@ use crate::components::reactive::{
     Content, click, dynamic, effect, flag, frames_while_visible, memo, part, rows, text,
 };
 use crate::components::shell_commands::Curl;
-use crate::components::upload::picker::upload_button;
+use crate::components::upload::picker::upload_buttons;
 use crate::pages::file::OneFile;
 use crate::pages::requests::{RequestScope, Throttle};
 use crate::pages::uploads::Uploads;
@@ -72,6 +72,7 @@ pub fn Files(session: Session) -> impl IntoView {
     let is_listed = move || (session.view().place == Tab::Files && shown.with(Option::is_none)).then_some(());
     refetch_on_fleet_change(session, is_listed, move |()| listing.refresh());
     let add = UnsyncCallback::new(move |files| uploads.add_picked(files));
+    let add_folder = UnsyncCallback::new(move |folder| uploads.add_folder(folder));
     Some(view! {
         {part(move || shown.get().map(|file| view! { <OneFile session=session file=file actions=actions /> }))}
         <section aria-labelledby="files-title" hidden=flag(move || shown.get().is_some())>
@@ -82,7 +83,7 @@ pub fn Files(session: Session) -> impl IntoView {
                 })}</h2>
                 <Search listing=listing />
                 <Curl lines=Signal::derive(move || listing.curl_lines()) />
-                {upload_button(PICKER_ID, add, session.stale.into())}
+                {upload_buttons(PICKER_ID, add, add_folder, session.stale.into())}
             </div>
             <Table listing=listing actions=actions />
         </section>

@@ -28,6 +28,7 @@ use crate::components::reactive::effect;
 use crate::components::shell_commands::Curl;
 use crate::components::upload::UploadItem;
 use crate::components::upload::picker::{PICKER_ID, UploadPicker};
+use crate::folder::Folder;
 use crate::recent_frames::now_ms;
 use crate::rest::upload::{self, Progress, Running, Target, byte_count};
 use crate::session::Session;
@@ -62,6 +63,10 @@ impl Job {
         let (name, phase) = (file.name(), ArcRwSignal::new(UploadPhase::Waiting));
         Self { target, user, file, title: name.clone(), name, needs_name_check: false, phase, has_begun: false }
     }
+
+    fn is_folder(&self) -> bool {
+        matches!(self.target, Target::Publish { .. })
+    }
 }
 
 /// The upload queue. Copies share state.
@@ -89,6 +94,7 @@ pub struct Uploads {
 #[component]
 pub fn Uploading(session: Session, uploads: Uploads) -> impl IntoView {
     let add = UnsyncCallback::new(move |files| uploads.add_picked(files));
+    let add_folder = UnsyncCallback::new(move |folder| uploads.add_folder(folder));
     let command = Signal::derive(move || {
         let auth = curl_auth(&session.user.get());
         vec![format!("curl {auth} -F uploaded=@FILE {}/files", server_url::api())]
@@ -99,7 +105,7 @@ pub fn Uploading(session: Session, uploads: Uploads) -> impl IntoView {
                 <h2 id="upload-title">"Upload"</h2>
                 <Curl lines=command />
             </div>
-            <UploadPicker on_files=add off=session.stale.into() />
+            <UploadPicker on_files=add on_folder=add_folder off=session.stale.into() />
             {uploads.tray(Tab::Live, PICKER_ID)}
         </section>
     }
@@ -155,16 +161,41 @@ impl Uploads {
 
     /// Queues picked or dropped files. The tray asks what to do with names that the user already has.
     pub(crate) fn add_picked(self, files: Vec<File>) {
-        if files.is_empty() || !self.session().may_act() {
+        if files.is_empty() || !self.may_upload() {
             return;
-        }
-        if !untrack(permissions).write_files {
-            return self.session().say("Cannot upload files with read-only access.".to_owned());
         }
         for file in files {
             let job = Job::new(self.session().user.get_untracked(), file, Target::New { key: upload::new_key() });
             self.add_job(Job { needs_name_check: true, ..job });
         }
+    }
+
+    /// Queues a folder as one directory. The tray asks before it replaces a name that the user already has.
+    pub(crate) fn add_folder(self, folder: Folder) {
+        if !self.may_upload() {
+            return;
+        }
+        let user = self.session().user.get_untracked();
+        self.session().say("Reading the folder…".to_owned());
+        tasks::spawn(async move {
+            let archive = folder.pack().await.map_err(RestError::File);
+            if let Some(archive) = self.session().report(archive, "Finished reading the folder.".to_owned()) {
+                let job = Job::new(user, archive, Target::Publish { version: None });
+                self.add_job(Job { title: format!("{}/", job.name), needs_name_check: true, ..job });
+            }
+        });
+    }
+
+    /// Returns whether uploads are possible now, and tells the user if they are not.
+    fn may_upload(self) -> bool {
+        if !self.session().may_act() {
+            return false;
+        }
+        let may_write = untrack(permissions).write_files;
+        if !may_write {
+            self.session().say("Cannot upload files with read-only access.".to_owned());
+        }
+        may_write
     }
 
     /// Queues `content` as the next version of `file`, which keeps its name.
@@ -182,8 +213,13 @@ impl Uploads {
         let Some(id) = id else { return };
         let size = byte_count(job.file.size());
         let way = track_propagation(self.session(), job.phase.clone());
-        let replaces = if let Target::Replace { id, .. } = &job.target { Some(id.clone()) } else { None };
-        let item = UploadItem { id, title: job.title.clone(), size, replaces, phase: job.phase.clone(), way };
+        let (replaces, base_version) = match &job.target {
+            Target::New { .. } => (None, None),
+            Target::Replace { id, .. } => (Some(id.clone()), None),
+            Target::Publish { version } => (None, *version),
+        };
+        let item =
+            UploadItem { id, title: job.title.clone(), size, replaces, base_version, phase: job.phase.clone(), way };
         self.jobs.update_value(|jobs| drop(jobs.insert(id, job)));
         self.list.update(|list| {
             list.insert(0, item);
@@ -225,7 +261,12 @@ impl Uploads {
     /// Marks an upload as failed. After a conflict, a retry replaces the version that is current now, but no later one.
     fn fail(self, id: u32, error: &RestError) {
         let Some(mut job) = self.job(id) else { return };
-        let mut phase = failed(error);
+        let mut phase = failed(error, job.is_folder());
+        if job.is_folder() && phase.is_conflict() {
+            // A retry looks up the name and asks again.
+            (job.target, job.needs_name_check) = (Target::Publish { version: None }, true);
+            phase = UploadPhase::Failed { detail: "this name changed in the meantime".to_owned(), conflict: false };
+        }
         if let Target::Replace { id: file, version } = &mut job.target
             && phase.is_conflict()
             && let Some(latest) = self.latest(file)
@@ -350,11 +391,15 @@ async fn check_file_readable(file: File, phase: ArcRwSignal<UploadPhase>) {
     }
 }
 
-fn failed(error: &RestError) -> UploadPhase {
+fn failed(error: &RestError, is_folder: bool) -> UploadPhase {
     /// Precondition Failed: the version to replace is no longer the latest.
     const CONFLICT: u16 = 412;
     let conflict = matches!(error, RestError::Refused { status: CONFLICT, .. });
     let detail = match error {
+        // `check_file_readable` reads only an archive's header, so it cannot tell these causes apart.
+        RestError::Unreachable if is_folder => {
+            "no response from the server, or a file in the folder changed. Retry, or select the folder again".to_owned()
+        }
         RestError::Unreachable => {
             "no response from the server. Retrying is safe and will not create a duplicate".to_owned()
         }

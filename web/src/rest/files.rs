@@ -42,6 +42,11 @@ pub(crate) async fn find_owned(user: &UserId, name: &str) -> Result<Option<FileO
     Ok(None)
 }
 
+/// Finds the file that a name of `user` refers to, which is the one that machines deploy.
+pub(crate) async fn find_named(user: &UserId, name: &str) -> Result<Option<FileOut>, RestError> {
+    Ok(list_files(user, &format!("/names?name={}", js_sys::encode_uri_component(name))).await?.files.pop())
+}
+
 /// Starts a download that the browser streams to disk.
 pub(crate) async fn start_download(user: &UserId, path: &str, name: &str) -> Result<(), RestError> {
     // The download manager reports no errors to the page, so check first. Only a GET response explains a refusal.

@@ -1,11 +1,11 @@
 //! Requests about machines and rollouts. They name no user, so that admins and viewers see every owner's files.
 
-use dashboard::api::{RestError, next_query};
-use serde::de::DeserializeOwned;
+use dashboard::api::RestError;
 use shared::ids::{FileId, PeerId};
 use shared::wire::fleet::{MachineOut, RolloutOut};
 
 use crate::rest::file_path;
+pub use crate::rest::request::Page;
 use crate::rest::request::{ApiRequest, decode};
 
 /// The largest page that the server returns.
@@ -18,7 +18,7 @@ const MAX_PAGE: usize = 500;
 pub async fn machines() -> Result<Vec<MachineOut>, RestError> {
     let (mut machines, mut next) = (Vec::new(), Some(format!("limit={MAX_PAGE}")));
     while let Some(query) = next {
-        let page = get_page::<MachineOut>(&format!("/machines?{query}")).await?;
+        let page = ApiRequest::without_user("GET", &format!("/machines?{query}")).page::<MachineOut>().await?;
         machines.extend(page.items);
         next = page.next;
     }
@@ -50,18 +50,5 @@ pub async fn rollout(file: &FileId) -> Result<RolloutOut, RestError> {
 /// # Errors
 /// Fails if the server is unreachable or rejects the request.
 pub async fn rollouts(query: &str) -> Result<Page<RolloutOut>, RestError> {
-    get_page(&format!("/rollouts?{query}")).await
-}
-
-#[derive(Debug)]
-pub struct Page<T> {
-    pub items: Vec<T>,
-    /// The query string of the next page, if there is one.
-    pub next: Option<String>,
-}
-
-async fn get_page<T: DeserializeOwned>(path: &str) -> Result<Page<T>, RestError> {
-    let response = ApiRequest::without_user("GET", path).send().await?;
-    let next = response.headers().get("link").ok().flatten().as_deref().and_then(next_query).map(str::to_owned);
-    Ok(Page { items: decode(&response).await?, next })
+    ApiRequest::without_user("GET", &format!("/rollouts?{query}")).page().await
 }

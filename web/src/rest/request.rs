@@ -1,6 +1,6 @@
 //! HTTP requests through the browser's `fetch`.
 
-use dashboard::api::{RestError, response_error};
+use dashboard::api::{RestError, next_query, response_error};
 use dashboard::json;
 use gloo_timers::future::TimeoutFuture;
 use serde::Serialize;
@@ -25,6 +25,13 @@ pub(super) struct ApiRequest {
     headers: Vec<(&'static str, String)>,
     /// Whether the request is read-only and therefore safe to retry.
     is_retryable: bool,
+}
+
+#[derive(Debug)]
+pub struct Page<T> {
+    pub items: Vec<T>,
+    /// The query string of the next page, if there is one.
+    pub next: Option<String>,
 }
 
 impl ApiRequest {
@@ -65,6 +72,13 @@ impl ApiRequest {
         }
         let status = response.status();
         Err(response_error(status, &text(&response).await.unwrap_or_default()))
+    }
+
+    /// Sends the request and parses the response as one page of a list.
+    pub(super) async fn page<T: DeserializeOwned>(self) -> Result<Page<T>, RestError> {
+        let response = self.send().await?;
+        let next = response.headers().get("link").ok().flatten().as_deref().and_then(next_query).map(str::to_owned);
+        Ok(Page { items: decode(&response).await?, next })
     }
 
     async fn send_once(&self) -> Result<Response, RestError> {

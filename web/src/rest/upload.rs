@@ -20,6 +20,8 @@ pub enum Target {
     },
     /// Adds a version to a file, provided `version` is still the latest.
     Replace { id: String, version: Version },
+    /// Publishes by name, provided `version` is still the latest or, without one, the name is still unused.
+    Publish { version: Option<Version> },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -95,6 +97,14 @@ fn open(
             xhr.open_with_async("PUT", &format!("{}{}", server_url::api(), file_path(id)), true)?;
             xhr.set_request_header("if-match", &format!("\"{version}\""))?;
         }
+        Target::Publish { version } => {
+            let url = format!("{}/names/{}", server_url::api(), js_sys::encode_uri_component(name));
+            xhr.open_with_async("PUT", &url, true)?;
+            match version {
+                Some(version) => xhr.set_request_header("if-match", &format!("\"{version}\""))?,
+                None => xhr.set_request_header("if-none-match", "*")?,
+            }
+        }
     }
     xhr.set_request_header(USER_HEADER, user.as_str())?;
 
@@ -111,9 +121,13 @@ fn open(
     upload.set_onload(Some(on_sent.as_ref().unchecked_ref()));
     xhr.set_onloadend(Some(on_end.as_ref().unchecked_ref()));
 
-    let boundary = new_key();
-    xhr.set_request_header("content-type", &format!("multipart/form-data; boundary={boundary}"))?;
-    xhr.send_with_opt_blob(Some(&multipart_body(file, name, &boundary)?))?;
+    if matches!(target, Target::Publish { .. }) {
+        xhr.send_with_opt_blob(Some(file))?;
+    } else {
+        let boundary = new_key();
+        xhr.set_request_header("content-type", &format!("multipart/form-data; boundary={boundary}"))?;
+        xhr.send_with_opt_blob(Some(&multipart_body(file, name, &boundary)?))?;
+    }
     Ok(Running { xhr, _on_progress: on_progress, _on_sent: on_sent, _on_end: on_end })
 }
 

@@ -5,9 +5,11 @@ use leptos::ev::{self, DragEvent};
 use leptos::html::Input;
 use leptos::leptos_dom::helpers::{WindowListenerHandle, window_event_listener};
 use leptos::prelude::*;
-use web_sys::{DataTransfer, File, FileList};
+use wasm_bindgen::JsCast;
+use web_sys::{DataTransfer, File, FileList, FileSystemEntry};
 
 use crate::components::reactive::{flag, text};
+use crate::folder::Folder;
 
 /// The ID of the input element in [`UploadPicker`].
 pub(crate) const PICKER_ID: &str = "upload-input";
@@ -18,6 +20,9 @@ pub(crate) const PICKER_ID: &str = "upload-input";
 pub fn UploadPicker(
     /// Called with the picked or dropped files.
     on_files: UnsyncCallback<Vec<File>>,
+    /// Called with each picked or dropped folder.
+    #[prop(default = UnsyncCallback::new(drop))]
+    on_folder: UnsyncCallback<Folder>,
     /// Whether the picker is disabled because the server is unreachable.
     off: Signal<bool>,
 ) -> impl IntoView {
@@ -38,20 +43,43 @@ pub fn UploadPicker(
         let Some(data) = event.data_transfer().filter(has_files) else { return };
         event.prevent_default();
         over.set(false);
-        on_files.run(data.files().map(|list| collect(&list)).unwrap_or_default());
+        // The items are accessible only during the event.
+        let (items, mut files) = (data.items(), Vec::new());
+        for item in (0..items.length()).filter_map(|index| items.get(index)) {
+            match item.webkit_get_as_entry().ok().flatten().filter(FileSystemEntry::is_directory) {
+                Some(entry) => on_folder.run(Folder::Dropped(entry.unchecked_into())),
+                None => files.extend(item.get_as_file().ok().flatten()),
+            }
+        }
+        on_files.run(files);
     });
     on_cleanup(move || [hovers, leaves, dropped].into_iter().for_each(WindowListenerHandle::remove));
     view! {
         <div class="drop" class:over=flag(move || over.get())>
-            {upload_button(PICKER_ID, on_files, off)}
-            "or drop files anywhere"
+            {upload_buttons(PICKER_ID, on_files, on_folder, off)}
+            "or drop anywhere"
         </div>
     }
 }
 
-/// Renders a button that opens the file chooser. `id` is the ID of its input element.
-pub(crate) fn upload_button(id: &'static str, on_files: UnsyncCallback<Vec<File>>, off: Signal<bool>) -> impl IntoView {
+/// Renders the buttons that open the file chooser and the folder chooser. `id` is the ID of the former's input element.
+pub(crate) fn upload_buttons(
+    id: &str,
+    on_files: UnsyncCallback<Vec<File>>,
+    on_folder: UnsyncCallback<Folder>,
+    off: Signal<bool>,
+) -> impl IntoView + use<> {
+    let on_folder = UnsyncCallback::new(move |files: Vec<File>| {
+        if !files.is_empty() {
+            on_folder.run(Folder::Picked(files));
+        }
+    });
+    (button(id.to_owned(), false, on_files, off), button(format!("{id}-folder"), true, on_folder, off))
+}
+
+fn button(id: String, is_folder: bool, on_files: UnsyncCallback<Vec<File>>, off: Signal<bool>) -> impl IntoView {
     let input = NodeRef::<Input>::new();
+    input.on_load(move |input| input.set_webkitdirectory(is_folder));
     let picked = move |_| {
         if let Some(input) = input.get() {
             let files = input.files().map(|list| collect(&list)).unwrap_or_default();
@@ -60,10 +88,10 @@ pub(crate) fn upload_button(id: &'static str, on_files: UnsyncCallback<Vec<File>
         }
     };
     view! {
-        <label class="button primary upload-button needs-write" aria-disabled=text(move || off.get().to_string())>
-            "Upload"
+        <label class="button upload-button needs-write" class:primary=!is_folder aria-disabled=text(move || off.get().to_string())>
+            {if is_folder { "Publish folder" } else { "Upload" }}
             <input
-                id=id
+                id=id.clone()
                 data-testid=id
                 class="hidden"
                 type="file"

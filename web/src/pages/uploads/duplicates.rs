@@ -3,9 +3,11 @@
 use dashboard::api::RestError;
 use dashboard::model::upload::UploadPhase;
 use leptos::prelude::*;
+use shared::ids::Version;
 use shared::wire::rest::FileOut;
 
 use super::{Job, Uploads, next_version};
+use crate::rest::upload::Target;
 use crate::{rest, tasks};
 
 /// The user's choice for uploads whose names already exist.
@@ -30,7 +32,11 @@ impl Uploads {
         let Some((id, job)) = next else { return };
         self.is_checking_name.set_value(true);
         tasks::spawn(async move {
-            let found = rest::files::find_owned(&job.user, &job.name).await;
+            let found = if job.is_folder() {
+                rest::files::find_named(&job.user, &job.name).await
+            } else {
+                rest::files::find_owned(&job.user, &job.name).await
+            };
             self.is_checking_name.set_value(false);
             if !job.phase.with_untracked(UploadPhase::is_over) {
                 match found {
@@ -54,11 +60,24 @@ impl Uploads {
         self.duplicates.update(|duplicates| duplicates.push((id, existing)));
     }
 
+    /// Returns whether a file awaits a choice. A second directory with the same name would never be deployed.
+    pub(super) fn can_keep_both(self) -> bool {
+        self.duplicates.read().iter().any(|(id, _)| self.job(*id).is_some_and(|job| !job.is_folder()))
+    }
+
+    /// Applies `choice` to all uploads that await one. Folders keep waiting after [`NameChoice::KeepBoth`].
     pub(super) fn resolve_duplicates(self, choice: NameChoice) {
         for (id, existing) in self.duplicates.try_update(std::mem::take).unwrap_or_default() {
             let Some(job) = self.job(id) else { continue };
+            if job.is_folder() && matches!(choice, NameChoice::KeepBoth) {
+                self.duplicates.update(|duplicates| duplicates.push((id, existing)));
+                continue;
+            }
             self.dismiss(id);
             match choice {
+                NameChoice::NewVersion if job.is_folder() => {
+                    self.add_job(Job { target: Target::Publish { version: Some(Version(existing.version)) }, ..job });
+                }
                 NameChoice::NewVersion => self.add_job(Job { target: next_version(&existing), ..job }),
                 NameChoice::KeepBoth => self.add_job(job),
                 NameChoice::Skip => self.start_next(),
