@@ -75,7 +75,7 @@ pub async fn share_file(user: &UserId, id: &str, target: &UserId) -> Result<(), 
     ApiRequest::new("POST", &path, user).with_json(&body).send().await.map(drop)
 }
 
-/// Fetches a file's versions, newest first, without marking the pruned ones.
+/// Fetches a file's versions, newest first.
 ///
 /// # Errors
 /// Fails if the server is unreachable or rejects the request.

@@ -26,7 +26,7 @@ pub(super) fn deployment(text: &str) -> Result<Deployment, String> {
     let name = field(&mut table, "name", |value| string(value)?.parse().map_err(|error| format!("{error}")))?;
     let path = field(&mut table, "path", |value| link_path(string(value)?))?;
     let (check, reload) = (field(&mut table, "check", program)?, field(&mut table, "reload", program)?);
-    let timeout = field(&mut table, "timeout", |value| seconds(&text_of(value)?))?.unwrap_or(DEFAULT_TIMEOUT);
+    let timeout = field(&mut table, "timeout", timeout)?.unwrap_or(DEFAULT_TIMEOUT);
     let attributes = Attributes {
         uid: field(&mut table, "owner", |value| id(value, |name| Some(uzers::get_user_by_name(name)?.uid())))?,
         gid: field(&mut table, "group", |value| id(value, |name| Some(uzers::get_group_by_name(name)?.gid())))?,
@@ -63,6 +63,10 @@ fn string(value: &Value) -> Result<&str, String> {
 
 fn text_of(value: &Value) -> Result<String, String> {
     if value.is_integer() || value.is_float() { Ok(value.to_string()) } else { string(value).map(str::to_owned) }
+}
+
+fn timeout(value: &Value) -> Result<Duration, String> {
+    Some(seconds(&text_of(value)?)?).filter(|time| !time.is_zero()).ok_or_else(|| "must be greater than 0".to_owned())
 }
 
 /// Expands `~` as path flags do, and makes the path independent of a hook's working directory.
@@ -136,6 +140,7 @@ mod tests {
             ("check = []", "check: expected a command"),
             (r#"check = ["/absent"]"#, "check: /absent: program not found"),
             (r#"group = "absent-group""#, "group: \"absent-group\" does not exist"),
+            ("timeout = 0", "timeout: must be greater than 0"),
             ("mode = 644", "mode: expected octal"),
             (r#"mode = "4755""#, "mode: expected octal"),
         ] {

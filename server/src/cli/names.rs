@@ -63,6 +63,9 @@ pub struct Push {
     /// Publish the file or directory even if it is empty.
     #[arg(long, env = "GRAPEVINE_ALLOW_EMPTY")]
     pub allow_empty: bool,
+    /// Publish a file under the name of a directory, or a directory under the name of a file.
+    #[arg(long, env = "GRAPEVINE_ALLOW_KIND_CHANGE")]
+    pub allow_kind_change: bool,
     #[command(flatten)]
     pub waiting: WaitFlags,
     #[command(flatten)]

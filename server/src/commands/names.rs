@@ -16,9 +16,10 @@ use crate::commands::client::client;
 use crate::output::Output;
 
 pub(super) async fn push(flags: Push) -> anyhow::Result<()> {
-    let Push { path, name, exclude, allow_empty, waiting, common } = flags;
+    let Push { path, name, exclude, allow_empty, allow_kind_change, waiting, common } = flags;
     let session = session(&common)?;
-    let published = session.push(PushOptions { path, name, excludes: exclude, allow_empty }).await.map_err(classify)?;
+    let options = PushOptions { path, name, excludes: exclude, allow_empty, allow_kind_change };
+    let published = session.push(options).await.map_err(classify)?;
     report(&session, published, None, &waiting, common.json).await
 }
 
@@ -48,7 +49,14 @@ async fn report(
     drop(print::published(&published, restored, &mut io::stderr()));
     let query = RolloutQuery { version: None, wait: waiting.wait, accept_legacy: waiting.accept_legacy };
     let quorum = waiting.min.unwrap_or(Quorum::ALL);
-    let rollout = session.wait(&published.file, query, quorum).await?;
+    let rollout = match session.wait(&published.file, query, quorum).await {
+        Ok(rollout) => rollout,
+        Err(error) => {
+            // A script still needs the version that was published.
+            drop(json.then(|| print::json(&PushReport { published, wait: None }, &mut out)));
+            return Err(error.into());
+        }
+    };
     let verdict = quorum.verdict(&rollout);
     let printed = if json {
         let mut published = published;

@@ -6,12 +6,14 @@ use grapevine_p2p::deploy::Deployer;
 use grapevine_p2p::peer::PeerHandle;
 use grapevine_p2p::peer::settling::Unfinished;
 use shared::format::{counted, printable};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::info;
 
 /// Why `peer --once` did not succeed.
 #[derive(Debug, thiserror::Error)]
 pub enum OnceError {
+    #[error("timed out after {0:?} before joining the cluster; check that the invitation's server is reachable")]
+    NotEnrolled(Duration),
     #[error("timed out after {0:?} before the catalogue was synchronised; check --peer and that a peer is running")]
     NotSynchronised(Duration),
     #[error("timed out after {limit:?} with {} unfinished", counted(*files as u64, "file"))]
@@ -27,14 +29,34 @@ pub enum OnceError {
 impl OnceError {
     pub fn exit_status(&self) -> u8 {
         match self {
-            Self::NotSynchronised(_) | Self::Unfinished { .. } => 3,
+            Self::NotEnrolled(_) | Self::NotSynchronised(_) | Self::Unfinished { .. } => 3,
             Self::Failed { .. } | Self::UnknownName(_) | Self::Interrupted => 1,
         }
     }
 }
 
-pub(super) async fn run(peer: &PeerHandle, deployer: Option<&Deployer>, limit: Duration) -> Result<(), OnceError> {
-    let deadline = Instant::now() + limit;
+/// The time limit of `--once`, which includes joining the cluster.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Once {
+    limit: Duration,
+    deadline: Instant,
+}
+
+impl Once {
+    pub(super) fn start(limit: Duration) -> Self {
+        Self { limit, deadline: Instant::now() + limit }
+    }
+}
+
+/// Completes at the deadline, if there is one.
+pub(super) async fn expire_enrolment(once: Option<Once>) -> OnceError {
+    let Some(Once { limit, deadline }) = once else { return std::future::pending().await };
+    sleep_until(deadline).await;
+    OnceError::NotEnrolled(limit)
+}
+
+pub(super) async fn run(peer: &PeerHandle, deployer: Option<&Deployer>, once: Once) -> Result<(), OnceError> {
+    let Once { limit, deadline } = once;
     timeout_at(deadline, peer.caught_up()).await.map_err(|_elapsed| OnceError::NotSynchronised(limit))?;
     // After a timeout, the files in progress are counted below.
     drop(timeout_at(deadline, peer.settled()).await);

@@ -1,8 +1,8 @@
 //! `grapevine peer`: runs a standalone peer with optional blob storage and dashboard.
 
 use std::net::SocketAddr;
+use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context;
 use grapevine_api::limits::Limits;
@@ -32,7 +32,7 @@ use tracing::info;
 use crate::assets::DASHBOARD;
 use crate::cli::peer::Peer;
 use crate::commands::data_dir::lock;
-use crate::commands::once::{self, OnceError};
+use crate::commands::once::{self, Once, OnceError};
 use crate::commands::{
     BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, check_exposure, gossip_config, listen, membership, start_exporter,
     start_scrub, transfer_policy,
@@ -43,10 +43,9 @@ pub(super) async fn run(flags: Peer, mut signals: StopSignals, runtime: Handle) 
     if let Some(dir) = data_dir.filter(|dir| dir.join(CATALOGUE_FILE).exists()) {
         return Err(BadInput::Servers(dir.display().to_string()).into());
     }
-    tokio::select! {
-        biased;
-        joined = membership::join_if_invited(&flags.join, data_dir, flags.machine_name.as_deref()) => joined?,
-        () = signals.asked_to_stop() => return Ok(()),
+    let once = flags.once.then(|| Once::start(flags.once_timeout));
+    if join(&flags, once, &mut signals).await?.is_break() {
+        return Ok(());
     }
     let cluster = load_cluster(&flags).await?;
     let _lock = flags.data_dir.as_deref().map(lock).transpose()?;
@@ -103,25 +102,36 @@ pub(super) async fn run(flags: Peer, mut signals: StopSignals, runtime: Handle) 
         observers = observers.and(deployer);
     }
     let peer = peer::spawn_reporting(listener, config, status, observers, &tasks).await?;
-    let outcome = run_until_done(&peer, deployer.as_deref(), flags.once.then_some(flags.once_timeout), signals).await;
+    let outcome = run_until_done(&peer, deployer.as_deref(), once, signals).await;
     peer.leave().await;
     tasks.shut_down(SHUTDOWN_TIMEOUT).await;
     Ok(outcome?)
 }
 
-/// Runs until a signal or, given the time limit of `--once`, until everything is synchronised.
+/// Joins the cluster if invited. Breaks if a signal arrives first.
+async fn join(flags: &Peer, once: Option<Once>, signals: &mut StopSignals) -> anyhow::Result<ControlFlow<()>> {
+    let (data_dir, name) = (flags.data_dir.as_deref(), flags.machine_name.as_deref());
+    tokio::select! {
+        biased;
+        joined = membership::join_if_invited(&flags.join, data_dir, name) => joined.map(ControlFlow::Continue),
+        error = once::expire_enrolment(once) => Err(error.into()),
+        () = signals.asked_to_stop() => once.map_or(Ok(ControlFlow::Break(())), |_| Err(OnceError::Interrupted.into())),
+    }
+}
+
+/// Runs until a signal or, with `--once`, until everything is synchronised.
 async fn run_until_done(
     peer: &PeerHandle,
     deployer: Option<&Deployer>,
-    once: Option<Duration>,
+    once: Option<Once>,
     mut signals: StopSignals,
 ) -> Result<(), OnceError> {
-    let Some(limit) = once else {
+    let Some(once) = once else {
         signals.asked_to_stop().await;
         return Ok(());
     };
     tokio::select! {
-        outcome = once::run(peer, deployer, limit) => outcome,
+        outcome = once::run(peer, deployer, once) => outcome,
         () = signals.asked_to_stop() => Err(OnceError::Interrupted),
     }
 }

@@ -15,15 +15,6 @@ pub struct PublishOut {
     pub changed: bool,
 }
 
-/// An entry of a file's history.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct VersionOut {
-    #[serde(flatten)]
-    pub file: FileOut,
-    /// Whether the content was deleted to stay within the server's `--keep-versions`.
-    pub pruned: bool,
-}
-
 /// Body of `POST /files/{id}/rollback`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]

@@ -45,6 +45,9 @@ pub struct FileOut {
     /// Numbers of machines by their progress. Present for the latest version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollout: Option<RolloutCounts>,
+    /// `true` if the content of this older version was deleted to stay within `--keep-versions`. Otherwise omitted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pruned: bool,
 }
 
 /// The sort order of a file listing.

@@ -14,7 +14,6 @@ use leptos::prelude::*;
 use shared::ids::{FileId, Version};
 use shared::wire::event::Entry;
 use shared::wire::fleet::MachineState;
-use shared::wire::names::VersionOut;
 use shared::wire::overview::Overview;
 use shared::wire::queue::ChangeKind;
 use shared::wire::rest::{FileOut, ShareOut};
@@ -38,7 +37,7 @@ struct FileDetails {
     session: Session,
     requests: RequestScope,
     id: StoredValue<String>,
-    versions: RwSignal<Vec<VersionOut>>,
+    versions: RwSignal<Vec<FileOut>>,
     /// Why the file cannot be shown.
     problem: RwSignal<Option<String>>,
     shares: RwSignal<Vec<ShareOut>>,
@@ -55,15 +54,7 @@ impl FileDetails {
             let (id, user) = (self.id.get_value(), self.session.user.get_untracked());
             let events = rest::events(&user, &format!("limit={EVENTS}&file={id}")).await;
             let lacks_details = self.lacks_details();
-            let versions = if self.is_deleted() {
-                Ok(Vec::new())
-            } else if self.session.model.with_untracked(Model::is_a_peers) {
-                // A standalone peer returns only the latest version, without the `pruned` field.
-                let retained = |file| VersionOut { file, pruned: false };
-                rest::history(&user, &id).await.map(|files| files.into_iter().map(retained).collect())
-            } else {
-                rest::versions::list(&user, &id).await
-            };
+            let versions = if self.is_deleted() { Ok(Vec::new()) } else { rest::history(&user, &id).await };
             // Users who may not list shares see an empty list.
             let shares = if lacks_details { Ok(Vec::new()) } else { rest::shares(&user, &id).await };
             if !is_current() {

@@ -1,17 +1,12 @@
-//! Requests about a file's versions: history, rollback and directory listings.
+//! Requests about a file's versions: rollback and directory listings.
 
 use dashboard::api::RestError;
 use shared::ids::UserId;
-use shared::wire::names::{EntryOut, PublishOut, RollbackIn, VersionOut};
+use shared::wire::names::{EntryOut, PublishOut, RollbackIn};
 use shared::wire::rest::FileOut;
 
+use crate::rest::file_path;
 use crate::rest::request::{ApiRequest, Page, decode};
-use crate::rest::{file_path, get_json};
-
-/// Fetches a file's versions, newest first.
-pub(crate) async fn list(user: &UserId, id: &str) -> Result<Vec<VersionOut>, RestError> {
-    get_json(&format!("{}/history", file_path(id)), user).await
-}
 
 /// Publishes the content of `version` again, provided `latest` is still the latest version.
 pub(crate) async fn roll_back(user: &UserId, latest: &FileOut, version: u64) -> Result<PublishOut, RestError> {

@@ -158,6 +158,7 @@ impl PeerUi {
             peers_reached,
             peers_holding,
             rollout: None,
+            pruned: false,
         }
     }
 }

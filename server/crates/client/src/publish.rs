@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
 use grapevine_base::names::Name;
-use shared::wire::names::{PublishOut, VersionOut};
+use shared::wire::names::PublishOut;
 use shared::wire::rest::FileOut;
 
 use crate::client::Client;
@@ -42,7 +42,7 @@ impl Session {
     ///
     /// # Errors
     /// Fails if a request fails or the name does not exist.
-    pub async fn history(&self, name: &Name) -> Result<Vec<VersionOut>, PublishError> {
+    pub async fn history(&self, name: &Name) -> Result<Vec<FileOut>, PublishError> {
         let latest = self.latest(name).await?;
         Ok(self.retry().run(async || self.client.history(&latest.id, |_| true).await).await?)
     }
@@ -92,29 +92,30 @@ impl Session {
     ) -> Result<Option<FileOut>, ClientError> {
         let Some(latest) = self.retry().run(async || self.client.named(name).await).await? else { return Ok(None) };
         let known = before.filter(|before| before.id == latest.id).map_or(0, |before| before.version);
-        let newer =
-            self.retry().run(async || self.client.history(&latest.id, |version| version.file.version > known).await);
-        Ok(newer.await?.into_iter().map(|version| version.file).find(|file| file.content_hash == hash))
+        let newer = self.retry().run(async || self.client.history(&latest.id, |version| version.version > known).await);
+        Ok(newer.await?.into_iter().find(|file| file.content_hash == hash))
     }
 
     async fn latest(&self, name: &Name) -> Result<FileOut, PublishError> {
         let found = self.retry().run(async || self.client.named(name).await).await?;
         found.ok_or_else(|| {
-            PublishError::Refused(format!("you have no file named {name}; list names with `grapevine ls`"))
+            PublishError::Refused(format!(
+                "you have no file named {name}; omit the owner, or list names with `grapevine ls`"
+            ))
         })
     }
 
     async fn predecessor(&self, name: &Name, latest: &FileOut) -> Result<FileOut, PublishError> {
         let retained = self.retry().run(async || self.client.history(&latest.id, |old| !old.pruned).await).await?;
-        let found = retained.into_iter().map(|old| old.file).find(|old| old.content_hash != latest.content_hash);
+        let found = retained.into_iter().find(|old| old.content_hash != latest.content_hash);
         found.ok_or_else(|| PublishError::Refused(format!("{name} has no earlier version whose content is retained")))
     }
 
     /// Returns a retained version.
     async fn version(&self, name: &Name, latest: &FileOut, version: u64) -> Result<FileOut, PublishError> {
-        let newer = self.retry().run(async || self.client.history(&latest.id, |old| old.file.version >= version).await);
-        let problem = match newer.await?.pop().filter(|oldest| oldest.file.version == version) {
-            Some(VersionOut { file, pruned: false }) => return Ok(file),
+        let newer = self.retry().run(async || self.client.history(&latest.id, |old| old.version >= version).await);
+        let problem = match newer.await?.pop().filter(|oldest| oldest.version == version) {
+            Some(file) if !file.pruned => return Ok(file),
             Some(_) => "was pruned, because the server retains only the newest versions",
             None => "does not exist",
         };

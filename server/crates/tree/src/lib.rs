@@ -1,5 +1,6 @@
 //! Packs directories into the format of [`shared::wire::directory`] and unpacks them. All functions block.
 
+pub mod bulk_sync;
 mod error;
 pub mod exclude;
 pub mod pack;

@@ -39,7 +39,7 @@ impl Source {
     /// Fails if an entry is unreadable, unsafe or beyond a limit.
     pub fn scan(path: &Path, excludes: Vec<Exclude>) -> Result<Self, TreeError> {
         let path = path.canonicalize().map_err(TreeError::io("read", path))?;
-        let summary = traverse(&path, &excludes, None)?;
+        let summary = traverse(&path, &excludes, None, u64::MAX)?;
         Ok(Self { path, excludes, summary })
     }
 
@@ -53,14 +53,21 @@ impl Source {
         self.summary.entries
     }
 
-    /// Writes the content. After an error, the caller must discard the output even if it has the expected size.
+    /// Whether the content is a directory archive, which may also come from a file that holds one.
+    pub fn is_directory(&self) -> bool {
+        let is_archive = || File::open(&self.path).and_then(|mut file| directory::is_directory(&mut file));
+        self.summary.entries.is_some() || is_archive().unwrap_or_default()
+    }
+
+    /// Writes the content, and never more than [`Self::size_bytes`]. After an error, the caller must discard the output
+    /// even if it has that size.
     ///
     /// # Errors
     /// Fails if reading or writing fails, or if anything has changed since the scan.
     pub fn write(&self, out: &mut dyn Write) -> Result<(), TreeError> {
         // The second pass finds changes to the entries that the first had already written.
         for out in [Some(out), None] {
-            if traverse(&self.path, &self.excludes, out)? != self.summary {
+            if traverse(&self.path, &self.excludes, out, self.summary.size_bytes)? != self.summary {
                 return Err(TreeError::Changed(self.path.clone()));
             }
         }
@@ -68,11 +75,16 @@ impl Source {
     }
 }
 
-/// Summarises `root` and, given `out`, writes it.
-fn traverse(root: &Path, excludes: &[Exclude], out: Option<&mut dyn Write>) -> Result<Summary, TreeError> {
+/// Summarises `root` and, given `out`, writes it. Content beyond `max_bytes` counts as a change.
+fn traverse(
+    root: &Path,
+    excludes: &[Exclude],
+    out: Option<&mut dyn Write>,
+    max_bytes: u64,
+) -> Result<Summary, TreeError> {
     let found = fs::symlink_metadata(root).map_err(TreeError::io("read", root))?;
     let (rules, state, buffer) = (Rules::default(), blake3::Hasher::new(), vec![0; BUFFER_BYTES]);
-    let mut walk = Walk { excludes, out, rules, state, size_bytes: 0, buffer };
+    let mut walk = Walk { root, excludes, out, rules, state, size_bytes: 0, max_bytes, buffer };
     if found.is_dir() {
         walk.emit(&directory::preamble())?;
         walk.entry(root, Vec::new(), &found)?;
@@ -85,11 +97,13 @@ fn traverse(root: &Path, excludes: &[Exclude], out: Option<&mut dyn Write>) -> R
 }
 
 struct Walk<'a, 'w> {
+    root: &'a Path,
     excludes: &'a [Exclude],
     out: Option<&'w mut dyn Write>,
     rules: Rules,
     state: blake3::Hasher,
     size_bytes: u64,
+    max_bytes: u64,
     buffer: Vec<u8>,
 }
 
@@ -143,7 +157,7 @@ impl Walk<'_, '_> {
 
     fn content(&mut self, location: &Path, found: &Metadata) -> Result<(), TreeError> {
         self.state.update(&stamp(found));
-        self.size_bytes += found.len();
+        self.count(found.len())?;
         let Some(out) = &mut self.out else { return Ok(()) };
         // The entry may have been replaced by a symlink or a pipe.
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
@@ -159,9 +173,14 @@ impl Walk<'_, '_> {
         Ok(())
     }
 
+    fn count(&mut self, bytes: u64) -> Result<(), TreeError> {
+        self.size_bytes += bytes;
+        if self.size_bytes > self.max_bytes { Err(TreeError::Changed(self.root.to_owned())) } else { Ok(()) }
+    }
+
     fn emit(&mut self, bytes: &[u8]) -> Result<(), TreeError> {
         self.state.update(bytes);
-        self.size_bytes += bytes.len() as u64;
+        self.count(bytes.len() as u64)?;
         self.out.as_mut().map_or(Ok(()), |out| out.write_all(bytes)).map_err(TreeError::Output)
     }
 }

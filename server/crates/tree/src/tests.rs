@@ -117,6 +117,19 @@ fn only_identical_files_are_reused_and_the_others_are_newer() {
 }
 
 #[test]
+fn file_of_another_group_is_not_reused() {
+    let source = tempdir().unwrap();
+    write(source.path(), "file", b"one", 0o644);
+    let first = unpack(&pack(source.path()), None);
+    let original = first.path().join("file");
+    // Only root can give a file away.
+    let is_given_away = std::os::unix::fs::chown(&original, None, Some(54_321)).is_ok();
+    let second = unpack(&pack(source.path()), Some(first.path()));
+    let [old, new] = [original, second.path().join("file")].map(|path| path.metadata().unwrap());
+    assert_eq!((old.ino() != new.ino(), new.gid()), (is_given_away, rustix::process::getegid().as_raw()));
+}
+
+#[test]
 fn symlink_in_the_earlier_tree_is_not_followed() {
     let (source, base, outside) = (tempdir().unwrap(), tempdir().unwrap(), tempdir().unwrap());
     write(source.path(), "dir/file", b"same", 0o644);
@@ -180,6 +193,19 @@ fn any_change_during_packing_is_detected() {
         let source = Source::scan(dir.path(), Vec::new()).unwrap();
         let result = source.write(&mut Interrupting(0, Some(|| change(dir.path()))));
         assert!(matches!(result, Err(TreeError::Changed(_))), "change {number}: {result:?}");
+    }
+}
+
+#[test]
+fn grown_source_writes_no_more_than_its_scanned_size() {
+    let root = tempdir().unwrap();
+    for source in [root.path().to_owned(), root.path().join("file")] {
+        write(root.path(), "file", &[1; 1000], 0o644);
+        let scanned = Source::scan(&source, Vec::new()).unwrap();
+        write(root.path(), "file", &vec![1; 1_000_000], 0o644);
+        let mut out = Vec::new();
+        assert!(matches!(scanned.write(&mut out), Err(TreeError::Changed(_))));
+        assert!(out.len() as u64 <= scanned.size_bytes());
     }
 }
 

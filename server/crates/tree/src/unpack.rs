@@ -30,6 +30,7 @@ pub struct Plan<'a> {
     attributes: Attributes,
     /// For each entry, whether the earlier tree has an identical file.
     unchanged: Vec<bool>,
+    is_in_base: bool,
     needed_bytes: u64,
 }
 
@@ -62,21 +63,30 @@ impl<'a> Plan<'a> {
             })
         };
         let (content, mut earlier) = (Content { blob, single }, Base::open(base));
-        let (mut unchanged, mut needed_bytes) = (Vec::new(), 0);
+        let (mut unchanged, mut is_in_base, mut needed_bytes) = (Vec::new(), true, 0);
         content.visit(|entry, offset| {
             earlier.advance(entry);
             let is_unchanged = earlier.has_same_file(entry, attributes, blob, offset);
             unchanged.push(is_unchanged);
+            is_in_base &= match entry.kind {
+                Kind::File { .. } => is_unchanged,
+                Kind::Directory | Kind::Symlink { .. } => entry.depth() == 0 || earlier.modified(entry).is_some(),
+            };
             if !is_unchanged {
                 needed_bytes += entry.size_bytes().max(1).next_multiple_of(BLOCK_BYTES);
             }
             Ok(())
         })?;
-        Ok(Self { content, base, attributes, unchanged, needed_bytes })
+        Ok(Self { content, base, attributes, unchanged, is_in_base, needed_bytes })
     }
 
     pub fn is_directory(&self) -> bool {
         self.content.single.is_none()
+    }
+
+    /// Whether the earlier tree has every entry, and every file unchanged. It may have other entries too.
+    pub fn is_in_base(&self) -> bool {
+        self.is_in_base
     }
 
     /// Estimates the disk space that [`Self::unpack`] uses.

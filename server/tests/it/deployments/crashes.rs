@@ -1,12 +1,13 @@
 //! Recovery from SIGKILL in each phase of a deployment.
 
 use std::fs;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use shared::rng::Rng;
 
 use crate::deployments::Site;
 use crate::support::app::eventually;
+use crate::support::process::TIMEOUT;
 
 /// Pushes `page`, and kills the peer while the hook `step` runs for it.
 async fn kill_during(site: &mut Site, step: &str, page: &str) {
@@ -80,7 +81,9 @@ async fn live_tree_is_complete_after_a_kill_at_any_time() {
         write(&site, round);
         site.workspace.run("push site");
         let release = format!("v{}", round + 1);
+        let deadline = Instant::now() + TIMEOUT;
         while !site.releases().contains(&release) {
+            assert!(Instant::now() < deadline, "{release} was not unpacked");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         tokio::time::sleep(rng.duration(Duration::ZERO, Duration::from_millis(80))).await;

@@ -47,7 +47,9 @@ async fn failed_check_keeps_the_live_release_and_failed_reload_restores_it() {
     site.workspace.write("site/fail-check", "");
     let report = site.push("invalid", 1);
     assert!(report.contains("  web  failed  check: check does not like site v2 (still on v1)\n"), "{report}");
-    assert!(site.take_hook_runs().iter().all(|run| run == "check invalid good"));
+    let mut runs = site.take_hook_runs();
+    runs.dedup();
+    assert_eq!(runs, ["check invalid good"]);
 
     fs::rename(site.workspace.path("site/fail-check"), site.workspace.path("site/fail-reload")).unwrap();
     let report = site.push("crashing", 1);
@@ -56,6 +58,8 @@ async fn failed_check_keeps_the_live_release_and_failed_reload_restores_it() {
         "{report}"
     );
     site.web.process().wait_for_log("waiting for a new version or a restart");
+    let has_given_up = async || site.push("crashing", 1).contains("| waiting for a new version or a restart");
+    eventually("the rollout shows that retries have ended", has_given_up).await;
     let mut runs = site.take_hook_runs();
     runs.retain(|run| run != "check invalid good");
     assert_eq!(runs, ["check crashing good", "reload crashing crashing", "reload good good"].repeat(3));
@@ -109,6 +113,23 @@ async fn deleted_symlink_and_deleted_releases_are_restored() {
     site.web.process().wait_for_log_count("is live", 2, TIMEOUT);
     fs::rename(site.workspace.path("srv"), site.workspace.path("moved")).unwrap();
     eventually("the release is back", async || site.live_page() == "a").await;
+}
+
+#[tokio::test]
+async fn restart_repairs_local_changes_to_the_live_release() {
+    let mut site = Site::start("", &[]).await;
+    site.workspace.write("site/assets/logo", "logo");
+    site.push("a", 0);
+    let logo = site.workspace.path("srv/live/assets/logo");
+    for is_deleted in [false, true] {
+        site.web.stop();
+        site.take_hook_runs();
+        if is_deleted { fs::remove_file(&logo) } else { fs::write(&logo, "edit") }.unwrap();
+        site.web.restart();
+        eventually("the hooks run", async || site.workspace.read("hooks.log") == "check a a\nreload a a\n").await;
+        site.push("a", 0);
+        assert_eq!(fs::read(&logo).unwrap(), b"logo");
+    }
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::deployments::Site;
 use crate::support::client::Workspace;
-use crate::support::fleet::Fleet;
+use crate::support::fleet::{Fleet, cluster_command};
 
 #[tokio::test]
 async fn once_deploys_the_latest_version_from_a_peer_while_the_server_is_down() {
@@ -48,4 +48,25 @@ async fn once_waits_for_exports_and_ignores_a_duplicate_of_a_deployed_name() {
         (51, "oldest".into())
     );
     assert!(workspace.expect(1, &format!("{once} --on-held false")).stderr.contains("51 files failed"));
+}
+
+#[test]
+fn once_times_out_while_joining_the_cluster() {
+    let mut fleet = Fleet::cluster(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    let output = cluster_command(fleet.server.dir(), &["invite", "--address", &fleet.server.addr]);
+    fleet.server.kill();
+    let invitation = output.split_whitespace().nth(3).unwrap();
+    let once = format!("peer --once --once-timeout 1 --port 0 --data-dir data --invitation {invitation}");
+    let outcome = workspace.expect(3, &once);
+    assert!(outcome.stderr.contains("before joining the cluster"), "{outcome:?}");
+}
+
+#[tokio::test]
+async fn ephemeral_machine_is_not_expected_after_its_run() {
+    let site = Site::start("", &[]).await;
+    site.push("a", 0);
+    let dir = site.fleet.enrol(&["--ephemeral"]);
+    site.workspace.run(&format!("peer --once --port 0 --data-dir {} --deploy alice/site=image", dir.path().display()));
+    assert!(site.push("b", 0).starts_with("site v2: 1 of 1 machine done"));
 }

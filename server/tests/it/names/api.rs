@@ -6,7 +6,7 @@ use std::process::Command;
 use futures_util::future::join_all;
 use reqwest::{Method, RequestBuilder};
 use shared::wire::directory::{self, Entry, Kind, MEDIA_TYPE};
-use shared::wire::names::{EntryOut, PublishOut, VersionOut};
+use shared::wire::names::{EntryOut, PublishOut};
 use shared::wire::rest::FileOut;
 
 use crate::support::client::Workspace;
@@ -147,7 +147,7 @@ async fn rollback_needs_retained_content_and_is_repeatable() {
         assert_eq!((out.file.version, out.changed), (5, changed));
     }
     assert_eq!(text(&fleet, "/names/app").await, "c");
-    let history: Vec<VersionOut> = fleet.get(&format!("/files/{id}/history")).await;
+    let history: Vec<FileOut> = fleet.get(&format!("/files/{id}/history")).await;
     assert_eq!(history.iter().map(|version| version.pruned).collect::<Vec<_>>(), [false, false, false, true, true]);
 }
 

@@ -3,7 +3,7 @@
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 
-use shared::wire::names::{PushReport, VersionOut};
+use shared::wire::names::PushReport;
 use shared::wire::rest::FileOut;
 
 use crate::support::client::{Outcome, Workspace};
@@ -26,9 +26,15 @@ fn directory_round_trips_without_its_excluded_entries() {
     assert_eq!([workspace.read("copy/start"), workspace.read("copy/.env")], ["site/bin/run.sh", "site/.env"]);
     assert_eq!(workspace.path("copy/start").metadata().unwrap().permissions().mode() & 0o777, 0o750);
     assert!(!workspace.path("copy/.git").exists() && workspace.path("copy/logs").read_dir().unwrap().count() == 0);
+    workspace.refuses("push site/.env --name site", "site is a directory; pass --allow-kind-change");
+    workspace.run("push site/.env --name single");
+    workspace.refuses("push site --name single", "single is a file");
+    workspace.run("push site --name single --allow-kind-change");
     workspace.refuses("pull site", "not an empty directory");
     fs::create_dir(workspace.path("empty")).unwrap();
+    fs::set_permissions(workspace.path("empty"), Permissions::from_mode(0o700)).unwrap();
     workspace.run("pull site empty");
+    assert_eq!(workspace.path("empty").metadata().unwrap().permissions().mode() & 0o777, 0o700);
     assert_eq!(workspace.read("empty/.env"), "site/.env");
     assert_eq!(workspace.path("").read_dir().unwrap().count(), 3, "no temporary file remains");
 }
@@ -53,11 +59,12 @@ fn file_has_a_history_and_rolls_back() {
     workspace.refuses(&format!("rollback {name} --to 9"), "does not exist");
 
     assert_eq!(workspace.run(&format!("rollback {name}")), format!("{name} v5: published the content of v3\n"));
-    workspace.run(&format!("pull {name} input"));
+    symlink("input", workspace.path("link")).unwrap();
+    workspace.run(&format!("pull {name} link"));
     assert_eq!(workspace.read("input"), "three");
     let report: PushReport = workspace.json(&format!("rollback {name} --to 3"));
     assert_eq!((report.published.changed, report.published.file.version, report.wait), (false, 5, None));
-    assert_eq!(workspace.json::<Vec<VersionOut>>(&format!("history {name}")).len(), 5);
+    assert_eq!(workspace.json::<Vec<FileOut>>(&format!("history {name}")).len(), 5);
 
     assert!(workspace.run("ls etc/").contains(&format!("{name}  v5")));
     assert_eq!(workspace.json::<Vec<FileOut>>("ls other"), []);

@@ -5,7 +5,8 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 
-use shared::wire::names::{PushReport, VersionOut};
+use shared::wire::names::PushReport;
+use shared::wire::rest::FileOut;
 
 use crate::support::client::{Outcome, Workspace};
 use crate::support::fleet::Fleet;
@@ -85,7 +86,7 @@ fn run_through(
 }
 
 fn versions(workspace: &Workspace) -> usize {
-    workspace.json::<Vec<VersionOut>>("history app").len()
+    workspace.json::<Vec<FileOut>>("history app").len()
 }
 
 #[test]

@@ -4,7 +4,6 @@ use dashboard::api::RestError;
 use dashboard::format;
 use leptos::html::Button;
 use leptos::prelude::*;
-use shared::wire::names::VersionOut;
 use shared::wire::rest::FileOut;
 
 use super::FileDetails;
@@ -27,7 +26,7 @@ struct Rollback {
 
 pub(super) fn section(details: FileDetails) -> AnyView {
     let pending = RwSignal::new(None);
-    let key = |version: &VersionOut| format!("{} {}", version.file.version, version.pruned);
+    let key = |version: &FileOut| format!("{} {}", version.version, version.pruned);
     view! {
         <section aria-labelledby=TITLE_ID>
             <h3 id=TITLE_ID tabindex="-1">"Versions"</h3>
@@ -39,10 +38,10 @@ pub(super) fn section(details: FileDetails) -> AnyView {
     .into_any()
 }
 
-fn row(details: FileDetails, VersionOut { file, pruned }: VersionOut, pending: RwSignal<Option<Rollback>>) -> AnyView {
+fn row(details: FileDetails, file: FileOut, pending: RwSignal<Option<Rollback>>) -> AnyView {
     let (session, version) = (details.session, file.version);
     let label = format!("v{version} · {} · {}", format::bytes(file.size_bytes), local_time(&file.updated_at));
-    if pruned {
+    if file.pruned {
         return view! { <li><span>{label}</span><span class="muted">"pruned"</span></li> }.into_any();
     }
     let path = format!("{}?version={version}", rest::file_path(&file.id));

@@ -256,5 +256,6 @@ pub(crate) fn describe(file: &FileRecord) -> FileOut {
         peers_reached: None,
         peers_holding: None,
         rollout: None,
+        pruned: file.content.is_none(),
     }
 }

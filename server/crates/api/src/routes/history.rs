@@ -10,7 +10,7 @@ use dashboard::terminal;
 use grapevine_storage::store::metadata::FileRecord;
 use serde::Deserialize;
 use shared::ids::Version;
-use shared::wire::names::{PublishOut, RollbackIn, VersionOut};
+use shared::wire::names::{PublishOut, RollbackIn};
 use shared::wire::rest::FileOut;
 use utoipa::IntoParams;
 
@@ -103,7 +103,7 @@ pub(crate) async fn way(
 #[utoipa::path(get, path = "/files/{id}/history", tag = "files", security(("user" = [])),
     params(("id" = String, Path, description = "File ID"), HistoryQuery),
     responses(
-        (status = 200, description = "A page of versions", body = Vec<VersionOut>,
+        (status = 200, description = "A page of versions", body = Vec<FileOut>,
             headers(("link" = String, description = "URL of the next page, if any"))),
         (status = 304, description = "Not modified (If-None-Match)"),
         (status = 401, description = "Authentication required"),
@@ -124,10 +124,9 @@ pub(crate) async fn history(
         format!("/files/{}/history?limit={limit}&before={}", last.id, last.version)
     });
     let describe = |file: &FileRecord| {
-        let out = if file.version == newest { describe_latest(state.swarm.fleet(), file) } else { describe(file) };
-        VersionOut { file: out, pruned: file.content.is_none() }
+        if file.version == newest { describe_latest(state.swarm.fleet(), file) } else { describe(file) }
     };
-    let versions: Vec<VersionOut> = versions.iter().map(describe).collect();
+    let versions: Vec<FileOut> = versions.iter().map(describe).collect();
     Ok((link, Json(versions)).into_response())
 }
 

@@ -6,7 +6,7 @@ use futures_util::{Stream, TryStreamExt as _};
 use grapevine_base::names::Name;
 use reqwest::header::{CONTENT_LENGTH, IF_MATCH, RANGE};
 use reqwest::{Body, Method, Response, StatusCode};
-use shared::wire::names::{PublishOut, RollbackIn, VersionOut};
+use shared::wire::names::{PublishOut, RollbackIn};
 use shared::wire::rest::FileOut;
 use tokio::time::timeout;
 
@@ -36,11 +36,7 @@ impl Client {
     ///
     /// # Errors
     /// Fails if a request fails or the file does not exist.
-    pub async fn history(
-        &self,
-        id: &str,
-        is_wanted: impl Fn(&VersionOut) -> bool,
-    ) -> Result<Vec<VersionOut>, ClientError> {
+    pub async fn history(&self, id: &str, is_wanted: impl Fn(&FileOut) -> bool) -> Result<Vec<FileOut>, ClientError> {
         let path = format!("/files/{}/history", percent_encode(id));
         self.list(&path, "").try_take_while(|version| std::future::ready(Ok(is_wanted(version)))).try_collect().await
     }

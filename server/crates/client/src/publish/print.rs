@@ -7,7 +7,7 @@ use std::path::Path;
 use shared::format::{bytes, counted, printable};
 use shared::wire::directory::MEDIA_TYPE;
 use shared::wire::fleet::{RolloutMachine, RolloutOut, RolloutState};
-use shared::wire::names::{PublishOut, VersionOut};
+use shared::wire::names::PublishOut;
 use shared::wire::rest::FileOut;
 
 use crate::status::print::print_machines;
@@ -69,9 +69,10 @@ pub fn names(files: &[FileOut], out: &mut impl Write) -> io::Result<()> {
     table(["NAME", "VERSION", "KIND", "SIZE", "UPDATED", "ROLLOUT"], files.iter().map(row), out)
 }
 
-pub fn history(versions: &[VersionOut], out: &mut impl Write) -> io::Result<()> {
-    let row = |VersionOut { file, pruned }: &VersionOut| {
-        let content = if *pruned { "pruned".to_owned() } else { file.content_hash.chars().take(HASH_DIGITS).collect() };
+pub fn history(versions: &[FileOut], out: &mut impl Write) -> io::Result<()> {
+    let row = |file: &FileOut| {
+        let content =
+            if file.pruned { "pruned".to_owned() } else { file.content_hash.chars().take(HASH_DIGITS).collect() };
         [format!("v{}", file.version), time(file), bytes(file.size_bytes), content]
     };
     table(["VERSION", "PUBLISHED", "SIZE", "CONTENT"], versions.iter().map(row), out)

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use grapevine_base::names::Name;
 use grapevine_tree::TreeError;
+use grapevine_tree::remove::remove_tree;
 use grapevine_tree::unpack::Plan;
 use shared::wire::deployment::Attributes;
 use shared::wire::rest::FileOut;
@@ -51,7 +52,8 @@ impl Session {
         let destination = destination.unwrap_or_else(|| PathBuf::from(&segment));
         let is_special = destination.metadata().is_ok_and(|found| !found.is_file() && !found.is_dir());
         // On the destination's file system, so that a rename completes the download.
-        let dir = match destination.parent() {
+        let resolved = destination.canonicalize().unwrap_or_else(|_missing| destination.clone());
+        let dir = match resolved.parent() {
             _ if is_stream || is_special => std::env::temp_dir(),
             _ if destination.is_dir() => destination.clone(),
             parent => Path::new(".").join(parent.unwrap_or(&destination)),
@@ -125,12 +127,14 @@ fn save(
         Some(name) if destination.is_dir() => destination.join(name),
         _ => destination,
     };
+    // A symlink stays, and its target is replaced.
+    let target = destination.canonicalize().unwrap_or_else(|_missing| destination.clone());
     let failed = TreeError::io("write", &destination);
     if let Ok(replaced) = destination.metadata() {
         let mode = Permissions::from_mode(replaced.permissions().mode() & 0o777);
         temp.as_file().set_permissions(mode).map_err(&failed)?;
     }
-    temp.as_file().sync_all().and_then(|()| temp.persist(&destination).map_err(io::Error::from)).map_err(&failed)?;
+    temp.as_file().sync_all().and_then(|()| temp.persist(&target).map_err(io::Error::from)).map_err(&failed)?;
     Ok(destination.clone())
 }
 
@@ -138,7 +142,7 @@ fn unpack(archive: &File, destination: &Path) -> Result<(), PublishError> {
     let plan = Plan::new(archive, "".as_ref(), None, Attributes::default())?;
     if destination.symlink_metadata().is_ok() {
         if fs::read_dir(destination).is_ok_and(|mut entries| entries.next().is_none()) {
-            return Ok(plan.unpack(destination)?);
+            return Ok(unpack_in_place(&plan, destination)?);
         }
         let problem = "exists and is not an empty directory; choose another destination";
         return Err(PublishError::Refused(format!("{} {problem}", destination.display())));
@@ -149,4 +153,16 @@ fn unpack(archive: &File, destination: &Path) -> Result<(), PublishError> {
     fs::rename(&temp, destination).map_err(TreeError::io("create", destination))?;
     drop(temp.keep());
     Ok(())
+}
+
+/// Fills an existing empty directory, which keeps its mode. A failure leaves it empty.
+fn unpack_in_place(plan: &Plan<'_>, dir: &Path) -> Result<(), TreeError> {
+    let mode = dir.metadata().map_err(TreeError::io("read", dir))?.permissions();
+    let unpacked = plan.unpack(dir);
+    let restored = fs::set_permissions(dir, mode).map_err(TreeError::io("set the mode of", dir));
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten().filter(|_| unpacked.is_err()) {
+        // The unpacking error is the one to report.
+        drop(fs::remove_file(entry.path()).or_else(|_is_directory| remove_tree(&entry.path())));
+    }
+    unpacked.and(restored)
 }

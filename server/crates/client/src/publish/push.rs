@@ -12,7 +12,9 @@ use grapevine_base::names::Name;
 use grapevine_tree::TreeError;
 use grapevine_tree::exclude::Exclude;
 use grapevine_tree::pack::Source;
+use shared::wire::directory::MEDIA_TYPE;
 use shared::wire::names::PublishOut;
+use shared::wire::rest::FileOut;
 use tempfile::NamedTempFile;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -36,6 +38,8 @@ pub struct PushOptions {
     pub name: Option<Name>,
     pub excludes: Vec<Exclude>,
     pub allow_empty: bool,
+    /// Whether a file may replace a directory, or a directory a file.
+    pub allow_kind_change: bool,
 }
 
 impl Session {
@@ -45,9 +49,13 @@ impl Session {
     /// Fails if the source is unusable or changes while it is read, or if the server rejects it or stays unavailable.
     pub async fn push(&self, options: PushOptions) -> Result<PublishOut, PublishError> {
         let name = options.name.clone().map_or_else(|| default_name(&options.path), Ok)?;
+        let allow_kind_change = options.allow_kind_change;
         let (source, _spooled) = spawn_blocking(move || prepare(options)).await??;
         // This also reports a wrong URL or token before the upload.
         let before = self.retry().run(async || self.client.named(&name).await).await?;
+        if let Some(before) = before.as_ref().filter(|_| !allow_kind_change) {
+            refuse_kind_change(before, &source)?;
+        }
         let mut retry = self.retry();
         loop {
             let (response, hash) = self.upload(&name, &source).await?;
@@ -91,6 +99,17 @@ impl Session {
     }
 }
 
+/// A deployment would swap its symlink to the other kind, which a service rarely survives.
+fn refuse_kind_change(latest: &FileOut, source: &Source) -> Result<(), PublishError> {
+    let (old, new) = match (latest.content_type == MEDIA_TYPE, source.is_directory()) {
+        (true, false) => ("directory", "file"),
+        (false, true) => ("file", "directory"),
+        (true, true) | (false, false) => return Ok(()),
+    };
+    let name = &latest.filename;
+    Err(PublishError::Refused(format!("{name} is a {old}; pass --allow-kind-change to replace it with a {new}")))
+}
+
 fn default_name(path: &Path) -> Result<Name, PublishError> {
     let absolute = path.canonicalize().ok();
     let name = path.file_name().or_else(|| absolute.as_ref()?.file_name()).filter(|_| !is_stream(path));
@@ -105,6 +124,7 @@ fn is_stream(path: &Path) -> bool {
 /// Scans the source. A stream is first copied to a temporary file, so that a retry can read it again. Blocking.
 fn prepare(options: PushOptions) -> Result<(Arc<Source>, Option<NamedTempFile>), PublishError> {
     let PushOptions { path, excludes, allow_empty, .. } = options;
+    let state = if excludes.is_empty() { "is empty" } else { "is empty after --exclude" };
     let spooled = match &path {
         path if path == Path::new(STDIO) => Some(spool(io::stdin())?),
         path if is_stream(path) => Some(spool(File::open(path).map_err(TreeError::io("read", path))?)?),
@@ -117,7 +137,7 @@ fn prepare(options: PushOptions) -> Result<(Arc<Source>, Option<NamedTempFile>),
     let source = source.map_err(PublishError::Source)?;
     if !allow_empty && source.entries().unwrap_or(source.size_bytes()) == 0 {
         let what = if path == Path::new(STDIO) { "standard input".to_owned() } else { path.display().to_string() };
-        return Err(PublishError::Refused(format!("{what} is empty; pass --allow-empty to publish it anyway")));
+        return Err(PublishError::Refused(format!("{what} {state}; pass --allow-empty to publish it anyway")));
     }
     Ok((Arc::new(source), spooled))
 }

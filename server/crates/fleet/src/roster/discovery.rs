@@ -150,7 +150,12 @@ impl Roster {
             let may_run = machine.is_online()
                 || self.linked.contains(id)
                 || (machine.source == MachineSource::Unreported && machine.in_census);
-            let has_expired = !may_run && self.is_ephemeral(id, machine) && machine.state_since.elapsed() >= expiry;
+            // Only `peer --once` both deploys and reports itself as ephemeral. It does not return after its goodbye.
+            let has_finished = machine.state == MachineState::Stopped
+                && machine.info.ephemeral
+                && !machine.info.deployments.is_empty();
+            let has_expired =
+                !may_run && self.is_ephemeral(id, machine) && (has_finished || machine.state_since.elapsed() >= expiry);
             has_expired || is_revoked(machine.member.as_ref().unwrap_or(id))
         };
         let gone: Vec<PeerId> = self.machines.iter().filter(is_gone).map(|(id, _)| *id).collect();

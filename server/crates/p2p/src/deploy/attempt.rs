@@ -10,7 +10,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use shared::wire::deployment::{DeploymentState, Release};
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::deploy::candidates::Goal;
 use crate::deploy::error::DeployError;
@@ -26,6 +26,8 @@ pub(super) struct Attempt<'a> {
     pub(super) keep_free_bytes: Option<u64>,
     pub(super) releases: Arc<Releases>,
     pub(super) state: DeploymentState,
+    /// The directory of the release that this process unpacked or verified last.
+    pub(super) verified: &'a mut Option<String>,
 }
 
 impl Attempt<'_> {
@@ -42,7 +44,9 @@ impl Attempt<'_> {
         }
         let Some(goal) = goal else { return Ok(()) };
         self.refuse_downgrade(goal)?;
-        if let Some(live) = self.state.live.clone().filter(|live| is_wanted(live) && self.state.pending.is_none()) {
+        if let Some(live) = self.state.live.clone().filter(|live| is_wanted(live) && self.state.pending.is_none())
+            && self.verify(&live, goal).await?
+        {
             let relabelled = Some(labelled(live, goal));
             if relabelled != self.state.live {
                 self.save(DeploymentState { live: relabelled, ..self.state.clone() }).await?;
@@ -55,12 +59,26 @@ impl Attempt<'_> {
         let base = self.state.live.clone().or_else(|| self.state.pending.clone());
         let stage = move |releases: &Releases| releases.stage(&wanted, base.as_ref(), attributes, keep_free_bytes);
         let release = labelled(on_disk(&self.releases, stage).await?, goal);
+        *self.verified = Some(release.dir.clone());
         self.run_hook(config.check.as_ref(), &release).await.map_err(DeployError::Check)?;
         // The version may have been superseded, deleted or distrusted during the check.
         if self.deployer.candidates().goal(self.index).is_none_or(|now| now.update != goal.update) {
             return Err(DeployError::Superseded);
         }
         self.activate(release).await
+    }
+
+    /// Whether the live release is free of local edits and deletions.
+    async fn verify(&mut self, live: &Release, goal: &Goal) -> Result<bool, DeployError> {
+        if self.verified.as_ref() != Some(&live.dir) {
+            let (release, goal) = (live.clone(), goal.clone());
+            if !on_disk(&self.releases, move |releases| releases.is_intact(&release, &goal)).await? {
+                warn!("[Deploy] {} was modified locally; deploying it again", self.config.path.display());
+                return Ok(false);
+            }
+            *self.verified = Some(live.dir.clone());
+        }
+        Ok(true)
     }
 
     /// A peer that has lost its catalogue may receive an old version first.
@@ -76,6 +94,7 @@ impl Attempt<'_> {
     /// because its service may need it in order to start.
     async fn activate(&mut self, release: Release) -> Result<(), DeployError> {
         let earlier = self.state.live.clone().filter(|live| live.dir != release.dir);
+        self.save(DeploymentState { pending: Some(release.clone()), ..self.state.clone() }).await?;
         let Err(failure) = self.switch_to(&release).await? else {
             let (config, version) = (self.config, release.version);
             let previous = earlier.or_else(|| self.state.previous.clone());
@@ -84,9 +103,11 @@ impl Attempt<'_> {
             return Ok(());
         };
         let Some(earlier) = earlier else { return Err(DeployError::Reload(failure)) };
+        // A full disk must not prevent the restore. If the state stays as it is, a restart repeats this attempt.
+        drop(self.save(DeploymentState { pending: Some(earlier.clone()), ..self.state.clone() }).await);
         let outcome = match self.switch_to(&earlier).await? {
             Ok(()) => {
-                self.save(DeploymentState { pending: None, ..self.state.clone() }).await?;
+                drop(self.save(DeploymentState { pending: None, ..self.state.clone() }).await);
                 format!("restored v{}", earlier.version)
             }
             Err(again) => format!("restored v{}, but its reload failed too: {}", earlier.version, again.reason),
@@ -94,10 +115,9 @@ impl Attempt<'_> {
         Err(DeployError::Restored { failure, outcome })
     }
 
-    /// Records `release` as pending, links it, and returns the result of its reload.
-    async fn switch_to(&mut self, release: &Release) -> Result<Result<(), HookFailure>, DeployError> {
+    /// Links `release` and returns the result of its reload.
+    async fn switch_to(&self, release: &Release) -> Result<Result<(), HookFailure>, DeployError> {
         let linked = release.clone();
-        self.save(DeploymentState { pending: Some(release.clone()), ..self.state.clone() }).await?;
         on_disk(&self.releases, move |releases| releases.swap(&linked)).await?;
         Ok(self.run_hook(self.config.reload.as_ref(), release).await)
     }

@@ -59,12 +59,11 @@ fn dir_name(link: &Path) -> OsString {
 impl Releases {
     pub(super) fn open(link: &Path) -> Result<Self, DeployError> {
         let path = link.with_file_name(dir_name(link));
-        let is_new = !path.exists();
+        let created: Vec<_> = path.ancestors().take_while(|dir| !dir.exists() && dir.file_name().is_some()).collect();
         let root = Root::open(&path).map_err(TreeError::io("open", &path))?;
-        if is_new {
+        for dir in created {
             // Services must reach the releases whatever the peer's umask is.
-            fs::set_permissions(&path, Permissions::from_mode(0o755))
-                .map_err(TreeError::io("set the mode of", &path))?;
+            fs::set_permissions(dir, Permissions::from_mode(0o755)).map_err(TreeError::io("set the mode of", dir))?;
         }
         Ok(Self { link: link.to_owned(), root })
     }
@@ -107,7 +106,7 @@ impl Releases {
         attributes: Attributes,
         keep_free_bytes: Option<u64>,
     ) -> Result<Release, DeployError> {
-        let blob = File::open(verified_blob(std::slice::from_ref(&goal.blob_dir), &goal.content.to_string())?)?;
+        let blob = open_blob(goal)?;
         let base = base.map(|base| self.dir(base));
         let plan = Plan::new(&blob, self.file_name(), base.as_deref(), attributes)?;
         check_free_space(&self.root.path, plan.needed_bytes(), keep_free_bytes)
@@ -120,6 +119,11 @@ impl Releases {
         DirBuilder::new().mode(0o700).create(&path).map_err(TreeError::io("create", &path))?;
         plan.unpack(&path)?;
         Ok(release)
+    }
+
+    /// Whether `release`, which was unpacked from the content of `goal`, still has all of it.
+    pub(super) fn is_intact(&self, release: &Release, goal: &Goal) -> Result<bool, DeployError> {
+        Ok(Plan::new(&open_blob(goal)?, self.file_name(), Some(&self.dir(release)), release.attributes)?.is_in_base())
     }
 
     /// Points the symlink at `release`, atomically and durably.
@@ -175,6 +179,10 @@ impl Releases {
             synced => synced,
         }
     }
+}
+
+fn open_blob(goal: &Goal) -> io::Result<File> {
+    File::open(verified_blob(std::slice::from_ref(&goal.blob_dir), &goal.content.to_string())?)
 }
 
 fn is_release_name(name: &OsStr) -> bool {

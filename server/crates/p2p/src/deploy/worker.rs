@@ -21,6 +21,7 @@ const BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), longest: Durat
 const SCAN_INTERVAL: Duration = Duration::from_secs(2);
 /// Each failed reload disturbs a working service, so a version gets only this many.
 const MAX_RESTORES: u32 = 3;
+const GIVEN_UP: &str = "waiting for a new version or a restart";
 /// Time for a running deployment to finish when the peer shuts down.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
@@ -31,6 +32,7 @@ pub(super) struct Worker {
     keep_free_bytes: Option<u64>,
     /// Opened on first use, and then kept for its lock.
     releases: Option<Arc<Releases>>,
+    verified: Option<String>,
 }
 
 /// The release that the symlink names, or why it names none, and whether the symlink leads anywhere.
@@ -45,7 +47,7 @@ struct Retries {
 
 impl Worker {
     pub(super) fn new(deployer: Arc<Deployer>, index: usize, config: Deployment, keep_free_bytes: Option<u64>) -> Self {
-        Self { deployer, index, config, keep_free_bytes, releases: None }
+        Self { deployer, index, config, keep_free_bytes, releases: None, verified: None }
     }
 
     pub(super) async fn run(mut self, token: CancellationToken) {
@@ -97,23 +99,21 @@ impl Worker {
             // The version may still return, for example with a new signature.
             return retries.due = Some(Instant::now());
         }
+        retries.restores += u32::from(matches!(result, Err(DeployError::Restored { .. })));
         if let Some(Goal { update, .. }) = goal {
-            let own = result.as_ref().map_err(DeployError::message).copied();
+            let given_up = if retries.restores < MAX_RESTORES { String::new() } else { format!("\n{GIVEN_UP}") };
+            let own = result.as_ref().map_err(|error| error.message() + &given_up).copied();
             let mut candidates = self.deployer.candidates();
             if let Some(all) = candidates.finish(self.index, update, own) {
                 self.deployer.results.publish_deployment(update, all.as_ref().map_err(String::as_str).copied());
             }
         }
         let Err(error) = result else { return *retries = Retries::default() };
-        retries.restores += u32::from(matches!(error, DeployError::Restored { .. }));
         let delay = (retries.restores < MAX_RESTORES).then(|| BACKOFF.delay(retries.failures, rng));
         (retries.failures, retries.due) =
             (retries.failures.saturating_add(1), delay.map(|delay| Instant::now() + delay));
         let version = goal.map(|goal| format!(" v{}", goal.update.version)).unwrap_or_default();
-        let next = delay.map_or_else(
-            || "waiting for a new version or a restart".to_owned(),
-            |delay| format!("retrying in {delay:.1?}"),
-        );
+        let next = delay.map_or_else(|| GIVEN_UP.to_owned(), |delay| format!("retrying in {delay:.1?}"));
         // Further lines repeat a hook's standard error, which is already in the log.
         let message = error.message();
         warn!("[Deploy] {}{version} failed: {}; {next}", self.config.name, message.lines().next().unwrap_or_default());
@@ -129,9 +129,9 @@ impl Worker {
         };
         let (state, releases, linked) = blocking(open).await?;
         self.releases = Some(Arc::clone(&releases));
-        let Self { deployer, index, config, keep_free_bytes, .. } = &*self;
+        let Self { deployer, index, config, keep_free_bytes, verified, .. } = self;
         let mut attempt =
-            Attempt { deployer, index: *index, config, keep_free_bytes: *keep_free_bytes, releases, state };
+            Attempt { deployer, index: *index, config, keep_free_bytes: *keep_free_bytes, releases, state, verified };
         attempt.run(goal, linked).await
     }
 

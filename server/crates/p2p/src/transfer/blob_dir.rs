@@ -17,6 +17,7 @@ use std::sync::Arc;
 use grapevine_storage::blobs::damage::Inode;
 use grapevine_storage::blobs::error::BlobError;
 use grapevine_storage::blobs::{free_name, hashes_in, manifests, open_file};
+use grapevine_tree::bulk_sync;
 use shared::content::bitset::BitSet;
 use shared::content::manifest::Manifest;
 use shared::content::scanner::Scanned;
@@ -25,7 +26,6 @@ use shared::wire::content::Run;
 
 use crate::transfer::blob_file::BlobFile;
 use crate::transfer::delta::reuse_chunks;
-use crate::transfer::file_io::sync_file_system;
 use crate::transfer::local_blob::LocalBlob;
 use crate::transfer::shared_blobs::SharedBlobs;
 
@@ -167,7 +167,11 @@ impl BlobDir {
     pub(super) fn commit(&self, contents: &[Arc<LocalBlob>]) -> Vec<io::Result<()>> {
         let dir = File::open(&*self.dir);
         // Without a successful `syncfs`, each file is synced separately.
-        let all = dir.as_ref().is_ok_and(|dir| contents.len() >= SYNCFS_THRESHOLD && sync_file_system(dir));
+        let all = dir.as_ref().is_ok_and(|dir| {
+            contents.len() >= SYNCFS_THRESHOLD
+                && bulk_sync::is_supported(dir)
+                && bulk_sync::sync_file_system(dir).is_ok()
+        });
         let results = contents.iter().map(|blob| {
             if all { blob.file.check_usable() } else { blob.file.sync() }.and_then(|()| self.commit_one(blob))
         });

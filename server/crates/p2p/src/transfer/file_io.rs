@@ -5,14 +5,8 @@ use std::io;
 use std::num::NonZeroU64;
 use std::os::unix::fs::FileExt as _;
 
-use rustix::fs::{Advice, copy_file_range, fadvise, fstatfs, syncfs};
+use rustix::fs::{Advice, copy_file_range, fadvise};
 use rustix::io::Errno;
-use rustix::system::uname;
-
-/// Magic numbers of ext4, XFS, Btrfs and overlayfs. Elsewhere, as on FUSE, `syncfs` can succeed without syncing.
-const SYNCFS_FILE_SYSTEMS: [u32; 4] = [0xEF53, 0x5846_5342, 0x9123_683E, 0x794C_7630];
-/// The first Linux release whose `syncfs` reports write errors.
-const SYNCFS_KERNEL: [u32; 2] = [5, 8];
 
 /// Copies `len_bytes` between two files at the given offsets. File systems with reflinks share the blocks.
 pub(super) fn copy_range(source: &File, from: u64, target: &File, to: u64, len_bytes: u32) -> io::Result<()> {
@@ -25,17 +19,6 @@ pub(super) fn copy_range(source: &File, from: u64, target: &File, to: u64, len_b
     let mut bytes = vec![0; len];
     source.read_exact_at(&mut bytes, from)?;
     target.write_all_at(&bytes, to)
-}
-
-/// Tries to sync the whole file system of `dir`. If this returns `false`, sync each file.
-pub(super) fn sync_file_system(dir: &File) -> bool {
-    let kind = fstatfs(dir).ok().and_then(|disk| u32::try_from(disk.f_type).ok());
-    kind.is_some_and(|kind| is_syncfs_reliable(kind, &uname().release().to_string_lossy())) && syncfs(dir).is_ok()
-}
-
-fn is_syncfs_reliable(file_system: u32, kernel: &str) -> bool {
-    let release = kernel.split(['.', '-']).map_while(|number| number.parse::<u32>().ok());
-    SYNCFS_FILE_SYSTEMS.contains(&file_system) && release.ge(SYNCFS_KERNEL)
 }
 
 /// Reads a byte range from the disk rather than the page cache, and does not leave it in the cache.
@@ -60,14 +43,6 @@ pub(super) fn is_data_loss(error: &io::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn syncfs_is_trusted_only_where_it_syncs_and_reports_errors() {
-        let (ext4, fuse) = (0xEF53, 0x6573_5546);
-        assert!(["5.8.0", "5.15.0-91-generic", "6.1-rc1"].iter().all(|kernel| is_syncfs_reliable(ext4, kernel)));
-        assert!(!["5.7.19", "4.18.0-553.el8", ""].iter().any(|kernel| is_syncfs_reliable(ext4, kernel)));
-        assert!(!is_syncfs_reliable(fuse, "6.1.0"));
-    }
 
     #[test]
     fn copy_crosses_file_systems_and_rejects_a_short_source() {

@@ -5,6 +5,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
 
 use rustix::fs::{AtFlags, Mode, OFlags, openat, statat};
+use rustix::process::{getegid, geteuid};
 use shared::wire::deployment::Attributes;
 use shared::wire::directory::{Entry, Kind};
 
@@ -48,8 +49,8 @@ impl Base {
         let has_same_metadata = file.metadata().is_ok_and(|found| {
             found.is_file()
                 && (found.len(), found.mode() & 0o7777) == (size_bytes, entry.mode)
-                && attributes.uid.is_none_or(|uid| uid == found.uid())
-                && attributes.gid.is_none_or(|gid| gid == found.gid())
+                && found.uid() == attributes.uid.unwrap_or_else(|| geteuid().as_raw())
+                && found.gid() == attributes.gid.unwrap_or_else(|| getegid().as_raw())
         });
         let (mut ours, mut theirs) = (Vec::new(), Vec::new());
         has_same_metadata

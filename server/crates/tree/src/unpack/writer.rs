@@ -8,11 +8,12 @@ use std::os::unix::fs::{PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use rustix::fs::{AtFlags, Gid, Mode, OFlags, Uid, chownat, linkat, mkdirat, openat, symlinkat, syncfs};
+use rustix::fs::{AtFlags, Gid, Mode, OFlags, Uid, chownat, linkat, mkdirat, openat, symlinkat};
 use rustix::io::Errno;
 use shared::wire::deployment::Attributes;
 use shared::wire::directory::Entry;
 
+use crate::bulk_sync;
 use crate::error::TreeError;
 
 /// Up to this many entries are synced one by one. Beyond that, one `syncfs` is faster, although it also waits for other
@@ -42,8 +43,9 @@ impl<'a> Writer<'a> {
     /// `written` is the number of entries that will not be hard links.
     pub(super) fn open(destination: &'a Path, attributes: Attributes, written: usize) -> Result<Self, TreeError> {
         let handle = File::open(destination).map_err(TreeError::io("open", destination))?;
+        let syncs_singly = written <= MAX_SINGLE_SYNCS || !bulk_sync::is_supported(&handle);
         let root = OpenDir { handle, mode: DEFAULT_ROOT_MODE, location: destination.to_owned() };
-        Ok(Self { destination, attributes, syncs_singly: written <= MAX_SINGLE_SYNCS, root, open: Vec::new() })
+        Ok(Self { destination, attributes, syncs_singly, root, open: Vec::new() })
     }
 
     /// Completes the directories that are not ancestors of an entry at `depth`.
@@ -104,9 +106,11 @@ impl<'a> Writer<'a> {
         self.leave_until(0)?;
         self.complete(&self.root.handle, self.root.mode, self.destination)?;
         if !self.syncs_singly {
-            match syncfs(&self.root.handle) {
+            match bulk_sync::sync_file_system(&self.root.handle) {
                 // A sandbox may lack or forbid the call.
-                Err(Errno::NOSYS | Errno::PERM) => rustix::fs::sync(),
+                Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::NOSYS | Errno::PERM)) => {
+                    rustix::fs::sync();
+                }
                 synced => synced.map_err(TreeError::io("sync", self.destination))?,
             }
         }
