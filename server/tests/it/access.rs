@@ -43,7 +43,9 @@ fn is_allowed(role: UserRole, method: &str, path: &str) -> bool {
         UserRole::Admin => true,
         _ if path.starts_with("/users") || path.starts_with("/tokens") => false,
         UserRole::User => {
-            is_health || (reads && path != "/recording") || path.starts_with("/files") || path.starts_with("/shares")
+            is_health
+                || (reads && path != "/recording")
+                || ["/files", "/names", "/shares"].iter().any(|own| path.starts_with(own))
         }
         UserRole::Viewer => is_health || reads,
         UserRole::Monitor => is_health,

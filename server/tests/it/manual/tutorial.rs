@@ -1,6 +1,7 @@
 //! Runs the tutorial with a real nginx on each of three separate peers, while clients poll it.
 
 use std::fs;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -48,6 +49,13 @@ fn poll(port: u16, is_over: Arc<AtomicBool>) -> JoinHandle<Vec<String>> {
     })
 }
 
+/// Returns the `/proc` directories of a machine's nginx workers.
+fn workers(web: &WebMachine) -> Vec<PathBuf> {
+    let parent = format!("PPid:\t{}\n", web.machine.read("nginx.pid").trim());
+    let processes = fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path());
+    processes.filter(|dir| fs::read_to_string(dir.join("status")).is_ok_and(|text| text.contains(&parent))).collect()
+}
+
 async fn wait_until_serving(machines: &[WebMachine], page: &str) {
     for web in machines {
         eventually(page, async || get(web.port).await.is_ok_and(|served| served == page)).await;
@@ -76,7 +84,10 @@ async fn tutorial_deploys_rejects_and_rolls_back_without_a_failed_request() {
         machines.push(web);
     }
 
+    // The initial workers have no site, and answer beside their successors for a moment.
+    let initial: Vec<_> = machines.iter().flat_map(workers).collect();
     assert_eq!(server.run(&first), "web/nginx v1: 3 of 3 machines done\n");
+    eventually("the initial workers exit", async || !initial.iter().any(|dir| dir.exists())).await;
     wait_until_serving(&machines, "version 1\n").await;
     assert_eq!(machines[0].machine.run(&replace_ports(&curl, &[(8080, machines[0].port)])), "version 1\n");
     let is_over = Arc::new(AtomicBool::new(false));
