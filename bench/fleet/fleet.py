@@ -14,7 +14,7 @@ import tempfile
 from pathlib import Path
 
 from driver import Driver, Setup
-from grapevine_drivers import Cluster, Export, Push
+from grapevine_drivers import Cluster, Export, LinkedExport, Push
 from hosts import MAX_HOSTS, BenchmarkError, Hosts, isolate
 from measure import Fields, measure
 from other_drivers import CompressedRsync, Libtorrent, Rsync, Syncthing
@@ -22,6 +22,7 @@ from payloads import TREE_FILES, Flat, Payload, Tree
 
 DRIVERS: dict[str, type[Driver]] = {
     "grapevine": Export,
+    "grapevine_links": LinkedExport,
     "push": Push,
     "rsync": Rsync,
     "rsync_z": CompressedRsync,

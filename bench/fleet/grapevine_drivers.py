@@ -76,6 +76,13 @@ class Export(Cluster):
         return self.wait_for_files()
 
 
+class LinkedExport(Export):
+    """The peers export hard links instead of copies."""
+
+    def peer_flags(self, host: int) -> list[Argument]:
+        return [*super().peer_flags(host), "--export-links"]
+
+
 class Push(Cluster):
     """`grapevine push --wait` publishes the payload, and the peers deploy it."""
 

@@ -336,7 +336,12 @@ fn gossip_config(overlay: &OverlayFlags) -> Config {
 }
 
 /// Starts the exporter if `--export` or `--on-held` is set. The caller registers it as a peer observer.
-async fn start_exporter(flags: &ContentFlags, data_dir: &Path, tasks: &Tasks) -> anyhow::Result<Option<Arc<Exporter>>> {
+async fn start_exporter(
+    flags: &ContentFlags,
+    uses_links: bool,
+    data_dir: &Path,
+    tasks: &Tasks,
+) -> anyhow::Result<Option<Arc<Exporter>>> {
     let program = flags.on_held.clone().map(|path| Hook { path, limit: flags.on_held_limit });
     if flags.export.is_none() && program.is_none() {
         return Ok(None);
@@ -344,7 +349,8 @@ async fn start_exporter(flags: &ContentFlags, data_dir: &Path, tasks: &Tasks) ->
     if let Some(export) = &flags.export {
         export_dir::check(export, data_dir)?;
     }
-    let (exporter, token) = (Arc::new(Exporter::new(&transfer_policy(flags))), tasks.token().clone());
+    let exporter = Arc::new(Exporter::new(&transfer_policy(flags)).with_hard_links(uses_links));
+    let token = tasks.token().clone();
     let config = ExportConfig { state: data_dir.join(export::STATE_FILE), folder: flags.export.clone(), program };
     let work = export::start(config, Arc::clone(&exporter), token).await.context("failed to start exporting files")?;
     tasks.spawn(work);

@@ -13,6 +13,7 @@ pub mod io;
 pub mod manifest;
 pub mod manifest_builder;
 pub mod scanner;
+pub mod sent_chunks;
 
 // Names from release 0.1.0.
 #[doc(hidden)]

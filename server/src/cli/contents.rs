@@ -27,6 +27,10 @@ pub struct ContentFlags {
     /// Export downloaded files as `DIR/OWNER/NAME`. A locally modified file is kept as `NAME.mine` when it is replaced.
     #[arg(long, value_name = "DIR", value_parser = path(), env = "GRAPEVINE_EXPORT")]
     pub export: Option<PathBuf>,
+    /// Export read-only hard links to the stored content instead of copies. Halves disk use if `--export` and the data
+    /// directory are on one file system.
+    #[arg(long, env = "GRAPEVINE_EXPORT_LINKS")]
+    pub export_links: bool,
     /// Program to run, without a shell, after a new version is downloaded and exported. It receives the file's ID,
     /// version, name, path and BLAKE3 hash as arguments and in `GRAPEVINE_FILE`, `GRAPEVINE_VERSION`, `GRAPEVINE_NAME`,
     /// `GRAPEVINE_PATH` and `GRAPEVINE_HASH`. Failed runs are retried.

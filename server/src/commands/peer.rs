@@ -53,7 +53,7 @@ pub(super) async fn run(flags: Peer, mut signals: StopSignals, runtime: Handle) 
     let address = SocketAddr::new(flags.host, flags.port);
     let listener = peer::listener::bind(address).map_err(|source| BadInput::Listen(address, source))?;
     let exporter = match &flags.data_dir {
-        Some(dir) => start_exporter(&flags.contents, dir, &tasks).await?,
+        Some(dir) => start_exporter(&flags.contents, flags.contents.export_links, dir, &tasks).await?,
         None => None,
     };
     let deployer =

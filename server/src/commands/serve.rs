@@ -35,7 +35,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::assets::DASHBOARD;
 use crate::cli::limits::LimitFlags;
@@ -250,7 +250,12 @@ async fn start_supervisor(
     hub: &Hub,
     tasks: &Tasks,
 ) -> anyhow::Result<Supervisor> {
-    let exporter = start_exporter(&flags.contents, &flags.data_dir, tasks).await?;
+    // An edit through a link would corrupt the store, which may have the only copy.
+    let uses_links = flags.contents.export_links && flags.own_copies;
+    if flags.contents.export_links && !uses_links {
+        warn!("--export-links needs --own-copies on a server; exporting copies");
+    }
+    let exporter = start_exporter(&flags.contents, uses_links, &flags.data_dir, tasks).await?;
     let fleet = FleetConfig {
         server: store.key().peer(),
         cluster: config.cluster.clone(),

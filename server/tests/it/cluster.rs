@@ -41,6 +41,7 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
+use crate::content::random_bytes;
 use crate::pipeline::Server;
 use crate::support::peer_client::hello;
 use crate::support::ports::free_ports;
@@ -136,7 +137,9 @@ fn run_serve(dir: &str) -> (i32, String) {
 /// in the traffic.
 async fn leaked_secrets(is_encrypted: bool) -> Vec<String> {
     let mut server = if is_encrypted { first_member() } else { Server::start(1, &[]) };
-    let file = upload(&server, SECRETS[0], SECRETS[1].repeat(3000).as_bytes()).await;
+    // Random bytes keep compression from hiding the secret.
+    let content = [SECRETS[1].as_bytes(), &random_bytes(1, 100_000)].concat();
+    let file = upload(&server, SECRETS[0], &content).await;
     let (id, tasks): (FileId, _) = (file.id.parse().unwrap(), Tasks::default());
     let (mut contact, mut recorders, mut peers) = (server.peer_port().await, Vec::new(), Vec::new());
     let mut dirs = Vec::new();
@@ -167,7 +170,7 @@ async fn leaked_secrets(is_encrypted: bool) -> Vec<String> {
         recorders.push(recorder);
         peers.push(peer);
     }
-    assert!(recorders[0].len() > SECRETS[1].len() * 3000, "the file bypassed the recording proxy");
+    assert!(recorders[0].len() > content.len(), "the file bypassed the recording proxy");
     let secrets = SECRETS.iter().map(ToString::to_string).chain([file.id]);
     secrets.filter(|secret| recorders.iter().any(|recorder| recorder.contains(secret))).collect()
 }

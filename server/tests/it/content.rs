@@ -22,6 +22,7 @@ use crate::support::rabbit::Rabbit;
 mod bad_input;
 mod bit_rot;
 mod disks;
+mod efficiency;
 mod exports;
 mod huge_blob;
 mod partial_downloads;
@@ -31,7 +32,7 @@ mod refusals;
 const MIB: usize = 1 << 20;
 
 /// Returns deterministic pseudo-random bytes.
-fn random_bytes(seed: u64, len: usize) -> Vec<u8> {
+pub(crate) fn random_bytes(seed: u64, len: usize) -> Vec<u8> {
     let mut rng = Rng::from_seed(seed);
     std::iter::from_fn(|| Some(rng.any().to_le_bytes())).flatten().take(len).collect()
 }

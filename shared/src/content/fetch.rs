@@ -10,11 +10,10 @@
 //!   │ ◀───────── Chunks {run}, bytes ── │  verified by hash
 //! ```
 //!
-//! - Requests are pipelined within a window per source. The transfer with the fewest missing bytes goes first, but each
-//!   is guaranteed a minimum share (a sixteenth, or less when many are active).
-//! - A *seed* had the whole blob from the start; a *relay* serves chunks while still downloading. Relays are asked for
-//!   all they have. Seeds are asked first for the chunks assigned to this peer, then for chunks no relay has, and for
-//!   the rest only if the relays are slow. The origin therefore uploads about one copy.
+//! - Requests are pipelined within a window per source, sized from its throughput and round-trip time. Smaller
+//!   transfers go first, but each is guaranteed a minimum share (a sixteenth, or less when many are active).
+//! - A *relay* serves chunks while still downloading, and is asked for all it has. A *store* (a server's process) is
+//!   asked first for chunks that it has sent to nobody, so its uplink carries one copy before it repeats a chunk.
 //! - Each chunk is requested from one source. In the endgame (the last 1%), overdue chunks are also requested from a
 //!   second.
 //! - A source is disconnected after 2 s of silence, banned temporarily for corrupt data, and put in backoff below a
@@ -39,9 +38,9 @@ use crate::rng::Rng;
 use crate::time::Instant;
 use crate::wire::content::Run;
 
-mod assignment;
 mod lifecycle;
 mod picker;
+mod priority;
 mod queue;
 mod requests;
 mod responses;
@@ -50,10 +49,14 @@ mod sources;
 mod throughput;
 mod transfer;
 
+/// Sources besides stores that a peer should have: as many as it has neighbours beside the origin.
+const MIN_RELAYS: usize = 4;
+/// Less data does not justify further connections.
+const MIN_SWARM_BYTES: u64 = 4 << 20;
+
 /// The download scheduler of one peer.
 #[derive(Debug)]
 pub struct Fetcher {
-    me: PeerId,
     rng: Rng,
     now: Instant,
     sources: BTreeMap<SourceId, Source>,
@@ -68,6 +71,8 @@ pub struct Fetcher {
     /// Open connections to banned peers, unused until the ban expires.
     banned_sources: BTreeMap<SourceId, PeerId>,
     free_bytes: u64,
+    /// The driver's download limit in bytes per second.
+    rate_limit: Option<u64>,
     /// Total bytes requested across all transfers.
     requested_bytes: u64,
     /// When to retry scheduling for sources with spare capacity.
@@ -76,11 +81,10 @@ pub struct Fetcher {
 }
 
 impl Fetcher {
-    /// Creates an idle fetcher for peer `me`.
+    /// Creates an idle fetcher for peer `me`. Peers with the same `seed` still make different random choices.
     pub fn new(me: PeerId, seed: u64, now: Instant) -> Self {
         Self {
-            me,
-            rng: Rng::from_seed(seed),
+            rng: Rng::from_seed(seed ^ me.0.first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))),
             now,
             sources: BTreeMap::new(),
             transfers: BTreeMap::new(),
@@ -91,10 +95,17 @@ impl Fetcher {
             bans: BTreeMap::new(),
             banned_sources: BTreeMap::new(),
             free_bytes: u64::MAX,
+            rate_limit: None,
             requested_bytes: 0,
             reschedule_at: None,
             outputs: VecDeque::new(),
         }
+    }
+
+    /// Declares the driver's download limit, so that no more sources are used than the limit can serve.
+    #[must_use]
+    pub fn with_rate_limit(self, bytes_per_second: Option<u64>) -> Self {
+        Self { rate_limit: bytes_per_second, ..self }
     }
 
     /// Processes one input. Drain all outputs before calling this again.
@@ -104,7 +115,8 @@ impl Fetcher {
         match input {
             Input::Wake => {}
             Input::Want { manifest, content, size_bytes, is_near } => {
-                self.want(manifest, Transfer::new(content, size_bytes, is_near, self.now));
+                let rank = self.rng.any();
+                self.want(manifest, Transfer::new(content, size_bytes, is_near, rank));
             }
             Input::Forget { manifest } => self.forget(manifest),
             Input::Present { manifest, runs } => self.on_present(manifest, &runs),
@@ -112,6 +124,7 @@ impl Fetcher {
             Input::Lost { manifest, runs } => self.on_lost(manifest, &runs),
             Input::Room { bytes } => self.set_free_space(bytes),
             Input::SourceUp { source, peer } => self.source_up(source, peer),
+            Input::IsStore { source } => self.mark_as_store(source),
             Input::SourceDown { source } => self.drop_source(source),
             Input::Have { source, manifest, held } => self.on_have(source, manifest, &held),
             Input::Gone { source, manifest } => self.on_gone(source, manifest),
@@ -120,6 +133,7 @@ impl Fetcher {
             Input::Bytes { source, request, count } => self.on_bytes(source, request, count),
             Input::Chunk { source, request, chunk, is_right } => self.on_chunk(source, request, chunk, is_right),
             Input::Refused { source, request, why } => self.on_refused(source, request, why),
+            Input::AlreadySent { source, request, chunks } => self.on_already_sent(source, request, &chunks),
         }
         self.run_timers();
     }
@@ -134,7 +148,11 @@ impl Fetcher {
         let sources = self.sources.values().flat_map(|source| [source.deadline(), source.backoff_until(self.now)]);
         let active = self.active.iter().filter_map(|name| self.transfers.get(name));
         let seeks = active.flat_map(|transfer| {
-            [transfer.seek.map(|(at, _)| at), transfer.wait_deadline().filter(|_| transfer.open == 0)]
+            [
+                transfer.seek.map(|(at, _)| at),
+                transfer.repeats_held_until(),
+                transfer.wait_deadline().filter(|_| transfer.open == 0),
+            ]
         });
         let next_retry = self.waiting.next_retry();
         sources
@@ -158,6 +176,15 @@ impl Fetcher {
     /// Returns the number of bytes a transfer is still missing.
     pub fn rest_bytes(&self, name: ManifestHash) -> Option<u64> {
         self.transfers.get(&name).map(|transfer| transfer.missing_bytes)
+    }
+
+    /// Returns how many more sources the active downloads should have. Stores do not count, because they are the
+    /// bottleneck that relays avoid.
+    pub fn missing_relays(&self) -> usize {
+        let active = self.active.iter().filter_map(|name| self.transfers.get(name));
+        let missing_bytes = active.map(|transfer| transfer.missing_bytes).fold(0, u64::saturating_add);
+        let relays = self.sources.values().filter(|source| !source.is_store).count();
+        if missing_bytes < MIN_SWARM_BYTES { 0 } else { MIN_RELAYS.saturating_sub(relays) }
     }
 
     /// Returns the runs of chunks that a transfer has stored locally.

@@ -44,6 +44,8 @@ pub enum Input {
     Room { bytes: u64 },
     /// A connection to a potential source opened.
     SourceUp { source: SourceId, peer: PeerId },
+    /// A source announced that it shares an uplink with a server's store, and accepts [`Output::AskUnsent`].
+    IsStore { source: SourceId },
     /// A connection to a source closed.
     SourceDown { source: SourceId },
     /// A source advertised chunks, in addition to those it advertised before.
@@ -66,6 +68,8 @@ pub enum Input {
     },
     /// A source rejected all or the remainder of a request.
     Refused { source: SourceId, request: RequestId, why: Refusal },
+    /// A store declined an [`Output::AskUnsent`], because it has sent `chunks` to other peers.
+    AlreadySent { source: SourceId, request: RequestId, chunks: Vec<Run> },
 }
 
 /// An action or notification for the fetcher's driver.
@@ -96,6 +100,13 @@ pub enum Output {
     },
     /// Request a run of chunks.
     AskChunks {
+        source: SourceId,
+        request: RequestId,
+        manifest: ManifestHash,
+        chunks: Run,
+    },
+    /// Request a run of chunks from a store, unless it has sent any of them to another peer.
+    AskUnsent {
         source: SourceId,
         request: RequestId,
         manifest: ManifestHash,

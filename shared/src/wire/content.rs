@@ -41,6 +41,12 @@ pub const MAX_SUMS_BYTES: usize = (MAX_CHUNK_BYTES as usize).div_ceil(LEAF_BYTES
 /// Maximum length of the reason in a [`ContentMessage::Goodbye`].
 pub const MAX_REASON_BYTES: usize = 256;
 
+/// A bit of [`ContentMessage::Features`]: the sender understands [`ContentMessage::Compressed`].
+pub const ACCEPTS_ZSTD: u32 = 1;
+/// A bit of [`ContentMessage::Features`]: the sender shares an uplink with a server's store, and understands
+/// [`ContentMessage::AskUnsent`].
+pub const IS_STORE: u32 = 2;
+
 /// A message on a blob transfer connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ContentMessage {
@@ -87,6 +93,12 @@ pub enum ContentMessage {
     AskReceipt { request: u32, manifest: ManifestHash },
     /// The response to [`ContentMessage::AskReceipt`].
     Receipt { request: u32, receipt: Receipt },
+    /// The sender's optional capabilities. The initiator sends them after its hello, and the other side answers.
+    Features { bits: u32 },
+    /// Like [`ContentMessage::AskChunks`], unless the receiver has already sent any of the chunks to a peer.
+    AskUnsent { request: u32, manifest: ManifestHash, chunks: Run, near: Vec<Near> },
+    /// Declines a [`ContentMessage::AskUnsent`], and lists chunks of the blob that other peers have been sent.
+    AlreadySent { request: u32, chunks: Vec<Run> },
     /// All or the next part of the response to [`ContentMessage::AskChunks`]. The chunk data follows the frame.
     Chunks {
         /// Length of the data after the frame: the total size of the chunks.
@@ -103,6 +115,13 @@ pub enum ContentMessage {
         chunk: u32,
         /// Ranges of the included blocks, in ascending order.
         leaves: Vec<Run>,
+    },
+    /// The next chunk of a response, as one Zstandard frame that follows this frame.
+    Compressed {
+        /// Length of the data after the frame, which is less than the chunk's size.
+        len_bytes: u32,
+        request: u32,
+        chunk: u32,
     },
     /// A message kind from a newer protocol version.
     Unknown {
@@ -172,9 +191,10 @@ impl ContentMessage {
     /// Returns the length of the raw data that follows this message's frame.
     pub fn follow_bytes(&self) -> u32 {
         match self {
-            Self::Chunks { len_bytes, .. } | Self::Leaves { len_bytes, .. } | Self::Unknown { len_bytes, .. } => {
-                *len_bytes
-            }
+            Self::Chunks { len_bytes, .. }
+            | Self::Leaves { len_bytes, .. }
+            | Self::Compressed { len_bytes, .. }
+            | Self::Unknown { len_bytes, .. } => *len_bytes,
             Self::Hello(_)
             | Self::Goodbye { .. }
             | Self::Interest { .. }
@@ -189,6 +209,9 @@ impl ContentMessage {
             | Self::Cancel { .. }
             | Self::Refused { .. }
             | Self::Damaged { .. }
+            | Self::Features { .. }
+            | Self::AskUnsent { .. }
+            | Self::AlreadySent { .. }
             | Self::AskReceipt { .. }
             | Self::Receipt { .. } => 0,
         }

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use shared::ids::{ContentHash, ManifestHash, PeerId};
 use shared::wire::content::frame::encode;
-use shared::wire::content::{Blob, ContentHello, ContentMessage, Held, Near, Refusal, Run};
+use shared::wire::content::{ACCEPTS_ZSTD, Blob, ContentHello, ContentMessage, Held, IS_STORE, Near, Refusal, Run};
 use shared::wire::peer::{MAJOR, MINOR};
 use shared::wire::receipts::Receipt;
 
@@ -49,6 +49,10 @@ pub(crate) fn messages() -> Vec<ContentMessage> {
         ContentMessage::Leaves { len_bytes: 5, request, chunk: 301, leaves: vec![Run { first: 1, count: 1 }] },
         ContentMessage::Unknown { kind: 100, len_bytes: 0 },
         ContentMessage::Unknown { kind: 200, len_bytes: 3 },
+        ContentMessage::Features { bits: ACCEPTS_ZSTD | IS_STORE },
+        ContentMessage::AskUnsent { request, manifest, chunks, near: Vec::new() },
+        ContentMessage::AlreadySent { request, chunks: vec![chunks] },
+        ContentMessage::Compressed { len_bytes: 5, request, chunk: 301 },
     ]
 }
 

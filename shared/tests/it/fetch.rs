@@ -15,6 +15,7 @@ use crate::seeds::seeds;
 mod content;
 mod net;
 mod random_inputs;
+mod swarm;
 
 use content::{Content, random_chunks};
 use net::{Misbehaviour, Net};
@@ -69,6 +70,9 @@ fn chaos(seed: u64) {
     let content = Content::random(seed, 1 + u32::try_from(rng.below(200)).unwrap());
     let spare = Content::new(content.chunks.clone());
     let name = net.publish(origin, content);
+    if rng.chance(3, 4) {
+        net.make_store(origin);
+    }
     for node in 0..origin {
         let misbehaviour = random_misbehaviour(&mut rng);
         net.set_misbehaviour(node, misbehaviour);
@@ -106,6 +110,7 @@ fn origin_loss(seed: u64) {
     let count = usize::try_from(2 + rng.below(5)).unwrap();
     let mut net = Net::new(seed, count, 1 << 20, LATENCY);
     let name = net.publish(0, Content::random(seed, 100));
+    net.make_store(0);
     let end = at(rng.below(20_000));
     net.set_misbehaviour(
         0,
@@ -132,6 +137,7 @@ fn fetch_reports_no_source_after_origin_loss() {
 fn versions(seed: u64) {
     let mut rng = Rng::from_seed(seed);
     let mut net = Net::new(seed, 4, 20 << 20, LATENCY);
+    net.make_store(3);
     net.connect_all();
     let mut chunks = random_chunks(seed, 300);
     let mut last = None;
@@ -170,6 +176,7 @@ fn origin_uploads_about_one_copy() {
     for (seed, chunks, limit) in [(1, 1000, 150), (2, 8000, 125), (3, 200, 150)] {
         let mut net = Net::new(seed, 9, UPLOAD_RATE, LATENCY);
         let name = net.publish(0, Content::random(seed, chunks));
+        net.make_store(0);
         net.connect_all();
         (1..9).for_each(|node| net.want(node, name));
         assert!(net.run_until(Duration::from_mins(5), |net| all_done(net, 1..9, name)));
@@ -188,6 +195,7 @@ fn origin_uploads_about_one_copy() {
 fn origin_uploads_at_most_two_copies_in_sparse_overlay() {
     let mut net = Net::new(5, 16, UPLOAD_RATE, LATENCY);
     let name = net.publish(0, Content::random(5, 2000));
+    net.make_store(0);
     for node in 0..16 {
         for step in [1, 3, 7] {
             net.connect(node, (node + step) % 16);
@@ -205,6 +213,7 @@ fn origin_uploads_at_most_two_copies_in_sparse_overlay() {
 fn blob_streams_through_a_chain() {
     let mut net = Net::new(6, 5, UPLOAD_RATE, LATENCY);
     let name = net.publish(0, Content::random(6, 2000));
+    net.make_store(0);
     (0..4).for_each(|node| net.connect(node, node + 1));
     (1..5).for_each(|node| net.want(node, name));
     assert!(net.run_until(Duration::from_mins(5), |net| all_done(net, 1..5, name)));

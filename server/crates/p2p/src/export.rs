@@ -23,6 +23,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use crate::export::desired::Desired;
+use crate::export::directory::WriteOptions;
 use crate::export::hook::Hook;
 use crate::export::reconciler::Reconciler;
 use crate::export::worker::Worker;
@@ -74,7 +75,7 @@ pub struct ExportConfig {
 pub struct Exporter {
     desired: Mutex<Desired>,
     changed: Notify,
-    keep_free_bytes: Option<u64>,
+    options: WriteOptions,
     results: ExportResults,
 }
 
@@ -82,7 +83,15 @@ impl Exporter {
     /// Creates an exporter that applies the policy's filter and free space limit.
     pub fn new(policy: &TransferPolicy) -> Self {
         let desired = Mutex::new(Desired::new(policy.follow.clone()));
-        Self { desired, keep_free_bytes: policy.keep_free_bytes, ..Self::default() }
+        let options = WriteOptions { keep_free_bytes: policy.keep_free_bytes, uses_links: false };
+        Self { desired, options, ..Self::default() }
+    }
+
+    /// Sets whether exports are read-only hard links to the blobs, where the file system allows it.
+    #[must_use]
+    pub fn with_hard_links(mut self, uses_links: bool) -> Self {
+        self.options.uses_links = uses_links;
+        self
     }
 
     /// Returns the handle through which peers learn whether each export and hook succeeded.

@@ -36,6 +36,7 @@ pub mod blob_client;
 mod blob_dir;
 mod blob_file;
 mod blob_refs;
+mod compression;
 mod connecting;
 mod contacts;
 mod damage_reports;
@@ -54,6 +55,7 @@ mod session;
 pub mod shared_blobs;
 pub(crate) mod space_budget;
 pub mod throttle;
+mod uplink;
 mod verifier;
 mod writer;
 

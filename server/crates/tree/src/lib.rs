@@ -5,6 +5,7 @@ mod error;
 pub mod exclude;
 pub mod pack;
 pub mod remove;
+pub mod sparse;
 pub mod unpack;
 
 pub use self::error::TreeError;

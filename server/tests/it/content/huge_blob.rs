@@ -26,8 +26,9 @@ struct MockSource {
     pages: Vec<Vec<u8>>,
 }
 
+/// Never all zeros, which a peer would not request.
 fn chunk(number: u32) -> Vec<u8> {
-    number.to_be_bytes().repeat(CHUNK as usize / 4)
+    (number + 1).to_be_bytes().repeat(CHUNK as usize / 4)
 }
 
 impl MockSource {

@@ -71,6 +71,9 @@ impl Fetcher {
         for run in runs {
             self.mark_stored(name, *run);
         }
+        if let Some(transfer) = self.transfers.get_mut(&name) {
+            transfer.download_bytes = transfer.missing_bytes;
+        }
         self.verify_if_complete(name);
         self.fill_all();
     }
@@ -79,7 +82,7 @@ impl Fetcher {
     pub(super) fn mark_stored(&mut self, name: ManifestHash, run: Run) {
         let Some(transfer) = self.transfers.get_mut(&name) else { return };
         let before = transfer.space_needed();
-        transfer.mark_stored(run, self.now);
+        transfer.mark_stored(run);
         self.free_bytes = self.free_bytes.saturating_sub(before - transfer.space_needed());
     }
 
@@ -195,9 +198,9 @@ impl Fetcher {
         }
         let is_manifest_complete = transfer.manifest.as_ref().map(Manifest::is_whole);
         transfer.phase = if is_manifest_complete.is_none() { Phase::Root } else { Phase::Pages };
-        for (source, connection) in &self.sources {
+        for source in self.sources.keys() {
             if !transfer.availability.contains_key(source) {
-                transfer.interested(*source, connection.peer, self.now);
+                transfer.interested(*source, self.now);
                 self.outputs.push_back(Output::Interest { source: *source, manifest: name });
             }
         }

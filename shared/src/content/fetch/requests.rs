@@ -1,23 +1,18 @@
 //! Issues, reassigns and cancels requests.
 
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::content::fetch::Fetcher;
-use crate::content::fetch::picker::{NextRequest, PickContext};
+use crate::content::fetch::picker::NextRequest;
 use crate::content::fetch::source::Source;
 use crate::content::fetch::sources::SLOW_FACTOR;
-use crate::content::fetch::transfer::{Phase, Transfer};
+use crate::content::fetch::transfer::Phase;
 use crate::content::io::{Output, RequestId, SourceId};
 use crate::ids::ManifestHash;
 use crate::time::Instant;
 use crate::wire::content::Run;
 
-/// Each transfer is guaranteed 1/16 of the requested bytes, or half its equal share if that is less.
-const MIN_SHARE_DIVISOR: u64 = 16;
-/// How far a transfer must fall behind its guaranteed share to get priority: one full request.
-const MIN_DEFICIT_BYTES: u64 = 512 << 10;
 /// Age at which a request may be duplicated in the endgame or moved to a faster source. Not tuned.
 const OVERDUE_AFTER: Duration = Duration::from_millis(500);
 /// Delay before retrying scheduling for a source with spare capacity.
@@ -47,6 +42,8 @@ pub(super) enum RequestKind {
         left: u64,
         /// Bytes not yet received.
         left_bytes: u64,
+        /// Whether the source may decline chunks that it has sent to another peer.
+        is_unsent_only: bool,
     },
 }
 
@@ -82,19 +79,16 @@ impl Fetcher {
             while let Some((name, next)) = self.next_request(source) {
                 self.send_request(source, name, next);
             }
-            let Some((request, manifest)) = self.request_to_steal(source) else { return };
+            let Some(request) = self.request_to_steal(source) else { return };
             self.cancel(request);
-            if let Some(transfer) = self.transfers.get_mut(&manifest) {
-                transfer.bypass_relays = true;
-            }
         }
     }
 
     /// Finds the newest overdue request that the idle `source` can take over from a much slower one. A source of
     /// unknown throughput qualifies, so that it gets measured.
-    fn request_to_steal(&self, source: SourceId) -> Option<(RequestId, ManifestHash)> {
+    fn request_to_steal(&self, source: SourceId) -> Option<RequestId> {
         let idle = self.sources.get(&source).filter(|idle| idle.open.is_empty())?;
-        if idle.backoff_until(self.now).is_some() {
+        if idle.backoff_until(self.now).is_some() || self.is_saturated_without(source) {
             return None;
         }
         let is_slower = |other: &Source| {
@@ -111,71 +105,36 @@ impl Fetcher {
                 && self.sources.get(&request.source).is_some_and(is_slower)
                 && has_all(request)
         };
-        self.requests.iter().rev().find(is_late).map(|(name, request)| (*name, request.manifest))
+        self.requests.iter().rev().find(is_late).map(|(name, _)| *name)
     }
 
     /// Chooses the next request for `source` across all transfers.
     fn next_request(&mut self, source: SourceId) -> Option<(ManifestHash, NextRequest)> {
-        let in_order = self.by_priority(source);
-        if in_order.is_empty() {
-            return None;
+        let now = self.now;
+        let window = self.sources.get(&source).filter(|asked| asked.accepts_requests(now))?.available_window();
+        let is_saturated = self.is_saturated_without(source);
+        let next = self.most_urgent(source, window, is_saturated);
+        if next.is_some() || window == 0 || self.requests.is_empty() {
+            return next;
         }
-        let (sources, now) = (&self.sources, self.now);
-        let asked = sources.get(&source)?;
-        let context = PickContext {
-            me: self.me,
-            now,
-            rate: &|source| sources.get(&source).map_or(0, |one| one.throughput.rate()),
-        };
-        let mut is_stalled = false;
-        for name in &in_order {
-            let Some(transfer) = self.transfers.get_mut(name) else { continue };
-            let capacity = asked.available_window(transfer.is_swarm(now), now);
-            let next = if capacity > 0 { transfer.next_request(source, capacity, &context) } else { None };
-            if let Some(next) = next {
-                return Some((*name, next));
-            }
-            is_stalled |= capacity > 0 && transfer.waits_for_others(source, now);
-        }
-        if !is_stalled {
-            return None;
-        }
-        let duplicate =
-            in_order.iter().find_map(|name| Some((*name, NextRequest::Chunks(self.endgame_chunk(source, *name)?))));
+        let duplicate = self.endgame_chunk(source).filter(|_| !is_saturated);
         if duplicate.is_none() {
+            // Requests to other sources may become overdue, or end and free the download limit.
             self.reschedule_at.get_or_insert(now + RESCHEDULE_DELAY);
         }
-        duplicate
-    }
-
-    /// Orders the transfers for `source`: those furthest behind their guaranteed share first, then by fewest missing
-    /// bytes.
-    fn by_priority(&self, source: SourceId) -> Vec<ManifestHash> {
-        let active = self.active.iter().filter_map(|name| Some((name, self.transfers.get(name)?)));
-        let asked = active.filter(|(_, transfer)| transfer.availability.contains_key(&source));
-        let mut all: Vec<_> = asked.map(|(name, transfer)| (self.priority(transfer), *name)).collect();
-        all.sort_unstable();
-        all.into_iter().map(|(_, name)| name).collect()
-    }
-
-    fn priority(&self, transfer: &Transfer) -> (Reverse<u64>, u64) {
-        let parts = MIN_SHARE_DIVISOR.max(2 * u64::try_from(self.active.len()).unwrap_or(u64::MAX));
-        let share = (self.requested_bytes - transfer.requested_at_start) / parts;
-        let owed = share.saturating_sub(transfer.requested_bytes);
-        (Reverse(if owed < MIN_DEFICIT_BYTES { 0 } else { owed }), transfer.missing_bytes)
+        duplicate.map(|(name, chunk)| (name, NextRequest::Chunks(chunk)))
     }
 
     /// Near the end of a download, picks a chunk that is overdue from another source to request from `source` as well.
-    fn endgame_chunk(&self, source: SourceId, name: ManifestHash) -> Option<Run> {
-        let transfer = self.transfers.get(&name)?;
-        if transfer.phase != Phase::Chunks || !transfer.is_endgame() {
-            return None;
-        }
-        let late = self.requests.values().filter(|request| {
-            request.manifest == name && request.source != source && self.now - request.at >= OVERDUE_AFTER
-        });
-        let is_free = |chunk: &u32| transfer.has(source, *chunk) && !transfer.requested_twice.contains(*chunk);
-        late.flat_map(|request| request.kind.chunks()).find(is_free).map(|first| Run { first, count: 1 })
+    fn endgame_chunk(&self, source: SourceId) -> Option<(ManifestHash, Run)> {
+        let is_late = |request: &&Request| request.source != source && self.now - request.at >= OVERDUE_AFTER;
+        self.requests.values().filter(is_late).find_map(|request| {
+            let transfer = self.transfers.get(&request.manifest)?;
+            let is_free = |chunk: &u32| transfer.has(source, *chunk) && !transfer.requested_twice.contains(*chunk);
+            let is_endgame = transfer.phase == Phase::Chunks && transfer.is_endgame();
+            let first = request.kind.chunks().find(is_free).filter(|_| is_endgame)?;
+            Some((request.manifest, Run { first, count: 1 }))
+        })
     }
 
     fn send_request(&mut self, source: SourceId, manifest: ManifestHash, next: NextRequest) {
@@ -189,18 +148,22 @@ impl Fetcher {
                 let kind = RequestKind::Pages((pages.first..pages.end()).collect());
                 (kind, 0, Output::AskPages { source, request, manifest, pages })
             }
-            NextRequest::Chunks(chunks) => {
-                transfer.mark_requested(source, chunks, self.now);
+            NextRequest::Chunks(chunks) | NextRequest::Unsent(chunks) => {
+                transfer.mark_requested(source, chunks);
                 let left_bytes = (chunks.first..chunks.end()).map(|chunk| transfer.len_bytes(chunk)).sum();
                 let left = u64::MAX >> (u64::BITS - chunks.count.clamp(1, u64::BITS));
-                let kind = RequestKind::Chunks { first: chunks.first, count: chunks.count, left, left_bytes };
-                (kind, left_bytes, Output::AskChunks { source, request, manifest, chunks })
+                let (Run { first, count }, is_unsent_only) = (chunks, matches!(next, NextRequest::Unsent(_)));
+                let output = if is_unsent_only {
+                    Output::AskUnsent { source, request, manifest, chunks }
+                } else {
+                    Output::AskChunks { source, request, manifest, chunks }
+                };
+                (RequestKind::Chunks { first, count, left, left_bytes, is_unsent_only }, left_bytes, output)
             }
         };
         transfer.open += 1;
-        transfer.requested_bytes += bytes;
-        self.requested_bytes += bytes;
         connection.on_request(request, bytes, self.now);
+        self.count_requested(manifest, bytes);
         self.requests.insert(request, Request { source, manifest, at: self.now, kind });
         self.outputs.push_back(output);
     }
@@ -233,6 +196,7 @@ impl Fetcher {
         if let Some(source) = self.sources.get_mut(&source) {
             source.end_request(name, left_bytes, self.now);
         }
+        self.consider_repeats(manifest);
         Some(source)
     }
 }

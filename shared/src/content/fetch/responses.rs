@@ -147,6 +147,18 @@ impl Fetcher {
         self.fill_all();
     }
 
+    /// Handles a store declining a request for chunks that it has sent to another peer.
+    pub(super) fn on_already_sent(&mut self, source: SourceId, name: RequestId, runs: &[Run]) {
+        let is_expected = |kind: &RequestKind| matches!(kind, RequestKind::Chunks { is_unsent_only: true, .. });
+        let Some(manifest) = self.match_response(source, name, is_expected) else { return };
+        let asked: Vec<u32> = self.requests.get(&name).into_iter().flat_map(|request| request.kind.chunks()).collect();
+        self.end_request(name);
+        if let Some(transfer) = self.transfers.get_mut(&manifest) {
+            transfer.on_already_sent(source, &asked, runs);
+        }
+        self.fill_all();
+    }
+
     /// Matches a response to its request and returns the manifest hash. Ignores responses to finished requests, and
     /// disconnects a source that sends unrequested data.
     fn match_response(

@@ -11,12 +11,16 @@ use crate::rng::Rng;
 use crate::time::Instant;
 use crate::wire::content::{MAX_OPEN_BYTES, MAX_OPEN_REQUESTS};
 
-/// Minimum request window in bytes. Also the maximum in a swarm, because a chunk requested from one source cannot be
-/// requested from another.
-const MIN_WINDOW: u64 = 1 << 20;
-/// The request window holds this much time's worth of data, which keeps a source busy up to this round-trip time. Not
-/// tuned.
-const WINDOW_MS: u64 = 200;
+/// The request window before a source has sent anything: an average chunk. It then doubles with each round trip until
+/// the throughput is known.
+const INITIAL_WINDOW: u64 = 64 << 10;
+/// Minimum request window: the smallest chunk.
+const MIN_WINDOW: u64 = 16 << 10;
+/// The window holds the data of two round trips plus this time. More would delay other requests, and bind chunks to one
+/// source for longer.
+const QUEUE_TIME: Duration = Duration::from_millis(200);
+/// A longer response time is more likely a queue than the length of the path.
+const MAX_ROUND_TRIP: Duration = Duration::from_millis(500);
 /// A source with outstanding requests is disconnected after sending nothing for this long.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Backoff for a slow source. Not tuned.
@@ -28,6 +32,10 @@ const BUSY_BACKOFF: Backoff = Backoff { first: Duration::from_millis(250), longe
 #[derive(Debug)]
 pub(super) struct Source {
     pub(super) peer: PeerId,
+    /// Whether the source shares an uplink with a server's store, and tracks the chunks it has sent.
+    pub(super) is_store: bool,
+    /// The shortest response time so far.
+    round_trip: Duration,
     /// Outstanding requests.
     pub(super) open: BTreeSet<RequestId>,
     /// Bytes requested but not yet received.
@@ -53,15 +61,39 @@ pub(super) enum BackoffReason {
 impl Source {
     pub(super) fn new(peer: PeerId, now: Instant) -> Self {
         let (open, throughput) = (BTreeSet::new(), Throughput::default());
-        Self { peer, open, open_bytes: 0, throughput, last_activity: now, backoff: None, slow: 0, busy: 0 }
+        Self {
+            peer,
+            is_store: false,
+            round_trip: MAX_ROUND_TRIP,
+            open,
+            open_bytes: 0,
+            throughput,
+            last_activity: now,
+            backoff: None,
+            slow: 0,
+            busy: 0,
+        }
     }
 
-    /// Returns how many more bytes may be requested; 0 during backoff or while the window is over half full.
-    pub(super) fn available_window(&self, in_swarm: bool, now: Instant) -> u64 {
-        if self.backoff.is_some_and(|(_, until)| until > now) || self.open.len() >= MAX_OPEN_REQUESTS {
-            return 0;
-        }
-        let window = if in_swarm { MIN_WINDOW } else { self.throughput.rate().saturating_mul(WINDOW_MS) / 1000 };
+    pub(super) fn record_round_trip(&mut self, time: Duration) {
+        self.round_trip = self.round_trip.min(time);
+    }
+
+    pub(super) fn accepts_requests(&self, now: Instant) -> bool {
+        self.backoff_until(now).is_none() && self.open.len() < MAX_OPEN_REQUESTS && self.open_bytes < MAX_OPEN_BYTES
+    }
+
+    pub(super) fn is_sending(&self) -> bool {
+        self.open_bytes > 0
+    }
+
+    /// Returns how many more bytes may be requested; 0 while the window is over half full.
+    pub(super) fn available_window(&self) -> u64 {
+        let millis = u64::try_from((2 * self.round_trip + QUEUE_TIME).as_millis()).unwrap_or(u64::MAX);
+        let window = match self.throughput.rate() {
+            0 => INITIAL_WINDOW + self.throughput.unsampled_bytes(),
+            rate => rate.saturating_mul(millis) / 1000,
+        };
         let window = window.clamp(MIN_WINDOW, MAX_OPEN_BYTES);
         // A chunk can be as large as the window, so refill before the window drains.
         if self.open_bytes > window / 2 { 0 } else { window - self.open_bytes }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::backoff::Backoff;
 use crate::content::fetch::Fetcher;
 use crate::content::fetch::source::{BackoffReason, Source};
-use crate::content::fetch::transfer::Phase;
+use crate::content::fetch::transfer::{Phase, Repeats, Transfer};
 use crate::content::io::{NoSourceReason, Output, SourceFault, SourceId, State};
 use crate::ids::{ManifestHash, PeerId};
 use crate::time::Instant;
@@ -13,6 +13,8 @@ use crate::wire::content::Held;
 
 /// A source is slow if its throughput is below the median divided by this factor.
 pub(super) const SLOW_FACTOR: u64 = 4;
+/// The share of the download limit from which no further source is used. Leaves room for measurement errors.
+const SATURATION_PERCENT: u64 = 80;
 /// Ban duration for sending corrupt data. Starts short, because an honest peer with a damaged blob rechecks it when
 /// notified and can still serve other blobs. Not tuned.
 const BAN_BACKOFF: Backoff = Backoff { first: Duration::from_secs(4), longest: Duration::from_mins(10) };
@@ -43,16 +45,34 @@ impl Fetcher {
         self.sources.insert(source, Source::new(peer, self.now));
         for name in &self.active {
             if let Some(transfer) = self.transfers.get_mut(name) {
-                transfer.interested(source, peer, self.now);
+                transfer.interested(source, self.now);
                 self.outputs.push_back(Output::Interest { source, manifest: *name });
             }
         }
     }
 
+    pub(super) fn mark_as_store(&mut self, source: SourceId) {
+        if let Some(connection) = self.sources.get_mut(&source) {
+            connection.is_store = true;
+        }
+    }
+
+    /// Returns whether the sources other than `source` already use up the download limit. One whose throughput is still
+    /// unknown is assumed to do so alone.
+    pub(super) fn is_saturated_without(&self, source: SourceId) -> bool {
+        self.rate_limit.is_some_and(|limit| {
+            let busy = self.sources.iter().filter(|(id, other)| **id != source && other.is_sending());
+            let rates = busy.map(|(_, other)| Some(other.throughput.rate()).filter(|rate| *rate > 0).unwrap_or(limit));
+            rates.fold(0, u64::saturating_add) >= (limit / 100 * SATURATION_PERCENT).max(1)
+        })
+    }
+
     /// Records the chunks a source advertises and fills its request window.
     pub(super) fn on_have(&mut self, source: SourceId, manifest: ManifestHash, held: &Held) {
-        if let Some(transfer) = self.transfers.get_mut(&manifest) {
-            transfer.on_have(source, held, self.now);
+        if let Some((transfer, connection)) = self.transfers.get_mut(&manifest).zip(self.sources.get_mut(&source))
+            && let Some(response_time) = transfer.on_have(source, connection.is_store, held, self.now)
+        {
+            connection.record_round_trip(response_time);
         }
         self.fill(source);
     }
@@ -165,6 +185,12 @@ impl Fetcher {
         for source in self.sources.values_mut() {
             reschedule |= source.expire_backoff(now);
         }
+        for name in &self.active {
+            let is_due = |transfer: &&mut Transfer| transfer.repeats_held_until().is_some_and(|until| until <= now);
+            if let Some(transfer) = self.transfers.get_mut(name).filter(is_due) {
+                (transfer.repeats, reschedule) = (Repeats::Allowed, true);
+            }
+        }
         if reschedule {
             self.fill_all();
         }
@@ -229,12 +255,12 @@ impl Fetcher {
         if at <= self.now {
             transfer.seek = Some((self.now + DISCOVERY_BACKOFF.delay(times, &mut self.rng), times + 1));
             // Ask again: these sources may have acquired the missing chunks since.
-            for (source, connection) in &self.sources {
+            for source in self.sources.keys() {
                 if transfer.can_fetch_from(*source) {
                     continue;
                 }
                 if !transfer.availability.contains_key(source) {
-                    transfer.interested(*source, connection.peer, self.now);
+                    transfer.interested(*source, self.now);
                 }
                 self.outputs.push_back(Output::Interest { source: *source, manifest: name });
             }

@@ -56,6 +56,11 @@ impl Throughput {
         self.rate
     }
 
+    /// Returns the bytes received in the current sample.
+    pub(super) fn unsampled_bytes(&self) -> u64 {
+        self.bytes
+    }
+
     /// Returns bytes per second once there are enough samples to trust the estimate.
     pub(super) fn stable_rate(&self) -> Option<u64> {
         (self.samples >= MIN_SAMPLES).then_some(self.rate)

@@ -4,22 +4,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::content::bitset::{BitSet, next_set_wrapping, word_masks};
-use crate::content::fetch::assignment::Assignment;
 use crate::content::fetch::queue::Ticket;
 use crate::content::io::{SourceId, State};
 use crate::content::manifest::Manifest;
-use crate::ids::{ContentHash, PeerId};
+use crate::ids::ContentHash;
 use crate::time::Instant;
 use crate::wire::content::{Held, Run};
 use crate::wire::manifest::MAX_CHUNKS;
 
 /// A relaying peer counts as stalled after advertising no useful chunk for this long.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(2);
-/// A new relaying peer must advertise a useful chunk before this peer has received this many more.
-const TRIAL_CHUNKS: u32 = 16;
-/// How often a relaying peer may refuse data it advertised before it counts as unreliable. Some refusals are normal
-/// when versions are replaced. Not tuned.
-const MAX_REFUSALS: u32 = 3;
 /// The endgame, in which chunks may be requested twice, covers the last 1/100 of a blob's chunks.
 const ENDGAME_DIVISOR: u32 = 100;
 /// Minimum chunk size. Bounds the chunk indices a source may advertise before the manifest is known.
@@ -50,16 +44,18 @@ pub(super) struct Transfer {
     pub(super) availability: BTreeMap<SourceId, Availability>,
     /// Chunks available from other downloading peers.
     pub(super) relayed: BitSet,
-    pub(super) assignment: Assignment,
-    /// When a chunk was last requested or received.
-    pub(super) last_activity: Instant,
-    /// Whether to skip waiting for other downloaders to relay chunks, until one advertises a missing chunk.
-    pub(super) bypass_relays: bool,
+    /// Chunks that a store is known to have sent to other peers.
+    pub(super) sent_by_store: BitSet,
+    pub(super) repeats: Repeats,
+    /// Bytes that were missing after the search for local chunks.
+    pub(super) download_bytes: u64,
+    /// A random tie-breaker, so that peers work on different blobs of similar size.
+    pub(super) rank: u64,
     /// Time of the next source discovery, and the number of attempts so far.
     pub(super) seek: Option<(Instant, u32)>,
     /// Whether a source reported that it discarded the blob.
     pub(super) is_discarded: bool,
-    /// The fetcher's total requested bytes when this transfer started, used to compute its fair share.
+    /// The fetcher's total requested bytes when this transfer last had its guaranteed share, and its own since then.
     pub(super) requested_at_start: u64,
     pub(super) requested_bytes: u64,
     pub(super) ticket: Ticket,
@@ -81,11 +77,19 @@ pub(super) enum Phase {
     Checking,
 }
 
+/// Whether a store may be asked for chunks that it has sent to other peers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Repeats {
+    NotNeededYet,
+    /// The relays are about to announce the last chunks that the store sent.
+    HeldUntil(Instant),
+    Allowed,
+}
+
 /// The chunks of a blob that one source has advertised.
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct Availability {
-    pub(super) peer: PeerId,
     pub(super) has: BitSet,
     /// The source has the whole blob.
     pub(super) is_whole: bool,
@@ -97,20 +101,16 @@ pub(super) struct Availability {
     pub(super) since: Option<Instant>,
     /// When the source first responded or last advertised a chunk missing locally.
     last_progress: Instant,
-    /// Whether the source has ever advertised a missing chunk while relaying.
-    has_progressed: bool,
-    /// Number of local chunks when the source first responded.
-    chunks_at_start: u32,
     /// Every chunk the source has is already stored or requested.
     pub(super) is_exhausted: bool,
+    /// The same holds for the chunks that no other peer is known to have received.
+    pub(super) is_unsent_exhausted: bool,
     /// Chunk index at which the last request to this source ended.
-    pub(super) cursor: u32,
-    /// Number of times the source refused data it had advertised.
-    refusals: u32,
+    pub(super) cursor: Option<u32>,
 }
 
 impl Transfer {
-    pub(super) fn new(content: ContentHash, size_bytes: u64, is_on_disk: bool, now: Instant) -> Self {
+    pub(super) fn new(content: ContentHash, size_bytes: u64, is_on_disk: bool, rank: u64) -> Self {
         Self {
             content,
             size_bytes,
@@ -126,9 +126,10 @@ impl Transfer {
             open: 0,
             availability: BTreeMap::new(),
             relayed: BitSet::default(),
-            assignment: Assignment::default(),
-            last_activity: now,
-            bypass_relays: false,
+            sent_by_store: BitSet::default(),
+            repeats: Repeats::NotNeededYet,
+            download_bytes: size_bytes,
+            rank,
             seek: None,
             is_discarded: false,
             requested_at_start: 0,
@@ -160,39 +161,38 @@ impl Transfer {
     }
 
     /// Records that this peer subscribed to the chunk availability of `source`.
-    pub(super) fn interested(&mut self, source: SourceId, peer: PeerId, now: Instant) {
+    pub(super) fn interested(&mut self, source: SourceId, now: Instant) {
         let offer = Availability {
-            peer,
             has: BitSet::default(),
             is_whole: false,
             relays: false,
             lacks_manifest: false,
             since: Some(now),
             last_progress: now,
-            has_progressed: false,
-            chunks_at_start: self.have.count(),
             is_exhausted: false,
-            cursor: 0,
-            refusals: 0,
+            is_unsent_exhausted: false,
+            cursor: None,
         };
         self.availability.insert(source, offer);
     }
 
     /// Clears all availability data and returns the sources it came from.
     pub(super) fn clear_availability(&mut self) -> Vec<SourceId> {
-        self.relayed = BitSet::default();
+        (self.relayed, self.sent_by_store) = Default::default();
         std::mem::take(&mut self.availability).into_keys().collect()
     }
 
-    /// Records the chunks a source advertises. Ignores unsolicited advertisements.
-    pub(super) fn on_have(&mut self, source: SourceId, held: &Held, now: Instant) {
+    /// Records the chunks a source advertises, and returns the response time if this is its first advertisement.
+    /// Ignores unsolicited advertisements.
+    pub(super) fn on_have(&mut self, source: SourceId, is_store: bool, held: &Held, now: Instant) -> Option<Duration> {
         let end = self.end();
-        let Some(offer) = self.availability.get_mut(&source) else { return };
+        let offer = self.availability.get_mut(&source)?;
         self.is_discarded &= matches!(held, Held::Runs(runs) if runs.is_empty());
-        if offer.since.take().is_some() {
-            (offer.last_progress, offer.chunks_at_start) = (now, self.have.count());
+        let response_time = offer.since.take().map(|since| now - since);
+        if response_time.is_some() {
+            offer.last_progress = now;
         }
-        (offer.lacks_manifest, offer.is_exhausted) = (false, false);
+        (offer.lacks_manifest, offer.is_exhausted, offer.is_unsent_exhausted) = (false, false, false);
         let runs = match held {
             Held::All => {
                 offer.is_whole = true;
@@ -207,14 +207,14 @@ impl Transfer {
             let is_new = |(index, bits)| bits & !self.have.word(index) & !offer.has.word(index) != 0;
             let is_useful = word_masks(run).any(is_new);
             if is_useful && offer.relays {
-                (offer.last_progress, offer.has_progressed) = (now, true);
-                self.bypass_relays = false;
+                offer.last_progress = now;
             }
             offer.has.insert_run(run);
-            if offer.relays {
+            if offer.relays && !is_store {
                 self.relayed.insert_run(run);
             }
         }
+        response_time
     }
 
     /// Clamps advertised chunks to the manifest's chunk count.
@@ -232,11 +232,10 @@ impl Transfer {
     /// Discards a source's availability data.
     pub(super) fn remove_source(&mut self, source: SourceId) {
         if self.availability.remove(&source).is_some_and(|offer| offer.relays) {
-            self.relayed = BitSet::default();
-            for offer in self.availability.values().filter(|offer| offer.relays) {
-                offer.has.runs().for_each(|run| {
-                    self.relayed.insert_run(run);
-                });
+            let before = std::mem::take(&mut self.relayed);
+            let runs = self.availability.values().filter(|offer| offer.relays).flat_map(|offer| offer.has.runs());
+            for chunk in runs.flat_map(|run| run.first..run.end()).filter(|chunk| before.contains(*chunk)) {
+                self.relayed.insert(chunk);
             }
         }
     }
@@ -246,14 +245,27 @@ impl Transfer {
         let Some(offer) = self.availability.get_mut(&source) else { return };
         offer.lacks_manifest |= chunks.is_empty();
         offer.is_whole &= chunks.is_empty();
-        offer.refusals += 1;
         for chunk in chunks {
             offer.has.remove(*chunk);
         }
     }
 
-    pub(super) fn mark_stored(&mut self, run: Run, now: Instant) {
-        self.last_activity = now;
+    /// Records that the store `source` declined a request for `asked`, because it has sent `runs` to other peers.
+    pub(super) fn on_already_sent(&mut self, source: SourceId, asked: &[u32], runs: &[Run]) {
+        let end = self.chunks();
+        for run in runs {
+            self.sent_by_store.insert_run(Run { count: run.end().min(end).saturating_sub(run.first), ..*run });
+        }
+        // Otherwise a faulty response would cause the same request again.
+        if !asked.iter().any(|chunk| self.sent_by_store.contains(*chunk)) {
+            self.sent_by_store = BitSet::below(end);
+        }
+        if let Some(offer) = self.availability.get_mut(&source) {
+            offer.cursor = None;
+        }
+    }
+
+    pub(super) fn mark_stored(&mut self, run: Run) {
         for chunk in run.first..run.end().min(self.chunks()) {
             if self.have.insert(chunk) {
                 self.missing_bytes = self.missing_bytes.saturating_sub(self.len_bytes(chunk));
@@ -269,20 +281,19 @@ impl Transfer {
             }
         }
         for offer in self.availability.values_mut() {
-            offer.is_exhausted = false;
+            (offer.is_exhausted, offer.is_unsent_exhausted) = (false, false);
         }
     }
 
     /// Marks chunks as requested, tracking duplicate requests.
-    pub(super) fn mark_requested(&mut self, source: SourceId, run: Run, now: Instant) {
-        self.last_activity = now;
+    pub(super) fn mark_requested(&mut self, source: SourceId, run: Run) {
         for chunk in run.first..run.end() {
             if !self.requested.insert(chunk) {
                 self.requested_twice.insert(chunk);
             }
         }
         if let Some(offer) = self.availability.get_mut(&source) {
-            offer.cursor = run.end();
+            offer.cursor = Some(run.end());
         }
     }
 
@@ -297,8 +308,12 @@ impl Transfer {
     pub(super) fn release(&mut self, chunk: u32) {
         self.clear_request(chunk);
         for offer in self.availability.values_mut() {
-            offer.is_exhausted = false;
+            (offer.is_exhausted, offer.is_unsent_exhausted) = (false, false);
         }
+    }
+
+    pub(super) fn repeats_held_until(&self) -> Option<Instant> {
+        if let Repeats::HeldUntil(until) = self.repeats { Some(until) } else { None }
     }
 
     /// Returns whether so few chunks are missing that duplicate requests are allowed.
@@ -328,16 +343,6 @@ impl Transfer {
     pub(super) fn wait_deadline(&self) -> Option<Instant> {
         let pending = self.availability.values().filter(|offer| offer.since.is_some() || offer.relays);
         pending.map(|offer| offer.since.unwrap_or(offer.last_progress) + RELAY_TIMEOUT).max()
-    }
-
-    /// Returns whether a source that is itself downloading is reliable, and is progressing or has just started.
-    pub(super) fn is_active_relay(&self, offer: &Availability, now: Instant) -> bool {
-        let is_past_trial = self.have.count().saturating_sub(offer.chunks_at_start) > TRIAL_CHUNKS;
-        let is_reliable = offer.refusals <= MAX_REFUSALS;
-        offer.relays
-            && is_reliable
-            && offer.last_progress + RELAY_TIMEOUT > now
-            && (offer.has_progressed || !is_past_trial)
     }
 
     /// Finds the first set bit from `start` on, wrapping around. `word(i)` returns the bitset's word at index `i`.

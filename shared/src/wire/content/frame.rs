@@ -137,10 +137,16 @@ kinds! {
      13 "damaged"     Damaged { manifest, chunk } = (manifest, chunk), Ok(());
      14 "ask_receipt" AskReceipt { request, manifest } = (request, manifest), Ok(());
      15 "receipt"     Receipt { request, receipt } = (request, receipt), Ok(());
+     16 "features"    Features { bits } = bits, Ok(());
+     17 "ask_unsent"  AskUnsent { request, manifest, chunks, near } = (request, manifest, chunks, near),
+                      check_chunks(*chunks).and(check_near(*chunks, near));
+     18 "already_sent" AlreadySent { request, chunks } = (request, chunks), check_runs(chunks);
     128 "chunks"      Chunks { len_bytes, request, chunks } = (len_bytes, request, chunks),
                       check_chunks(*chunks).and(limit("payload", *len_bytes, MAX_BULK_BYTES));
     129 "leaves"      Leaves { len_bytes, request, chunk, leaves } = (len_bytes, request, chunk, leaves),
                       check_runs(leaves).and(limit("payload", *len_bytes, MAX_BULK_BYTES));
+    130 "compressed"  Compressed { len_bytes, request, chunk } = (len_bytes, request, chunk),
+                      limit("payload", *len_bytes, MAX_BULK_BYTES);
 }
 
 impl Held {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use shared::content::bitset::BitSet;
 use shared::content::fetch::Fetcher;
 use shared::content::io::{Input, RequestId, SourceFault, SourceId, State};
+use shared::content::sent_chunks::SentChunks;
 use shared::ids::{ManifestHash, PeerId};
 use shared::rng::Rng;
 use shared::time::Instant;
@@ -68,6 +69,8 @@ pub(super) struct Node {
     /// Outstanding chunk requests.
     open: BTreeMap<RequestId, (SourceId, ManifestHash, BTreeSet<u32>)>,
     is_gone: bool,
+    /// Set for a store.
+    sent_chunks: Option<SentChunks>,
 }
 
 /// One end of a connection.
@@ -140,6 +143,7 @@ impl Net {
                 seeks: 0,
                 open: BTreeMap::new(),
                 is_gone: false,
+                sent_chunks: None,
             }
         };
         Self {
@@ -162,6 +166,17 @@ impl Net {
         self.contents.insert(name, content);
         self.nodes[node].holds.insert(name, BitSet::below(count));
         name
+    }
+
+    /// Makes `node` announce itself as a store on the connections that open from now on.
+    pub(super) fn make_store(&mut self, node: usize) {
+        self.nodes[node].sent_chunks = Some(SentChunks::default());
+    }
+
+    /// Declares a download limit to the idle fetcher of `node`. The network does not enforce it.
+    pub(super) fn declare_rate_limit(&mut self, node: usize, bytes_per_second: u64) {
+        let node = &mut self.nodes[node];
+        node.fetcher = Fetcher::new(node.peer, 0, self.now).with_rate_limit(Some(bytes_per_second));
     }
 
     pub(super) fn want(&mut self, node: usize, manifest: ManifestHash) {
@@ -199,6 +214,9 @@ impl Net {
         for (node, other, source) in [(a, b, here), (b, a, remote_id)] {
             let peer = self.nodes[other].peer;
             self.feed(node, Input::SourceUp { source, peer });
+            if self.nodes[other].sent_chunks.is_some() {
+                self.feed(node, Input::IsStore { source });
+            }
         }
     }
 
@@ -368,19 +386,22 @@ impl Net {
             ContentMessage::AskChunks { request, manifest, chunks, near: _ } => {
                 self.answer_chunks(node, source, RequestId(request), manifest, chunks);
             }
+            ContentMessage::AskUnsent { request, manifest, chunks, near: _ } => {
+                match self.nodes[node].sent_chunks.as_mut().unwrap().claim(manifest, chunks, self.now) {
+                    Ok(()) => self.answer_chunks(node, source, RequestId(request), manifest, chunks),
+                    Err(chunks) => self.send_message(node, source, &ContentMessage::AlreadySent { request, chunks }),
+                }
+            }
+            ContentMessage::AlreadySent { request, chunks } => {
+                self.nodes[node].open.remove(&RequestId(request));
+                self.feed(node, Input::AlreadySent { source, request: RequestId(request), chunks });
+            }
             ContentMessage::Cancel { request } => link.queue.retain(|(name, _, _)| *name != RequestId(request)),
             ContentMessage::Refused { request, why } => {
                 self.nodes[node].open.remove(&RequestId(request));
                 self.feed(node, Input::Refused { source, request: RequestId(request), why });
             }
-            ContentMessage::Hello(_)
-            | ContentMessage::Goodbye { .. }
-            | ContentMessage::Damaged { .. }
-            | ContentMessage::Chunks { .. }
-            | ContentMessage::Leaves { .. }
-            | ContentMessage::AskReceipt { .. }
-            | ContentMessage::Receipt { .. }
-            | ContentMessage::Unknown { .. } => panic!("{message:?}"),
+            other => panic!("{other:?}"),
         }
     }
 }

@@ -59,7 +59,7 @@ impl Script {
         let content = self.contents.iter().find(|content| content.name == asked);
         let (root, pages) =
             content.map_or((vec![1, 1], Vec::new()), |content| (content.root.clone(), content.pages.clone()));
-        match self.rng.below(18) {
+        match self.rng.below(20) {
             0 | 1 => {
                 self.sources += 1;
                 Input::SourceUp {
@@ -97,6 +97,8 @@ impl Script {
                 request,
                 why: Refusal::from(u8::try_from(self.rng.below(6)).unwrap()),
             },
+            17 => Input::IsStore { source },
+            18 => Input::AlreadySent { source: asked_of, request, chunks: vec![self.run(); self.number(2) as usize] },
             _ => Input::Wake,
         }
     }
@@ -112,7 +114,8 @@ impl Script {
                 Output::AskPages { source, request, manifest, pages } => {
                     self.requests.push((source, request, manifest, pages));
                 }
-                Output::AskChunks { source, request, manifest, chunks } => {
+                Output::AskChunks { source, request, manifest, chunks }
+                | Output::AskUnsent { source, request, manifest, chunks } => {
                     assert!(chunks.count > 0);
                     self.requests.push((source, request, manifest, chunks));
                 }

@@ -4,7 +4,6 @@
 //! - `.grapevine-new`: the file being written.
 //! - `.grapevine-former NAME`: the replaced file, until it has been checked for local modifications.
 
-use std::fs::File;
 use std::io;
 
 use cap_std::fs::Dir;
@@ -51,7 +50,7 @@ pub(super) fn rename(source: &Dir, from: &str, dir: &Dir, name: &str, exported_h
 }
 
 /// Renames `from` to `name`, failing if `name` exists.
-fn rename_no_replace(dir: &Dir, from: &str, name: &str) -> io::Result<()> {
+pub(super) fn rename_no_replace(dir: &Dir, from: &str, name: &str) -> io::Result<()> {
     match renameat_with(dir, from, dir, name, RenameFlags::NOREPLACE) {
         Err(error) if is_unsupported(error) => match dir.hard_link(from, dir, name) {
             Ok(()) => dir.remove_file(from),
@@ -104,7 +103,7 @@ pub(super) fn hash_at(dir: &Dir, name: &str) -> io::Result<Option<String>> {
 }
 
 /// Returns the file's BLAKE3 hash in hex.
-pub(super) fn hash_of(file: File) -> io::Result<String> {
+pub(super) fn hash_of(file: impl io::Read) -> io::Result<String> {
     let mut hasher = blake3::Hasher::new();
     hasher.update_reader(file)?;
     Ok(hasher.finalize().to_string())

@@ -46,7 +46,7 @@ struct Entry {
 }
 
 /// The desired state of one file.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Goal {
     pub(super) update: Arc<FileUpdate>,
     pub(super) publisher: Publisher,

@@ -1,12 +1,15 @@
 //! Observes the export directory and applies planned actions to it. All functions block.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Seek as _};
+use std::os::fd::{AsFd, AsRawFd as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cap_std::fs::{Dir, Metadata, MetadataExt as _, OpenOptions, OpenOptionsExt as _};
 use grapevine_storage::blobs::{BlobStore, DAMAGED_DIR};
+use grapevine_tree::sparse;
+use rustix::fs::{AtFlags, CWD, Mode, StatxFlags, fchmod, fstat, linkat, statx};
 use tracing::warn;
 
 use crate::export::atomic_replace::{self, MINE, TEMP_NAME, clean_up_displaced, hash_at, hash_of};
@@ -17,25 +20,35 @@ use crate::export::root::Root;
 use crate::export::state::{FileCopy, Recorded};
 use crate::transfer::space_budget::check_free_space;
 
+mod bulk;
+
+const LINK_MODE: u32 = 0o444;
+
 #[derive(Debug)]
 pub(super) struct ExportDir {
     pub(super) root: Root,
-    keep_free_bytes: Option<u64>,
+    options: WriteOptions,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct WriteOptions {
+    pub(super) keep_free_bytes: Option<u64>,
+    pub(super) uses_links: bool,
 }
 
 impl ExportDir {
     /// Opens the directory and deletes the partial copies that a crash has left.
-    pub(super) fn open(path: &Path, keep_free_bytes: Option<u64>) -> io::Result<Self> {
+    pub(super) fn open(path: &Path, options: WriteOptions) -> io::Result<Self> {
         let root = Root::open(path)?;
         for owner in root.dir.entries()?.flatten() {
             drop(root.dir.remove_file(Path::new(&owner.file_name()).join(TEMP_NAME)));
         }
-        Ok(Self { root, keep_free_bytes })
+        Ok(Self { root, options })
     }
 
     /// Returns the directory that is now at the path, if it is a different one.
     pub(super) fn successor(&self) -> io::Result<Option<Self>> {
-        (!self.root.is_current()).then(|| Self::open(&self.root.path, self.keep_free_bytes)).transpose()
+        (!self.root.is_current()).then(|| Self::open(&self.root.path, self.options)).transpose()
     }
 
     pub(super) fn fingerprint(&self, path: &ExportPath) -> Option<String> {
@@ -105,24 +118,36 @@ impl ExportDir {
 
     /// Writes a verified copy to [`TEMP_NAME`] with the attributes of `like`, and returns its fingerprint.
     fn stage(&self, dir: &Dir, copy: &FileCopy, like: &ExportPath, blobs: &[Arc<Path>]) -> io::Result<String> {
-        let mut blob = File::open(find_blob(blobs, &copy.content)?.join(&copy.content))?;
         drop(dir.remove_file(TEMP_NAME));
-        check_free_space(&self.root.path.join(&copy.path.owner), blob.metadata()?.len(), self.keep_free_bytes)?;
+        // Some file systems have no hard links.
+        if let Some(blob) = self.linkable_blob(dir, &copy.content, blobs)?
+            && link_as_temp(&blob, dir).is_ok()
+        {
+            blob.sync_all()?;
+            return Ok(fingerprint(&dir.symlink_metadata(TEMP_NAME)?));
+        }
+        let blob = File::open(find_blob(blobs, &copy.content)?.join(&copy.content))?;
+        check_free_space(&self.root.path.join(&copy.path.owner), blob.metadata()?.len(), self.options.keep_free_bytes)?;
         let has_model = self.root.dir.symlink_metadata(like.to_string()).is_ok_and(|found| found.is_file());
         // The content stays private until it has the old file's permissions.
         let mode = if has_model { 0o600 } else { 0o666 };
-        let mut file = dir.open_with(TEMP_NAME, OpenOptions::new().write(true).create_new(true).mode(mode))?.into_std();
-        io::copy(&mut blob, &mut file)?;
-        // The blob may have been corrupted since it was downloaded.
-        if hash_at(dir, TEMP_NAME)?.as_ref() != Some(&copy.content) {
-            verified_blob(blobs, &copy.content)?;
-            return Err(io::Error::other("the copy failed verification"));
-        }
+        let file =
+            dir.open_with(TEMP_NAME, OpenOptions::new().read(true).write(true).create_new(true).mode(mode))?.into_std();
+        copy_verified(&blob, &file, &copy.content, blobs)?;
         if has_model {
             attributes::copy(&self.root.dir.open(like.to_string())?.into_std(), &file)?;
         }
         file.sync_all()?;
         Ok(fingerprint(&dir.symlink_metadata(TEMP_NAME)?))
+    }
+
+    /// Returns the verified, read-only blob if it should be linked into `dir` rather than copied.
+    fn linkable_blob(&self, dir: &Dir, content: &str, blobs: &[Arc<Path>]) -> io::Result<Option<File>> {
+        if !self.options.uses_links || mount_of(File::open(find_blob(blobs, content)?)?)? != mount_of(dir)? {
+            return Ok(None);
+        }
+        let blob = File::open(verified_blob(blobs, content)?)?;
+        Ok(fchmod(&blob, Mode::from_raw_mode(LINK_MODE)).is_ok().then_some(blob))
     }
 
     fn rename(&self, from: &ExportPath, to: &ExportPath, ours: &[String]) -> io::Result<()> {
@@ -170,6 +195,27 @@ impl ExportDir {
         let hint = if is_rejected { "; if the file system forbids this name, rename the file" } else { "" };
         io::Error::new(error.kind(), format!("{}: {error}{hint}", self.full_path(path).display()))
     }
+}
+
+/// Identifies a directory's device and, from Linux 5.8, its mount. Links cannot cross bind mounts either.
+fn mount_of(dir: impl AsFd) -> io::Result<(u64, Option<u64>)> {
+    let mount = statx(&dir, "", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID).ok().map(|found| found.stx_mnt_id);
+    Ok((fstat(dir)?.st_dev, mount))
+}
+
+fn link_as_temp(file: &File, dir: &Dir) -> io::Result<()> {
+    Ok(linkat(CWD, format!("/proc/self/fd/{}", file.as_raw_fd()), dir, TEMP_NAME, AtFlags::SYMLINK_FOLLOW)?)
+}
+
+fn copy_verified(blob: &File, mut target: &File, content: &str, blobs: &[Arc<Path>]) -> io::Result<()> {
+    sparse::copy(blob, 0..blob.metadata()?.len(), target)?;
+    target.rewind()?;
+    // The blob may have been corrupted since it was downloaded.
+    if hash_of(target)? != content {
+        verified_blob(blobs, content)?;
+        return Err(io::Error::other("the copy failed verification"));
+    }
+    Ok(())
 }
 
 /// Verifies a blob and returns its path. A corrupt blob is quarantined, which makes the peer download it again.

@@ -20,6 +20,7 @@ use crate::export::scheduler::Trigger;
 use crate::export::state::{self, ExportRecord, FileCopy, Recorded};
 use crate::export::{ExportConfig, ExportError, Exporter};
 
+pub(super) mod batch;
 #[cfg(test)]
 mod tests;
 
@@ -40,10 +41,9 @@ pub(super) struct Reconciler {
 impl Reconciler {
     pub(super) async fn open(config: &ExportConfig, exporter: Arc<Exporter>) -> Result<Self, ExportError> {
         let task = format!("{:?} {:?}", config.folder, config.program.as_ref().map(|hook| &hook.path));
-        let (folder, path, keep_free) = (config.folder.clone(), config.state.clone(), exporter.keep_free_bytes);
-        let open_dir = move |path: PathBuf| {
-            ExportDir::open(&path, keep_free).map_err(|source| ExportError::Folder { path, source })
-        };
+        let (folder, path, options) = (config.folder.clone(), config.state.clone(), exporter.options);
+        let open_dir =
+            move |path: PathBuf| ExportDir::open(&path, options).map_err(|source| ExportError::Folder { path, source });
         let dir = blocking(move || folder.map(open_dir).transpose()).await??;
         let (db, records) = blocking(move || state::open(&path, &task)).await??;
         exporter.change(|desired| {

@@ -1,7 +1,8 @@
 //! The export task: schedules changed files, runs their hooks and publishes the results.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
@@ -13,10 +14,10 @@ use tokio::sync::{Mutex, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use crate::export::desired::Target;
+use crate::export::desired::{Goal, Target};
 use crate::export::hook::{Hook, HookArgs};
 use crate::export::names::ExportPath;
-use crate::export::reconciler::Reconciler;
+use crate::export::reconciler::{Reconciler, batch};
 use crate::export::scheduler::{Failure, Scheduler};
 use crate::export::{Exporter, state};
 
@@ -30,15 +31,32 @@ pub(super) struct Worker {
     exporter: Arc<Exporter>,
     /// Jobs take turns, because one file's export may move another file. Hooks run outside the turn.
     reconciler: Mutex<Reconciler>,
+    /// The jobs that wait for their turn.
+    waiting: std::sync::Mutex<BTreeMap<FileId, Waiting>>,
     db: Db,
     hook: Option<Hook>,
     hook_permits: Semaphore,
 }
 
+/// What a batch has done for a waiting job.
+#[derive(PartialEq, Eq)]
+enum Waiting {
+    NotBatched,
+    Unfinished,
+    Finished(Goal),
+}
+
 impl Worker {
     pub(super) fn new(exporter: Arc<Exporter>, reconciler: Reconciler, hook: Option<Hook>) -> Arc<Self> {
         let (db, hook_permits) = (reconciler.db.clone(), Semaphore::new(MAX_HOOKS));
-        Arc::new(Self { exporter, reconciler: Mutex::new(reconciler), db, hook, hook_permits })
+        Arc::new(Self {
+            exporter,
+            reconciler: Mutex::new(reconciler),
+            waiting: std::sync::Mutex::default(),
+            db,
+            hook,
+            hook_permits,
+        })
     }
 
     pub(super) async fn run(self: Arc<Self>, token: CancellationToken) {
@@ -80,9 +98,15 @@ impl Worker {
     }
 
     async fn export(self: Arc<Self>, file: FileId) -> Result<(), String> {
+        self.waiting().insert(file.clone(), Waiting::NotBatched);
         let mut reconciler = self.reconciler.lock().await;
+        if self.waiting().get(&file) == Some(&Waiting::NotBatched) {
+            self.export_batch(&mut reconciler).await;
+        }
+        let waited = self.waiting().remove(&file);
         let Some(goal) = self.exporter.desired().goal(&file) else { return Ok(()) };
-        let outcome = reconciler.reconcile(&goal).await;
+        let is_finished = matches!(waited, Some(Waiting::Finished(finished)) if finished == goal);
+        let outcome = if is_finished { Ok(None) } else { reconciler.reconcile(&goal).await };
         let drift = reconciler.drift.error(&file);
         drop(reconciler);
         let result = match (outcome, &goal.target) {
@@ -95,6 +119,35 @@ impl Worker {
         let error = result.as_ref().err().or(drift.as_ref());
         self.exporter.results.publish(&goal.update, error.map(String::as_str).map_or(Ok(()), Err));
         result.map_err(|reason| format!("v{}: {reason}", goal.update.version))
+    }
+
+    /// Exports the new files among the waiting jobs together, if there are enough.
+    async fn export_batch(&self, reconciler: &mut Reconciler) {
+        let goals: Vec<_> = {
+            let mut waiting = self.waiting();
+            let unbatched = waiting.iter_mut().filter(|(_, state)| **state == Waiting::NotBatched);
+            let batch: Vec<_> = unbatched.take(batch::MAX_FILES).collect();
+            if batch.len() < batch::MIN_FILES {
+                return;
+            }
+            let desired = self.exporter.desired();
+            let goal = |(file, state): (&FileId, &mut Waiting)| {
+                *state = Waiting::Unfinished;
+                desired.goal(file)
+            };
+            batch.into_iter().filter_map(goal).collect()
+        };
+        match reconciler.export_new(goals).await {
+            Ok(goals) => {
+                self.waiting()
+                    .extend(goals.into_iter().map(|goal| (goal.update.file.clone(), Waiting::Finished(goal))));
+            }
+            Err(error) => debug!(error = explain(&error), "failed to export a batch; exporting its files singly"),
+        }
+    }
+
+    fn waiting(&self) -> MutexGuard<'_, BTreeMap<FileId, Waiting>> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn run_hook(&self, update: &FileUpdate, path: ExportPath, argument: PathBuf) -> Result<(), String> {

@@ -35,7 +35,7 @@ use crate::transfer::inventory::BlobInventory;
 use crate::transfer::mailbox::{Mailbox, PendingChanges};
 use crate::transfer::session::{Event, Link};
 use crate::transfer::space_budget::SpaceBudget;
-use crate::transfer::{MAX_INBOUND_CONNECTIONS, TransferConfig, TransferPolicy};
+use crate::transfer::{Follow, MAX_INBOUND_CONNECTIONS, TransferConfig, TransferPolicy};
 
 mod connections;
 mod corruption;
@@ -129,6 +129,8 @@ impl Actor {
     ) -> Self {
         let (events, inbox) = mpsc::channel(EVENT_QUEUE);
         let (me, now) = (hello.peer, tokio::time::Instant::now());
+        config.depot.uplink.register(me, config.rules.follow == Follow::Origin);
+        let fetcher = Fetcher::new(me, seed, Instant::START).with_rate_limit(config.rules.down.limit());
         let inventory = Arc::new(BlobInventory::new(BlobDir::new(config.dir, config.depot)));
         let (up, down) = (Arc::clone(&config.rules.up), Arc::clone(&config.rules.down));
         let (token, known) = (tasks.token().clone(), Arc::clone(&inventory));
@@ -144,7 +146,7 @@ impl Actor {
             clock_origin: now,
             ran_at: now,
             rng: Rng::from_seed(seed),
-            fetcher: Fetcher::new(me, seed, Instant::START),
+            fetcher,
             files: BlobRefs::default(),
             inventory,
             contacts: Contacts::default(),
@@ -184,6 +186,7 @@ impl Actor {
         let token = self.tasks.token().clone();
         token.run_until_cancelled(self.work(known)).await;
         while self.jobs.join_next().await.is_some() {}
+        self.inventory.blob_dir.shared_blobs.uplink.unregister(self.me);
     }
 
     async fn work(&mut self, known: Vec<Arc<FileUpdate>>) {
@@ -358,6 +361,10 @@ impl Actor {
             ContentMessage::Refused { request, why } => {
                 self.feed(Input::Refused { source, request: RequestId(request), why });
             }
+            ContentMessage::AlreadySent { request, chunks } => {
+                self.feed(Input::AlreadySent { source, request: RequestId(request), chunks });
+            }
+            ContentMessage::Features { bits } => self.on_features(source, bits),
             ContentMessage::Damaged { manifest, chunk } => self.inspect_chunk(manifest, chunk),
             // The reader handles these messages itself.
             ContentMessage::Hello(_)
@@ -365,6 +372,8 @@ impl Actor {
             | ContentMessage::AskRoot { .. }
             | ContentMessage::AskPages { .. }
             | ContentMessage::AskChunks { .. }
+            | ContentMessage::AskUnsent { .. }
+            | ContentMessage::Compressed { .. }
             | ContentMessage::AskReceipt { .. }
             | ContentMessage::Receipt { .. }
             | ContentMessage::Cancel { .. }
@@ -393,9 +402,10 @@ impl Actor {
             Output::AskPages { source, request, manifest, pages } => {
                 self.send(source, ContentMessage::AskPages { request: request.0, manifest, pages });
             }
-            Output::AskChunks { source, request, manifest, chunks } => {
+            Output::AskChunks { source, request, manifest, chunks }
+            | Output::AskUnsent { source, request, manifest, chunks } => {
                 if let (Some(link), Some(blob)) = (self.links.get(&source), self.inventory.partial(manifest)) {
-                    link.request_chunks(request, blob, chunks);
+                    link.request_chunks(request, blob, chunks, matches!(output, Output::AskUnsent { .. }));
                 }
             }
             Output::Cancel { source, request } => {

@@ -25,7 +25,7 @@ use shared::ids::{ContentHash, ManifestHash};
 use shared::wire::content::Run;
 
 use crate::transfer::blob_file::BlobFile;
-use crate::transfer::delta::reuse_chunks;
+use crate::transfer::delta::{reuse_chunks, zero_chunks};
 use crate::transfer::local_blob::LocalBlob;
 use crate::transfer::shared_blobs::SharedBlobs;
 
@@ -102,8 +102,14 @@ impl BlobDir {
         manifests::create(&self.dir, content).map(drop)
     }
 
-    /// Starts or resumes a download, reusing chunks from an earlier run and from the versions in `previous`.
-    pub(super) fn prepare(&self, manifest: Manifest, previous: &[Arc<LocalBlob>]) -> io::Result<LocalBlob> {
+    /// Starts or resumes a download, reusing chunks from an earlier run and from the versions in `previous`. With
+    /// `adopts_local_copy`, a complete copy in this process counts as downloaded.
+    pub(super) fn prepare(
+        &self,
+        manifest: Manifest,
+        previous: &[Arc<LocalBlob>],
+        adopts_local_copy: bool,
+    ) -> io::Result<LocalBlob> {
         let (name, path) = (manifest.name(), self.partial_path(manifest.name()));
         // The directories may have been deleted.
         self.create()?;
@@ -139,6 +145,13 @@ impl BlobDir {
                 }
             }
             None => {}
+        }
+        if adopts_local_copy && blob_file.is_complete() {
+            have = BitSet::below(manifest.chunks());
+        }
+        for chunk in zero_chunks(&manifest) {
+            blob_file.keep_hole(chunk);
+            have.insert(chunk);
         }
         let near = reuse_chunks(&manifest, previous, &blob_file, &mut have)?;
         let linked = link_at(&blob_file, &path);

@@ -110,6 +110,13 @@ impl BlobFile {
         Ok(())
     }
 
+    /// Marks a chunk of zeros as present without writing it. The file starts as one hole.
+    pub(super) fn keep_hole(&self, chunk: u32) {
+        if !self.has(chunk) {
+            self.mark_written(chunk);
+        }
+    }
+
     /// Allows `corrupt` chunks to be written again. Returns `false` if the file is read-only.
     pub(super) fn discard(&self, corrupt: &[Run]) -> bool {
         let Written::Chunks(chunks) = &mut *self.lock() else { return false };

@@ -12,12 +12,13 @@ use grapevine_net::pki::credentials::Credentials;
 use shared::content::io::SourceId;
 use shared::ids::PeerId;
 use shared::wire::content::frame::encode;
-use shared::wire::content::{ContentHello, ContentMessage, FIRST_BYTE};
+use shared::wire::content::{ACCEPTS_ZSTD, ContentHello, ContentMessage, FIRST_BYTE, IS_STORE};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::fault_injection::InjectedFaults;
+use crate::transfer::compression::Compression;
 use crate::transfer::inventory::BlobInventory;
 use crate::transfer::liveness::Liveness;
 use crate::transfer::reader::Reader;
@@ -65,47 +66,70 @@ impl Context {
     }
 
     async fn serve(self, source: SourceId, bulk: Arc<Bulk>, dialled: Option<(PeerId, SocketAddr)>) {
+        let mut incoming = RecvBuffer::new(Arc::clone(&bulk), Arc::clone(&self.down), self.faults.clone());
+        let greeted = timeout(HELLO_TIMEOUT, handshake(&self.hello, &bulk, &mut incoming, dialled.is_some())).await;
+        let greeted = match greeted.unwrap_or(Err(LinkError::NoHello)) {
+            // The address may belong to a different peer by now.
+            Ok(peer) if dialled.is_some_and(|(dialled, _)| dialled != peer) => Err(LinkError::WrongPeer),
+            greeted => greeted,
+        };
+        match (greeted, dialled) {
+            (Ok(peer), _) => self.run(source, peer, dialled.map(|(_, addr)| addr), bulk, incoming).await,
+            (Err(error), Some((peer, _))) => {
+                drop(self.events.send(Event::DialFailed { peer, reason: explain(&error) }).await);
+            }
+            (Err(_), None) => {}
+        }
+    }
+
+    /// Returns the features to announce to `peer`. Compression would only cost time within one process.
+    fn features(&self, peer: PeerId) -> ContentMessage {
+        let uplink = &self.inventory.blob_dir.shared_blobs.uplink;
+        let zstd = if uplink.is_local(peer) { 0 } else { ACCEPTS_ZSTD };
+        ContentMessage::Features { bits: zstd | if uplink.is_store_for(self.hello.peer, peer) { IS_STORE } else { 0 } }
+    }
+
+    /// Runs a connection after its handshake.
+    async fn run(
+        self,
+        source: SourceId,
+        peer: PeerId,
+        dialled: Option<SocketAddr>,
+        bulk: Arc<Bulk>,
+        incoming: RecvBuffer,
+    ) {
         let (responses, response_queue) = mpsc::channel(RESPONSE_QUEUE);
         let (open, sent_requests) = (Arc::new(OpenRequests::default()), Arc::new(SentRequests::default()));
-        let mut reader = Reader {
+        let accepts_zstd = Arc::default();
+        let reader = Reader {
             source,
-            incoming: RecvBuffer::new(Arc::clone(&bulk), self.down, self.faults),
+            incoming,
             sent_requests: Arc::clone(&sent_requests),
             responder: Responder {
+                peer,
                 inventory: Arc::clone(&self.inventory),
                 credentials: self.credentials.clone(),
                 responses,
                 open: Arc::clone(&open),
             },
             events: self.events.clone(),
-        };
-        let greeted =
-            timeout(HELLO_TIMEOUT, handshake(&self.hello, &bulk, &mut reader.incoming, dialled.is_some())).await;
-        let greeted = match greeted.unwrap_or(Err(LinkError::NoHello)) {
-            // The address may belong to a different peer by now.
-            Ok(peer) if dialled.is_some_and(|(dialled, _)| dialled != peer) => Err(LinkError::WrongPeer),
-            greeted => greeted,
-        };
-        let peer = match greeted {
-            Ok(peer) => peer,
-            Err(error) => {
-                if let Some((peer, _)) = dialled {
-                    drop(self.events.send(Event::DialFailed { peer, reason: explain(&error) }).await);
-                }
-                return;
-            }
+            accepts_zstd: Arc::clone(&accepts_zstd),
         };
         let (outgoing, outgoing_queue) = mpsc::channel(OUTGOING_QUEUE);
         let abort = self.token.child_token();
-        let link = Link {
+        let mut link = Link {
             peer,
-            dialled: dialled.map(|(_, addr)| addr),
+            dialled,
             outgoing,
             sent_requests: Arc::clone(&sent_requests),
             abort: abort.clone(),
             opened_at: Instant::now(),
             liveness: Liveness::default(),
+            features: Some(self.features(peer)),
         };
+        if dialled.is_some() {
+            link.announce_features();
+        }
         if self.events.send(Event::Up { source, link }).await.is_err() {
             return;
         }
@@ -117,6 +141,7 @@ impl Context {
             responses: response_queue,
             open,
             up: self.up,
+            compression: Compression::new(accepts_zstd),
             out: Vec::new(),
         };
         let reason = tokio::select! {

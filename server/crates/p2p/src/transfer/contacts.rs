@@ -48,6 +48,10 @@ impl Contacts {
         self.neighbours.contains_key(&peer)
     }
 
+    pub(super) fn neighbours(&self) -> impl Iterator<Item = PeerId> {
+        self.neighbours.keys().copied()
+    }
+
     /// Prefers the address of a neighbour's link, because census records can be minutes old.
     pub(super) fn addr(&self, peer: PeerId) -> Option<SocketAddr> {
         self.neighbours.get(&peer).or_else(|| self.others.get(&peer)).copied()
@@ -105,6 +109,20 @@ impl Contacts {
             let (peer, addr) = rest.swap_remove(index);
             found.push((*peer, *self.neighbours.get(peer).unwrap_or(addr)));
         }
+        self.dialling.extend(found.iter().map(|(peer, _)| *peer));
+        found
+    }
+
+    /// Selects random peers to dial until `count` dials are in progress.
+    pub(super) fn more(
+        &mut self,
+        count: usize,
+        exclude: impl Fn(PeerId) -> bool,
+        rng: &mut Rng,
+    ) -> Vec<(PeerId, SocketAddr)> {
+        let (count, now) = (count.saturating_sub(self.dialling.len()), Instant::now());
+        let eligible = self.others.iter().filter(|(peer, _)| count > 0 && self.is_due(**peer, now) && !exclude(**peer));
+        let found = rng.sample(eligible.map(|(peer, addr)| (*peer, *addr)).collect(), count);
         self.dialling.extend(found.iter().map(|(peer, _)| *peer));
         found
     }

@@ -1,4 +1,4 @@
-//! Reuses data from a blob's previous versions: copies identical chunks and finds delta bases for changed ones.
+//! Finds data that need not be downloaded: zeros, chunks of previous versions, and delta bases for changed chunks.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,6 +13,19 @@ use crate::transfer::local_blob::{DeltaBase, LocalBlob};
 
 /// Longest run of changed chunks for which deltas are attempted. Longer runs are probably entirely new data.
 const MAX_DELTA_RUN: usize = 16;
+
+/// Returns the chunks that consist of zeros. The chunker cuts a run of zeros into chunks of its maximum size, which is a
+/// power of two, so few hashes are computed.
+pub(super) fn zero_chunks(manifest: &Manifest) -> impl Iterator<Item = u32> {
+    let mut hashes = BTreeMap::new();
+    let hash_of_zeros = |len_bytes: &u32| ChunkHash(*blake3::hash(&vec![0; *len_bytes as usize]).as_bytes());
+    (0..manifest.chunks()).filter(move |chunk| {
+        let location = manifest.chunk(*chunk).filter(|location| location.len_bytes.is_power_of_two());
+        location.is_some_and(|location| {
+            *hashes.entry(location.len_bytes).or_insert_with_key(hash_of_zeros) == location.hash
+        })
+    })
+}
 
 /// Copies the chunks that also occur in previous versions and adds them to `have`. Returns delta bases for the
 /// remaining chunks.

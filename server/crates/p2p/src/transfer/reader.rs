@@ -3,23 +3,25 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use shared::content::delta;
 use shared::content::io::{RequestId, SourceId};
 use shared::content::manifest::ChunkLocation;
 use shared::ids::ChunkHash;
-use shared::wire::content::{ContentMessage, Run};
+use shared::wire::content::{ACCEPTS_ZSTD, ContentMessage, Run};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
+use crate::transfer::compression::decompress;
 use crate::transfer::local_blob::LocalBlob;
 use crate::transfer::recv_buffer::RecvBuffer;
 use crate::transfer::responder::Responder;
-use crate::transfer::session::{Destination, Event, LinkError, Received, SentRequests};
+use crate::transfer::session::{Destination, Encoding, Event, LinkError, Received, SentRequests};
 
-/// Interval between progress events while a chunk arrives slowly. Well below the fetcher's stall timeout.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+/// Interval between progress events while a chunk arrives slowly. Short enough to refill the request window in time.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 /// Idle time after which a connection is closed, to free the slots of vanished peers. Either side can reconnect.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 
@@ -31,6 +33,8 @@ pub(super) struct Reader {
     pub(super) sent_requests: Arc<SentRequests>,
     pub(super) responder: Responder,
     pub(super) events: mpsc::Sender<Event>,
+    /// Tells the writer that the remote peer accepts compressed chunks.
+    pub(super) accepts_zstd: Arc<AtomicBool>,
 }
 
 impl Reader {
@@ -51,23 +55,42 @@ impl Reader {
     async fn handle_message(&mut self, message: ContentMessage) -> Result<(), LinkError> {
         match message {
             ContentMessage::Chunks { len_bytes, request, chunks } => {
-                match self.sent_requests.match_response(RequestId(request), chunks, len_bytes, None)? {
+                match self.sent_requests.match_response(RequestId(request), chunks, len_bytes, Encoding::Plain)? {
                     Some(destination) => self.receive_chunks(RequestId(request), chunks, &destination.blob).await,
                     None => self.incoming.skip(len_bytes).await,
                 }
             }
             ContentMessage::Leaves { len_bytes, request, chunk, leaves } => {
                 let chunks = Run { first: chunk, count: 1 };
-                match self.sent_requests.match_response(RequestId(request), chunks, len_bytes, Some(&leaves))? {
+                match self.sent_requests.match_response(
+                    RequestId(request),
+                    chunks,
+                    len_bytes,
+                    Encoding::Delta(&leaves),
+                )? {
                     Some(destination) => self.receive_delta(RequestId(request), chunk, &destination, &leaves).await,
                     None => self.incoming.skip(len_bytes).await,
                 }
+            }
+            ContentMessage::Compressed { len_bytes, request, chunk } => {
+                let (request, chunks) = (RequestId(request), Run { first: chunk, count: 1 });
+                match self.sent_requests.match_response(request, chunks, len_bytes, Encoding::Compressed)? {
+                    Some(destination) => self.receive_compressed(request, chunk, &destination.blob, len_bytes).await,
+                    None => self.incoming.skip(len_bytes).await,
+                }
+            }
+            ContentMessage::Features { bits } => {
+                self.accepts_zstd.store(bits & ACCEPTS_ZSTD != 0, Ordering::Relaxed);
+                self.emit(Event::Message { source: self.source, message }).await
             }
             ContentMessage::Unknown { len_bytes, .. } => self.incoming.skip(len_bytes).await,
             ContentMessage::AskRoot { request, manifest } => self.responder.root(request, manifest),
             ContentMessage::AskPages { request, manifest, pages } => self.responder.pages(request, manifest, pages),
             ContentMessage::AskChunks { request, manifest, chunks, near } => {
-                self.responder.chunks(request, manifest, chunks, near)
+                self.responder.chunks(request, manifest, chunks, near, false)
+            }
+            ContentMessage::AskUnsent { request, manifest, chunks, near } => {
+                self.responder.chunks(request, manifest, chunks, near, true)
             }
             ContentMessage::AskReceipt { request, manifest } => self.responder.receipt(request, manifest).await,
             ContentMessage::Cancel { request } => {
@@ -77,7 +100,7 @@ impl Reader {
             ContentMessage::Goodbye { reason } => Err(LinkError::Goodbye(reason)),
             ContentMessage::Hello(_) => Err(LinkError::NoHello),
             ContentMessage::Receipt { .. } => Err(LinkError::Unsolicited),
-            ContentMessage::Refused { request, .. } => {
+            ContentMessage::Refused { request, .. } | ContentMessage::AlreadySent { request, .. } => {
                 self.sent_requests.abandon(RequestId(request));
                 self.emit(Event::Message { source: self.source, message }).await
             }
@@ -106,6 +129,22 @@ impl Reader {
             self.report_chunk(request, location.len_bytes - reported, blob, number, location.len_bytes, stored).await?;
         }
         Ok(())
+    }
+
+    async fn receive_compressed(
+        &mut self,
+        request: RequestId,
+        number: u32,
+        blob: &LocalBlob,
+        len_bytes: u32,
+    ) -> Result<(), LinkError> {
+        let location = blob.manifest.chunk(number).ok_or(LinkError::Unsolicited)?;
+        let reported = self.buffer_exact(request, len_bytes).await?;
+        let compressed = self.incoming.first(len_bytes);
+        let bytes = decompress(compressed, location.len_bytes);
+        let stored = bytes.map_or(Ok(false), |bytes| verify_and_store(blob, number, &location, &bytes));
+        self.incoming.consume(compressed.len());
+        self.report_chunk(request, location.len_bytes - reported, blob, number, len_bytes, stored).await
     }
 
     /// Receives a chunk as a delta: only the 4 KiB blocks (`leaves`) that differ from the previous version.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use grapevine_net::pki::credentials::Credentials;
-use shared::ids::ManifestHash;
+use shared::ids::{ManifestHash, PeerId};
 use shared::wire::content::{Blob, ContentMessage, MAX_OPEN_BYTES, MAX_OPEN_REQUESTS, Near, Refusal, Run};
 use shared::wire::manifest::MAX_CHUNK_BYTES;
 use shared::wire::receipts::Receipt;
@@ -30,6 +30,8 @@ pub(super) enum Response {
     Pages(u32, Arc<LocalBlob>, Run),
     /// A range of chunks. Chunks for which the requester sent base checksums are sent as deltas.
     Chunks(u32, Arc<LocalBlob>, Run, Vec<Near>),
+    /// The chunks that other peers have been sent.
+    AlreadySent(u32, Vec<Run>),
     /// A signed statement that this peer stores the blob.
     Receipt(u32, Receipt),
 }
@@ -44,6 +46,8 @@ pub(super) struct OpenRequests {
 /// Handles the requests received on one transfer connection. Handlers fail if the response queue is full.
 #[derive(Debug)]
 pub(super) struct Responder {
+    /// The remote peer.
+    pub(super) peer: PeerId,
     pub(super) inventory: Arc<BlobInventory>,
     pub(super) credentials: Credentials,
     pub(super) responses: mpsc::Sender<Response>,
@@ -90,6 +94,7 @@ impl Responder {
         manifest: ManifestHash,
         chunks: Run,
         near: Vec<Near>,
+        is_unsent_only: bool,
     ) -> Result<(), LinkError> {
         self.respond(request, manifest, |blob| {
             if chunks.end() > blob.manifest.chunks() {
@@ -97,6 +102,10 @@ impl Responder {
             }
             if !(chunks.first..chunks.end()).all(|chunk| blob.can_serve(chunk)) {
                 return Err(Refusal::Lacks);
+            }
+            let uplink = &self.inventory.blob_dir.shared_blobs.uplink;
+            if let Err(sent) = uplink.send(self.peer, manifest, chunks, is_unsent_only) {
+                return Ok((0, Response::AlreadySent(request, sent)));
             }
             // Queued delta base checksums also count towards the limit.
             let near_bytes: usize = near.iter().map(|near| near.sums.0.len()).sum();
@@ -162,6 +171,7 @@ impl Response {
             Self::Root(request, _)
             | Self::Pages(request, ..)
             | Self::Chunks(request, ..)
+            | Self::AlreadySent(request, _)
             | Self::Receipt(request, _) => Some(*request),
         }
     }
@@ -184,6 +194,9 @@ impl Response {
                     Some(ContentMessage::Page { request: *request, number, bytes })
                 };
                 (pages.first..pages.end()).map(|number| or_refused(*request, page(number))).collect()
+            }
+            Self::AlreadySent(request, chunks) => {
+                vec![ContentMessage::AlreadySent { request: *request, chunks: chunks.clone() }]
             }
             Self::Receipt(request, receipt) => {
                 vec![ContentMessage::Receipt { request: *request, receipt: receipt.clone() }]

@@ -94,6 +94,8 @@ pub(super) struct Link {
     pub(super) abort: CancellationToken,
     pub(super) opened_at: Instant,
     pub(super) liveness: Liveness,
+    /// This peer's features, until they are sent.
+    pub(super) features: Option<ContentMessage>,
 }
 
 impl Link {
@@ -104,6 +106,13 @@ impl Link {
         }
     }
 
+    /// Sends this peer's features, once. The accepting side waits for the other's, so older clients never see them.
+    pub(super) fn announce_features(&mut self) {
+        if let Some(features) = self.features.take() {
+            self.send(features);
+        }
+    }
+
     /// Like [`Self::send`], and starts the timeout for any response. `now` is the fetcher's time.
     pub(super) fn send_tracked(&mut self, message: ContentMessage, now: shared::time::Instant) {
         self.liveness.sent(&message, now);
@@ -111,11 +120,16 @@ impl Link {
     }
 
     /// Requests chunks of a blob that is being downloaded.
-    pub(super) fn request_chunks(&self, request: RequestId, blob: Arc<LocalBlob>, chunks: Run) {
+    pub(super) fn request_chunks(&self, request: RequestId, blob: Arc<LocalBlob>, chunks: Run, is_unsent_only: bool) {
         let manifest = blob.manifest.name();
         self.sent_requests.lock().open.insert(request, PendingRequest { blob, chunks, base_checksums: Vec::new() });
         // The writer fills in the delta base checksums.
-        self.send(ContentMessage::AskChunks { request: request.0, manifest, chunks, near: Vec::new() });
+        let (request, near) = (request.0, Vec::new());
+        self.send(if is_unsent_only {
+            ContentMessage::AskUnsent { request, manifest, chunks, near }
+        } else {
+            ContentMessage::AskChunks { request, manifest, chunks, near }
+        });
     }
 
     pub(super) fn cancel(&self, request: RequestId) {
@@ -153,6 +167,15 @@ pub(super) struct PendingRequest {
     pub(super) base_checksums: Vec<Near>,
 }
 
+/// The form in which chunk data arrives.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Encoding<'a> {
+    Plain,
+    /// Only these blocks of one chunk.
+    Delta(&'a [Run]),
+    Compressed,
+}
+
 /// The destination of chunks that are about to arrive.
 #[derive(Debug)]
 pub(super) struct Destination {
@@ -175,8 +198,8 @@ impl SentRequests {
         near
     }
 
-    /// Matches a response header against its request; `leaves` is set for a delta. Returns the data's destination, or
-    /// `None` if the request has ended and the data should be skipped.
+    /// Matches a response header against its request. Returns the data's destination, or `None` if the request has
+    /// ended and the data should be skipped.
     ///
     /// # Errors
     /// Fails if the data was not requested or is out of order.
@@ -185,7 +208,7 @@ impl SentRequests {
         request: RequestId,
         chunks: Run,
         len_bytes: u32,
-        leaves: Option<&[Run]>,
+        encoding: Encoding<'_>,
     ) -> Result<Option<Destination>, LinkError> {
         let mut requests = self.lock();
         let Some(pending) = requests.open.get_mut(&request) else {
@@ -195,11 +218,13 @@ impl SentRequests {
         let is_next = chunks.first == pending.chunks.first && chunks.end() <= pending.chunks.end();
         let base_checksums =
             pending.base_checksums.iter().find(|base_checksums| base_checksums.chunk == chunks.first).cloned();
-        let expected_bytes = match leaves {
-            None => pending.blob.len_bytes(chunks),
-            Some(leaves) => delta::len_bytes(leaves, pending.blob.manifest.len_bytes(chunks.first)).into(),
+        let chunk_bytes = pending.blob.manifest.len_bytes(chunks.first);
+        let has_expected_length = || match encoding {
+            Encoding::Plain => pending.blob.len_bytes(chunks) == u64::from(len_bytes),
+            Encoding::Delta(leaves) => base_checksums.is_some() && delta::len_bytes(leaves, chunk_bytes) == len_bytes,
+            Encoding::Compressed => len_bytes < chunk_bytes,
         };
-        if !is_next || expected_bytes != u64::from(len_bytes) || (leaves.is_some() && base_checksums.is_none()) {
+        if !is_next || !has_expected_length() {
             return Err(LinkError::Unsolicited);
         }
         let destination = Destination { blob: Arc::clone(&pending.blob), base_checksums };

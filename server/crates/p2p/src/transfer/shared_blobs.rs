@@ -1,7 +1,7 @@
 //! Shares blob files between the peers and the store of one process through hard links.
 //!
-//! Each peer has its own directory, and still announces and serves a chunk only after receiving it over the network.
-//! The file system frees a blob when its last link is removed.
+//! Each peer has its own directory. A peer whose neighbours are all in this process still receives every chunk over the
+//! network, so that a local overlay behaves like a real one. The file system frees a blob when its last link is removed.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,6 +13,7 @@ use shared::ids::{ContentHash, ManifestHash};
 
 use crate::transfer::blob_file::BlobFile;
 use crate::transfer::damage_reports::DamageReports;
+use crate::transfer::uplink::Uplink;
 use crate::transfer::verifier::Verifier;
 
 /// Registry of the blob directories and active downloads in this process. Clones share state.
@@ -21,6 +22,7 @@ pub struct SharedBlobs {
     inner: Arc<Mutex<Inner>>,
     pub(super) damage: Arc<DamageReports>,
     pub(super) verifier: Arc<Verifier>,
+    pub(super) uplink: Arc<Uplink>,
 }
 
 #[derive(Debug, Default)]

@@ -14,6 +14,7 @@ use shared::wire::content::{ContentMessage, Near, Run};
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TryRecvError;
 
+use crate::transfer::compression::Compression;
 use crate::transfer::local_blob::LocalBlob;
 use crate::transfer::responder::{OpenRequests, Response};
 use crate::transfer::session::{LinkError, SentRequests};
@@ -37,6 +38,7 @@ pub(super) struct Writer {
     pub(super) open: Arc<OpenRequests>,
     /// Upload bandwidth limit.
     pub(super) up: Arc<Throttle>,
+    pub(super) compression: Compression,
     pub(super) out: Vec<u8>,
 }
 
@@ -74,7 +76,9 @@ impl Writer {
     }
 
     fn buffer_control(&mut self, mut message: ContentMessage) -> Result<(), LinkError> {
-        if let ContentMessage::AskChunks { request, near, .. } = &mut message {
+        if let ContentMessage::AskChunks { request, near, .. } | ContentMessage::AskUnsent { request, near, .. } =
+            &mut message
+        {
             *near = self.sent_requests.base_checksums(RequestId(*request));
         }
         self.buffer_message(&message)
@@ -104,13 +108,22 @@ impl Writer {
     ) -> Result<(), LinkError> {
         let mut first = chunks.first;
         while first < chunks.end() {
+            while let Ok(message) = self.outgoing.try_recv() {
+                self.buffer_control(message)?;
+            }
             if let Some(near) = near.iter().find(|near| near.chunk == first) {
                 self.send_delta(request, blob, near).await?;
                 first += 1;
                 continue;
             }
+            if self.compression.chunks_until_attempt() == 0 && self.send_compressed(request, blob, first).await? {
+                first += 1;
+                continue;
+            }
+            let end = chunks.end().min(first.saturating_add(self.compression.chunks_until_attempt().max(1)));
             let next_near = near.iter().map(|near| near.chunk).filter(|chunk| *chunk > first).min();
-            let (part, len_bytes) = next_part(blob, first, next_near.unwrap_or(u32::MAX).min(chunks.end()));
+            let (part, len_bytes) = next_part(blob, first, next_near.unwrap_or(u32::MAX).min(end));
+            self.compression.record_uncompressed(part.count);
             first = part.end();
             let Some(offset) = blob.manifest.chunk(part.first).map(|location| location.offset) else { return Ok(()) };
             self.buffer_message(&ContentMessage::Chunks { len_bytes, request, chunks: part })?;
@@ -124,9 +137,6 @@ impl Writer {
             }
             self.flush().await?;
             self.send_file_range(file, offset..offset + u64::from(len_bytes)).await?;
-            while let Ok(message) = self.outgoing.try_recv() {
-                self.buffer_control(message)?;
-            }
         }
         Ok(())
     }
@@ -138,7 +148,20 @@ impl Writer {
         let leaves = delta::changed(&bytes, &near.sums.0);
         let (len_bytes, delta) = (delta::len_bytes(&leaves, location.len_bytes), delta::take(&bytes, &leaves));
         self.buffer_message(&ContentMessage::Leaves { len_bytes, request, chunk: near.chunk, leaves })?;
-        let mut left = delta.as_slice();
+        self.send_bytes(&delta).await
+    }
+
+    /// Sends a chunk if compression makes it much smaller, and returns whether it did.
+    async fn send_compressed(&mut self, request: u32, blob: &LocalBlob, chunk: u32) -> Result<bool, LinkError> {
+        let Some(location) = blob.manifest.chunk(chunk) else { return Ok(false) };
+        let compressed = self.compression.attempt(&blob.file.read(location.offset, location.len_bytes)?);
+        let Some(compressed) = compressed else { return Ok(false) };
+        let len_bytes = u32::try_from(compressed.len()).unwrap_or(u32::MAX);
+        self.buffer_message(&ContentMessage::Compressed { len_bytes, request, chunk })?;
+        self.send_bytes(&compressed).await.map(|()| true)
+    }
+
+    async fn send_bytes(&mut self, mut left: &[u8]) -> Result<(), LinkError> {
         while !left.is_empty() {
             let piece = self.up.batch_size(u64::try_from(left.len()).unwrap_or(u64::MAX));
             let (piece, rest) = left.split_at(usize::try_from(piece).unwrap_or(usize::MAX).min(left.len()));
@@ -167,6 +190,7 @@ impl Writer {
         if !self.out.is_empty() {
             self.bulk.write_all(&self.out).await?;
             self.out.clear();
+            self.out.shrink_to(4 * FLUSH_THRESHOLD_BYTES);
         }
         Ok(())
     }

@@ -3,7 +3,7 @@
 //! Each buffer is processed on two threads while the next one fills, because computing the hashes sequentially is
 //! slower than the disk.
 
-use std::io::Write as _;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -19,6 +19,7 @@ use crate::blobs::error::BlobError;
 
 /// Bytes buffered before hashing and writing. Larger writes showed no gain in an external measurement.
 const WRITE_BYTES: usize = 256 * 1024;
+static ZERO_BLOCK: [u8; 4096] = [0; 4096];
 
 /// A blob being received. Dropping it deletes the temporary file.
 #[derive(Debug)]
@@ -45,6 +46,7 @@ struct PartialFile {
     space: Arc<DiskSpace>,
     sha256: Sha256,
     size_bytes: u64,
+    ends_in_hole: bool,
 }
 
 /// Running BLAKE3 hashes of the blob and its chunks.
@@ -80,6 +82,7 @@ impl BlobWriter {
             space,
             sha256: Sha256::new(),
             size_bytes: 0,
+            ends_in_hole: false,
         };
         let work = Some(Work::Idle(partial, Box::default()));
         Ok(Self { work, buffer: Vec::new(), buffered_bytes: 0, received_bytes: 0, bytes_max })
@@ -101,6 +104,10 @@ impl BlobWriter {
             return Ok(());
         }
         self.flush().await
+    }
+
+    pub fn received_bytes(&self) -> u64 {
+        self.received_bytes
     }
 
     /// Flushes and syncs the blob, and finalizes its hashes.
@@ -141,13 +148,20 @@ impl PartialFile {
         self.space.check(bytes)?;
         for piece in pieces {
             self.sha256.update(piece);
-            self.file.as_file_mut().write_all(piece).map_err(BlobError::io("write a blob"))?;
+            let is_hole = is_hole(piece);
+            if !is_hole {
+                self.file.as_file().write_all_at(piece, self.size_bytes).map_err(BlobError::io("write a blob"))?;
+            }
+            self.ends_in_hole = is_hole || (self.ends_in_hole && piece.is_empty());
+            self.size_bytes = self.size_bytes.saturating_add(piece.len() as u64);
         }
-        self.size_bytes = self.size_bytes.saturating_add(bytes);
         Ok(())
     }
 
     fn finish(self, hashes: Hashes) -> Result<StagedBlob, BlobError> {
+        if self.ends_in_hole {
+            self.file.as_file().set_len(self.size_bytes).map_err(BlobError::io("write a blob"))?;
+        }
         self.file.as_file().sync_all().map_err(BlobError::io("sync a blob"))?;
         let hash = ContentHash(*hashes.content.finalize().as_bytes());
         Ok(StagedBlob {
@@ -168,6 +182,11 @@ impl Hashes {
         }
         Ok(())
     }
+}
+
+/// Whether `piece` is a run of zeros that is long enough to leave unwritten.
+fn is_hole(piece: &[u8]) -> bool {
+    piece.len() >= ZERO_BLOCK.len() && piece.chunks(ZERO_BLOCK.len()).all(|block| ZERO_BLOCK.starts_with(block))
 }
 
 /// Joins a blocking task, mapping a panic to [`BlobError::Interrupted`].

@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 use std::fs::{File, Permissions};
-use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::io::{self, Seek as _, SeekFrom};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
@@ -13,8 +13,8 @@ use rustix::io::Errno;
 use shared::wire::deployment::Attributes;
 use shared::wire::directory::Entry;
 
-use crate::bulk_sync;
 use crate::error::TreeError;
+use crate::{bulk_sync, sparse};
 
 /// Up to this many entries are synced one by one. Beyond that, one `syncfs` is faster, although it also waits for other
 /// programs' data.
@@ -142,11 +142,8 @@ impl<'a> Writer<'a> {
 }
 
 /// Restores the blob's position afterwards, because the archive reader seeks relative to it.
-fn copy(mut blob: &File, offset: u64, size_bytes: u64, mut file: &File) -> io::Result<()> {
+fn copy(mut blob: &File, offset: u64, size_bytes: u64, file: &File) -> io::Result<()> {
     let position = blob.stream_position()?;
-    blob.seek(SeekFrom::Start(offset))?;
-    if io::copy(&mut blob.take(size_bytes), &mut file)? < size_bytes {
-        return Err(io::ErrorKind::UnexpectedEof.into());
-    }
+    sparse::copy(blob, offset..offset + size_bytes, file)?;
     blob.seek(SeekFrom::Start(position)).map(drop)
 }

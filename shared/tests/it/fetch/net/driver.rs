@@ -87,6 +87,11 @@ impl Net {
                 let ask = ContentMessage::AskChunks { request: request.0, manifest, chunks, near: Vec::new() };
                 self.send_message(number, source, &ask);
             }
+            Output::AskUnsent { source, request, manifest, chunks } => {
+                self.check_request(number, source, request, manifest, chunks);
+                let ask = ContentMessage::AskUnsent { request: request.0, manifest, chunks, near: Vec::new() };
+                self.send_message(number, source, &ask);
+            }
             Output::Cancel { source, request } => {
                 self.nodes[number].open.remove(&request);
                 self.send_message(number, source, &ContentMessage::Cancel { request: request.0 });

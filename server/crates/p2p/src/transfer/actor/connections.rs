@@ -7,7 +7,7 @@ use std::time::Duration;
 use shared::content::fetch::Fetcher;
 use shared::content::io::{Input, SourceFault, SourceId};
 use shared::ids::{ManifestHash, PeerId};
-use shared::wire::content::ContentMessage;
+use shared::wire::content::{ContentMessage, IS_STORE};
 use tracing::debug;
 
 use crate::transfer::actor::Actor;
@@ -18,6 +18,8 @@ use crate::transfer::session::Link;
 const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 /// Two connections to one peer that open within this time count as simultaneous dials.
 const SIMULTANEOUS_WITHIN: Duration = Duration::from_secs(2);
+/// A peer with this many connections dials no further relays.
+const MAX_LINKS_FOR_RELAYS: usize = 16;
 
 impl Actor {
     pub(super) fn next_source(&mut self) -> SourceId {
@@ -88,6 +90,16 @@ impl Actor {
         self.feed(Input::SourceUp { source, peer });
     }
 
+    pub(super) fn on_features(&mut self, source: SourceId, bits: u32) {
+        if let Some(link) = self.links.get_mut(&source) {
+            link.announce_features();
+        }
+        if bits & IS_STORE != 0 {
+            self.feed(Input::IsStore { source });
+            self.add_relays();
+        }
+    }
+
     pub(super) fn close(&mut self, source: SourceId, reason: &str) {
         if let Some(link) = self.links.remove(&source) {
             link.close(reason);
@@ -130,6 +142,20 @@ impl Actor {
         let exclude = |peer| is_excluded(&self.links, &self.fetcher, peer);
         let found = self.contacts.seek(origin, exclude, &mut self.rng);
         for (peer, addr) in found {
+            self.dial(peer, addr);
+        }
+    }
+
+    /// Dials further peers if too few of the neighbours can relay a large download. A server's peers never do,
+    /// because most of their downloads come from its own store.
+    pub(super) fn add_relays(&mut self) {
+        let uplink = &self.inventory.blob_dir.shared_blobs.uplink;
+        if uplink.has_store() {
+            return;
+        }
+        let wanted = self.fetcher.missing_relays().min(MAX_LINKS_FOR_RELAYS.saturating_sub(self.links.len()));
+        let exclude = |peer| is_excluded(&self.links, &self.fetcher, peer) || uplink.is_local(peer);
+        for (peer, addr) in self.contacts.more(wanted, exclude, &mut self.rng) {
             self.dial(peer, addr);
         }
     }

@@ -225,9 +225,13 @@ impl Actor {
         let Some(manifest) = self.fetcher.manifest(name).cloned() else { return };
         let (previous, inventory) =
             (self.previous.get(&name).cloned().unwrap_or_default(), Arc::clone(&self.inventory));
+        // Downloading what the process already has would use its links to other machines.
+        let mut sources = self.contacts.neighbours().chain(self.links.values().map(|link| link.peer));
+        let adopts_local_copy = !sources.all(|peer| inventory.blob_dir.shared_blobs.uplink.is_local(peer));
+        drop(sources);
         self.spawn_disk_job(move |blob_dir| {
             let previous: Vec<_> = previous.into_iter().filter_map(|previous| inventory.find(previous)).collect();
-            JobResult::Prepared(name, blob_dir.prepare(manifest, &previous))
+            JobResult::Prepared(name, blob_dir.prepare(manifest, &previous, adopts_local_copy))
         });
     }
 
@@ -314,6 +318,7 @@ impl Actor {
             self.announcer.add_chunks(name, run, Instant::now());
         }
         self.feed(Input::Present { manifest: name, runs });
+        self.add_relays();
     }
 
     fn on_verified(&mut self, name: ManifestHash, verdict: Verdict) {

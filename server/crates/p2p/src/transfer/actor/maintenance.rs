@@ -40,6 +40,7 @@ impl Actor {
         if self.fetcher.is_idle() {
             return self.close_idle(now);
         }
+        self.add_relays();
         let partials = self.update_space_budget(now);
         self.reclaim_space(&partials);
         for blob in self.inventory.all_partial() {

@@ -1,0 +1,75 @@
+//! State that the peers of one process share, so that they act as one source towards other machines.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use shared::content::sent_chunks::SentChunks;
+use shared::ids::{ManifestHash, PeerId};
+use shared::time::Instant;
+use shared::wire::content::Run;
+
+#[derive(Debug, Default)]
+pub(super) struct Uplink(Mutex<Inner>);
+
+#[derive(Debug, Default)]
+struct Inner {
+    peers: BTreeSet<PeerId>,
+    /// The peer that serves the server's store, and when it started.
+    origin: Option<(PeerId, std::time::Instant)>,
+    sent_to_remote: SentChunks,
+    sent_to_local: SentChunks,
+}
+
+impl Uplink {
+    pub(super) fn register(&self, peer: PeerId, is_origin: bool) {
+        let mut inner = self.lock();
+        inner.peers.insert(peer);
+        if is_origin {
+            inner.origin = Some((peer, inner.origin.map_or_else(std::time::Instant::now, |(_, since)| since)));
+        }
+    }
+
+    pub(super) fn unregister(&self, peer: PeerId) {
+        self.lock().peers.remove(&peer);
+    }
+
+    pub(super) fn has_store(&self) -> bool {
+        self.lock().origin.is_some()
+    }
+
+    pub(super) fn is_local(&self, peer: PeerId) -> bool {
+        self.lock().peers.contains(&peer)
+    }
+
+    /// Whether the peer `me` presents itself to `other` as a store. Within the process, only the origin does.
+    pub(super) fn is_store_for(&self, me: PeerId, other: PeerId) -> bool {
+        let inner = self.lock();
+        inner.origin.is_some_and(|(origin, _)| origin == me || !inner.peers.contains(&other))
+    }
+
+    /// Records that `peer` is sent `chunks`. Does nothing in a process without a store.
+    ///
+    /// # Errors
+    /// With `is_unsent_only`, returns the blob's sent chunks if they include any of `chunks`.
+    pub(super) fn send(
+        &self,
+        peer: PeerId,
+        manifest: ManifestHash,
+        chunks: Run,
+        is_unsent_only: bool,
+    ) -> Result<(), Vec<Run>> {
+        let inner = &mut *self.lock();
+        let Some((_, since)) = inner.origin else { return Ok(()) };
+        let sent = if inner.peers.contains(&peer) { &mut inner.sent_to_local } else { &mut inner.sent_to_remote };
+        let now = Instant::START + since.elapsed();
+        if is_unsent_only {
+            return sent.claim(manifest, chunks, now);
+        }
+        sent.record(manifest, chunks, now);
+        Ok(())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
