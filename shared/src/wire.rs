@@ -8,6 +8,7 @@ pub mod broadcast;
 pub mod census;
 pub mod condition;
 pub mod content;
+pub mod delta_upload;
 pub mod deployment;
 pub mod directory;
 pub mod enrolment;

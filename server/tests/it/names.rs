@@ -2,6 +2,8 @@
 
 mod api;
 mod commands;
+mod deltas;
+mod proxy;
 mod restore;
 mod retries;
 mod waiting;

@@ -1,5 +1,6 @@
 //! Extractors for request bodies and path parameters.
 
+pub(crate) mod delta;
 pub mod json;
 pub mod multipart;
 pub mod path;

@@ -57,7 +57,8 @@ use crate::routes::{
 /// Minimum size at which JSON is compressed. Smaller bodies fit in one packet anyway.
 pub(crate) const MIN_COMPRESS_BYTES: u64 = 1024;
 /// Routes whose names release 0.1.0 accepted as a base path. Under such a base path, they require the prefix.
-const UNRESERVED_ROUTES: [&str; 6] = ["/machines", "/machines/{id}", "/me", "/names", "/names/{*name}", "/rollouts"];
+const UNRESERVED_ROUTES: [&str; 7] =
+    ["/chunks/{*name}", "/machines", "/machines/{id}", "/me", "/names", "/names/{*name}", "/rollouts"];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpConfig {
@@ -211,6 +212,7 @@ fn api() -> OpenApiRouter<AppState> {
         .routes(routes!(history::rollback))
         .routes(routes!(entries::entries))
         .routes(routes!(names::list_names))
+        .routes(routes!(names::list_chunks))
         .routes(routes!(names::publish, names::download_name, names::delete_name))
         .routes(routes!(history::trace))
         .routes(routes!(history::way))

@@ -13,6 +13,7 @@ use crate::publish::error::PublishError;
 use crate::publish::retry::Retry;
 
 mod body;
+mod delta;
 pub mod error;
 pub mod print;
 mod progress;

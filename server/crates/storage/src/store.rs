@@ -13,6 +13,7 @@ pub mod error;
 mod idempotency;
 mod in_flight;
 mod inherited;
+pub mod known_chunks;
 pub mod known_queues;
 pub mod maintenance;
 pub mod metadata;
@@ -61,6 +62,7 @@ use crate::store::bad_blobs::{BadBlob, BadBlobs};
 use crate::store::divergence::Divergence;
 use crate::store::error::StoreError;
 use crate::store::in_flight::InFlight;
+use crate::store::known_chunks::InterruptedUploads;
 use crate::store::metadata::{FileRecord, ShareRecord, describe};
 use crate::store::precondition::Precondition;
 use crate::store::startup::{OpenParams, Opened};
@@ -122,6 +124,7 @@ struct StoreInner {
     space_errors: Mutex<LogThrottle>,
     bad_blobs: BadBlobs,
     in_flight: InFlight,
+    interrupted: InterruptedUploads,
     hub: Hub,
     key: Key,
     clock: Mutex<Clock>,
@@ -175,6 +178,7 @@ impl Store {
             space_errors: Mutex::default(),
             bad_blobs: BadBlobs::new(hub.clone()),
             in_flight,
+            interrupted: InterruptedUploads::default(),
             hub,
             key,
             clock: Mutex::new(Clock::after(last_stamp)),
@@ -220,14 +224,16 @@ impl Store {
         self.db.write(move |_connection| Ok(inner.blobs.check()?)).await
     }
 
-    /// Checks that there is space for an upload with a declared size of `bytes`.
+    /// Checks that there is space for an upload with a declared size of `bytes`. If not, frees the space of
+    /// interrupted uploads for the next attempt.
     ///
     /// # Errors
     /// Returns [`BlobError::NoRoom`] or an I/O error.
     pub async fn admit(&self, bytes: u64) -> Result<(), StoreError> {
         let space = Arc::clone(&self.inner.space);
         let admitted = task::spawn_blocking(move || space.admit(bytes)).await;
-        Ok(admitted.map_err(|_panicked| StoreError::Interrupted)??)
+        let admitted = admitted.map_err(|_panicked| StoreError::Interrupted)?;
+        Ok(admitted.inspect_err(|_no_room| self.inner.interrupted.discard_all())?)
     }
 
     /// Starts receiving a blob of at most `bytes_max` bytes.

@@ -48,7 +48,8 @@ enum Permission {
 }
 
 /// Each route with its read and write permissions. Unlisted routes require [`Permission::Admin`].
-const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 40] = [
+const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 41] = [
+    ("/chunks/{*name}", Permission::Read, Permission::WriteFiles),
     ("/events", Permission::Read, Permission::Admin),
     ("/faults", Permission::Read, Permission::Admin),
     ("/faults/{number}", Permission::Read, Permission::Admin),

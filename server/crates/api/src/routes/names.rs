@@ -19,6 +19,7 @@ use grapevine_storage::store::metadata::{DEFAULT_MEDIA_TYPE, FileRecord};
 use grapevine_storage::store::names::Published;
 use serde::Deserialize;
 use shared::ids::UserId;
+use shared::wire::delta_upload;
 use shared::wire::directory::{self, DirectoryError};
 use shared::wire::names::PublishOut;
 use shared::wire::queue::ChangeKind;
@@ -28,7 +29,7 @@ use utoipa::IntoParams;
 
 use crate::error::ApiError;
 use crate::extract::path::Path;
-use crate::extract::raw;
+use crate::extract::{delta, raw};
 use crate::headers::{pagination, preconditions};
 use crate::middleware::auth::Caller;
 use crate::routes::download::{VersionQuery, download_file};
@@ -52,7 +53,8 @@ pub(crate) struct PublishQuery {
 /// Publish a file or directory under a name
 ///
 /// Creates the name or adds a version. The body is the raw content, as sent by `curl -T`. Content identical to the
-/// latest version creates no version. A directory archive is validated.
+/// latest version creates no version. A directory archive is validated. With the media type
+/// `application/vnd.grapevine.delta`, the body refers to chunks that `GET /chunks/{name}` lists.
 #[utoipa::path(put, path = "/names/{*name}", tag = "names", security(("user" = [])),
     params(("name" = String, Path, description = "The name, which may contain slashes"), PublishQuery,
         ("if-match" = Option<String>, Header, description = "The expected `ETag`, a list of them, or `*`"),
@@ -69,7 +71,7 @@ pub(crate) struct PublishQuery {
         (status = 401, description = "Authentication required"),
         (status = 403, description = "Cross-origin request rejected"),
         (status = 408, description = "Timed out reading the request body"),
-        (status = 409, description = "The peers have this name from another server"),
+        (status = 409, description = "The peers have this name from another server, or a delta refers to an unknown chunk"),
         (status = 412, description = "Precondition failed"),
         (status = 413, description = "The content is larger than allowed"),
         (status = 415, description = "The body is compressed or multipart"),
@@ -87,13 +89,20 @@ pub(crate) async fn publish(
 ) -> Result<Response<Body>, ApiError> {
     let (name, allow_empty, declared) = (qualify(user, &name)?, query?.allow_empty, raw::media_type(&headers)?);
     let (precondition, may_create) = (preconditions::optional(&headers), !headers.contains_key(header::IF_MATCH));
-    let (received, entries) = inspect(raw::receive(&state, &headers, body).await?).await?;
+    let received = if declared.eq_ignore_ascii_case(delta_upload::MEDIA_TYPE) {
+        delta::receive(&state, &name, headers, body).await?
+    } else {
+        raw::receive(&state, &headers, body).await?
+    };
+    let (received, entries) = inspect(received).await?;
     if !allow_empty && entries.unwrap_or(received.size_bytes) == 0 {
         return Err(ApiError::Invalid("the content is empty; add ?allow_empty=true to publish it".to_owned()));
     }
     let content_type = match entries {
         Some(_) => directory::MEDIA_TYPE.to_owned(),
-        None if declared == directory::MEDIA_TYPE => DEFAULT_MEDIA_TYPE.to_owned(),
+        None if [directory::MEDIA_TYPE, delta_upload::MEDIA_TYPE].contains(&&*declared.to_ascii_lowercase()) => {
+            DEFAULT_MEDIA_TYPE.to_owned()
+        }
         None => declared,
     };
     state.swarm.fleet().wait_for_reconnection(STARTUP_WINDOW).await;
@@ -125,6 +134,28 @@ pub(crate) fn respond(state: &AppState, Published { file, change }: &Published) 
     }
     let body = PublishOut { file: describe_latest(state.swarm.fleet(), file), changed: change.is_some() };
     (if is_new { StatusCode::CREATED } else { StatusCode::OK }, headers, Json(body)).into_response()
+}
+
+/// List the chunks that a delta upload may refer to
+///
+/// Returns the 32-byte BLAKE3 hashes of the chunks of your name's latest version and of its last interrupted delta
+/// upload, sorted and concatenated. The list is empty for a new name.
+#[utoipa::path(get, path = "/chunks/{*name}", tag = "names", security(("user" = [])),
+    params(("name" = String, Path, description = "The name, which may contain slashes")),
+    responses(
+        (status = 200, description = "The hashes", body = Vec<u8>, content_type = "application/octet-stream"),
+        (status = 401, description = "Authentication required"),
+        (status = 422, description = "The name is invalid"),
+    ))]
+pub(crate) async fn list_chunks(
+    State(state): State<AppState>,
+    Caller(user): Caller,
+    Path(name): Path<String>,
+) -> Result<Vec<u8>, ApiError> {
+    let known = state.store.known_chunks(&qualify(user, &name)?).await?;
+    let mut hashes: Vec<_> = known.hashes().map(|hash| hash.0).collect();
+    hashes.sort_unstable();
+    Ok(hashes.into_flattened())
 }
 
 /// Download a file by name
@@ -179,6 +210,7 @@ pub(crate) async fn delete_name(
     headers: HeaderMap,
 ) -> Result<StatusCode, ApiError> {
     let (store, name, precondition) = (state.store.clone(), qualify(user, &name)?, preconditions::optional(&headers));
+    store.discard_interrupted(&name);
     run_to_completion(&state, async move { store.delete_name(name, precondition).await }).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use futures_util::{Stream, TryStreamExt as _};
 use grapevine_base::names::Name;
-use reqwest::header::{CONTENT_LENGTH, IF_MATCH, RANGE};
+use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE, IF_MATCH, RANGE};
 use reqwest::{Body, Method, Response, StatusCode};
+use shared::wire::delta_upload;
 use shared::wire::names::{PublishOut, RollbackIn};
 use shared::wire::rest::FileOut;
 use tokio::time::timeout;
@@ -56,14 +57,30 @@ impl Client {
     /// # Errors
     /// Fails if the request fails, or the file has changed or does not exist.
     pub async fn delete_name(&self, name: &Name, latest: &FileOut) -> Result<(), ClientError> {
-        let request = self.request(Method::DELETE, &name_path(name)).header(IF_MATCH, etag(latest));
+        let request = self.request(Method::DELETE, &format!("/names/{}", encode(name))).header(IF_MATCH, etag(latest));
         self.exchange(request, STALL_TIMEOUT).await.map(drop)
     }
 
-    /// Uploads `body`, which the caller has checked for emptiness. The caller sets the timeout.
-    pub(crate) async fn put(&self, name: &Name, body: Body, size_bytes: u64) -> Result<PublishOut, ClientError> {
-        let request = self.request(Method::PUT, &format!("{}?allow_empty=true", name_path(name)));
-        self.exchange(request.header(CONTENT_LENGTH, size_bytes).body(body), Duration::MAX).await?.json()
+    /// Uploads `body`, which the caller has checked for emptiness. Without `size_bytes`, it is a delta. The caller sets
+    /// the timeout.
+    pub(crate) async fn put(
+        &self,
+        name: &Name,
+        body: Body,
+        size_bytes: Option<u64>,
+    ) -> Result<PublishOut, ClientError> {
+        let request = self.request(Method::PUT, &format!("/names/{}?allow_empty=true", encode(name)));
+        let request = match size_bytes {
+            Some(size_bytes) => request.header(CONTENT_LENGTH, size_bytes),
+            None => request.header(CONTENT_TYPE, delta_upload::MEDIA_TYPE),
+        };
+        self.exchange(request.body(body), Duration::MAX).await?.json()
+    }
+
+    /// Returns the sorted hashes of the chunks that a delta upload to `name` may refer to.
+    pub(crate) async fn known_chunks(&self, name: &Name) -> Result<Vec<[u8; 32]>, ClientError> {
+        let response = self.fetch(Method::GET, &format!("/chunks/{}", encode(name)), STALL_TIMEOUT).await?;
+        Ok(response.body.as_chunks().0.to_vec())
     }
 
     /// Starts downloading a version at `offset`. Returns the response and the offset at which it begins, which is 0 if
@@ -88,8 +105,8 @@ impl Client {
 }
 
 /// Keeps the slashes, because some proxies reject `%2F`.
-fn name_path(name: &Name) -> String {
-    format!("/names/{}", percent_encode(name.as_str()).replace("%2F", "/"))
+fn encode(name: &Name) -> String {
+    percent_encode(name.as_str()).replace("%2F", "/")
 }
 
 fn etag(file: &FileOut) -> String {

@@ -12,6 +12,7 @@ use grapevine_base::names::Name;
 use grapevine_tree::TreeError;
 use grapevine_tree::exclude::Exclude;
 use grapevine_tree::pack::Source;
+use reqwest::StatusCode;
 use shared::wire::directory::MEDIA_TYPE;
 use shared::wire::names::PublishOut;
 use shared::wire::rest::FileOut;
@@ -30,6 +31,10 @@ use crate::publish::progress::Progress;
 pub const STDIO: &str = "-";
 /// Time for the server to sync and commit a complete upload.
 const COMMIT_TIMEOUT: Duration = Duration::from_mins(10);
+/// Smaller content is uploaded whole, which saves a request.
+const MIN_DELTA_BYTES: u64 = 1 << 20;
+/// The lowest speed at which the server is expected to copy known chunks, during which it reads no more of the body.
+const MIN_COPY_BYTES_PER_S: u64 = 20 << 20;
 
 #[derive(Debug, Clone)]
 pub struct PushOptions {
@@ -56,10 +61,22 @@ impl Session {
         if let Some(before) = before.as_ref().filter(|_| !allow_kind_change) {
             refuse_kind_change(before, &source)?;
         }
-        let mut retry = self.retry();
+        let (mut retry, mut most_known, mut may_refer) = (self.retry(), 0, true);
         loop {
-            let (response, hash) = self.upload(&name, &source).await?;
+            let known = match source.size_bytes() {
+                ..MIN_DELTA_BYTES => None,
+                _ if may_refer => Some(self.retry().run(async || self.client.known_chunks(&name).await).await?),
+                _ => Some(Vec::new()),
+            };
+            let count = known.as_ref().map_or(0, Vec::len);
+            // An upload that has advanced gets a new budget.
+            if count > most_known {
+                (retry, most_known) = (self.retry(), count);
+            }
+            let (response, hash) = self.upload(&name, &source, known).await?;
             match response {
+                // The chunks are gone, for example because of a concurrent push.
+                Err(ClientError::Rejected { status: StatusCode::CONFLICT, .. }) if count > 0 => may_refer = false,
                 Ok(published) if Some(&published.file.content_hash) == hash.as_ref() => return Ok(published),
                 Ok(_) => return Err(PublishError::Corrupted),
                 Err(error) => retry.pause(error).await?,
@@ -77,13 +94,18 @@ impl Session {
         &self,
         name: &Name,
         source: &Arc<Source>,
+        known: Option<Vec<[u8; 32]>>,
     ) -> Result<(Result<PublishOut, ClientError>, Option<String>), PublishError> {
-        let (Upload { body, mut sent, reader, guard }, total) = (body::start(Arc::clone(source)), source.size_bytes());
-        let (mut request, mut progress) = (pin!(self.client.put(name, body, total)), Progress::new("uploading"));
+        let total = source.size_bytes();
+        let (length, refers) =
+            (known.is_none().then_some(total), known.as_ref().is_some_and(|known| !known.is_empty()));
+        let copy_time = Duration::from_secs(if refers { total / MIN_COPY_BYTES_PER_S } else { 0 });
+        let Upload { body, mut sent, reader, guard } = body::start(Arc::clone(source), known);
+        let (mut request, mut progress) = (pin!(self.client.put(name, body, length)), Progress::new("uploading"));
         let response = loop {
             let done = *sent.borrow_and_update();
             progress.set_bytes(done, total);
-            let limit = if done < total { STALL_TIMEOUT } else { COMMIT_TIMEOUT };
+            let limit = copy_time + if done < total { STALL_TIMEOUT } else { COMMIT_TIMEOUT };
             tokio::select! {
                 response = &mut request => break response,
                 Ok(()) = sent.changed() => {}

@@ -1,0 +1,167 @@
+//! The chunks that a delta upload may refer to: those of the name's latest version and of its last interrupted upload.
+//!
+//! Both belong to the uploader, so a delta upload reveals nothing about other users' files.
+
+use std::collections::{BTreeMap, HashMap};
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use grapevine_base::names::QualifiedName;
+use shared::content::manifest::Manifest;
+use shared::ids::ChunkHash;
+use tokio::sync::{Notify, RwLock};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, timeout};
+
+use crate::blobs::damage::{BlobFault, Inode};
+use crate::blobs::error::BlobError;
+use crate::blobs::manifests;
+use crate::blobs::writer::BlobWriter;
+use crate::store::Store;
+use crate::store::error::StoreError;
+use crate::store::metadata::FileRecord;
+
+/// How long an interrupted upload can be resumed.
+const RESUME_TIME: Duration = Duration::from_hours(1);
+/// Maximum interrupted uploads. A further one replaces the oldest.
+const MAX_INTERRUPTED: usize = 16;
+
+/// A readable blob, and the version that it belongs to, if any.
+#[derive(Debug)]
+struct Base {
+    file: File,
+    manifest: Manifest,
+    version: Option<FileRecord>,
+}
+
+/// The interrupted upload of each name. [`Store::keep_interrupted`] owns the data.
+#[derive(Debug, Default)]
+pub(super) struct InterruptedUploads(Mutex<BTreeMap<QualifiedName, (Instant, Weak<Interrupted>)>>);
+
+#[derive(Debug, Default)]
+struct Interrupted {
+    /// Locked for writing until the received data is on disk.
+    base: RwLock<Option<Arc<Base>>>,
+    discard: Notify,
+}
+
+/// Locates chunks by their hash.
+#[derive(Debug)]
+pub struct KnownChunks {
+    store: Store,
+    chunks: HashMap<ChunkHash, (Arc<Base>, u32)>,
+}
+
+impl InterruptedUploads {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<QualifiedName, (Instant, Weak<Interrupted>)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn get(&self, name: &QualifiedName) -> Option<Arc<Interrupted>> {
+        self.lock().get(name)?.1.upgrade()
+    }
+
+    fn discard(&self, name: &QualifiedName) {
+        if let Some(upload) = self.lock().remove(name).and_then(|(_, upload)| upload.upgrade()) {
+            upload.discard.notify_one();
+        }
+    }
+
+    pub(super) fn discard_all(&self) {
+        for upload in std::mem::take(&mut *self.lock()).into_values().filter_map(|(_, upload)| upload.upgrade()) {
+            upload.discard.notify_one();
+        }
+    }
+
+    fn insert(&self, name: QualifiedName, upload: &Arc<Interrupted>) {
+        self.discard(&name);
+        let mut uploads = self.lock();
+        uploads.retain(|_, (_, upload)| upload.strong_count() > 0);
+        uploads.insert(name, (Instant::now(), Arc::downgrade(upload)));
+        let oldest = uploads.iter().min_by_key(|(_, (since, _))| *since).map(|(name, _)| name.clone());
+        let surplus = oldest.filter(|_| uploads.len() > MAX_INTERRUPTED);
+        drop(uploads);
+        surplus.inspect(|name| self.discard(name));
+    }
+}
+
+impl Store {
+    /// Returns the chunks that an upload to `name` may refer to. Omits a version that cannot be read.
+    ///
+    /// # Errors
+    /// Fails on a database error.
+    pub async fn known_chunks(&self, name: &QualifiedName) -> Result<KnownChunks, StoreError> {
+        let latest = match self.named(name.clone()).await {
+            Err(StoreError::NotFound) => None,
+            found => self.open_base(found?).await,
+        };
+        let mut chunks = HashMap::new();
+        for base in latest.into_iter().chain(self.interrupted_base(name).await) {
+            let hashes =
+                (0..base.manifest.chunks()).filter_map(|number| Some((base.manifest.chunk(number)?.hash, number)));
+            chunks.extend(hashes.map(|(hash, number)| (hash, (Arc::clone(&base), number))));
+        }
+        Ok(KnownChunks { store: self.clone(), chunks })
+    }
+
+    /// Keeps the data of an interrupted upload, in place of any earlier one. Returns when the data expires or is
+    /// discarded; dropping the future discards it too.
+    pub async fn keep_interrupted(&self, name: QualifiedName, received: BlobWriter) {
+        let upload = Arc::new(Interrupted::default());
+        let mut base = upload.base.write().await;
+        self.inner.interrupted.insert(name, &upload);
+        let Ok(staged) = received.finish().await else { return };
+        // The open file outlives its name, so the space is freed even after a crash.
+        let open = move || {
+            let manifest = Manifest::from_bytes(staged.manifest.name, &staged.manifest.bytes)?;
+            Some(Arc::new(Base { file: File::open(staged.path()).ok()?, manifest, version: None }))
+        };
+        *base = spawn_blocking(open).await.ok().flatten();
+        drop(base);
+        drop(timeout(RESUME_TIME, upload.discard.notified()).await);
+    }
+
+    /// Frees the space of the interrupted upload of `name`, if there is one.
+    pub fn discard_interrupted(&self, name: &QualifiedName) {
+        self.inner.interrupted.discard(name);
+    }
+
+    async fn interrupted_base(&self, name: &QualifiedName) -> Option<Arc<Base>> {
+        self.inner.interrupted.get(name)?.base.read().await.clone()
+    }
+
+    async fn open_base(&self, version: FileRecord) -> Option<Arc<Base>> {
+        let (file, dir) = (self.open_unverified(&version).await.ok()?, self.inner.blobs.dir().to_owned());
+        let open = move || {
+            let manifest = manifests::read(&dir, version.manifest, version.content?, version.size_bytes).ok()?;
+            Some(Arc::new(Base { file, manifest, version: Some(version) }))
+        };
+        spawn_blocking(open).await.ok()?
+    }
+}
+
+impl KnownChunks {
+    pub fn hashes(&self) -> impl Iterator<Item = &ChunkHash> {
+        self.chunks.keys()
+    }
+
+    /// Returns a verified chunk, or `None` if it is unknown or damaged. A damaged version is reported, and is not offered
+    /// again.
+    pub async fn read(&self, hash: ChunkHash) -> Option<Bytes> {
+        let (base, number) = self.chunks.get(&hash).cloned()?;
+        let (location, store) = (base.manifest.chunk(number)?, self.store.clone());
+        let read = move || {
+            let mut bytes = vec![0; location.len_bytes as usize];
+            if base.file.read_exact_at(&mut bytes, location.offset).is_ok() && blake3::hash(&bytes) == hash.0 {
+                return Some(bytes.into());
+            }
+            let fault = BlobFault::Bytes { read: Inode::of(&base.file.metadata().ok()?) };
+            store.report_content(base.version.as_ref()?, &BlobError::Bad(fault));
+            None
+        };
+        spawn_blocking(read).await.ok()?
+    }
+}
