@@ -59,7 +59,7 @@ bench: ## benchmark the codec, merging, reconciliation and the simulator
 bench-fleet: build ## compare delivery to many machines with other tools (needs root): make bench-fleet ROWS="baseline update" REPEAT=3
 	@scripts/bench-fleet.sh --repeat $(or $(REPEAT),1) $(ROWS)
 
-bench-report: build ## benchmark the overlay over TCP and write docs/BENCHMARKS.md (25 minutes; needs node, and root and nft for partitions)
+bench-report: build ## benchmark the overlay over TCP and update docs/BENCHMARKS.md (25 minutes; needs node, and root and nft for partitions)
 	@node scripts/bench-report.mjs $(RUNS)
 
 fix: ## format the code and apply clippy's fixes

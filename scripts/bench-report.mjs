@@ -179,14 +179,16 @@ function origin() {
 }
 
 function write() {
-  const text = `# Benchmarks
+  const page = join(root, "docs", "BENCHMARKS.md");
+  const [kept] = readFileSync(page, "utf8").split("## Loopback benchmarks");
+  const text = `${kept}## Loopback benchmarks
 
-\`make bench-report\` generates this page from the latest results. Unless noted, each figure comes from one run over
+\`make bench-report\` generates the rest of this page from the latest results. Unless noted, each figure comes from one run over
 loopback, with one process per peer and 100-byte updates. The runs used this hardware and these commits:
 
 ${origin()}
 
-## Update propagation
+### Update propagation
 
 \`grapevine bench gossip --nodes N --phases idle,alone,streams --rest 30\` (\`--rest 60\` for 128 peers)
 
@@ -196,14 +198,14 @@ it, because absolute times depend mostly on the machine. *Last delivery* is the 
 
 ${flows()}
 
-## Faults and recovery
+### Faults and recovery
 
 ${faults()}
 
 The \`split\` phase needs root, \`nft\` and its own network namespace:
 \`unshare -n sh -c "ip link set lo up; grapevine bench gossip …"\`.
 
-## Content transfer
+### Content transfer
 
 \`grapevine bench content --nodes N --size SIZE\`
 
@@ -212,7 +214,7 @@ and once to verify the whole file, whose hash cannot be derived from the hashes 
 
 ${contents()}
 
-## Simulation
+### Simulation
 
 \`grapevine simulate --peers 1000 --scenario S --runs 5\`
 
@@ -222,7 +224,7 @@ means over all updates. The overlay tests of the \`shared\` crate set the bounds
 
 ${simulated()}
 `;
-  writeFileSync(join(root, "docs", "BENCHMARKS.md"), text);
+  writeFileSync(page, text);
   console.log("docs/BENCHMARKS.md: written");
 }
 
