@@ -343,6 +343,9 @@ async fn start_exporter(
     tasks: &Tasks,
 ) -> anyhow::Result<Option<Arc<Exporter>>> {
     let program = flags.on_held.clone().map(|path| Hook { path, limit: flags.on_held_limit });
+    if flags.export_links && flags.export.is_none() {
+        warn!("--export-links has no effect without --export");
+    }
     if flags.export.is_none() && program.is_none() {
         return Ok(None);
     }

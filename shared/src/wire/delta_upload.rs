@@ -27,7 +27,7 @@ pub enum Record<'a> {
 
 /// A record begins with an undefined tag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("unknown delta record {0}")]
+#[error("a delta record begins with the byte {0}, but the tags are 0 to 3")]
 pub struct UnknownRecord(pub u8);
 
 /// Decodes records from input that arrives in arbitrary pieces.

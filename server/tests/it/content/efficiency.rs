@@ -1,7 +1,7 @@
 //! What travels and what takes disk space, between separate processes in a cluster.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use futures_util::{StreamExt as _, stream};
@@ -108,4 +108,8 @@ async fn linked_export_shares_the_blob_or_falls_back_to_a_copy() {
         assert_eq!((linked.metadata().unwrap().ino(), blob.mode() & 0o777), (blob.ino(), 0o444));
         assert_eq!((copied.metadata().unwrap().nlink(), near.path().join("alice").read_dir().unwrap().count()), (1, 1));
     }
+    let restricted = near.path().join("alice/app");
+    fs::set_permissions(&restricted, fs::Permissions::from_mode(0o400)).unwrap();
+    fleet.wait_for_states(&fleet.upload("twin", b"three").await, &[("far", Done), ("near", Done)]).await;
+    assert_eq!(restricted.metadata().map(|found| (found.mode() & 0o777, found.nlink())).unwrap(), (0o400, 2));
 }

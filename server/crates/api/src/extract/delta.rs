@@ -18,8 +18,8 @@ use crate::headers::content;
 const MIN_SHARED_BYTES: usize = 32 << 10;
 
 /// The content assembled so far.
-struct Assembly {
-    state: AppState,
+struct Assembly<'a> {
+    state: &'a AppState,
     known: KnownChunks,
     blob: BlobWriter,
     /// Whether any of it is new to the server.
@@ -28,37 +28,34 @@ struct Assembly {
     end: Option<ContentHash>,
 }
 
-/// Writes the content that the body describes to a temporary file, and verifies its hash.
+/// Writes the content that the body describes to a temporary file, and verifies its hash. To keep an interrupted upload,
+/// the caller must outlive the connection.
 pub(crate) async fn receive(
     state: &AppState,
     name: &QualifiedName,
-    headers: HeaderMap,
+    headers: &HeaderMap,
     body: Body,
 ) -> Result<StagedBlob, ApiError> {
-    let (state, name, tasks) = (state.clone(), name.clone(), state.tasks.clone());
-    // The handler is dropped when the client disconnects.
-    let assemble = async move {
-        let known = state.store.known_chunks(&name).await?;
-        let blob = state.store.receive(state.config.max_upload_bytes).await?;
-        let mut assembly = Assembly { state, known, blob, has_literals: false, is_started: false, end: None };
-        let read = assembly.read(&headers, body).await;
-        let Assembly { state: AppState { store, tasks, .. }, blob, has_literals, .. } = assembly;
-        if let Err(error @ (ApiError::BrokenBody(_) | ApiError::TooSlow)) = read {
-            // An attempt that has only repeated known chunks must not replace the one that supplied them.
-            if has_literals {
-                let keep = async move { store.keep_interrupted(name, blob).await };
-                tasks.spawn(tasks.token().clone().run_until_cancelled_owned(keep));
-            }
-            return Err(error);
+    let known = state.store.known_chunks(name).await?;
+    let blob = state.store.receive(state.config.max_upload_bytes).await?;
+    let mut assembly = Assembly { state, known, blob, has_literals: false, is_started: false, end: None };
+    let read = assembly.read(headers, body).await;
+    let Assembly { blob, has_literals, .. } = assembly;
+    if let Err(error @ (ApiError::BrokenBody(_) | ApiError::TooSlow)) = read {
+        // An attempt that has only repeated known chunks must not replace the one that supplied them.
+        if has_literals {
+            let (store, name) = (state.store.clone(), name.clone());
+            let keep = async move { store.keep_interrupted(name, blob).await };
+            state.tasks.spawn(state.tasks.token().clone().run_until_cancelled_owned(keep));
         }
-        store.discard_interrupted(&name);
-        let (expected, staged) = (read?, blob.finish().await?);
-        if staged.hash == expected { Ok(staged) } else { Err(ApiError::DigestMismatch("the hash in the end record")) }
-    };
-    tasks.spawn(assemble).await?
+        return Err(error);
+    }
+    state.store.discard_interrupted(name);
+    let (expected, staged) = (read?, blob.finish().await?);
+    if staged.hash == expected { Ok(staged) } else { Err(ApiError::DigestMismatch("the hash in the end record")) }
 }
 
-impl Assembly {
+impl Assembly<'_> {
     /// Applies every record, and returns the hash in the end record.
     async fn read(&mut self, headers: &HeaderMap, body: Body) -> Result<ContentHash, ApiError> {
         let (mut digests, mut decoder) = (content::check(headers)?, Decoder::default());

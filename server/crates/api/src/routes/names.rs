@@ -87,10 +87,22 @@ pub(crate) async fn publish(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response<Body>, ApiError> {
-    let (name, allow_empty, declared) = (qualify(user, &name)?, query?.allow_empty, raw::media_type(&headers)?);
+    let (name, allow_empty, tasks) = (qualify(user, &name)?, query?.allow_empty, state.tasks.clone());
+    // A disconnect drops the handler. The task then keeps a partial delta, or publishes content that is complete.
+    tasks.spawn(receive_and_publish(state, name, allow_empty, headers, body)).await?
+}
+
+async fn receive_and_publish(
+    state: AppState,
+    name: QualifiedName,
+    allow_empty: bool,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response<Body>, ApiError> {
+    let declared = raw::media_type(&headers)?;
     let (precondition, may_create) = (preconditions::optional(&headers), !headers.contains_key(header::IF_MATCH));
     let received = if declared.eq_ignore_ascii_case(delta_upload::MEDIA_TYPE) {
-        delta::receive(&state, &name, headers, body).await?
+        delta::receive(&state, &name, &headers, body).await?
     } else {
         raw::receive(&state, &headers, body).await?
     };
@@ -106,8 +118,8 @@ pub(crate) async fn publish(
         None => declared,
     };
     state.swarm.fleet().wait_for_reconnection(STARTUP_WINDOW).await;
-    let (store, new) = (state.store.clone(), NewContent { name: name.name.to_string(), content_type, received });
-    match run_to_completion(&state, async move { store.publish(name, precondition, may_create, new).await }).await {
+    let new = NewContent { name: name.name.to_string(), content_type, received };
+    match state.store.publish(name, precondition, may_create, new).await.map_err(ApiError::from) {
         Ok(published) => Ok(respond(&state, &published)),
         Err(ApiError::NotFound) => Err(ApiError::PreconditionFailed),
         Err(error) => Err(error),

@@ -10,6 +10,7 @@ use cap_std::fs::{Dir, Metadata, MetadataExt as _, OpenOptions, OpenOptionsExt a
 use grapevine_storage::blobs::{BlobStore, DAMAGED_DIR};
 use grapevine_tree::sparse;
 use rustix::fs::{AtFlags, CWD, Mode, StatxFlags, fchmod, fstat, linkat, statx};
+use rustix::process::geteuid;
 use tracing::warn;
 
 use crate::export::atomic_replace::{self, MINE, TEMP_NAME, clean_up_displaced, hash_at, hash_of};
@@ -147,7 +148,11 @@ impl ExportDir {
             return Ok(None);
         }
         let blob = File::open(verified_blob(blobs, content)?)?;
-        Ok(fchmod(&blob, Mode::from_raw_mode(LINK_MODE)).is_ok().then_some(blob))
+        // Someone may have changed the owner or mode of another export of this content.
+        let found = fstat(&blob)?;
+        let is_untouched =
+            found.st_uid == geteuid().as_raw() && (found.st_nlink == 1 || found.st_mode & 0o777 == LINK_MODE);
+        Ok((is_untouched && fchmod(&blob, Mode::from_raw_mode(LINK_MODE)).is_ok()).then_some(blob))
     }
 
     fn rename(&self, from: &ExportPath, to: &ExportPath, ours: &[String]) -> io::Result<()> {
