@@ -87,7 +87,7 @@ impl FileDetails {
     }
 
     fn latest(self) -> Option<FileOut> {
-        self.versions.with(|versions| versions.first().map(|latest| latest.file.clone()))
+        self.versions.with(|versions| versions.first().cloned())
     }
 
     fn name(self) -> String {

@@ -31,14 +31,14 @@ pub(super) fn section(details: FileDetails) -> AnyView {
         <section aria-labelledby=TITLE_ID>
             <h3 id=TITLE_ID tabindex="-1">"Versions"</h3>
             <ul class="made versions" data-testid="versions">
-                {rows(move || details.versions.get(), key, move |version| row(details, version, pending))}
+                {rows(move || details.versions.get(), key, move |version| row(details, &version, pending))}
             </ul>
         </section>
     }
     .into_any()
 }
 
-fn row(details: FileDetails, file: FileOut, pending: RwSignal<Option<Rollback>>) -> AnyView {
+fn row(details: FileDetails, file: &FileOut, pending: RwSignal<Option<Rollback>>) -> AnyView {
     let (session, version) = (details.session, file.version);
     let label = format!("v{version} · {} · {}", format::bytes(file.size_bytes), local_time(&file.updated_at));
     if file.pruned {
