@@ -1,4 +1,4 @@
-//! What travels and what takes disk space, between separate processes in a cluster.
+//! Transferred bytes and disk use, with separate processes in a cluster.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};

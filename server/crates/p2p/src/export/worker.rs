@@ -38,7 +38,7 @@ pub(super) struct Worker {
     hook_permits: Semaphore,
 }
 
-/// What a batch has done for a waiting job.
+/// The batch state of a waiting job.
 #[derive(PartialEq, Eq)]
 enum Waiting {
     NotBatched,
