@@ -65,7 +65,7 @@ def parse_arguments() -> argparse.Namespace:
     add("-n", type=positive, default=8, help="number of receivers (default: 8)")
     add("--mbit", type=float, default=100, help="rate of every link, or 0 for unlimited (default: 100)")
     add("--slow", type=float, metavar="MBIT", help="rate of the first receiver's link, if it differs")
-    add("--rtt", type=float, default=0, metavar="MS", help="round-trip time to add between hosts; requires netem")
+    add("--rtt", type=float, default=0, metavar="MS", help="round-trip time to add between hosts")
     add("--files", type=positive, help=f"number of files (default: 1, or {TREE_FILES} with --update)")
     shape = parser.add_mutually_exclusive_group()
     shape.add_argument("--kib", type=positive, help=f"size of each file (default: {DEFAULT_KIB})")

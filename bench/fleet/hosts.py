@@ -9,6 +9,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from delay_line import DelayLine
+
 Argument = str | int | Path
 Process = subprocess.Popen[str]
 
@@ -81,9 +83,14 @@ class Hosts:
         self.receivers = self.all[1:]
         self._processes: list[Process] = []
         run("ip", "link", "add", "br0", "up", "type", "bridge")
+        # A round trip leaves the bridge twice.
+        delay_line = DelayLine(rtt_ms / 2 / 1000) if rtt_ms else None
         for host, rate in enumerate(mbit):
-            self._connect(host)
-            self._shape(host, rate, rtt_ms)
+            self._connect(host, delay_line)
+            if rate:
+                self._limit(host, rate)
+        if delay_line:
+            delay_line.start()
 
     @staticmethod
     def ip(host: int) -> str:
@@ -133,26 +140,25 @@ class Hosts:
         # `ip netns exec` also remounts /sys, which would count towards the time of short commands.
         return ["nsenter", f"--net=/run/netns/h{host}"]
 
-    def _connect(self, host: int) -> None:
+    def _connect(self, host: int, delay_line: DelayLine | None) -> None:
         namespace, port = f"h{host}", f"v{host}"
         run("ip", "netns", "add", namespace)
-        run("ip", "link", "add", port, "type", "veth", "peer", "name", "eth0", "netns", namespace)
+        if delay_line:
+            try:
+                delay_line.add_link(port, "eth0")
+            except OSError as error:
+                raise BenchmarkError(f"failed to create a TAP device for --rtt: {error.strerror}") from error
+            run("ip", "link", "set", "eth0", "netns", namespace)
+            # On long paths, TCP sends two segments per frame by default, and the delay line would need a whole CPU.
+            self.run(host, "sh", "-c", "echo 16 > /proc/sys/net/ipv4/tcp_min_tso_segs")
+        else:
+            run("ip", "link", "add", port, "type", "veth", "peer", "name", "eth0", "netns", namespace)
         run("ip", "link", "set", port, "master", "br0", "up")
         run("ip", "-n", namespace, "address", "add", f"{self.ip(host)}/24", "dev", "eth0")
         run("ip", "-n", namespace, "link", "set", "eth0", "up")
         run("ip", "-n", namespace, "link", "set", "lo", "up")
 
-    def _shape(self, host: int, mbit: float, rtt_ms: float) -> None:
-        add_to_port = ["tc", "qdisc", "add", "dev", f"v{host}"]
-        if rtt_ms:
-            # A round trip leaves the bridge twice. The default limit of 1,000 packets would drop packets in flight.
-            try:
-                run(*add_to_port, "root", "handle", "1:", "netem", "delay", f"{rtt_ms / 2}ms", "limit", 1_000_000)
-            except BenchmarkError as error:
-                if "qdisc kind is unknown" in str(error):
-                    raise BenchmarkError("--rtt requires netem (sch_netem), which this kernel lacks") from error
-                raise
-        if mbit:
-            limit = ["tbf", "rate", f"{mbit}mbit", "burst", "128k", "latency", "50ms"]
-            run(*add_to_port, *(["parent", "1:1"] if rtt_ms else ["root"]), *limit)
-            self.run(host, "tc", "qdisc", "add", "dev", "eth0", "root", *limit)
+    def _limit(self, host: int, mbit: float) -> None:
+        limit = ["root", "tbf", "rate", f"{mbit}mbit", "burst", "128k", "latency", "50ms"]
+        run("tc", "qdisc", "add", "dev", f"v{host}", *limit)
+        self.run(host, "tc", "qdisc", "add", "dev", "eth0", *limit)
