@@ -1,6 +1,7 @@
 //! Packs directories into the format of [`shared::wire::directory`] and unpacks them. All functions block.
 
 pub mod bulk_sync;
+pub mod direct;
 mod error;
 pub mod exclude;
 pub mod pack;

@@ -8,10 +8,12 @@ use rustix::fs::SeekFrom::{Data, Hole};
 use rustix::fs::seek;
 use rustix::io::Errno;
 
+use crate::direct;
+
 /// Smaller ranges are not searched for holes, which saves three system calls per file.
 const MIN_SPARSE_BYTES: u64 = 256 << 10;
 
-/// Copies `range` of `source` into the empty file `target`. Moves the positions of both.
+/// Copies `range` of `source` into the empty file `target`. May move the positions of both.
 ///
 /// # Errors
 /// Fails on an I/O error or if `source` is too short.
@@ -21,6 +23,9 @@ pub fn copy(source: &File, range: Range<u64>, target: &File) -> io::Result<()> {
     }
     if source.metadata()?.len() < range.end {
         return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    if range.start == 0 && range.end >= direct::MIN_BYTES {
+        return direct::copy(source, range.end, target, None);
     }
     let mut from = range.start;
     while let Some(data) = next_data(source, from..range.end) {

@@ -1,7 +1,7 @@
 //! Transferred bytes and disk use, with separate processes in a cluster.
 
 use std::fs;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use futures_util::{StreamExt as _, stream};
@@ -50,6 +50,24 @@ async fn zeros_neither_travel_nor_take_space() {
         assert!(fs::read(&path).unwrap() == content, "{} differs", path.display());
         assert!(allocated_bytes(&path) < 6 * MIB, "{} takes {} bytes", path.display(), allocated_bytes(&path));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn corrupt_large_blob_is_repaired_before_it_is_exported() {
+    let (fleet, export) = (Fleet::cluster(0, &[]), tempfile::tempdir().unwrap());
+    let mut peer = fleet.peer("web", &[]);
+    let mut content = vec![0; usize::try_from(grapevine_tree::direct::MIN_BYTES).unwrap()];
+    content.extend(random_bytes(1, MIB + 1));
+    let file = fleet.upload("image", &content).await;
+    let blob = peer.dir().join("contents").join(&file.content_hash);
+    eventually("the blob is stored", async || blob.exists()).await;
+    peer.stop();
+    fs::OpenOptions::new().write(true).open(&blob).unwrap().write_all_at(b"rot", 5000).unwrap();
+    peer.restart_with(&["--export", export.path().to_str().unwrap()]);
+    peer.process().wait_for_log("is corrupt and will be downloaded again");
+    let exported = export.path().join("alice/image");
+    eventually("the file is exported", async || exported.exists()).await;
+    assert!(fs::read(exported).unwrap() == content);
 }
 
 #[tokio::test(flavor = "multi_thread")]

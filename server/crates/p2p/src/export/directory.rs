@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use cap_std::fs::{Dir, Metadata, MetadataExt as _, OpenOptions, OpenOptionsExt as _};
 use grapevine_storage::blobs::{BlobStore, DAMAGED_DIR};
-use grapevine_tree::sparse;
+use grapevine_tree::{direct, sparse};
 use rustix::fs::{AtFlags, CWD, Mode, StatxFlags, fchmod, fstat, linkat, statx};
 use rustix::process::geteuid;
 use tracing::warn;
@@ -213,10 +213,18 @@ fn link_as_temp(file: &File, dir: &Dir) -> io::Result<()> {
 }
 
 fn copy_verified(blob: &File, mut target: &File, content: &str, blobs: &[Arc<Path>]) -> io::Result<()> {
-    sparse::copy(blob, 0..blob.metadata()?.len(), target)?;
-    target.rewind()?;
+    let len = blob.metadata()?.len();
+    let copied = if len >= direct::MIN_BYTES {
+        let mut hasher = blake3::Hasher::new();
+        direct::copy(blob, len, target, Some(&mut hasher))?;
+        hasher.finalize().to_string()
+    } else {
+        sparse::copy(blob, 0..len, target)?;
+        target.rewind()?;
+        hash_of(target)?
+    };
     // The blob may have been corrupted since it was downloaded.
-    if hash_of(target)? != content {
+    if copied != content {
         verified_blob(blobs, content)?;
         return Err(io::Error::other("the copy failed verification"));
     }
