@@ -117,6 +117,20 @@ async fn failed_commit_is_settled_when_the_disk_recovers() {
 }
 
 #[tokio::test]
+async fn failed_sync_of_the_blob_directory_rolls_the_write_back() {
+    let mut server = Server::start().await;
+    server.inject("fail /contents");
+    for method in [Method::POST, Method::PUT] {
+        assert_problem(server.write(method).await.unwrap(), 503, "commit-failed").await;
+        assert_eq!(server.blobs_in("contents"), 1);
+    }
+    fs::remove_file(server.scratch.path().join("fault")).unwrap();
+    server.fleet.upload("b", b"later").await;
+    server.fleet.server.kill();
+    assert_eq!(server.restart_cleanly().await, ["later", "old"]);
+}
+
+#[tokio::test]
 async fn sigkill_around_a_commit_raises_no_alarm() {
     let before_commit = ("kill /contents", (Method::PUT, &["old"][..]));
     let after_commit = WRITES.map(|write| ("kill grapevine.db-wal", write));

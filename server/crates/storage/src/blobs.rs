@@ -109,6 +109,16 @@ impl BlobStore {
     /// # Errors
     /// Fails on an I/O error, discarding the received blob.
     pub fn keep(&self, staged: StagedBlob) -> Result<(), BlobError> {
+        self.rename_into_place(staged).and_then(|()| self.sync())
+    }
+
+    /// Makes earlier renames durable.
+    pub(crate) fn sync(&self) -> Result<(), BlobError> {
+        sync_dir(&self.dir)
+    }
+
+    /// Like [`Self::keep`], but durable only after [`Self::sync`].
+    pub(crate) fn rename_into_place(&self, staged: StagedBlob) -> Result<(), BlobError> {
         let path = self.path(staged.hash);
         if let Some(fault) = self.fault(staged.hash, staged.size_bytes).filter(|fault| *fault != BlobFault::Missing) {
             warn!(content = %staged.hash, "replacing a damaged blob with a fresh copy: {fault}");
@@ -122,7 +132,7 @@ impl BlobStore {
             warn!(%error, content = %staged.hash, "failed to save a blob's manifest");
         }
         staged.temporary.persist(path).map_err(|error| BlobError::io("rename a blob into place")(error.error))?;
-        sync_dir(&self.dir)
+        Ok(())
     }
 
     /// Deletes a blob if it exists. Anything other than a regular file moves to `lost` instead. Performs blocking I/O.

@@ -22,6 +22,7 @@ use tracing::warn;
 
 use crate::sqlite::connections::{Access, connect_reader, connect_writer, enable_wal, wal_path};
 use crate::sqlite::inode_guard::InodeGuard;
+pub(crate) use crate::sqlite::writer::TransactionObserver;
 use crate::sqlite::writer::{Job, Observer, Work, Writer, persist_replayed_commits};
 
 pub mod connections;
@@ -165,9 +166,9 @@ impl Db {
         Ok(Self { jobs, readers: Arc::new(readers), writer: Arc::new(Mutex::new(Some(writer))), observer })
     }
 
-    /// Has the writer call `observer` after each transaction, before its jobs return. Only the first call has an effect.
-    pub(crate) fn observe(&self, observer: impl Fn(Result<&Connection, &rusqlite::Error>) + Send + Sync + 'static) {
-        self.observer.get_or_init(|| Box::new(observer));
+    /// Has the writer call `observer` for each transaction. Only the first call has an effect.
+    pub(crate) fn observe(&self, observer: Observer) {
+        self.observer.get_or_init(|| observer);
     }
 
     /// Finishes queued jobs, checkpoints the WAL and stops the writer. Later jobs fail with [`DbError::Closed`]. Waits

@@ -124,6 +124,8 @@ struct StoreInner {
     space_errors: Mutex<LogThrottle>,
     bad_blobs: BadBlobs,
     in_flight: InFlight,
+    /// Whether the blob directory must be synced before the next commit. Used only by the database writer.
+    has_unsynced_blobs: AtomicBool,
     interrupted: InterruptedUploads,
     hub: Hub,
     key: Key,
@@ -178,6 +180,7 @@ impl Store {
             space_errors: Mutex::default(),
             bad_blobs: BadBlobs::new(hub.clone()),
             in_flight,
+            has_unsynced_blobs: AtomicBool::new(false),
             interrupted: InterruptedUploads::default(),
             hub,
             key,
@@ -192,8 +195,7 @@ impl Store {
         inner.check_free_space();
         inner.count_lost();
         let inner = Arc::new(inner);
-        let observer = Arc::clone(&inner);
-        db.observe(move |settled| observer.after_transaction(settled));
+        db.observe(Arc::clone(&inner) as _);
         Ok((Self { db, inner }, pending_deletions))
     }
 

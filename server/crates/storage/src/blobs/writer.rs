@@ -6,6 +6,7 @@
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{io, thread};
 
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
@@ -19,6 +20,8 @@ use crate::blobs::error::BlobError;
 
 /// Bytes buffered before hashing and writing. Larger writes showed no gain in an external measurement.
 const WRITE_BYTES: usize = 256 * 1024;
+/// Bytes between background syncs, which let the disk work while the upload continues.
+const SYNC_BYTES: u64 = 32 << 20;
 static ZERO_BLOCK: [u8; 4096] = [0; 4096];
 
 /// A blob being received. Dropping it deletes the temporary file.
@@ -47,6 +50,9 @@ struct PartialFile {
     sha256: Sha256,
     size_bytes: u64,
     ends_in_hole: bool,
+    /// The last background sync. Its result must be checked, because the kernel reports a write error only once.
+    sync: Option<thread::JoinHandle<io::Result<()>>>,
+    next_sync_bytes: u64,
 }
 
 /// Running BLAKE3 hashes of the blob and its chunks.
@@ -83,6 +89,8 @@ impl BlobWriter {
             sha256: Sha256::new(),
             size_bytes: 0,
             ends_in_hole: false,
+            sync: None,
+            next_sync_bytes: SYNC_BYTES,
         };
         let work = Some(Work::Idle(partial, Box::default()));
         Ok(Self { work, buffer: Vec::new(), buffered_bytes: 0, received_bytes: 0, bytes_max })
@@ -115,9 +123,13 @@ impl BlobWriter {
     /// # Errors
     /// Fails on an I/O error.
     pub async fn finish(mut self) -> Result<StagedBlob, BlobError> {
-        self.flush().await?;
-        let (partial, hashes) = self.wait_idle().await?;
-        join_task(task::spawn_blocking(move || partial.finish(*hashes))).await
+        let (mut partial, mut hashes) = self.wait_idle().await?;
+        let finish = move || {
+            partial.add(&self.buffer)?;
+            hashes.add(&self.buffer)?;
+            partial.finish(*hashes)
+        };
+        join_task(task::spawn_blocking(finish)).await
     }
 
     /// Starts writing and hashing the buffered data in the background.
@@ -155,10 +167,23 @@ impl PartialFile {
             self.ends_in_hole = is_hole || (self.ends_in_hole && piece.is_empty());
             self.size_bytes = self.size_bytes.saturating_add(piece.len() as u64);
         }
+        if self.size_bytes >= self.next_sync_bytes && self.sync.as_ref().is_none_or(thread::JoinHandle::is_finished) {
+            self.join_sync()?;
+            self.next_sync_bytes = self.size_bytes.saturating_add(SYNC_BYTES);
+            // Without a thread, the final sync does all the work.
+            let spawn = |file: std::fs::File| thread::Builder::new().spawn(move || file.sync_data());
+            self.sync = self.file.as_file().try_clone().and_then(spawn).ok();
+        }
         Ok(())
     }
 
-    fn finish(self, hashes: Hashes) -> Result<StagedBlob, BlobError> {
+    fn join_sync(&mut self) -> Result<(), BlobError> {
+        let Some(sync) = self.sync.take() else { return Ok(()) };
+        sync.join().map_err(|_panicked| BlobError::Interrupted)?.map_err(BlobError::io("sync a blob"))
+    }
+
+    fn finish(mut self, hashes: Hashes) -> Result<StagedBlob, BlobError> {
+        self.join_sync()?;
         if self.ends_in_hole {
             self.file.as_file().set_len(self.size_bytes).map_err(BlobError::io("write a blob"))?;
         }
@@ -192,4 +217,22 @@ fn is_hole(piece: &[u8]) -> bool {
 /// Joins a blocking task, mapping a panic to [`BlobError::Interrupted`].
 async fn join_task<T>(work: JoinHandle<Result<T, BlobError>>) -> Result<T, BlobError> {
     work.await.map_err(|_panicked| BlobError::Interrupted)?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn failed_background_sync_fails_the_upload() {
+        let dir = tempfile::tempdir().unwrap();
+        let space = Arc::new(DiskSpace::open(dir.path(), 0));
+        let mut writer = BlobWriter::begin(dir.path().to_owned(), u64::MAX, space).await.unwrap();
+        let Some(Work::Idle(partial, _)) = &mut writer.work else { panic!("a new writer is idle") };
+        partial.sync = Some(thread::spawn(|| Err(io::Error::other("lost write"))));
+        writer.write(Bytes::from_static(b"data")).await.unwrap();
+        let error = writer.finish().await.unwrap_err();
+        assert!(grapevine_base::error_chain::explain(&error).contains("lost write"), "{error}");
+        assert_eq!(dir.path().read_dir().unwrap().count(), 0);
+    }
 }

@@ -4,9 +4,10 @@
 //! the WAL, where the next start would replay it. The next successful commit overwrites it. Until then, no job runs,
 //! so nothing acts on a state that a restart could contradict.
 
+use std::fmt::Debug;
 use std::sync::{Arc, OnceLock};
 
-use rusqlite::Connection;
+use rusqlite::{Connection, ffi};
 use tokio::sync::mpsc::Receiver;
 use tracing::warn;
 
@@ -30,8 +31,15 @@ pub(super) enum Job {
     Close,
 }
 
-/// Receives the settled database after a transaction, or the error of a commit that is in doubt.
-pub(super) type Observer = Box<dyn Fn(Result<&Connection, &rusqlite::Error>) + Send + Sync>;
+/// Coordinates files outside the database with its transactions. Runs on the writer thread.
+pub(crate) trait TransactionObserver: Debug + Send + Sync {
+    /// Makes durable what the transaction refers to. An error message rolls it back.
+    fn before_commit(&self) -> Result<(), String>;
+    /// Receives the settled database, or the error of a commit that is in doubt, before the transaction's jobs return.
+    fn after_transaction(&self, settled: Result<&Connection, &rusqlite::Error>);
+}
+
+pub(super) type Observer = Arc<dyn TransactionObserver>;
 
 pub(super) struct Writer {
     pub(super) connection: Connection,
@@ -115,6 +123,11 @@ impl Writer {
 
     /// Commits the transaction. `changes` is the value of `total_changes` when it began.
     fn commit(&mut self, changes: u64) -> Result<(), Arc<rusqlite::Error>> {
+        if let Some(Err(message)) = self.observer.get().map(|observer| observer.before_commit()) {
+            let error = rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_IOERR_DIR_FSYNC), Some(message));
+            log_error(&error, "failed to prepare a database commit");
+            return Err(Arc::new(error));
+        }
         let numbered = bump_commit_number_if_changed(&self.connection, changes);
         numbered.and_then(|()| self.connection.execute_batch("COMMIT")).map_err(Arc::new).inspect_err(|error| {
             log_error(error, "failed to commit a database transaction");
@@ -132,7 +145,7 @@ impl Writer {
             self.doubt = Some(Arc::new(error));
         }
         if let Some(observer) = self.observer.get() {
-            observer(self.doubt.as_deref().map_or(Ok(&self.connection), Err));
+            observer.after_transaction(self.doubt.as_deref().map_or(Ok(&self.connection), Err));
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The steps of which changes consist. Those that take a connection run on the database writer, inside a transaction.
 
 use std::sync::PoisonError;
+use std::sync::atomic::Ordering;
 
 use grapevine_base::clock;
 use rusqlite::Connection;
@@ -154,7 +155,8 @@ impl StoreInner {
     pub(super) fn persist_blob(&self, connection: &Connection, received: StagedBlob) -> Result<(), StoreError> {
         let hash = received.hash;
         self.in_flight.mark(connection, &self.blobs, hash)?;
-        self.blobs.keep(received)?;
+        self.blobs.rename_into_place(received)?;
+        self.has_unsynced_blobs.store(true, Ordering::Relaxed);
         self.bad_blobs.gone(hash);
         Ok(())
     }

@@ -8,16 +8,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 use std::sync::{LazyLock, Mutex, PoisonError};
 
+use grapevine_base::error_chain::explain;
 use rusqlite::Connection;
 use shared::ids::ContentHash;
 use shared::wire::condition::Condition;
 use tracing::{debug, warn};
 
 use crate::blobs::{BlobStore, TEMP_DIR, entries};
-use crate::sqlite::DbError;
 use crate::sqlite::wal_check::commit_number;
+use crate::sqlite::{DbError, TransactionObserver};
 use crate::store::error::StoreError;
 use crate::store::{StoreInner, metadata};
 
@@ -67,9 +69,17 @@ fn marked_blob(name: &str, commit: i32, boot: &str) -> Option<ContentHash> {
     hash.parse().ok().filter(|_| applies)
 }
 
-impl StoreInner {
+impl TransactionObserver for StoreInner {
+    /// Syncs the blob directory once for all uploads of the transaction.
+    fn before_commit(&self) -> Result<(), String> {
+        if self.has_unsynced_blobs.swap(false, Ordering::Relaxed) {
+            self.blobs.sync().map_err(|error| explain(&error))?;
+        }
+        Ok(())
+    }
+
     /// Deletes the marked blobs that are unreferenced. While a commit is in doubt, keeps them all.
-    pub(super) fn after_transaction(&self, settled: Result<&Connection, &rusqlite::Error>) {
+    fn after_transaction(&self, settled: Result<&Connection, &rusqlite::Error>) {
         let connection = match settled {
             Ok(connection) => connection,
             Err(error) => {
@@ -91,7 +101,9 @@ impl StoreInner {
         }
         self.hub.clear(Condition::CommitFailed);
     }
+}
 
+impl StoreInner {
     fn delete_if_unreferenced(&self, connection: &Connection, hash: ContentHash) -> Result<(), StoreError> {
         if !metadata::is_used(connection, hash)? {
             self.blobs.forget(hash)?;
