@@ -1,5 +1,6 @@
 //! Validated identifiers for peers, files, users, versions and blobs, with their parsing and formatting.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::marker::PhantomData;
 use std::str::FromStr;
@@ -160,6 +161,13 @@ impl fmt::Display for Version {
     }
 }
 
+/// Compares lexicographically. The first eight bytes almost always decide, which saves a call to `memcmp`.
+#[inline]
+fn compare_hashes(a: &[u8; 32], b: &[u8; 32]) -> Ordering {
+    let prefix = |hash: &[u8; 32]| hash.first_chunk().map(|bytes| u64::from_be_bytes(*bytes));
+    prefix(a).cmp(&prefix(b)).then_with(|| a.cmp(b))
+}
+
 fn to_hex(bytes: &[u8]) -> String {
     let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
     digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
@@ -196,8 +204,21 @@ impl Visitor<'_> for HashVisitor {
 macro_rules! hash_id {
     ($(#[$doc:meta])* $name:ident, $what:literal) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[derive(Clone, Copy, PartialEq, Eq, Hash)]
         pub struct $name(pub [u8; 32]);
+
+        impl Ord for $name {
+            #[inline]
+            fn cmp(&self, other: &Self) -> Ordering {
+                compare_hashes(&self.0, &other.0)
+            }
+        }
+
+        impl PartialOrd for $name {
+            fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+                Some(self.cmp(other))
+            }
+        }
 
         impl $name {
             /// Returns the first ten hexadecimal digits of the hash, for logs and the dashboard.
@@ -274,6 +295,15 @@ mod tests {
         let hash = ContentHash(*blake3::hash(b"grapevine").as_bytes());
         assert_eq!(hash.to_string().parse(), Ok(hash));
         assert_eq!(hash.short(), hash.to_string()[..10]);
+    }
+
+    #[test]
+    fn hashes_are_ordered_like_their_bytes() {
+        let with = |index: usize, byte: u8| std::array::from_fn(|at| if at == index { byte } else { 7 });
+        let hashes: Vec<[u8; 32]> = (0..32).flat_map(|index| [0, 7, 255].map(|byte| with(index, byte))).collect();
+        for (a, b) in hashes.iter().flat_map(|a| hashes.iter().map(move |b| (a, b))) {
+            assert_eq!(PeerId(*a).cmp(&PeerId(*b)), a.cmp(b));
+        }
     }
 
     #[test]

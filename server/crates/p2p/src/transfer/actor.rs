@@ -18,6 +18,7 @@ use shared::wire::content::{ContentHello, ContentMessage, Held, Run};
 use shared::wire::update::FileUpdate;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
+use tokio::task::coop::consume_budget;
 use tokio::time::sleep_until;
 use tracing::debug;
 
@@ -96,6 +97,10 @@ pub(super) struct Actor {
     already_stored: Vec<Arc<FileUpdate>>,
     /// Disk jobs running on the blocking pool.
     jobs: JoinSet<JobResult>,
+    /// Results of disk jobs that ran in the event loop. They wait until the fetcher's outputs are drained.
+    inline_results: Vec<JobResult>,
+    /// Earliest time for the next such job.
+    inline_from: tokio::time::Instant,
     /// Complete blobs waiting to be synced and renamed.
     commit_queue: Vec<ManifestHash>,
     /// Verified blobs held back because the commit queue is full.
@@ -162,6 +167,8 @@ impl Actor {
             missing: BTreeMap::new(),
             already_stored: Vec::new(),
             jobs: JoinSet::new(),
+            inline_results: Vec::new(),
+            inline_from: now,
             commit_queue: Vec::new(),
             verified: Vec::new(),
             is_committing: false,
@@ -202,10 +209,18 @@ impl Actor {
                         self.on_job_done(done);
                     }
                 }
+                () = consume_budget(), if !self.inline_results.is_empty() => self.handle_inline_results(),
                 () = sleep_until(wake_at) => self.feed(Input::Wake),
             }
             self.context.faults.thawed(&self.me).await;
             self.run_due_work();
+        }
+    }
+
+    /// Handles the current results. Those that they cause wait for the next iteration, so other events are not starved.
+    fn handle_inline_results(&mut self) {
+        for done in std::mem::take(&mut self.inline_results) {
+            self.on_job_done(done);
         }
     }
 

@@ -127,7 +127,7 @@ impl BlobDir {
                 // The space budget counts on the blocks of a file that cannot be resumed.
                 remove(&path)?;
                 remove(&path.with_extension("have"))?;
-                BlobFile::create(&path.with_extension("new"), manifest.size_bytes())
+                BlobFile::create(&path, manifest.size_bytes())
             }
         })?;
         let mut have = BitSet::default();
@@ -199,6 +199,10 @@ impl BlobDir {
         let (manifest, path) = (&blob.manifest, self.partial_path(blob.manifest.name()));
         let (name, bytes) = (manifest.name(), manifest.to_bytes().unwrap_or_default());
         manifests::save(&self.dir, manifest.content(), manifest.size_bytes(), &Scanned { name, bytes })?;
+        // A file that reverts to this blob during the commit starts a new download at the same path.
+        if path.exists() && !blob.file.is_at(&path) {
+            return Err(io::Error::other("the download was restarted"));
+        }
         fs::rename(&path, self.complete_path(manifest.content()))?;
         // `rename` does nothing if both paths link to the same file.
         remove(&path)?;

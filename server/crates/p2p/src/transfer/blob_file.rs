@@ -155,7 +155,8 @@ impl BlobFile {
     pub(super) fn verify(&self, content: ContentHash) -> io::Result<bool> {
         let mut checked = self.checked.lock().unwrap_or_else(PoisonError::into_inner);
         if !*checked {
-            let (mut hasher, mut buffer, mut offset) = (blake3::Hasher::new(), vec![0; READ_BYTES], 0);
+            let len = usize::try_from(self.file.metadata()?.len()).unwrap_or(usize::MAX);
+            let (mut hasher, mut buffer, mut offset) = (blake3::Hasher::new(), vec![0; len.clamp(1, READ_BYTES)], 0);
             loop {
                 let count = self.file.read_at(&mut buffer, offset)?;
                 if count == 0 {

@@ -23,6 +23,10 @@ use crate::transfer::local_blob::LocalBlob;
 
 /// Maximum complete blobs waiting to be committed. Bounds open files while still allowing batched syncs.
 const MAX_PENDING_COMMITS: usize = 256;
+/// Blobs up to this size are prepared and verified in the event loop, which costs less than switching threads.
+const MAX_INLINE_BYTES: u64 = 64 << 10;
+/// After an inline job that takes longer, jobs use the blocking pool for a while.
+const MAX_INLINE_TIME: Duration = Duration::from_millis(1);
 /// Delay before retrying a download after a disk error.
 const DISK_RETRY_DELAY: Duration = Duration::from_secs(10);
 
@@ -102,6 +106,20 @@ impl Actor {
     pub(super) fn spawn_disk_job(&mut self, job: impl FnOnce(&BlobDir) -> JobResult + Send + 'static) {
         let inventory = Arc::clone(&self.inventory);
         self.jobs.spawn_blocking(move || job(&inventory.blob_dir));
+    }
+
+    /// Runs a disk job that reads or writes about `bytes` and does not sync.
+    fn run_disk_job(&mut self, bytes: u64, job: impl FnOnce(&BlobDir) -> JobResult + Send + 'static) {
+        let started_at = Instant::now();
+        if bytes > MAX_INLINE_BYTES || started_at < self.inline_from {
+            return self.spawn_disk_job(job);
+        }
+        self.inline_results.push(job(&self.inventory.blob_dir));
+        // On a slow disk, this keeps the event loop free for nine tenths of the time.
+        let took = started_at.elapsed();
+        if took > MAX_INLINE_TIME {
+            self.inline_from = started_at + took * 10;
+        }
     }
 
     /// Handles a new version or the deletion of a file.
@@ -229,7 +247,9 @@ impl Actor {
         let mut sources = self.contacts.neighbours().chain(self.links.values().map(|link| link.peer));
         let adopts_local_copy = !sources.all(|peer| inventory.blob_dir.shared_blobs.uplink.is_local(peer));
         drop(sources);
-        self.spawn_disk_job(move |blob_dir| {
+        // Previous versions may be large.
+        let bytes = if previous.is_empty() { manifest.size_bytes() } else { u64::MAX };
+        self.run_disk_job(bytes, move |blob_dir| {
             let previous: Vec<_> = previous.into_iter().filter_map(|previous| inventory.find(previous)).collect();
             JobResult::Prepared(name, blob_dir.prepare(manifest, &previous, adopts_local_copy))
         });
@@ -244,10 +264,12 @@ impl Actor {
         }
     }
 
-    /// Verifies a fully downloaded blob in the background.
+    /// Verifies a fully downloaded blob.
     pub(super) fn verify(&mut self, name: ManifestHash) {
         let Some(blob) = self.inventory.partial(name) else { return };
-        self.spawn_disk_job(move |blob_dir| JobResult::Verified(name, verify_blob(blob_dir, &blob)));
+        self.run_disk_job(blob.manifest.size_bytes(), move |blob_dir| {
+            JobResult::Verified(name, verify_blob(blob_dir, &blob))
+        });
     }
 
     /// Announces a complete, verified blob and queues it to be committed.
