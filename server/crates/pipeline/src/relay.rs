@@ -28,6 +28,9 @@ use crate::message_body;
 
 /// Interval for polling the outbox in the absence of change notifications.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Pause after publishing two or more rows at once. The next changes wait up to this long and travel together, so that
+/// every peer handles them with one sync instead of many.
+const BATCH_PAUSE: Duration = Duration::from_millis(50);
 
 /// Publishes outbox rows, unsigned, until `token` is cancelled.
 ///
@@ -67,6 +70,7 @@ pub async fn run_in_cluster<B: Broker>(
         rng,
         failures: 0,
         retry_at: None,
+        next_batch_at: None,
         outage: LogThrottle::default(),
         state: None,
         in_flight: BTreeMap::new(),
@@ -97,6 +101,8 @@ struct Relay {
     failures: u32,
     /// When to resume sending after the broker refused a message.
     retry_at: Option<Instant>,
+    /// End of the current [`BATCH_PAUSE`].
+    next_batch_at: Option<Instant>,
     outage: LogThrottle,
     /// The relay's last reported state.
     state: Option<PartState>,
@@ -143,6 +149,7 @@ impl Relay {
                 outcomes = publisher.settled() => self.settle(outcomes?).await?,
                 () = changed(&mut self.changes) => {}
                 () = at(self.retry_at) => self.retry_at = None,
+                () = at(self.next_batch_at) => self.next_batch_at = None,
                 _ = poll.tick() => {}
             }
         }
@@ -151,7 +158,7 @@ impl Relay {
     /// Sends pending rows until the window is full.
     async fn fill(&mut self, publisher: &mut impl Publisher) -> Result<(), RelayError> {
         let capacity = WINDOW.saturating_sub(self.in_flight.len());
-        if capacity == 0 || self.retry_at.is_some() {
+        if capacity == 0 || self.retry_at.is_some() || self.next_batch_at.is_some() {
             return Ok(());
         }
         if self.in_flight.is_empty() {
@@ -159,6 +166,10 @@ impl Relay {
             self.cursor = 0;
         }
         let rows = self.store.outbox_pending(self.cursor, u32::try_from(capacity).unwrap_or(u32::MAX)).await?;
+        // A backlog is sent without pauses.
+        if (2..capacity).contains(&rows.len()) {
+            self.next_batch_at = Some(Instant::now() + BATCH_PAUSE);
+        }
         let mut messages = Vec::with_capacity(rows.len());
         for mut row in rows {
             self.cursor = row.seq;
