@@ -1,6 +1,7 @@
 //! Logging setup. Common field names: `peer.id`, `peer.addr`, `file.id`, `error`, `duration_ms`, `offences`.
 
 mod directives;
+mod plain;
 mod targets;
 
 use std::ffi::OsStr;
@@ -46,13 +47,16 @@ pub fn start(format: LogFormat, no_color: Option<&OsStr>, output: LogOutput) {
     let filter = filter_fn(move |site| *site.level() <= targets::level(&directives, site.target()));
     let subscriber =
         tracing_subscriber::registry().with(filter.with_max_level_hint(max_level.unwrap_or(LevelFilter::OFF)));
-    let lines = tracing_subscriber::fmt::layer()
-        .with_writer(move || output)
-        .with_ansi(is_coloured(io::stderr().is_terminal(), no_color))
-        // Reporting a failed write on the same broken stream would panic.
-        .log_internal_errors(false);
+    // Reporting a failed write on the same broken stream would panic.
+    let lines = tracing_subscriber::fmt::layer().with_target(false).log_internal_errors(false);
+    let is_coloured = is_coloured(io::stderr().is_terminal(), no_color);
+    let lines = lines.with_ansi(is_coloured).with_writer(move || output);
     match format {
-        LogFormat::Human => subscriber.with(lines.with_target(false)).init(),
+        LogFormat::Human if is_coloured => subscriber.with(lines).init(),
+        LogFormat::Human => {
+            let lines = lines.with_ansi_sanitization(false).with_writer(move || plain::Escaping(output));
+            subscriber.with(lines.with_timer(plain::CachedTime)).init();
+        }
         LogFormat::Json => subscriber.with(lines.json().event_format(targets::StableJson)).init(),
     }
     for directive in unknown {

@@ -16,6 +16,10 @@ pub(super) enum ConditionChange {
 }
 
 pub(super) fn change(at: PeerEndpoint, event: &NodeEvent) -> Option<ConditionChange> {
+    // These occur for every update, so they skip the formatting below.
+    if matches!(event, NodeEvent::Applied { .. } | NodeEvent::Received { .. }) {
+        return None;
+    }
     let (who, me) = (at.peer.short(), at.addr);
     Some(match event {
         NodeEvent::Alone { time } => ConditionChange::Raise(

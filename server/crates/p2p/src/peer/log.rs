@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use grapevine_base::log_lines::Line;
 use shared::content::io::SourceFault;
@@ -44,7 +44,7 @@ struct Process {
 impl PeerLoggers {
     /// Creates a logger for one peer.
     pub fn of_a_peer(&self) -> Arc<PeerLogger> {
-        Arc::new(PeerLogger { logs: self.clone(), state: Mutex::default() })
+        Arc::new(PeerLogger { logs: self.clone(), state: Mutex::default(), addr_text: OnceLock::new() })
     }
 
     fn is_local(&self, peer: &PeerId) -> bool {
@@ -69,6 +69,8 @@ impl PeerLoggers {
 pub struct PeerLogger {
     logs: PeerLoggers,
     state: Mutex<State>,
+    /// The peer's address, formatted once for the line that is logged for every update.
+    addr_text: OnceLock<String>,
 }
 
 #[derive(Debug, Default)]
@@ -157,6 +159,7 @@ impl PeerLogger {
         let me = at.addr;
         match event {
             NodeEvent::Applied { update, .. } => {
+                let me = self.addr_text.get_or_init(|| me.to_string());
                 info!(peer.addr = %me, "{}", Line::Applied(&update.file, update.version));
             }
             NodeEvent::Learned { addr } if self.logs.insert_addr(*addr) => {
