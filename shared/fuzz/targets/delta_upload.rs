@@ -1,0 +1,26 @@
+//! Fuzzes the decoder of delta uploads. The result must not depend on how the input is split.
+#![no_main]
+
+use libfuzzer_sys::fuzz_target;
+use shared::wire::delta_upload::{Decoder, Record, UnknownRecord};
+
+/// The literal data, and every other record with its position in that data.
+type Decoded<'a> = (Vec<u8>, Vec<(usize, Record<'a>)>);
+
+fuzz_target!(|input: &[u8]| {
+    let Some((piece, body)) = input.split_first() else { return };
+    assert_eq!(decode(body, usize::from(*piece) + 1), decode(body, usize::MAX));
+});
+
+fn decode(body: &[u8], piece: usize) -> Result<Decoded<'_>, UnknownRecord> {
+    let (mut decoder, mut data, mut others) = (Decoder::default(), Vec::new(), Vec::new());
+    for mut piece in body.chunks(piece) {
+        while let Some(record) = decoder.next(&mut piece)? {
+            match record {
+                Record::Literal(part) => data.extend_from_slice(part),
+                other => others.push((data.len(), other)),
+            }
+        }
+    }
+    Ok((data, others))
+}
