@@ -163,6 +163,13 @@ impl<T: Entry> FingerprintTree<T> {
         self.slot(key).map(|slot| &slot.entry)
     }
 
+    /// Loads the leaves of `keys` into the CPU cache. These loads overlap, whereas those of successive merges cannot.
+    pub(super) fn prefetch(&self, keys: &[Key]) {
+        let leaves: Vec<&[Slot<T>]> =
+            keys.iter().filter_map(|key| self.ranges.get(range_index(*key, self.depth)).map(Vec::as_slice)).collect();
+        std::hint::black_box(leaves.into_iter().flatten().fold(0, |sum, slot| sum ^ slot.hash));
+    }
+
     pub fn hash_of(&self, key: Key) -> Option<u64> {
         self.slot(key).map(|slot| slot.hash)
     }

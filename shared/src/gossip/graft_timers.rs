@@ -37,6 +37,9 @@ const MAX_TIMEOUT: Duration = Duration::from_millis(500);
 /// Extra graft delay per missing broadcast, since a large backlog means that peers are busy. This is the time that 128
 /// peers on two cores take to process one broadcast.
 const DELAY_PER_MISSING: Duration = Duration::from_micros(250);
+/// Cap on that delay. A graft in a burst resends thousands of broadcasts, which slows every peer further. The
+/// cap is reached when half of the broadcast cache is missing.
+const MAX_BACKLOG_DELAY: Duration = Duration::from_secs(1);
 
 /// Graft timers for missing broadcasts, one per source.
 #[derive(Debug)]
@@ -216,7 +219,7 @@ impl Gap {
         if self.attempts > 0 || self.urgent {
             return Duration::ZERO;
         }
-        let all = DELAY_PER_MISSING.saturating_mul(u32::try_from(missing).unwrap_or(u32::MAX)).min(MAX_TIMEOUT);
+        let all = DELAY_PER_MISSING.saturating_mul(u32::try_from(missing).unwrap_or(u32::MAX)).min(MAX_BACKLOG_DELAY);
         let more = all.saturating_sub(self.backlog_delay);
         self.backlog_delay += more;
         more

@@ -100,6 +100,7 @@ impl Node {
             Input::LinkDown { link, reason } => self.drop_link(link, Reason::Lost(reason), CloseKind::Broken),
             Input::Unreadable { link, reason } => self.on_malformed_input(link, Reason::Unreadable(reason)),
             Input::Messages { link, messages } => {
+                self.prefetch_entries(&messages);
                 for message in messages {
                     self.on_message(link, message);
                 }

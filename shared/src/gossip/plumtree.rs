@@ -23,6 +23,7 @@ use crate::gossip::config::Broadcast;
 use crate::gossip::graft_timers::GraftTimers;
 use crate::gossip::io::LinkId;
 use crate::gossip::root_election::{Arrival, RootElection};
+use crate::gossip::runtime::pop_and_rewind;
 use crate::gossip::sequence_tracker::SequenceTracker;
 use crate::gossip::tree_link::Branch;
 use crate::rng::Rng;
@@ -65,7 +66,7 @@ impl Tree {
     }
 
     pub fn poll_outgoing(&mut self) -> Option<(Vec<LinkId>, PeerMessage)> {
-        self.outgoing.pop_front()
+        pop_and_rewind(&mut self.outgoing)
     }
 
     pub fn outgoing_count(&self) -> usize {

@@ -104,13 +104,21 @@ impl Runtime {
     }
 
     pub fn poll_output(&mut self) -> Option<Output> {
-        self.outputs.pop_front()
+        pop_and_rewind(&mut self.outputs)
     }
 
     /// Returns the number of queued outputs.
     pub fn waiting(&self) -> usize {
         self.outputs.len()
     }
+}
+
+/// Pops the next item. An empty queue returns to the start of its buffer, which is likely still in the CPU cache.
+pub(super) fn pop_and_rewind<T>(queue: &mut VecDeque<T>) -> Option<T> {
+    if queue.is_empty() {
+        queue.clear();
+    }
+    queue.pop_front()
 }
 
 /// Converts a duration to whole milliseconds, saturating on overflow.

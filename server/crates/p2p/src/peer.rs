@@ -52,7 +52,7 @@ pub mod status;
 /// Time allowed for a graceful shutdown: notifying neighbours and flushing the journal.
 pub const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Capacity of the command queue. A full queue applies backpressure to publishers.
-const COMMAND_QUEUE: usize = 64;
+const COMMAND_QUEUE: usize = 256;
 
 #[derive(Debug, Clone, Default)]
 pub struct PeerConfig {

@@ -7,6 +7,7 @@ use crate::gossip::anti_entropy::fetch::Page;
 use crate::gossip::broadcast_cache::Pushed;
 use crate::gossip::census::{Sweep, short_id};
 use crate::gossip::deadlines::Deadline;
+use crate::gossip::fingerprint_tree::Entry as _;
 use crate::gossip::handshake::duplicate_identity;
 use crate::gossip::io::{LinkId, NodeEvent};
 use crate::gossip::liveness;
@@ -16,9 +17,24 @@ use crate::ids::PeerId;
 use crate::time::Instant;
 use crate::wire::broadcast::MessageId;
 use crate::wire::census::Record;
-use crate::wire::peer::{Key, MAX_RECORD_NEIGHBOURS, Payload, Prefix, Set};
+use crate::wire::peer::{Key, MAX_RECORD_NEIGHBOURS, Payload, PeerMessage, Prefix, Set};
+
+/// Smaller batches of messages gain too little from prefetching.
+const MIN_PREFETCH_MESSAGES: usize = 8;
 
 impl Node {
+    /// Prepares for merging a burst, whose cost is dominated by cache misses in the catalogue. For signed updates,
+    /// verification dominates instead.
+    pub(super) fn prefetch_entries(&self, messages: &[PeerMessage]) {
+        let key = |message: &PeerMessage| {
+            let PeerMessage::Broadcast { payload: Payload::Update(update), .. } = message else { return None };
+            Some(update.key())
+        };
+        if messages.len() >= MIN_PREFETCH_MESSAGES {
+            self.updates.catalogue().prefetch(&messages.iter().filter_map(key).collect::<Vec<_>>());
+        }
+    }
+
     /// Sends the messages that the broadcast tree has queued.
     pub(super) fn flush_tree(&mut self) {
         while let Some((to, message)) = self.tree.poll_outgoing() {

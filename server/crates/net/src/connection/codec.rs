@@ -1,7 +1,7 @@
 //! Decodes binary frames or legacy JSON lines, depending on a connection's first byte.
 
 use shared::gossip::io::{Input, LinkId};
-use shared::wire::frame;
+use shared::wire::frame::{self, FrameError};
 use shared::wire::json_lines::{self, Line, LineError};
 use shared::wire::peer::PeerMessage;
 
@@ -71,13 +71,25 @@ impl Codec {
             Self::Unknown { .. } => (Decoded::Messages(Vec::new()), None),
             Self::Frames(decoder) | Self::Neither(decoder) => {
                 let (messages, failure) = decode_all(|| decoder.next_message());
-                (Decoded::Messages(messages), failure.map(|failure| format!("bad frame: {failure}")))
+                (Decoded::Messages(messages), failure.as_ref().map(bad_frame))
             }
             Self::Lines(decoder) => {
                 let (lines, failure) = decode_all(|| decoder.next_line());
                 (Decoded::Lines(lines), failure.as_ref().map(bad_line))
             }
         }
+    }
+
+    /// Like [`Self::take`], but stops after `limit` broadcasts. Call it again if it returns at least `limit` messages.
+    pub fn take_broadcasts(&mut self, limit: usize) -> (Decoded, Option<String>) {
+        let Self::Frames(decoder) = self else { return self.take() };
+        let mut left = limit;
+        let (messages, failure) = decode_all(|| {
+            let message = if left > 0 { decoder.next_message()? } else { None };
+            left -= usize::from(matches!(message, Some(PeerMessage::Broadcast { .. })));
+            Ok(message)
+        });
+        (Decoded::Messages(messages), failure.as_ref().map(bad_frame))
     }
 
     /// Like [`Self::take`] at end of stream: also decodes an unterminated last line.
@@ -95,6 +107,10 @@ impl Codec {
     }
 }
 
+fn bad_frame(error: &FrameError) -> String {
+    format!("bad frame: {error}")
+}
+
 fn bad_line(error: &LineError) -> String {
     let cause = std::error::Error::source(error).map(|cause| format!(": {cause}"));
     format!("bad line: {error}{}", cause.unwrap_or_default())
@@ -108,5 +124,31 @@ fn decode_all<T, E>(mut next: impl FnMut() -> Result<Option<T>, E>) -> (Vec<T>, 
             Ok(None) => return (decoded, None),
             Err(error) => return (decoded, Some(error)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use shared::wire::broadcast::{MessageId, Source};
+    use shared::wire::peer::Payload;
+
+    use super::*;
+
+    #[test]
+    fn only_broadcasts_count_towards_the_limit() {
+        let broadcast = |seq| PeerMessage::Broadcast {
+            id: MessageId { source: Source(1), seq },
+            hops: 0,
+            payload: Payload::Beacon,
+        };
+        let sent = [broadcast(1), PeerMessage::Prune, PeerMessage::Prune, broadcast(2), broadcast(3)];
+        let mut codec = Codec::Unknown { original: false };
+        for message in &sent {
+            codec.push(&frame::encode(message).unwrap());
+        }
+        codec.push(&[0xff; 4]);
+        let (Decoded::Messages(first), None) = codec.take_broadcasts(2) else { panic!("the first part is valid") };
+        let (Decoded::Messages(rest), Some(_)) = codec.take_broadcasts(2) else { panic!("the rest ends in an error") };
+        assert_eq!((&first[..], &rest[..]), sent.split_at(4));
     }
 }

@@ -51,7 +51,7 @@ mod trust;
 /// remote peers.
 const EVENT_QUEUE: usize = 128;
 /// Maximum messages handled between flushes. Batches writes under load without adding latency when idle.
-const MAX_BATCH_MESSAGES: usize = 256;
+const MAX_BATCH_MESSAGES: usize = 1024;
 /// Delay before changes to the known peer addresses are persisted.
 const SAVE_ADDRS_DELAY: Duration = Duration::from_secs(1);
 /// Polling interval while links are backlogged. Far shorter than the time needed to drain their queues.
@@ -422,8 +422,8 @@ impl Actor {
 
     /// Passes an input to the node and executes its outputs, feeding back any inputs they produce.
     fn feed(&mut self, input: Input) {
-        let mut inputs = VecDeque::from([input]);
-        while let Some(input) = inputs.pop_front() {
+        let (mut first, mut inputs) = (Some(input), VecDeque::new());
+        while let Some(input) = first.take().or_else(|| inputs.pop_front()) {
             self.node.handle(Instant::START + self.started_at.elapsed(), input);
             while let Some(output) = self.node.poll_output() {
                 match output {

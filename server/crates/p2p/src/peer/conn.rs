@@ -39,6 +39,8 @@ const BUSY_BYTES: usize = 128 * 1024;
 const CONGESTED_BYTES: usize = 4 << 20;
 /// Send queue limit: the congestion threshold plus the largest outstanding responses.
 const FULL_BYTES: usize = 8 << 20;
+/// Broadcasts per event. Few enough that the node's outputs for one event stay in the CPU cache.
+const MAX_EVENT_BROADCASTS: usize = 32;
 /// How long input is discarded after a local close. Closing a socket with unread data sends a reset, which could
 /// overtake the goodbye message.
 const LINGER: Duration = Duration::from_millis(500);
@@ -353,7 +355,9 @@ impl Reader {
         let link = self.link;
         let mut ended = None;
         loop {
-            let (mut decoded, failure) = if ended.is_some() { self.codec.end() } else { self.codec.take() };
+            let (mut decoded, failure) =
+                if ended.is_some() { self.codec.end() } else { self.codec.take_broadcasts(MAX_EVENT_BROADCASTS) };
+            let may_have_more = decoded.count() >= MAX_EVENT_BROADCASTS;
             if let Some(pool) = &self.pool {
                 pool.share(&mut decoded);
             }
@@ -378,6 +382,9 @@ impl Reader {
             }
             if let Some(ended) = ended {
                 return ended;
+            }
+            if may_have_more {
+                continue;
             }
             match self.input.hear(&mut self.codec).await {
                 Ok(0) => ended = Some(self.closed(&"closed by the other side")),

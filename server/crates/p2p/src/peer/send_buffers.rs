@@ -13,7 +13,7 @@ use crate::peer::conn::{Backlog, Conn, Traffic};
 
 /// Buffer size at which a link is flushed immediately.
 const FLUSH_THRESHOLD_BYTES: usize = 64 * 1024;
-/// Capacity retained after a flush. Small because most links are idle.
+/// Capacity retained after a small write. Small because most links are idle.
 const RETAINED_BYTES: usize = 512;
 
 #[derive(Debug)]
@@ -105,8 +105,9 @@ impl SendBuffers {
         }
         let buffer = self.open.get_mut(&link)?;
         let backlog = buffer.conn.send(&buffer.bytes);
+        // A busy link keeps its capacity until its next small write, at the latest a ping.
+        buffer.bytes.shrink_to(RETAINED_BYTES.max(4 * buffer.bytes.len()));
         buffer.bytes.clear();
-        buffer.bytes.shrink_to(RETAINED_BYTES);
         match backlog {
             Backlog::Low => None,
             Backlog::Congested => Some(Input::Congested { link }),
