@@ -67,6 +67,8 @@ fi
 have_axe || install_axe
 have sqlite3 || { have apt-get && apt_install sqlite3; } || die "the tests need sqlite3 in PATH"
 have_network_tools || { have apt-get && apt_install iproute2 nftables; } || die "the tests need ip (iproute2) and nft (nftables)"
+have prometheus && have promtool || { have apt-get && install_quietly prometheus; } || die "the tests need prometheus and promtool"
+have systemd-analyze || { have apt-get && install_quietly systemd; } || die "the tests need systemd-analyze"
 have strace || { have apt-get && apt_install strace; } || die "the tests need strace"
 if ! have_all; then
     have apt-get || die "the tests need RabbitMQ (with $RABBITMQ), nginx, faketime, and chromium and chromedriver of one version in

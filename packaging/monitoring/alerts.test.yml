@@ -75,7 +75,7 @@ tests:
       - {series: 'grapevine_ready{instance="both"}', values: 0x30}
       - {series: 'grapevine_build_info{instance="both", command="bridge"}', values: 1x30}
       - {series: 'grapevine_component_up{instance="unread", component="bridge"}', values: 0x30}
-      - {series: 'grapevine_condition_active{instance="unread", condition="queue_unread", severity="warning"}', values: 1x30}
+      - {series: 'grapevine_condition_active{instance="unread", condition="queue_unread", severity="critical"}', values: 1x30}
       - {series: 'grapevine_component_up{instance="alarm", component="broker"}', values: 0x30}
       - {series: 'grapevine_condition_active{instance="alarm", condition="broker_alarm", severity="critical"}', values: 1x30}
     promql_expr_test:
@@ -83,7 +83,7 @@ tests:
         eval_time: 15m
         exp_samples:
           - {labels: '{alertname="GrapevineComponentDown", instance="both", severity="critical"}', value: 1}
-          - {labels: '{alertname="GrapevineComponentDown", instance="unread", severity="critical"}', value: 1}
+          - {labels: '{alertname="GrapevineCriticalCondition", instance="unread", severity="critical"}', value: 1}
           - {labels: '{alertname="GrapevineCriticalCondition", instance="alarm", severity="critical"}', value: 1}
 
   - name: uploads
@@ -131,12 +131,8 @@ tests:
     interval: 1m
     input_series:
       - {series: 'grapevine_certificate_expiry_timestamp_seconds{instance="peer", certificate="member"}', values: 1728000x30}
-      - {series: 'grapevine_certificate_expiry_timestamp_seconds{instance="peer", certificate="ca"}', values: 1728000x30}
-      - {series: 'grapevine_build_info{instance="peer", command="peer"}', values: 1x30}
       - {series: 'grapevine_certificate_expiry_timestamp_seconds{instance="server", certificate="member"}', values: 31536000x30}
-      - {series: 'grapevine_certificate_expiry_timestamp_seconds{instance="server", certificate="ca"}', values: 1728000x30}
       - {series: 'grapevine_certificate_expiry_timestamp_seconds{instance="server", certificate="https"}', values: 1728000x30}
-      - {series: 'grapevine_build_info{instance="server", command="serve"}', values: 1x30}
       - {series: 'grapevine_certificate_expiry_timestamp_seconds{instance="expired", certificate="https"}', values: 60x30}
     alert_rule_test:
       - eval_time: 20m
@@ -148,10 +144,6 @@ tests:
               description: >-
                 Daily renewal is failing. Run `grapevine cluster renew HOST:PORT` on this machine, with the address
                 of a peer on the machine that has the CA key.
-          - exp_labels: {instance: server, certificate: ca, severity: warning}
-            exp_annotations:
-              summary: The ca certificate of server expires in 19d 23h 40m 0s
-              description: Run `grapevine cluster rotate` on the machine that has the CA key, then back up the new key.
           - exp_labels: {instance: expired, certificate: https, severity: warning}
             exp_annotations:
               summary: The https certificate of expired has expired

@@ -40,7 +40,7 @@ groups:
           grapevine_ready == 0
           unless on (job, instance) (
             grapevine_condition_active{severity="critical"} == 1
-            or grapevine_condition_active{condition="peer_alone", severity="warning"} == 1
+            or grapevine_condition_active{condition="peer_alone"} == 1
             or (
               grapevine_component_up{component=~"broker|bridge"} == 0
               and on (job, instance) grapevine_build_info{command="bridge"}
@@ -63,12 +63,7 @@ groups:
           description: Follow the remedy at /docs/troubleshooting#{{ $labels.condition }} on {{ $labels.instance }}.
 
       - alert: GrapevineWarningCondition
-        expr: |
-          grapevine_condition_active{severity="warning"} == 1
-          unless (
-            grapevine_condition_active{condition=~"broker_alarm|queue_unread"}
-            and on (job, instance) grapevine_component_up{component=~"broker|bridge"} == 0
-          )
+        expr: grapevine_condition_active{severity="warning"} == 1
         for: 10m
         labels: {severity: warning}
         annotations: *condition
@@ -81,7 +76,7 @@ groups:
             or on (job, instance) grapevine_component_up{component="bridge"} == 0
           )
           unless on (job, instance)
-            grapevine_condition_active{condition=~"broker_alarm|queue_unread", severity="critical"} == 1
+            grapevine_condition_active{condition=~"broker_alarm|queue_unread"} == 1
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -110,7 +105,7 @@ groups:
           unless on (job, instance) (
             grapevine_ready == 0
             or grapevine_component_up{component=~"broker|bridge"} == 0
-            or grapevine_condition_active{condition=~"broker_alarm|changes_deferred", severity!="info"} == 1
+            or grapevine_condition_active{condition=~"broker_alarm|changes_deferred"} == 1
           )
         for: 5m
         labels: {severity: critical}
@@ -126,8 +121,8 @@ groups:
           unless on (job, instance) (
             grapevine_outbox_oldest_age_seconds > 300
             or grapevine_component_up{component=~"broker|bridge"} == 0
-            or grapevine_condition_active{condition=~"rollout_failed|machines_offline", severity!="info"} == 1
-            or grapevine_condition_active{condition=~"queue_unread|changes_vanished", severity!="info"} == 1
+            or grapevine_condition_active{condition=~"rollout_failed|machines_offline"} == 1
+            or grapevine_condition_active{condition=~"queue_unread|changes_vanished"} == 1
           )
         for: 10m
         labels: {severity: warning}
@@ -138,15 +133,10 @@ groups:
             Rollouts also wait for stopped machines: start them, or run `grapevine machines forget NAME`.
 
       # ACME clients usually renew 30 days before expiry, so HTTPS has a lower threshold.
-      # All members share the CA certificate, so only servers report it.
       - alert: GrapevineCertificateExpiring
         expr: |
           grapevine_certificate_expiry_timestamp_seconds{certificate="https"} - time() < 14 * 86400
           or grapevine_certificate_expiry_timestamp_seconds{certificate="member"} - time() < 30 * 86400
-          or (
-            grapevine_certificate_expiry_timestamp_seconds{certificate="ca"} - time() < 30 * 86400
-            and on (job, instance) grapevine_build_info{command="serve"}
-          )
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -157,8 +147,6 @@ groups:
             {{ if eq $labels.certificate "member" -}}
             Daily renewal is failing. Run `grapevine cluster renew HOST:PORT` on this machine, with the address
             of a peer on the machine that has the CA key.
-            {{- else if eq $labels.certificate "ca" -}}
-            Run `grapevine cluster rotate` on the machine that has the CA key, then back up the new key.
             {{- else -}}
             Replace the `--tls-cert` and `--tls-key` files; the server reloads them. With `--tls-self-signed`,
             restart the server and give clients the new tls.crt.
@@ -177,7 +165,7 @@ groups:
             Free space on the disk of the data or export directory, or enlarge it. On a server, you can also
             delete files through the API. On a full disk, servers reject uploads and peers pause downloads.
 
-      # Other exporters use the same process_* names.
+      # Other exporters use the same metric names.
       - alert: GrapevineFileDescriptorsLow
         expr: process_open_fds / process_max_fds > 0.9 and on (job, instance) grapevine_build_info
         for: 10m

@@ -1,7 +1,8 @@
 //! Command-line definition: commands, flags, defaults, environment variables and validation.
 
 use std::fmt;
-use std::path::PathBuf;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 
 use clap::{Arg, Args, Parser, Subcommand, value_parser};
 use grapevine_base::flag_values::path;
@@ -11,6 +12,7 @@ use grapevine_client::endpoint::{Endpoint, Token};
 use shared::ids::{ClusterName, UserId};
 
 use crate::cli::accounts::{Token as TokenCommand, User};
+use crate::cli::backup::{Backup, Restore};
 use crate::cli::bridge::Bridge;
 use crate::cli::cluster::Cluster;
 use crate::cli::concurrency::Concurrency;
@@ -20,6 +22,7 @@ use crate::cli::names::{History, List, Pull, Push, Remove, Rollback};
 use crate::cli::peer::Peer;
 use crate::cli::republish::Republish;
 use crate::cli::serve::Serve;
+use crate::cli::setup::{Completions, Config, Man};
 use crate::cli::simulate::Simulate;
 use crate::cli::status::Status;
 use crate::cli::trace::Trace;
@@ -27,6 +30,7 @@ use crate::cli::watch::Watch;
 use crate::logging::LogFormat;
 
 pub mod accounts;
+pub mod backup;
 pub mod bridge;
 pub mod cluster;
 pub mod concurrency;
@@ -40,6 +44,7 @@ pub mod names;
 pub mod peer;
 pub mod republish;
 pub mod serve;
+pub mod setup;
 pub mod simulate;
 pub mod status;
 pub mod trace;
@@ -69,7 +74,8 @@ pub(crate) const URL_FLAG: &str = "url_flag";
 pub struct Cli {
     /// TOML file with flag values. Use one table per command, such as `[serve]` or `[bench.gossip]`, and put global
     /// options before the first table. Flags override environment variables, which override the file. Empty variables
-    /// are ignored.
+    /// are ignored. Without this option and `--data-dir`, administrative commands read /etc/grapevine/grapevine.toml if
+    /// it exists.
     #[arg(long, global = true, value_name = "FILE", value_parser = path(), env = "GRAPEVINE_CONFIG", help_heading = GLOBAL_OPTIONS, display_order = 1000)]
     pub config: Option<PathBuf>,
     /// Log output format.
@@ -171,6 +177,28 @@ pub enum Command {
         grapevine fsck\n  \
         grapevine fsck --data-dir /var/lib/grapevine --repair")]
     Fsck(Fsck),
+    /// Back up a server's data directory while it runs, or verify a backup.
+    #[command(after_help = "Exit status:\n\n\
+        - 0: the backup is complete and intact\n\
+        - 1: files are damaged or missing, or an I/O error occurred\n\
+        - 2: a directory is unsuitable, or holds no complete backup\n\n\
+        Examples:\n  \
+        grapevine backup /var/backups/grapevine\n  \
+        grapevine backup --verify /var/backups/grapevine")]
+    Backup(Backup),
+    /// Create a server's data directory from a backup. Never overwrites files.
+    #[command(after_help = "Examples:\n  grapevine restore /var/backups/grapevine --data-dir /var/lib/grapevine")]
+    Restore(Restore),
+    /// Check a configuration file.
+    #[command(subcommand)]
+    #[command(after_help = "Examples:\n  grapevine config check grapevine.toml")]
+    Config(Config),
+    /// Print a shell completion script.
+    #[command(after_help = "Examples:\n  grapevine completions bash")]
+    Completions(Completions),
+    /// Write the manual pages.
+    #[command(hide = true)]
+    Man(Man),
     /// Republish the latest version of each file, e.g. after the broker lost messages. Safe to repeat.
     #[command(after_help = "Examples:\n  grapevine republish --since 12h")]
     #[command(arg = url_flag())]
@@ -258,12 +286,39 @@ impl Command {
             | Self::Simulate(_)
             | Self::Bench(_)
             | Self::Fsck(_)
+            | Self::Backup(_)
+            | Self::Restore(_)
+            | Self::Config(_)
+            | Self::Completions(_)
+            | Self::Man(_)
             | Self::Cluster(_)
             | Self::User(_)
             | Self::Token(_)
             | Self::Republish(_) => None,
         }
     }
+
+    /// Returns the data directory that an administrative command works in.
+    pub fn administered_dir(&self) -> Option<&Path> {
+        match self {
+            Self::Fsck(Fsck { data_dir, .. })
+            | Self::Backup(Backup { data_dir, verify: false, .. })
+            | Self::Restore(Restore { data_dir, .. }) => Some(data_dir),
+            Self::Cluster(command) => Some(command.data_dir()),
+            Self::User(command) => Some(command.data_dir()),
+            Self::Token(command) => Some(command.data_dir()),
+            _ => None,
+        }
+    }
+}
+
+/// Monitoring options shared by `serve`, `peer` and `bridge`.
+#[derive(Debug, Clone, Args)]
+pub struct OpsFlags {
+    /// Serve `/metrics`, `/health` and `/ready` at this address, without authentication or TLS. The responses contain
+    /// no file names, user names or addresses.
+    #[arg(long, value_name = "IP:PORT", env = "GRAPEVINE_OPS_LISTEN", help_heading = "Monitoring")]
+    pub ops_listen: Option<SocketAddr>,
 }
 
 /// Overlay options shared by `serve` and `peer`.

@@ -23,7 +23,6 @@ use grapevine_p2p::transfer::scrub::{self, ScrubConfig};
 use grapevine_p2p::transfer::shared_blobs::SharedBlobs;
 use grapevine_p2p::transfer::throttle::Throttle;
 use grapevine_p2p::transfer::{Follow, TransferPolicy};
-use grapevine_pipeline::bridge::{self, BridgeConfig};
 use grapevine_pipeline::broker::BrokerError;
 use grapevine_pipeline::broker::amqp::Amqp;
 use grapevine_storage::accounts::AccountsError;
@@ -35,30 +34,36 @@ use shared::wire::enrolment::Role;
 use shared::wire::lab::LabConfig;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
-use tokio::sync::watch;
 use tracing::warn;
 
-use crate::cli::bridge::Bridge;
+use crate::backup::error::BackupError;
 use crate::cli::concurrency::Concurrency;
 use crate::cli::contents::{ContentFlags, ContentSelection};
 use crate::cli::fsck::Fsck;
+use crate::cli::setup::Config as ConfigCommand;
 use crate::cli::simulate::Simulate;
 use crate::cli::{CaFlags, Command, OverlayFlags};
 use crate::commands::data_dir::lock;
+use crate::config::ConfigError;
 use crate::fsck::{self, FsckError};
 use crate::logging::LogOutput;
 use crate::output::Output;
 
 mod accounts;
+mod backup;
+mod bridge;
 mod client;
 mod cluster;
 mod data_dir;
 mod export_dir;
+mod initial_sync;
 mod membership;
 mod names;
 pub mod once;
 mod peer;
 mod serve;
+mod service;
+mod setup;
 
 /// Maximum number of files whose replicas the event bus tracks. At about 1 KiB per file, this uses up to 100 MiB.
 const MAX_OVERVIEW_FILES: u32 = 100_000;
@@ -79,7 +84,7 @@ pub enum BadInput {
          --allow-unauthenticated to leave them open"
     )]
     Exposed(IpAddr),
-    /// The process runs as root, but another user (given by UID) owns the data directory.
+    /// The process runs as root, and cannot act as the user (given by UID) who owns the directory or a symlink to it.
     #[error(
         "refusing to run as root because {0} belongs to another user: prefix the command with `sudo -u \
          '#{1}'`, or make root the owner with `chown -R`"
@@ -143,6 +148,13 @@ pub enum BadInput {
     /// A source, name, version or destination is unusable.
     #[error(transparent)]
     Publish(PublishError),
+    #[error("failed to listen on {0} (--ops-listen)")]
+    OpsListen(SocketAddr, #[source] std::io::Error),
+    #[error(transparent)]
+    Config(ConfigError),
+    /// A backup or the directory to back up, restore to or start from is unsuitable.
+    #[error(transparent)]
+    Backup(BackupError),
 }
 
 fn port_in_use_hint(error: &std::io::Error) -> &'static str {
@@ -164,27 +176,30 @@ pub fn log_output(command: &Command) -> LogOutput {
 /// # Errors
 /// Returns [`BadInput`] for usage and configuration errors, and other error types for runtime failures.
 pub fn run(command: Command) -> anyhow::Result<()> {
-    if let Command::Concurrency(flags) = command {
-        return run_lab(&flags);
+    if let Some(dir) = command.administered_dir() {
+        data_dir::act_as_owner(dir)?;
     }
-    if let Command::Simulate(flags) = command {
-        return Ok(run_simulation(&flags)?);
+    match command {
+        Command::Concurrency(flags) => run_lab(&flags),
+        Command::Simulate(flags) => Ok(run_simulation(&flags)?),
+        Command::Fsck(flags) => run_fsck(&flags),
+        Command::Backup(flags) => backup::back_up(&flags),
+        Command::Restore(flags) => backup::restore(&flags),
+        Command::Config(ConfigCommand::Check(flags)) => setup::check_config(&flags),
+        Command::Completions(flags) => setup::print_completions(&flags),
+        Command::Man(flags) => setup::write_man_pages(&flags),
+        Command::User(command) => accounts::run_user(command),
+        Command::Token(command) => accounts::run_token(command),
+        command => run_async(command),
     }
+}
+
+fn run_async(command: Command) -> anyhow::Result<()> {
     match &command {
-        Command::Fsck(Fsck { data_dir, .. }) => data_dir::check_ownership(data_dir)?,
-        Command::Cluster(command) => data_dir::check_ownership(command.data_dir())?,
-        Command::User(command) => data_dir::check_ownership(command.data_dir())?,
-        Command::Token(command) => data_dir::check_ownership(command.data_dir())?,
         Command::Serve(flags) => warn_about_patterns(&flags.contents),
         Command::Peer(flags) => warn_about_patterns(&flags.contents),
         _ => {}
     }
-    let command = match command {
-        Command::Fsck(flags) => return run_fsck(&flags),
-        Command::User(command) => return accounts::run_user(command),
-        Command::Token(command) => return accounts::run_token(command),
-        command => command,
-    };
     let open_files = rlimit::raise_limit();
     let mut runtime = match command {
         // A peer runs as a single task, so moving it between threads would only add overhead.
@@ -209,7 +224,7 @@ pub fn run(command: Command) -> anyhow::Result<()> {
         match command {
             Command::Serve(flags) => serve::run(*flags, signals()?, open_files, transfer_runtime).await,
             Command::Peer(flags) => peer::run(flags, signals()?, transfer_runtime).await,
-            Command::Bridge(flags) => run_bridge(flags, signals()?).await,
+            Command::Bridge(flags) => bridge::run(flags, signals()?).await,
             Command::Watch(flags) => client::run_watch(flags, signals()?).await,
             Command::Bench(flags) => run_bench(flags).await,
             Command::Republish(flags) => client::run_republish(flags).await,
@@ -226,6 +241,11 @@ pub fn run(command: Command) -> anyhow::Result<()> {
             Command::Concurrency(_)
             | Command::Simulate(_)
             | Command::Fsck(_)
+            | Command::Backup(_)
+            | Command::Restore(_)
+            | Command::Config(_)
+            | Command::Completions(_)
+            | Command::Man(_)
             | Command::User(_)
             | Command::Token(_) => Ok(()),
         }
@@ -243,21 +263,6 @@ fn build_transfer_runtime() -> anyhow::Result<Runtime> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let builder = builder.worker_threads(TRANSFER_THREADS).thread_name("contents").enable_all();
     builder.build().context("failed to start the file transfer threads")
-}
-
-async fn run_bridge(flags: Bridge, mut signals: StopSignals) -> anyhow::Result<()> {
-    let tasks = Tasks::default();
-    let broker = amqp(&flags.amqp_url, &flags.queue, &flags.authorities)?;
-    // Do not check for other queue consumers: several bridges may share a queue for failover.
-    let cluster = membership::load(&flags.cluster, flags.data_dir.as_deref(), Role::Bridge).await?;
-    membership::spawn_maintenance(&cluster, flags.data_dir.as_deref(), None, &tasks);
-    let config = BridgeConfig::new(&cluster, watch::Sender::new(None))?;
-    // The peer list never changes, but the sender must stay alive until shutdown.
-    let (_entries, entries) = watch::channel(flags.entries);
-    tasks.spawn(bridge::run(broker, entries, None, config, tasks.token().clone()));
-    signals.asked_to_stop().await;
-    tasks.shut_down(SHUTDOWN_TIMEOUT).await;
-    Ok(())
 }
 
 fn run_fsck(flags: &Fsck) -> anyhow::Result<()> {

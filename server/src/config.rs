@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::builder::{BoolishValueParser, Resettable};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -15,15 +15,20 @@ use grapevine_base::secret::redact;
 use grapevine_base::text::unquote;
 use grapevine_client::endpoint::Endpoint;
 
+use crate::cli::setup::Config;
 use crate::cli::{self, Cli, URL_FLAG};
 use crate::config::file::{ConfigFile, dotted};
-use crate::config::keys::arg_name;
+use crate::config::keys::{DATA_DIR, arg_name};
 
 mod file;
 mod keys;
+pub mod packaged;
 
 /// URL schemes in the `<SERVICE>_PORT` variables that Kubernetes injects into pods.
 const SERVICE_SCHEMES: [&str; 3] = ["tcp://", "udp://", "sctp://"];
+
+/// A command that reads every top-level key and requires no argument.
+const TOP_LEVEL_READER: &str = "fsck";
 
 #[derive(Debug)]
 pub struct Settings {
@@ -61,40 +66,80 @@ pub fn read(
     args: impl IntoIterator<Item = OsString>,
     variable: impl Fn(&str) -> Option<OsString>,
 ) -> Result<Settings, ConfigError> {
-    let args: Vec<OsString> = args.into_iter().collect();
-    let mut layers = Layers { variable: &variable, presets: Vec::new(), service_links: BTreeMap::new() };
-    let mut definition = Cli::command();
+    parse(&args.into_iter().collect::<Vec<_>>(), &variable)?.map_err(ConfigError::Flags)
+}
+
+/// Parses every command's table in the file at `path` as that command would. Returns the tables' names, each with a
+/// message if the command needs further arguments.
+///
+/// # Errors
+/// Returns the first error.
+pub fn check(
+    path: &Path,
+    variable: impl Fn(&str) -> Option<OsString>,
+) -> Result<Vec<(String, Option<String>)>, ConfigError> {
+    let check_table = |table: &str| {
+        let command = ["grapevine"].into_iter().chain(table.split('.')).chain(["--config"]).map(OsString::from);
+        match parse(&command.chain([path.into()]).collect::<Vec<_>>(), &variable) {
+            Ok(parsed) => Ok((table.to_owned(), parsed.err())),
+            Err(ConfigError::Flags(message)) if table != TOP_LEVEL_READER => {
+                Err(ConfigError::Flags(format!("[{table}]: {message}")))
+            }
+            Err(error) => Err(error),
+        }
+    };
+    let root = Cli::command();
+    let file = ConfigFile::read(path, &root)?;
+    check_table(TOP_LEVEL_READER)?;
+    file.command_tables(&root).map(check_table).collect()
+}
+
+/// Like [`read`], but returns the message for missing arguments as the inner error.
+fn parse(
+    args: &[OsString],
+    variable: &dyn Fn(&str) -> Option<OsString>,
+) -> Result<Result<Settings, String>, ConfigError> {
+    let mut layers = Layers { variable, presets: Vec::new(), service_links: BTreeMap::new() };
+    let (mut definition, mut notes) = (Cli::command(), Vec::new());
     // A lenient first pass finds the file and the command, while required flags may still be missing.
-    if let Ok(lenient) = layers.with_environment(definition.clone()).ignore_errors(true).try_get_matches_from(&args)
-        && let Ok(Some(path)) = innermost(&lenient).try_get_one::<PathBuf>("config")
-    {
-        let file = ConfigFile::read(path, &definition)?;
-        definition = layers.with_file(definition, &file, "", &lenient)?;
+    if let Ok(lenient) = layers.with_environment(definition.clone()).ignore_errors(true).try_get_matches_from(args) {
+        let named = innermost(&lenient).try_get_one::<PathBuf>("config").ok().flatten().map(PathBuf::as_path);
+        let has_data_dir = innermost(&lenient).ids().any(|id| id == "data_dir") && layers.is_given(&lenient, DATA_DIR);
+        let command = lenient.subcommand_name().filter(|_| !has_data_dir);
+        if let Some(path) = named.or_else(|| packaged::file_for(command?, &mut notes)) {
+            let file = ConfigFile::read(path, &definition)?;
+            definition = layers.with_file(definition, &file, "", &lenient)?;
+        }
     }
     let mut command = layers.with_environment(definition.clone());
-    let matches = command.try_get_matches_from_mut(&args).map_err(|error| match error.kind() {
-        // Render help from the definition that still has its environment variables, so they are listed.
-        ErrorKind::DisplayHelp => {
-            ConfigError::Help(definition.clone().try_get_matches_from(&args).err().unwrap_or(error))
+    let matches = match command.try_get_matches_from_mut(args) {
+        Ok(matches) => matches,
+        Err(error) => {
+            return match error.kind() {
+                // Render help from the definition that still has its environment variables, so they are listed.
+                ErrorKind::DisplayHelp => {
+                    Err(ConfigError::Help(definition.try_get_matches_from(args).err().unwrap_or(error)))
+                }
+                ErrorKind::DisplayVersion | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+                    Err(ConfigError::Help(error))
+                }
+                ErrorKind::MissingRequiredArgument => Ok(Err(layers.format_error(error, &command))),
+                _ => Err(ConfigError::Flags(layers.format_error(error, &command))),
+            };
         }
-        ErrorKind::DisplayVersion | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => ConfigError::Help(error),
-        _ => ConfigError::Flags(layers.format_error(error, &command)),
-    })?;
+    };
     let mut cli =
         Cli::from_arg_matches(&matches).map_err(|error| ConfigError::Flags(layers.format_error(error, &command)))?;
     apply_url_flag(&mut cli.command, &matches)?;
-    let is_given = |flag: &str| {
-        innermost(&matches).value_source(&flag.replace('-', "_")) == Some(ValueSource::CommandLine)
-            || layers.presets.iter().any(|preset| preset.flag == flag)
-    };
     match &mut cli.command {
-        cli::Command::Serve(serve) => serve.keep_versions_given = is_given("keep-versions"),
-        cli::Command::Peer(peer) => peer.content_given = is_given("content"),
+        cli::Command::Serve(serve) => serve.keep_versions_given = layers.is_given(&matches, "keep-versions"),
+        cli::Command::Peer(peer) => peer.content_given = layers.is_given(&matches, "content"),
+        cli::Command::Config(Config::Check(check)) => check.file = check.file.take().or(cli.config.clone()),
         _ => {}
     }
     match cli.command.contradiction() {
         Some(message) => Err(ConfigError::Flags(message)),
-        None => Ok(Settings { notes: layers.notes(&definition, &matches), cli }),
+        None => Ok(Ok(Settings { notes: [notes, layers.notes(&definition, &matches)].concat(), cli })),
     }
 }
 
@@ -138,6 +183,12 @@ struct Preset {
 }
 
 impl Layers<'_> {
+    /// Returns whether a flag of the selected command was set by any source.
+    fn is_given(&self, matches: &ArgMatches, flag: &str) -> bool {
+        innermost(matches).value_source(&flag.replace('-', "_")) == Some(ValueSource::CommandLine)
+            || self.presets.iter().any(|preset| preset.flag == flag)
+    }
+
     /// Applies environment variables in place of clap, in order to skip empty values and Kubernetes service links.
     fn with_environment(&mut self, command: Command) -> Command {
         command.mut_args(|arg| self.with_variable(arg)).mut_subcommands(|child| self.with_environment(child))

@@ -1,6 +1,7 @@
 //! The `grapevine` binary: command line, configuration, and the [`commands`] that connect the library crates.
 
 pub mod assets;
+pub mod backup;
 pub mod cli;
 pub mod commands;
 mod compat;

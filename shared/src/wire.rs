@@ -4,6 +4,7 @@
 //! readers and writers before accepting it.
 
 pub mod accounts;
+pub mod backup;
 pub mod broadcast;
 pub mod census;
 pub mod condition;
@@ -21,6 +22,7 @@ pub mod json_lines;
 pub mod lab;
 pub mod manifest;
 pub mod names;
+pub mod ops;
 pub mod overview;
 pub mod peer;
 pub mod peer_view;

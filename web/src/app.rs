@@ -41,6 +41,7 @@ pub fn App() -> impl IntoView {
             class:watching=flag(move || session.model.with(Model::is_a_peers))
             class:presented=flag(move || session.presents.get())
             class:no-admin=flag(|| !user::permissions().admin)
+            class:no-experiments=flag(|| !user::may_experiment())
             class:no-write=flag(|| !user::permissions().write_files)
             class:no-read-all=flag(|| !user::permissions().read_all)
             data-testid="page"
@@ -83,7 +84,7 @@ fn track_identity(session: Session) {
         tasks::spawn(async move {
             match rest::identity().await {
                 Ok(identity) => {
-                    user::set_access(identity.role, identity.reads_only);
+                    user::set_access(identity.role, identity.reads_only, identity.no_experiments);
                     // Only admins can act as another user.
                     let own = identity.user.filter(|_| identity.role != UserRole::Admin);
                     if let Some(own) = own.as_deref().and_then(user::parse_user)

@@ -16,8 +16,9 @@ const DEFAULT_USER: &str = "alice";
 const CURL_TOKEN: &str = "-H \"Authorization: Bearer $GRAPEVINE_TOKEN\" ";
 
 thread_local! {
-    /// The role and whether the token is read-only. A signed-in browser offers no actions until the server responds.
-    static ACCESS: ArcRwSignal<(UserRole, bool)> = ArcRwSignal::new((UserRole::Admin, is_signed_in()));
+    /// The role, whether the token is read-only, and whether the server has disabled experiments. A signed-in browser
+    /// offers no actions until the server responds.
+    static ACCESS: ArcRwSignal<(UserRole, bool, bool)> = ArcRwSignal::new((UserRole::Admin, is_signed_in(), false));
 }
 
 /// Returns the signed-in role, or `Admin` on a server without accounts. Reactive.
@@ -27,12 +28,17 @@ pub fn role() -> UserRole {
 
 /// Returns the actions that the signed-in role and token allow. Reactive.
 pub fn permissions() -> Permissions {
-    let (role, is_read_only) = ACCESS.with(Get::get);
+    let (role, is_read_only, _) = ACCESS.with(Get::get);
     Permissions::of(role, is_read_only)
 }
 
-pub(crate) fn set_access(role: UserRole, is_read_only: bool) {
-    ACCESS.with(|access| access.set((role, is_read_only)));
+/// Returns whether to offer fault injection, local peer actions and the lab. Reactive.
+pub fn may_experiment() -> bool {
+    permissions().admin && !ACCESS.with(Get::get).2
+}
+
+pub(crate) fn set_access(role: UserRole, is_read_only: bool, no_experiments: bool) {
+    ACCESS.with(|access| access.set((role, is_read_only, no_experiments)));
 }
 
 /// Adds the token option to a curl command that lacks it, if the server requires tokens.

@@ -115,8 +115,9 @@ pub fn conditions(model: &Model, utc_offset_min: i32) -> AnyView {
         let since = format::clock(active.since_ms, utc_offset_min);
         let separator = if active.detail.is_empty() { "" } else { ": " };
         let detail = format!(" since {}{separator}{}", format::whole_seconds(&since), active.detail);
-        // Focusable, because the text is truncated to one line until it is hovered or focused.
-        view! { <li tabindex="0"><strong>{condition.to_string()}</strong>{detail}</li> }.into_any()
+        // The text is truncated to one line until it is hovered or its link is focused.
+        let (docs, severity) = (["..", &condition.docs()].concat(), condition.severity().code());
+        view! { <li><a class=severity href=docs>{condition.to_string()}</a>{detail}</li> }.into_any()
     }))
 }
 

@@ -7,8 +7,8 @@ use grapevine_base::flag_values::path;
 use grapevine_net::dial::HostPort;
 use shared::ids::ClusterName;
 
-use crate::cli::CaFlags;
 use crate::cli::values::{amqp_url, queue};
+use crate::cli::{CaFlags, OpsFlags};
 
 /// Arguments of `grapevine bridge`.
 #[derive(Debug, Args)]
@@ -38,6 +38,8 @@ pub struct Bridge {
     /// Cluster name, which must match the peers'. A cluster member uses its cluster's name automatically.
     #[arg(long, default_value_t, value_name = "NAME", env = "GRAPEVINE_CLUSTER")]
     pub cluster: ClusterName,
+    #[command(flatten)]
+    pub ops: OpsFlags,
 }
 
 impl Bridge {

@@ -13,7 +13,7 @@ use shared::ids::{FileId, Version};
 use crate::cli::cluster::JoinFlags;
 use crate::cli::contents::ContentFlags;
 use crate::cli::values::{dialable, injection, machine_name};
-use crate::cli::{OverlayFlags, deploy};
+use crate::cli::{OpsFlags, OverlayFlags, deploy};
 
 /// Arguments of `grapevine peer`.
 #[derive(Debug, Args)]
@@ -77,6 +77,8 @@ pub struct Peer {
     /// Whether `--content` was set explicitly.
     #[arg(skip)]
     pub content_given: bool,
+    #[command(flatten)]
+    pub ops: OpsFlags,
     #[command(flatten, next_help_heading = "Cluster")]
     pub join: JoinFlags,
     #[command(flatten, next_help_heading = "File transfer and export")]

@@ -15,7 +15,7 @@ use crate::cli::cluster::DATA_DIR;
 use crate::cli::contents::ContentFlags;
 use crate::cli::limits::LimitFlags;
 use crate::cli::values::{amqp_url, dialable, machine_name, net, queue};
-use crate::cli::{CaFlags, OverlayFlags};
+use crate::cli::{CaFlags, OpsFlags, OverlayFlags};
 
 /// Upper bound for `--peers` and `--max-peers`. Measurements cover up to 1,000 peers in one process.
 const MAX_LOCAL_PEERS: u32 = 4096;
@@ -147,6 +147,11 @@ pub struct Serve {
     /// members invited with `--ephemeral`.
     #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = duration, env = "GRAPEVINE_MACHINE_EXPIRY", help_heading = "Status")]
     pub machine_expiry: Duration,
+    /// Refuse fault injection, starting and stopping local peers, and lab runs, even for admins. Use it in production.
+    #[arg(long, env = "GRAPEVINE_NO_EXPERIMENTS", help_heading = "Local peers")]
+    pub no_experiments: bool,
+    #[command(flatten)]
+    pub ops: OpsFlags,
     #[command(flatten, next_help_heading = "File transfer and export")]
     pub contents: ContentFlags,
     #[command(flatten, next_help_heading = "RabbitMQ")]

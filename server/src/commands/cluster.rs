@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use grapevine_base::error_chain::explain;
+use grapevine_base::run_as::as_invoker;
 use grapevine_base::{clock, text};
 use grapevine_fleet::store::member_names;
 use grapevine_net::dial::HostPort;
@@ -30,6 +31,7 @@ use crate::cli::cluster::{
 use crate::commands::BadInput;
 use crate::commands::data_dir::lock;
 use crate::commands::membership::classify_join_error;
+use crate::config::packaged;
 use crate::output::Output;
 
 mod require_signatures;
@@ -80,10 +82,10 @@ fn init(Init { name, allow_unsigned, directory }: &Init) -> anyhow::Result<()> {
         "Keep the CA key {} private: anyone who can read it can enrol machines.",
         pki::authority_key(dir).display()
     )?;
-    let dir = dir.display();
-    writeln!(out, "Start the server: grapevine serve --data-dir {dir} --peer-host 0.0.0.0")?;
-    writeln!(out, "Invite a machine: grapevine cluster invite --data-dir {dir}")?;
-    writeln!(out, "Back up the CA:   grapevine cluster backup FILE --data-dir {dir}")?;
+    let flag = if packaged::is_service_dir(dir) { String::new() } else { format!(" --data-dir {}", dir.display()) };
+    writeln!(out, "Start the server: {}", start_command(Role::Api, dir))?;
+    writeln!(out, "Invite a machine: grapevine cluster invite{flag}")?;
+    writeln!(out, "Back up the CA:   grapevine cluster backup FILE{flag}")?;
     Ok(())
 }
 
@@ -139,12 +141,20 @@ async fn join(Join { invitation: EncodedInvitation(invitation), machine_name, di
     let _lock = lock(dir)?;
     let admission = pki::join_as(dir, &invitation, machine_name.as_deref()).await.map_err(classify_join_error)?;
     writeln!(out, "This machine is now a member of the cluster {}.", admission.cluster)?;
-    let start = match admission.role {
-        Role::Peer => "peer --port 9001 --host 0.0.0.0",
-        Role::Bridge => "bridge --peer HOST:PORT --amqp-url URL",
-        Role::Api => "serve --peer-host 0.0.0.0",
+    Ok(writeln!(out, "Start it: {}", start_command(admission.role, dir))?)
+}
+
+fn start_command(role: Role, dir: &Path) -> String {
+    let (unit, command) = match role {
+        Role::Peer => ("peer", "peer --port 9001 --host 0.0.0.0"),
+        Role::Bridge => ("bridge", "bridge --peer HOST:PORT --amqp-url URL"),
+        Role::Api => ("server", "serve --peer-host 0.0.0.0"),
     };
-    Ok(writeln!(out, "Start it: grapevine {start} --data-dir {}", dir.display())?)
+    if packaged::is_service_dir(dir) {
+        format!("systemctl enable --now grapevine-{unit}")
+    } else {
+        format!("grapevine {command} --data-dir {}", dir.display())
+    }
 }
 
 fn members(Members { json, directory }: &Members) -> anyhow::Result<()> {
@@ -313,9 +323,9 @@ fn rotate(dir: &Path) -> anyhow::Result<()> {
 
 fn verify(Verify { receipts, file, directory }: &Verify) -> anyhow::Result<()> {
     let verifier = ReceiptVerifier::of(&directory.data_dir).map_err(BadInput::from)?;
-    let bytes = fs::read(receipts).map_err(|error| BadInput::Unreadable(receipts.clone(), error))?;
+    let bytes = as_invoker(|| fs::read(receipts)).map_err(|error| BadInput::Unreadable(receipts.clone(), error))?;
     let response = text::parse_json(&bytes).map_err(|error| BadInput::NoReceipts(receipts.clone(), error));
-    let hash = |file: &PathBuf| hash_of(file).map_err(|error| BadInput::Unreadable(file.clone(), error));
+    let hash = |file: &PathBuf| as_invoker(|| hash_of(file)).map_err(|error| BadInput::Unreadable(file.clone(), error));
     let (response, expected): (ReceiptsOut, _) = (response?, file.as_ref().map(hash).transpose()?);
     let (mut out, mut valid, mut signers) = (Output::default(), 0, BTreeSet::new());
     for encoded in &response.receipts {

@@ -5,28 +5,40 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use grapevine_base::private_file;
+use grapevine_base::{private_file, run_as};
 use grapevine_storage::store::LOCK_FILE;
-use rustix::process::geteuid;
+use rustix::process::{Gid, Uid, geteuid};
 
 use crate::commands::BadInput;
 
-/// Prevents root from using another user's data directory. That user's server could not use files written by root, and
+/// Makes root act as the user who owns a data directory. That user's server could not use files written by root, and
 /// their symlinks could redirect root's writes.
 ///
 /// # Errors
-/// Fails if the process runs as root and another user owns the lock file (or, without one, the directory) or a symlink
-/// in the path.
-pub(super) fn check_ownership(dir: &Path) -> Result<(), BadInput> {
+/// Fails if the process runs as root and a third user owns a symlink in the path, or the user cannot be switched.
+pub(super) fn act_as_owner(dir: &Path) -> Result<(), BadInput> {
+    if !geteuid().is_root() {
+        return Ok(());
+    }
     // Strip any trailing slash, which would make `symlink_metadata` follow a symlink.
     let dir: PathBuf = dir.components().collect();
-    let links = dir.ancestors().filter_map(|part| fs::symlink_metadata(part).ok()).filter(fs::Metadata::is_symlink);
+    let refusal = |uid| BadInput::Others(dir.display().to_string(), uid);
     // The lock file belongs to the user who runs the server.
-    let owner_metadata = fs::symlink_metadata(dir.join(LOCK_FILE)).or_else(|_none| fs::metadata(&dir)).ok();
-    match links.chain(owner_metadata).find(|found| geteuid().is_root() && found.uid() != 0) {
-        Some(metadata) => Err(BadInput::Others(dir.display().to_string(), metadata.uid())),
-        None => Ok(()),
+    let found = fs::symlink_metadata(dir.join(LOCK_FILE)).or_else(|_none| fs::metadata(&dir));
+    let (uid, gid) = found.map_or((0, 0), |found| (found.uid(), found.gid()));
+    let mut links = dir.ancestors().filter_map(|part| fs::symlink_metadata(part).ok()).filter(fs::Metadata::is_symlink);
+    if let Some(link) = links.find(|link| ![0, uid].contains(&link.uid())) {
+        return Err(refusal(link.uid()));
     }
+    if uid == 0 {
+        return Ok(());
+    }
+    // The owner may have no account here, as with a container's volume.
+    let user = uzers::get_user_by_uid(uid);
+    let groups = user.as_ref().and_then(uzers::User::groups).unwrap_or_default();
+    let groups: Vec<_> = groups.iter().map(|group| Gid::from_raw(group.gid())).collect();
+    let group = Gid::from_raw(user.map_or(gid, |user| user.primary_group_id()));
+    run_as::assume(Uid::from_raw(uid), group, &groups).map_err(|_not_permitted| refusal(uid))
 }
 
 /// Creates the data directory if needed and locks it, since concurrent processes would corrupt it.

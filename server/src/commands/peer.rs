@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use grapevine_api::limits::Limits;
+use grapevine_api::monitor::{Components, Host};
 use grapevine_api::peer_ui::{self, PeerUi};
 use grapevine_api::{HttpConfig, listener};
 use grapevine_base::events::Hub;
@@ -19,6 +20,7 @@ use grapevine_p2p::peer::log::PeerLoggers;
 use grapevine_p2p::peer::metrics::EventCounters;
 use grapevine_p2p::peer::observer::Observers;
 use grapevine_p2p::peer::status::StatusConfig;
+use grapevine_p2p::peer::totals::PeerTotals;
 use grapevine_p2p::peer::{self, PeerConfig, PeerHandle};
 use grapevine_p2p::transfer::shared_blobs::SharedBlobs;
 use grapevine_p2p::transfer::{Follow, TransferConfig, TransferPolicy};
@@ -34,8 +36,8 @@ use crate::cli::peer::Peer;
 use crate::commands::data_dir::lock;
 use crate::commands::once::{self, Once, OnceError};
 use crate::commands::{
-    BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, check_exposure, gossip_config, listen, membership, start_exporter,
-    start_scrub, transfer_policy,
+    BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, check_exposure, gossip_config, initial_sync, listen, membership,
+    service, start_exporter, start_scrub, transfer_policy,
 };
 
 pub(super) async fn run(flags: Peer, mut signals: StopSignals, runtime: Handle) -> anyhow::Result<()> {
@@ -43,13 +45,20 @@ pub(super) async fn run(flags: Peer, mut signals: StopSignals, runtime: Handle) 
     if let Some(dir) = data_dir.filter(|dir| dir.join(CATALOGUE_FILE).exists()) {
         return Err(BadInput::Servers(dir.display().to_string()).into());
     }
+    let host = Host { data_dir: flags.data_dir.clone(), export_dir: flags.contents.export.clone(), https: None };
+    let monitor = service::start_monitor("peer", &flags.ops, host, &tasks).await?;
+    // Only the operations listener reads this hub, for the membership's conditions.
+    let hub = flags.ops.ops_listen.map(|_| Hub::of_a_peer(0));
+    if flags.join.invitation.is_some() {
+        monitor.set_waiting(Some("joining the cluster"));
+    }
     let once = flags.once.then(|| Once::start(flags.once_timeout));
     if join(&flags, once, &mut signals).await?.is_break() {
         return Ok(());
     }
     let cluster = load_cluster(&flags).await?;
     let _lock = flags.data_dir.as_deref().map(lock).transpose()?;
-    membership::spawn_maintenance(&cluster, data_dir, None, &tasks);
+    membership::spawn_maintenance(&cluster, data_dir, hub.as_ref(), &tasks);
     let address = SocketAddr::new(flags.host, flags.port);
     let listener = peer::listener::bind(address).map_err(|source| BadInput::Listen(address, source))?;
     let exporter = match &flags.data_dir {
@@ -58,10 +67,11 @@ pub(super) async fn run(flags: Peer, mut signals: StopSignals, runtime: Handle) 
     };
     let deployer =
         (!flags.deploy.is_empty()).then(|| Deployer::start(flags.deploy.clone(), flags.contents.keep_free, &tasks));
+    let policy = policy(&flags);
     let transfer = flags.data_dir.as_ref().map(|dir| TransferConfig {
         dir: dir.join("contents"),
         depot: SharedBlobs::default(),
-        rules: policy(&flags),
+        rules: policy.clone(),
         runtime,
     });
     if let Some((dir, transfer)) = data_dir.zip(transfer.as_ref()) {
@@ -82,6 +92,10 @@ pub(super) async fn run(flags: Peer, mut signals: StopSignals, runtime: Handle) 
     };
     let mut observers =
         Observers::default().and(PeerLoggers::default().of_a_peer()).and(Arc::new(EventCounters::default()));
+    let totals = Arc::<PeerTotals>::default();
+    if hub.is_some() {
+        observers = observers.and(totals.clone());
+    }
     if let Some(address) = flags.ui_listen {
         observers = start_dashboard(listen(address).await?, contents, observers, &tasks)?;
     }
@@ -101,8 +115,21 @@ pub(super) async fn run(flags: Peer, mut signals: StopSignals, runtime: Handle) 
     if let Some(deployer) = deployer.clone() {
         observers = observers.and(deployer);
     }
+    let has_contacts = !config.contacts.is_empty();
     let peer = peer::spawn_reporting(listener, config, status, observers, &tasks).await?;
-    let outcome = run_until_done(&peer, deployer.as_deref(), once, signals).await;
+    service::report_started();
+    let report_readiness = async {
+        if let Some(hub) = hub {
+            monitor.attach(Components::Peer { hub, status: peer.status(), totals, policy });
+            initial_sync::follow(&peer, has_contacts, deployer.as_deref(), &monitor).await;
+        }
+        std::future::pending().await
+    };
+    let outcome = tokio::select! {
+        outcome = run_until_done(&peer, deployer.as_deref(), once, signals) => outcome,
+        never = report_readiness => never,
+    };
+    service::report_stopping(&monitor);
     peer.leave().await;
     tasks.shut_down(SHUTDOWN_TIMEOUT).await;
     Ok(outcome?)

@@ -7,6 +7,7 @@ use anyhow::Context;
 use grapevine_api::headers::forwarded::Proxies;
 use grapevine_api::headers::idempotency::InFlightKeys;
 use grapevine_api::limits::Limits;
+use grapevine_api::monitor::Host;
 use grapevine_api::public_url::AllowedHost;
 use grapevine_api::{AppState, HttpConfig, listener};
 use grapevine_base::events::Hub;
@@ -38,11 +39,12 @@ use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
 use crate::assets::DASHBOARD;
+use crate::backup::recovery::{self, Recovery};
 use crate::cli::limits::LimitFlags;
 use crate::cli::serve::Serve;
 use crate::commands::data_dir::lock;
 use crate::commands::{
-    BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, amqp, check_exposure, gossip_config, listen, membership,
+    BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, amqp, check_exposure, gossip_config, listen, membership, service,
     start_exporter, start_scrub, transfer_policy,
 };
 
@@ -58,6 +60,7 @@ pub(super) async fn run(
     transfers: Handle,
 ) -> anyhow::Result<()> {
     let tasks = Tasks::default();
+    let is_restored = recovery::check_marker(&flags.data_dir).map_err(BadInput::Backup)?;
     let cluster = membership::load(&flags.overlay.cluster, Some(&flags.data_dir), Role::Api).await?;
     membership::refuse_new_identity(flags.new_identity, &cluster)?;
     let accounts = AccountRegistry::at(&flags.data_dir);
@@ -70,6 +73,9 @@ pub(super) async fn run(
     // Bind first, so that clients connecting during startup wait instead of being refused.
     let listener = listen(SocketAddr::new(flags.host, flags.port)).await?;
     let _lock = lock(&flags.data_dir)?;
+    let (data_dir, export_dir) = (Some(flags.data_dir.clone()), flags.contents.export.clone());
+    let host = Host { data_dir, export_dir, https: certificate.clone() };
+    let monitor = service::start_monitor("serve", &flags.ops, host, &tasks).await?;
     let hub = Hub::new(MAX_OVERVIEW_FILES, !flags.no_bridge);
     // The integrity check of a large catalogue is slow and safe to abandon on shutdown.
     let Some(store) = unless_stopped(&mut signals, open_store(&flags, &hub)).await.transpose()? else { return Ok(()) };
@@ -77,13 +83,18 @@ pub(super) async fn run(
     membership::spawn_maintenance(&cluster, Some(&flags.data_dir), Some(&hub), &tasks);
     let limits = limits(&flags, open_files, &hub);
     let config = supervisor_config(&flags, cluster, &store, transfers);
-    let supervisor = start_supervisor(&flags, config, &store, open_files, &hub, &tasks).await?;
+    let supervisor = start_supervisor(&flags, config, &store, (open_files, is_restored), &hub, &tasks).await?;
     let started = unless_stopped(&mut signals, supervisor.begin(flags.peers, &hub, &tasks)).await.transpose();
     let Some(()) = started.context("failed to start the local peers")? else {
         ShutdownSequence { bridge: None, supervisor, tasks, store }.run().await;
         return Ok(());
     };
-    reconcile_with_peers(&store, &supervisor).await;
+    if is_restored {
+        let (store, supervisor, hub) = (store.clone(), supervisor.clone(), hub.clone());
+        Recovery { data_dir: flags.data_dir.clone(), store, supervisor, hub }.start(!flags.contacts.is_empty(), &tasks);
+    } else {
+        reconcile_with_peers(&store, &supervisor).await;
+    }
     let bridge_tasks = tasks.child();
     let alone_from = watch::Sender::new(None);
     let parts = PipelineParts {
@@ -110,6 +121,7 @@ pub(super) async fn run(
             .under(flags.base_path)
             .with_limits(limits)
             .behind(Proxies::new(flags.trusted_proxy, flags.user_header))
+            .without_experiments(flags.no_experiments)
             .encrypting(certificate.is_some()),
         store: store.clone(),
         hub: hub.clone(),
@@ -117,10 +129,13 @@ pub(super) async fn run(
         tasks: tasks.clone(),
     };
     let bound = listener.local_addr().context("failed to get the listen address")?;
-    tasks.spawn(listener::serve(listener, grapevine_api::router(state, DASHBOARD), limits, certificate, tasks.clone()));
+    let router = grapevine_api::monitored_router(state, DASHBOARD, &monitor);
+    tasks.spawn(listener::serve(listener, router, limits, certificate, tasks.clone()));
     log_ready(scheme, bound, requires_auth);
+    service::report_started();
     signals.asked_to_stop().await;
     info!("stopping");
+    service::report_stopping(&monitor);
     hub.close();
     bridge_tasks.cancel();
     // Joins the lab's threads, which stop within milliseconds.
@@ -244,9 +259,9 @@ fn limits(flags: &Serve, open_files: u64, hub: &Hub) -> Limits {
 /// Starts the exporter, the roster and the supervisor of the peers that use them.
 async fn start_supervisor(
     flags: &Serve,
-    config: SupervisorConfig,
+    mut config: SupervisorConfig,
     store: &Store,
-    open_files: u64,
+    (open_files, is_restored): (u64, bool),
     hub: &Hub,
     tasks: &Tasks,
 ) -> anyhow::Result<Supervisor> {
@@ -264,6 +279,9 @@ async fn start_supervisor(
         max_connections: usize::try_from(open_files / 2).unwrap_or(usize::MAX),
     };
     let fleet = Fleet::open(fleet, flags.data_dir.clone(), hub.clone(), tasks).await?;
+    if is_restored {
+        config.contacts.extend(recovery::contacts(&fleet));
+    }
     let name = flags.machine_name.as_deref().or(config.cluster.machine_name()).map_or_else(host_name, str::to_owned);
     Ok(Supervisor::with_fleet(config, exporter, hub.clone(), fleet, name, flags.advertise, tasks))
 }

@@ -50,6 +50,13 @@ impl<'a> ConfigFile<'a> {
         Ok(())
     }
 
+    /// Returns the names of the tables that belong to a runnable command.
+    pub(super) fn command_tables<'s>(&'s self, root: &'s Command) -> impl Iterator<Item = &'s str> {
+        self.tables.keys().map(String::as_str).filter(move |table| {
+            table.split('.').try_fold(root, Command::find_subcommand).is_some_and(|command| !command.has_subcommands())
+        })
+    }
+
     /// Returns the values of `arg` for the command whose table is `table`, or `None` if the file does not set it.
     pub(super) fn values(&self, table: &str, arg: &Arg) -> Result<Option<Vec<String>>, ConfigError> {
         let flag = arg_name(arg);

@@ -11,6 +11,7 @@ mod machines;
 mod outage;
 mod peer_dashboard;
 mod playback;
+mod production;
 mod search;
 
 use std::io::Write;
@@ -319,6 +320,10 @@ async fn conditions_are_shown_and_cleared_under_a_base_path() {
     browser.wait_for_text("event-row", "condition").await;
     browser.set_color_scheme("dark").await;
     assert_eq!(browser.accessibility_violations().await, Vec::<String>::new());
+    let link = browser.eval("return document.querySelector('[data-testid=conditions] a.info').href").await.unwrap();
+    assert_eq!(link, app.url("/vine/docs/troubleshooting#damaged_peer_state"));
+    let ready: serde_json::Value = app.get("alice", "/vine/ready").await.json().await.unwrap();
+    assert_eq!(link, app.url(ready["conditions"][0]["docs"].as_str().unwrap()));
     app.state.hub.clear(Condition::DamagedPeerState);
     browser.wait_for_count("[data-testid='conditions'] li", 0).await;
 

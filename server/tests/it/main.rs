@@ -3,6 +3,7 @@
 
 mod access;
 mod automatic_republish;
+mod backup;
 mod bench;
 mod bridge;
 mod broken_pipe;
@@ -39,9 +40,11 @@ mod listener;
 mod losses;
 mod machines;
 mod manual;
+mod monitoring;
 mod name_search;
 mod names;
 mod openapi;
+mod packaging;
 mod peers;
 mod pipeline;
 mod processes;

@@ -20,7 +20,7 @@ pub enum UserRole {
     User,
     /// Can observe server activity but cannot make changes.
     Viewer,
-    /// Can only check the server's health.
+    /// Can only read the server's health and metrics.
     Monitor,
 }
 

@@ -6,6 +6,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+/// Where every HTTP listener serves the troubleshooting page.
+pub const TROUBLESHOOTING_PATH: &str = "/docs/troubleshooting";
+
 /// The stable code of a health problem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
@@ -72,6 +75,31 @@ pub enum Condition {
     SignaturesOptional,
     /// The server's origin peer recently rejected updates without a valid signature.
     UpdatesRejected,
+    /// A server restored from a backup is waiting for newer versions from its peers. Writes are rejected.
+    Restoring,
+}
+
+/// How urgently a condition needs an operator.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Severity {
+    /// Nothing is failing, but the operator should tidy up or change a setting.
+    Info,
+    /// Some files or machines are affected, or the problem will grow.
+    #[default]
+    Warning,
+    /// Uploads or replication have stopped, or data is damaged.
+    Critical,
+}
+
+impl Severity {
+    pub fn code(self) -> &'static str {
+        match self {
+            Self::Info => "info",
+            Self::Warning => "warning",
+            Self::Critical => "critical",
+        }
+    }
 }
 
 /// The start time and latest description of an active condition.
@@ -84,10 +112,124 @@ pub struct ActiveCondition {
 }
 
 impl Condition {
+    pub const ALL: [Self; 32] = [
+        Self::LostContents,
+        Self::BadContents,
+        Self::DiskFull,
+        Self::CatalogueDisplaced,
+        Self::CatalogueBehind,
+        Self::LockDisplaced,
+        Self::DamagedPeerState,
+        Self::BrokerAlarm,
+        Self::QueueUnread,
+        Self::DeadLetters,
+        Self::FormerQueue,
+        Self::UnroutedMessages,
+        Self::QueueShared,
+        Self::ChangesVanished,
+        Self::ChangesDeferred,
+        Self::FewOpenFiles,
+        Self::PeersNotStarted,
+        Self::PeerAlone,
+        Self::SameIdentity,
+        Self::ClockWrong,
+        Self::Revoked,
+        Self::AuthoritySuperseded,
+        Self::AuthorityUnheard,
+        Self::RolloutFailed,
+        Self::MachinesOffline,
+        Self::MachinesUnhealthy,
+        Self::CommitFailed,
+        Self::SourceUnreachable,
+        Self::ExportDrift,
+        Self::SignaturesOptional,
+        Self::UpdatesRejected,
+        Self::Restoring,
+    ];
+
+    /// Returns the name used in JSON, metrics and the troubleshooting page.
+    pub fn code(self) -> &'static str {
+        match self {
+            Self::LostContents => "lost_contents",
+            Self::BadContents => "bad_contents",
+            Self::DiskFull => "disk_full",
+            Self::CatalogueDisplaced => "catalogue_displaced",
+            Self::CatalogueBehind => "catalogue_behind",
+            Self::LockDisplaced => "lock_displaced",
+            Self::DamagedPeerState => "damaged_peer_state",
+            Self::BrokerAlarm => "broker_alarm",
+            Self::QueueUnread => "queue_unread",
+            Self::DeadLetters => "dead_letters",
+            Self::FormerQueue => "former_queue",
+            Self::UnroutedMessages => "unrouted_messages",
+            Self::QueueShared => "queue_shared",
+            Self::ChangesVanished => "changes_vanished",
+            Self::ChangesDeferred => "changes_deferred",
+            Self::FewOpenFiles => "few_open_files",
+            Self::PeersNotStarted => "peers_not_started",
+            Self::PeerAlone => "peer_alone",
+            Self::SameIdentity => "same_identity",
+            Self::ClockWrong => "clock_wrong",
+            Self::Revoked => "revoked",
+            Self::AuthoritySuperseded => "authority_superseded",
+            Self::AuthorityUnheard => "authority_unheard",
+            Self::RolloutFailed => "rollout_failed",
+            Self::MachinesOffline => "machines_offline",
+            Self::MachinesUnhealthy => "machines_unhealthy",
+            Self::CommitFailed => "commit_failed",
+            Self::SourceUnreachable => "source_unreachable",
+            Self::ExportDrift => "export_drift",
+            Self::SignaturesOptional => "signatures_optional",
+            Self::UpdatesRejected => "updates_rejected",
+            Self::Restoring => "restoring",
+        }
+    }
+
+    pub fn severity(self) -> Severity {
+        match self {
+            Self::BadContents
+            | Self::DiskFull
+            | Self::CatalogueDisplaced
+            | Self::CommitFailed
+            | Self::Restoring
+            | Self::BrokerAlarm
+            | Self::QueueUnread
+            | Self::QueueShared
+            | Self::PeersNotStarted
+            | Self::Revoked
+            | Self::AuthoritySuperseded => Severity::Critical,
+            Self::CatalogueBehind
+            | Self::LockDisplaced
+            | Self::DeadLetters
+            | Self::UnroutedMessages
+            | Self::ChangesVanished
+            | Self::ChangesDeferred
+            | Self::FewOpenFiles
+            | Self::PeerAlone
+            | Self::SameIdentity
+            | Self::ClockWrong
+            | Self::AuthorityUnheard
+            | Self::RolloutFailed
+            | Self::MachinesOffline
+            | Self::MachinesUnhealthy
+            | Self::SourceUnreachable
+            | Self::ExportDrift
+            | Self::UpdatesRejected => Severity::Warning,
+            Self::LostContents | Self::DamagedPeerState | Self::FormerQueue | Self::SignaturesOptional => {
+                Severity::Info
+            }
+        }
+    }
+
+    /// Returns the path and fragment of this condition's section in the troubleshooting page.
+    pub fn docs(self) -> String {
+        [TROUBLESHOOTING_PATH, "#", self.code()].concat()
+    }
+
     /// Returns whether uploads are rejected while this condition is active.
     pub fn stops_uploads(self) -> bool {
         match self {
-            Self::DiskFull | Self::CatalogueDisplaced | Self::CommitFailed => true,
+            Self::DiskFull | Self::CatalogueDisplaced | Self::CommitFailed | Self::Restoring => true,
             Self::LostContents
             | Self::BadContents
             | Self::CatalogueBehind
@@ -154,6 +296,7 @@ impl fmt::Display for Condition {
             Self::ExportDrift => "exported files modified",
             Self::SignaturesOptional => "signatures not required",
             Self::UpdatesRejected => "updates rejected",
+            Self::Restoring => "recovering after a restore",
         })
     }
 }
@@ -161,3 +304,24 @@ impl fmt::Display for Condition {
 // Names from release 0.1.0.
 #[doc(hidden)]
 pub use self::ActiveCondition as Standing;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_lists_every_condition_under_its_serialised_name() {
+        for (index, condition) in Condition::ALL.into_iter().enumerate() {
+            assert_eq!(serde_json::to_value(condition).unwrap(), condition.code());
+            assert_eq!(condition as usize, index);
+        }
+        let next = postcard::to_stdvec(&Condition::ALL.len()).unwrap();
+        assert!(postcard::from_bytes::<Condition>(&next).is_err(), "a variant is missing from ALL");
+    }
+
+    #[test]
+    fn conditions_that_stop_uploads_are_critical() {
+        let mut stopping = Condition::ALL.into_iter().filter(|condition| condition.stops_uploads());
+        assert!(stopping.all(|condition| condition.severity() == Severity::Critical));
+    }
+}

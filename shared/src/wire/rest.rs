@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::wire::accounts::UserRole;
-use crate::wire::condition::Condition;
+use crate::wire::condition::{Condition, Severity};
 use crate::wire::event::{PartState, PeerState};
 use crate::wire::fault::Fault;
 use crate::wire::fleet::{MachineCounts, MachineState, RolloutCounts};
@@ -222,6 +222,9 @@ pub struct MeOut {
     pub reads_only: bool,
     /// Whether a token or a trusted proxy authenticated the caller.
     pub authenticated: bool,
+    /// Whether the server runs with `--no-experiments`.
+    #[serde(default)]
+    pub no_experiments: bool,
 }
 
 /// Response to `GET /health`.
@@ -274,6 +277,11 @@ pub struct ConditionOut {
     pub detail: String,
     /// When the condition was raised (RFC 3339).
     pub since: String,
+    #[serde(default)]
+    pub severity: Severity,
+    /// Path on this server of the condition's section in the troubleshooting page.
+    #[serde(default)]
+    pub docs: String,
 }
 
 /// Response to `POST /requeue`.

@@ -89,7 +89,7 @@ fn buttons(peer: PeerId, state: Memo<PeerState>, actions: PeerActions, pressed: 
         view! {
             <button
                 type="button"
-                class="quiet needs-admin"
+                class="quiet experiment"
                 data-testid=testid
                 aria-disabled=text(move || actions.off.get().to_string())
                 on:click=click(press)

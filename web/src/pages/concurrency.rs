@@ -53,7 +53,7 @@ pub fn Concurrency(session: Session) -> impl IntoView {
                 <h2 id="lab-title">"Concurrency lab"</h2>
                 <button
                     type="button"
-                    class="primary needs-admin"
+                    class="primary experiment"
                     data-testid="lab-run"
                     aria-disabled=text(move || off.get().to_string())
                     on:click=click(run)
@@ -62,14 +62,14 @@ pub fn Concurrency(session: Session) -> impl IntoView {
                 </button>
                 <button
                     type="button"
-                    class="needs-admin"
+                    class="experiment"
                     data-testid="lab-stop"
                     hidden=flag(move || !running.get())
                     on:click=click(cancel)
                 >
                     "Stop"
                 </button>
-                {part(move || user::permissions().admin.then(|| view! { <Curl lines=command /> }))}
+                {part(move || user::may_experiment().then(|| view! { <Curl lines=command /> }))}
             </div>
             <Parameters config=config />
             <p class="muted">{text(move || lab.with(summary))}</p>
@@ -115,7 +115,7 @@ fn Parameters(config: RwSignal<LabConfig>) -> impl IntoView {
             </label>
         }
     };
-    view! { <div class="fields needs-admin">{numbers.map(field).into_iter().collect_view()}</div> }
+    view! { <div class="fields experiment">{numbers.map(field).into_iter().collect_view()}</div> }
 }
 
 /// The fairness and deadlock results of a finished run.

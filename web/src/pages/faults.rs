@@ -65,14 +65,14 @@ pub fn Faults(session: Session) -> impl IntoView {
         view! {
             <li>
                 <span>{description}</span>
-                <button type="button" class="quiet needs-admin" on:click=click(move |_| heal(Some(number)))>"Heal"</button>
+                <button type="button" class="quiet experiment" on:click=click(move |_| heal(Some(number)))>"Heal"</button>
             </li>
         }
     };
     let may_inject = memo(move || {
         // A link fault needs both ends in this process.
         let needed = if session.pointed.get() == SelectionKind::Link { 2 } else { 1 };
-        user::permissions().admin && selected_peers(session, PeerState::is_ours).len() >= needed
+        user::may_experiment() && selected_peers(session, PeerState::is_ours).len() >= needed
     });
     view! {
         <section
@@ -82,7 +82,7 @@ pub fn Faults(session: Session) -> impl IntoView {
         >
             <div class="title" hidden=flag(move || active.with(Vec::is_empty))>
                 <h2>"Injected faults"</h2>
-                <button type="button" class="quiet needs-admin" on:click=click(move |_| heal(None))>"Heal all"</button>
+                <button type="button" class="quiet experiment" on:click=click(move |_| heal(None))>"Heal all"</button>
             </div>
             <ul class="made">{rows(move || active.get(), |(number, _)| number.to_string(), row)}</ul>
             // Lessons refer to these controls.

@@ -92,7 +92,7 @@ fn peer_offer(session: Session, selected: RwSignal<usize>, progress: RwSignal<Pr
         Some(view! {
             <p class="lesson-offer">
                 {reason}
-                <button type="button" class="needs-admin" disabled=flag(move || is_starting.get()) on:click=click(move |_| start(count))>
+                <button type="button" class="experiment" disabled=flag(move || is_starting.get()) on:click=click(move |_| start(count))>
                     {format!("Start {}", format::counted(count.into(), "local peer"))}
                 </button>
             </p>

@@ -64,7 +64,7 @@ pub fn Peers(session: Session) -> impl IntoView {
                 <h2 id="network-title">"Peers"</h2>
                 <button
                     type="button"
-                    class="quiet needs-admin"
+                    class="quiet experiment"
                     data-testid="peer-start"
                     aria-disabled=text(move || session.stale.get().to_string())
                     on:click=click(start)
@@ -98,7 +98,7 @@ pub fn Peers(session: Session) -> impl IntoView {
 fn commands(session: Session) -> Vec<String> {
     let api = server_url::api();
     let mut lines = vec![format!("curl {api}/peers")];
-    if user::permissions().admin {
+    if user::may_experiment() {
         lines.push(format!("curl -X POST {api}/peers"));
         if let Some(peer) = session.chosen.with(|chosen| chosen.first().copied())
             && let Some(state) = session.model.with(|model| Some(model.overview()?.peers.get(&peer)?.state))

@@ -124,6 +124,10 @@ pub enum ApiError {
     Displaced,
     #[error("failed to commit to the catalogue; the change may still take effect. Retry when /ready succeeds")]
     CommitFailed,
+    #[error("fault injection, local peer actions and the lab are disabled on this server (--no-experiments)")]
+    NoExperiments,
+    #[error("this server was restored from a backup and is waiting for newer versions from its peers; see /ready")]
+    Restoring,
     /// An unexpected server error. Its cause is logged but not sent to the client.
     #[error("internal server error; see the server log")]
     Internal(#[source] Box<dyn Error + Send + Sync>),
@@ -178,6 +182,8 @@ impl ApiError {
             }
             Self::CommitFailed => (StatusCode::SERVICE_UNAVAILABLE, "commit-failed", "Commit failed"),
             Self::Displaced => (StatusCode::SERVICE_UNAVAILABLE, "catalogue-displaced", "Catalogue unavailable"),
+            Self::NoExperiments => (StatusCode::FORBIDDEN, "no-experiments", "Experiments are disabled"),
+            Self::Restoring => (StatusCode::SERVICE_UNAVAILABLE, "restoring", "Recovering after a restore"),
             Self::Internal(_) => (StatusCode::INTERNAL_SERVER_ERROR, "internal", "Internal error"),
         }
     }
@@ -214,7 +220,7 @@ impl ApiError {
             Self::DiskFull => (header::RETRY_AFTER, RETRY_FULL_AFTER_S.to_string()),
             // RFC 9110, section 12.5.3: list the supported codings.
             Self::EncodedBody => (header::ACCEPT_ENCODING, "identity".to_owned()),
-            Self::KeyAtWork | Self::Crowded => (header::RETRY_AFTER, "1".to_owned()),
+            Self::KeyAtWork | Self::Crowded | Self::Restoring => (header::RETRY_AFTER, "1".to_owned()),
             _ => return Vec::new(),
         };
         vec![hint]

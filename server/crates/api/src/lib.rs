@@ -6,23 +6,27 @@ pub mod extract;
 pub mod headers;
 pub mod limits;
 pub mod listener;
+pub mod metrics;
 pub mod middleware;
 pub mod min_rate;
+pub mod monitor;
+pub mod ops;
 pub mod peer_ui;
 mod probe;
 pub mod public_url;
+mod readiness;
 pub mod routes;
 mod visibility;
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use axum::Router;
 use axum::extract::FromRef;
 use axum::http::{Extensions, HeaderMap, StatusCode, Version, header};
 use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::Redirect;
 use axum::routing::get;
+use axum::{Extension, Router};
 use grapevine_base::events::Hub;
 use grapevine_base::shutdown::Tasks;
 use grapevine_lab::concurrency::Lab;
@@ -45,20 +49,23 @@ use crate::error::ApiError;
 use crate::headers::forwarded::Proxies;
 use crate::headers::idempotency::InFlightKeys;
 use crate::limits::Limits;
+use crate::metrics::requests::{self, RequestMetrics};
 use crate::middleware::auth::{self, Authenticator};
+use crate::middleware::switches::{self, Switches};
 use crate::middleware::{base_path, cache, origin_check};
+use crate::monitor::{Components, Host, Monitor};
 use crate::public_url::{AllowedHost, BasePath};
 use crate::routes::ui::{self, Asset};
 use crate::routes::{
     accounts, download, entries, events, faults, files, health, history, lab, machines, names, openapi, peers, recover,
-    replicas, republish, rollouts, shares, signin, stream,
+    replicas, republish, rollouts, shares, signin, stream, troubleshooting,
 };
 
 /// Minimum size at which JSON is compressed. Smaller bodies fit in one packet anyway.
 pub(crate) const MIN_COMPRESS_BYTES: u64 = 1024;
 /// Routes whose names release 0.1.0 accepted as a base path. Under such a base path, they require the prefix.
-const UNRESERVED_ROUTES: [&str; 7] =
-    ["/chunks/{*name}", "/machines", "/machines/{id}", "/me", "/names", "/names/{*name}", "/rollouts"];
+const UNRESERVED_ROUTES: [&str; 8] =
+    ["/chunks/{*name}", "/machines", "/machines/{id}", "/me", "/metrics", "/names", "/names/{*name}", "/rollouts"];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpConfig {
@@ -71,6 +78,7 @@ pub struct HttpConfig {
     limits: Limits,
     uses_tls: bool,
     proxies: Proxies,
+    no_experiments: bool,
 }
 
 impl HttpConfig {
@@ -84,6 +92,7 @@ impl HttpConfig {
             limits: Limits::default(),
             uses_tls: false,
             proxies: Proxies::default(),
+            no_experiments: false,
         }
     }
 
@@ -103,6 +112,12 @@ impl HttpConfig {
     #[must_use]
     pub fn under(self, base_path: BasePath) -> Self {
         Self { base_path, ..self }
+    }
+
+    /// Sets whether fault injection, local peer actions and the lab are refused.
+    #[must_use]
+    pub fn without_experiments(self, no_experiments: bool) -> Self {
+        Self { no_experiments, ..self }
     }
 
     #[must_use]
@@ -151,16 +166,24 @@ impl FromRef<AppState> for MonitorState {
 
 /// Builds the server's router: API, API docs, sign-in page and dashboard.
 pub fn router(state: AppState, assets: &'static [Asset]) -> Router {
+    monitored_router(state, assets, &Monitor::new("serve", Host::default()))
+}
+
+/// Like [`router`], and reports the server as started to `monitor`, which an operations listener may share.
+pub fn monitored_router(state: AppState, assets: &'static [Asset], monitor: &Monitor) -> Router {
+    monitor.attach(Components::Server(Box::new(state.clone())));
+    monitor.set_waiting(None);
     let (routes, description) = api().split_for_parts();
     let config = state.config.clone();
     let authenticator = Authenticator::new(state.accounts.clone(), config.uses_tls, config.proxies.clone());
-    let routes = routes.merge(openapi::pages(openapi::finish(description, &config.base_path)));
-    finish_router(
-        routes.merge(signin::pages(authenticator.clone())).merge(ui::pages(assets)),
-        state,
-        config,
-        authenticator,
-    )
+    let switches = Switches { hub: state.hub.clone(), no_experiments: config.no_experiments };
+    let routes = routes
+        .route_layer(from_fn_with_state(switches, switches::check))
+        .route_layer(Extension(monitor.clone()))
+        .merge(openapi::pages(openapi::finish(description, &config.base_path)))
+        .merge(signin::pages(authenticator.clone()))
+        .merge(ui::pages(assets));
+    finish_router(routes, state, config, authenticator, monitor.requests())
 }
 
 /// Adds the root redirect, fallbacks and middleware to `routes`.
@@ -169,10 +192,12 @@ fn finish_router<S: Clone + Send + Sync + 'static>(
     state: S,
     config: HttpConfig,
     authenticator: Authenticator,
+    requests: Arc<RequestMetrics>,
 ) -> Router {
     let base_path = config.base_path.clone();
     let routes = routes
         .route("/", get(async || Redirect::temporary("/ui/")))
+        .merge(troubleshooting::page())
         .fallback(async || ApiError::NoSuchPage)
         .method_not_allowed_fallback(async || ApiError::MethodNotAllowed)
         .layer(from_fn_with_state(authenticator, auth::check))
@@ -180,6 +205,7 @@ fn finish_router<S: Clone + Send + Sync + 'static>(
         .layer(from_fn(cache::apply))
         .layer(CompressionLayer::new().compress_when(SizeAbove::new(MIN_COMPRESS_BYTES).and(may_compress)))
         .layer(CatchPanicLayer::custom(error::panicked))
+        .layer(from_fn_with_state(requests, requests::record))
         .layer(TraceLayer::new_for_http())
         .with_state(state);
     base_path::serve_under(base_path, routes)
@@ -239,6 +265,7 @@ fn api() -> OpenApiRouter<AppState> {
         .routes(routes!(accounts::revoke))
         .routes(routes!(health::health))
         .routes(routes!(health::ready))
+        .routes(routes!(health::metrics))
         .merge(monitor_routes())
 }
 

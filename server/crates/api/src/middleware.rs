@@ -5,3 +5,4 @@ pub mod auth;
 pub mod base_path;
 pub mod cache;
 pub mod origin_check;
+pub(crate) mod switches;

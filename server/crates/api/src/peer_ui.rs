@@ -66,11 +66,12 @@ pub fn router(ui: PeerUi, config: HttpConfig, assets: &'static [Asset]) -> Route
         ui,
         config,
         Authenticator::new(AccountRegistry::none(), false, Proxies::default()),
+        Arc::default(),
     )
 }
 
 async fn me() -> Json<MeOut> {
-    Json(MeOut { user: None, role: UserRole::Viewer, reads_only: true, authenticated: false })
+    Json(MeOut { user: None, role: UserRole::Viewer, reads_only: true, authenticated: false, no_experiments: true })
 }
 
 /// Lists files like the server's `GET /files`, but for all owners.

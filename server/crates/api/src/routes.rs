@@ -20,4 +20,5 @@ pub(crate) mod rollouts;
 pub mod shares;
 pub mod signin;
 pub mod stream;
+pub(crate) mod troubleshooting;
 pub mod ui;

@@ -39,6 +39,8 @@ struct HubState {
     loads: u64,
     /// Sequence number of the last event before the latest bulk load.
     loaded_after: u64,
+    /// Number of updates that a bridge has forwarded.
+    forwarded: u64,
     /// Whether new events are discarded.
     is_closed: bool,
 }
@@ -74,8 +76,15 @@ impl Hub {
 
     fn from_overview(overview: Overview) -> Self {
         let recording = Recording::starting_from(&overview);
-        let state =
-            Mutex::new(HubState { overview, recording, outbox: None, loads: 0, loaded_after: 0, is_closed: false });
+        let state = Mutex::new(HubState {
+            overview,
+            recording,
+            outbox: None,
+            loads: 0,
+            loaded_after: 0,
+            forwarded: 0,
+            is_closed: false,
+        });
         let (began_ms, wakeup) = (clock::now_ms(), watch::Sender::new(()));
         Self { inner: Arc::new(Inner { began_ms, state, cached_recording: tokio::sync::Mutex::default(), wakeup }) }
     }
@@ -95,6 +104,7 @@ impl Hub {
         if state.is_closed {
             return;
         }
+        state.forwarded += u64::from(matches!(event, Event::FileForwarded { .. }));
         let entry = Entry { seq: state.overview.seq + 1, at_ms: at_ms(), event };
         state.overview.apply(entry.clone());
         let is_first = state.recording.record(entry);
@@ -137,11 +147,20 @@ impl Hub {
 
     /// Like [`Hub::clear`], without logging. Returns whether the condition was active.
     pub fn end(&self, condition: Condition) -> bool {
-        let was_active = self.read(|overview| overview.conditions.contains_key(&condition));
+        let was_active = self.is_active(condition);
         if was_active {
             self.emit(Event::ConditionCleared { condition });
         }
         was_active
+    }
+
+    pub fn is_active(&self, condition: Condition) -> bool {
+        self.read(|overview| overview.conditions.contains_key(&condition))
+    }
+
+    /// Returns the number of updates that a bridge has forwarded.
+    pub fn forwarded(&self) -> u64 {
+        self.lock().forwarded
     }
 
     /// Updates the outbox counts. Subscribers receive changed counts immediately.

@@ -15,6 +15,7 @@ pub mod paths;
 pub mod pem;
 pub mod private_file;
 pub mod rlimit;
+pub mod run_as;
 pub mod secret;
 pub mod shutdown;
 pub mod text;

@@ -2,9 +2,10 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
+use rustix::process::{getegid, getgroups};
 use tempfile::NamedTempFile;
 
 const FILE_MODE: u32 = 0o600;
@@ -12,6 +13,9 @@ const FILE_MODE: u32 = 0o600;
 /// starting.
 const DIR_MODE: u32 = 0o700;
 const GROUP_OTHER_MASK: u32 = 0o077;
+const GROUP_READ_WRITE: u32 = 0o060;
+/// The setgid bit and full group access.
+const SHARED_DIR_BITS: u32 = 0o2070;
 
 /// Atomically creates or replaces an owner-only file and syncs it to disk. Blocking.
 ///
@@ -70,8 +74,43 @@ impl FileStamp {
 
 /// Returns whether `path` grants any permission to group or others. Blocking.
 ///
+/// Kubernetes (`fsGroup`) gives a group of the process read and write access to every file of a volume, and sets the
+/// setgid bit of its directories. That group's access does not count.
+///
 /// # Errors
 /// Fails if its metadata cannot be read.
 pub fn is_exposed(path: &Path) -> io::Result<bool> {
-    Ok(fs::metadata(path)?.permissions().mode() & GROUP_OTHER_MASK != 0)
+    let file = fs::metadata(path)?;
+    if file.mode() & GROUP_OTHER_MASK != GROUP_READ_WRITE {
+        return Ok(file.mode() & GROUP_OTHER_MASK != 0);
+    }
+    let dir = fs::metadata(parent_dir(path))?;
+    let is_volume = dir.mode() & SHARED_DIR_BITS == SHARED_DIR_BITS && dir.gid() == file.gid();
+    Ok(!(is_volume && getgroups()?.into_iter().chain([getegid()]).any(|group| group.as_raw() == file.gid())))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    #[test]
+    fn group_access_is_accepted_only_on_an_orchestrated_volume() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("key");
+        write(&path, b"secret").unwrap();
+        for (dir_mode, file_mode, exposed) in [
+            (0o700, 0o600, false),
+            (0o2775, 0o660, false),
+            (0o2775, 0o664, true),
+            (0o2775, 0o640, true),
+            (0o775, 0o660, true),
+            (0o2755, 0o660, true),
+        ] {
+            fs::set_permissions(dir.path(), fs::Permissions::from_mode(dir_mode)).unwrap();
+            fs::set_permissions(&path, fs::Permissions::from_mode(file_mode)).unwrap();
+            assert_eq!(is_exposed(&path).unwrap(), exposed, "{dir_mode:o} {file_mode:o}");
+        }
+    }
 }

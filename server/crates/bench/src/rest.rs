@@ -29,6 +29,10 @@ impl Rest {
         Ok(send(self.request(Method::GET, path)).await?.json().await?)
     }
 
+    pub(crate) async fn text(&self, path: &str) -> Result<String, BenchError> {
+        Ok(send(self.request(Method::GET, path)).await?.text().await?)
+    }
+
     /// Uploads a new file, or the version after `previous`.
     pub(crate) async fn upload(&self, previous: Option<(&str, Version)>, content: Body) -> Result<FileOut, BenchError> {
         let request = match previous {

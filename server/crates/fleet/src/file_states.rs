@@ -136,6 +136,12 @@ impl FileStates {
         (done, skipped)
     }
 
+    /// Returns the positions whose download failed, and those whose export failed.
+    pub(crate) fn failed(&self) -> [&RoaringBitmap; 2] {
+        let [.., download, export] = &self.phases;
+        [download, export]
+    }
+
     pub(crate) fn unindexed_files(&self) -> impl Iterator<Item = &FileId> {
         self.unindexed.keys()
     }

@@ -30,11 +30,13 @@ use shared::ids::{PeerId, Version};
 use shared::wire::fleet::{MachineCounts, MachineOut, MachineState, RolloutCounts, RolloutOut};
 use shared::wire::roster::MachineSource;
 use shared::wire::signed::SignedUpdate;
+use shared::wire::update::FileUpdate;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 pub use crate::rollout::LegacyProbes;
+pub use crate::roster::summary::FleetSummary;
 use crate::roster::{MAX_MACHINES, Roster};
 use crate::store::{Loaded, Store, StoreError};
 
@@ -135,6 +137,15 @@ impl Fleet {
 
     pub fn machine_counts(&self) -> MachineCounts {
         self.lock().machines().values().map(|machine| machine.state).collect()
+    }
+
+    pub fn summary(&self) -> FleetSummary {
+        self.lock().summary()
+    }
+
+    /// Returns whether a remote machine is reporting, and `entries` has every version that online machines reported.
+    pub fn is_covered_by(&self, entries: &[Arc<FileUpdate>]) -> bool {
+        self.lock().is_covered_by(entries)
     }
 
     /// Returns the number of malformed, oversized, impersonating or excess reports since the server started.

@@ -132,6 +132,10 @@ impl Machine {
         self.state == MachineState::Online
     }
 
+    pub(crate) fn has_filter(&self) -> bool {
+        self.filter.is_some()
+    }
+
     /// Returns whether the machine's last known configuration selects a file.
     pub(crate) fn selects(&self, owner: Option<&UserId>, name: &str) -> bool {
         self.filter.as_ref().is_none_or(|filter| filter.matches(name)) || self.deploys(owner, name)

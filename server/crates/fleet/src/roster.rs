@@ -4,6 +4,7 @@ mod discovery;
 mod publishing;
 mod rejections;
 pub(crate) mod reports;
+pub(crate) mod summary;
 #[cfg(test)]
 mod tests;
 
@@ -14,6 +15,7 @@ use std::sync::Arc;
 use grapevine_base::clock;
 use grapevine_base::events::Hub;
 use grapevine_storage::store::metadata::FileRecord;
+use prometheus_client::metrics::histogram::Histogram;
 use roaring::RoaringBitmap;
 use shared::gossip::trust::{Publisher, Trust};
 use shared::ids::{PeerId, Version};
@@ -63,6 +65,7 @@ pub(crate) struct Roster {
     unsaved: BTreeSet<PeerId>,
     /// The origin peer's rejections, and the time of the latest.
     origin_rejections: Option<(Rejections, Instant)>,
+    done_seconds: Histogram,
     names_changed: bool,
     files_changed: bool,
     last_connection: u64,
@@ -85,6 +88,7 @@ impl Roster {
             followed: VecDeque::new(),
             unsaved: BTreeSet::new(),
             origin_rejections: None,
+            done_seconds: Histogram::new(summary::DONE_BUCKETS),
             names_changed: true,
             files_changed: false,
             last_connection: 0,

@@ -58,7 +58,7 @@ mod signature_policy;
 pub mod signatures;
 
 /// Subdirectory of the data directory that holds the membership files.
-const DIR: &str = "cluster";
+pub const DIR: &str = "cluster";
 /// File that stores the machine's [`Admission`].
 const MEMBER_FILE: &str = "member.json";
 /// File that stores the name chosen at enrolment.
@@ -449,6 +449,22 @@ pub fn admission(dir: &Path) -> Result<Option<Admission>, ClusterError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(ClusterError::File(path, error)),
     }
+}
+
+/// Returns when this machine's certificate expires, in seconds since the Unix epoch, or `None` without readable
+/// credentials. Blocking.
+pub fn expiry(dir: &Path) -> Option<u64> {
+    let (_key, admission, _authority) = load_membership(dir).ok()??;
+    Some(admission.until_ms / 1000)
+}
+
+/// Blocks enrolment, revocation and key rotation until the returned file is dropped, so that the membership files can
+/// be copied. Returns `None` on a machine without the CA key. Blocking.
+///
+/// # Errors
+/// Fails if the lock cannot be taken.
+pub fn freeze(dir: &Path) -> io::Result<Option<fs::File>> {
+    authority_key(dir).exists().then(|| authority::lock(&dir.join(DIR))).transpose()
 }
 
 /// Returns the membership status of the data directory `dir`. Blocking.

@@ -133,7 +133,13 @@ struct Files {
     certificate: PathBuf,
     key: PathBuf,
     /// The files' last seen metadata and the active configuration.
-    read: Mutex<(Option<[FileStamp; 2]>, Arc<ServerConfig>)>,
+    read: Mutex<(Option<[FileStamp; 2]>, Loaded)>,
+}
+
+#[derive(Debug, Clone)]
+struct Loaded {
+    config: Arc<ServerConfig>,
+    expiry: Option<u64>,
 }
 
 impl ServerCertificate {
@@ -151,11 +157,16 @@ impl ServerCertificate {
     /// # Errors
     /// Fails if the client does not complete the handshake.
     pub async fn encrypt(&self, stream: TcpStream) -> io::Result<Stream> {
-        let handshake = TlsAcceptor::from(self.config()).accept(stream).await?;
+        let handshake = TlsAcceptor::from(self.current().config).accept(stream).await?;
         Ok(Stream::Encrypted(Box::new(handshake.into())))
     }
 
-    fn config(&self) -> Arc<ServerConfig> {
+    /// Returns when the served certificate expires, in seconds since the Unix epoch. Blocking.
+    pub fn expiry(&self) -> Option<u64> {
+        self.current().expiry
+    }
+
+    fn current(&self) -> Loaded {
         let Files { certificate, key, read } = &*self.0;
         let mut read = read.lock().unwrap_or_else(PoisonError::into_inner);
         let stamps = file_stamps(certificate, key);
@@ -172,7 +183,7 @@ impl ServerCertificate {
                 ),
             }
         }
-        Arc::clone(&read.1)
+        read.1.clone()
     }
 }
 
@@ -188,8 +199,9 @@ fn load<T>(path: &Path, parse: fn(&[u8]) -> Result<T, PemError>) -> Result<T, Tr
     }
 }
 
-fn load_server_config(certificate: &Path, key: &Path) -> Result<Arc<ServerConfig>, TrustError> {
+fn load_server_config(certificate: &Path, key: &Path) -> Result<Loaded, TrustError> {
     let chain = load(certificate, pem::certificates)?;
+    let expiry = chain.first().and_then(Validity::of).map(Validity::expiry);
     // Not fatal: the local clock may be wrong, and a renewed file is loaded without a restart.
     if let Some(problem) = chain.iter().find_map(|link| Validity::of(link)?.problem()) {
         warn!("a certificate in {} {problem}; renew it or correct this machine's clock", certificate.display());
@@ -204,7 +216,7 @@ fn load_server_config(certificate: &Path, key: &Path) -> Result<Arc<ServerConfig
             _ => TrustError::Key(key.to_owned(), error),
         })?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    Ok(Arc::new(config))
+    Ok(Loaded { config: Arc::new(config), expiry })
 }
 
 #[derive(Debug)]

@@ -48,6 +48,7 @@ pub mod send_buffers;
 pub mod settling;
 pub mod state;
 pub mod status;
+pub mod totals;
 
 /// Time allowed for a graceful shutdown: notifying neighbours and flushing the journal.
 pub const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -33,6 +33,7 @@ use crate::peer::log::PeerLoggers;
 use crate::peer::metrics::EventCounters;
 use crate::peer::observer::{Observer, Observers};
 use crate::peer::status::StatusConfig;
+use crate::peer::totals::PeerTotals;
 use crate::peer::{self, PeerConfig, PeerError, PeerHandle, listener};
 use crate::transfer::shared_blobs::SharedBlobs;
 use crate::transfer::{Follow, TransferConfig, TransferPolicy};
@@ -113,6 +114,8 @@ pub struct Supervisor {
     faults: FaultInjection,
     fleet: Fleet,
     shared_blobs: SharedBlobs,
+    totals: Arc<PeerTotals>,
+    policy: TransferPolicy,
 }
 
 type Reply<T> = oneshot::Sender<Result<T, SupervisorError>>;
@@ -163,7 +166,10 @@ impl Supervisor {
         if let Some(contents) = &config.contents {
             shared_blobs.add(contents.store.contents_dir());
         }
+        let policy = config.contents.as_ref().map(|contents| contents.rules.clone()).unwrap_or_default();
+        let totals = Arc::<PeerTotals>::default();
         let actor = Actor {
+            totals: Arc::clone(&totals),
             config,
             exporter,
             faults: faults.clone(),
@@ -183,7 +189,12 @@ impl Supervisor {
             shared_blobs: shared_blobs.clone(),
         };
         tasks.spawn(actor.run(inbox));
-        Self { commands, entries, content_at, cluster, faults, fleet, shared_blobs }
+        Self { commands, entries, content_at, cluster, faults, fleet, shared_blobs, totals, policy }
+    }
+
+    /// Returns the event counts of the local peers and the origin peer, and the limiters that count their bytes.
+    pub fn totals(&self) -> (&PeerTotals, &TransferPolicy) {
+        (&self.totals, &self.policy)
     }
 
     /// Returns the blob directories of the store and the local peers.
@@ -299,6 +310,7 @@ struct Actor {
     hub: Hub,
     logs: PeerLoggers,
     publisher: Arc<EventPublisher>,
+    totals: Arc<PeerTotals>,
     tasks: Tasks,
     /// Running and stopped peers. A stopped peer keeps its address and slot number.
     peers: BTreeMap<PeerId, Slot>,
@@ -481,7 +493,7 @@ impl Actor {
     fn observers(&self, publisher: Arc<dyn Observer>) -> Observers {
         let observers =
             Observers::default().and(self.logs.of_a_peer()).and(publisher).and(Arc::new(EventCounters::default()));
-        let observers = observers.and(Arc::new(self.fleet.clone()));
+        let observers = observers.and(Arc::new(self.fleet.clone())).and(self.totals.clone());
         match &self.exporter {
             Some(exporter) => observers.and(exporter.clone()),
             None => observers,

@@ -4,6 +4,7 @@
 //! Blobs are deleted only on request. Unreferenced blobs move to `lost` and are restored if they are referenced again.
 
 pub mod damage;
+pub mod deletion_lock;
 pub mod disk_space;
 pub mod error;
 pub mod manifests;

@@ -28,6 +28,7 @@ use crate::sqlite::writer::{Job, Observer, Work, Writer, persist_replayed_commit
 pub mod connections;
 pub mod inode_guard;
 pub mod quarantine;
+pub mod snapshot;
 pub(crate) mod wal_check;
 mod writer;
 
@@ -266,6 +267,10 @@ impl Db {
     /// Performs blocking I/O.
     pub fn displaced(&self) -> Option<&Path> {
         self.readers.inode_guard.displaced()
+    }
+
+    pub(crate) fn check_in_place(&self) -> Result<(), DbError> {
+        refuse_displaced(&self.readers.inode_guard)
     }
 }
 

@@ -126,6 +126,8 @@ struct StoreInner {
     in_flight: InFlight,
     /// Whether the blob directory must be synced before the next commit. Used only by the database writer.
     has_unsynced_blobs: AtomicBool,
+    /// Whether a backup has postponed the deletion of blobs.
+    has_postponed_deletions: AtomicBool,
     interrupted: InterruptedUploads,
     hub: Hub,
     key: Key,
@@ -181,6 +183,7 @@ impl Store {
             bad_blobs: BadBlobs::new(hub.clone()),
             in_flight,
             has_unsynced_blobs: AtomicBool::new(false),
+            has_postponed_deletions: AtomicBool::new(false),
             interrupted: InterruptedUploads::default(),
             hub,
             key,
@@ -217,13 +220,19 @@ impl Store {
         &self.inner.key
     }
 
-    /// Checks that the catalogue and the blob directory are writable.
+    /// Checks that the catalogue is readable and in place, and that the blob directory is writable. Does not wait for
+    /// the database writer, whose failures raise conditions.
     ///
     /// # Errors
     /// Returns the database or I/O error if they are not.
     pub async fn check(&self) -> Result<(), StoreError> {
-        let inner = Arc::clone(&self.inner);
-        self.db.write(move |_connection| Ok(inner.blobs.check()?)).await
+        let (inner, db) = (Arc::clone(&self.inner), self.db.clone());
+        let check = move |connection: &Connection| {
+            db.check_in_place()?;
+            metadata::last_stamp(connection)?;
+            Ok(inner.blobs.check()?)
+        };
+        self.db.read(check).await
     }
 
     /// Checks that there is space for an upload with a declared size of `bytes`. If not, frees the space of

@@ -1,6 +1,6 @@
 //! Secrets do not leak through output or file permissions.
 
-use std::os::unix::fs::{MetadataExt as _, chown, lchown, symlink};
+use std::os::unix::fs::{MetadataExt as _, lchown, symlink};
 use std::path::Path;
 use std::process::Command;
 
@@ -77,21 +77,18 @@ async fn openssl_client_without_certificate_is_rejected() {
 }
 
 #[test]
-fn root_refuses_another_users_data_directory() {
+fn root_refuses_another_users_symlink_to_a_data_directory() {
     const OTHER_UID: u32 = 54_321;
     let dir = tempfile::tempdir().unwrap();
-    let [own, theirs, link] = ["own", "theirs", "link"].map(|name| dir.path().join(name));
+    let [own, link] = ["own", "link"].map(|name| dir.path().join(name));
     assert_eq!(run(&["init", "--data-dir", path_of(&own)]).0, 0);
     assert_eq!(std::fs::metadata(&own).unwrap().mode() & 0o777, 0o700, "other users could lock the directory");
-    std::fs::create_dir(&theirs).unwrap();
     symlink(&own, &link).unwrap();
-    if chown(&theirs, Some(OTHER_UID), None).is_err() {
-        return; // `chown` requires root
+    if lchown(&link, Some(OTHER_UID), None).is_err() {
+        return; // `lchown` requires root
     }
-    lchown(&link, Some(OTHER_UID), None).unwrap();
-    for path in [&theirs, &link, &link.join("")] {
+    for path in [&link, &link.join("")] {
         let (code, output) = run(&["init", "--data-dir", path_of(path)]);
         assert!(code == 2 && output.contains("belongs to another user"), "{output}");
     }
-    assert_eq!(std::fs::read_dir(&theirs).unwrap().count(), 0);
 }

@@ -33,6 +33,11 @@ impl Workspace {
         Self { url: fleet.url.clone(), dir: tempfile::tempdir().unwrap() }
     }
 
+    /// Creates a workspace for commands that need no server.
+    pub(crate) fn offline() -> Self {
+        Self { url: String::new(), dir: tempfile::tempdir().unwrap() }
+    }
+
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }

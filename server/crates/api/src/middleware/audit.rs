@@ -19,7 +19,7 @@ use tokio::task::spawn_blocking;
 use tracing::warn;
 
 pub const FILE: &str = "audit.log";
-const ROTATED_FILE: &str = "audit.log.1";
+pub const ROTATED_FILE: &str = "audit.log.1";
 /// Size at which the log is rotated: roughly 50,000 entries.
 const BYTES_MAX: u64 = 10 << 20;
 

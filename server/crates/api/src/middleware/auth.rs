@@ -36,7 +36,7 @@ const FAILURE_WINDOW: Duration = Duration::from_mins(1);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Permission {
     Public,
-    /// Check server readiness and the caller's own role.
+    /// Read the server's readiness and metrics, and the caller's own role.
     Health,
     /// Read server state, and files that the user owns or that are shared with them.
     Read,
@@ -48,7 +48,7 @@ enum Permission {
 }
 
 /// Each route with its read and write permissions. Unlisted routes require [`Permission::Admin`].
-const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 41] = [
+const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 42] = [
     ("/chunks/{*name}", Permission::Read, Permission::WriteFiles),
     ("/events", Permission::Read, Permission::Admin),
     ("/faults", Permission::Read, Permission::Admin),
@@ -70,6 +70,7 @@ const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 41] = [
     ("/machines", Permission::Read, Permission::Admin),
     ("/machines/{id}", Permission::Read, Permission::Admin),
     ("/me", Permission::Health, Permission::Health),
+    ("/metrics", Permission::Health, Permission::Health),
     ("/names", Permission::Read, Permission::WriteFiles),
     ("/names/{*name}", Permission::Read, Permission::WriteFiles),
     ("/peers", Permission::Read, Permission::Admin),

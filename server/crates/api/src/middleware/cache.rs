@@ -69,7 +69,7 @@ impl CacheScope {
             "events" | "files" | "machines" | "me" | "names" | "recording" | "rollouts" | "shares" | "tokens"
             | "users" => Self::Private,
             "peers" if path.contains("/files/") => Self::Private,
-            "chunks" | "health" | "ready" | "signin" | "signout" => Self::Uncached,
+            "chunks" | "health" | "metrics" | "ready" | "signin" | "signout" => Self::Uncached,
             "ui" | "docs" => Self::Asset,
             _ => Self::Shared,
         }

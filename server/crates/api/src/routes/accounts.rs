@@ -33,13 +33,14 @@ const NO_ACCOUNTS: &str = "this server has no accounts; run `grapevine user add 
         (status = 304, description = "Not modified (If-None-Match)"),
         (status = 401, description = "Authentication required"),
     ))]
-pub(crate) async fn me(request: Parts) -> Result<Json<MeOut>, ApiError> {
+pub(crate) async fn me(State(state): State<AppState>, request: Parts) -> Result<Json<MeOut>, ApiError> {
     let identity = request.extensions.get::<SignedIn>();
     let (user, role, reads_only) = match identity {
         Some(identity) => (Some(identity.user.clone()), identity.role, identity.reads_only),
         None => (requested_user(&request)?, UserRole::Admin, false),
     };
-    Ok(Json(MeOut { user: user.map(|user| user.to_string()), role, reads_only, authenticated: identity.is_some() }))
+    let (authenticated, no_experiments) = (identity.is_some(), state.config.no_experiments);
+    Ok(Json(MeOut { user: user.map(|user| user.to_string()), role, reads_only, authenticated, no_experiments }))
 }
 
 /// List users

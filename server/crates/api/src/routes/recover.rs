@@ -7,6 +7,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use grapevine_p2p::resigning::authentic_entries;
 use serde::Deserialize;
+use shared::wire::condition::Condition;
 use shared::wire::rest::RecoverOut;
 use utoipa::IntoParams;
 
@@ -26,7 +27,8 @@ pub struct RecoverQuery {
 /// Recover files from peers
 ///
 /// Use this after restoring an older catalogue or starting with an empty one. Peers supply the latest version, owner
-/// and content of each missing file. Shares and older versions cannot be recovered.
+/// and content of each missing file. Shares and older versions cannot be recovered. A restored server that is waiting
+/// for its peers accepts writes afterwards.
 #[utoipa::path(post, path = "/recover", tag = "files", params(RecoverQuery),
     responses(
         (status = 200, description = "Catalogue updated; missing content is being fetched from peers", body = RecoverOut),
@@ -57,5 +59,8 @@ pub(crate) async fn recover(
     // Use a task so that recovery completes even if the client disconnects.
     let task = state.tasks.spawn(async move { store.recover(&known, origin).await });
     let files = task.await??;
+    if origin == local_id {
+        state.hub.clear(Condition::Restoring);
+    }
     Ok(Json(RecoverOut { files, elsewhere }))
 }

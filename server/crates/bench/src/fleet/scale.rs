@@ -31,6 +31,10 @@ pub(super) struct ScaleReport {
     idle_bytes_per_second: f64,
     /// Time to request, receive and decode one file's rollout.
     rollout_ms: Latency,
+    /// Time to request and receive `/metrics`.
+    metrics_ms: Latency,
+    /// Number of series in `/metrics`.
+    metrics_series: usize,
     /// Time until every machine has reported again after a server crash.
     restart_seconds: f64,
 }
@@ -43,8 +47,9 @@ impl ScaleReport {
              idle server  {idle_cpu_percent:.2} % of a core, {resident_kib} KiB resident\n\
              idle traffic {idle_bytes_per_second:.1} B/s per machine\n\
              /rollout     {rollout_ms}\n\
+             /metrics     {}, {} series\n\
              restart      roster correct after {:.2} s",
-            self.restart_seconds
+            self.metrics_ms, self.metrics_series, self.restart_seconds
         )
     }
 }
@@ -90,6 +95,13 @@ async fn measure(
         server.rollout(file).await?;
         times.push(started.elapsed().as_secs_f64() * 1000.0);
     }
+    let (mut scrapes, mut metrics_series) = (Vec::new(), 0);
+    for _ in 0..args.rounds {
+        let started = Instant::now();
+        let text = server.rest.text("/metrics").await?;
+        scrapes.push(started.elapsed().as_secs_f64() * 1000.0);
+        metrics_series = text.lines().filter(|line| !line.starts_with('#')).count();
+    }
     server.kill().await?;
     Ok(ScaleReport {
         machines,
@@ -98,6 +110,8 @@ async fn measure(
         resident_kib,
         idle_bytes_per_second,
         rollout_ms: Latency::from_samples(times),
+        metrics_ms: Latency::from_samples(scrapes),
+        metrics_series,
         restart_seconds: server.restart(file, machines).await?,
     })
 }

@@ -219,7 +219,7 @@ impl Roster {
 
     /// Logs only the start of a condition, not every change of its detail.
     pub(super) fn raise(&self, condition: Condition, detail: String) {
-        if self.hub.read(|overview| overview.conditions.contains_key(&condition)) {
+        if self.hub.is_active(condition) {
             self.hub.begin(condition, detail);
         } else {
             self.hub.raise(condition, detail);

@@ -157,6 +157,9 @@ impl Roster {
     pub(super) fn apply_files(&mut self, peer: PeerId, files: Vec<FileReport>, at_ms: u64) {
         for report in files {
             let position = self.index.position(&report.file, report.revision);
+            if let Some(position) = position {
+                self.time_report(peer, position, &report, at_ms);
+            }
             let mut committed = None;
             if let Some(position) = position.filter(|position| self.index.is_recent(*position)) {
                 self.publish_report(peer, position, &report, at_ms);

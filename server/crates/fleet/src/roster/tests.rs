@@ -117,8 +117,40 @@ fn rollouts_match_the_machine_after_random_changes_restarts_and_data_loss() {
                 let position = server.position(&FileRecord::told(&update(*file, *version), 0).unwrap()).unwrap();
                 assert_eq!(server.complete_positions().contains(position), expected == RolloutState::Done);
             }
+            let states: Vec<_> = latest.iter().map(|(file, at)| row(&mut server, &update(*file, *at)).state).collect();
+            let count = |wanted: &[RolloutState]| states.iter().filter(|state| wanted.contains(state)).count() as u64;
+            let summary = server.summary();
+            assert_eq!(summary.incomplete, summary.files - count(&[RolloutState::Done, RolloutState::Skipped]));
+            assert_eq!((summary.files, summary.failed), (states.len() as u64, count(&[RolloutState::Failed])));
         }
     }
+}
+
+#[test]
+fn summary_expects_only_the_files_that_a_filter_selects() {
+    let mut server = roster(Loaded::default());
+    let mut filtered = hello(PEER, "web", 1);
+    filtered.info.patterns = Some(vec!["*.conf".to_owned()]);
+    connect(&mut server, filtered).unwrap();
+    for (file, name, incomplete) in [(0, "a.txt", 0), (1, "a.conf", 1)] {
+        server.register(&Arc::new(FileUpdate { name: name.to_owned(), ..(*update(file, 1)).clone() }), true);
+        assert_eq!(server.summary().incomplete, incomplete);
+    }
+}
+
+#[test]
+fn entries_cover_the_fleet_only_with_every_reported_version() {
+    let (mut server, updates) = (roster(Loaded::default()), (0..300).map(|file| update(file, 1)).collect::<Vec<_>>());
+    assert!(!server.is_covered_by(&[]), "no machine has reported");
+    let files: Vec<_> = updates.iter().map(|update| report(update, Phase::Done)).collect();
+    let ticket = join(&mut server, files.clone()).0;
+    for (count, update) in updates.iter().enumerate() {
+        assert!(!server.is_covered_by(&updates[..count]), "{count}");
+        server.register(update, true);
+    }
+    let digests = server.report(ticket, Report::Heartbeat).unwrap().unwrap();
+    synchronise(&mut server, ticket, &digests, files);
+    assert!(server.is_covered_by(&updates) && !server.is_covered_by(&updates[1..]));
 }
 
 #[derive(Debug)]

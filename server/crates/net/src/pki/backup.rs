@@ -11,6 +11,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use grapevine_base::identity::Key;
 use grapevine_base::private_file;
+use grapevine_base::run_as::as_invoker;
 use grapevine_base::secret::{self, RECOVERY_KEY_PREFIX};
 use shared::ids::PeerId;
 use shared::wire::enrolment::{self, Backup, Role, Status};
@@ -91,7 +92,7 @@ impl RecoveryKey {
 /// Fails if `dir` has no current CA key, or `file` exists or cannot be written.
 pub fn save(dir: &Path, file: &Path) -> Result<RecoveryKey, ClusterError> {
     let (authority, cluster_dir, _lock) = lock_current_ca(dir)?;
-    if file.exists() {
+    if as_invoker(|| file.try_exists()).unwrap_or(false) {
         return Err(BackupError::There(file.to_owned()).into());
     }
     let backup = authority.back_up(status(dir)?.machine).map_err(|error| ClusterError::File(cluster_dir, error))?;
@@ -169,13 +170,13 @@ fn write(path: &Path, backup: &Backup) -> Result<RecoveryKey, BackupError> {
     let mut bytes = enrolment::write(backup).map_err(|_too_long| BackupError::Encrypt)?;
     let (cipher, nonce) = key.cipher().ok_or(BackupError::Encrypt)?;
     cipher.seal_in_place_append_tag(nonce, Aad::from(MAGIC), &mut bytes).map_err(|_refused| BackupError::Encrypt)?;
-    let written = private_file::write(path, &[MAGIC, &bytes].concat());
+    let written = as_invoker(|| private_file::write(path, &[MAGIC, &bytes].concat()));
     written.map_err(|error| BackupError::File(path.to_owned(), error))?;
     Ok(key)
 }
 
 fn read(path: &Path, key: &RecoveryKey) -> Result<Backup, BackupError> {
-    let bytes = fs::read(path).map_err(|error| BackupError::File(path.to_owned(), error))?;
+    let bytes = as_invoker(|| fs::read(path)).map_err(|error| BackupError::File(path.to_owned(), error))?;
     let mut bytes = bytes.strip_prefix(MAGIC).ok_or_else(|| BackupError::Other(path.to_owned()))?.to_vec();
     let (cipher, nonce) = key.cipher().ok_or(BackupError::Encrypt)?;
     let opened = cipher.open_in_place(nonce, Aad::from(MAGIC), &mut bytes);

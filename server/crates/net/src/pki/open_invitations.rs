@@ -11,7 +11,7 @@ use shared::ids::PeerId;
 use shared::wire::enrolment::{self, InvitationOut, JoinRequest, OpenInvitation, Role};
 
 /// Directory of open invitations. Each remaining use is a file, claimed atomically by renaming it.
-pub(super) const DIR: &str = "invitations";
+pub const DIR: &str = "invitations";
 /// Largest number of uses of a limited invitation.
 pub const MAX_USES: u32 = 100;
 /// The number of uses that stands for no limit.

@@ -18,7 +18,7 @@ use crate::tls::validity::Validity;
 use crate::tls::{TrustError, load};
 
 pub const CERTIFICATE: &str = "tls.crt";
-const KEY: &str = "tls.key";
+pub const KEY: &str = "tls.key";
 const BACKUP_SUFFIX: &str = ".previous";
 /// Validity period. Some systems reject longer ones (Apple support article 103214).
 const VALIDITY: Duration = Duration::from_hours(825 * 24);

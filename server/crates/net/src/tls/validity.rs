@@ -22,6 +22,11 @@ impl Validity {
         Some(Self { not_before, not_after })
     }
 
+    /// Returns the end of the period, in seconds since the Unix epoch.
+    pub(super) fn expiry(self) -> u64 {
+        self.not_after.as_secs()
+    }
+
     pub(super) fn age(self) -> Duration {
         Duration::from_secs(UnixTime::now().as_secs().saturating_sub(self.not_before.as_secs()))
     }

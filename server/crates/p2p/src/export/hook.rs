@@ -95,6 +95,8 @@ impl Hook {
     pub(crate) async fn run_in(&self, dir: &Path, args: &[String], details: &HookArgs) -> Result<(), HookFailure> {
         let mut command = Command::new(&self.path);
         command.args(args).current_dir(dir).env("PWD", dir);
+        // Otherwise `systemctl` and daemons that the hook starts would report to systemd in this service's name.
+        command.env_remove("NOTIFY_SOCKET");
         self.supervise(command, details).await
     }
 

@@ -1,12 +1,16 @@
-//! Waits until a peer has caught up with the overlay and has finished with every file, for `peer --once`.
+//! Waits until a peer has caught up with the overlay and has finished with every file, for `peer --once` and
+//! readiness probes.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use shared::ids::FileId;
+use shared::wire::condition::Condition;
 use tokio::time::sleep;
 
 use crate::peer::PeerHandle;
 use crate::peer::actor::Command;
+use crate::peer::status::tracker::Tracker;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -22,14 +26,15 @@ pub struct Unfinished {
 impl PeerHandle {
     /// Waits until the peer has neighbours and has had the same catalogue as each of them.
     pub async fn caught_up(&self) {
-        loop {
-            if let Some(response) = self.request(Command::HasCaughtUp)
-                && response.await == Ok(true)
-            {
-                return;
-            }
+        while !self.has_caught_up().await {
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Returns whether [`Self::caught_up`] would complete now.
+    pub async fn has_caught_up(&self) -> bool {
+        let Some(response) = self.request(Command::HasCaughtUp) else { return false };
+        response.await == Ok(true)
     }
 
     /// Waits until no file is in progress. Returns immediately for a peer that does not report its status.
@@ -40,7 +45,25 @@ impl PeerHandle {
     }
 
     pub fn unfinished(&self) -> Unfinished {
-        let (in_progress, failed) = self.tracker.as_ref().map(|tracker| tracker.unfinished()).unwrap_or_default();
+        self.status().unfinished()
+    }
+
+    pub fn status(&self) -> PeerStatus {
+        PeerStatus(self.tracker.clone())
+    }
+}
+
+/// Reads the status that a peer reports to servers. Empty for a peer that does not report.
+#[derive(Debug, Clone)]
+pub struct PeerStatus(Option<Arc<Tracker>>);
+
+impl PeerStatus {
+    pub fn unfinished(&self) -> Unfinished {
+        let (in_progress, failed) = self.0.as_ref().map(|tracker| tracker.unfinished()).unwrap_or_default();
         Unfinished { in_progress, failed }
+    }
+
+    pub fn conditions(&self) -> Vec<Condition> {
+        self.0.as_ref().map(|tracker| tracker.conditions()).unwrap_or_default()
     }
 }

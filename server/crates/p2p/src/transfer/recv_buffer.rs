@@ -111,6 +111,7 @@ impl RecvBuffer {
         if count == 0 {
             return Err(LinkError::Closed);
         }
+        self.down.record(count as u64);
         self.down.acquire(u64::try_from(count).unwrap_or(u64::MAX)).await;
         Ok(())
     }

@@ -16,6 +16,7 @@ pub struct Throttle {
     /// Time at which the next transfer may start.
     next_free_at: Mutex<Option<Instant>>,
     waiting: AtomicU64,
+    transferred_bytes: AtomicU64,
 }
 
 /// Counts a task as waiting until dropped.
@@ -30,6 +31,15 @@ impl Throttle {
     /// Returns the limit in bytes per second.
     pub(crate) fn limit(&self) -> Option<u64> {
         self.bytes_per_second
+    }
+
+    /// Returns the bytes transferred so far, including protocol messages.
+    pub fn transferred_bytes(&self) -> u64 {
+        self.transferred_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn record(&self, bytes: u64) {
+        self.transferred_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
     pub(super) fn is_limited(&self) -> bool {

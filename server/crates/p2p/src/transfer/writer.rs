@@ -181,6 +181,7 @@ impl Writer {
             let end = part.end.min(from + self.up.batch_size(PART_BYTES));
             self.up.acquire(end - from).await;
             self.bulk.send_file(file, from..end).await?;
+            self.up.record(end - from);
             from = end;
         }
         Ok(())
@@ -189,6 +190,7 @@ impl Writer {
     async fn flush(&mut self) -> Result<(), LinkError> {
         if !self.out.is_empty() {
             self.bulk.write_all(&self.out).await?;
+            self.up.record(self.out.len() as u64);
             self.out.clear();
             self.out.shrink_to(4 * FLUSH_THRESHOLD_BYTES);
         }

@@ -5,6 +5,7 @@
 //! response. After a crash, markers distinguish the leftovers of an unacknowledged write from blobs that a stale
 //! catalogue does not know. They are not synced: without its marker, a leftover is merely quarantined.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -17,6 +18,7 @@ use shared::ids::ContentHash;
 use shared::wire::condition::Condition;
 use tracing::{debug, warn};
 
+use crate::blobs::deletion_lock::DeletionLock;
 use crate::blobs::{BlobStore, TEMP_DIR, entries};
 use crate::sqlite::wal_check::commit_number;
 use crate::sqlite::{DbError, TransactionObserver};
@@ -91,8 +93,9 @@ impl TransactionObserver for StoreInner {
             }
         };
         let marked = std::mem::take(&mut *self.in_flight.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let lock = OnceCell::new();
         for (hash, marker) in marked {
-            if let Err(error) = self.delete_if_unreferenced(connection, hash) {
+            if let Err(error) = self.delete_if_unreferenced(connection, hash, &lock) {
                 warn!(error = &error as &dyn std::error::Error, content = %hash, "failed to delete an unreferenced blob");
             }
             if let Err(error) = fs::remove_file(&marker) {
@@ -104,12 +107,25 @@ impl TransactionObserver for StoreInner {
 }
 
 impl StoreInner {
-    fn delete_if_unreferenced(&self, connection: &Connection, hash: ContentHash) -> Result<(), StoreError> {
-        if !metadata::is_used(connection, hash)? {
-            self.blobs.forget(hash)?;
-            self.bad_blobs.gone(hash);
+    /// Takes `lock` on first use, because most transactions delete nothing.
+    fn delete_if_unreferenced(
+        &self,
+        connection: &Connection,
+        hash: ContentHash,
+        lock: &OnceCell<Option<DeletionLock>>,
+    ) -> Result<(), StoreError> {
+        if metadata::is_used(connection, hash)? {
+            return Ok(());
         }
-        Ok(())
+        self.bad_blobs.gone(hash);
+        // A blob without a pending deletion comes from a failed upload, which no backup refers to.
+        if lock.get_or_init(|| self.blobs.begin_deleting()).is_none()
+            && metadata::is_pending_deletion(connection, hash)?
+        {
+            self.has_postponed_deletions.store(true, Ordering::Relaxed);
+            return Ok(());
+        }
+        Ok(self.blobs.forget(hash)?)
     }
 }
 

@@ -2,6 +2,7 @@
 //! but the catalogue lacks.
 
 use std::path::Path;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -26,6 +27,8 @@ const CHECKS_PER_RECOUNT: u32 = 60;
 /// Interval between scans for missing blobs. Not tuned; a scan reads only file metadata.
 const SCAN_INTERVAL: Duration = Duration::from_mins(10);
 const SCAN_BATCH_SIZE: u32 = 500;
+/// Postponed deletions per transaction, so that uploads are not starved.
+const DELETE_BATCH_SIZE: usize = 200;
 
 impl Store {
     /// Runs background maintenance until `tasks` shuts down.
@@ -110,11 +113,31 @@ impl Store {
             });
             // The runtime has already reported any panic.
             drop(check.await);
-            if self.inner.hub.read(|overview| overview.conditions.contains_key(&Condition::CommitFailed)) {
+            if self.inner.hub.is_active(Condition::CommitFailed) {
                 self.settle().await;
+            }
+            if let Err(error) = self.delete_postponed().await {
+                warn!(error = &error as &dyn std::error::Error, "failed to delete the blobs released during a backup");
             }
             self.compare_queued().await;
         }
+    }
+
+    /// Deletes the blobs that were released during a backup, once it has ended. After a failure, the next start does.
+    async fn delete_postponed(&self) -> Result<(), StoreError> {
+        let postponed = &self.inner.has_postponed_deletions;
+        if !postponed.load(Ordering::Relaxed) || self.inner.blobs.begin_deleting().is_none() {
+            return Ok(());
+        }
+        postponed.store(false, Ordering::Relaxed);
+        let pending = self.db.read(metadata::pending_deletions).await?;
+        for batch in pending.chunks(DELETE_BATCH_SIZE) {
+            let blobs: Vec<_> = batch.iter().map(|(hash, _)| *hash).collect();
+            let inner = Arc::clone(&self.inner);
+            let blobs = self.db.write(move |connection| inner.schedule_deletion(connection, blobs)).await?;
+            self.clear_pending_deletions(blobs).await;
+        }
+        Ok(())
     }
 
     /// Builds and publishes manifests for blobs stored before manifests existed, so that peers can fetch them.

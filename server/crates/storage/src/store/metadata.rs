@@ -170,6 +170,10 @@ pub fn pending_deletions(connection: &Connection) -> Result<Vec<(ContentHash, u6
     Ok(select.query_map([], |row| Ok((parsed(row, 0)?, unsigned(row, 1)?)))?.collect::<Result<_, _>>()?)
 }
 
+pub(super) fn is_pending_deletion(connection: &Connection, content: ContentHash) -> Result<bool, DbError> {
+    Ok(connection.prepare_cached("SELECT 1 FROM forgotten WHERE content = ?1")?.exists([content.to_string()])?)
+}
+
 pub(super) fn remove_pending_deletion(connection: &Connection, content: ContentHash) -> Result<(), DbError> {
     connection.prepare_cached("DELETE FROM forgotten WHERE content = ?1")?.execute([content.to_string()])?;
     Ok(())

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use grapevine_base::clock;
-use rusqlite::{Connection, Row, params};
+use rusqlite::{Connection, OptionalExtension as _, Row, params};
 use shared::hybrid_clock::Stamp;
 use shared::ids::{ContentHash, FileId, ManifestHash, PeerId, UserId, Version};
 use shared::wire::queue::{ChangeKind, FileEvent};
@@ -79,6 +79,19 @@ impl Store {
         let pending = "SELECT count(*) FROM outbox WHERE dead_reason IS NULL";
         let dead = "SELECT count(*) FROM outbox WHERE dead_reason IS NOT NULL";
         self.db.read(move |connection| Ok((count(connection, pending)?, count(connection, dead)?))).await
+    }
+
+    /// Returns when the oldest pending event was enqueued, in Unix milliseconds.
+    ///
+    /// # Errors
+    /// Fails on a database error.
+    pub async fn oldest_pending_ms(&self) -> Result<Option<u64>, StoreError> {
+        let select = |connection: &Connection| {
+            let sql = "SELECT created_ms FROM outbox WHERE dead_reason IS NULL ORDER BY seq LIMIT 1";
+            let found = connection.prepare_cached(sql)?.query_row([], |row| row.get::<_, i64>(0)).optional()?;
+            Ok::<_, DbError>(found.and_then(|ms| u64::try_from(ms).ok()))
+        };
+        Ok(self.db.read(select).await?)
     }
 
     /// Enqueues an event for each file whose latest version or tombstone was stored at or after `since_ms` (Unix

@@ -126,13 +126,13 @@ impl Tracker {
 
     /// Describes the machine. The arguments can change constantly, so senders sample them once per heartbeat.
     pub(super) fn info(&self, free_bytes: Option<u64>, rejections: Option<Rejections>) -> MachineInfo {
-        let condition = |(condition, detail): (&Condition, &String)| {
-            let name = serde_json::to_value(condition).ok()?.as_str()?.to_owned();
-            Some(MachineCondition { name, detail: truncated(detail, MAX_TEXT_BYTES).to_owned() })
+        let condition = |(condition, detail): (&Condition, &String)| MachineCondition {
+            name: condition.code().to_owned(),
+            detail: truncated(detail, MAX_TEXT_BYTES).to_owned(),
         };
         let state = self.lock();
         let neighbours = state.neighbours.keys().take(MAX_ITEMS).copied().collect();
-        let conditions = state.conditions.iter().filter_map(condition).collect();
+        let conditions = state.conditions.iter().map(condition).collect();
         MachineInfo { free_bytes, neighbours, conditions, rejections, ..self.description.clone() }
     }
 
@@ -184,6 +184,10 @@ impl Tracker {
         let failed = state.files.iter().filter(|(_, status)| status.phase().is_failure());
         let failed = failed.map(|(file, status)| (file.clone(), status.report(file).error.unwrap_or_default()));
         (in_progress.count(), failed.collect())
+    }
+
+    pub(crate) fn conditions(&self) -> Vec<Condition> {
+        self.lock().conditions.keys().copied().collect()
     }
 
     pub(super) fn set_drift(&self, detail: Option<String>) {

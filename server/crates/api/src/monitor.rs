@@ -1,0 +1,141 @@
+//! Determines the readiness, conditions and metrics of a server, peer or bridge process.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use grapevine_base::clock;
+use grapevine_base::events::Hub;
+use grapevine_p2p::peer::settling::PeerStatus;
+use grapevine_p2p::peer::totals::PeerTotals;
+use grapevine_p2p::transfer::TransferPolicy;
+use shared::wire::condition::Condition;
+use shared::wire::event::PartState;
+use shared::wire::rest::ReadyOut;
+use tokio::task::spawn_blocking;
+
+use crate::AppState;
+pub use crate::metrics::host::Host;
+use crate::metrics::requests::RequestMetrics;
+use crate::metrics::{self, Snapshot, families};
+
+/// The monitoring state of a process. It exists from startup, before the components do. Clones share state.
+#[derive(Debug, Clone)]
+pub struct Monitor(Arc<Inner>);
+
+#[derive(Debug)]
+struct Inner {
+    command: &'static str,
+    started_ms: u64,
+    host: Host,
+    requests: Arc<RequestMetrics>,
+    components: OnceLock<Components>,
+    /// Why the process is not ready, regardless of its components.
+    waiting: Mutex<Option<&'static str>>,
+}
+
+/// The running components of a process.
+#[derive(Debug)]
+pub enum Components {
+    Server(Box<AppState>),
+    Peer { hub: Hub, status: PeerStatus, totals: Arc<PeerTotals>, policy: TransferPolicy },
+    Bridge(Hub),
+}
+
+/// The result of one readiness check.
+#[derive(Debug, Default)]
+pub(crate) struct Health {
+    /// Why the process is not ready. Never contains names or addresses.
+    pub(crate) reason: Option<&'static str>,
+    pub(crate) conditions: BTreeSet<Condition>,
+    server: Option<ReadyOut>,
+}
+
+impl Monitor {
+    pub fn new(command: &'static str, host: Host) -> Self {
+        Self(Arc::new(Inner {
+            command,
+            started_ms: clock::now_ms(),
+            host,
+            requests: Arc::default(),
+            components: OnceLock::new(),
+            waiting: Mutex::new(Some("starting")),
+        }))
+    }
+
+    /// Starts reporting on `components`. Later calls have no effect.
+    pub fn attach(&self, components: Components) {
+        self.0.components.get_or_init(|| components);
+    }
+
+    /// Reports the process as not ready for `reason`. With `None`, its components decide.
+    pub fn set_waiting(&self, reason: Option<&'static str>) {
+        *self.0.waiting.lock().unwrap_or_else(PoisonError::into_inner) = reason;
+    }
+
+    pub(crate) fn requests(&self) -> Arc<RequestMetrics> {
+        Arc::clone(&self.0.requests)
+    }
+
+    pub(crate) async fn health(&self) -> Health {
+        let active = |hub: &Hub| hub.read(|overview| overview.conditions.keys().copied().collect::<BTreeSet<_>>());
+        let health = match self.0.components.get() {
+            None => Health::default(),
+            Some(Components::Server(state)) => {
+                let report = state.readiness().await;
+                let conditions = report.conditions.iter().map(|condition| condition.name).collect();
+                Health { reason: (!report.ready).then_some("uploads are refused"), conditions, server: Some(report) }
+            }
+            Some(Components::Peer { hub, status, .. }) => {
+                Health { conditions: active(hub).into_iter().chain(status.conditions()).collect(), ..Health::default() }
+            }
+            Some(Components::Bridge(hub)) => {
+                let is_up = hub.read(|overview| overview.bridge == Some(PartState::Up));
+                let reason = (!is_up).then_some("not connected to both the broker and an entry peer");
+                Health { reason, conditions: active(hub), server: None }
+            }
+        };
+        let waiting = *self.0.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        Health { reason: waiting.or(health.reason), ..health }
+    }
+
+    /// Returns all metrics in the Prometheus text format.
+    pub(crate) async fn scrape(&self) -> io::Result<String> {
+        let (health, mut out) = (self.health().await, Snapshot::default());
+        out.add(&families::BUILD_INFO, &[env!("CARGO_PKG_VERSION"), self.0.command], 1_u32);
+        out.add(&families::START_TIME, &[], self.0.started_ms / 1000);
+        out.add(&families::READY, &[], health.reason.is_none());
+        for condition in Condition::ALL {
+            let labels = [condition.code(), condition.severity().code()];
+            out.add(&families::CONDITION_ACTIVE, &labels, health.conditions.contains(&condition));
+        }
+        if let (Some(Components::Server(state)), Some(report)) = (self.0.components.get(), &health.server) {
+            metrics::server::collect_pipeline(report, &state.store, &mut out).await;
+        }
+        // A slow disk or a large catalogue must not delay a peer's event loop.
+        let monitor = self.clone();
+        spawn_blocking(move || monitor.collect_blocking(out).into_text().map_err(io::Error::other)).await?
+    }
+
+    fn collect_blocking(&self, mut out: Snapshot) -> Snapshot {
+        self.0.host.collect(&mut out);
+        match self.0.components.get() {
+            None => {}
+            Some(Components::Server(state)) => {
+                let (totals, policy) = state.swarm.totals();
+                self.0.requests.collect(&mut out);
+                metrics::server::collect_bridge(&state.hub, &mut out);
+                metrics::server::collect_fleet(state.swarm.fleet(), &mut out);
+                metrics::peers::collect(totals, policy, &mut out);
+            }
+            Some(Components::Peer { status, totals, policy, .. }) => {
+                let files = status.unfinished();
+                out.add(&families::PEER_FILES, &["in_progress"], files.in_progress as u64);
+                out.add(&families::PEER_FILES, &["failed"], files.failed.len() as u64);
+                metrics::peers::collect(totals, policy, &mut out);
+            }
+            Some(Components::Bridge(hub)) => metrics::server::collect_bridge(hub, &mut out),
+        }
+        out
+    }
+}

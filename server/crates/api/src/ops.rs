@@ -1,0 +1,47 @@
+//! The operations listener (`--ops-listen`). It has no authentication, so its responses contain no file names, user
+//! names or addresses.
+
+use axum::http::StatusCode;
+use axum::middleware::from_fn;
+use axum::routing::get;
+use axum::{Extension, Json, Router};
+use shared::wire::ops::{OpsCondition, OpsReady};
+
+use crate::error::ApiError;
+use crate::limits::Limits;
+use crate::middleware::cache;
+use crate::monitor::Monitor;
+use crate::routes::{health, troubleshooting};
+
+/// Enough for a few scrapers and probes, and few enough to leave the process its file descriptors.
+const MAX_CONNECTIONS: usize = 32;
+
+pub fn limits() -> Limits {
+    Limits { connections: MAX_CONNECTIONS, connections_per_address: MAX_CONNECTIONS / 2, ..Limits::default() }
+}
+
+pub fn router(monitor: Monitor) -> Router {
+    let not_found = || ApiError::Rejected(StatusCode::NOT_FOUND, "use /metrics, /health or /ready".to_owned());
+    Router::new()
+        .route("/health", get(health::health))
+        .route("/metrics", get(health::metrics))
+        .route("/ready", get(ready))
+        .merge(troubleshooting::page())
+        .fallback(async move || not_found())
+        .method_not_allowed_fallback(async || ApiError::MethodNotAllowed)
+        .layer(from_fn(cache::apply))
+        .layer(Extension(monitor))
+}
+
+async fn ready(Extension(monitor): Extension<Monitor>) -> (StatusCode, Json<OpsReady>) {
+    let health = monitor.health().await;
+    let conditions = health.conditions.into_iter();
+    let report = OpsReady {
+        ready: health.reason.is_none(),
+        reason: health.reason.map(str::to_owned),
+        conditions: conditions
+            .map(|name| OpsCondition { name, severity: name.severity(), docs: name.docs() })
+            .collect(),
+    };
+    (if report.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, Json(report))
+}

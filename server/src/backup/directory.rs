@@ -1,0 +1,179 @@
+//! A backup directory: its lock, its manifest and the locations of its files.
+
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::path::{Component, Path, PathBuf};
+
+use grapevine_base::identity::IDENTITY_FILE;
+use grapevine_base::{private_file, text};
+use grapevine_storage::store::startup::CATALOGUE_FILE;
+use shared::ids::ContentHash;
+use shared::wire::backup::{BackupFormat, BackupManifest, Checksum, FORMAT};
+
+use crate::backup::copy::{LOST_AND_FOUND, Location};
+use crate::backup::error::BackupError;
+
+const MANIFEST_FILE: &str = "backup.json";
+const LOCK_FILE: &str = "backup.lock";
+/// The blob directory, in a backup and in a data directory.
+pub(super) const BLOBS_DIR: &str = "contents";
+const STATE_PREFIX: &str = "state-";
+
+#[derive(Debug)]
+pub(super) struct BackupDir {
+    pub(super) root: Location,
+    /// Missing only in a copy of a backup that lacks the lock file.
+    _lock: Option<File>,
+}
+
+/// A file that a manifest lists.
+#[derive(Debug)]
+pub(super) struct Entry {
+    /// The path in a data directory.
+    pub(super) name: String,
+    pub(super) location: Location,
+    pub(super) checksum: Checksum,
+}
+
+impl BackupDir {
+    /// Locks a directory for writing, creating it if needed.
+    pub(super) fn create(path: &Path) -> Result<Self, BackupError> {
+        let root = Location::in_backup(path);
+        let is_usable = root.access(|path| {
+            private_file::create_dir(path)?;
+            let is_backup = [LOCK_FILE, MANIFEST_FILE].iter().any(|name| path.join(name).exists());
+            Ok(is_backup || has_only(path, &[LOST_AND_FOUND])?)
+        });
+        if !is_usable.map_err(|error| BackupError::Unusable(path.to_owned(), error))? {
+            return Err(BackupError::Foreign(path.to_owned()));
+        }
+        let lock = root.join(LOCK_FILE).create()?;
+        check_lock(lock.try_lock(), path)?;
+        Ok(Self { root, _lock: Some(lock) })
+    }
+
+    /// Locks a complete backup for reading, and returns its manifest. Works on read-only media.
+    pub(super) fn open(path: &Path) -> Result<(Self, BackupManifest), BackupError> {
+        let root = Location::in_backup(path);
+        root.access(|path| fs::read_dir(path)).map_err(|error| BackupError::Unusable(path.to_owned(), error))?;
+        let lock = root.join(LOCK_FILE).access(|path| File::open(path)).ok();
+        lock.iter().try_for_each(|lock| check_lock(lock.try_lock_shared(), path))?;
+        let dir = Self { root, _lock: lock };
+        let manifest = dir.manifest()?.ok_or_else(|| BackupError::Incomplete(path.to_owned()))?;
+        Ok((dir, manifest))
+    }
+
+    pub(super) fn manifest(&self) -> Result<Option<BackupManifest>, BackupError> {
+        let file = self.root.join(MANIFEST_FILE);
+        match file.access(|path| fs::read(path)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            read => parse(&read.map_err(BackupError::read(&file.path))?, &file.path).map(Some),
+        }
+    }
+
+    /// Replaces the manifest durably, then deletes the files of earlier and interrupted runs.
+    pub(super) fn commit(&self, manifest: &BackupManifest) -> Result<(), BackupError> {
+        let file = self.root.join(MANIFEST_FILE);
+        let written = file.access(|path| private_file::write(path, &serde_json::to_vec_pretty(manifest)?));
+        written.map_err(BackupError::write(&file.path))?;
+        self.remove_state_except(Some(manifest.generation))?;
+        let blobs = self.root.join(BLOBS_DIR);
+        let is_obsolete = |name: &str| name.parse().is_ok_and(|hash| !manifest.blobs.contains_key(&hash));
+        remove_entries(&blobs, is_obsolete, |path| fs::remove_file(path))
+    }
+
+    pub(super) fn remove_state_except(&self, kept: Option<u64>) -> Result<(), BackupError> {
+        let generation = |name: &str| name.strip_prefix(STATE_PREFIX)?.parse::<u64>().ok();
+        let is_obsolete = |name: &str| generation(name).is_some_and(|generation| Some(generation) != kept);
+        remove_entries(&self.root, is_obsolete, |path| fs::remove_dir_all(path))
+    }
+
+    pub(super) fn state(&self, generation: u64) -> Location {
+        self.root.join(format!("{STATE_PREFIX}{generation}"))
+    }
+
+    pub(super) fn blob(&self, hash: ContentHash) -> Location {
+        self.root.join(blob_name(hash))
+    }
+
+    pub(super) fn entries(&self, manifest: &BackupManifest) -> Vec<Entry> {
+        let state_dir = self.state(manifest.generation);
+        let state = manifest.state.iter();
+        let state =
+            state.map(|(name, &checksum)| Entry { name: name.clone(), location: state_dir.join(name), checksum });
+        let blobs = manifest.blobs.iter().map(|(&blake3, &size_bytes)| Entry {
+            name: blob_name(blake3),
+            location: self.blob(blake3),
+            checksum: Checksum { size_bytes, blake3 },
+        });
+        state.chain(blobs).collect()
+    }
+}
+
+pub(super) fn blob_name(hash: ContentHash) -> String {
+    format!("{BLOBS_DIR}/{hash}")
+}
+
+/// Returns whether a directory has no entries besides `allowed`.
+pub(super) fn has_only(dir: &Path, allowed: &[&str]) -> io::Result<bool> {
+    for entry in fs::read_dir(dir)? {
+        if !entry?.file_name().to_str().is_some_and(|name| allowed.contains(&name)) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Refuses directories that contain each other. Either may be missing.
+pub(super) fn check_separate(backup: &Path, data_dir: &Path) -> Result<(), BackupError> {
+    let resolve = |path: &Path| -> Option<PathBuf> {
+        let path = std::path::absolute(path).ok()?;
+        let existing = |base: &Path| Location::in_backup(base).access(|base| fs::canonicalize(base)).ok();
+        path.ancestors().find_map(|base| Some(existing(base)?.join(path.strip_prefix(base).ok()?)))
+    };
+    if resolve(backup).zip(resolve(data_dir)).is_some_and(|(a, b)| a.starts_with(&b) || b.starts_with(&a)) {
+        return Err(BackupError::Nested(backup.to_owned(), data_dir.to_owned()));
+    }
+    Ok(())
+}
+
+fn check_lock(locked: Result<(), TryLockError>, dir: &Path) -> Result<(), BackupError> {
+    match locked {
+        Ok(()) => Ok(()),
+        Err(TryLockError::WouldBlock) => Err(BackupError::InUse(dir.to_owned())),
+        Err(TryLockError::Error(error)) => Err(BackupError::Unusable(dir.to_owned(), error)),
+    }
+}
+
+fn parse(bytes: &[u8], path: &Path) -> Result<BackupManifest, BackupError> {
+    let damaged = |reason: String| BackupError::Manifest(path.to_owned(), reason);
+    let BackupFormat { format } = text::parse_json(bytes).map_err(|error| damaged(error.to_string()))?;
+    if format > FORMAT {
+        return Err(BackupError::Newer(path.to_owned(), format));
+    }
+    let manifest: BackupManifest = text::parse_json(bytes).map_err(|error| damaged(error.to_string()))?;
+    let is_inside = |name: &str| Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
+    if let Some(name) = manifest.state.keys().find(|name| name.is_empty() || !is_inside(name)) {
+        return Err(damaged(format!("the path {name:?} is outside the data directory")));
+    }
+    match [CATALOGUE_FILE, IDENTITY_FILE].into_iter().find(|name| !manifest.state.contains_key(*name)) {
+        Some(name) => Err(damaged(format!("it does not list {name}"))),
+        None => Ok(manifest),
+    }
+}
+
+/// Removes the entries of `dir` whose names are selected. A missing directory has none.
+pub(super) fn remove_entries(
+    dir: &Location,
+    selects: impl Fn(&str) -> bool,
+    remove: impl Fn(&Path) -> io::Result<()>,
+) -> Result<(), BackupError> {
+    let remove_all = |dir: &Path| match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        entries => entries?.try_for_each(|entry| {
+            let entry = entry?;
+            if entry.file_name().to_str().is_some_and(&selects) { remove(&entry.path()) } else { Ok(()) }
+        }),
+    };
+    dir.access(remove_all).map_err(BackupError::write(&dir.path))
+}

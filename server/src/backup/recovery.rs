@@ -1,0 +1,131 @@
+//! The first start after a restore. A backup is older than the peers' state, so a server in a cluster refuses writes
+//! until it has their newer versions. Otherwise it would issue version numbers that peers already have.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
+
+use grapevine_base::error_chain::explain;
+use grapevine_base::events::Hub;
+use grapevine_base::shutdown::Tasks;
+use grapevine_base::{private_file, text};
+use grapevine_fleet::Fleet;
+use grapevine_net::dial::HostPort;
+use grapevine_p2p::resigning::authentic_entries;
+use grapevine_p2p::supervisor::Supervisor;
+use grapevine_storage::accounts;
+use grapevine_storage::store::Store;
+use grapevine_storage::store::error::StoreError;
+use shared::wire::backup::RestoreMarker;
+use shared::wire::condition::Condition;
+use shared::wire::fleet::MachineState;
+use tokio::time::{Instant, sleep};
+use tracing::{info, warn};
+
+use crate::backup::error::BackupError;
+
+/// Exists from the start of a restore until the server has recovered.
+pub(super) const MARKER_FILE: &str = "restore.json";
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// Time for the other machines to reconnect after the first, which may itself be out of date.
+const RECONNECT_GRACE: Duration = Duration::from_secs(10);
+/// Number of machines from the roster that a restored server dials.
+const MAX_CONTACTS: usize = 16;
+
+pub(super) fn write_marker(data_dir: &Path, marker: RestoreMarker) -> Result<(), BackupError> {
+    let path = data_dir.join(MARKER_FILE);
+    let written =
+        serde_json::to_vec(&marker).map_err(io::Error::from).and_then(|json| private_file::write(&path, &json));
+    written.map_err(BackupError::write(&path))
+}
+
+/// Returns whether the data directory was restored and has yet to recover. Blocks.
+///
+/// # Errors
+/// Fails if the restore was interrupted, or its accounts are missing.
+pub fn check_marker(data_dir: &Path) -> Result<bool, BackupError> {
+    let path = data_dir.join(MARKER_FILE);
+    // Other startup checks report an inaccessible data directory.
+    if !path.exists() {
+        return Ok(false);
+    }
+    let accounts_file = data_dir.join(accounts::FILE);
+    match text::parse_json(&fs::read(&path).map_err(BackupError::read(&path))?) {
+        Ok(RestoreMarker { complete: true, accounts: true }) if !accounts_file.exists() => {
+            Err(BackupError::NoAccounts(accounts_file))
+        }
+        Ok(RestoreMarker { complete: true, .. }) => Ok(true),
+        Ok(_) | Err(_) => Err(BackupError::Unfinished(data_dir.to_owned())),
+    }
+}
+
+/// Returns the addresses of the most recently seen machines, which cannot dial a server that has moved.
+pub fn contacts(fleet: &Fleet) -> Vec<HostPort> {
+    let mut machines = fleet.machines();
+    machines.sort_by(|a, b| b.last_seen.cmp(&a.last_seen));
+    machines.into_iter().filter_map(|machine| machine.addr).map(HostPort::from).take(MAX_CONTACTS).collect()
+}
+
+#[derive(Debug)]
+pub struct Recovery {
+    pub data_dir: PathBuf,
+    pub store: Store,
+    pub supervisor: Supervisor,
+    pub hub: Hub,
+}
+
+impl Recovery {
+    /// Raises [`Condition::Restoring`] if there are peers to wait for, and recovers in the background. `POST /recover`
+    /// ends the wait by clearing the condition.
+    pub fn start(self, has_contacts: bool, tasks: &Tasks) {
+        if self.supervisor.cluster().role().is_some() && (has_contacts || self.remote_states().next().is_some()) {
+            self.hub.raise(
+                Condition::Restoring,
+                "writes are refused until a machine has reported and its newer versions are recovered. If none can \
+                 connect, restart with --peer HOST:PORT, or send POST /recover to continue with the versions known so far",
+            );
+        }
+        tasks.spawn(tasks.token().clone().run_until_cancelled_owned(async move {
+            while let Err(error) = self.recover().await {
+                warn!("failed to recover after the restore, will retry: {}", explain(&error));
+                sleep(RETRY_INTERVAL).await;
+            }
+            match fs::remove_file(self.data_dir.join(MARKER_FILE)) {
+                Ok(()) => info!("finished recovering after the restore"),
+                Err(error) => warn!("failed to remove {MARKER_FILE}, so the next start will recover again: {error}"),
+            }
+        }));
+    }
+
+    async fn recover(&self) -> Result<(), StoreError> {
+        let mut first_report = None;
+        while self.hub.is_active(Condition::Restoring) {
+            sleep(POLL_INTERVAL).await;
+            if !self.remote_states().any(|state| state == MachineState::Online) {
+                continue;
+            }
+            let is_in_grace = first_report.get_or_insert_with(Instant::now).elapsed() < RECONNECT_GRACE;
+            if is_in_grace && self.remote_states().any(|state| state != MachineState::Online) {
+                continue;
+            }
+            let entries = authentic_entries(&self.supervisor).await;
+            let Some(entries) = entries.filter(|entries| self.supervisor.fleet().is_covered_by(entries)) else {
+                continue;
+            };
+            // Any member can forge an unsigned version, so the operator must review those.
+            if self.supervisor.cluster().requires_signatures() {
+                self.store.recover(&entries, self.store.node()).await?;
+            } else {
+                self.store.compare(&entries).await;
+            }
+            self.hub.clear(Condition::Restoring);
+        }
+        // The local peers start empty, and the broker may have lost the events that had left the outbox.
+        self.store.republish(0).await.map(drop)
+    }
+
+    fn remote_states(&self) -> impl Iterator<Item = MachineState> {
+        self.supervisor.fleet().machines().into_iter().filter(|machine| !machine.local).map(|machine| machine.state)
+    }
+}

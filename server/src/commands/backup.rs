@@ -1,0 +1,75 @@
+//! `grapevine backup` and `grapevine restore`: runs the operation and prints its result.
+
+use std::io::Write as _;
+
+use anyhow::bail;
+use grapevine_base::clock;
+use shared::format::{self, counted};
+use shared::wire::backup::BackupManifest;
+
+use crate::backup::error::{BackupError, Damage};
+use crate::backup::{create, restore, verify};
+use crate::cli::backup::{Backup, Restore};
+use crate::commands::BadInput;
+use crate::commands::data_dir::lock;
+use crate::output::Output;
+
+pub(super) fn back_up(Backup { dir, verify, data_dir }: &Backup) -> anyhow::Result<()> {
+    let (mut out, shown) = (Output::default(), dir.display());
+    if *verify {
+        let (manifest, damage) = verify::run(dir).map_err(classify)?;
+        if !damage.is_empty() {
+            bail!("the backup in {shown} has {}", print(&damage)?);
+        }
+        return Ok(writeln!(out, "The backup in {shown} is intact: {}.", describe(&manifest))?);
+    }
+    let create::Created { manifest, copied, damage } = create::run(data_dir, dir).map_err(classify)?;
+    writeln!(out, "Wrote a backup to {shown}: {}; copied {}.", describe(&manifest), counted(copied, "new blob"))?;
+    if !damage.is_empty() {
+        bail!("the backup omits {} of the server; run `grapevine fsck` to find the versions", print(&damage)?);
+    }
+    Ok(())
+}
+
+pub(super) fn restore(Restore { dir, data_dir, skip_damaged }: &Restore) -> anyhow::Result<()> {
+    let plan = restore::Plan::new(dir, data_dir).map_err(classify)?;
+    let _lock = lock(data_dir)?;
+    let (manifest, skipped) = match plan.run(*skip_damaged) {
+        Ok(restored) => restored,
+        Err(error) => {
+            if let BackupError::Damaged { damage, .. } = &error {
+                print(damage)?;
+            }
+            return Err(classify(error));
+        }
+    };
+    let mut out = Output::default();
+    if !skipped.is_empty() {
+        writeln!(out, "Skipped {}.", print(&skipped)?)?;
+    }
+    writeln!(out, "Restored {} from the backup: {}.", data_dir.display(), describe(&manifest))?;
+    writeln!(out, "Make sure that the original server is stopped for good, then start this one.")?;
+    Ok(writeln!(out, "Repeat any token revocations and account changes made since the backup.")?)
+}
+
+/// Prints one line per damaged file, and returns their count in words.
+fn print(damage: &[Damage]) -> std::io::Result<String> {
+    let mut out = Output::default();
+    damage.iter().try_for_each(|found| writeln!(out, "{found}"))?;
+    Ok(counted(damage.len() as u64, "damaged file"))
+}
+
+fn describe(manifest: &BackupManifest) -> String {
+    let bytes = manifest.blobs.values().fold(0, |sum: u64, size| sum.saturating_add(*size));
+    format!(
+        "server {} at {}, {} ({})",
+        manifest.server.short(),
+        clock::rfc3339(manifest.created_ms),
+        counted(manifest.blobs.len() as u64, "blob"),
+        format::bytes(bytes)
+    )
+}
+
+fn classify(error: BackupError) -> anyhow::Error {
+    if error.is_refusal() { BadInput::Backup(error).into() } else { error.into() }
+}

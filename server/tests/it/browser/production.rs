@@ -1,0 +1,29 @@
+//! The dashboard of a server that runs with `--no-experiments`.
+
+use shared::wire::fleet::MachineState;
+
+use crate::support::browser::Browser;
+use crate::support::fleet::Fleet;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn experiments_are_hidden_and_conditions_link_to_their_remedy() {
+    let fleet = Fleet::cluster_allowing_unsigned(1, &["--no-experiments"]);
+    let mut peers = fleet.peers(2).await;
+    peers[0].kill();
+    fleet.wait_for_machine("web-01", MachineState::Offline).await;
+    let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
+    browser.wait_for_text("conditions", "web-01").await;
+    let are_hidden = "const controls = [...document.querySelectorAll('.experiment')];
+                      return controls.length > 0 && controls.every(control => !control.checkVisibility())";
+    for view in ["lab", "live"] {
+        browser.open_view(view).await;
+        browser.wait_until(are_hidden).await;
+    }
+    browser.screenshot("no-experiments").await;
+    assert_eq!(browser.accessibility_violations().await, Vec::<String>::new());
+
+    browser.click("[data-testid='conditions'] a.warning").await;
+    browser.wait_until("return document.querySelector('h3:target')?.textContent == 'machines_offline'").await;
+    browser.screenshot("troubleshooting").await;
+    assert_eq!(browser.console_errors().await, Vec::<String>::new());
+}

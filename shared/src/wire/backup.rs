@@ -1,0 +1,49 @@
+//! The JSON files of `grapevine backup` and `grapevine restore`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{ContentHash, PeerId};
+
+/// The backup format that this build writes, and the newest that it reads.
+pub const FORMAT: u32 = 1;
+
+/// The part of a manifest that every format shares.
+#[derive(Debug, Clone, Copy, Deserialize)]
+pub struct BackupFormat {
+    pub format: u32,
+}
+
+/// Lists everything in a complete backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupManifest {
+    pub format: u32,
+    /// The ID of the server that was backed up.
+    pub server: PeerId,
+    /// When the catalogue was copied, in milliseconds since the Unix epoch.
+    pub created_ms: u64,
+    /// Counts the runs into this directory. Names the subdirectory that holds `state`.
+    pub generation: u64,
+    /// Databases, keys and accounts, by their path in the data directory.
+    pub state: BTreeMap<String, Checksum>,
+    /// The size in bytes of each blob.
+    pub blobs: BTreeMap<ContentHash, u64>,
+    /// Blobs that the catalogue references, but that were missing or corrupt on the server.
+    pub omitted: BTreeSet<ContentHash>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Checksum {
+    pub size_bytes: u64,
+    pub blake3: ContentHash,
+}
+
+/// Marks a restored data directory until its server has caught up with the peers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreMarker {
+    /// Whether all files have been copied and synced.
+    pub complete: bool,
+    /// Whether the backup had accounts.
+    pub accounts: bool,
+}
