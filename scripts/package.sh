@@ -1,0 +1,94 @@
+#!/usr/bin/env bash
+# Builds a tarball and a Debian package in target/package. Packaging needs no root.
+#
+#   scripts/package.sh                 build the release binary and package it
+#   scripts/package.sh --binary FILE   package an existing binary, which must run on this machine
+set -euo pipefail
+umask 022
+if [ $# = 2 ] && [ "$1" = --binary ]; then BINARY=$(realpath -m -- "$2") && shift 2; else BINARY=; fi
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+# shellcheck source=/dev/null
+. scripts/say.sh
+[ $# = 0 ] || die "usage: scripts/package.sh [--binary FILE]"
+
+TARGET_DIR=${CARGO_TARGET_DIR:-target}
+OUT=$TARGET_DIR/package
+
+# stage_prefix DIR: installs the files that both formats share, with DIR in place of /usr or /usr/local.
+stage_prefix() {
+    local prefix=$1 doc=$1/share/doc/grapevine
+    install -D -m 755 "$BINARY" "$prefix/bin/grapevine"
+    install -D -m 644 -t "$prefix/lib/systemd/system" packaging/systemd/*.service
+    install -D -m 644 packaging/systemd/grapevine.sysusers "$prefix/lib/sysusers.d/grapevine.conf"
+    install -D -m 644 -t "$prefix/share/grapevine" packaging/grapevine.toml
+    install -D -m 644 -t "$prefix/share/grapevine/monitoring" packaging/monitoring/{alerts.yml,grafana.json}
+    install -D -m 644 -t "$doc/docs" docs/*
+    install -m 644 -t "$doc" README.md CHANGELOG.md
+    install -m 644 LICENSE "$doc/copyright"
+
+    mkdir -p "$prefix"/share/{man/man1,bash-completion/completions,zsh/site-functions,fish/vendor_completions.d}
+    "$BINARY" man "$prefix/share/man/man1"
+    gzip -9n "$prefix"/share/man/man1/*.1
+    "$BINARY" completions bash >"$prefix/share/bash-completion/completions/grapevine"
+    "$BINARY" completions zsh >"$prefix/share/zsh/site-functions/_grapevine"
+    "$BINARY" completions fish >"$prefix/share/fish/vendor_completions.d/grapevine.fish"
+}
+
+build_tarball() {
+    local name
+    name=grapevine-$VERSION-linux-$(uname -m)
+    stage_prefix "$WORK/$name"
+    sed -i 's|^ExecStart=/usr/bin/|ExecStart=/usr/local/bin/|' "$WORK/$name"/lib/systemd/system/*.service
+    tar --create --gzip --sort=name --owner=0 --group=0 --numeric-owner --file "$WORK/$name.tar.gz" -C "$WORK" "$name"
+    mv "$WORK/$name.tar.gz" "$OUT"
+    say "built $OUT/$name.tar.gz"
+}
+
+# library_dependencies FILE: prints the Depends entries for its shared libraries. dpkg-shlibdeps requires a debian/control file.
+library_dependencies() (
+    cd "$WORK" && mkdir debian && touch debian/control &&
+        dpkg-shlibdeps -O "$1" | sed -n 's/^shlibs:Depends=//p'
+)
+
+debian_changelog() {
+    printf 'grapevine (%s) unstable; urgency=medium\n\n  * See CHANGELOG.md.\n\n -- %s  %s\n' \
+        "$VERSION" "$(sed -n 's/^Maintainer: //p' packaging/debian/control)" "$(date -Rur CHANGELOG.md)"
+}
+
+build_deb() {
+    local root=$WORK/deb architecture libraries size_kib name
+    architecture=$(dpkg --print-architecture)
+    name=grapevine_${VERSION}_$architecture.deb
+
+    stage_prefix "$root/usr"
+    mv "$root"/usr/share/zsh/{site-functions,vendor-completions}
+    debian_changelog | gzip -9n >"$root/usr/share/doc/grapevine/changelog.gz"
+    install -D -m 640 -t "$root/etc/grapevine" packaging/grapevine.toml
+    install -D -m 644 packaging/debian/lintian-overrides "$root/usr/share/lintian/overrides/grapevine"
+    size_kib=$(du -sk --apparent-size "$root" | cut -f 1)
+
+    install -D -m 755 -t "$root/DEBIAN" packaging/debian/{postinst,prerm,postrm}
+    install -m 644 -t "$root/DEBIAN" packaging/debian/conffiles
+    libraries=$(library_dependencies "$root/usr/bin/grapevine")
+    sed "s/@VERSION@/$VERSION/; s/@ARCHITECTURE@/$architecture/; s/@SIZE@/$size_kib/; s/@LIBRARIES@/$libraries/" \
+        packaging/debian/control >"$root/DEBIAN/control"
+    (cd "$root" && find usr -type f -print0 | LC_ALL=C sort -z | xargs -0 md5sum) >"$root/DEBIAN/md5sums"
+    dpkg-deb --root-owner-group --build "$root" "$WORK/$name" >/dev/null
+    mv "$WORK/$name" "$OUT"
+    say "built $OUT/$name"
+}
+
+if have dpkg && ! have dpkg-shlibdeps; then die "dpkg-shlibdeps not found in PATH; install the package dpkg-dev"; fi
+if [ -z "$BINARY" ]; then
+    scripts/build.sh
+    BINARY=$(realpath "$TARGET_DIR/release/grapevine")
+fi
+VERSION=$("$BINARY" --version | awk '$1 == "grapevine" { print $2 }') || true
+[ -n "$VERSION" ] || die "failed to read Grapevine's version from $BINARY"
+
+WORK=$(mktemp -d)
+trap 'rm -rf "$WORK"' EXIT
+mkdir -p "$OUT"
+rm -f "$OUT"/grapevine_*.deb "$OUT"/grapevine-*.tar.gz
+build_tarball
+if have dpkg; then build_deb; else say "skipped the Debian package: dpkg not found in PATH"; fi
