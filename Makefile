@@ -1,5 +1,5 @@
 # Entry points; the logic is in scripts/.
-.PHONY: help setup build run install uninstall dev lint check test compat fuzz soak bench bench-fleet bench-report fix clean
+.PHONY: help setup build run install uninstall package dev lint check test test-package compat fuzz soak bench bench-fleet bench-report fix clean
 
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 RELEASE := $(TARGET)/release/grapevine
@@ -30,6 +30,9 @@ install: ## copy the result of make build to PREFIX/bin: sudo make install, or m
 uninstall: ## remove the binary from PREFIX/bin
 	@rm -f "$(INSTALLED)"
 
+package: ## build a Debian package and a tarball in target/package (BINARY=FILE packages an existing binary)
+	@scripts/package.sh $(if $(BINARY),--binary "$(BINARY)")
+
 dev: ## serve the dashboard with live reload, proxying to a running server (installs Trunk)
 	@scripts/wasm-setup.sh --dev
 	@bash -c '. scripts/say.sh && exec trunk serve'
@@ -42,6 +45,9 @@ check: lint ## lint, then run the library tests, which need no browser or Rabbit
 
 test: ## install RabbitMQ, nginx and Chromium if missing, and run all tests
 	@scripts/test.sh
+
+test-package: ## test the packages under systemd, and the container image's contents (needs root and Debian; takes BINARY too)
+	@scripts/test-package.sh $(if $(BINARY),--binary "$(BINARY)")
 
 compat: ## run release 0.1.0 and this checkout in a mixed overlay
 	@scripts/compat.sh

@@ -1,0 +1,44 @@
+# shellcheck shell=bash
+# Debian root file systems: $ROOTS/minimal for the image, and $ROOTS/machine, which can boot.
+
+ROOTS=${GRAPEVINE_TEST_ROOTS:-$WORK/roots}
+# A clean environment keeps the caller's GRAPEVINE_ variables out of the tests.
+CLEAN_ENV=(env -i PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin LANG=C.UTF-8 DEBIAN_FRONTEND=noninteractive)
+
+# provision ROOT SCRIPT: runs a shell script in ROOT, on the host's network.
+provision() {
+    "${CLEAN_ENV[@]}" http_proxy="${http_proxy:-}" chroot "$1" sh -ec "$2" >"$WORK/provision.log" 2>&1 ||
+        die "failed to provision $1: $(tail "$WORK/provision.log")"
+}
+
+create_roots() {
+    local suite
+    [ ! -e "$ROOTS/complete" ] || return 0
+    # The host's release, because the binary needs the host's C library.
+    suite=$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)
+    say "creating Debian $suite roots"
+    mkdir -p "$ROOTS"
+    rm -rf --one-file-system "$ROOTS/minimal" "$ROOTS/machine"
+    debootstrap --variant=minbase "$suite" "$ROOTS/minimal" >"$WORK/debootstrap.log" 2>&1 ||
+        die "debootstrap failed: $(tail "$WORK/debootstrap.log")"
+
+    cp -a "$ROOTS/minimal" "$ROOTS/machine"
+    provision "$ROOTS/machine" '
+        printf "#!/bin/sh\nexit 101\n" >/usr/sbin/policy-rc.d
+        chmod +x /usr/sbin/policy-rc.d
+        apt-get install --yes --no-install-recommends \
+            ca-certificates curl dbus man-db nginx-light polkitd sudo systemd systemd-sysv
+        rm /usr/sbin/policy-rc.d
+        systemctl disable nginx
+        : >/etc/machine-id
+        useradd --create-home admin
+        echo "admin ALL=(ALL) NOPASSWD: ALL" >/etc/sudoers.d/admin
+        echo "APT::Get::Assume-Yes true;" >/etc/apt/apt.conf.d/assume-yes'
+    touch "$ROOTS/complete"
+}
+
+# overlay LOWER TARGET: mounts a writable copy of LOWER at TARGET.
+overlay() {
+    mkdir -p "$2" "$2.upper" "$2.work"
+    mount -t overlay overlay -o "lowerdir=$1,upperdir=$2.upper,workdir=$2.work" "$2"
+}
