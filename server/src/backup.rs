@@ -1,10 +1,10 @@
 //! Online backup and restore of a server's data directory. A backup directory contains:
 //!
 //! ```text
-//! backup.json    the manifest, replaced atomically after everything it lists is durable
-//! backup.lock    marks the directory, and serialises the commands that use it
-//! contents/HASH  blobs, shared by successive runs
-//! state-N/       the databases, keys and accounts of run N
+//! backup.json        the manifest, replaced atomically after everything it lists is durable
+//! .grapevine-backup  marks the directory, and is locked by the commands that use it
+//! contents/HASH      blobs, shared by successive runs
+//! state-N/           the databases, keys and accounts of run N
 //! ```
 //!
 //! A run changes no intact file that the current manifest lists, so an interruption leaves the previous backup whole.
@@ -13,6 +13,7 @@ mod copy;
 pub mod create;
 mod directory;
 pub mod error;
+mod history;
 pub mod recovery;
 pub mod restore;
 mod state;

@@ -100,13 +100,16 @@ fn parse(
     variable: &dyn Fn(&str) -> Option<OsString>,
 ) -> Result<Result<Settings, String>, ConfigError> {
     let mut layers = Layers { variable, presets: Vec::new(), service_links: BTreeMap::new() };
-    let (mut definition, mut notes) = (Cli::command(), Vec::new());
+    let mut definition = Cli::command();
     // A lenient first pass finds the file and the command, while required flags may still be missing.
     if let Ok(lenient) = layers.with_environment(definition.clone()).ignore_errors(true).try_get_matches_from(args) {
         let named = innermost(&lenient).try_get_one::<PathBuf>("config").ok().flatten().map(PathBuf::as_path);
-        let has_data_dir = innermost(&lenient).ids().any(|id| id == "data_dir") && layers.is_given(&lenient, DATA_DIR);
-        let command = lenient.subcommand_name().filter(|_| !has_data_dir);
-        if let Some(path) = named.or_else(|| packaged::file_for(command?, &mut notes)) {
+        let flags = innermost(&lenient);
+        let needs_data_dir =
+            flags.ids().any(|id| id == "data_dir") && !matches!(flags.try_get_one("verify"), Ok(Some(true)));
+        let command = lenient.subcommand_name().filter(|_| needs_data_dir && !layers.is_given(&lenient, DATA_DIR));
+        let default = command.filter(|_| named.is_none()).map_or(Ok(None), packaged::file_for)?;
+        if let Some(path) = named.or(default) {
             let file = ConfigFile::read(path, &definition)?;
             definition = layers.with_file(definition, &file, "", &lenient)?;
         }
@@ -139,7 +142,7 @@ fn parse(
     }
     match cli.command.contradiction() {
         Some(message) => Err(ConfigError::Flags(message)),
-        None => Ok(Ok(Settings { notes: [notes, layers.notes(&definition, &matches)].concat(), cli })),
+        None => Ok(Ok(Settings { notes: layers.notes(&definition, &matches), cli })),
     }
 }
 

@@ -50,12 +50,15 @@ impl Location {
         if self.is_backup { as_invoker(|| work(&self.path)) } else { work(&self.path) }
     }
 
-    /// Creates or truncates an owner-only file, and any missing directories.
+    /// Creates an owner-only file and any missing directories. Replaces an existing entry without following it.
     pub(super) fn create(&self) -> Result<File, BackupError> {
-        let open = |path: &Path| OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path);
+        let open = |path: &Path| OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
         let create = |path: &Path| match (open(path), path.parent()) {
             (Err(error), Some(parent)) if error.kind() == io::ErrorKind::NotFound => {
                 private_file::create_dir(parent).and_then(|()| open(path))
+            }
+            (Err(error), _) if error.kind() == io::ErrorKind::AlreadyExists => {
+                std::fs::remove_file(path).and_then(|()| open(path))
             }
             (opened, _) => opened,
         };

@@ -7,6 +7,7 @@ use std::path::{Component, Path, PathBuf};
 use grapevine_base::identity::IDENTITY_FILE;
 use grapevine_base::{private_file, text};
 use grapevine_storage::store::startup::CATALOGUE_FILE;
+use rustix::fs::{Mode, OFlags};
 use shared::ids::ContentHash;
 use shared::wire::backup::{BackupFormat, BackupManifest, Checksum, FORMAT};
 
@@ -14,7 +15,7 @@ use crate::backup::copy::{LOST_AND_FOUND, Location};
 use crate::backup::error::BackupError;
 
 const MANIFEST_FILE: &str = "backup.json";
-const LOCK_FILE: &str = "backup.lock";
+const LOCK_FILE: &str = ".grapevine-backup";
 /// The blob directory, in a backup and in a data directory.
 pub(super) const BLOBS_DIR: &str = "contents";
 const STATE_PREFIX: &str = "state-";
@@ -23,7 +24,7 @@ const STATE_PREFIX: &str = "state-";
 pub(super) struct BackupDir {
     pub(super) root: Location,
     /// Missing only in a copy of a backup that lacks the lock file.
-    _lock: Option<File>,
+    lock: Option<File>,
 }
 
 /// A file that a manifest lists.
@@ -39,26 +40,34 @@ impl BackupDir {
     /// Locks a directory for writing, creating it if needed.
     pub(super) fn create(path: &Path) -> Result<Self, BackupError> {
         let root = Location::in_backup(path);
-        let is_usable = root.access(|path| {
+        let unusable = |error| BackupError::Unusable(path.to_owned(), error);
+        let is_own = root.access(|path| {
             private_file::create_dir(path)?;
-            let is_backup = [LOCK_FILE, MANIFEST_FILE].iter().any(|name| path.join(name).exists());
-            Ok(is_backup || has_only(path, &[LOST_AND_FOUND])?)
+            Ok(path.join(LOCK_FILE).exists() || has_only(path, &[LOST_AND_FOUND])?)
         });
-        if !is_usable.map_err(|error| BackupError::Unusable(path.to_owned(), error))? {
+        let mut dir = Self { root, lock: None };
+        // A copy of a backup may lack the hidden lock file.
+        let is_usable = is_own.map_err(unusable)? || dir.manifest().is_ok_and(|manifest| manifest.is_some());
+        if !is_usable || dir.root.join(BLOBS_DIR).access(|path| Ok(path.is_symlink())).map_err(unusable)? {
             return Err(BackupError::Foreign(path.to_owned()));
         }
-        let lock = root.join(LOCK_FILE).create()?;
-        check_lock(lock.try_lock(), path)?;
-        Ok(Self { root, _lock: Some(lock) })
+        let lock = dir.open_lock(OFlags::CREATE | OFlags::RDWR).map_err(unusable)?;
+        check_lock(dir.lock.insert(lock).try_lock(), path)?;
+        Ok(dir)
+    }
+
+    fn open_lock(&self, flags: OFlags) -> io::Result<File> {
+        let flags = flags | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        self.root.join(LOCK_FILE).access(|path| Ok(rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR)?.into()))
     }
 
     /// Locks a complete backup for reading, and returns its manifest. Works on read-only media.
     pub(super) fn open(path: &Path) -> Result<(Self, BackupManifest), BackupError> {
         let root = Location::in_backup(path);
         root.access(|path| fs::read_dir(path)).map_err(|error| BackupError::Unusable(path.to_owned(), error))?;
-        let lock = root.join(LOCK_FILE).access(|path| File::open(path)).ok();
-        lock.iter().try_for_each(|lock| check_lock(lock.try_lock_shared(), path))?;
-        let dir = Self { root, _lock: lock };
+        let mut dir = Self { root, lock: None };
+        dir.lock = dir.open_lock(OFlags::RDONLY).ok();
+        dir.lock.iter().try_for_each(|lock| check_lock(lock.try_lock_shared(), path))?;
         let manifest = dir.manifest()?.ok_or_else(|| BackupError::Incomplete(path.to_owned()))?;
         Ok((dir, manifest))
     }
@@ -76,15 +85,24 @@ impl BackupDir {
         let file = self.root.join(MANIFEST_FILE);
         let written = file.access(|path| private_file::write(path, &serde_json::to_vec_pretty(manifest)?));
         written.map_err(BackupError::write(&file.path))?;
-        self.remove_state_except(Some(manifest.generation))?;
+        self.remove_state_except(manifest.generation)?;
         let blobs = self.root.join(BLOBS_DIR);
         let is_obsolete = |name: &str| name.parse().is_ok_and(|hash| !manifest.blobs.contains_key(&hash));
         remove_entries(&blobs, is_obsolete, |path| fs::remove_file(path))
     }
 
-    pub(super) fn remove_state_except(&self, kept: Option<u64>) -> Result<(), BackupError> {
+    /// Returns an unused generation. Without a manifest, existing state is kept until the commit, because it may be all
+    /// that is left of a backup.
+    pub(super) fn begin(&self, previous: Option<&BackupManifest>) -> Result<u64, BackupError> {
+        previous.iter().try_for_each(|previous| self.remove_state_except(previous.generation))?;
+        let first = previous.map_or(1, |previous| previous.generation.saturating_add(1));
+        let is_free = |generation: &u64| self.state(*generation).access(|path| fs::symlink_metadata(path)).is_err();
+        Ok((first..u64::MAX).find(is_free).unwrap_or(0))
+    }
+
+    fn remove_state_except(&self, kept: u64) -> Result<(), BackupError> {
         let generation = |name: &str| name.strip_prefix(STATE_PREFIX)?.parse::<u64>().ok();
-        let is_obsolete = |name: &str| generation(name).is_some_and(|generation| Some(generation) != kept);
+        let is_obsolete = |name: &str| generation(name).is_some_and(|generation| generation != kept);
         remove_entries(&self.root, is_obsolete, |path| fs::remove_dir_all(path))
     }
 

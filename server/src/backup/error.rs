@@ -18,11 +18,18 @@ pub enum BackupError {
     Foreign(PathBuf),
     #[error("{0} holds a backup of another server, {short}; choose another directory", short = .1.short())]
     OtherServer(PathBuf, PeerId),
+    #[error("the server lacks {1} that the backup in {0} has; keep that backup, and choose a new directory")]
+    Behind(PathBuf, &'static str),
+    #[error("{0} was restored, and its server has not finished recovering; back it up afterwards")]
+    Recovering(PathBuf),
     #[error("another backup, verification or restore is using {0}")]
     InUse(PathBuf),
     #[error("{0} holds no complete backup: backup.json is missing")]
     Incomplete(PathBuf),
-    #[error("the manifest {0} is damaged ({1}); delete it and run `grapevine backup` again")]
+    #[error(
+        "the manifest {0} is damaged ({1}); write new backups to another directory. To use this one, copy `contents` and the files in `state-N` \
+         into an empty data directory, and run `grapevine fsck` there"
+    )]
     Manifest(PathBuf, String),
     #[error("{0} has backup format {1}, which needs a newer release of Grapevine")]
     Newer(PathBuf, u32),

@@ -18,7 +18,7 @@ use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
 use shared::wire::backup::RestoreMarker;
 use shared::wire::condition::Condition;
-use shared::wire::fleet::MachineState;
+use shared::wire::fleet::{MachineOut, MachineState};
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
@@ -28,7 +28,7 @@ use crate::backup::error::BackupError;
 pub(super) const MARKER_FILE: &str = "restore.json";
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// Time for the other machines to reconnect after the first, which may itself be out of date.
+/// Time for the other machines to reconnect after the first, including those enrolled after the backup.
 const RECONNECT_GRACE: Duration = Duration::from_secs(10);
 /// Number of machines from the roster that a restored server dials.
 const MAX_CONTACTS: usize = 16;
@@ -76,14 +76,15 @@ pub struct Recovery {
 }
 
 impl Recovery {
-    /// Raises [`Condition::Restoring`] if there are peers to wait for, and recovers in the background. `POST /recover`
+    /// Raises [`Condition::Restoring`] in a cluster, and recovers in the background. `POST /recover`
     /// ends the wait by clearing the condition.
-    pub fn start(self, has_contacts: bool, tasks: &Tasks) {
-        if self.supervisor.cluster().role().is_some() && (has_contacts || self.remote_states().next().is_some()) {
+    pub fn start(self, tasks: &Tasks) {
+        if self.supervisor.cluster().role().is_some() {
             self.hub.raise(
                 Condition::Restoring,
-                "writes are refused until a machine has reported and its newer versions are recovered. If none can \
-                 connect, restart with --peer HOST:PORT, or send POST /recover to continue with the versions known so far",
+                "writes are refused until most machines have reported and their newer versions are recovered. If they \
+                 cannot connect, restart with --peer HOST:PORT, or send POST /recover to continue with the versions \
+                 known so far",
             );
         }
         tasks.spawn(tasks.token().clone().run_until_cancelled_owned(async move {
@@ -102,11 +103,11 @@ impl Recovery {
         let mut first_report = None;
         while self.hub.is_active(Condition::Restoring) {
             sleep(POLL_INTERVAL).await;
-            if !self.remote_states().any(|state| state == MachineState::Online) {
-                continue;
-            }
-            let is_in_grace = first_report.get_or_insert_with(Instant::now).elapsed() < RECONNECT_GRACE;
-            if is_in_grace && self.remote_states().any(|state| state != MachineState::Online) {
+            let (is_reporting, has_majority) = self.reporting();
+            if !is_reporting
+                || first_report.get_or_insert_with(Instant::now).elapsed() < RECONNECT_GRACE
+                || !has_majority
+            {
                 continue;
             }
             let entries = authentic_entries(&self.supervisor).await;
@@ -125,7 +126,13 @@ impl Recovery {
         self.store.republish(0).await.map(drop)
     }
 
-    fn remote_states(&self) -> impl Iterator<Item = MachineState> {
-        self.supervisor.fleet().machines().into_iter().filter(|machine| !machine.local).map(|machine| machine.state)
+    /// Returns whether any remote machine is reporting, and whether more than half of the permanent ones are.
+    fn reporting(&self) -> (bool, bool) {
+        let mut machines = self.supervisor.fleet().machines();
+        machines.retain(|machine| !machine.local && !machine.legacy && machine.last_seen.is_some());
+        let is_online = |machine: &&MachineOut| machine.state == MachineState::Online;
+        let permanent = machines.iter().filter(|machine| !machine.ephemeral);
+        let (expected, online) = (permanent.clone().count(), permanent.filter(is_online).count());
+        (machines.iter().any(|machine| is_online(&machine)), expected == 0 || 2 * online > expected)
     }
 }

@@ -26,7 +26,7 @@ pub struct Backup {
 #[derive(Debug, Args)]
 pub struct Restore {
     /// Backup directory written by `grapevine backup`.
-    #[arg(value_name = "DIR", value_parser = path(), env = "GRAPEVINE_BACKUP_DIR")]
+    #[arg(value_name = "DIR", value_parser = path(), env = "GRAPEVINE_RESTORE_DIR")]
     pub dir: PathBuf,
     /// Data directory to create. It must be missing or empty.
     #[arg(long, default_value = DATA_DIR, value_name = "DIR", value_parser = path(), env = "GRAPEVINE_DATA_DIR")]

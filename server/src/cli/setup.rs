@@ -19,7 +19,7 @@ pub enum Config {
 #[derive(Debug, Args)]
 pub struct Check {
     /// File to check. Defaults to `--config`, then to /etc/grapevine/grapevine.toml.
-    #[arg(value_name = "FILE", value_parser = path(), env = "GRAPEVINE_CONFIG_CHECK_FILE")]
+    #[arg(value_name = "FILE", value_parser = path(), env = "GRAPEVINE_CONFIG_FILE")]
     pub file: Option<PathBuf>,
 }
 

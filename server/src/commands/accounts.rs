@@ -11,6 +11,7 @@ use shared::wire::accounts::Accounts;
 use crate::cli::accounts::{Token, User};
 use crate::cli::cluster::DataDirFlag;
 use crate::commands::BadInput;
+use crate::config::packaged;
 use crate::output::Output;
 
 pub(super) fn run_user(command: User) -> anyhow::Result<()> {
@@ -19,7 +20,7 @@ pub(super) fn run_user(command: User) -> anyhow::Result<()> {
         User::Add(flags) => {
             let dir = &flags.directory.data_dir;
             let is_first = add_user(dir, &flags.name, flags.role).map_err(BadInput::from)?;
-            if !dir.join(CATALOGUE_FILE).exists() {
+            if !dir.join(CATALOGUE_FILE).exists() && !packaged::is_service_dir(dir) {
                 writeln!(
                     out,
                     "No server has run in {} yet. Check that --data-dir is correct.",
@@ -27,7 +28,11 @@ pub(super) fn run_user(command: User) -> anyhow::Result<()> {
                 )?;
             }
             writeln!(out, "Added user {} with role {}.", flags.name, flags.role)?;
-            writeln!(out, "Create a token: grapevine token create '{}' --data-dir {}", flags.name, dir.display())?;
+            writeln!(
+                out,
+                "Create a token: {}",
+                packaged::command_line(&format!("token create '{}'", flags.name), dir)
+            )?;
             if is_first {
                 writeln!(out, "This is the first user, so the server's API now requires authentication.")?;
             }

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use anyhow::bail;
-use grapevine_base::clock;
+use grapevine_base::{clock, private_file};
 use shared::format::{self, counted};
 use shared::wire::backup::BackupManifest;
 
@@ -12,6 +12,7 @@ use crate::backup::{create, restore, verify};
 use crate::cli::backup::{Backup, Restore};
 use crate::commands::BadInput;
 use crate::commands::data_dir::lock;
+use crate::config::packaged;
 use crate::output::Output;
 
 pub(super) fn back_up(Backup { dir, verify, data_dir }: &Backup) -> anyhow::Result<()> {
@@ -26,13 +27,14 @@ pub(super) fn back_up(Backup { dir, verify, data_dir }: &Backup) -> anyhow::Resu
     let create::Created { manifest, copied, damage } = create::run(data_dir, dir).map_err(classify)?;
     writeln!(out, "Wrote a backup to {shown}: {}; copied {}.", describe(&manifest), counted(copied, "new blob"))?;
     if !damage.is_empty() {
-        bail!("the backup omits {} of the server; run `grapevine fsck` to find the versions", print(&damage)?);
+        bail!("the backup omits {} of the server; run `grapevine fsck` for details", print(&damage)?);
     }
     Ok(())
 }
 
 pub(super) fn restore(Restore { dir, data_dir, skip_damaged }: &Restore) -> anyhow::Result<()> {
     let plan = restore::Plan::new(dir, data_dir).map_err(classify)?;
+    private_file::create_dir(data_dir).map_err(|error| classify(BackupError::Unusable(data_dir.clone(), error)))?;
     let _lock = lock(data_dir)?;
     let (manifest, skipped) = match plan.run(*skip_damaged) {
         Ok(restored) => restored,
@@ -48,6 +50,12 @@ pub(super) fn restore(Restore { dir, data_dir, skip_damaged }: &Restore) -> anyh
         writeln!(out, "Skipped {}.", print(&skipped)?)?;
     }
     writeln!(out, "Restored {} from the backup: {}.", data_dir.display(), describe(&manifest))?;
+    if rustix::process::geteuid().is_root() && !packaged::is_service_dir(data_dir) {
+        writeln!(
+            out,
+            "The files belong to root. If the server runs as another user, change their owner with chown -R."
+        )?;
+    }
     writeln!(out, "Make sure that the original server is stopped for good, then start this one.")?;
     Ok(writeln!(out, "Repeat any token revocations and account changes made since the backup.")?)
 }

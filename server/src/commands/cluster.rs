@@ -82,10 +82,9 @@ fn init(Init { name, allow_unsigned, directory }: &Init) -> anyhow::Result<()> {
         "Keep the CA key {} private: anyone who can read it can enrol machines.",
         pki::authority_key(dir).display()
     )?;
-    let flag = if packaged::is_service_dir(dir) { String::new() } else { format!(" --data-dir {}", dir.display()) };
     writeln!(out, "Start the server: {}", start_command(Role::Api, dir))?;
-    writeln!(out, "Invite a machine: grapevine cluster invite{flag}")?;
-    writeln!(out, "Back up the CA:   grapevine cluster backup FILE{flag}")?;
+    writeln!(out, "Invite a machine: {}", packaged::command_line("cluster invite", dir))?;
+    writeln!(out, "Back up the CA:   {}", packaged::command_line("cluster backup FILE", dir))?;
     Ok(())
 }
 
@@ -151,7 +150,7 @@ fn start_command(role: Role, dir: &Path) -> String {
         Role::Api => ("server", "serve --peer-host 0.0.0.0"),
     };
     if packaged::is_service_dir(dir) {
-        format!("systemctl enable --now grapevine-{unit}")
+        format!("sudo systemctl enable --now grapevine-{unit}")
     } else {
         format!("grapevine {command} --data-dir {}", dir.display())
     }

@@ -18,7 +18,8 @@ pub(super) async fn follow(peer: &PeerHandle, has_contacts: bool, deployer: Opti
     while !(peer.has_caught_up().await || (!has_contacts && knows_no_address(peer).await)) {
         sleep(POLL_INTERVAL).await;
     }
-    while let Err(error) = once::judge(peer, deployer, Duration::ZERO) {
+    // Files that arrive from now on are ignored, or a busy overlay would keep the peer from ever being ready.
+    while let Err(error) = once::judge(peer.status().backlog(), deployer, Duration::ZERO) {
         monitor.set_waiting(Some(match error {
             OnceError::Failed { .. } => "a download, export, hook or deployment failed",
             OnceError::UnknownName(_) => "a deployed name has not been published",

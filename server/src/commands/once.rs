@@ -60,14 +60,14 @@ pub(super) async fn run(peer: &PeerHandle, deployer: Option<&Deployer>, once: On
     timeout_at(deadline, peer.caught_up()).await.map_err(|_elapsed| OnceError::NotSynchronised(limit))?;
     // After a timeout, the files in progress are counted below.
     drop(timeout_at(deadline, peer.settled()).await);
-    judge(peer, deployer, limit)?;
+    judge(peer.unfinished(), deployer, limit)?;
     info!("every selected file is up to date");
     Ok(())
 }
 
 /// Succeeds if every selected file is done and every deployed name exists. `limit` is the time that was allowed.
-pub(super) fn judge(peer: &PeerHandle, deployer: Option<&Deployer>, limit: Duration) -> Result<(), OnceError> {
-    let Unfinished { in_progress, mut failed } = peer.unfinished();
+pub(super) fn judge(files: Unfinished, deployer: Option<&Deployer>, limit: Duration) -> Result<(), OnceError> {
+    let Unfinished { in_progress, mut failed } = files;
     failed.retain(|(file, _)| deployer.is_none_or(|deployer| !deployer.is_shadowed(file)));
     if let Some((file, reason)) = failed.iter().min() {
         let first = format!("{file}: {}", printable(reason.lines().next().unwrap_or_default()));

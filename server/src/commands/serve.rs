@@ -91,7 +91,7 @@ pub(super) async fn run(
     };
     if is_restored {
         let (store, supervisor, hub) = (store.clone(), supervisor.clone(), hub.clone());
-        Recovery { data_dir: flags.data_dir.clone(), store, supervisor, hub }.start(!flags.contacts.is_empty(), &tasks);
+        Recovery { data_dir: flags.data_dir.clone(), store, supervisor, hub }.start(&tasks);
     } else {
         reconcile_with_peers(&store, &supervisor).await;
     }

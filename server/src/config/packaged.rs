@@ -4,22 +4,40 @@ use std::fs::File;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use super::ConfigError;
+use crate::cli::cluster;
+
 pub const CONFIG_FILE: &str = "/etc/grapevine/grapevine.toml";
 const DATA_DIR: &str = "/var/lib/grapevine";
 /// Commands that work in a service's data directory. Services never read the file by default, so that it cannot affect
 /// other processes on the machine.
 const ADMINISTRATIVE_COMMANDS: [&str; 6] = ["backup", "cluster", "fsck", "restore", "token", "user"];
 
-/// Returns the packaged configuration file if `command` should read it. Adds a note if only its permissions prevent that.
-pub(super) fn file_for(command: &str, notes: &mut Vec<String>) -> Option<&'static Path> {
-    match ADMINISTRATIVE_COMMANDS.contains(&command).then(|| File::open(CONFIG_FILE))? {
-        Ok(_) => return Some(Path::new(CONFIG_FILE)),
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => notes.push(format!(
-            "{CONFIG_FILE} is not readable, so this command uses ./grapevine-data; use sudo to administer the service"
-        )),
-        Err(_) => {}
+/// Returns the packaged configuration file if `command` should read it.
+///
+/// # Errors
+/// Fails if only the file's permissions prevent that, unless the user has a data directory of their own. Otherwise a
+/// command without `sudo` would enrol or change the wrong directory.
+pub(super) fn file_for(command: &str) -> Result<Option<&'static Path>, ConfigError> {
+    match ADMINISTRATIVE_COMMANDS.contains(&command).then(|| File::open(CONFIG_FILE)) {
+        Some(Ok(_)) => Ok(Some(Path::new(CONFIG_FILE))),
+        Some(Err(error)) if error.kind() == ErrorKind::PermissionDenied && !Path::new(cluster::DATA_DIR).exists() => {
+            Err(ConfigError::Flags(format!(
+                "{CONFIG_FILE} is not readable; run this command with sudo to administer the service, or pass \
+                 --data-dir for another directory"
+            )))
+        }
+        Some(Err(_)) | None => Ok(None),
     }
-    None
+}
+
+/// Formats an administrative command for the data directory `dir`, as a hint for the operator.
+pub fn command_line(args: &str, dir: &Path) -> String {
+    if is_service_dir(dir) {
+        format!("sudo grapevine {args}")
+    } else {
+        format!("grapevine {args} --data-dir {}", dir.display())
+    }
 }
 
 /// Returns whether `dir` is the data directory of the packaged services.

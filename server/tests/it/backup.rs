@@ -1,7 +1,7 @@
 //! `grapevine backup` beside a running server: consistency, interruptions, damage and refusals.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -79,17 +79,20 @@ async fn backups_verify_while_versions_are_replaced_and_pruned() {
 
 #[tokio::test]
 async fn deletions_wait_for_the_end_of_a_backup() {
-    let fleet = Fleet::cluster(0, &[]);
+    let mut fleet = Fleet::cluster(0, &[]);
     let (deleted, returning) = (fleet.upload("a", b"a").await, fleet.upload("b", b"b").await);
     let backup = BlobStore::at(fleet.server.dir().join("contents")).postpone_deletions().unwrap();
     delete(&fleet, &deleted).await;
     delete(&fleet, &returning).await;
     fleet.upload("again", b"b").await;
     assert!(blob(fleet.server.dir(), &deleted).exists());
+    fleet.server.kill();
+    fleet.server.restart();
+    assert!(blob(fleet.server.dir(), &deleted).exists());
     drop(backup);
     eventually("the blob is deleted", async || !blob(fleet.server.dir(), &deleted).exists()).await;
     fleet.upload("later", b"c").await;
-    assert!(blob(fleet.server.dir(), &returning).exists());
+    assert!(blob(fleet.server.dir(), &returning).exists() && !fleet.server.dir().join("contents/lost").exists());
 }
 
 #[tokio::test]
@@ -188,11 +191,52 @@ async fn corrupt_blob_on_the_server_is_omitted_and_reported() {
 }
 
 #[tokio::test]
+async fn server_that_lost_data_cannot_replace_its_backup() {
+    let mut fleet = Fleet::open(0, &[]);
+    let (workspace, args, data) = (Workspace::new(&fleet), backup_of(&fleet), fleet.server.dir().to_owned());
+    fleet.upload("a", b"a").await;
+    workspace.run(&format!("user add alice --role admin --data-dir {}", data.display()));
+    workspace.run(&args);
+    let good = manifest(&workspace);
+    fleet.server.stop();
+    fs::remove_file(data.join("users.json")).unwrap();
+    workspace.refuses(&args, "lacks the accounts");
+
+    fs::remove_file(data.join("grapevine.db")).unwrap();
+    fleet.server.restart_with(&["--new-catalogue"]);
+    fleet.upload("b", b"b").await;
+    fleet.upload("c", b"c").await;
+    workspace.refuses(&args, "lacks file versions");
+    workspace.run("restore b --data-dir new");
+    workspace.refuses("backup b --data-dir new", "has not finished recovering");
+    assert_eq!(manifest(&workspace), good);
+}
+
+#[tokio::test]
+async fn links_in_a_backup_are_replaced_instead_of_followed() {
+    let fleet = Fleet::open(0, &[]);
+    let (workspace, file) = (Workspace::new(&fleet), fleet.upload("a", b"abcd").await);
+    workspace.run(&backup_of(&fleet));
+    workspace.write("other", "mine");
+    let copy = blob(&workspace.path("b"), &file);
+    fs::remove_file(&copy).unwrap();
+    symlink(workspace.path("other"), &copy).unwrap();
+    workspace.run(&backup_of(&fleet));
+    assert_eq!((workspace.read("other").as_str(), fs::read(copy).unwrap().as_slice()), ("mine", &b"abcd"[..]));
+
+    fs::remove_dir_all(workspace.path("b/contents")).unwrap();
+    symlink(fleet.server.dir().join("contents"), workspace.path("b/contents")).unwrap();
+    workspace.refuses(&backup_of(&fleet), "contains other files");
+}
+
+#[tokio::test]
 async fn unsuitable_directories_are_refused_and_unchanged() {
     let (fleet, other) = (Fleet::cluster(0, &[]), Fleet::open(0, &[]));
     let (workspace, data, peer) = (Workspace::new(&fleet), fleet.server.dir().display(), fleet.peer("web", &[]));
     workspace.run(&backup_of(&fleet));
-    workspace.write("home/notes.txt", "mine");
+    for name in ["notes.txt", "backup.lock", "backup.json", "state-2024/taxes"] {
+        workspace.write(&format!("home/{name}"), "mine");
+    }
     let before = (manifest(&workspace), tree(&workspace.path("")).len());
     for (args, reason) in [
         (format!("backup home --data-dir {data}"), "contains other files"),
@@ -202,14 +246,15 @@ async fn unsuitable_directories_are_refused_and_unchanged() {
         ("backup x --data-dir missing".to_owned(), "is not a server's data directory"),
         (backup_of(&other), "backup of another server"),
         ("backup --verify missing".to_owned(), "cannot use missing as a directory"),
-        ("backup --verify home".to_owned(), "holds no complete backup"),
+        ("backup --verify home".to_owned(), "is damaged"),
+        ("restore b --data-dir /proc/new".to_owned(), "cannot use /proc/new as a directory"),
         ("restore b --data-dir home".to_owned(), "never overwrites"),
         (format!("restore b --data-dir {data}"), "never overwrites"),
         ("restore b --data-dir b/new".to_owned(), "must not contain each other"),
     ] {
         workspace.refuses(&args, reason);
     }
-    let lock = fs::File::open(workspace.path("b/backup.lock")).unwrap();
+    let lock = fs::File::open(workspace.path("b/.grapevine-backup")).unwrap();
     lock.lock().unwrap();
     workspace.refuses(&backup_of(&fleet), "another backup, verification or restore is using b");
     workspace.refuses("backup --verify b", "another backup");

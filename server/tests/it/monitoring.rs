@@ -1,6 +1,7 @@
 //! The operations listener, readiness, metrics and `--no-experiments`, with real processes.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::{env, fs};
 
@@ -178,6 +179,22 @@ async fn peer_is_ready_after_its_initial_sync_and_stays_ready() {
     let peer = Process::start(&args);
     peer.wait_for_log("[Ops]");
     ops.wait_for(Some("waiting for a neighbour's catalogue")).await;
+}
+
+#[tokio::test]
+async fn peer_becomes_ready_although_its_hook_never_catches_up() {
+    let (ops, fleet) = (Ops::new(), Fleet::cluster(0, &[]));
+    let workspace = Workspace::new(&fleet);
+    workspace.write("hook", "#!/bin/sh\nsleep 0.5\n");
+    fs::set_permissions(workspace.path("hook"), fs::Permissions::from_mode(0o755)).unwrap();
+    let mut file = fleet.upload("a", b"0").await;
+    let _peer =
+        fleet.peer("web", &[&["--on-held", workspace.path("hook").to_str().unwrap()][..], &ops.flags()].concat());
+    while !ops.ready().await.ready {
+        assert!(file.version < 600, "the peer never became ready");
+        file = fleet.replace(&file, &file.version.to_le_bytes()).await;
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    }
 }
 
 #[tokio::test]

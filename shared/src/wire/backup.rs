@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{ContentHash, PeerId};
+use crate::ids::{ContentHash, FileId, PeerId, Version};
 
 /// The backup format that this build writes, and the newest that it reads.
 pub const FORMAT: u32 = 1;
@@ -25,12 +25,21 @@ pub struct BackupManifest {
     pub created_ms: u64,
     /// Counts the runs into this directory. Names the subdirectory that holds `state`.
     pub generation: u64,
+    /// Identifies the history that a later backup into this directory must continue.
+    pub history: History,
     /// Databases, keys and accounts, by their path in the data directory.
     pub state: BTreeMap<String, Checksum>,
     /// The size in bytes of each blob.
     pub blobs: BTreeMap<ContentHash, u64>,
     /// Blobs that the catalogue references, but that were missing or corrupt on the server.
     pub omitted: BTreeSet<ContentHash>,
+}
+
+/// The extent of a catalogue, which never deletes a version's row.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct History {
+    pub versions: u64,
+    pub newest: Option<(FileId, Version)>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -105,7 +105,7 @@ impl Monitor {
         out.add(&families::BUILD_INFO, &[env!("CARGO_PKG_VERSION"), self.0.command], 1_u32);
         out.add(&families::START_TIME, &[], self.0.started_ms / 1000);
         out.add(&families::READY, &[], health.reason.is_none());
-        for condition in Condition::ALL {
+        for condition in Condition::ALL.into_iter().filter(|_| self.0.components.get().is_some()) {
             let labels = [condition.code(), condition.severity().code()];
             out.add(&families::CONDITION_ACTIVE, &labels, health.conditions.contains(&condition));
         }

@@ -106,10 +106,35 @@ async fn unsigned_versions_are_left_for_the_operator_to_recover() {
 }
 
 #[tokio::test]
+async fn outdated_minority_does_not_end_the_wait() {
+    let mut original = Fleet::cluster(0, &[]);
+    let (workspace, mut peers) = (Workspace::new(&original), original.peers(2).await);
+    let file = original.upload("a", b"1").await;
+    original.wait_for_rollout(&file, |rollout| rollout.complete).await;
+    original.server.stop();
+    workspace.run(&backup_of(&original));
+    peers[0].stop();
+    original.server.restart();
+    let newer = original.replace(&file, b"2").await;
+    original.wait_for_rollout(&newer, |rollout| rollout.done == 1).await;
+    original.server.kill();
+    peers[1].stop();
+    peers[0].restart();
+
+    let restored = start_restored(&workspace, 0);
+    restored.wait_for_machine("web-01", MachineState::Online).await;
+    // Outlasts the time allowed for reconnecting.
+    tokio::time::sleep(std::time::Duration::from_secs(11)).await;
+    assert_refuses_writes(&restored).await;
+    peers[1].restart();
+    restored.server.process().wait_for_log(RECOVERED);
+    assert_eq!(restored.get::<Vec<FileOut>>("/files").await[0].version, 2);
+}
+
+#[tokio::test]
 async fn recover_request_ends_the_wait_for_lost_machines() {
     let mut original = Fleet::cluster(0, &[]);
     let (workspace, file) = (Workspace::new(&original), original.upload("a", b"1").await);
-    original.enrol(&[]);
     workspace.run(&backup_of(&original));
     original.server.kill();
 

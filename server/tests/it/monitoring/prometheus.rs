@@ -119,7 +119,9 @@ fn every_alert_passes_its_rule_tests() {
     assert!(!alerts.is_empty());
     let words: Vec<&str> = tests.split_whitespace().collect();
     for alert in alerts {
-        assert!(words.windows(4).any(|case| case == ["alertname:", alert, "exp_alerts:", "-"]), "{alert} never fires");
+        // A test expects a firing alert either as a sample of `ALERTS` or with its annotations.
+        let has_annotations = words.windows(4).any(|case| case == ["alertname:", alert, "exp_alerts:", "-"]);
+        assert!(has_annotations || tests.contains(&format!("labels: '{{alertname=\"{alert}\"")), "{alert} never fires");
         assert!(manual.contains(&format!("`{alert}`")), "{alert} is undocumented");
     }
 }

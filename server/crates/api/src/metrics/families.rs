@@ -86,7 +86,7 @@ families! {
     ROLLOUTS_FAILED: Gauge "grapevine_rollouts_failed" [] SERVERS
         "Files whose latest version failed on an online machine.";
     ROLLOUT_AGE: Gauge "grapevine_rollout_oldest_incomplete_age_seconds" [] SERVERS
-        "Age of the oldest incomplete rollout, or 0.";
+        "Age of the incomplete rollout that the server has known longest, or 0.";
     ROLLOUT_DONE: Histogram "grapevine_rollout_done_seconds" [] SERVERS
         "Time from a commit on this server until one machine reports done, for machines that were online throughout.";
     REPORTS_REFUSED: Counter "grapevine_status_reports_refused_total" [] SERVERS

@@ -26,7 +26,7 @@ pub struct FleetSummary {
     pub incomplete: u64,
     /// Number of files that failed on an online machine.
     pub failed: u64,
-    /// When the oldest incomplete version was committed, in Unix milliseconds.
+    /// When the first incomplete version in the index was committed, in Unix milliseconds.
     pub oldest_incomplete_ms: Option<u64>,
     /// Seconds from a commit on this server until a machine reported done.
     pub done_seconds: Histogram,
@@ -34,14 +34,16 @@ pub struct FleetSummary {
 
 impl Roster {
     pub(crate) fn summary(&self) -> FleetSummary {
-        let live = self.index.live();
+        // Runs intersect quickly with any encoding, whereas `is_subset` visits every position for some.
+        let mut live = self.index.live().clone();
+        live.optimize();
         let (mut incomplete, mut failed) = (RoaringBitmap::new(), RoaringBitmap::new());
         for machine in self.machines.values() {
             let (done, skipped) = machine.files.finished();
-            if live.is_subset(done) {
+            if done.intersection_len(&live) == live.len() {
                 continue;
             }
-            let unfinished = live - done - skipped;
+            let unfinished = self.index.live() - done - skipped;
             if machine.has_filter() {
                 let expected = (unfinished - &incomplete).into_iter();
                 incomplete.extend(expected.filter(|position| self.is_expected(machine, *position)));
@@ -57,7 +59,7 @@ impl Roster {
             machines: self.machines.values().map(|machine| machine.state).collect(),
             files: live.len(),
             incomplete: incomplete.len(),
-            failed: failed.intersection_len(live),
+            failed: failed.intersection_len(&live),
             oldest_incomplete_ms: oldest.map(|update| update.stamp.wall_ms()),
             done_seconds: self.done_seconds.clone(),
         }

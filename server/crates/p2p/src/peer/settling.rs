@@ -63,6 +63,12 @@ impl PeerStatus {
         Unfinished { in_progress, failed }
     }
 
+    /// Like [`Self::unfinished`], but ignores the versions that arrive after the first call.
+    pub fn backlog(&self) -> Unfinished {
+        let (in_progress, failed) = self.0.as_ref().map(|tracker| tracker.backlog()).unwrap_or_default();
+        Unfinished { in_progress, failed }
+    }
+
     pub fn conditions(&self) -> Vec<Condition> {
         self.0.as_ref().map(|tracker| tracker.conditions()).unwrap_or_default()
     }

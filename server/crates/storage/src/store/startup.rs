@@ -171,7 +171,10 @@ pub fn leftover_blobs(connection: &Connection, blobs: &BlobStore) -> Result<BTre
     // Early schemas lack this table.
     if connection.table_exists(None, "forgotten")? {
         let pending = metadata::pending_deletions(connection)?.into_iter();
-        leftovers.extend(pending.filter(|(hash, at_ms)| predates_deletion(blobs, *hash, *at_ms)).map(|(hash, _)| hash));
+        // A backup may still need a blob whose deletion it postponed, so that must not be quarantined.
+        let is_postponed = blobs.begin_deleting().is_none();
+        let pending = pending.filter(|(hash, at_ms)| is_postponed || predates_deletion(blobs, *hash, *at_ms));
+        leftovers.extend(pending.map(|(hash, _)| hash));
     }
     Ok(leftovers)
 }

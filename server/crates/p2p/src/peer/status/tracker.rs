@@ -1,6 +1,6 @@
 //! Derives a peer's status from its events. Changes are numbered, so a reader needs a cursor instead of a queue.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,7 +11,7 @@ use shared::format::truncated;
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::NodeEvent;
 use shared::gossip::stats::Stats;
-use shared::ids::{FileId, PeerId};
+use shared::ids::{FileId, PeerId, Version};
 use shared::wire::condition::Condition;
 use shared::wire::event::PeerState;
 use shared::wire::fleet::MachineCondition;
@@ -67,6 +67,10 @@ struct State {
     /// Each file under its latest change number.
     by_change: BTreeMap<u64, FileId>,
     last_change: u64,
+    /// The files that are neither done nor skipped.
+    unfinished: HashSet<FileId>,
+    /// The versions that a readiness probe is waiting for.
+    backlog: Option<HashMap<FileId, Version>>,
     /// The sender and hop count of the update that is about to be applied.
     received: Option<(PeerId, Option<u16>)>,
     neighbours: BTreeMap<PeerId, SocketAddr>,
@@ -170,20 +174,39 @@ impl Tracker {
 
     pub(super) fn exported(&self, update: &FileUpdate, result: Result<(), &str>) {
         self.modify(update, |status| status.exported(result));
+        if result.is_ok() && !self.follow.as_ref().is_some_and(|follow| follow.deploys(update)) {
+            self.finish_backlog(update);
+        }
     }
 
     pub(super) fn deployed(&self, update: &FileUpdate, result: Result<(), &str>) {
         self.modify(update, |status| status.deployed(result));
+        if result.is_ok() {
+            self.finish_backlog(update);
+        }
     }
 
     /// Returns the number of files in progress, and the failed ones with their errors.
     pub(crate) fn unfinished(&self) -> (usize, Vec<(FileId, String)>) {
         let state = self.lock();
-        let in_progress =
-            state.files.values().filter(|status| matches!(status.phase(), Phase::Announced | Phase::Stored));
-        let failed = state.files.iter().filter(|(_, status)| status.phase().is_failure());
-        let failed = failed.map(|(file, status)| (file.clone(), status.report(file).error.unwrap_or_default()));
-        (in_progress.count(), failed.collect())
+        state.describe(state.unfinished.iter())
+    }
+
+    /// Like [`Self::unfinished`], for the versions that were unfinished at the first call.
+    pub(crate) fn backlog(&self) -> (usize, Vec<(FileId, String)>) {
+        let state = &mut *self.lock();
+        let versioned = |file: &FileId| Some((file.clone(), state.files.get(file)?.revision.version));
+        state.backlog.get_or_insert_with(|| state.unfinished.iter().filter_map(versioned).collect());
+        state.describe(state.backlog.iter().flat_map(HashMap::keys))
+    }
+
+    /// Removes a file from the backlog if its last step succeeded, even if a newer version has arrived meanwhile.
+    fn finish_backlog(&self, update: &FileUpdate) {
+        if let Some(backlog) = &mut self.lock().backlog
+            && backlog.get(&update.file).is_some_and(|version| *version <= update.version)
+        {
+            backlog.remove(&update.file);
+        }
     }
 
     pub(crate) fn conditions(&self) -> Vec<Condition> {
@@ -261,6 +284,15 @@ impl Tracker {
 }
 
 impl State {
+    fn describe<'a>(&self, files: impl Iterator<Item = &'a FileId>) -> (usize, Vec<(FileId, String)>) {
+        let (failed, in_progress): (Vec<_>, Vec<_>) = files
+            .filter_map(|file| self.files.get_key_value(file))
+            .partition(|(_, status)| status.phase().is_failure());
+        let failed =
+            failed.into_iter().map(|(file, status)| (file.clone(), status.report(file).error.unwrap_or_default()));
+        (in_progress.len(), failed.collect())
+    }
+
     fn insert(&mut self, file: &FileId, status: FileStatus) {
         if let Some(previous) = self.files.insert(file.clone(), status) {
             self.by_change.remove(&previous.changed);
@@ -270,6 +302,12 @@ impl State {
 
     fn renumber(&mut self, file: &FileId) {
         let Some(status) = self.files.get_mut(file) else { return };
+        if !matches!(status.phase(), Phase::Done | Phase::Skipped) {
+            self.unfinished.insert(file.clone());
+        } else if !self.unfinished.is_empty() {
+            self.unfinished.remove(file);
+            self.backlog.iter_mut().for_each(|backlog| drop(backlog.remove(file)));
+        }
         self.last_change += 1;
         self.by_change.remove(&std::mem::replace(&mut status.changed, self.last_change));
         self.by_change.insert(self.last_change, file.clone());
