@@ -18,3 +18,8 @@ pub mod recovery;
 pub mod restore;
 mod state;
 pub mod verify;
+
+/// Returns whether `dir` was written by `grapevine backup`.
+pub fn is_backup(dir: &std::path::Path) -> bool {
+    dir.join(directory::LOCK_FILE).exists()
+}

@@ -181,13 +181,14 @@ pub enum Command {
     #[command(after_help = "Exit status:\n\n\
         - 0: the backup is complete and intact\n\
         - 1: files are damaged or missing, or an I/O error occurred\n\
-        - 2: a directory is unsuitable, or holds no complete backup\n\n\
+        - 2: a directory is unsuitable, or has no valid manifest\n\n\
         Examples:\n  \
         grapevine backup /var/backups/grapevine\n  \
         grapevine backup --verify /var/backups/grapevine")]
     Backup(Backup),
     /// Create a server's data directory from a backup. Never overwrites files.
-    #[command(after_help = "Examples:\n  grapevine restore /var/backups/grapevine --data-dir /var/lib/grapevine")]
+    #[command(after_help = "Exits with status 2 if a directory is unsuitable or the backup is damaged.\n\n\
+        Examples:\n  grapevine restore /var/backups/grapevine --data-dir /var/lib/grapevine")]
     Restore(Restore),
     /// Check a configuration file.
     #[command(subcommand)]
@@ -317,7 +318,7 @@ impl Command {
 pub struct OpsFlags {
     /// Serve `/metrics`, `/health` and `/ready` at this address, without authentication or TLS. The responses contain
     /// no file names, user names or addresses.
-    #[arg(long, value_name = "IP:PORT", env = "GRAPEVINE_OPS_LISTEN", help_heading = "Monitoring")]
+    #[arg(long, value_name = "IP:PORT", value_parser = values::socket_address, env = "GRAPEVINE_OPS_LISTEN", help_heading = "Monitoring")]
     pub ops_listen: Option<SocketAddr>,
 }
 

@@ -269,6 +269,9 @@ fn run_fsck(flags: &Fsck) -> anyhow::Result<()> {
     if !flags.data_dir.is_dir() {
         return Err(BadInput::NoDirectory(flags.data_dir.display().to_string()).into());
     }
+    if crate::backup::is_backup(&flags.data_dir) {
+        return Err(BadInput::Backup(BackupError::IsABackup(flags.data_dir.clone())).into());
+    }
     if !fsck::is_data_dir(&flags.data_dir) {
         return Err(BadInput::NotData(flags.data_dir.display().to_string()).into());
     }

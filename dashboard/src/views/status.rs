@@ -167,7 +167,8 @@ mod tests {
         let text = "&lt;img src=\"x\" onerror=a&amp;b&gt;";
         let summary = render(trace::summary(&model, &file, evil, true));
         assert!(summary.starts_with(&format!("<h2>{text} v1</h2>")), "{summary}");
-        let item = format!("<li tabindex=\"0\"><strong>disk full</strong> since 01:02:03: {text}</li>");
+        let link = "<a href=\"../docs/troubleshooting#disk_full\" class=\"critical\">disk full</a>";
+        let item = format!("<li>{link} since 01:02:03: {text}</li>");
         assert_eq!(render(conditions(&model, 0)), item);
         let log = render(events::log(&model, entries.iter(), &|_| evil.to_owned(), 0, true));
         assert!(log.contains(text) && !log.contains("<img"), "{log}");

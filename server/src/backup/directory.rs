@@ -15,7 +15,7 @@ use crate::backup::copy::{LOST_AND_FOUND, Location};
 use crate::backup::error::BackupError;
 
 const MANIFEST_FILE: &str = "backup.json";
-const LOCK_FILE: &str = ".grapevine-backup";
+pub(super) const LOCK_FILE: &str = ".grapevine-backup";
 /// The blob directory, in a backup and in a data directory.
 pub(super) const BLOBS_DIR: &str = "contents";
 const STATE_PREFIX: &str = "state-";
@@ -40,7 +40,7 @@ impl BackupDir {
     /// Locks a directory for writing, creating it if needed.
     pub(super) fn create(path: &Path) -> Result<Self, BackupError> {
         let root = Location::in_backup(path);
-        let unusable = |error| BackupError::Unusable(path.to_owned(), error);
+        let unusable = |error| BackupError::unusable(path, error);
         let is_own = root.access(|path| {
             private_file::create_dir(path)?;
             Ok(path.join(LOCK_FILE).exists() || has_only(path, &[LOST_AND_FOUND])?)
@@ -64,7 +64,7 @@ impl BackupDir {
     /// Locks a complete backup for reading, and returns its manifest. Works on read-only media.
     pub(super) fn open(path: &Path) -> Result<(Self, BackupManifest), BackupError> {
         let root = Location::in_backup(path);
-        root.access(|path| fs::read_dir(path)).map_err(|error| BackupError::Unusable(path.to_owned(), error))?;
+        root.access(|path| fs::read_dir(path)).map_err(|error| BackupError::unusable(path, error))?;
         let mut dir = Self { root, lock: None };
         dir.lock = dir.open_lock(OFlags::RDONLY).ok();
         dir.lock.iter().try_for_each(|lock| check_lock(lock.try_lock_shared(), path))?;

@@ -10,7 +10,7 @@ use shared::ids::PeerId;
 
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    #[error("{0} is not a server's data directory; set --data-dir. Standalone peers need no backup")]
+    #[error("{0} is not a server's data directory, or does not exist; set --data-dir. Standalone peers need no backup")]
     NotAServer(PathBuf),
     #[error("the backup directory {0} and the data directory {1} must not contain each other")]
     Nested(PathBuf, PathBuf),
@@ -24,7 +24,7 @@ pub enum BackupError {
     Recovering(PathBuf),
     #[error("another backup, verification or restore is using {0}")]
     InUse(PathBuf),
-    #[error("{0} holds no complete backup: backup.json is missing")]
+    #[error("{0} holds no complete backup: backup.json is missing. Name the directory that `grapevine backup` wrote")]
     Incomplete(PathBuf),
     #[error(
         "the manifest {0} is damaged ({1}); write new backups to another directory. To use this one, copy `contents` and the files in `state-N` \
@@ -42,6 +42,10 @@ pub enum BackupError {
     Unfinished(PathBuf),
     #[error("{0} is missing, although the restored backup had accounts; restore the backup again")]
     NoAccounts(PathBuf),
+    #[error("{0} is a file, not a directory. For a CA backup, use `grapevine cluster backup` or `cluster restore`")]
+    IsAFile(PathBuf),
+    #[error("{0} is a backup; check it with `grapevine backup --verify`")]
+    IsABackup(PathBuf),
     #[error("cannot use {0} as a directory")]
     Unusable(PathBuf, #[source] io::Error),
     #[error("failed to read {0}")]
@@ -58,6 +62,11 @@ impl BackupError {
     /// Returns whether the input was refused, as opposed to an operation having failed.
     pub fn is_refusal(&self) -> bool {
         !matches!(self, Self::Read(..) | Self::Write(..) | Self::Database(..))
+    }
+
+    pub fn unusable(path: &Path, error: io::Error) -> Self {
+        let is_file = matches!(error.kind(), io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory);
+        if is_file && path.is_file() { Self::IsAFile(path.to_owned()) } else { Self::Unusable(path.to_owned(), error) }
     }
 
     pub(super) fn read(path: &Path) -> impl Fn(io::Error) -> Self {

@@ -80,12 +80,7 @@ impl Recovery {
     /// ends the wait by clearing the condition.
     pub fn start(self, tasks: &Tasks) {
         if self.supervisor.cluster().role().is_some() {
-            self.hub.raise(
-                Condition::Restoring,
-                "writes are refused until most machines have reported and their newer versions are recovered. If they \
-                 cannot connect, restart with --peer HOST:PORT, or send POST /recover to continue with the versions \
-                 known so far",
-            );
+            self.hub.raise(Condition::Restoring, self.reporting().describe());
         }
         tasks.spawn(tasks.token().clone().run_until_cancelled_owned(async move {
             while let Err(error) = self.recover().await {
@@ -103,10 +98,14 @@ impl Recovery {
         let mut first_report = None;
         while self.hub.is_active(Condition::Restoring) {
             sleep(POLL_INTERVAL).await;
-            let (is_reporting, has_majority) = self.reporting();
-            if !is_reporting
+            let reporting = self.reporting();
+            // `POST /recover` may have ended the wait during the sleep.
+            if self.hub.is_active(Condition::Restoring) {
+                self.hub.begin(Condition::Restoring, reporting.describe());
+            }
+            if !reporting.has_any
                 || first_report.get_or_insert_with(Instant::now).elapsed() < RECONNECT_GRACE
-                || !has_majority
+                || reporting.online < reporting.needed()
             {
                 continue;
             }
@@ -126,13 +125,39 @@ impl Recovery {
         self.store.republish(0).await.map(drop)
     }
 
-    /// Returns whether any remote machine is reporting, and whether more than half of the permanent ones are.
-    fn reporting(&self) -> (bool, bool) {
+    fn reporting(&self) -> Reporting {
         let mut machines = self.supervisor.fleet().machines();
         machines.retain(|machine| !machine.local && !machine.legacy && machine.last_seen.is_some());
         let is_online = |machine: &&MachineOut| machine.state == MachineState::Online;
         let permanent = machines.iter().filter(|machine| !machine.ephemeral);
-        let (expected, online) = (permanent.clone().count(), permanent.filter(is_online).count());
-        (machines.iter().any(|machine| is_online(&machine)), expected == 0 || 2 * online > expected)
+        Reporting {
+            has_any: machines.iter().any(|machine| is_online(&machine)),
+            expected: permanent.clone().count(),
+            online: permanent.filter(is_online).count(),
+        }
+    }
+}
+
+/// The remote machines that are reporting. The counts exclude ephemeral ones.
+struct Reporting {
+    has_any: bool,
+    online: usize,
+    expected: usize,
+}
+
+impl Reporting {
+    fn needed(&self) -> usize {
+        (self.expected / 2 + 1).min(self.expected)
+    }
+
+    fn describe(&self) -> String {
+        format!(
+            "writes are refused until newer versions are recovered from the peers; {} of {} remote machines have \
+             reported, {} needed. If they cannot connect, restart with --peer HOST:PORT, or send POST /recover to \
+             continue with the versions known so far",
+            self.online,
+            self.expected,
+            self.needed().max(1)
+        )
     }
 }

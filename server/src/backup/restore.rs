@@ -16,7 +16,7 @@ use crate::backup::state::is_essential;
 use crate::backup::verify::omissions;
 
 /// Entries that an empty data directory may have.
-const IGNORED: [&str; 2] = [LOCK_FILE, LOST_AND_FOUND];
+const IGNORED: [&str; 3] = [LOCK_FILE, accounts::LOCK, LOST_AND_FOUND];
 
 /// A complete backup and a missing or empty data directory.
 #[derive(Debug)]

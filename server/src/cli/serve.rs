@@ -172,6 +172,9 @@ impl Serve {
                 "--peers {peers} exceeds --max-peers {max_peers}: raise the limit or start fewer peers"
             ));
         }
+        if port != 0 && self.ops.ops_listen == Some(SocketAddr::new(self.host, port)) {
+            return Some(format!("--ops-listen needs another port than the API's, {port}"));
+        }
         if self.tls_cert.is_some() != self.tls_key.is_some() {
             return Some("--tls-cert and --tls-key must be used together".to_owned());
         }

@@ -74,6 +74,10 @@ pub(super) fn amqp_url(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
+pub(super) fn socket_address(text: &str) -> Result<SocketAddr, &'static str> {
+    unquote(text).parse().map_err(|_syntax| "expected an IP address and a port, such as 127.0.0.1:9750")
+}
+
 pub(super) fn queue(text: &str) -> Result<String, String> {
     if text.is_empty() || ShortString::try_new(text).is_err() {
         return Err("queue name must be 1 to 255 bytes long".to_owned());

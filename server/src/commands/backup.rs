@@ -56,7 +56,7 @@ pub(super) fn restore(Restore { dir, data_dir, skip_damaged }: &Restore) -> anyh
             "The files belong to root. If the server runs as another user, change their owner with chown -R."
         )?;
     }
-    writeln!(out, "Make sure that the original server is stopped for good, then start this one.")?;
+    writeln!(out, "Make sure that the original server is permanently stopped, then start this one.")?;
     Ok(writeln!(out, "Repeat any token revocations and account changes made since the backup.")?)
 }
 

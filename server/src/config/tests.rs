@@ -97,7 +97,7 @@ fn unknown_key_is_rejected() {
         ("port = 1", "port", "; it belongs under [serve] or [peer]"),
         ("[serve]\nlog-format = 'json'", "serve.log-format", "; move it before the first table"),
         ("[bench.gossips]\nnodes = 2", "bench.gossips", "; did you mean \"gossip\"?"),
-        ("config = 'other'", "config", ""),
+        ("config = 'other'", "config", "; write it as the table [config]"),
     ] {
         let message = error_message(file, &[], &[]);
         assert!(message.ends_with(&format!("has an unknown key {key:?}{hint}")), "{message}");

@@ -38,7 +38,7 @@ pub(crate) fn secret_of(token: &str) -> &str {
 
 /// The documented permissions of each role.
 fn is_allowed(role: UserRole, method: &str, path: &str) -> bool {
-    let (is_health, reads) = (["/health", "/ready", "/me"].contains(&path), method == "get");
+    let (is_health, reads) = (["/health", "/ready", "/metrics", "/me"].contains(&path), method == "get");
     match role {
         UserRole::Admin => true,
         _ if path.starts_with("/users") || path.starts_with("/tokens") => false,

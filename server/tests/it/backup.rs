@@ -240,7 +240,8 @@ async fn unsuitable_directories_are_refused_and_unchanged() {
     let before = (manifest(&workspace), tree(&workspace.path("")).len());
     for (args, reason) in [
         (format!("backup home --data-dir {data}"), "contains other files"),
-        (format!("backup home/notes.txt --data-dir {data}"), "cannot use home/notes.txt as a directory"),
+        (format!("backup home/notes.txt --data-dir {data}"), "home/notes.txt is a file"),
+        ("fsck --data-dir b".to_owned(), "backup --verify"),
         (format!("backup {data}/b --data-dir {data}"), "must not contain each other"),
         (format!("backup x --data-dir {}", peer.dir().display()), "is not a server's data directory"),
         ("backup x --data-dir missing".to_owned(), "is not a server's data directory"),

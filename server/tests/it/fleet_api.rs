@@ -180,7 +180,10 @@ async fn admins_and_viewers_see_every_status_but_no_content() {
         let token = add_user_with_token(&app.dir, &role.to_string(), role);
         let get = |path: &str| app.request(Method::GET, path).bearer_auth(&token);
         let me: Value = get("/me").send().await.unwrap().json().await.unwrap();
-        assert_eq!(me, json!({ "user": role, "role": role, "reads_only": false, "authenticated": true }));
+        assert_eq!(
+            me,
+            json!({ "user": role, "role": role, "reads_only": false, "authenticated": true, "no_experiments": false })
+        );
         assert_eq!(paged(get, list, "filename").await, all[..visible]);
         assert_eq!(paged(get, "/rollouts?name=shared", "filename").await, ["shared"]);
         for (route, status) in

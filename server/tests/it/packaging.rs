@@ -70,6 +70,8 @@ fn config_check_validates_every_table() {
         ("[peer]\ndisk-quota = 'much'", "[peer]: invalid value 'much'"),
         ("[serve]\nno-bridge = true", "[serve]: --no-bridge requires --amqp-url"),
         ("[cluster.invite]\nexpires = 'soon'", "[cluster.invite]: invalid value 'soon'"),
+        ("[serve]\nops-listen = '127.0.0.1:8000'", "needs another port"),
+        ("[peer]\nops-listen = 9750", "expected an IP address and a port"),
         ("log-format = 'xml'", "invalid value 'xml'"),
         ("[serve", "line 1"),
     ] {

@@ -22,7 +22,7 @@ use tokio::task::spawn_blocking;
 use tracing::warn;
 
 pub const FILE: &str = "users.json";
-const LOCK: &str = "users.lock";
+pub const LOCK: &str = "users.lock";
 const ID_DIGITS: usize = 12;
 const SECRET_BYTES: usize = 32;
 /// Minimum interval between updates of a token's last-used time.

@@ -98,7 +98,7 @@ impl Divergence {
         let named: Vec<String> = named
             .map(|(file, gap)| format!("{file} (catalogue: {}, peers: v{})", local(gap), gap.peer_version))
             .collect();
-        let more = if self.files.len() > MAX_LISTED { ", ..." } else { "" };
+        let more = if self.files.len() > MAX_LISTED { ", and others" } else { "" };
         (!named.is_empty()).then(|| {
             format!(
                 "the catalogue is behind the peers for {} file(s): {}{more}. Either an older catalogue was \

@@ -306,7 +306,9 @@ impl State {
             self.unfinished.insert(file.clone());
         } else if !self.unfinished.is_empty() {
             self.unfinished.remove(file);
-            self.backlog.iter_mut().for_each(|backlog| drop(backlog.remove(file)));
+            if let Some(backlog) = &mut self.backlog {
+                backlog.remove(file);
+            }
         }
         self.last_change += 1;
         self.by_change.remove(&std::mem::replace(&mut status.changed, self.last_change));
