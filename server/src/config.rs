@@ -135,7 +135,11 @@ fn parse(
         Cli::from_arg_matches(&matches).map_err(|error| ConfigError::Flags(layers.format_error(error, &command)))?;
     apply_url_flag(&mut cli.command, &matches)?;
     match &mut cli.command {
-        cli::Command::Serve(serve) => serve.keep_versions_given = layers.is_given(&matches, "keep-versions"),
+        cli::Command::Serve(serve) => {
+            serve.keep_versions_given = layers.is_given(&matches, "keep-versions");
+            serve.amqp_url = amqp_urls(&matches);
+        }
+        cli::Command::Bridge(bridge) => bridge.amqp_url = amqp_urls(&matches).unwrap_or_default(),
         cli::Command::Peer(peer) => peer.content_given = layers.is_given(&matches, "content"),
         cli::Command::Config(Config::Check(check)) => check.file = check.file.take().or(cli.config.clone()),
         _ => {}
@@ -148,6 +152,11 @@ fn parse(
 
 fn innermost(matches: &ArgMatches) -> &ArgMatches {
     matches.subcommand().map_or(matches, |(_, child)| innermost(child))
+}
+
+/// Joins the values of `--amqp-url`, whose field holds one string.
+fn amqp_urls(matches: &ArgMatches) -> Option<String> {
+    Some(innermost(matches).get_many::<String>("amqp_url")?.cloned().collect::<Vec<_>>().join(","))
 }
 
 /// Lets `--url` stand in for a positional URL. clap cannot give one argument both forms.

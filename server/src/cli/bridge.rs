@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{ArgAction, Args};
 use grapevine_base::flag_values::path;
 use grapevine_net::dial::HostPort;
 use shared::ids::ClusterName;
@@ -16,11 +16,12 @@ pub struct Bridge {
     /// Peer to forward updates to (repeatable). If one fails, the bridge uses the next.
     #[arg(long = "peer", value_name = "HOST:PORT", required = true, env = "GRAPEVINE_PEER", value_delimiter = ',')]
     pub entries: Vec<HostPort>,
-    /// URL of the RabbitMQ broker to consume from. Use amqps for TLS.
+    /// URL of the RabbitMQ broker to consume from. Use amqps for TLS. Repeat it for each node of a cluster.
     #[arg(
         long,
         value_name = "URL",
         value_parser = amqp_url,
+        action = ArgAction::Append,
         default_value = "amqp://guest:guest@127.0.0.1:5672/%2f",
         env = "GRAPEVINE_AMQP_URL",
         hide_env_values = true

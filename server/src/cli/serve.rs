@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use axum::http::HeaderName;
-use clap::{Args, value_parser};
+use clap::{ArgAction, Args, value_parser};
 use grapevine_api::public_url::{AllowedHost, BasePath};
 use grapevine_base::flag_values::{duration, path, size_in};
 use grapevine_net::dial::HostPort;
@@ -96,8 +96,8 @@ pub struct Serve {
     #[arg(long, env = "GRAPEVINE_NEW_IDENTITY", help_heading = "Storage")]
     pub new_identity: bool,
     /// URL of a RabbitMQ broker to use instead of the embedded one, e.g. `amqp://guest:guest@127.0.0.1:5672/%2f`. Use
-    /// amqps for TLS.
-    #[arg(long, value_name = "URL", value_parser = amqp_url,
+    /// amqps for TLS. Repeat it for each node of a cluster.
+    #[arg(long, value_name = "URL", value_parser = amqp_url, action = ArgAction::Append,
         env = "GRAPEVINE_AMQP_URL", hide_env_values = true, help_heading = "RabbitMQ")]
     pub amqp_url: Option<String>,
     /// RabbitMQ queue that the bridge consumes.

@@ -9,6 +9,7 @@ use grapevine_base::text::unquote;
 use grapevine_net::dial::HostPort;
 use grapevine_net::pki::open_invitations::{MAX_USES, UNLIMITED_USES};
 use grapevine_p2p::export::hook::executable;
+use grapevine_pipeline::broker::amqp::split_urls;
 use ipnet::IpNet;
 use lapin::types::ShortString;
 use lapin::uri::AMQPUri;
@@ -66,12 +67,13 @@ pub(super) fn injection(text: &str) -> Result<(FileId, Version), String> {
     Ok((file, version.parse().map_err(|error| format!("{error}"))?))
 }
 
-/// Validates an AMQP URL. The error omits the URL, which may contain a password.
+/// Validates a comma-separated list of AMQP URLs. The error omits them, because they may contain a password.
 pub(super) fn amqp_url(text: &str) -> Result<String, String> {
-    let text = unquote(text);
-    let read = text.parse::<AMQPUri>();
-    read.map_err(|_may_contain_password| "expected amqp[s]://USER:PASSWORD@HOST:PORT/VHOST".to_owned())?;
-    Ok(text.to_owned())
+    let urls = split_urls(text);
+    if urls.iter().any(|url| url.parse::<AMQPUri>().is_err()) {
+        return Err("expected amqp[s]://USER:PASSWORD@HOST:PORT/VHOST".to_owned());
+    }
+    Ok(urls.join(","))
 }
 
 pub(super) fn socket_address(text: &str) -> Result<SocketAddr, &'static str> {

@@ -8,6 +8,7 @@ mod bench;
 mod bridge;
 mod broken_pipe;
 mod broker;
+mod broker_cluster;
 mod browser;
 mod certificate_files;
 mod cli_reference;

@@ -101,6 +101,12 @@ pub enum BrokerError {
     Cancelled,
     #[error("the broker closed the connection")]
     Closed,
+    /// A node responds, but the queue does not.
+    #[error(
+        "RabbitMQ is running, but the queue {queue} has lost quorum or is overloaded; start a majority of its nodes \
+         (see `rabbitmq-queues quorum_status {queue}`)"
+    )]
+    NoQuorum { queue: String },
 }
 
 /// A message broker. Clones refer to the same broker. There is no automatic reconnection: after an error, create a new

@@ -62,7 +62,8 @@ pub async fn run_in_cluster<B: Broker>(
     }
     let rng = Rng::from_seed(u64::from_le_bytes(seed));
     let relay = Relay {
-        broker_name: broker.place(),
+        broker_name: String::new(),
+        lacks_quorum: false,
         cluster,
         store,
         hub,
@@ -92,6 +93,8 @@ enum RelayError {
 
 struct Relay {
     broker_name: String,
+    /// Whether the last failure was lost quorum, which a successful connection does not disprove.
+    lacks_quorum: bool,
     cluster: Cluster,
     store: Store,
     hub: Hub,
@@ -126,6 +129,7 @@ impl Relay {
             self.in_flight.clear();
             self.cursor = 0;
             let Err(error) = self.connect_and_pump(&broker).await;
+            self.lacks_quorum = matches!(error, RelayError::Broker(BrokerError::NoQuorum { .. }));
             sleep(self.back_off(explain(&error))).await;
         }
     }
@@ -140,11 +144,19 @@ impl Relay {
 
     async fn connect_and_pump<B: Broker>(&mut self, broker: &B) -> Result<std::convert::Infallible, RelayError> {
         let mut publisher = broker.publisher().await?;
-        self.report(PartState::Up);
+        self.broker_name = broker.place();
+        if !self.lacks_quorum {
+            self.report(PartState::Up);
+        }
         let mut poll = interval(POLL_INTERVAL);
         poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             self.fill(&mut publisher).await?;
+            if self.lacks_quorum && self.in_flight.is_empty() && self.retry_at.is_none() && self.next_batch_at.is_none()
+            {
+                self.lacks_quorum = false;
+                self.report(PartState::Up);
+            }
             tokio::select! {
                 outcomes = publisher.settled() => self.settle(outcomes?).await?,
                 () = changed(&mut self.changes) => {}

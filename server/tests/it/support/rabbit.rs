@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
 use std::ops::Deref;
+use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Child, ChildStdin, Command, Stdio};
@@ -112,6 +113,38 @@ impl Rabbit {
         Self { node: None, _epmd: name_server, port, encrypted_port, environment, dir }
     }
 
+    /// Starts a cluster of `N` nodes, each of which replicates every queue.
+    pub(crate) async fn start_cluster<const N: usize>() -> [Self; N] {
+        let mut nodes: Vec<Self> = Vec::new();
+        for _ in 0..N {
+            let mut node = Self::prepare().await;
+            let cookie = node.dir.path().join(".erlang.cookie");
+            std::fs::write(&cookie, nodes.first().unwrap_or(&node).name()).unwrap();
+            std::fs::set_permissions(cookie, std::fs::Permissions::from_mode(0o600)).unwrap();
+            if let Some(first) = nodes.first() {
+                node.environment.extend(first.environment.iter().filter(|(name, _)| *name == "ERL_EPMD_PORT").cloned());
+                node.configure(&format!("cluster_formation.classic_config.nodes.1 = {}\n", first.name()));
+            }
+            node.launch().await;
+            // A queue is replicated only to the nodes that exist when it is declared.
+            wait_for("RabbitMQ", async || TcpStream::connect((Ipv4Addr::LOCALHOST, node.port)).is_ok()).await;
+            nodes.push(node);
+        }
+        for node in &nodes {
+            node.wait_until_ready().await;
+        }
+        nodes.try_into().ok().unwrap()
+    }
+
+    fn name(&self) -> String {
+        format!("grapevine{}@localhost", self.port)
+    }
+
+    fn configure(&self, settings: &str) {
+        let mut file = File::options().append(true).open(self.dir.path().join("rabbitmq.conf")).unwrap();
+        file.write_all(settings.as_bytes()).unwrap();
+    }
+
     /// Starts a node that also has a TLS listener with the given certificate.
     pub(crate) async fn start_encrypted(certificate: &Path, key: &Path) -> Self {
         let mut rabbit = Self::prepare().await;
@@ -122,8 +155,7 @@ impl Rabbit {
             certificate.display(),
             key.display()
         );
-        let mut file = File::options().append(true).open(rabbit.dir.path().join("rabbitmq.conf")).unwrap();
-        file.write_all(config.as_bytes()).unwrap();
+        rabbit.configure(&config);
         rabbit.restart().await;
         rabbit
     }
@@ -144,7 +176,7 @@ impl Rabbit {
     /// Whether `queue` would survive a crash. RabbitMQ 3.10 persists its quorum queue registry with a delay. If killed
     /// earlier, it recreates the queue empty and without a leader.
     fn has_registered(&self, queue: &str) -> bool {
-        let node = format!("grapevine{}@localhost", self.port);
+        let node = self.name();
         let register = self.dir.path().join("mnesia").join(&node).join("quorum").join(&node).join("names.dets");
         let bytes = std::fs::read(register).unwrap_or_default();
         bytes.windows(queue.len()).any(|window| window == queue.as_bytes())
@@ -170,10 +202,18 @@ impl Rabbit {
 
     /// Starts or restarts the node and waits until it is ready.
     pub(crate) async fn restart(&mut self) {
+        self.launch().await;
+        self.wait_until_ready().await;
+    }
+
+    async fn launch(&mut self) {
         self.kill().await;
         let (log, environment) = (self.dir.path().join("rabbit.log"), self.environment.clone());
         let spawned = spawn_blocking(move || ProcessGroup::spawn(&[SERVER], &log, &environment));
         self.node = Some(spawned.await.unwrap());
+    }
+
+    async fn wait_until_ready(&self) {
         let broker = self.broker();
         wait_for("RabbitMQ", async || broker.dead_letters().await.is_ok()).await;
         let declared_last = format!("grapevine.dead.{DEFAULT_QUEUE}");

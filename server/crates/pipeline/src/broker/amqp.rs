@@ -13,16 +13,17 @@ use std::time::Duration;
 use grapevine_net::tls::Trust;
 use lapin::options::{BasicConsumeOptions, BasicQosOptions, ConfirmSelectOptions};
 use lapin::types::{FieldTable, ShortString};
-use lapin::uri::{AMQPScheme, AMQPUri};
+use lapin::uri::AMQPUri;
 use lapin::{BasicProperties, Channel, Connection, ConnectionProperties};
 use tokio::sync::watch;
 use tokio::time::timeout;
-use url::{Host, Url};
 use uuid::{Builder, Uuid};
 
 use crate::broker::amqp::dead_letters::DeadLetters;
 use crate::broker::amqp::deliveries::AmqpDeliveries;
 use crate::broker::amqp::inspector::Inspector;
+use crate::broker::amqp::nodes::Nodes;
+pub use crate::broker::amqp::nodes::split_urls;
 use crate::broker::amqp::publisher::AmqpPublisher;
 use crate::broker::{Broker, BrokerError, PREFETCH};
 
@@ -31,6 +32,7 @@ pub mod deliveries;
 pub mod inspector;
 mod message;
 mod mirror;
+mod nodes;
 pub mod publisher;
 mod sort_backoff;
 mod topology;
@@ -45,13 +47,13 @@ const CONNECTING: &str = "connecting to the broker";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for one broker response. Confirms were measured at up to 130 ms with a full window.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Heartbeat interval; two missed heartbeats end the connection. RabbitMQ advises at least five seconds.
-const HEARTBEAT_SECONDS: u16 = 5;
+/// Time for a node to show that it is responsive although a queue is not.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Connection settings for a RabbitMQ server and its bridge queue.
+/// Connection settings for a RabbitMQ server or cluster and its bridge queue.
 #[derive(Clone)]
 pub struct Amqp {
-    uri: AMQPUri,
+    nodes: Arc<Nodes>,
     queue: ShortString,
     /// Trusted CA certificates. Required for `amqps`.
     trust: Option<Trust>,
@@ -64,23 +66,22 @@ pub struct Amqp {
 impl fmt::Debug for Amqp {
     /// Formats the broker settings without the password.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let authority = &self.uri.authority;
-        write!(f, "Amqp({}:{}, {})", authority.host, authority.port, self.queue)
+        write!(f, "Amqp({}, {})", self.nodes.address(), self.queue)
     }
 }
 
 impl Amqp {
-    /// Configures a broker without connecting. The publisher and the consumer must use the same queue.
+    /// Configures a broker without connecting. The publisher and the consumer must use the same queue. `url`
+    /// may list several nodes of one cluster, separated by commas.
     ///
     /// # Errors
     /// Fails if `url` or `queue` is invalid.
     pub fn new(url: &str, queue: &str) -> Result<Self, BrokerError> {
-        let mut uri = parse_url(url)?;
-        uri.query.heartbeat.get_or_insert(HEARTBEAT_SECONDS);
+        let nodes = Arc::new(Nodes::parse(url)?);
         match ShortString::try_new(queue) {
             Ok(queue) if !queue.as_str().is_empty() => {
                 let alarm = Arc::new(watch::Sender::new(None));
-                Ok(Self { uri, queue, trust: None, alarm, sort_backoff: Arc::default() })
+                Ok(Self { nodes, queue, trust: None, alarm, sort_backoff: Arc::default() })
             }
             Ok(_) | Err(_) => Err(BrokerError::QueueName),
         }
@@ -93,7 +94,7 @@ impl Amqp {
     }
 
     pub fn is_encrypted(&self) -> bool {
-        self.uri.scheme == AMQPScheme::AMQPS
+        self.nodes.any_uses_tls()
     }
 
     /// Watches the reason why RabbitMQ is blocking publishers (low memory or disk), if it is.
@@ -107,7 +108,7 @@ impl Amqp {
 
     /// Returns the `rabbitmqctl` command that deletes `queue`.
     pub fn removal(&self, queue: &str) -> String {
-        topology::delete_command(queue, &self.uri.vhost)
+        topology::delete_command(queue, self.nodes.vhost())
     }
 
     /// Opens a connection for querying queue depths.
@@ -132,15 +133,48 @@ impl Amqp {
         Box::pin(async { DeadLetters::open(&connection, self).await?.requeue().await }).await
     }
 
-    /// Connects, declares the topology and opens a channel.
     async fn connect(&self, name: &str) -> Result<(Connection, Channel), BrokerError> {
+        Ok(self.connect_any(name).await?.1)
+    }
+
+    /// Tries each node in turn. Returns the index of the first that works, with its connection.
+    async fn connect_any(&self, name: &str) -> Result<(usize, (Connection, Channel)), BrokerError> {
+        let mut failure = BrokerError::Closed;
+        for (node, uri) in self.nodes.in_order() {
+            match self.connect_node(uri, name).await {
+                Ok(connected) => {
+                    self.nodes.prefer(node);
+                    return Ok((node, connected));
+                }
+                // The error of a running node explains more than that of a stopped one.
+                Err(BrokerError::Failed { doing: CONNECTING, .. } | BrokerError::TimedOut { doing: CONNECTING })
+                    if !matches!(failure, BrokerError::Closed) => {}
+                Err(error) => failure = error,
+            }
+        }
+        Err(failure)
+    }
+
+    /// Connects, declares the topology and opens a channel.
+    async fn connect_node(&self, uri: &AMQPUri, name: &str) -> Result<(Connection, Channel), BrokerError> {
         let properties = ConnectionProperties::default().with_connection_name(name.into());
         // The connect and declare futures are large; box them to keep callers' futures small.
-        let connecting = Box::pin(transport::connect(self.uri.clone(), self.trust.as_ref(), properties));
+        let connecting = Box::pin(transport::connect(uri.clone(), self.trust.as_ref(), properties));
         let connection = with_timeout(CONNECT_TIMEOUT, CONNECTING, connecting).await?;
-        Box::pin(topology::declare(&connection, &self.queue, &self.uri.vhost)).await?;
+        if let Err(error) = Box::pin(topology::declare(&connection, &self.queue, &uri.vhost)).await {
+            return Err(self.diagnose(&connection, error).await);
+        }
         let channel = request(CONNECTING, connection.create_channel()).await?;
         Ok((connection, channel))
+    }
+
+    /// Attributes a timeout to lost quorum if the node still responds to requests that involve no queue.
+    async fn diagnose(&self, connection: &Connection, error: BrokerError) -> BrokerError {
+        let probe = async || with_timeout(PROBE_TIMEOUT, CONNECTING, connection.create_channel()).await.is_ok();
+        if matches!(error, BrokerError::TimedOut { .. }) && probe().await {
+            return BrokerError::NoQuorum { queue: self.queue.to_string() };
+        }
+        error
     }
 }
 
@@ -149,14 +183,13 @@ impl Broker for Amqp {
     type Deliveries = AmqpDeliveries;
 
     fn place(&self) -> String {
-        let authority = &self.uri.authority;
-        format!("RabbitMQ at {}:{}", authority.host, authority.port)
+        format!("RabbitMQ at {}", self.nodes.address())
     }
 
     async fn publisher(&self) -> Result<AmqpPublisher, BrokerError> {
-        let (connection, channel) = self.connect("grapevine relay").await?;
+        let (node, (connection, channel)) = self.connect_any("grapevine relay").await?;
         enable_confirms(&channel).await?;
-        Ok(AmqpPublisher::new(self.clone(), connection, channel))
+        Ok(AmqpPublisher::new(self.clone(), node, connection, channel))
     }
 
     async fn subscribe(&self) -> Result<AmqpDeliveries, BrokerError> {
@@ -214,32 +247,4 @@ async fn with_timeout<T>(
 
 fn failed(doing: &'static str, error: impl Error + Send + Sync + 'static) -> BrokerError {
     BrokerError::Failed { doing, source: Box::new(error) }
-}
-
-/// Parses an AMQP URL, working around lapin's parser treating IPv6 literals as localhost.
-fn parse_url(text: &str) -> Result<AMQPUri, BrokerError> {
-    let mut uri: AMQPUri = text.parse().map_err(BrokerError::Url)?;
-    let url = Url::parse(text).map_err(|error| BrokerError::Url(error.to_string()))?;
-    if let Some(Host::Ipv6(ip)) = url.host() {
-        uri.authority.host = ip.to_string();
-    }
-    Ok(uri)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ipv6_host_is_not_parsed_as_localhost() {
-        for (url, host) in [
-            ("amqp://me:secret@[2001:db8::7]:5673/v", "2001:db8::7"),
-            ("amqps://[::1]/", "::1"),
-            ("amqp://10.0.0.7", "10.0.0.7"),
-            ("amqp://rabbit.example/", "rabbit.example"),
-            ("amqp://", "localhost"),
-        ] {
-            assert_eq!(parse_url(url).unwrap().authority.host, host, "{url}");
-        }
-    }
 }

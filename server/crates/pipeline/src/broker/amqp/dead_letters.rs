@@ -45,7 +45,7 @@ pub(super) struct DeadLetters {
 impl DeadLetters {
     pub(super) async fn open(connection: &Connection, broker: &Amqp) -> Result<Self, BrokerError> {
         let mut queue = dead_letter_queue(broker.queue());
-        match topology::declare_dead_letter_queue(connection, &queue, &broker.uri.vhost).await {
+        match topology::declare_dead_letter_queue(connection, &queue, broker.nodes.vhost()).await {
             // Permissions written for 0.1.0 may list exact names.
             Err(error) if refusal(&error).is_some_and(|(code, _)| code == ACCESS_REFUSED) => {
                 warn!(

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use futures_util::stream::{FuturesUnordered, Stream, StreamExt as _};
@@ -12,7 +11,6 @@ use grapevine_base::deadline::at;
 use lapin::options::BasicPublishOptions;
 use lapin::types::ShortString;
 use lapin::{Channel, Confirmation, Connection, Event};
-use tokio::sync::watch;
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -25,10 +23,10 @@ pub struct AmqpPublisher {
     /// Dropping the connection aborts in-flight publishes.
     connection: Connection,
     channel: Channel,
-    queue: ShortString,
-    vhost: String,
+    broker: Amqp,
+    /// Index of the connected cluster node.
+    node: usize,
     events: Pin<Box<dyn Stream<Item = Event> + Send>>,
-    alarm: Arc<watch::Sender<Option<String>>>,
     batch: Batch,
     /// Messages that the broker refused in the last batch.
     refused: BTreeSet<Uuid>,
@@ -86,19 +84,18 @@ impl Batch {
 
 impl AmqpPublisher {
     /// Creates a publisher. `channel` must be in confirm mode.
-    pub(super) fn new(broker: Amqp, connection: Connection, channel: Channel) -> Self {
+    pub(super) fn new(broker: Amqp, node: usize, connection: Connection, channel: Channel) -> Self {
         let events = Box::pin(connection.events_listener());
-        let (queue, vhost, alarm) = (broker.queue.clone(), broker.uri.vhost.clone(), broker.alarm.clone());
-        let (batch, mirror, deadline) = (Batch::default(), Mirror::new(broker), Instant::now());
+        let (batch, mirror, deadline) = (Batch::default(), Mirror::new(broker.clone()), Instant::now());
         let (refused, is_queue_missing) = (BTreeSet::new(), false);
-        Self { connection, channel, queue, vhost, events, alarm, batch, refused, is_queue_missing, mirror, deadline }
+        Self { connection, channel, broker, node, events, batch, refused, is_queue_missing, mirror, deadline }
     }
 
     /// Prepares a retry on the same connection. RabbitMQ remembers per channel that a queue is full, even after its
     /// length limit is removed, so the retry needs a new channel.
     async fn recover(&mut self) -> Result<(), BrokerError> {
         if self.is_queue_missing {
-            Box::pin(topology::declare(&self.connection, &self.queue, &self.vhost)).await?;
+            Box::pin(topology::declare(&self.connection, &self.broker.queue, self.broker.nodes.vhost())).await?;
         }
         self.channel = request(PUBLISHING, self.connection.create_channel()).await?;
         enable_confirms(&self.channel).await
@@ -107,7 +104,7 @@ impl AmqpPublisher {
     /// Starts a mandatory publish to the bridge queue. Except for a retry, queues a best-effort copy for the mirror.
     fn start(&mut self, message: Message) -> Result<(), BrokerError> {
         let (id, properties) = (message.id, properties(&message, routing_key(&message)?));
-        let (channel, queue, body) = (self.channel.clone(), self.queue.clone(), message.body.clone());
+        let (channel, queue, body) = (self.channel.clone(), self.broker.queue.clone(), message.body.clone());
         let options = BasicPublishOptions { mandatory: true, ..BasicPublishOptions::default() };
         self.batch.confirming.push(Box::pin(async move {
             let sent = channel.basic_publish(ShortString::default(), queue, options, &body, properties).await;
@@ -126,9 +123,9 @@ impl AmqpPublisher {
     fn on_event(&mut self, event: Option<Event>) -> Result<(), BrokerError> {
         match event {
             Some(Event::Error(error)) => return Err(failed("broker connection", error)),
-            Some(Event::ConnectionBlocked(reason)) => drop(self.alarm.send_replace(Some(reason))),
+            Some(Event::ConnectionBlocked(reason)) => drop(self.broker.alarm.send_replace(Some(reason))),
             Some(Event::ConnectionUnblocked) => {
-                self.alarm.send_replace(None);
+                self.broker.alarm.send_replace(None);
                 self.deadline = Instant::now() + RESPONSE_TIMEOUT;
             }
             Some(_) => {}
@@ -139,7 +136,7 @@ impl AmqpPublisher {
 
     /// Returns the confirm deadline, or `None` if nothing is in flight or a resource alarm is blocking publishers.
     fn deadline(&self) -> Option<Instant> {
-        (!self.batch.confirming.is_empty() && self.alarm.borrow().is_none()).then_some(self.deadline)
+        (!self.batch.confirming.is_empty() && self.broker.alarm.borrow().is_none()).then_some(self.deadline)
     }
 }
 
@@ -170,7 +167,12 @@ impl Publisher for AmqpPublisher {
                     self.deadline = Instant::now() + RESPONSE_TIMEOUT;
                 }
                 event = self.events.next() => self.on_event(event)?,
-                () = at(deadline) => return Err(BrokerError::TimedOut { doing: PUBLISHING }),
+                () = at(deadline) => {
+                    // The node may be hung, or cut off from the majority of its cluster.
+                    self.broker.nodes.prefer(self.node + 1);
+                    let timeout = BrokerError::TimedOut { doing: PUBLISHING };
+                    return Err(self.broker.diagnose(&self.connection, timeout).await);
+                }
             }
         }
         self.is_queue_missing = !self.batch.returned.is_empty();
@@ -182,6 +184,6 @@ impl Publisher for AmqpPublisher {
 
 impl Drop for AmqpPublisher {
     fn drop(&mut self) {
-        self.alarm.send_replace(None);
+        self.broker.alarm.send_replace(None);
     }
 }

@@ -1,0 +1,41 @@
+//! A server and a bridge that are given every node of a RabbitMQ cluster.
+
+use shared::wire::event::PartState;
+use shared::wire::fleet::MachineState;
+use shared::wire::rest::{FileOut, ReadyOut};
+
+use crate::support::fleet::Fleet;
+use crate::support::process::Process;
+use crate::support::rabbit::Rabbit;
+
+async fn wait_until_delivered(fleet: &Fleet, file: &FileOut) {
+    fleet.wait_for_rollout(file, |rollout| rollout.complete).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn delivery_survives_the_connected_node_and_lost_quorum_is_reported() {
+    let mut nodes = Box::pin(Rabbit::start_cluster::<3>()).await;
+    let urls = nodes.each_ref().map(Rabbit::url);
+    let flags: Vec<&str> = urls.iter().flat_map(|url| ["--amqp-url", url]).chain(["--no-bridge"]).collect();
+    let fleet = Fleet::open(0, &flags);
+    let peer = fleet.peer("web", &[]);
+    let _bridge = Process::start(&["bridge", "--peer", &peer.addr, "--amqp-url", &urls.join(",")]);
+    fleet.wait_for_machine("web", MachineState::Online).await;
+    wait_until_delivered(&fleet, &fleet.upload("before", b"before").await).await;
+
+    // The first node is the queue's leader, and both processes are connected to it.
+    nodes[0].kill().await;
+    wait_until_delivered(&fleet, &fleet.upload("failover", b"failover").await).await;
+    fleet.server.process().wait_for_log(format!("to RabbitMQ at 127.0.0.1:{}", nodes[1].port()));
+
+    nodes[2].kill().await;
+    let waiting = fleet.upload("no quorum", b"no quorum").await;
+    let lacks_quorum =
+        |ready: &ReadyOut| matches!(&ready.broker, PartState::Down { reason } if reason.contains("lost quorum"));
+    let ready = fleet.wait_for("/ready", lacks_quorum).await;
+    assert_eq!((ready.ready, ready.outbox), (true, Some(1)));
+
+    nodes[2].restart().await;
+    wait_until_delivered(&fleet, &waiting).await;
+    fleet.wait_for("/ready", |ready: &ReadyOut| ready.broker == PartState::Up && ready.outbox == Some(0)).await;
+}
