@@ -1,5 +1,5 @@
 # Entry points; the logic is in scripts/.
-.PHONY: help setup build run install uninstall package dev lint check test test-package compat fuzz soak bench bench-fleet bench-report fix clean
+.PHONY: help setup build run install uninstall package dev lint check test test-package compat fuzz soak bench bench-fleet bench-shared bench-report fix clean
 
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 RELEASE := $(TARGET)/release/grapevine
@@ -41,9 +41,9 @@ lint: ## check formatting, and run clippy and shellcheck
 	@scripts/lint.sh
 
 check: lint ## lint, then run the library tests, which need no browser or RabbitMQ
-	@cargo test --workspace --exclude web --lib --test store --test structure
+	@cargo test --workspace --exclude web --lib --test store --test structure -- --skip shared_store
 
-test: ## install RabbitMQ, nginx and Chromium if missing, and run all tests
+test: ## install the test servers and Chromium if missing, and run all tests
 	@scripts/test.sh
 
 test-package: ## test the packages under systemd, and the container image's contents (needs root and Debian; takes BINARY too)
@@ -56,14 +56,20 @@ fuzz: ## fuzz the parsers and the protocol core: make fuzz SECONDS=600 (per targ
 	@scripts/test-setup.sh --compiler
 	@scripts/fuzz.sh $(SECONDS)
 
-soak: ## run the fault simulations with more seeds: make soak SEEDS=5000..9000 (default 1000..6000)
+soak: ## run longer fault tests: make soak SEEDS=5000..9000 KILLS=500 (default 1000..6000 and 200)
 	@GRAPEVINE_SEEDS=$(or $(SEEDS),1000..6000) cargo test --release -p shared --test it convergence_ -- --nocapture
+	@scripts/test-setup.sh
+	@GRAPEVINE_KILLS=$(or $(KILLS),200) cargo test --workspace --exclude web --test it multi_host::model
 
 bench: ## benchmark the codec, merging, reconciliation and the simulator
 	@cargo bench -p shared --bench core
 
 bench-fleet: build ## compare delivery to many machines with other tools (needs root): make bench-fleet ROWS="baseline update" REPEAT=3
 	@scripts/bench-fleet.sh --repeat $(or $(REPEAT),1) $(ROWS)
+
+bench-shared: build ## benchmark servers on PostgreSQL and S3; with OLDER=BINARY, compare embedded storage with that build instead
+	@scripts/test-setup.sh
+	@cargo bench -p grapevine-backends --bench shared_storage -- "$(abspath $(RELEASE))" $(abspath $(OLDER))
 
 bench-report: build ## benchmark the overlay over TCP and update docs/BENCHMARKS.md (25 minutes; needs node, and root and nft for partitions)
 	@node scripts/bench-report.mjs $(RUNS)

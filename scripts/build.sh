@@ -18,7 +18,7 @@ web=()
 case "${1:-}" in
     "") what="$TARGET_DIR/release/grapevine" server=(cargo build -p server --release) ;;
     --quick)
-        what="$TARGET_DIR/quick/grapevine" server=(cargo build -p server --profile quick) web=(--quick)
+        what="$TARGET_DIR/quick/grapevine" server=(cargo build -p server --profile quick --no-default-features) web=(--quick)
         GRAPEVINE_DASHBOARD_DIR=$TARGET_DIR/web-quick
         export WASM_NO_OPT=1
         ;;

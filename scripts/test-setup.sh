@@ -60,6 +60,35 @@ install_quietly() {
     if have systemctl; then as_root systemctl disable --quiet "$package" 2>/dev/null || true; fi
 }
 
+have_postgres() { have initdb || compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null; }
+
+install_postgres() {
+    # Otherwise the package creates a database cluster that starts at boot.
+    as_root mkdir -p /etc/postgresql-common/createcluster.d
+    echo 'create_main_cluster = false' | as_root tee /etc/postgresql-common/createcluster.d/grapevine.conf >/dev/null
+    install_quietly postgresql
+    as_root rm /etc/postgresql-common/createcluster.d/grapevine.conf
+}
+
+# The S3 server of the tests. Debian does not package it.
+SEAWEEDFS=${XDG_DATA_HOME:-$HOME/.local/share}/grapevine-tools/seaweedfs
+SEAWEEDFS_VERSION=4.18
+
+have_seaweedfs() { [ -x "$SEAWEEDFS/bin/weed" ] || have weed; }
+
+install_seaweedfs() {
+    say "installing SeaweedFS $SEAWEEDFS_VERSION in $SEAWEEDFS"
+    if have micromamba; then
+        micromamba create -q -y -p "$SEAWEEDFS" --override-channels -c conda-forge "seaweedfs=$SEAWEEDFS_VERSION" >/dev/null
+    else
+        local arch
+        arch=$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')
+        mkdir -p "$SEAWEEDFS/bin"
+        curl -fsSL "https://github.com/seaweedfs/seaweedfs/releases/download/$SEAWEEDFS_VERSION/linux_$arch.tar.gz" |
+            tar -xz -C "$SEAWEEDFS/bin" weed
+    fi || die "failed to install SeaweedFS; put its program weed in PATH"
+}
+
 if [ "${1:-}" = --compiler ]; then
     have_compiler || { have apt-get && apt_install g++; } || die "fuzzing needs a C++ compiler named c++ in PATH"
     exit
@@ -70,6 +99,8 @@ have_network_tools || { have apt-get && apt_install iproute2 nftables; } || die 
 have prometheus && have promtool || { have apt-get && install_quietly prometheus; } || die "the tests need prometheus and promtool"
 have systemd-analyze || { have apt-get && install_quietly systemd; } || die "the tests need systemd-analyze"
 have strace || { have apt-get && apt_install strace; } || die "the tests need strace"
+have_postgres || { have apt-get && install_postgres; } || die "the tests need PostgreSQL 13 or later: initdb, postgres and psql"
+have_seaweedfs || install_seaweedfs
 if ! have_all; then
     have apt-get || die "the tests need RabbitMQ (with $RABBITMQ), nginx, faketime, and chromium and chromedriver of one version in
        PATH. Install them with your distribution's package manager."
@@ -79,4 +110,4 @@ if ! have_all; then
     have faketime || apt_install faketime
     have_all || die "$RABBITMQ, nginx, faketime, chromium or chromedriver is still missing after installation"
 fi
-say "RabbitMQ, nginx, Chromium, ChromeDriver and axe-core are installed"
+say "RabbitMQ, PostgreSQL, SeaweedFS, nginx, Chromium, ChromeDriver and axe-core are installed"

@@ -23,6 +23,7 @@ use crate::cli::peer::Peer;
 use crate::cli::republish::Republish;
 use crate::cli::serve::Serve;
 use crate::cli::setup::{Completions, Config, Man};
+use crate::cli::shared_storage::Migrate;
 use crate::cli::simulate::Simulate;
 use crate::cli::status::Status;
 use crate::cli::trace::Trace;
@@ -45,6 +46,7 @@ pub mod peer;
 pub mod republish;
 pub mod serve;
 pub mod setup;
+pub mod shared_storage;
 pub mod simulate;
 pub mod status;
 pub mod trace;
@@ -96,6 +98,7 @@ impl fmt::Debug for Cli {
 
 /// Top-level `grapevine` commands.
 #[derive(Debug, Subcommand)]
+#[expect(clippy::large_enum_variant, reason = "parsed once, and boxing a released variant would break callers")]
 pub enum Command {
     /// Run the server: REST API, dashboard, broker, bridge, local peers and concurrency lab.
     #[command(after_help = "Examples:\n  \
@@ -190,6 +193,14 @@ pub enum Command {
     #[command(after_help = "Exits with status 2 if a directory is unsuitable or the backup is damaged.\n\n\
         Examples:\n  grapevine restore /var/backups/grapevine --data-dir /var/lib/grapevine")]
     Restore(Restore),
+    /// Copy a stopped server's files and accounts to PostgreSQL and S3. Resumable; the source is not changed.
+    #[command(after_help = "Exit status:\n\n\
+        - 0: the copy is complete and verified\n\
+        - 1: the copy failed; run the command again to resume\n\
+        - 2: the source, database or bucket is unsuitable\n\n\
+        Examples:\n  \
+        grapevine migrate --database-url postgres://grapevine@db.example.com/grapevine --blob-url s3://bucket/grapevine")]
+    Migrate(Migrate),
     /// Check a configuration file.
     #[command(subcommand)]
     #[command(after_help = "Examples:\n  grapevine config check grapevine.toml")]
@@ -276,6 +287,7 @@ impl Command {
             Self::Peer(peer) => peer.validation_error(),
             Self::Status(status) => status.validation_error(),
             Self::Push(Push { waiting, .. }) | Self::Rollback(Rollback { waiting, .. }) => waiting.validation_error(),
+            Self::Migrate(migrate) => migrate.urls.validation_error(),
             Self::Pull(pull) => pull.validation_error(),
             Self::Concurrency(_)
             | Self::Ls(_)
@@ -304,6 +316,7 @@ impl Command {
         match self {
             Self::Fsck(Fsck { data_dir, .. })
             | Self::Backup(Backup { data_dir, verify: false, .. })
+            | Self::Migrate(Migrate { data_dir, .. })
             | Self::Restore(Restore { data_dir, .. }) => Some(data_dir),
             Self::Cluster(command) => Some(command.data_dir()),
             Self::User(command) => Some(command.data_dir()),

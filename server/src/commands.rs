@@ -26,8 +26,10 @@ use grapevine_p2p::transfer::{Follow, TransferPolicy};
 use grapevine_pipeline::broker::BrokerError;
 use grapevine_pipeline::broker::amqp::Amqp;
 use grapevine_storage::accounts::AccountsError;
+use grapevine_storage::installation::SetupError;
 use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
+use grapevine_storage::store::migration::MigrationError;
 use shared::gossip::config::Config;
 use shared::ids::ClusterName;
 use shared::wire::enrolment::Role;
@@ -64,6 +66,7 @@ mod peer;
 mod serve;
 mod service;
 mod setup;
+mod shared_storage;
 
 /// Maximum number of files whose replicas the event bus tracks. At about 1 KiB per file, this uses up to 100 MiB.
 const MAX_OVERVIEW_FILES: u32 = 100_000;
@@ -155,6 +158,16 @@ pub enum BadInput {
     /// A backup or the directory to back up, restore to or start from is unsuitable.
     #[error(transparent)]
     Backup(BackupError),
+    /// The URL of the shared database or bucket is invalid.
+    #[error(transparent)]
+    Backend(Box<dyn std::error::Error + Send + Sync>),
+    #[error(transparent)]
+    Setup(#[from] SetupError),
+    #[error(transparent)]
+    Migration(MigrationError),
+    /// The command cannot use a data directory whose files are in shared storage.
+    #[error("this server's files are in PostgreSQL and S3, according to {0}; {1}")]
+    Linked(PathBuf, &'static str),
 }
 
 fn port_in_use_hint(error: &std::io::Error) -> &'static str {
@@ -237,6 +250,7 @@ fn run_async(command: Command) -> anyhow::Result<()> {
             Command::Status(flags) => client::run_status(flags).await,
             Command::Machines(flags) => client::run_machines(flags).await,
             Command::Way(flags) => client::run_trace(flags).await,
+            Command::Migrate(flags) => shared_storage::migrate(flags).await,
             Command::Cluster(command) => cluster::run(command).await,
             Command::Concurrency(_)
             | Command::Simulate(_)
@@ -272,6 +286,7 @@ fn run_fsck(flags: &Fsck) -> anyhow::Result<()> {
     if crate::backup::is_backup(&flags.data_dir) {
         return Err(BadInput::Backup(BackupError::IsABackup(flags.data_dir.clone())).into());
     }
+    shared_storage::refuse_linked(&flags.data_dir, "fsck checks only embedded storage")?;
     if !fsck::is_data_dir(&flags.data_dir) {
         return Err(BadInput::NotData(flags.data_dir.display().to_string()).into());
     }

@@ -36,12 +36,13 @@ pub enum LogOutput {
 
 /// Initialises logging to `output`. `no_color` is the value of `NO_COLOR`.
 ///
-/// `RUST_LOG` sets the filter. The default is `info`. `lapin` is always silenced
-/// because the relay and the bridge already report lost connections.
+/// `RUST_LOG` sets the filter. The default is `info`. The clients for RabbitMQ, PostgreSQL and S3 are always silenced,
+/// because their callers already report failures.
 pub fn start(format: LogFormat, no_color: Option<&OsStr>, output: LogOutput) {
     let variable = std::env::var("RUST_LOG").unwrap_or_default();
     let (directives, unknown) = directives::parse(unquote(&variable));
-    let directives = directives.with_target("lapin", LevelFilter::OFF);
+    let directives = directives
+        .with_targets(["lapin", "object_store", "deadpool_postgres"].map(|client| (client, LevelFilter::OFF)));
     let max_level = directives.iter().map(|(_, level)| level).chain(directives.default_level()).max();
     // `filter_fn` evaluates each call site once and caches the result.
     let filter = filter_fn(move |site| *site.level() <= targets::level(&directives, site.target()));

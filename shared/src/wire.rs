@@ -18,6 +18,7 @@ pub mod fault;
 pub mod file_view;
 pub mod fleet;
 pub mod frame;
+pub mod installation;
 pub mod json_lines;
 pub mod lab;
 pub mod manifest;

@@ -14,6 +14,7 @@ use ipnet::IpNet;
 use crate::cli::cluster::DATA_DIR;
 use crate::cli::contents::ContentFlags;
 use crate::cli::limits::LimitFlags;
+use crate::cli::shared_storage::SharedStorageFlags;
 use crate::cli::values::{amqp_url, dialable, machine_name, net, queue};
 use crate::cli::{CaFlags, OpsFlags, OverlayFlags};
 
@@ -150,6 +151,8 @@ pub struct Serve {
     /// Refuse fault injection, starting and stopping local peers, and lab runs, even for admins. Use it in production.
     #[arg(long, env = "GRAPEVINE_NO_EXPERIMENTS", help_heading = "Local peers")]
     pub no_experiments: bool,
+    #[command(flatten, next_help_heading = "Shared storage")]
+    pub storage: SharedStorageFlags,
     #[command(flatten)]
     pub ops: OpsFlags,
     #[command(flatten, next_help_heading = "File transfer and export")]
@@ -174,6 +177,9 @@ impl Serve {
         }
         if port != 0 && self.ops.ops_listen == Some(SocketAddr::new(self.host, port)) {
             return Some(format!("--ops-listen needs another port than the API's, {port}"));
+        }
+        if let Some(error) = self.storage.urls.validation_error() {
+            return Some(error);
         }
         if self.tls_cert.is_some() != self.tls_key.is_some() {
             return Some("--tls-cert and --tls-key must be used together".to_owned());

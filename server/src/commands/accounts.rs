@@ -1,26 +1,30 @@
 //! `grapevine user` and `grapevine token`: manage API accounts.
 
 use std::io::Write as _;
-use std::path::absolute;
+use std::path::{Path, absolute};
 
 use grapevine_base::clock;
-use grapevine_storage::accounts::{add_user, change_role, create_token, load, remove_user, revoke_token, token_id};
+use grapevine_storage::accounts::{
+    AccountRegistry, AccountsError, add_user, change_role, create_token, remove_user, revoke_token, token_id,
+};
+use grapevine_storage::installation::link;
 use grapevine_storage::store::startup::CATALOGUE_FILE;
-use shared::wire::accounts::Accounts;
+use tokio::runtime::{Builder, Runtime};
 
 use crate::cli::accounts::{Token, User};
-use crate::cli::cluster::DataDirFlag;
-use crate::commands::BadInput;
+use crate::commands::{BadInput, shared_storage};
 use crate::config::packaged;
 use crate::output::Output;
 
 pub(super) fn run_user(command: User) -> anyhow::Result<()> {
-    let mut out = Output::default();
+    let (mut out, (_runtime, at)) = (Output::default(), open(command.data_dir())?);
     match command {
         User::Add(flags) => {
             let dir = &flags.directory.data_dir;
-            let is_first = add_user(dir, &flags.name, flags.role).map_err(BadInput::from)?;
-            if !dir.join(CATALOGUE_FILE).exists() && !packaged::is_service_dir(dir) {
+            let is_first = add_user(&at, &flags.name, flags.role).map_err(classify)?;
+            if ![CATALOGUE_FILE, link::FILE].iter().any(|file| dir.join(file).exists())
+                && !packaged::is_service_dir(dir)
+            {
                 writeln!(
                     out,
                     "No server has run in {} yet. Check that --data-dir is correct.",
@@ -38,15 +42,15 @@ pub(super) fn run_user(command: User) -> anyhow::Result<()> {
             }
         }
         User::Change(flags) => {
-            change_role(&flags.directory.data_dir, &flags.name, flags.role).map_err(BadInput::from)?;
+            change_role(&at, &flags.name, flags.role).map_err(classify)?;
             writeln!(out, "Changed the role of user {} to {}.", flags.name, flags.role)?;
         }
         User::Remove(flags) => {
-            remove_user(&flags.directory.data_dir, &flags.name).map_err(BadInput::from)?;
+            remove_user(&at, &flags.name).map_err(classify)?;
             writeln!(out, "Removed user {}.", flags.name)?;
         }
-        User::List(directory) => {
-            for (user, role) in accounts(&directory)?.users {
+        User::List(_) => {
+            for (user, role) in &at.now().map_err(classify)?.unwrap_or_default().users {
                 writeln!(out, "{user}  {role}")?;
             }
         }
@@ -55,20 +59,19 @@ pub(super) fn run_user(command: User) -> anyhow::Result<()> {
 }
 
 pub(super) fn run_token(command: Token) -> anyhow::Result<()> {
-    let mut out = Output::default();
+    let (mut out, (_runtime, at)) = (Output::default(), open(command.data_dir())?);
     match command {
         Token::Create(flags) => {
-            let dir = &flags.directory.data_dir;
-            let token = create_token(dir, &flags.name, flags.read_only, flags.expires).map_err(BadInput::from)?;
+            let token = create_token(&at, &flags.name, flags.read_only, flags.expires).map_err(classify)?;
             writeln!(out, "{token}")?;
         }
         Token::Revoke(flags) => {
             let id = &token_id(&flags.id);
-            revoke_token(&flags.directory.data_dir, id).map_err(BadInput::from)?;
+            revoke_token(&at, id).map_err(classify)?;
             writeln!(out, "Revoked token {id}.")?;
         }
-        Token::List(directory) => {
-            for (id, token) in accounts(&directory)?.tokens {
+        Token::List(_) => {
+            for (id, token) in &at.now().map_err(classify)?.unwrap_or_default().tokens {
                 let scope = if token.reads_only { "reads" } else { "writes" };
                 let time = |ms: Option<u64>, without: &str| ms.map_or_else(|| without.to_owned(), clock::rfc3339);
                 let (until, used) = (time(token.expires_ms, "revoked"), time(token.used_ms, "never"));
@@ -79,6 +82,13 @@ pub(super) fn run_token(command: Token) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn accounts(directory: &DataDirFlag) -> Result<Accounts, BadInput> {
-    Ok(load(&directory.data_dir)?.unwrap_or_default())
+/// Opens the accounts, with the runtime that a shared database's connection needs.
+fn open(data_dir: &Path) -> anyhow::Result<(Runtime, AccountRegistry)> {
+    let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let accounts = runtime.block_on(shared_storage::accounts(data_dir))?;
+    Ok((runtime, accounts))
+}
+
+fn classify(error: AccountsError) -> anyhow::Error {
+    if matches!(error, AccountsError::Database(_)) { error.into() } else { BadInput::from(error).into() }
 }

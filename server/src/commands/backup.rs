@@ -12,6 +12,7 @@ use crate::backup::{create, restore, verify};
 use crate::cli::backup::{Backup, Restore};
 use crate::commands::BadInput;
 use crate::commands::data_dir::lock;
+use crate::commands::shared_storage::refuse_linked;
 use crate::config::packaged;
 use crate::output::Output;
 
@@ -24,6 +25,7 @@ pub(super) fn back_up(Backup { dir, verify, data_dir }: &Backup) -> anyhow::Resu
         }
         return Ok(writeln!(out, "The backup in {shown} is intact: {}.", describe(&manifest))?);
     }
+    refuse_linked(data_dir, "back up the database and the bucket instead, and copy this directory")?;
     let create::Created { manifest, copied, damage } = create::run(data_dir, dir).map_err(classify)?;
     writeln!(out, "Wrote a backup to {shown}: {}; copied {}.", describe(&manifest), counted(copied, "new blob"))?;
     if !damage.is_empty() {

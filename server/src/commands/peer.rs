@@ -14,6 +14,7 @@ use grapevine_base::log_lines::Line;
 use grapevine_base::shutdown::{StopSignals, Tasks};
 use grapevine_net::pki::{Cluster, host_name};
 use grapevine_p2p::deploy::Deployer;
+use grapevine_p2p::export::Exporter;
 use grapevine_p2p::peer::event_publisher::EventPublisher;
 use grapevine_p2p::peer::known_files::KnownFiles;
 use grapevine_p2p::peer::log::PeerLoggers;
@@ -79,41 +80,12 @@ pub(super) async fn run(flags: Peer, mut signals: StopSignals, runtime: Handle) 
     }
     // Disable dashboard downloads in a cluster, where only servers know each file's permissions.
     let contents = transfer.as_ref().filter(|_| cluster.role().is_none()).map(|kept| BlobStore::at(kept.dir.clone()));
-    let config = PeerConfig {
-        transfer,
-        advertise: flags.advertise,
-        contacts: membership::contacts(&flags.contacts, &cluster),
-        cluster,
-        inject: flags.inject,
-        data_dir: flags.data_dir,
-        new_identity: flags.new_identity,
-        gossip: gossip_config(&flags.overlay),
-        ..PeerConfig::default()
-    };
-    let mut observers =
-        Observers::default().and(PeerLoggers::default().of_a_peer()).and(Arc::new(EventCounters::default()));
+    let status = status_config(&flags, &cluster, exporter.as_deref(), deployer.as_deref());
+    let config = peer_config(&flags, cluster, transfer);
     let totals = Arc::<PeerTotals>::default();
-    if hub.is_some() {
-        observers = observers.and(totals.clone());
-    }
+    let mut observers = observers(hub.as_ref().map(|_| totals.clone()), exporter.clone(), deployer.clone());
     if let Some(address) = flags.ui_listen {
         observers = start_dashboard(listen(address).await?, contents, observers, &tasks)?;
-    }
-    let status = StatusConfig {
-        name: Some(
-            flags.machine_name.as_deref().or(config.cluster.machine_name()).map_or_else(host_name, str::to_owned),
-        ),
-        servers: flags.report_to,
-        exports: exporter.as_ref().map(|exporter| exporter.results()),
-        deployments: deployer.as_ref().map(|deployer| deployer.results()),
-        is_ephemeral: flags.once,
-        fleet: None,
-    };
-    if let Some(exporter) = exporter {
-        observers = observers.and(exporter);
-    }
-    if let Some(deployer) = deployer.clone() {
-        observers = observers.and(deployer);
     }
     let has_contacts = !config.contacts.is_empty();
     let peer = peer::spawn_reporting(listener, config, status, observers, &tasks).await?;
@@ -133,6 +105,50 @@ pub(super) async fn run(flags: Peer, mut signals: StopSignals, runtime: Handle) 
     peer.leave().await;
     tasks.shut_down(SHUTDOWN_TIMEOUT).await;
     Ok(outcome?)
+}
+
+fn peer_config(flags: &Peer, cluster: Cluster, transfer: Option<TransferConfig>) -> PeerConfig {
+    PeerConfig {
+        transfer,
+        advertise: flags.advertise,
+        contacts: membership::contacts(&flags.contacts, &cluster),
+        cluster,
+        inject: flags.inject.clone(),
+        data_dir: flags.data_dir.clone(),
+        new_identity: flags.new_identity,
+        gossip: gossip_config(&flags.overlay),
+        ..PeerConfig::default()
+    }
+}
+
+fn status_config(
+    flags: &Peer,
+    cluster: &Cluster,
+    exporter: Option<&Exporter>,
+    deployer: Option<&Deployer>,
+) -> StatusConfig {
+    StatusConfig {
+        name: Some(flags.machine_name.as_deref().or(cluster.machine_name()).map_or_else(host_name, str::to_owned)),
+        servers: flags.report_to.clone(),
+        exports: exporter.map(Exporter::results),
+        deployments: deployer.map(Deployer::results),
+        is_ephemeral: flags.once,
+        fleet: None,
+    }
+}
+
+fn observers(
+    totals: Option<Arc<PeerTotals>>,
+    exporter: Option<Arc<Exporter>>,
+    deployer: Option<Arc<Deployer>>,
+) -> Observers {
+    let always = Observers::default().and(PeerLoggers::default().of_a_peer()).and(Arc::new(EventCounters::default()));
+    let optional = [
+        totals.map(|totals| totals as _),
+        exporter.map(|exporter| exporter as _),
+        deployer.map(|deployer| deployer as _),
+    ];
+    optional.into_iter().flatten().fold(always, Observers::and)
 }
 
 /// Joins the cluster if invited. Breaks if a signal arrives first.

@@ -43,9 +43,10 @@ use crate::backup::recovery::{self, Recovery};
 use crate::cli::limits::LimitFlags;
 use crate::cli::serve::Serve;
 use crate::commands::data_dir::lock;
+use crate::commands::shared_storage::Checked;
 use crate::commands::{
     BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, amqp, check_exposure, gossip_config, listen, membership, service,
-    start_exporter, start_scrub, transfer_policy,
+    shared_storage, start_exporter, start_scrub, transfer_policy,
 };
 
 /// Shutdown timeout for the bridge, which only has pending waits to cancel.
@@ -63,8 +64,9 @@ pub(super) async fn run(
     let is_restored = recovery::check_marker(&flags.data_dir).map_err(BadInput::Backup)?;
     let cluster = membership::load(&flags.overlay.cluster, Some(&flags.data_dir), Role::Api).await?;
     membership::refuse_new_identity(flags.new_identity, &cluster)?;
-    let accounts = AccountRegistry::at(&flags.data_dir);
-    let requires_auth = accounts.now().map_err(BadInput::from)?.is_some() || flags.user_header.is_some();
+    let storage = shared_storage::check(&flags.storage, &flags.data_dir);
+    let Some(storage) = unless_stopped(&mut signals, storage).await.transpose()? else { return Ok(()) };
+    let requires_auth = requires_auth(&flags, storage.as_ref())?;
     check_listeners(&flags, &cluster, requires_auth)?;
     let certificate = load_certificate(&flags)?;
     flags.allowed_host.extend(AllowedHost::own(flags.port));
@@ -78,8 +80,11 @@ pub(super) async fn run(
     let monitor = service::start_monitor("serve", &flags.ops, host, &tasks).await?;
     let hub = Hub::new(MAX_OVERVIEW_FILES, !flags.no_bridge);
     // The integrity check of a large catalogue is slow and safe to abandon on shutdown.
-    let Some(store) = unless_stopped(&mut signals, open_store(&flags, &hub)).await.transpose()? else { return Ok(()) };
+    let Some(store) = unless_stopped(&mut signals, open_store(&flags, storage, &hub)).await.transpose()? else {
+        return Ok(());
+    };
     store.start_upkeep(&tasks);
+    let accounts = shared_storage::follow_accounts(&flags.data_dir, &store, &tasks).await?;
     membership::spawn_maintenance(&cluster, Some(&flags.data_dir), Some(&hub), &tasks);
     let limits = limits(&flags, open_files, &hub);
     let config = supervisor_config(&flags, cluster, &store, transfers);
@@ -96,20 +101,8 @@ pub(super) async fn run(
         reconcile_with_peers(&store, &supervisor).await;
     }
     let bridge_tasks = tasks.child();
-    let alone_from = watch::Sender::new(None);
-    let parts = PipelineParts {
-        store: &store,
-        hub: &hub,
-        supervisor: &supervisor,
-        tasks: &tasks,
-        bridge_tasks: &bridge_tasks,
-        alone_from,
-    };
-    let (bridge, depths) = if let Some(broker) = broker.clone() {
-        (parts.start(&flags, broker.clone())?, Some(parts.start_queue_monitor(broker)))
-    } else {
-        (parts.start(&flags, Embedded::default())?, None)
-    };
+    let parts = PipelineParts::new(&store, &hub, &supervisor, (&tasks, &bridge_tasks));
+    let (bridge, depths) = parts.start_with(&flags, broker.clone())?;
     let lab = Lab::new(hub.clone());
     let state = AppState {
         lab: lab.clone(),
@@ -117,12 +110,7 @@ pub(super) async fn run(
         depths,
         keys: InFlightKeys::default(),
         accounts,
-        config: HttpConfig::new(flags.max_upload_bytes, flags.host, flags.allowed_host)
-            .under(flags.base_path)
-            .with_limits(limits)
-            .behind(Proxies::new(flags.trusted_proxy, flags.user_header))
-            .without_experiments(flags.no_experiments)
-            .encrypting(certificate.is_some()),
+        config: http_config(flags, limits, certificate.is_some()),
         store: store.clone(),
         hub: hub.clone(),
         swarm: supervisor.clone(),
@@ -142,6 +130,23 @@ pub(super) async fn run(
     drop(tokio::task::spawn_blocking(move || lab.stop()).await);
     ShutdownSequence { bridge, supervisor, tasks, store }.run().await;
     Ok(())
+}
+
+fn http_config(flags: Serve, limits: Limits, uses_tls: bool) -> HttpConfig {
+    HttpConfig::new(flags.max_upload_bytes, flags.host, flags.allowed_host)
+        .under(flags.base_path)
+        .with_limits(limits)
+        .behind(Proxies::new(flags.trusted_proxy, flags.user_header))
+        .without_experiments(flags.no_experiments)
+        .encrypting(uses_tls)
+}
+
+/// Returns whether the API will require authentication.
+fn requires_auth(flags: &Serve, storage: Option<&Checked>) -> Result<bool, BadInput> {
+    // A database without accounts takes over those in the data directory.
+    let has_accounts =
+        storage.is_some_and(|storage| storage.has_accounts) || AccountRegistry::at(&flags.data_dir).now()?.is_some();
+    Ok(has_accounts || flags.user_header.is_some())
 }
 
 /// Rejects unauthenticated listeners on public addresses, and a base path that shadows a route.
@@ -216,14 +221,21 @@ impl ShutdownSequence {
     }
 }
 
-async fn open_store(flags: &Serve, hub: &Hub) -> anyhow::Result<Store> {
+async fn open_store(flags: &Serve, storage: Option<Checked>, hub: &Hub) -> anyhow::Result<Store> {
     let config = StoreConfig {
         reserve_bytes: flags.disk_reserve_bytes,
         new_catalogue: flags.new_catalogue,
         keep_versions: flags.keep_versions,
         new_identity: flags.new_identity,
     };
-    match Store::open(&flags.data_dir, config, hub.clone()).await {
+    let opened = match storage {
+        Some(storage) => {
+            Store::open_shared(&flags.data_dir, config, storage.config, storage.database_url, hub.clone()).await
+        }
+        None => Store::open(&flags.data_dir, config, hub.clone()).await,
+    };
+    match opened {
+        Err(StoreError::Setup(error)) if !error.is_outage() => Err(BadInput::from(error).into()),
         Err(
             error @ (StoreError::NoCatalogue { .. }
             | StoreError::EmptyCatalogue { .. }
@@ -279,6 +291,9 @@ async fn start_supervisor(
         max_connections: usize::try_from(open_files / 2).unwrap_or(usize::MAX),
     };
     let fleet = Fleet::open(fleet, flags.data_dir.clone(), hub.clone(), tasks).await?;
+    if let Some(db) = store.shared_db() {
+        fleet.share(db.clone()).await.context("failed to load the shared roster")?;
+    }
     if is_restored {
         config.contacts.extend(recovery::contacts(&fleet));
     }
@@ -306,6 +321,8 @@ fn supervisor_config(flags: &Serve, cluster: Cluster, store: &Store, runtime: Ha
     }
 }
 
+type DepthWatch = watch::Receiver<Option<Depths>>;
+
 /// Handles needed to start the pipeline from the outbox through the broker to the peers.
 struct PipelineParts<'a> {
     store: &'a Store,
@@ -318,9 +335,30 @@ struct PipelineParts<'a> {
     alone_from: watch::Sender<Option<Instant>>,
 }
 
-impl PipelineParts<'_> {
+impl<'a> PipelineParts<'a> {
+    fn new(
+        store: &'a Store,
+        hub: &'a Hub,
+        supervisor: &'a Supervisor,
+        (tasks, bridge_tasks): (&'a Tasks, &'a Tasks),
+    ) -> Self {
+        Self { store, hub, supervisor, tasks, bridge_tasks, alone_from: watch::Sender::new(None) }
+    }
+
+    /// Starts the pipeline on RabbitMQ or, with `None`, on the embedded broker.
+    fn start_with(
+        &self,
+        flags: &Serve,
+        broker: Option<Amqp>,
+    ) -> anyhow::Result<(Option<JoinHandle<()>>, Option<DepthWatch>)> {
+        Ok(match broker {
+            Some(broker) => (self.start(flags, broker.clone())?, Some(self.start_queue_monitor(broker))),
+            None => (self.start(flags, Embedded::default())?, None),
+        })
+    }
+
     /// Starts the RabbitMQ queue monitor and returns a receiver for the queue depths.
-    fn start_queue_monitor(&self, broker: Amqp) -> watch::Receiver<Option<Depths>> {
+    fn start_queue_monitor(&self, broker: Amqp) -> DepthWatch {
         let (sender, depths) = watch::channel(None);
         let (store, hub, alone_from) = (self.store.clone(), self.hub.clone(), self.alone_from.subscribe());
         let parts = queue_monitor::QueueMonitorDeps { broker, store, hub, depths: sender, alone_from };

@@ -62,6 +62,7 @@ impl<'a> ConfigFile<'a> {
         let flag = arg_name(arg);
         let fallbacks = match (table, flag) {
             (_, DATA_DIR) | ("cluster.join", "machine-name") => self.data_dir_tables(table),
+            ("migrate", "database-url" | "blob-url") => &["serve"],
             _ => &[],
         };
         let mut tables = std::iter::once(&table).chain(fallbacks);

@@ -11,7 +11,7 @@ pub const CONFIG_FILE: &str = "/etc/grapevine/grapevine.toml";
 const DATA_DIR: &str = "/var/lib/grapevine";
 /// Commands that work in a service's data directory. Services never read the file by default, so that it cannot affect
 /// other processes on the machine.
-const ADMINISTRATIVE_COMMANDS: [&str; 6] = ["backup", "cluster", "fsck", "restore", "token", "user"];
+const ADMINISTRATIVE_COMMANDS: [&str; 7] = ["backup", "cluster", "fsck", "migrate", "restore", "token", "user"];
 
 /// Returns the packaged configuration file if `command` should read it.
 ///

@@ -42,6 +42,7 @@ mod losses;
 mod machines;
 mod manual;
 mod monitoring;
+mod multi_host;
 mod name_search;
 mod names;
 mod openapi;

@@ -9,10 +9,11 @@ pub(crate) mod fleet;
 pub(crate) mod network;
 pub(crate) mod nginx;
 pub(crate) mod peer_client;
-pub(crate) mod ports;
 pub(crate) mod process;
 pub(crate) mod rabbit;
 pub(crate) mod raw_http;
 pub(crate) mod recorder;
 pub(crate) mod rerun;
 pub(crate) mod unshare;
+
+pub(crate) use grapevine_testbed::ports;

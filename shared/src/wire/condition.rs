@@ -77,6 +77,8 @@ pub enum Condition {
     UpdatesRejected,
     /// A server restored from a backup is waiting for newer versions from its peers. Writes are rejected.
     Restoring,
+    /// The shared database or bucket is unreachable.
+    StorageUnavailable,
 }
 
 /// How urgently a condition needs an operator.
@@ -112,7 +114,7 @@ pub struct ActiveCondition {
 }
 
 impl Condition {
-    pub const ALL: [Self; 32] = [
+    pub const ALL: [Self; 33] = [
         Self::LostContents,
         Self::BadContents,
         Self::DiskFull,
@@ -145,6 +147,7 @@ impl Condition {
         Self::SignaturesOptional,
         Self::UpdatesRejected,
         Self::Restoring,
+        Self::StorageUnavailable,
     ];
 
     /// Returns the name used in JSON, metrics and the troubleshooting page.
@@ -182,6 +185,7 @@ impl Condition {
             Self::SignaturesOptional => "signatures_optional",
             Self::UpdatesRejected => "updates_rejected",
             Self::Restoring => "restoring",
+            Self::StorageUnavailable => "storage_unavailable",
         }
     }
 
@@ -192,6 +196,7 @@ impl Condition {
             | Self::CatalogueDisplaced
             | Self::CommitFailed
             | Self::Restoring
+            | Self::StorageUnavailable
             | Self::BrokerAlarm
             | Self::QueueUnread
             | Self::QueueShared
@@ -229,7 +234,11 @@ impl Condition {
     /// Returns whether uploads are rejected while this condition is active.
     pub fn stops_uploads(self) -> bool {
         match self {
-            Self::DiskFull | Self::CatalogueDisplaced | Self::CommitFailed | Self::Restoring => true,
+            Self::DiskFull
+            | Self::CatalogueDisplaced
+            | Self::CommitFailed
+            | Self::Restoring
+            | Self::StorageUnavailable => true,
             Self::LostContents
             | Self::BadContents
             | Self::CatalogueBehind
@@ -297,6 +306,7 @@ impl fmt::Display for Condition {
             Self::SignaturesOptional => "signatures not required",
             Self::UpdatesRejected => "updates rejected",
             Self::Restoring => "recovering after a restore",
+            Self::StorageUnavailable => "shared storage unavailable",
         })
     }
 }

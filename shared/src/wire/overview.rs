@@ -317,6 +317,12 @@ impl Overview {
     /// Returns whether the event is the first delivery of a change acknowledged since startup, and updates the pending
     /// counts.
     fn record_delivery(&mut self, event: &Event) -> bool {
+        // Another host's change may be forwarded before this host reads it in the change log.
+        if let Event::FileStored { file, version, change, .. } = event {
+            let is_early =
+                |view: &FileView| view.version == *version && view.stored_ms.is_none() && view.forwarded_ms.is_some();
+            return *change != ChangeKind::Shared && self.files.get(file).is_some_and(is_early);
+        }
         let Event::FileForwarded { file, version, .. } = event else { return false };
         let Some(view) = self.files.get_mut(file) else {
             let was_evicted = self.ledger.beyond > 0;

@@ -2,12 +2,14 @@
 
 use std::any::Any;
 use std::error::Error;
+use std::sync::{LazyLock, Mutex, PoisonError};
 
 use axum::body::{Body, to_bytes};
 use axum::extract::rejection::QueryRejection;
 use axum::http::{HeaderValue, Response, StatusCode, header};
 use axum::response::IntoResponse;
 use grapevine_base::error_chain::explain;
+use grapevine_base::log_throttle::LogThrottle;
 use grapevine_base::names::NameError;
 use grapevine_fleet::ForgetError;
 use grapevine_lab::concurrency::LabError;
@@ -23,7 +25,8 @@ use shared::wire::accounts::UserRole;
 use shared::wire::directory::DirectoryError;
 use shared::wire::rest::{Problem, USER_HEADER};
 use tokio::task::JoinError;
-use tracing::error;
+use tokio::time::Instant;
+use tracing::{error, warn};
 
 use crate::etag;
 
@@ -128,6 +131,8 @@ pub enum ApiError {
     NoExperiments,
     #[error("this server was restored from a backup and is waiting for newer versions from its peers; see /ready")]
     Restoring,
+    #[error("the shared database or bucket is unavailable; nothing was changed, so retry later (see /ready)")]
+    StorageUnavailable,
     /// An unexpected server error. Its cause is logged but not sent to the client.
     #[error("internal server error; see the server log")]
     Internal(#[source] Box<dyn Error + Send + Sync>),
@@ -184,8 +189,19 @@ impl ApiError {
             Self::Displaced => (StatusCode::SERVICE_UNAVAILABLE, "catalogue-displaced", "Catalogue unavailable"),
             Self::NoExperiments => (StatusCode::FORBIDDEN, "no-experiments", "Experiments are disabled"),
             Self::Restoring => (StatusCode::SERVICE_UNAVAILABLE, "restoring", "Recovering after a restore"),
+            Self::StorageUnavailable => (StatusCode::SERVICE_UNAVAILABLE, "storage-unavailable", "Storage unavailable"),
             Self::Internal(_) => (StatusCode::INTERNAL_SERVER_ERROR, "internal", "Internal error"),
         }
+    }
+
+    /// Logs the cause, which the health checks may not see: the bucket may refuse only writes, for example.
+    pub(crate) fn storage_unavailable(cause: &dyn Error) -> Self {
+        static FAILURES: LazyLock<Mutex<LogThrottle>> = LazyLock::new(Mutex::default);
+        let line = FAILURES.lock().unwrap_or_else(PoisonError::into_inner).failed(&explain(cause), Instant::now());
+        if let Some(line) = line {
+            warn!("[Store] refused a request: {line}");
+        }
+        Self::StorageUnavailable
     }
 
     pub(crate) fn needs_sign_in(&self) -> bool {
@@ -220,7 +236,9 @@ impl ApiError {
             Self::DiskFull => (header::RETRY_AFTER, RETRY_FULL_AFTER_S.to_string()),
             // RFC 9110, section 12.5.3: list the supported codings.
             Self::EncodedBody => (header::ACCEPT_ENCODING, "identity".to_owned()),
-            Self::KeyAtWork | Self::Crowded | Self::Restoring => (header::RETRY_AFTER, "1".to_owned()),
+            Self::KeyAtWork | Self::Crowded | Self::Restoring | Self::StorageUnavailable | Self::CommitFailed => {
+                (header::RETRY_AFTER, "1".to_owned())
+            }
             _ => return Vec::new(),
         };
         vec![hint]
@@ -300,9 +318,12 @@ impl From<StoreError> for ApiError {
             StoreError::NoMoreVersions | StoreError::Republishing | StoreError::Name(_) => {
                 Self::Conflict(error.to_string())
             }
+            StoreError::KeyInUse => Self::KeyAtWork,
             StoreError::Db(DbError::Displaced(_)) => Self::Displaced,
-            StoreError::Db(DbError::Commit(_)) => Self::CommitFailed,
+            StoreError::Db(DbError::Commit(_) | DbError::InDoubt(_)) => Self::CommitFailed,
+            StoreError::Db(DbError::Unavailable(_)) => Self::storage_unavailable(&error),
             StoreError::Db(_)
+            | StoreError::Setup(_)
             | StoreError::NoCatalogue { .. }
             | StoreError::EmptyCatalogue { .. }
             | StoreError::DamagedCatalogue { .. }
@@ -321,6 +342,7 @@ impl From<BlobError> for ApiError {
         match error {
             BlobError::Bad(_) => Self::BadContent(error.to_string()),
             BlobError::NoRoom => Self::DiskFull,
+            BlobError::Unavailable(_) => Self::storage_unavailable(&error),
             BlobError::TooLarge { bytes_max } => Self::TooLarge(bytes_max),
             BlobError::Io { .. } | BlobError::Folder { .. } | BlobError::Uncut(_) | BlobError::Interrupted => {
                 Self::Internal(error.into())

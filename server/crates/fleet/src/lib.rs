@@ -8,6 +8,7 @@ mod names;
 mod rollout;
 mod roster;
 pub mod session;
+mod shared_roster;
 pub mod store;
 mod versions;
 

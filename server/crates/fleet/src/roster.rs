@@ -4,6 +4,7 @@ mod discovery;
 mod publishing;
 mod rejections;
 pub(crate) mod reports;
+mod sharing;
 pub(crate) mod summary;
 #[cfg(test)]
 mod tests;
@@ -36,7 +37,7 @@ use crate::versions::VersionIndex;
 /// Maximum number of machines in the roster.
 pub(crate) const MAX_MACHINES: usize = 16_384;
 /// Maximum number of forgotten machines that are remembered. The oldest are dropped.
-const MAX_FORGOTTEN: usize = 100_000;
+pub(crate) const MAX_FORGOTTEN: usize = 100_000;
 
 #[derive(Debug)]
 pub(crate) struct Roster {

@@ -414,7 +414,8 @@ impl Actor {
         let Some(LocalBlobConfig { store, runtime, rules, .. }) = self.config.contents.clone() else { return Ok(()) };
         let (first, listener) = (self.next_port, self.bind_next()?);
         let addr = listener.local_addr().map_err(PeerError::Listen)?;
-        let (shared_blobs, rules) = (self.shared_blobs.clone(), TransferPolicy { follow: Follow::Origin, ..rules });
+        let (shared_blobs, rules) =
+            (self.shared_blobs.for_origin(&store), TransferPolicy { follow: Follow::Origin, ..rules });
         let config = PeerConfig {
             key: Some(store.key().clone()),
             transfer: Some(TransferConfig {

@@ -218,7 +218,9 @@ impl QueueMonitor {
         if !self.alone_from.borrow().is_some_and(|from| from <= Instant::now()) {
             return;
         }
-        let others = queue.consumers.saturating_sub(1);
+        // Each host that shares the catalogue may run a bridge.
+        let expected = u32::try_from(self.store.other_hosts()).unwrap_or(u32::MAX).saturating_add(1);
+        let others = queue.consumers.saturating_sub(expected);
         if others > 0 {
             self.shared_at = Some(Instant::now());
         }
@@ -232,7 +234,7 @@ impl QueueMonitor {
                 "[Broker] the RabbitMQ queue {queue} has {others} consumer(s) besides this server's bridge. \
                  This is fine for bridges to the same peers, but another server needs its own --queue"
             );
-        } else {
+        } else if expected == 1 {
             info!("[Broker] this server's bridge is now the only consumer of the RabbitMQ queue {queue}");
         }
     }

@@ -1,8 +1,9 @@
-//! API users and tokens, stored in a file in the data directory.
+//! API users and tokens, stored in a file in the data directory or in the database that several hosts share.
 //!
 //! CLI commands edit the file while the server runs. The server checks it for changes on every request, so revocation
 //! takes effect immediately.
 
+pub(crate) mod in_database;
 pub mod sessions;
 
 use std::collections::BTreeMap;
@@ -20,6 +21,10 @@ use shared::ids::UserId;
 use shared::wire::accounts::{Accounts, Token, UserRole};
 use tokio::task::spawn_blocking;
 use tracing::warn;
+
+use crate::accounts::in_database::SharedAccounts;
+use crate::database::SharedDb;
+use crate::sqlite::DbError;
 
 pub const FILE: &str = "users.json";
 pub const LOCK: &str = "users.lock";
@@ -49,6 +54,45 @@ pub enum AccountsError {
     LastAdmin(UserId),
     #[error("failed to generate random bytes for the token")]
     Random(#[from] getrandom::Error),
+    #[error("failed to access the accounts in the shared database")]
+    Database(#[source] Arc<DbError>),
+}
+
+impl From<DbError> for AccountsError {
+    fn from(error: DbError) -> Self {
+        Self::Database(Arc::new(error))
+    }
+}
+
+/// Where accounts are stored: the path of a data directory, or an [`AccountRegistry`].
+pub trait Location {
+    /// Reads, modifies and writes the accounts, excluding other writers. Performs blocking I/O.
+    ///
+    /// # Errors
+    /// Fails if the accounts cannot be updated, or with the error of `change`.
+    fn change<T: Send + 'static>(
+        &self,
+        change: impl FnOnce(&mut Accounts) -> Result<T, AccountsError> + Send + 'static,
+    ) -> Result<T, AccountsError>;
+}
+
+impl<P: AsRef<Path> + ?Sized> Location for P {
+    fn change<T>(&self, change: impl FnOnce(&mut Accounts) -> Result<T, AccountsError>) -> Result<T, AccountsError> {
+        change_file(self.as_ref(), change)
+    }
+}
+
+impl Location for AccountRegistry {
+    fn change<T: Send + 'static>(
+        &self,
+        change: impl FnOnce(&mut Accounts) -> Result<T, AccountsError> + Send + 'static,
+    ) -> Result<T, AccountsError> {
+        match (&self.0.shared, &self.0.dir) {
+            (Some(shared), _) => shared.change_accounts(change),
+            (None, Some(dir)) => change_file(dir, change),
+            (None, None) => Err(AccountsError::File(FILE.into(), io::ErrorKind::NotFound.into())),
+        }
+    }
 }
 
 /// The authenticated identity behind a request.
@@ -69,6 +113,8 @@ pub struct AccountRegistry(Arc<Inner>);
 struct Inner {
     /// The data directory, or `None` if accounts are disabled.
     dir: Option<PathBuf>,
+    /// Replaces the file in `dir`.
+    shared: Option<SharedAccounts>,
     /// The cached accounts. Locked only to check the file for changes and reload it.
     cache: Mutex<Cache>,
 }
@@ -84,12 +130,32 @@ struct Cache {
 impl AccountRegistry {
     /// Uses the accounts file in the data directory `dir`.
     pub fn at(dir: &Path) -> Self {
-        Self(Arc::new(Inner { dir: Some(dir.to_owned()), cache: Mutex::default() }))
+        Self(Arc::new(Inner { dir: Some(dir.to_owned()), shared: None, cache: Mutex::default() }))
+    }
+
+    /// Uses the accounts in a shared database. If it has none, it takes over those in the data directory `dir`.
+    ///
+    /// # Errors
+    /// Fails if the database or the accounts file is unreadable.
+    pub async fn shared(dir: &Path, db: SharedDb) -> Result<Self, AccountsError> {
+        let shared = Some(SharedAccounts::open(dir, db).await?);
+        Ok(Self(Arc::new(Inner { dir: Some(dir.to_owned()), shared, cache: Mutex::default() })))
+    }
+
+    /// Loads the changes that were made to shared accounts and sessions before this call.
+    ///
+    /// # Errors
+    /// Fails if the database is unavailable. The caller must then deny access.
+    pub async fn refresh(&self) -> Result<(), AccountsError> {
+        match &self.0.shared {
+            Some(shared) => Box::pin(shared.refresh()).await,
+            None => Ok(()),
+        }
     }
 
     /// Creates a registry with accounts disabled, which grants every client full access.
     pub fn none() -> Self {
-        Self(Arc::new(Inner { dir: None, cache: Mutex::default() }))
+        Self(Arc::new(Inner { dir: None, shared: None, cache: Mutex::default() }))
     }
 
     /// Returns the current accounts, or `None` if none were ever created and authentication is off.
@@ -97,6 +163,9 @@ impl AccountRegistry {
     /// # Errors
     /// Fails if the accounts file is unreadable. The caller must then deny access.
     pub fn now(&self) -> Result<Option<Arc<Accounts>>, AccountsError> {
+        if let Some(shared) = &self.0.shared {
+            return shared.accounts();
+        }
         let Some(dir) = &self.0.dir else { return Ok(None) };
         let path = dir.join(FILE);
         let mut cache = self.0.cache.lock().unwrap_or_else(PoisonError::into_inner);
@@ -165,16 +234,16 @@ impl AccountRegistry {
     }
 
     fn record_use(&self, id: &str) {
-        let (Some(dir), now_ms) = (&self.0.dir, clock::now_ms()) else { return };
+        let now_ms = clock::now_ms();
         let mut cache = self.0.cache.lock().unwrap_or_else(PoisonError::into_inner);
         let every_ms = u64::try_from(LAST_USED_INTERVAL.as_millis()).unwrap_or(u64::MAX);
         if cache.last_used_ms.get(id).is_some_and(|used_ms| used_ms + every_ms > now_ms) {
             return;
         }
         cache.last_used_ms.insert(id.to_owned(), now_ms);
-        let (dir, id) = (dir.clone(), id.to_owned());
+        let (registry, id) = (self.clone(), id.to_owned());
         drop(spawn_blocking(move || {
-            let result = change(&dir, |accounts| {
+            let result = registry.change(move |accounts| {
                 accounts.tokens.get_mut(&id).into_iter().for_each(|token| token.used_ms = Some(now_ms));
                 Ok(())
             });
@@ -223,10 +292,11 @@ fn read(path: &Path) -> Result<Option<Accounts>, AccountsError> {
 ///
 /// # Errors
 /// Fails if the name is taken, the first user is not an admin, or the file cannot be updated.
-pub fn add_user(dir: &Path, user: &UserId, role: UserRole) -> Result<bool, AccountsError> {
-    change(dir, |accounts| {
+pub fn add_user(at: &(impl Location + ?Sized), user: &UserId, role: UserRole) -> Result<bool, AccountsError> {
+    let user = user.clone();
+    at.change(move |accounts| {
         let is_first = accounts.users.is_empty();
-        if accounts.users.contains_key(user) {
+        if accounts.users.contains_key(&user) {
             return Err(AccountsError::Taken(user.clone()));
         }
         if is_first && role != UserRole::Admin {
@@ -241,10 +311,11 @@ pub fn add_user(dir: &Path, user: &UserId, role: UserRole) -> Result<bool, Accou
 ///
 /// # Errors
 /// Fails if the user does not exist, no admin would remain, or the file cannot be updated.
-pub fn change_role(dir: &Path, user: &UserId, role: UserRole) -> Result<(), AccountsError> {
-    change(dir, |accounts| {
-        *accounts.users.get_mut(user).ok_or_else(|| AccountsError::NoUser(user.clone()))? = role;
-        ensure_admin_remains(accounts, user)
+pub fn change_role(at: &(impl Location + ?Sized), user: &UserId, role: UserRole) -> Result<(), AccountsError> {
+    let user = user.clone();
+    at.change(move |accounts| {
+        *accounts.users.get_mut(&user).ok_or_else(|| AccountsError::NoUser(user.clone()))? = role;
+        ensure_admin_remains(accounts, &user)
     })
 }
 
@@ -257,11 +328,12 @@ fn ensure_admin_remains(accounts: &Accounts, user: &UserId) -> Result<(), Accoun
 ///
 /// # Errors
 /// Fails if the user does not exist, no admin would remain, or the file cannot be updated.
-pub fn remove_user(dir: &Path, user: &UserId) -> Result<(), AccountsError> {
-    change(dir, |accounts| {
-        accounts.users.remove(user).ok_or_else(|| AccountsError::NoUser(user.clone()))?;
-        ensure_admin_remains(accounts, user)?;
-        accounts.tokens.retain(|_, token| token.user != *user);
+pub fn remove_user(at: &(impl Location + ?Sized), user: &UserId) -> Result<(), AccountsError> {
+    let user = user.clone();
+    at.change(move |accounts| {
+        accounts.users.remove(&user).ok_or_else(|| AccountsError::NoUser(user.clone()))?;
+        ensure_admin_remains(accounts, &user)?;
+        accounts.tokens.retain(|_, token| token.user != user);
         Ok(())
     })
 }
@@ -271,7 +343,7 @@ pub fn remove_user(dir: &Path, user: &UserId) -> Result<(), AccountsError> {
 /// # Errors
 /// Fails if the user does not exist or the file cannot be updated.
 pub fn create_token(
-    dir: &Path,
+    at: &(impl Location + ?Sized),
     user: &UserId,
     reads_only: bool,
     lifetime: Option<Duration>,
@@ -281,9 +353,12 @@ pub fn create_token(
     // Keep the public ID short enough to type.
     let (secret, id) = (BASE64_URL_SAFE_NO_PAD.encode(secret), format!("{:0ID_DIGITS$x}", getrandom::u64()? >> 16));
     let created_ms = clock::now_ms();
-    let until = |lifetime: Duration| created_ms.saturating_add(u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX));
-    change(dir, |accounts| {
-        if !accounts.users.contains_key(user) {
+    let until =
+        move |lifetime: Duration| created_ms.saturating_add(u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX));
+    let token = format!("{TOKEN_PREFIX}{id}_{secret}");
+    let user = user.clone();
+    at.change(move |accounts| {
+        if !accounts.users.contains_key(&user) {
             return Err(AccountsError::NoUser(user.clone()));
         }
         let token = Token {
@@ -294,10 +369,10 @@ pub fn create_token(
             expires_ms: lifetime.map(until),
             used_ms: None,
         };
-        accounts.tokens.insert(id.clone(), token);
+        accounts.tokens.insert(id, token);
         Ok(())
     })?;
-    Ok(format!("{TOKEN_PREFIX}{id}_{secret}"))
+    Ok(token)
 }
 
 /// Returns the public ID from `pasted`, which is an ID or a whole token. Truncates other text, which may be a secret.
@@ -311,13 +386,18 @@ pub fn token_id(pasted: &str) -> String {
 ///
 /// # Errors
 /// Fails if the token does not exist or the file cannot be updated.
-pub fn revoke_token(dir: &Path, id: &str) -> Result<(), AccountsError> {
-    let removed = |accounts: &mut Accounts| accounts.tokens.remove(id).map(drop);
-    change(dir, |accounts| removed(accounts).ok_or_else(|| AccountsError::NoToken(secret::redact(id))))
+pub fn revoke_token(at: &(impl Location + ?Sized), id: &str) -> Result<(), AccountsError> {
+    let id = id.to_owned();
+    at.change(move |accounts| {
+        accounts.tokens.remove(&id).map(drop).ok_or_else(|| AccountsError::NoToken(secret::redact(&id)))
+    })
 }
 
 /// Reads, modifies and writes the accounts file under an exclusive lock.
-fn change<T>(dir: &Path, change: impl FnOnce(&mut Accounts) -> Result<T, AccountsError>) -> Result<T, AccountsError> {
+fn change_file<T>(
+    dir: &Path,
+    change: impl FnOnce(&mut Accounts) -> Result<T, AccountsError>,
+) -> Result<T, AccountsError> {
     let (path, lock) = (dir.join(FILE), dir.join(LOCK));
     let failed = |path: &Path| {
         let path = path.to_owned();

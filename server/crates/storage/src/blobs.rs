@@ -3,12 +3,16 @@
 //!
 //! Blobs are deleted only on request. Unreferenced blobs move to `lost` and are restored if they are referenced again.
 
+pub mod bucket;
+pub(crate) mod cache;
 pub mod damage;
 pub mod deletion_lock;
 pub mod disk_space;
 pub mod error;
 pub mod manifests;
+pub(crate) mod objects;
 pub mod reader;
+pub(crate) mod upload;
 pub mod writer;
 
 use std::fs::{self, File, Metadata};

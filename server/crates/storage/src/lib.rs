@@ -2,5 +2,8 @@
 
 pub mod accounts;
 pub mod blobs;
+pub mod database;
+pub mod installation;
+pub mod sql;
 pub mod sqlite;
 pub mod store;

@@ -62,6 +62,14 @@ pub enum DbError {
     RolledBack,
     #[error("the database is closed")]
     Closed,
+    /// PostgreSQL is unreachable or temporarily refuses the operation.
+    #[error("PostgreSQL is unavailable: {0}")]
+    Unavailable(String),
+    /// The connection failed during `COMMIT`, so the changes may have taken effect.
+    #[error("lost the connection to PostgreSQL during a commit: {0}")]
+    InDoubt(String),
+    #[error("PostgreSQL rejected a statement: {0}")]
+    Rejected(String),
 }
 
 impl DbError {
@@ -71,7 +79,7 @@ impl DbError {
             Self::Commit(error) => is_full(error),
             Self::Open { source, .. } => is_full(source),
             // `RolledBack` may mean a full or a failing disk; only the job that caused it gets the exact error.
-            Self::RolledBack | Self::Thread(_) | Self::Closed | Self::Damaged(_) | Self::Displaced(_) => false,
+            _ => false,
         }
     }
 
@@ -82,7 +90,7 @@ impl DbError {
             Self::Statement(error) => is_damage(error),
             Self::Commit(error) => is_damage(error),
             Self::Open { source, .. } => is_damage(source),
-            Self::RolledBack | Self::Thread(_) | Self::Closed | Self::Displaced(_) => false,
+            _ => false,
         }
     }
 }

@@ -1,15 +1,20 @@
 //! Stores files, versions, shares and their outbox events. Each change is one transaction: the blob, the metadata and
 //! the event are stored together or not at all.
 //!
+//! The rest of this comment describes SQLite; [`multi_host`] describes PostgreSQL with a bucket.
+//!
 //! Renaming a blob into place, inserting the row that references it, and deleting unreferenced blobs all run on the
 //! database's single writer, so these steps never interleave. A blob is deleted only once the transaction that released
 //! it, or failed to add it, has a known outcome. The next start finishes such deletions after a crash. Any other
 //! unreferenced blob is quarantined, never deleted.
 
 pub mod bad_blobs;
+mod catalogue;
 mod changes;
+mod content;
 mod divergence;
 pub mod error;
+pub mod host;
 mod idempotency;
 mod in_flight;
 mod inherited;
@@ -17,18 +22,19 @@ pub mod known_chunks;
 pub mod known_queues;
 pub mod maintenance;
 pub mod metadata;
+pub mod migration;
+pub mod multi_host;
 pub mod names;
 pub mod outbox;
 pub mod precondition;
 mod recovery;
 pub mod schema;
+mod search;
 mod signing;
 pub mod startup;
 pub mod status;
 
 use std::collections::BTreeSet;
-use std::fs::File;
-use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
@@ -37,33 +43,27 @@ use std::time::Duration;
 use grapevine_base::events::Hub;
 use grapevine_base::identity::Key;
 use grapevine_base::log_throttle::LogThrottle;
-use rusqlite::Connection;
-use shared::content::manifest::Manifest;
-use shared::hybrid_clock::Clock;
-use shared::ids::{ContentHash, FileId, ManifestHash, PeerId, UserId, Version};
-use shared::wire::event::{Audience, Event};
+use shared::hybrid_clock::{Clock, Stamp};
+use shared::ids::{ContentHash, FileId, PeerId, UserId, Version};
 use shared::wire::queue::{ChangeKind, FileEvent};
 use shared::wire::rest::FileOrder;
-use shared::wire::update::FileUpdate;
 use tokio::sync::{Semaphore, watch};
 use tokio::task;
-use tracing::warn;
 use uuid::Uuid;
 
-use crate::blobs::damage::{BlobFault, Inode};
+use crate::blobs::BlobStore;
 use crate::blobs::disk_space::DiskSpace;
-use crate::blobs::error::BlobError;
-use crate::blobs::reader::{BlobRange, BlobReader};
-use crate::blobs::writer::{BlobWriter, StagedBlob};
-use crate::blobs::{BlobStore, manifests, open_file};
-use crate::sqlite::Db;
+use crate::blobs::writer::StagedBlob;
+use crate::sql::Sql;
 use crate::sqlite::inode_guard::InodeGuard;
-use crate::store::bad_blobs::{BadBlob, BadBlobs};
+use crate::store::bad_blobs::BadBlobs;
+use crate::store::catalogue::{Catalogue, Committed};
 use crate::store::divergence::Divergence;
 use crate::store::error::StoreError;
+use crate::store::host::Host;
 use crate::store::in_flight::InFlight;
 use crate::store::known_chunks::InterruptedUploads;
-use crate::store::metadata::{FileRecord, ShareRecord, describe};
+use crate::store::metadata::{FileRecord, ShareRecord};
 use crate::store::precondition::Precondition;
 use crate::store::startup::{OpenParams, Opened};
 
@@ -112,13 +112,16 @@ pub struct OutboxRow {
 /// Handle to the file catalogue and its blobs. Clones share state.
 #[derive(Debug, Clone)]
 pub struct Store {
-    db: Db,
+    db: Catalogue,
     inner: Arc<StoreInner>,
 }
 
 /// State shared by all store handles and their database jobs.
 #[derive(Debug)]
 struct StoreInner {
+    /// Set if other hosts share the catalogue.
+    host: Option<Host>,
+    /// The blob directory or, with `host`, the cache.
     blobs: BlobStore,
     space: Arc<DiskSpace>,
     space_errors: Mutex<LogThrottle>,
@@ -143,6 +146,37 @@ struct StoreInner {
     lock: InodeGuard,
     /// Files for which peers have newer versions than the catalogue.
     divergence: Mutex<Divergence>,
+}
+
+impl StoreInner {
+    fn new(
+        dir: &Path,
+        (blobs, space): (BlobStore, Arc<DiskSpace>),
+        (key, last_stamp): (Key, Stamp),
+        config: StoreConfig,
+        hub: Hub,
+    ) -> Self {
+        Self {
+            host: None,
+            blobs,
+            space,
+            space_errors: Mutex::default(),
+            bad_blobs: BadBlobs::new(hub.clone()),
+            in_flight: InFlight::default(),
+            has_unsynced_blobs: AtomicBool::new(false),
+            has_postponed_deletions: AtomicBool::new(false),
+            interrupted: InterruptedUploads::default(),
+            hub,
+            key,
+            clock: Mutex::new(Clock::after(last_stamp)),
+            outbox: watch::Sender::new(0),
+            republishing: Semaphore::new(1),
+            keep_versions: config.keep_versions,
+            keeps_inherited: AtomicBool::new(false),
+            lock: InodeGuard::of([dir.join(LOCK_FILE)]),
+            divergence: Mutex::default(),
+        }
+    }
 }
 
 impl Store {
@@ -176,39 +210,26 @@ impl Store {
             new_identity: config.new_identity,
         };
         let (db, Opened { key, last_stamp, in_flight, pending_deletions }) = startup::open(options)?;
-        let inner = StoreInner {
-            blobs,
-            space,
-            space_errors: Mutex::default(),
-            bad_blobs: BadBlobs::new(hub.clone()),
-            in_flight,
-            has_unsynced_blobs: AtomicBool::new(false),
-            has_postponed_deletions: AtomicBool::new(false),
-            interrupted: InterruptedUploads::default(),
-            hub,
-            key,
-            clock: Mutex::new(Clock::after(last_stamp)),
-            outbox: watch::Sender::new(0),
-            republishing: Semaphore::new(1),
-            keep_versions: config.keep_versions,
-            keeps_inherited: AtomicBool::new(false),
-            lock: InodeGuard::of([dir.join(LOCK_FILE)]),
-            divergence: Mutex::default(),
-        };
+        let inner = StoreInner { in_flight, ..StoreInner::new(dir, (blobs, space), (key, last_stamp), config, hub) };
         inner.check_free_space();
         inner.count_lost();
         let inner = Arc::new(inner);
         db.observe(Arc::clone(&inner) as _);
-        Ok((Self { db, inner }, pending_deletions))
+        Ok((Self { db: Catalogue::Embedded(db), inner }, pending_deletions))
     }
 
     pub fn contents_dir(&self) -> &Path {
         self.inner.blobs.dir()
     }
 
-    /// Checkpoints and closes the database so that its file can be copied. Waits at most `limit`.
+    /// Checkpoints and closes SQLite so that its file can be copied, or ends this host's leases. Waits at most `limit`.
     pub async fn close(&self, limit: Duration) {
-        self.db.close(limit).await;
+        if let Catalogue::Embedded(db) = &self.db {
+            db.close(limit).await;
+        }
+        if let Some(host) = &self.inner.host {
+            host.leave(self.node(), limit).await;
+        }
     }
 
     /// Returns the peer ID recorded as the origin of this host's changes.
@@ -227,129 +248,30 @@ impl Store {
     /// Returns the database or I/O error if they are not.
     pub async fn check(&self) -> Result<(), StoreError> {
         let (inner, db) = (Arc::clone(&self.inner), self.db.clone());
-        let check = move |connection: &Connection| {
-            db.check_in_place()?;
+        let check = move |connection: &dyn Sql| {
+            if let Catalogue::Embedded(db) = db {
+                db.check_in_place()?;
+            }
             metadata::last_stamp(connection)?;
             Ok(inner.blobs.check()?)
         };
         self.db.read(check).await
     }
 
-    /// Checks that there is space for an upload with a declared size of `bytes`. If not, frees the space of
-    /// interrupted uploads for the next attempt.
-    ///
-    /// # Errors
-    /// Returns [`BlobError::NoRoom`] or an I/O error.
-    pub async fn admit(&self, bytes: u64) -> Result<(), StoreError> {
-        let space = Arc::clone(&self.inner.space);
-        let admitted = task::spawn_blocking(move || space.admit(bytes)).await;
-        let admitted = admitted.map_err(|_panicked| StoreError::Interrupted)?;
-        Ok(admitted.inspect_err(|_no_room| self.inner.interrupted.discard_all())?)
-    }
-
-    /// Starts receiving a blob of at most `bytes_max` bytes.
-    ///
-    /// # Errors
-    /// Fails if the temporary file cannot be created.
-    pub async fn receive(&self, bytes_max: u64) -> Result<BlobWriter, StoreError> {
-        Ok(self.inner.blobs.receive(bytes_max, Arc::clone(&self.inner.space)).await?)
-    }
-
-    /// Opens a byte range of a version's blob. Each chunk is verified before it is returned. Fails immediately if the
-    /// blob is already known to be bad.
-    ///
-    /// # Errors
-    /// Returns [`StoreError::NotFound`] if the file was deleted concurrently, [`BlobError::Bad`] if the blob is
-    /// missing or damaged, or an I/O error.
-    pub async fn open_content(&self, file: &FileRecord, part: Range<u64>) -> Result<BlobReader, StoreError> {
-        let hash = file.content.ok_or(StoreError::NotFound)?;
-        if let Some(fault) = self.inner.bad_blobs.of(hash) {
-            return Err(BlobError::Bad(fault).into());
-        }
-        let range = BlobRange { hash, manifest: file.manifest, size_bytes: file.size_bytes, part };
-        let opened = self.inner.blobs.read(range).await;
-        if let Err(BlobError::Bad(fault)) = opened {
-            if fault == BlobFault::Missing
-                && !self.db.read(move |connection| metadata::is_used(connection, hash)).await?
-            {
-                return Err(StoreError::NotFound);
-            }
-            self.inner.mark_bad(file, hash, fault);
-        }
-        Ok(opened?)
-    }
-
-    /// Opens a version's blob for random access. Only its size is checked.
-    ///
-    /// # Errors
-    /// Fails like [`Store::open_content`].
-    pub async fn open_unverified(&self, file: &FileRecord) -> Result<File, StoreError> {
-        self.open_content(file, 0..0).await?;
-        let path = self.inner.blobs.path(file.content.ok_or(StoreError::NotFound)?);
-        let opened =
-            task::spawn_blocking(move || open_file(&path)).await.map_err(|_panicked| StoreError::Interrupted)?;
-        Ok(opened?.0)
-    }
-
-    /// Records an error that occurred during a download, marking the blob as bad if it is missing or damaged.
-    pub fn report_content(&self, file: &FileRecord, error: &BlobError) {
-        if let (Some(hash), BlobError::Bad(fault)) = (file.content, error) {
-            self.inner.mark_bad(file, hash, *fault);
-        } else {
-            warn!(error = error as &dyn std::error::Error, file.id = %file.id, "download aborted");
-        }
-    }
-
-    /// Records damage found while serving a blob to a peer. `read` identifies the file that was read.
-    pub fn report_damage(&self, update: &FileUpdate, read: Inode) {
-        let Some(content) = update.content else { return };
-        let files = describe(&update.file, update.version, &update.name);
-        let found = BadBlob { content, fault: BlobFault::Bytes { read }, files };
-        let blobs = &self.inner.blobs;
-        self.inner.bad_blobs.found(vec![found], |found| blobs.still_has(found.fault, content, update.size_bytes));
-    }
-
-    /// Returns the blobs known to be missing or damaged.
-    pub fn bad_contents(&self) -> Vec<ContentHash> {
-        self.inner.bad_blobs.all()
-    }
-
-    /// Returns a blob's manifest hash, or `None` if the blob is unreferenced or not chunked yet.
-    ///
-    /// # Errors
-    /// Fails on a database error.
-    pub async fn manifest_of(&self, content: ContentHash) -> Result<Option<ManifestHash>, StoreError> {
-        self.db.read(move |connection| Ok(metadata::manifest_of(connection, content)?)).await
-    }
-
-    /// Replaces a missing or damaged blob with a fresh copy, if a version still references it.
-    ///
-    /// # Errors
-    /// Fails on a database or I/O error.
-    pub async fn bring_back(&self, received: StagedBlob) -> Result<(), StoreError> {
-        let inner = Arc::clone(&self.inner);
-        let keep = move |connection: &Connection| -> Result<(), StoreError> {
-            if metadata::is_used(connection, received.hash)? {
-                metadata::set_sha256(connection, received.hash, received.sha256)?;
-                inner.persist_blob(connection, received)?;
-            }
-            Ok(())
-        };
-        self.db.write(keep).await
-    }
-
     /// Creates a file, or returns the one that `owner` already created with the idempotency key `key`.
     ///
     /// # Errors
     /// Fails if `key` was used for a different upload, or on a database or I/O error.
-    pub async fn create(&self, owner: UserId, new: NewContent, key: Option<String>) -> Result<Created, StoreError> {
-        let inner = Arc::clone(&self.inner);
-        let created =
-            self.db.write(move |connection| inner.create_idempotent(connection, owner, new, key.as_deref())).await?;
-        if !created.is_repeated {
-            self.notify_change(ChangeKind::Uploaded, &created.file, Vec::new());
-        }
-        Ok(created)
+    pub async fn create(&self, owner: UserId, mut new: NewContent, key: Option<String>) -> Result<Created, StoreError> {
+        let object = new.received.store_object().await?;
+        self.change(object, move |inner, connection| {
+            let created = inner.create_idempotent(connection, owner, new, key.as_deref())?;
+            if created.is_repeated {
+                return Ok(Committed::unchanged(created));
+            }
+            Ok(Committed::changed(created.clone(), ChangeKind::Uploaded, &created.file, Vec::new()))
+        })
+        .await
     }
 
     /// Adds a version to a file and prunes blobs beyond the retention limit.
@@ -364,28 +286,23 @@ impl Store {
         file: FileId,
         user: UserId,
         precondition: Precondition,
-        new: NewContent,
+        mut new: NewContent,
     ) -> Result<FileRecord, StoreError> {
-        let inner = Arc::clone(&self.inner);
-        let replace = move |connection: &Connection| {
-            let previous = latest_if_owner(connection, &file, &user, &Precondition::ANY)?;
+        let object = new.received.store_object().await?;
+        self.change(object, move |inner, connection| {
+            let previous = lock_if_owner(connection, &file, &user, &Precondition::ANY)?;
             if let Err(refused) = precondition.check(previous.version) {
                 if !(precondition.was_met_before(previous.version) && new.matches(&previous)) {
                     return Err(refused);
                 }
                 inner.persist_blob(connection, new.received)?;
-                return Ok((previous, None));
+                return Ok(Committed::unchanged(previous));
             }
             let (file, pruned) = inner.replace(connection, previous, new)?;
             let shared_with = metadata::targets(connection, &file.id)?;
-            Ok((file, Some((pruned, shared_with))))
-        };
-        let (file, change) = self.db.write(replace).await?;
-        if let Some((pruned, shared_with)) = change {
-            self.notify_change(ChangeKind::Updated, &file, shared_with);
-            self.clear_pending_deletions(pruned).await;
-        }
-        Ok(file)
+            Ok(Committed::changed(file.clone(), ChangeKind::Updated, &file, shared_with).releasing(pruned))
+        })
+        .await
     }
 
     /// Replaces a file with a tombstone and deletes its blobs unless other files reference them.
@@ -398,16 +315,10 @@ impl Store {
         user: UserId,
         precondition: Precondition,
     ) -> Result<FileRecord, StoreError> {
-        let inner = Arc::clone(&self.inner);
-        let delete = move |connection: &Connection| {
-            let previous = latest_if_owner(connection, &file, &user, &precondition)?;
-            let shared_with = metadata::targets(connection, &file)?;
-            Ok::<_, StoreError>((inner.delete(connection, previous)?, shared_with))
-        };
-        let ((tombstone, blobs), shared_with) = self.db.write(delete).await?;
-        self.notify_change(ChangeKind::Deleted, &tombstone, shared_with);
-        self.clear_pending_deletions(blobs).await;
-        Ok(tombstone)
+        self.change(None, move |inner, connection| {
+            inner.delete(connection, lock_if_owner(connection, &file, &user, &precondition)?)
+        })
+        .await
     }
 
     /// Returns the given version of a file, or the latest if `version` is `None`.
@@ -415,7 +326,7 @@ impl Store {
     /// # Errors
     /// Returns [`StoreError::NotFound`] if it does not exist or `user` has no access.
     pub async fn file(&self, file: FileId, user: UserId, version: Option<Version>) -> Result<FileRecord, StoreError> {
-        let find = move |connection: &Connection| {
+        let find = move |connection: &dyn Sql| {
             let latest = latest_if_visible(connection, &file, &user)?;
             match version {
                 Some(version) => metadata::version(connection, &file, version)?.ok_or(StoreError::NotFound),
@@ -433,23 +344,6 @@ impl Store {
         self.db.read(move |connection| Ok(metadata::visible_of(connection, files, &user)?)).await
     }
 
-    /// Returns the manifest of a file's blob, or `None` if it is not available yet.
-    ///
-    /// # Errors
-    /// Returns [`StoreError::NotFound`] for a tombstone.
-    pub async fn manifest(&self, file: &FileRecord) -> Result<Option<Manifest>, StoreError> {
-        let content = file.content.ok_or(StoreError::NotFound)?;
-        let Some(name) = file.manifest else { return Ok(None) };
-        let (dir, size_bytes) = (self.contents_dir().to_owned(), file.size_bytes);
-        // The cached manifest may be a different one, announced by another peer for the same blob.
-        let read = move || {
-            let kept = manifests::load_cached(&dir, name, content, size_bytes);
-            kept.or_else(|| manifests::rebuild(&dir, content, size_bytes).ok())
-        };
-        // The runtime has already reported any panic.
-        Ok(task::spawn_blocking(read).await.ok().flatten().filter(|manifest| manifest.name() == name))
-    }
-
     /// Returns a file's latest version number and up to `limit` versions older than `before`, newest first.
     ///
     /// # Errors
@@ -461,7 +355,7 @@ impl Store {
         before: Option<Version>,
         limit: u32,
     ) -> Result<(Version, Vec<FileRecord>), StoreError> {
-        let find = move |connection: &Connection| {
+        let find = move |connection: &dyn Sql| {
             let latest = latest_if_visible(connection, &file, &user)?.version;
             Ok((latest, metadata::history(connection, &file, before, limit)?))
         };
@@ -473,7 +367,7 @@ impl Store {
     /// # Errors
     /// Fails on a database error.
     pub async fn list(&self, user: UserId, after: Option<FileId>, limit: u32) -> Result<Vec<FileRecord>, StoreError> {
-        self.db.read(move |connection| Ok(metadata::list(connection, &user, after.as_ref(), limit)?)).await
+        self.db.read(move |connection| Ok(search::list(connection, &user, after.as_ref(), limit)?)).await
     }
 
     /// Returns up to `limit` files whose names contain `name`, starting after the cursor `after`. Scans every file
@@ -488,8 +382,7 @@ impl Store {
         after: Option<FileId>,
         limit: u32,
     ) -> Result<Vec<FileRecord>, StoreError> {
-        let find =
-            move |connection: &Connection| metadata::find(connection, &user, &name, order, after.as_ref(), limit);
+        let find = move |connection: &dyn Sql| search::find(connection, &user, &name, order, after.as_ref(), limit);
         self.db.read(move |connection| Ok(find(connection)?)).await
     }
 
@@ -498,16 +391,10 @@ impl Store {
     /// # Errors
     /// Fails if `user` is not the owner, if `target` is the owner, or on a database error.
     pub async fn share(&self, file: FileId, user: UserId, target: UserId) -> Result<ShareRecord, StoreError> {
-        let inner = Arc::clone(&self.inner);
-        let share = move |connection: &Connection| {
-            let known = latest_if_owner(connection, &file, &user, &Precondition::ANY)?;
-            Ok::<_, StoreError>((inner.share(connection, known, target)?, metadata::targets(connection, &file)?))
-        };
-        let ((share, change), shared_with) = self.db.write(share).await?;
-        if let Some(file) = change {
-            self.notify_change(ChangeKind::Shared, &file, shared_with);
-        }
-        Ok(share)
+        self.change(None, move |inner, connection| {
+            inner.share(connection, &lock_if_owner(connection, &file, &user, &Precondition::ANY)?, target)
+        })
+        .await
     }
 
     /// Lists a file's shares.
@@ -515,7 +402,7 @@ impl Store {
     /// # Errors
     /// Fails if `user` is not the owner, or on a database error.
     pub async fn shares(&self, file: FileId, user: UserId) -> Result<Vec<ShareRecord>, StoreError> {
-        let find = move |connection: &Connection| {
+        let find = move |connection: &dyn Sql| {
             latest_if_owner(connection, &file, &user, &Precondition::ANY)?;
             Ok(metadata::shares(connection, &file)?)
         };
@@ -527,23 +414,14 @@ impl Store {
     /// # Errors
     /// Fails if `user` is not the owner, if the share does not exist, or on a database error.
     pub async fn unshare(&self, file: FileId, user: UserId, target: UserId) -> Result<(), StoreError> {
-        let unshare = move |connection: &Connection| {
-            let known = latest_if_owner(connection, &file, &user, &Precondition::ANY)?;
+        self.change(None, move |_inner, connection| {
+            let known = lock_if_owner(connection, &file, &user, &Precondition::ANY)?;
             // Also notify the user who is losing access.
             let audience = metadata::targets(connection, &file)?;
-            metadata::remove_share(connection, &file, &target)?.then_some((known, audience)).ok_or(StoreError::NotFound)
-        };
-        let (file, audience) = self.db.write(unshare).await?;
-        self.notify_change(ChangeKind::Shared, &file, audience);
-        Ok(())
-    }
-
-    /// Emits the event for a committed change, then wakes the relay, so that the relay's events follow this one.
-    fn notify_change(&self, change: ChangeKind, file: &FileRecord, shared_with: Vec<UserId>) {
-        let audience = Audience { owner: Some(file.owner.clone()), shared_with };
-        let (file, version, size_bytes) = (file.id.clone(), file.version, file.size_bytes);
-        self.inner.hub.emit(Event::FileStored { file, version, change, size_bytes, audience });
-        self.wake_relay();
+            let is_removed = metadata::remove_share(connection, &file, &target)?;
+            is_removed.then(|| Committed::changed((), ChangeKind::Shared, &known, audience)).ok_or(StoreError::NotFound)
+        })
+        .await
     }
 
     fn wake_relay(&self) {
@@ -552,29 +430,9 @@ impl Store {
 
     /// Runs an empty transaction, which settles a commit that is in doubt and deletes leftover blobs.
     async fn settle(&self) {
-        // The writer logs a failure or raises a condition for it.
-        drop(self.db.write_alone(|_connection| Ok::<_, StoreError>(())).await);
-    }
-
-    /// Removes the pending-deletion records of `blobs`, except for failed deletions, which the next start retries.
-    async fn clear_pending_deletions(&self, blobs: Vec<ContentHash>) {
-        if blobs.is_empty() {
-            return;
-        }
-        let inner = Arc::clone(&self.inner);
-        let clear = move |connection: &Connection| -> Result<(), StoreError> {
-            for hash in blobs {
-                if !inner.blobs.path(hash).exists() || metadata::is_used(connection, hash)? {
-                    metadata::remove_pending_deletion(connection, hash)?;
-                }
-            }
-            Ok(())
-        };
-        if let Err(error) = self.db.write(clear).await {
-            warn!(
-                error = &error as &dyn std::error::Error,
-                "failed to clear pending blob deletions; will retry at the next start"
-            );
+        if let Catalogue::Embedded(db) = &self.db {
+            // The writer logs a failure or raises a condition for it.
+            drop(db.write_alone(|_connection| Ok::<_, StoreError>(())).await);
         }
     }
 }
@@ -584,7 +442,7 @@ fn new_file_id() -> Result<FileId, StoreError> {
 }
 
 /// Returns the latest version of a file if `user` has read access.
-fn latest_if_visible(connection: &Connection, file: &FileId, user: &UserId) -> Result<FileRecord, StoreError> {
+fn latest_if_visible(connection: &dyn Sql, file: &FileId, user: &UserId) -> Result<FileRecord, StoreError> {
     let latest = metadata::latest(connection, file)?.ok_or(StoreError::NotFound)?;
     if latest.owner == *user || metadata::share(connection, file, user)?.is_some() {
         Ok(latest)
@@ -595,7 +453,7 @@ fn latest_if_visible(connection: &Connection, file: &FileId, user: &UserId) -> R
 
 /// Returns the latest version of a file if `user` owns it and `precondition` holds.
 fn latest_if_owner(
-    connection: &Connection,
+    connection: &dyn Sql,
     file: &FileId,
     user: &UserId,
     precondition: &Precondition,
@@ -606,4 +464,15 @@ fn latest_if_owner(
     }
     precondition.check(latest.version)?;
     Ok(latest)
+}
+
+/// Like [`latest_if_owner`], for a transaction that will change the file.
+fn lock_if_owner(
+    connection: &dyn Sql,
+    file: &FileId,
+    user: &UserId,
+    precondition: &Precondition,
+) -> Result<FileRecord, StoreError> {
+    metadata::lock_file(connection, file)?;
+    latest_if_owner(connection, file, user, precondition)
 }

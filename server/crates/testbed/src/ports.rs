@@ -12,19 +12,16 @@ static NEXT: Mutex<u16> = Mutex::new(0);
 /// Returns free ports, consecutive where possible, that no other call returns.
 ///
 /// A server's origin peer uses the port after those of its local peers, so reserve that one too.
-pub(crate) fn free_ports<const N: usize>() -> [u16; N] {
+pub fn free_ports<const N: usize>() -> [u16; N] {
     let mut next = NEXT.lock().unwrap();
     std::array::from_fn(|_| free_port(&mut next))
 }
 
 fn free_port(next: &mut u16) -> u16 {
     let start = u16::try_from(std::process::id() % u32::from(COUNT)).unwrap();
-    for _ in 0..COUNT {
-        let port = LOWEST + (start.wrapping_add(*next)) % COUNT;
+    let mut candidates = (0..COUNT).map(|_| {
         *next = next.wrapping_add(1);
-        if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
-            return port;
-        }
-    }
-    panic!("no free port from {LOWEST} to {}", LOWEST + COUNT);
+        LOWEST + start.wrapping_add(*next) % COUNT
+    });
+    candidates.find(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok()).unwrap()
 }

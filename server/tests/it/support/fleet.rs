@@ -17,6 +17,8 @@ use tempfile::TempDir;
 use crate::support::ports::free_ports;
 use crate::support::process::{Process, TIMEOUT};
 
+pub(crate) type Variables = Vec<(String, String)>;
+
 /// A `serve` process, with a client for its API that acts as the user `alice`.
 pub(crate) struct Fleet {
     pub(crate) server: Node,
@@ -51,13 +53,24 @@ impl Fleet {
     }
 
     pub(crate) fn start(dir: TempDir, is_cluster: bool, local_peers: u32, flags: &[&str]) -> Self {
+        Self::start_with(dir, is_cluster, local_peers, flags, Vec::new())
+    }
+
+    /// Like [`Self::start`], with environment variables for the server.
+    pub(crate) fn start_with(
+        dir: TempDir,
+        is_cluster: bool,
+        local_peers: u32,
+        flags: &[&str],
+        variables: Variables,
+    ) -> Self {
         let [api, port, ..] = free_ports::<7>();
         let args = format!("serve --machine-name server --port {api} --peer-port {port} --peers {local_peers}");
         let args: Vec<&str> = args.split(' ').chain(flags.iter().copied()).collect();
         // A pooled connection would be dead after a restart.
         let client = reqwest::Client::builder().pool_max_idle_per_host(0).timeout(TIMEOUT).build().unwrap();
         Self {
-            server: Node::start(dir, port, READY, &args),
+            server: Node::start(dir, port, READY, &args, variables),
             url: format!("http://127.0.0.1:{api}"),
             is_cluster,
             client,
@@ -157,6 +170,7 @@ pub(crate) struct Node {
     pub(crate) addr: String,
     process: Option<Process>,
     args: Vec<String>,
+    pub(crate) variables: Variables,
     startup_line: &'static str,
     dir: TempDir,
 }
@@ -166,13 +180,13 @@ impl Node {
     pub(crate) fn peer(dir: TempDir, name: &str, flags: &[&str]) -> Self {
         let [port] = free_ports();
         let args = ["peer", "--machine-name", name, "--port", &port.to_string()];
-        Self::start(dir, port, LISTENING, &[&args, flags].concat())
+        Self::start(dir, port, LISTENING, &[&args, flags].concat(), Vec::new())
     }
 
-    fn start(dir: TempDir, port: u16, startup_line: &'static str, args: &[&str]) -> Self {
+    fn start(dir: TempDir, port: u16, startup_line: &'static str, args: &[&str], variables: Variables) -> Self {
         let args =
             args.iter().copied().chain(["--data-dir", dir.path().to_str().unwrap()]).map(str::to_owned).collect();
-        let mut node = Self { addr: format!("127.0.0.1:{port}"), process: None, args, startup_line, dir };
+        let mut node = Self { addr: format!("127.0.0.1:{port}"), process: None, args, variables, startup_line, dir };
         node.restart();
         node
     }
@@ -185,7 +199,7 @@ impl Node {
     /// Like [`Self::restart`], with extra flags for this run only.
     pub(crate) fn restart_with(&mut self, flags: &[&str]) {
         let args: Vec<&str> = self.args.iter().map(String::as_str).chain(flags.iter().copied()).collect();
-        self.process.insert(Process::start(&args)).wait_for_log(self.startup_line);
+        self.process.insert(Process::start_with(&args, &self.variables)).wait_for_log(self.startup_line);
         // A server would silently move to the next port.
         assert_eq!(self.process().count(format!("{} is in use", self.addr)), 0, "another process took the peer port");
     }
@@ -257,7 +271,7 @@ fn rollout_path(file: &FileOut) -> String {
     format!("/files/{}/rollout?version={}", file.id, file.version)
 }
 
-fn form(name: &str, content: &[u8]) -> Form {
+pub(crate) fn form(name: &str, content: &[u8]) -> Form {
     Form::new().part("uploaded", Part::bytes(content.to_vec()).file_name(name.to_owned()))
 }
 

@@ -35,7 +35,14 @@ struct LogBuffer {
 
 impl Process {
     pub(crate) fn start(args: &[&str]) -> Self {
-        Self::spawn(Command::new(env!("CARGO_BIN_EXE_grapevine")).args(args), args.join(" "))
+        Self::start_with(args, &[])
+    }
+
+    pub(crate) fn start_with(args: &[&str], variables: &[(String, String)]) -> Self {
+        Self::spawn(
+            Command::new(env!("CARGO_BIN_EXE_grapevine")).args(args).envs(variables.iter().cloned()),
+            args.join(" "),
+        )
     }
 
     /// Starts `grapevine` through a wrapper command that `exec`s it.

@@ -3,20 +3,20 @@
 //! Both processes run under a watchdog that kills them when the handle is dropped or the test process dies.
 
 use std::fs::File;
-use std::io::{BufRead as _, BufReader, Write as _};
+use std::io::Write as _;
 use std::net::{Ipv4Addr, TcpStream};
 use std::ops::Deref;
 use std::os::unix::fs::PermissionsExt as _;
-use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::process::Child;
 use std::time::Duration;
 
 use grapevine_pipeline::broker::Broker as _;
 use grapevine_pipeline::broker::amqp::{Amqp, DEFAULT_QUEUE};
+use grapevine_testbed::process_group::{ProcessGroup, remove_at_exit};
 use lapin::options::QueuePurgeOptions;
 use lapin::{Connection, ConnectionProperties};
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::sync::{Mutex, MutexGuard, OnceCell, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::task::spawn_blocking;
@@ -29,57 +29,6 @@ const SERVER: &str = "/usr/lib/rabbitmq/bin/rabbitmq-server";
 const CTL: &str = "/usr/lib/rabbitmq/bin/rabbitmqctl";
 /// A node starts within 8 s on an idle machine; 16 s were measured under load.
 const START_LIMIT: Duration = Duration::from_mins(2);
-
-/// Watchdog script: runs its arguments in a new process group and kills the group when standard input closes.
-const WATCHDOG: &str = r#"
-set -m
-"$@" </dev/null >>"$LOG" 2>&1 &
-group=$!
-echo "$group"
-read -r _
-kill -KILL -- "-$group" 2>/dev/null
-wait "$group" 2>/dev/null
-"#;
-
-/// A process group that is killed on drop or when the test process dies.
-struct ProcessGroup {
-    watchdog: Child,
-    /// Closing this pipe makes the watchdog kill the group.
-    lifeline: Option<ChildStdin>,
-    group: Pid,
-}
-
-impl ProcessGroup {
-    fn spawn(command: &[&str], log: &Path, environment: &[(&str, String)]) -> Self {
-        let mut watchdog = Command::new("bash")
-            .args(["-c", WATCHDOG, "guardian"])
-            .args(command)
-            .envs(environment.iter().map(|(name, value)| (name, value)))
-            .env("LOG", log)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(File::options().append(true).create(true).open(log).unwrap())
-            // Keep Ctrl+C from killing the watchdog before it cleans up.
-            .process_group(0)
-            .spawn()
-            .unwrap();
-        let mut group = String::new();
-        BufReader::new(watchdog.stdout.take().unwrap()).read_line(&mut group).unwrap();
-        let group = Pid::from_raw(group.trim().parse().unwrap()).unwrap();
-        Self { lifeline: watchdog.stdin.take(), watchdog, group }
-    }
-
-    fn signal(&self, signal: Signal) {
-        kill_process_group(self.group, signal).unwrap();
-    }
-}
-
-impl Drop for ProcessGroup {
-    fn drop(&mut self) {
-        drop(self.lifeline.take());
-        self.watchdog.wait().unwrap();
-    }
-}
 
 /// A RabbitMQ node. Field order matters: the processes must stop before the directory is deleted.
 pub(crate) struct Rabbit {
@@ -316,15 +265,8 @@ impl Drop for SharedRabbit {
 /// Starts a node and a process that deletes its directory after this process exits, since statics are never dropped.
 async fn start_shared() -> (Rabbit, Child) {
     let rabbit = Rabbit::start().await;
-    let cleaner = Command::new("sh")
-        .args(["-c", r#"read -r _; sleep 1; rm -rf -- "$1""#, "cleaner"])
-        .arg(rabbit.dir.path())
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .process_group(0)
-        .spawn();
-    (rabbit, cleaner.unwrap())
+    let cleaner = remove_at_exit(rabbit.dir.path());
+    (rabbit, cleaner)
 }
 
 fn environment(dir: &Path, [port, distribution, names]: [u16; 3]) -> Vec<(&'static str, String)> {

@@ -17,6 +17,7 @@ use axum::response::{IntoResponse as _, Redirect};
 use grapevine_net::rate_limit::RateLimiter;
 use grapevine_storage::accounts::sessions::Sessions;
 use grapevine_storage::accounts::{AccountRegistry, AccountsError, SignedIn};
+use grapevine_storage::sqlite::DbError;
 use grapevine_storage::store::status::FileScope;
 use shared::ids::UserId;
 use shared::wire::accounts::UserRole;
@@ -99,6 +100,8 @@ pub(crate) const PUBLIC_PATHS: [&str; 6] = ["/", "/ui", "/docs", "/openapi.json"
 const DOWNLOAD_ROUTES: [&str; 3] = ["/files/{id}", "/names/{*name}", "/peers/{id}/files/{file_id}"];
 /// Unauthenticated requests for this path are redirected to the sign-in page.
 const DASHBOARD: &str = "/ui/";
+/// Public paths that read accounts or sessions.
+const SIGN_IN_PATHS: [&str; 3] = [DASHBOARD, "/signin", "/signout"];
 
 impl Permission {
     fn required_for(path: &str, method: &Method) -> Self {
@@ -218,13 +221,22 @@ impl Authenticator {
 pub(crate) async fn check(State(authenticator): State<Authenticator>, request: Request, next: Next) -> Response<Body> {
     let (mut parts, body) = request.into_parts();
     let path = parts.extensions.get::<MatchedPath>().map(|path| path.as_str().to_owned());
+    // Unmatched paths yield 404 and need no permission.
+    let permission = path.as_ref().map_or(Permission::Public, |path| Permission::required_for(path, &parts.method));
+    let needs_accounts =
+        permission != Permission::Public || path.as_deref().is_some_and(|path| SIGN_IN_PATHS.contains(&path));
+    // Without accounts, `/ready` still explains an outage. With accounts, `identify` refuses it.
+    if needs_accounts
+        && let Err(error) = authenticator.accounts.refresh().await
+        && permission != Permission::Health
+    {
+        return ApiError::from(error).into_response();
+    }
     if path.as_deref() == Some(DASHBOARD)
         && matches!(authenticator.identify(&mut parts), Err(error) if error.needs_sign_in())
     {
         return Redirect::to("../signin").into_response();
     }
-    // Unmatched paths yield 404 and need no permission.
-    let permission = path.map_or(Permission::Public, |path| Permission::required_for(&path, &parts.method));
     if permission == Permission::Public {
         return next.run(Request::from_parts(parts, body)).await;
     }
@@ -315,6 +327,8 @@ impl From<AccountsError> for ApiError {
             AccountsError::Taken(_) | AccountsError::FirstAdmin | AccountsError::LastAdmin(_) => {
                 Self::Conflict(error.to_string())
             }
+            AccountsError::Database(ref cause) if matches!(**cause, DbError::InDoubt(_)) => Self::CommitFailed,
+            AccountsError::Database(_) => Self::storage_unavailable(&error),
             AccountsError::File(..)
             | AccountsError::Damaged(..)
             | AccountsError::Exposed(_)

@@ -3,7 +3,6 @@
 //! The first user must be added with the CLI. Until then the API is unauthenticated, so any client could lock out the
 //! others.
 
-use std::path::{Path as Directory, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +11,9 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use grapevine_base::clock;
-use grapevine_storage::accounts::{AccountsError, SignedIn, add_user, create_token, remove_user, revoke_token};
+use grapevine_storage::accounts::{
+    AccountRegistry, AccountsError, SignedIn, add_user, create_token, remove_user, revoke_token,
+};
 use shared::ids::UserId;
 use shared::wire::accounts::{Accounts, NewTokenOut, TokenIn, TokenOut, UserIn, UserOut, UserRole};
 use shared::wire::rest::MeOut;
@@ -51,7 +52,7 @@ pub(crate) async fn me(State(state): State<AppState>, request: Parts) -> Result<
         (status = 409, description = "This server has no accounts"),
     ))]
 pub(crate) async fn users(State(state): State<AppState>) -> Result<Json<Vec<UserOut>>, ApiError> {
-    let (_dir, accounts) = accounts(&state)?;
+    let accounts = accounts(&state)?;
     Ok(Json(accounts.users.iter().map(|(name, role)| UserOut { name: name.to_string(), role: *role }).collect()))
 }
 
@@ -72,7 +73,7 @@ pub(crate) async fn add(
 ) -> Result<(StatusCode, Json<UserOut>), ApiError> {
     let UserIn { name, role } = body?.0;
     let user: UserId = name.parse()?;
-    change(&state, move |dir| add_user(dir, &user, role)).await?;
+    change(&state, move |at| add_user(at, &user, role)).await?;
     Ok((StatusCode::CREATED, Json(UserOut { name, role })))
 }
 
@@ -88,7 +89,7 @@ pub(crate) async fn add(
     ))]
 pub(crate) async fn remove(State(state): State<AppState>, Path(name): Path<String>) -> Result<StatusCode, ApiError> {
     let user: UserId = name.parse().map_err(|_not_a_name| ApiError::NotFound)?;
-    change(&state, move |dir| remove_user(dir, &user)).await?;
+    change(&state, move |at| remove_user(at, &user)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -102,7 +103,7 @@ pub(crate) async fn remove(State(state): State<AppState>, Path(name): Path<Strin
         (status = 409, description = "This server has no accounts"),
     ))]
 pub(crate) async fn tokens(State(state): State<AppState>) -> Result<Json<Vec<TokenOut>>, ApiError> {
-    let (_dir, accounts) = accounts(&state)?;
+    let accounts = accounts(&state)?;
     let tokens = accounts.tokens.iter().map(|(id, token)| TokenOut {
         id: id.clone(),
         user: token.user.to_string(),
@@ -134,8 +135,8 @@ pub(crate) async fn create(
 ) -> Result<(StatusCode, Json<NewTokenOut>), ApiError> {
     let TokenIn { user, reads_only, valid_s } = body?.0;
     let user: UserId = user.parse()?;
-    let token = change(&state, move |dir| {
-        create_token(dir, &user, reads_only, valid_s.map(|valid_s| Duration::from_secs(valid_s.get())))
+    let token = change(&state, move |at| {
+        create_token(at, &user, reads_only, valid_s.map(|valid_s| Duration::from_secs(valid_s.get())))
     });
     Ok((StatusCode::CREATED, Json(NewTokenOut { token: token.await? })))
 }
@@ -150,20 +151,20 @@ pub(crate) async fn create(
         (status = 409, description = "This server has no accounts"),
     ))]
 pub(crate) async fn revoke(State(state): State<AppState>, Path(id): Path<String>) -> Result<StatusCode, ApiError> {
-    change(&state, move |dir| revoke_token(dir, &id)).await?;
+    change(&state, move |at| revoke_token(at, &id)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Returns the data directory and the current accounts, or 409 if the server has none.
-fn accounts(state: &AppState) -> Result<(PathBuf, Arc<Accounts>), ApiError> {
-    let configured = state.accounts.dir().map(Directory::to_owned).zip(state.accounts.now()?);
-    configured.ok_or_else(|| ApiError::Conflict(NO_ACCOUNTS.to_owned()))
+/// Returns the current accounts, or 409 if the server has none.
+fn accounts(state: &AppState) -> Result<Arc<Accounts>, ApiError> {
+    state.accounts.now()?.ok_or_else(|| ApiError::Conflict(NO_ACCOUNTS.to_owned()))
 }
 
 async fn change<T: Send + 'static>(
     state: &AppState,
-    change: impl FnOnce(&Directory) -> Result<T, AccountsError> + Send + 'static,
+    change: impl FnOnce(&AccountRegistry) -> Result<T, AccountsError> + Send + 'static,
 ) -> Result<T, ApiError> {
-    let (dir, _accounts) = accounts(state)?;
-    Ok(spawn_blocking(move || change(&dir)).await??)
+    accounts(state)?;
+    let registry = state.accounts.clone();
+    Ok(spawn_blocking(move || change(&registry)).await??)
 }

@@ -74,7 +74,7 @@ pub struct ListQuery {
         (status = 415, description = "The body must be uncompressed multipart/form-data"),
         (status = 422, description = "The body does not contain exactly one file, the file name is invalid, or the idempotency key was \
          used for another file"),
-        (status = 503, description = "The catalogue was moved or removed, or a commit failed and may still take effect"),
+        (status = 503, description = "Storage is unavailable, or a commit failed and may still take effect"),
         (status = 507, description = "The disk is full"),
     ))]
 pub(crate) async fn upload(
@@ -84,8 +84,15 @@ pub(crate) async fn upload(
     body: Body,
 ) -> Result<Response<Body>, ApiError> {
     let key = state.keys.take(&headers, &user)?;
-    let new = multipart::receive(&state, &headers, body).await?;
-    let Created { file, is_repeated } = create(&state, user, new, key).await?;
+    let claim = match &key {
+        Some(key) => state.store.claim_key(&user, key.key()).await?,
+        None => None,
+    };
+    let created = async { create(&state, user, multipart::receive(&state, &headers, body).await?, key).await }.await;
+    if let Some(claim) = claim {
+        claim.release().await;
+    }
+    let Created { file, is_repeated } = created?;
     let location = format!("/files/{}", file.id);
     let mut head = HeaderMap::new();
     insert_header(&mut head, header::LOCATION, location);
@@ -156,7 +163,7 @@ pub(crate) async fn list(
         (status = 415, description = "The body must be uncompressed multipart/form-data"),
         (status = 422, description = "The body does not contain exactly one file, or the file name is invalid"),
         (status = 428, description = "If-Match is missing"),
-        (status = 503, description = "The catalogue was moved or removed, or a commit failed and may still take effect"),
+        (status = 503, description = "Storage is unavailable, or a commit failed and may still take effect"),
         (status = 507, description = "The disk is full"),
     ))]
 pub(crate) async fn replace(
@@ -192,7 +199,7 @@ pub(crate) async fn replace(
         (status = 404, description = "The file does not exist, or you do not have access"),
         (status = 412, description = "Version mismatch; `ETag` holds the current version"),
         (status = 428, description = "If-Match is missing"),
-        (status = 503, description = "The catalogue was moved or removed, or a commit failed and may still take effect"),
+        (status = 503, description = "Storage is unavailable, or a commit failed and may still take effect"),
         (status = 507, description = "The disk is full and the reserved space is used up"),
     ))]
 pub(crate) async fn delete(

@@ -51,8 +51,8 @@ pub(crate) async fn recover(
     let origin = origin.map_err(|error| ApiError::Invalid(format!("`origin` must be a server ID: {error}")))?;
     let silent = || ApiError::PeerSilent("the origin peer is too busy to list its files; retry later".to_owned());
     let known = authentic_entries(&state.swarm).await.ok_or_else(silent)?;
-    let mut elsewhere = BTreeMap::new();
-    for update in known.iter().filter(|update| update.origin != local_id && update.content.is_some()) {
+    let (own, mut elsewhere) = (state.store.origins().await?, BTreeMap::new());
+    for update in known.iter().filter(|update| !own.contains(&update.origin) && update.content.is_some()) {
         *elsewhere.entry(update.origin.to_string()).or_default() += 1;
     }
     let store = state.store.clone();

@@ -76,7 +76,7 @@ async fn sign_out(State(authenticator): State<Authenticator>, headers: HeaderMap
 async fn end_sessions<'a>(sessions: &Sessions, headers: &'a HeaderMap) -> Result<Vec<&'a str>, ApiError> {
     let (names, own): (Vec<_>, Vec<_>) =
         cookies::sessions(headers).filter_map(|(name, id)| Some((name, sessions.find(id)?))).unzip();
-    spawn_blocking(move || own.into_iter().for_each(Session::end)).await?;
+    spawn_blocking(move || own.into_iter().try_for_each(Session::end)).await??;
     Ok(names)
 }
 

@@ -38,6 +38,7 @@ use crate::transfer::session::{Event, Link};
 use crate::transfer::space_budget::SpaceBudget;
 use crate::transfer::{Follow, MAX_INBOUND_CONNECTIONS, TransferConfig, TransferPolicy};
 
+mod cache;
 mod connections;
 mod corruption;
 mod downloads;
@@ -93,6 +94,8 @@ pub(super) struct Actor {
     /// Blobs that the origin peer awaits from the server's store, with the inode of any corrupt copy. At other
     /// peers, corrupt copies that could not be moved.
     missing: BTreeMap<ManifestHash, Option<Inode>>,
+    /// Blobs being downloaded from shared storage or, with a time, waiting for another attempt.
+    caching: BTreeMap<ManifestHash, Option<tokio::time::Instant>>,
     /// Files whose blobs were found on disk and have not been reported yet.
     already_stored: Vec<Arc<FileUpdate>>,
     /// Disk jobs running on the blocking pool.
@@ -165,6 +168,7 @@ impl Actor {
             previous: BTreeMap::new(),
             offered: BTreeSet::new(),
             missing: BTreeMap::new(),
+            caching: BTreeMap::new(),
             already_stored: Vec::new(),
             jobs: JoinSet::new(),
             inline_results: Vec::new(),
@@ -344,21 +348,7 @@ impl Actor {
     fn handle_message(&mut self, source: SourceId, message: ContentMessage) {
         self.mark_alive(source, Some(&message));
         match message {
-            ContentMessage::Interest { manifest } => {
-                if !self.announcer.subscribe(source, manifest) {
-                    return self.close(source, "too many interests");
-                }
-                let is_complete = self.inventory.complete(manifest).is_some();
-                let messages = if is_complete {
-                    self.announcer.unsubscribe(source, manifest);
-                    vec![ContentMessage::Have { manifest, held: Held::All }]
-                } else {
-                    announce::initial_announcement(manifest, self.inventory.partial(manifest).as_deref())
-                };
-                for message in messages {
-                    self.send(source, message);
-                }
-            }
+            ContentMessage::Interest { manifest } => self.on_interest(source, manifest),
             ContentMessage::NoInterest { manifest } => self.announcer.unsubscribe(source, manifest),
             ContentMessage::Have { manifest, held } => {
                 if self.previous.contains_key(&manifest) && held != Held::Runs(Vec::new()) {
@@ -396,6 +386,24 @@ impl Actor {
             | ContentMessage::Leaves { .. }
             | ContentMessage::Unknown { .. } => {}
         }
+    }
+
+    fn on_interest(&mut self, source: SourceId, manifest: ManifestHash) {
+        self.check_cached(manifest);
+        if !self.announcer.subscribe(source, manifest) {
+            return self.close(source, "too many interests");
+        }
+        let is_complete = self.inventory.complete(manifest).is_some();
+        let messages = if is_complete {
+            self.announcer.unsubscribe(source, manifest);
+            vec![ContentMessage::Have { manifest, held: Held::All }]
+        } else {
+            announce::initial_announcement(manifest, self.inventory.partial(manifest).as_deref())
+        };
+        for message in messages {
+            self.send(source, message);
+        }
+        self.fill_cache(manifest);
     }
 
     /// Passes an input to the fetcher and executes its outputs.

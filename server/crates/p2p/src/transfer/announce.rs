@@ -51,6 +51,10 @@ impl Announcer {
         self.interested.get(&source).is_some_and(|interests| !interests.is_empty())
     }
 
+    pub(super) fn has_subscribers(&self, manifest: ManifestHash) -> bool {
+        self.interested.values().any(|interests| interests.contains_key(&manifest))
+    }
+
     /// Records received chunks and schedules their announcement.
     pub(super) fn add_chunks(&mut self, manifest: ManifestHash, run: Run, now: Instant) {
         let download = self.downloads.entry(manifest).or_default();

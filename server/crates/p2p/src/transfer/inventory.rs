@@ -1,6 +1,6 @@
 //! The index of a peer's blobs, used to serve requests. Complete blobs are opened on demand.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -29,6 +29,8 @@ struct Inner {
     partial: BTreeMap<ManifestHash, Arc<LocalBlob>>,
     /// Cache of open complete blobs, oldest first.
     open: VecDeque<Arc<LocalBlob>>,
+    /// If the directory is a cache, the blobs that peers have read recently.
+    served: BTreeSet<ContentHash>,
 }
 
 impl BlobInventory {
@@ -104,10 +106,18 @@ impl BlobInventory {
         self.lock().complete.get(&name).copied()
     }
 
+    pub(super) fn take_served(&self) -> BTreeSet<ContentHash> {
+        std::mem::take(&mut self.lock().served)
+    }
+
     /// Returns a complete or partial blob for reading. May block to open its file.
     pub(super) fn find(&self, name: ManifestHash) -> Option<Arc<LocalBlob>> {
         let info = {
-            let inner = self.lock();
+            let mut inner = self.lock();
+            if self.blob_dir.shared_blobs.cache.is_some() {
+                let content = inner.complete.get(&name).map(|info| info.content);
+                inner.served.extend(content);
+            }
             let open = inner.open.iter().find(|blob| blob.manifest.name() == name);
             if let Some(blob) = inner.partial.get(&name).or(open) {
                 return Some(Arc::clone(blob));

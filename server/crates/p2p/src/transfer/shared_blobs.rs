@@ -9,6 +9,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use grapevine_storage::store::Store;
 use shared::ids::{ContentHash, ManifestHash};
 
 use crate::transfer::blob_file::BlobFile;
@@ -23,6 +24,8 @@ pub struct SharedBlobs {
     pub(super) damage: Arc<DamageReports>,
     pub(super) verifier: Arc<Verifier>,
     pub(super) uplink: Arc<Uplink>,
+    /// For an origin peer whose directory is only a cache, the store that fills it.
+    pub(super) cache: Option<Store>,
 }
 
 #[derive(Debug, Default)]
@@ -36,6 +39,11 @@ impl SharedBlobs {
     /// Returns a registry that shares no files with this one, but is covered by the same scrub.
     pub(crate) fn unlinked(&self) -> Self {
         Self { inner: Arc::default(), ..self.clone() }
+    }
+
+    /// Returns the registry for the origin peer of `store`.
+    pub(crate) fn for_origin(&self, store: &Store) -> Self {
+        Self { cache: store.is_shared().then(|| store.clone()), ..self.clone() }
     }
 
     /// Registers a directory whose blobs other peers may hard-link.

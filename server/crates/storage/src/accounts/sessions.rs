@@ -1,6 +1,5 @@
 //! Browser sessions: random IDs that stand in for a token until sign-out, expiry or the token's revocation.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{fs, io};
@@ -11,6 +10,7 @@ use grapevine_base::{clock, private_file};
 use shared::wire::accounts::SessionRecord;
 use tracing::warn;
 
+use super::in_database::Records;
 use super::{AccountRegistry, AccountsError, SECRET_BYTES, SignedIn, is_valid};
 
 pub const FILE: &str = "sessions.json";
@@ -21,10 +21,7 @@ const LIFETIME_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 const MAX_SESSIONS: usize = 4096;
 const MAX_SESSIONS_PER_TOKEN: usize = 64;
 
-/// Sessions by the hex-encoded BLAKE3 hash of their ID.
-type Records = BTreeMap<String, SessionRecord>;
-
-/// The sessions of one server, saved in its data directory. Clones share state.
+/// The sessions of one server, saved in its data directory or in the shared database. Clones share state.
 #[derive(Debug, Clone)]
 pub struct Sessions {
     accounts: AccountRegistry,
@@ -43,6 +40,9 @@ pub struct Session {
 impl Sessions {
     /// Loads the saved sessions, or none if the file is unusable. Performs blocking I/O.
     pub fn load(accounts: AccountRegistry) -> Self {
+        if let Some(records) = accounts.0.shared.as_ref().map(|shared| Arc::clone(&shared.sessions)) {
+            return Self { accounts, records, saving: Arc::default() };
+        }
         let records = accounts.dir().map(|dir| dir.join(FILE)).map(|path| {
             read(&path).unwrap_or_else(|error| {
                 warn!(%error, "failed to load {}; browsers must sign in again", path.display());
@@ -56,14 +56,23 @@ impl Sessions {
     /// I/O.
     ///
     /// # Errors
-    /// Fails if the system provides no randomness.
+    /// Fails if the system provides no randomness, or the shared database is unavailable.
     pub fn start(&self, token: &str) -> Result<String, AccountsError> {
         let mut secret = [0; SECRET_BYTES];
         getrandom::fill(&mut secret)?;
         let id = format!("{ID_PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(secret));
-        insert(&mut self.lock(), key(&id), token, clock::now_ms());
-        self.save();
+        let (key, token) = (key(&id), token.to_owned());
+        self.change(move |records| insert(records, key, &token, clock::now_ms()))?;
         Ok(id)
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Records) + Send + 'static) -> Result<(), AccountsError> {
+        if let Some(shared) = &self.accounts.0.shared {
+            return shared.change_sessions(change);
+        }
+        change(&mut self.lock());
+        self.save();
+        Ok(())
     }
 
     /// Returns the session with this ID, unless it is unknown, expired or ended.
@@ -111,11 +120,12 @@ impl Session {
     }
 
     /// Ends the session. Performs blocking I/O.
-    pub fn end(self) {
-        let ended = self.sessions.lock().remove(&self.key);
-        if ended.is_some() {
-            self.sessions.save();
-        }
+    ///
+    /// # Errors
+    /// Fails if the shared database is unavailable.
+    pub fn end(self) -> Result<(), AccountsError> {
+        let Self { sessions, key } = self;
+        sessions.change(move |records| drop(records.remove(&key)))
     }
 
     fn token_id(&self) -> Option<String> {

@@ -3,9 +3,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use grapevine_base::error_chain::explain;
 use shared::wire::manifest::ManifestError;
 
 use crate::blobs::damage::BlobFault;
+use crate::sqlite::DbError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum BlobError {
@@ -35,6 +37,15 @@ pub enum BlobError {
     /// A background task panicked or was cancelled.
     #[error("reading or writing the content was interrupted")]
     Interrupted,
+    /// A request to the shared bucket or to its index in the database failed.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+impl From<DbError> for BlobError {
+    fn from(error: DbError) -> Self {
+        Self::Unavailable(explain(&error))
+    }
 }
 
 impl BlobError {
@@ -56,7 +67,7 @@ impl BlobError {
                 matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
             }
             Self::NoRoom => true,
-            Self::Bad(_) | Self::TooLarge { .. } | Self::Uncut(_) | Self::Interrupted => false,
+            Self::Bad(_) | Self::TooLarge { .. } | Self::Uncut(_) | Self::Interrupted | Self::Unavailable(_) => false,
         }
     }
 }

@@ -81,7 +81,7 @@ pub fn load_cached(blob_dir: &Path, name: ManifestHash, content: ContentHash, si
 }
 
 /// Parses `bytes` as any valid manifest for the blob `content`.
-fn parse_valid(bytes: &[u8], content: ContentHash) -> Option<Manifest> {
+pub(crate) fn parse_valid(bytes: &[u8], content: ContentHash) -> Option<Manifest> {
     let name = Manifest::root_of(bytes).map(Root::name)?;
     Manifest::from_bytes(name, bytes).filter(|manifest| manifest.content() == content)
 }
@@ -107,7 +107,7 @@ pub fn create(blob_dir: &Path, content: ContentHash) -> Result<Manifest, BlobErr
     Ok(manifest)
 }
 
-fn chunk_blob(blob_dir: &Path, content: ContentHash) -> Result<(Manifest, Scanned), BlobError> {
+pub(crate) fn chunk_blob(blob_dir: &Path, content: ContentHash) -> Result<(Manifest, Scanned), BlobError> {
     let unreadable = BlobError::io("read a blob");
     let (mut file, found) = open_file(&blob_dir.join(content.to_string()))?;
     let (mut scanner, mut hasher) = (Scanner::default(), blake3::Hasher::new());

@@ -6,11 +6,14 @@ use std::io::ErrorKind;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{Stream, stream};
+use grapevine_base::error_chain::explain;
 use shared::content::manifest::{ChunkLocation, Manifest};
 use shared::ids::{ChunkHash, ContentHash, ManifestHash};
+use tokio::sync::watch;
 use tokio::task::{self, JoinHandle};
 
 use crate::blobs::damage::{BlobFault, Inode};
@@ -29,6 +32,33 @@ pub struct BlobRange {
     pub part: Range<u64>,
 }
 
+/// The state of a blob that is being downloaded from the shared bucket.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Arrival {
+    /// The temporary file and the blob's manifest, once the download has begun.
+    pub(super) opened: Option<(Arc<File>, Arc<Manifest>)>,
+    /// Bytes written to the file.
+    pub(super) bytes: u64,
+    pub(super) result: Option<Result<(), Arc<BlobError>>>,
+}
+
+impl Arrival {
+    /// Waits until `is_ready` holds or the download has ended.
+    pub(super) async fn wait(
+        arrival: &mut watch::Receiver<Self>,
+        is_ready: impl Fn(&Self) -> bool,
+    ) -> Result<Self, BlobError> {
+        let now = arrival.wait_for(|now| now.result.is_some() || is_ready(now)).await;
+        let now = now.map_err(|_cancelled| BlobError::Interrupted)?.clone();
+        match now.result.as_ref().and_then(|result| result.as_ref().err()).map(|error| &**error) {
+            None => Ok(now),
+            Some(BlobError::Bad(fault)) => Err(BlobError::Bad(*fault)),
+            Some(error) if error.is_disk_full() => Err(BlobError::NoRoom),
+            Some(error) => Err(BlobError::Unavailable(explain(error))),
+        }
+    }
+}
+
 /// A verifying blob reader that prefetches one chunk.
 #[derive(Debug)]
 pub struct BlobReader {
@@ -40,6 +70,8 @@ pub struct BlobReader {
 enum Prefetch {
     Ready(ReadBlock),
     Pending(JoinHandle<Result<ReadBlock, BlobError>>),
+    /// The next chunk may not have been downloaded yet.
+    Waiting(Source),
 }
 
 /// A verified block and the source of the remaining ones.
@@ -51,9 +83,11 @@ struct ReadBlock {
 
 #[derive(Debug)]
 struct Source {
-    file: File,
+    file: Arc<File>,
     inode: Inode,
-    manifest: Manifest,
+    manifest: Arc<Manifest>,
+    /// Set if the file is still being written.
+    arrival: Option<watch::Receiver<Arrival>>,
     part: Range<u64>,
     /// Index of the next chunk.
     next: u32,
@@ -64,6 +98,16 @@ impl BlobReader {
     pub(super) async fn open(blob_dir: PathBuf, range: BlobRange) -> Result<Self, BlobError> {
         let first = task::spawn_blocking(move || Source::open(&blob_dir, &range)?.read()).await;
         Ok(Self { prefetch: Some(Prefetch::Ready(first.map_err(|_panicked| BlobError::Interrupted)??)) })
+    }
+
+    /// Reads the first chunk of `part` from a blob that is being downloaded.
+    pub(super) async fn follow(mut arrival: watch::Receiver<Arrival>, part: Range<u64>) -> Result<Self, BlobError> {
+        let opened = Arrival::wait(&mut arrival, |now| now.opened.is_some()).await?.opened;
+        let (file, manifest) = opened.ok_or(BlobError::Interrupted)?;
+        let inode = Inode::of(&file.metadata().map_err(BlobError::io("read a blob"))?);
+        let next = manifest.chunk_at(part.start);
+        let source = Source { file, inode, manifest, arrival: Some(arrival), part, next };
+        Ok(Self { prefetch: Some(Prefetch::Ready(source.read_on_arrival().await?)) })
     }
 
     /// Converts the reader to a stream of blocks. The first error is passed to `report` and ends the stream.
@@ -81,13 +125,17 @@ impl BlobReader {
         let read = match self.prefetch.take()? {
             Prefetch::Ready(first) => Ok(first),
             Prefetch::Pending(reading) => reading.await.unwrap_or(Err(BlobError::Interrupted)),
+            Prefetch::Waiting(source) => source.read_on_arrival().await,
         };
         let ReadBlock { block, source } = match read {
             Ok(reading) => reading,
             Err(error) => return Some(Err(error)),
         };
         if source.next_chunk().is_some() {
-            self.prefetch = Some(Prefetch::Pending(task::spawn_blocking(move || source.read())));
+            self.prefetch = Some(match source.arrival {
+                Some(_) => Prefetch::Waiting(source),
+                None => Prefetch::Pending(task::spawn_blocking(move || source.read())),
+            });
         }
         Some(Ok(block))
     }
@@ -101,7 +149,16 @@ impl Source {
         }
         let manifest = manifests::read(blob_dir, range.manifest, range.hash, range.size_bytes)?;
         let (part, next) = (range.part.clone(), manifest.chunk_at(range.part.start));
-        Ok(Self { file, inode: Inode::of(&actual), manifest, part, next })
+        let (file, manifest) = (Arc::new(file), Arc::new(manifest));
+        Ok(Self { file, inode: Inode::of(&actual), manifest, arrival: None, part, next })
+    }
+
+    async fn read_on_arrival(mut self) -> Result<ReadBlock, BlobError> {
+        let end = self.next_chunk().map_or(0, |chunk| chunk.offset + u64::from(chunk.len_bytes));
+        if let Some(arrival) = &mut self.arrival {
+            Arrival::wait(arrival, |now| now.bytes >= end).await?;
+        }
+        task::spawn_blocking(move || self.read()).await.map_err(|_panicked| BlobError::Interrupted)?
     }
 
     /// Returns the location of the next chunk, or `None` past the end of the range.

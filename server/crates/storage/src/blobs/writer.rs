@@ -17,6 +17,8 @@ use tokio::task::{self, JoinHandle};
 
 use crate::blobs::disk_space::DiskSpace;
 use crate::blobs::error::BlobError;
+use crate::blobs::objects::Objects;
+use crate::blobs::upload::Upload;
 
 /// Bytes buffered before hashing and writing. Larger writes showed no gain in an external measurement.
 const WRITE_BYTES: usize = 256 * 1024;
@@ -33,6 +35,7 @@ pub struct BlobWriter {
     buffered_bytes: usize,
     received_bytes: u64,
     bytes_max: u64,
+    upload: Option<Upload>,
 }
 
 /// The file and hashers, either idle or owned by the tasks processing the last buffer.
@@ -50,6 +53,8 @@ struct PartialFile {
     sha256: Sha256,
     size_bytes: u64,
     ends_in_hole: bool,
+    /// Whether an upload reads the file. The bucket then provides durability, so the file is not synced.
+    is_uploaded: bool,
     /// The last background sync. Its result must be checked, because the kernel reports a write error only once.
     sync: Option<thread::JoinHandle<io::Result<()>>>,
     next_sync_bytes: u64,
@@ -71,6 +76,8 @@ pub struct StagedBlob {
     pub sha256: [u8; 32],
     pub size_bytes: u64,
     pub manifest: Scanned,
+    /// The unfinished copy in the shared bucket.
+    pub(crate) upload: Option<Upload>,
 }
 
 impl StagedBlob {
@@ -89,11 +96,22 @@ impl BlobWriter {
             sha256: Sha256::new(),
             size_bytes: 0,
             ends_in_hole: false,
+            is_uploaded: false,
             sync: None,
             next_sync_bytes: SYNC_BYTES,
         };
         let work = Some(Work::Idle(partial, Box::default()));
-        Ok(Self { work, buffer: Vec::new(), buffered_bytes: 0, received_bytes: 0, bytes_max })
+        Ok(Self { work, buffer: Vec::new(), buffered_bytes: 0, received_bytes: 0, bytes_max, upload: None })
+    }
+
+    /// Also streams the blob to the shared bucket. Must be called before the first write.
+    pub(crate) async fn uploading_to(mut self, objects: Arc<Objects>) -> Result<Self, BlobError> {
+        let (mut partial, hashes) = self.wait_idle().await?;
+        let file = partial.file.as_file().try_clone().map_err(BlobError::io("open a temporary file"))?;
+        partial.is_uploaded = true;
+        self.upload = Some(Upload::new(objects, file, self.bytes_max));
+        self.work = Some(Work::Idle(partial, hashes));
+        Ok(self)
     }
 
     /// Appends `piece`, waiting for the previous buffer if the current one is full. Not cancel safe: discard `self` if
@@ -127,7 +145,7 @@ impl BlobWriter {
         let finish = move || {
             partial.add(&self.buffer)?;
             hashes.add(&self.buffer)?;
-            partial.finish(*hashes)
+            partial.finish(*hashes, self.upload)
         };
         join_task(task::spawn_blocking(finish)).await
     }
@@ -135,6 +153,7 @@ impl BlobWriter {
     /// Starts writing and hashing the buffered data in the background.
     async fn flush(&mut self) -> Result<(), BlobError> {
         let (mut partial, mut hashes) = self.wait_idle().await?;
+        let written_bytes = partial.size_bytes;
         let pieces: Arc<[Bytes]> = std::mem::take(&mut self.buffer).into();
         self.buffered_bytes = 0;
         let same = Arc::clone(&pieces);
@@ -142,6 +161,9 @@ impl BlobWriter {
             task::spawn_blocking(move || partial.add(&pieces).map(|()| partial)),
             task::spawn_blocking(move || hashes.add(&same).map(|()| hashes)),
         ));
+        if let Some(upload) = &mut self.upload {
+            upload.advance(written_bytes).await?;
+        }
         Ok(())
     }
 
@@ -167,6 +189,9 @@ impl PartialFile {
             self.ends_in_hole = is_hole || (self.ends_in_hole && piece.is_empty());
             self.size_bytes = self.size_bytes.saturating_add(piece.len() as u64);
         }
+        if self.is_uploaded {
+            return self.extend_over_hole();
+        }
         if self.size_bytes >= self.next_sync_bytes && self.sync.as_ref().is_none_or(thread::JoinHandle::is_finished) {
             self.join_sync()?;
             self.next_sync_bytes = self.size_bytes.saturating_add(SYNC_BYTES);
@@ -182,12 +207,19 @@ impl PartialFile {
         sync.join().map_err(|_panicked| BlobError::Interrupted)?.map_err(BlobError::io("sync a blob"))
     }
 
-    fn finish(mut self, hashes: Hashes) -> Result<StagedBlob, BlobError> {
-        self.join_sync()?;
+    fn extend_over_hole(&self) -> Result<(), BlobError> {
         if self.ends_in_hole {
             self.file.as_file().set_len(self.size_bytes).map_err(BlobError::io("write a blob"))?;
         }
-        self.file.as_file().sync_all().map_err(BlobError::io("sync a blob"))?;
+        Ok(())
+    }
+
+    fn finish(mut self, hashes: Hashes, upload: Option<Upload>) -> Result<StagedBlob, BlobError> {
+        if !self.is_uploaded {
+            self.join_sync()?;
+            self.extend_over_hole()?;
+            self.file.as_file().sync_all().map_err(BlobError::io("sync a blob"))?;
+        }
         let hash = ContentHash(*hashes.content.finalize().as_bytes());
         Ok(StagedBlob {
             temporary: self.file.into_temp_path(),
@@ -195,6 +227,7 @@ impl PartialFile {
             sha256: self.sha256.finalize().into(),
             size_bytes: self.size_bytes,
             manifest: hashes.scanner.finish(hash)?,
+            upload,
         })
     }
 }

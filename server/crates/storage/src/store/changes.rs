@@ -1,19 +1,21 @@
-//! The steps of which changes consist. Those that take a connection run on the database writer, inside a transaction.
+//! The steps of which changes consist. Those that take a connection run inside a transaction.
 
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
 use grapevine_base::clock;
-use rusqlite::Connection;
 use shared::gossip::config::VERSION_STEP;
 use shared::hybrid_clock::Stamp;
-use shared::ids::{ContentHash, FileId, UserId};
+use shared::ids::{ContentHash, FileId, PeerId, UserId};
 use shared::wire::queue::ChangeKind;
 use uuid::Uuid;
 
 use crate::blobs::damage::BlobFault;
 use crate::blobs::writer::StagedBlob;
+use crate::sql::Sql;
+use crate::sqlite::DbError;
 use crate::store::bad_blobs::BadBlob;
+use crate::store::catalogue::Committed;
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord, ShareRecord, describe};
 use crate::store::outbox::{self, Change};
@@ -22,14 +24,42 @@ use crate::store::{Created, NewContent, StoreInner, idempotency, new_file_id};
 impl StoreInner {
     /// Records that a read found the blob of `file` missing or damaged.
     pub(super) fn mark_bad(&self, file: &FileRecord, hash: ContentHash, fault: BlobFault) {
+        if self.discard_cached(hash, fault, file.size_bytes) {
+            return;
+        }
         let found = BadBlob { content: hash, fault, files: describe(&file.id, file.version, &file.name) };
         // Check again: the blob may have been repaired since the reader opened it.
         self.bad_blobs.found(vec![found], |found| self.blobs.still_has(found.fault, hash, file.size_bytes));
     }
 
+    /// Deletes a damaged copy if it is only cached. Returns whether the store has a cache, whose next download of the
+    /// blob shows whether the bucket's copy is damaged too.
+    pub(super) fn discard_cached(&self, hash: ContentHash, fault: BlobFault, size_bytes: u64) -> bool {
+        let Some(host) = &self.host else { return false };
+        if self.blobs.still_has(fault, hash, size_bytes) {
+            host.cache.discard(hash);
+        }
+        true
+    }
+
+    /// Checks that a blob is stored, without reading it.
+    pub(super) fn fault(
+        &self,
+        connection: &dyn Sql,
+        hash: ContentHash,
+        size_bytes: u64,
+    ) -> Result<Option<BlobFault>, DbError> {
+        if self.host.is_none() {
+            return Ok(self.blobs.fault(hash, size_bytes));
+        }
+        let exists: bool =
+            connection.scalar("SELECT EXISTS (SELECT FROM objects WHERE content = ?1)", &[&hash.to_string()])?;
+        Ok((!exists).then_some(BlobFault::Missing))
+    }
+
     pub(super) fn create_idempotent(
         &self,
-        connection: &Connection,
+        connection: &dyn Sql,
         owner: UserId,
         new: NewContent,
         key: Option<&str>,
@@ -38,7 +68,7 @@ impl StoreInner {
             return Ok(Created { file: self.create(connection, owner, new)?, is_repeated: false });
         };
         if let Some(file) = idempotency::lookup(connection, &owner, key, &new)? {
-            if metadata::is_used(connection, new.received.hash)? {
+            if metadata::is_referenced(connection, new.received.hash)? {
                 // Prefer the freshly hashed copy; the stored one may have been damaged since.
                 self.persist_blob(connection, new.received)?;
             }
@@ -52,7 +82,7 @@ impl StoreInner {
 
     pub(super) fn create(
         &self,
-        connection: &Connection,
+        connection: &dyn Sql,
         owner: UserId,
         new: NewContent,
     ) -> Result<FileRecord, StoreError> {
@@ -66,7 +96,7 @@ impl StoreInner {
     /// Adds a version. Returns it together with the blobs of any pruned versions.
     pub(super) fn replace(
         &self,
-        connection: &Connection,
+        connection: &dyn Sql,
         previous: FileRecord,
         new: NewContent,
     ) -> Result<(FileRecord, Vec<ContentHash>), StoreError> {
@@ -87,9 +117,10 @@ impl StoreInner {
 
     pub(super) fn delete(
         &self,
-        connection: &Connection,
+        connection: &dyn Sql,
         previous: FileRecord,
-    ) -> Result<(FileRecord, Vec<ContentHash>), StoreError> {
+    ) -> Result<Committed<FileRecord>, StoreError> {
+        let shared_with = metadata::targets(connection, &previous.id)?;
         let file = FileRecord {
             size_bytes: 0,
             content: None,
@@ -99,16 +130,12 @@ impl StoreInner {
         };
         let blobs = self.release_blobs(connection, &file.id)?;
         self.add_version(connection, &file, ChangeKind::Deleted)?;
-        Ok((file, blobs))
+        Ok(Committed::changed(file.clone(), ChangeKind::Deleted, &file, shared_with).releasing(blobs))
     }
 
     /// Drops the blob references of versions beyond the retention limit. Returns the blobs, which other versions may
     /// still reference.
-    pub(super) fn prune_versions(
-        &self,
-        connection: &Connection,
-        file: &FileId,
-    ) -> Result<Vec<ContentHash>, StoreError> {
+    pub(super) fn prune_versions(&self, connection: &dyn Sql, file: &FileId) -> Result<Vec<ContentHash>, StoreError> {
         let pruned = match self.keep_versions {
             0 => Vec::new(),
             kept => metadata::prune_versions(connection, file, kept, self.exempt_until_ms(connection)?)?,
@@ -117,46 +144,52 @@ impl StoreInner {
     }
 
     /// Drops a deleted file's shares and blob references. Returns the blobs, which other files may still reference.
-    pub(super) fn release_blobs(&self, connection: &Connection, file: &FileId) -> Result<Vec<ContentHash>, StoreError> {
+    pub(super) fn release_blobs(&self, connection: &dyn Sql, file: &FileId) -> Result<Vec<ContentHash>, StoreError> {
         self.schedule_deletion(connection, metadata::release_blobs(connection, file)?)
     }
 
     /// Schedules `blobs` for deletion after the commit, and returns them. Unlike markers, the rows survive power loss.
     pub(super) fn schedule_deletion(
         &self,
-        connection: &Connection,
+        connection: &dyn Sql,
         blobs: Vec<ContentHash>,
     ) -> Result<Vec<ContentHash>, StoreError> {
         metadata::insert_pending_deletions(connection, &blobs, clock::now_ms())?;
-        blobs.iter().try_for_each(|hash| self.in_flight.mark(connection, &self.blobs, *hash))?;
+        if let Some(connection) = connection.sqlite() {
+            blobs.iter().try_for_each(|hash| self.in_flight.mark(connection, &self.blobs, *hash))?;
+        }
         Ok(blobs)
     }
 
-    /// Creates or finds a share. The file is returned only if the share is new.
+    /// Creates or finds a share.
     pub(super) fn share(
         &self,
-        connection: &Connection,
-        file: FileRecord,
+        connection: &dyn Sql,
+        file: &FileRecord,
         target: UserId,
-    ) -> Result<(ShareRecord, Option<FileRecord>), StoreError> {
+    ) -> Result<Committed<ShareRecord>, StoreError> {
         if target == file.owner {
             return Err(StoreError::SharedWithOwner);
         }
         if let Some(share) = metadata::share(connection, &file.id, &target)? {
-            return Ok((share, None));
+            return Ok(Committed::unchanged(share));
         }
         let share = ShareRecord { id: Uuid::now_v7().to_string(), target: target.clone() };
         metadata::insert_share(connection, &file.id, &share, clock::now_ms())?;
         let (kind, stamp, origin) = (ChangeKind::Shared, self.tick(), self.key.peer());
-        outbox::add(connection, Change { kind, file: &file, stamp, origin, target: Some(target) })?;
-        Ok((share, Some(file)))
+        outbox::add(connection, Change { kind, file, stamp, origin, relay: origin, target: Some(target) })?;
+        Ok(Committed::changed(share, ChangeKind::Shared, file, metadata::targets(connection, &file.id)?))
     }
 
-    pub(super) fn persist_blob(&self, connection: &Connection, received: StagedBlob) -> Result<(), StoreError> {
+    pub(super) fn persist_blob(&self, connection: &dyn Sql, received: StagedBlob) -> Result<(), StoreError> {
         let hash = received.hash;
-        self.in_flight.mark(connection, &self.blobs, hash)?;
-        self.blobs.rename_into_place(received)?;
-        self.has_unsynced_blobs.store(true, Ordering::Relaxed);
+        if let Some(host) = &self.host {
+            host.cache.add(received);
+        } else if let Some(connection) = connection.sqlite() {
+            self.in_flight.mark(connection, &self.blobs, hash)?;
+            self.blobs.rename_into_place(received)?;
+            self.has_unsynced_blobs.store(true, Ordering::Relaxed);
+        }
         self.bad_blobs.gone(hash);
         Ok(())
     }
@@ -165,7 +198,7 @@ impl StoreInner {
     /// ignore a lower one, unless the number would be too high for a new peer to accept.
     pub(super) fn next_version(
         &self,
-        connection: &Connection,
+        connection: &dyn Sql,
         previous: FileRecord,
         deleted: bool,
     ) -> Result<FileRecord, StoreError> {
@@ -180,14 +213,22 @@ impl StoreInner {
 
     pub(super) fn add_version(
         &self,
-        connection: &Connection,
+        connection: &dyn Sql,
         file: &FileRecord,
         kind: ChangeKind,
     ) -> Result<(), StoreError> {
-        let stamp = self.tick();
-        metadata::insert_version(connection, file, stamp)?;
-        outbox::add(connection, Change { kind, file, stamp, origin: self.key.peer(), target: None })?;
+        let (stamp, origin) = (self.tick(), self.key.peer());
+        metadata::insert_version(connection, file, stamp, origin)?;
+        outbox::add(connection, Change { kind, file, stamp, origin, relay: origin, target: None })?;
         Ok(())
+    }
+
+    /// Returns the IDs of the servers that have used this catalogue.
+    pub(super) fn origins(&self, connection: &dyn Sql) -> Result<Vec<PeerId>, DbError> {
+        match self.host {
+            Some(_) => connection.all("SELECT value FROM meta WHERE key LIKE 'origin:%'", &[], |row| row.parsed(0)),
+            None => Ok(vec![self.key.peer()]),
+        }
     }
 
     pub(super) fn tick(&self) -> Stamp {

@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard, PoisonError};
 
-use rusqlite::Connection;
 use shared::ids::{FileId, PeerId, Version};
 use shared::wire::condition::Condition;
 use shared::wire::update::FileUpdate;
 use tracing::warn;
 
+use crate::sql::Sql;
 use crate::store::error::StoreError;
 use crate::store::{Store, StoreInner, metadata};
 
@@ -114,6 +114,7 @@ impl Divergence {
 impl Store {
     /// Queues an update received by the origin peer for comparison with the catalogue.
     pub fn heard(&self, update: &Arc<FileUpdate>) {
+        self.inner.host.iter().for_each(|host| host.deliveries().heard(update));
         let mut divergence = self.inner.divergence();
         if divergence.queued.len() < MAX_QUEUED {
             divergence.queued.insert(update.file.clone(), Arc::clone(update));
@@ -123,8 +124,14 @@ impl Store {
     /// Compares the catalogue with the origin peer's files, and raises or clears [`Condition::CatalogueBehind`].
     pub async fn compare(&self, updates: &[Arc<FileUpdate>]) {
         for batch in updates.chunks(BATCH_SIZE) {
-            let (batch, local) = (batch.to_vec(), self.node());
-            match self.db.read(move |connection| find_gaps(connection, batch, local)).await {
+            if let Some(host) = &self.inner.host {
+                let mut deliveries = host.deliveries();
+                for update in batch {
+                    deliveries.heard(update);
+                }
+            }
+            let (batch, inner) = (batch.to_vec(), Arc::clone(&self.inner));
+            match self.db.read(move |connection| find_gaps(connection, batch, &inner.origins(connection)?)).await {
                 Ok(found) => self.inner.divergence().record(found),
                 Err(error) => {
                     warn!(error = &error as &dyn std::error::Error, "failed to compare the catalogue with the peers");
@@ -151,15 +158,8 @@ impl Store {
         let mut found = BTreeMap::new();
         for batch in files.chunks(BATCH_SIZE) {
             let batch = batch.to_vec();
-            let select = move |connection: &Connection| {
-                let find = |file| {
-                    metadata::file_state(connection, &file)
-                        .map(|state| state.map(|state| (file, state.version)))
-                        .transpose()
-                };
-                batch.into_iter().filter_map(find).collect::<Result<Vec<_>, _>>()
-            };
-            found.extend(self.db.read(select).await?);
+            let states = self.db.read(move |connection| metadata::file_states(connection, batch.iter())).await?;
+            found.extend(states.into_iter().map(|(file, state)| (file, state.version)));
         }
         Ok(found)
     }
@@ -180,24 +180,25 @@ impl StoreInner {
 }
 
 /// Compares each update with the catalogue. A gap exists if the catalogue has an older version, or lacks a file that
-/// this server created. Locally deleted files are ignored because they cannot get new versions.
+/// one of `origins` created. Locally deleted files are ignored because they cannot get new versions.
 fn find_gaps(
-    connection: &Connection,
+    connection: &dyn Sql,
     updates: Vec<Arc<FileUpdate>>,
-    local: PeerId,
+    origins: &[PeerId],
 ) -> Result<Vec<Comparison>, StoreError> {
+    let states = metadata::file_states(connection, updates.iter().map(|update| &update.file))?;
     let compare = |update: Arc<FileUpdate>| {
         let peer_version = update.version;
-        let finding = match metadata::file_state(connection, &update.file)? {
+        let finding = match states.get(&update.file) {
             Some(state) if state.is_deleted || state.version >= peer_version => Finding::UpToDate,
             Some(state) => Finding::Behind(VersionGap { local: Some(state.version), peer_version }),
             None if update.owner.is_none() || update.deleted => Finding::UpToDate,
-            None if update.origin == local => Finding::Behind(VersionGap { local: None, peer_version }),
+            None if origins.contains(&update.origin) => Finding::Behind(VersionGap { local: None, peer_version }),
             None => Finding::Foreign,
         };
-        Ok((update, finding))
+        (update, finding)
     };
-    updates.into_iter().map(compare).collect()
+    Ok(updates.into_iter().map(compare).collect())
 }
 
 #[cfg(test)]

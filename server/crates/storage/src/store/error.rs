@@ -6,6 +6,7 @@ use grapevine_base::identity::KeyError;
 use shared::ids::{PeerId, Version};
 
 use crate::blobs::error::BlobError;
+use crate::installation::SetupError;
 use crate::sqlite::DbError;
 
 #[derive(Debug, thiserror::Error)]
@@ -76,6 +77,10 @@ pub enum StoreError {
     SharedWithOwner,
     #[error(transparent)]
     Name(#[from] NameConflict),
+    #[error(transparent)]
+    Setup(#[from] SetupError),
+    #[error("an upload with this idempotency key is in progress on another host")]
+    KeyInUse,
 }
 
 /// A change by name, or a rollback, that the catalogue's state rules out.
@@ -114,6 +119,8 @@ impl StoreError {
             | Self::KeyReused
             | Self::KeySpent
             | Self::SharedWithOwner
+            | Self::Setup(_)
+            | Self::KeyInUse
             | Self::Name(_) => false,
         }
     }

@@ -2,17 +2,18 @@
 //! transaction, so both are committed or neither is.
 
 use grapevine_base::clock;
-use rusqlite::{Connection, OptionalExtension as _, params};
+use rusqlite::params;
 use shared::ids::{FileId, UserId, Version};
 
+use crate::sql::{Sql, to_column};
 use crate::sqlite::DbError;
 use crate::store::NewContent;
 use crate::store::error::StoreError;
-use crate::store::metadata::{self, FileRecord, column_error, to_column};
+use crate::store::metadata::{self, FileRecord};
 
 /// How long a key is retained. 24 hours is customary; clients stop retrying after minutes.
 const KEY_TTL_MS: u64 = 24 * 60 * 60 * 1000;
-/// Maximum number of keys retained across all users (about 20 MB). The oldest are evicted first.
+/// Maximum number of keys that SQLite retains across all users (about 20 MB). The oldest are evicted first.
 const KEYS_MAX: i64 = 100_000;
 
 /// Returns the first version of the file that `user` created with `key`, if any.
@@ -20,22 +21,18 @@ const KEYS_MAX: i64 = 100_000;
 /// # Errors
 /// Fails if that upload differs from `new`, if the file has been deleted, or on a database error.
 pub(super) fn lookup(
-    connection: &Connection,
+    connection: &dyn Sql,
     user: &UserId,
     key: &str,
     new: &NewContent,
 ) -> Result<Option<FileRecord>, StoreError> {
-    let select = "SELECT k.fingerprint, k.file, f.created_ms FROM idempotency k JOIN files f ON f.id = k.file
-                  WHERE k.user = ?1 AND k.key = ?2 AND k.created_ms >= ?3";
-    let oldest = to_column(clock::now_ms().saturating_sub(KEY_TTL_MS));
-    let found = connection.prepare_cached(select).and_then(|mut select| {
-        let row = |row: &rusqlite::Row<'_>| {
-            let file: FileId = row.get::<_, String>(1)?.parse().map_err(|error| column_error(1, error))?;
-            Ok((row.get::<_, [u8; 32]>(0)?, file, row.get::<_, i64>(2)?))
-        };
-        select.query_row(params![user.as_str(), key, oldest], row).optional()
-    });
-    let Some((fingerprint, id, created_ms)) = found.map_err(DbError::from)? else { return Ok(None) };
+    connection.lock(format_args!("key {user} {key}"))?;
+    let select = r#"SELECT k.fingerprint, k.file, f.created_ms FROM idempotency k JOIN files f ON f.id = k.file
+                    WHERE k."user" = ?1 AND k.key = ?2 AND k.created_ms >= ?3"#;
+    let found = connection.optional(select, params![user.as_str(), key, oldest_ms()], |row| {
+        Ok((row.get::<[u8; 32]>(0)?, row.parsed::<FileId>(1)?, row.get::<i64>(2)?))
+    })?;
+    let Some((fingerprint, id, created_ms)) = found else { return Ok(None) };
     if fingerprint != new.fingerprint() {
         return Err(StoreError::KeyReused);
     }
@@ -47,22 +44,26 @@ pub(super) fn lookup(
     Ok(Some(new.first_version(id, user.clone(), created_ms)))
 }
 
-/// Records the idempotency key of `file`, and evicts expired and excess keys.
-pub(super) fn record(
-    connection: &Connection,
-    key: &str,
-    fingerprint: [u8; 32],
-    file: &FileRecord,
-) -> Result<(), DbError> {
-    let now = clock::now_ms();
-    let oldest = to_column(now.saturating_sub(KEY_TTL_MS));
-    connection.prepare_cached("DELETE FROM idempotency WHERE created_ms < ?1")?.execute([oldest])?;
-    let insert = "INSERT INTO idempotency (user, key, fingerprint, file, created_ms) VALUES (?1, ?2, ?3, ?4, ?5)";
-    let parameters = params![file.owner.as_str(), key, fingerprint, file.id.as_str(), to_column(now)];
-    connection.prepare_cached(insert)?.execute(parameters)?;
-    let newest = connection.last_insert_rowid();
-    connection.prepare_cached("DELETE FROM idempotency WHERE seq <= ?1")?.execute([newest - KEYS_MAX])?;
-    Ok(())
+/// Records the idempotency key of `file`. On SQLite, also evicts expired and excess keys.
+pub(super) fn record(connection: &dyn Sql, key: &str, fingerprint: [u8; 32], file: &FileRecord) -> Result<(), DbError> {
+    let insert = r#"INSERT INTO idempotency ("user", key, fingerprint, file, created_ms) VALUES (?1, ?2, ?3, ?4, ?5)
+                    ON CONFLICT ("user", key) DO UPDATE SET fingerprint = ?3, file = ?4, created_ms = ?5"#;
+    let parameters = params![file.owner.as_str(), key, fingerprint, file.id.as_str(), to_column(clock::now_ms())];
+    let Some(sqlite) = connection.sqlite() else { return connection.submit(insert, parameters) };
+    connection.submit("DELETE FROM idempotency WHERE created_ms < ?1", params![oldest_ms()])?;
+    connection.submit(insert, parameters)?;
+    connection.submit("DELETE FROM idempotency WHERE seq <= ?1", params![sqlite.last_insert_rowid() - KEYS_MAX])
+}
+
+/// Evicts a batch of expired keys from PostgreSQL, where doing so in each upload would make uploads wait for each other.
+pub(super) fn evict_expired(connection: &dyn Sql) -> Result<(), DbError> {
+    let delete = "DELETE FROM idempotency WHERE ctid = ANY (ARRAY (
+                      SELECT ctid FROM idempotency WHERE created_ms < ?1 ORDER BY created_ms LIMIT ?2 FOR UPDATE SKIP LOCKED))";
+    connection.submit(delete, params![oldest_ms(), KEYS_MAX])
+}
+
+fn oldest_ms() -> i64 {
+    to_column(clock::now_ms().saturating_sub(KEY_TTL_MS))
 }
 
 impl NewContent {

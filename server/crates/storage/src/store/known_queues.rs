@@ -1,7 +1,8 @@
 //! Records the broker queues this server has used, because an abandoned queue may still hold messages.
 
-use rusqlite::{Connection, params};
+use rusqlite::params;
 
+use crate::sql::Sql;
 use crate::sqlite::DbError;
 use crate::store::Store;
 use crate::store::error::StoreError;
@@ -15,7 +16,7 @@ impl Store {
     /// # Errors
     /// Fails on a database error.
     pub async fn use_queue(&self, queue: String) -> Result<Vec<String>, StoreError> {
-        self.db.write(move |connection| Ok(record_queue(connection, &queue).map_err(DbError::from)?)).await
+        Ok(self.db.write(move |sql| record_queue(sql, &queue)).await?)
     }
 
     /// Removes the record of a queue that no longer exists.
@@ -23,17 +24,15 @@ impl Store {
     /// # Errors
     /// Fails on a database error.
     pub async fn forget_queue(&self, queue: String) -> Result<(), StoreError> {
-        let forget = move |connection: &Connection| -> Result<(), StoreError> {
-            let forgotten = connection.execute("DELETE FROM meta WHERE key = ?1", [format!("{PREFIX}{queue}")]);
-            Ok(forgotten.map(drop).map_err(DbError::from)?)
-        };
-        self.db.write(forget).await
+        let key = format!("{PREFIX}{queue}");
+        Ok(self.db.write(move |sql| sql.submit("DELETE FROM meta WHERE key = ?1", params![key])).await?)
     }
 }
 
-fn record_queue(connection: &Connection, queue: &str) -> rusqlite::Result<Vec<String>> {
+fn record_queue(sql: &dyn Sql, queue: &str) -> Result<Vec<String>, DbError> {
     let key = format!("{PREFIX}{queue}");
-    connection.execute("INSERT OR IGNORE INTO meta (key, value) VALUES (?1, ?2)", params![key, queue])?;
-    let mut select = connection.prepare("SELECT value FROM meta WHERE key LIKE ?1 AND key <> ?2")?;
-    select.query_map(params![format!("{PREFIX}%"), key], |row| row.get(0))?.collect()
+    sql.submit("INSERT INTO meta (key, value) VALUES (?1, ?2) ON CONFLICT DO NOTHING", params![key, queue])?;
+    sql.all("SELECT value FROM meta WHERE key LIKE ?1 AND key <> ?2", params![format!("{PREFIX}%"), key], |row| {
+        row.get(0)
+    })
 }

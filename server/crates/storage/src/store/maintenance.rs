@@ -16,7 +16,9 @@ use tracing::{info, warn};
 
 use crate::blobs::damage::{BlobFault, Inode};
 use crate::blobs::manifests;
+use crate::sqlite::Db;
 use crate::store::bad_blobs::BadBlob;
+use crate::store::catalogue::Catalogue;
 use crate::store::error::StoreError;
 use crate::store::{Store, StoreInner, metadata};
 
@@ -59,6 +61,10 @@ impl Store {
     /// # Errors
     /// Fails on a database error.
     pub async fn report_corrupt(&self, content: ContentHash, read: Inode) -> Result<(), StoreError> {
+        let Catalogue::Embedded(db) = &self.db else {
+            self.inner.discard_cached(content, BlobFault::Bytes { read }, 0);
+            return Ok(());
+        };
         let inner = Arc::clone(&self.inner);
         let record = move |connection: &Connection| -> Result<(), StoreError> {
             let is_own = inner.blobs.path(content).symlink_metadata().is_ok_and(|found| Inode::of(&found) == read);
@@ -70,17 +76,19 @@ impl Store {
             }
             Ok(())
         };
-        self.db.write_alone(record).await
+        db.write_alone(record).await
     }
 
     async fn run_maintenance(self) {
         // Run concurrently, because chunking old blobs can take hours.
-        tokio::join!(self.blob_scan_loop(), self.health_check_loop());
+        tokio::join!(self.blob_scan_loop(), self.health_check_loop(), Box::pin(self.maintain_host()));
     }
 
     async fn blob_scan_loop(&self) {
         self.scan_blobs().await;
-        if let Err(error) = self.backfill_manifests().await {
+        if !self.is_shared()
+            && let Err(error) = self.backfill_manifests().await
+        {
             warn!(
                 error = &error as &dyn std::error::Error,
                 "failed to build manifests for existing blobs; will resume at the next start"
@@ -93,7 +101,11 @@ impl Store {
     }
 
     pub(super) async fn scan_blobs(&self) {
-        if let Err(error) = self.try_scan_blobs().await {
+        let scanned = match &self.db {
+            Catalogue::Embedded(db) => self.try_scan_blobs(db).await,
+            Catalogue::Shared(_) => Box::pin(self.scan_objects()).await,
+        };
+        if let Err(error) = scanned {
             warn!(error = &error as &dyn std::error::Error, "failed to scan for missing blobs");
         }
     }
@@ -106,7 +118,7 @@ impl Store {
             let (inner, db) = (Arc::clone(&self.inner), self.db.clone());
             let check = task::spawn_blocking(move || {
                 inner.check_free_space();
-                inner.report_displaced(db.displaced());
+                inner.report_displaced(if let Catalogue::Embedded(db) = &db { db.displaced() } else { None });
                 if tick.is_multiple_of(CHECKS_PER_RECOUNT) {
                     inner.count_lost();
                 }
@@ -125,12 +137,13 @@ impl Store {
 
     /// Deletes the blobs that were released during a backup, once it has ended. After a failure, the next start does.
     async fn delete_postponed(&self) -> Result<(), StoreError> {
+        let Catalogue::Embedded(db) = &self.db else { return Ok(()) };
         let postponed = &self.inner.has_postponed_deletions;
         if !postponed.load(Ordering::Relaxed) || self.inner.blobs.begin_deleting().is_none() {
             return Ok(());
         }
         postponed.store(false, Ordering::Relaxed);
-        let pending = self.db.read(metadata::pending_deletions).await?;
+        let pending = db.read(metadata::pending_deletions).await?;
         for batch in pending.chunks(DELETE_BATCH_SIZE) {
             let blobs: Vec<_> = batch.iter().map(|(hash, _)| *hash).collect();
             let inner = Arc::clone(&self.inner);
@@ -169,12 +182,11 @@ impl Store {
     }
 
     /// Checks that every referenced blob exists and has the expected size.
-    async fn try_scan_blobs(&self) -> Result<(), StoreError> {
+    async fn try_scan_blobs(&self, db: &Db) -> Result<(), StoreError> {
         let mut after = String::new();
         loop {
             let from = after.clone();
-            let batch =
-                self.db.read(move |connection| metadata::contents_after(connection, &from, SCAN_BATCH_SIZE)).await?;
+            let batch = db.read(move |connection| metadata::contents_after(connection, &from, SCAN_BATCH_SIZE)).await?;
             let Some((last, _)) = batch.last() else { return Ok(()) };
             after = last.to_string();
             let inner = Arc::clone(&self.inner);
@@ -185,7 +197,7 @@ impl Store {
             }
             let inner = Arc::clone(&self.inner);
             // Recheck on the writer, where no blob can be added or deleted concurrently.
-            self.db.write_alone(move |connection| inner.confirm(connection, &suspects)).await?;
+            db.write_alone(move |connection| inner.confirm(connection, &suspects)).await?;
         }
     }
 }

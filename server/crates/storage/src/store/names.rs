@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use grapevine_base::clock;
 use grapevine_base::names::QualifiedName;
-use rusqlite::Connection;
 use shared::gossip::config::VERSION_STEP;
 use shared::ids::{ContentHash, FileId, UserId, Version};
 use shared::wire::queue::ChangeKind;
@@ -13,11 +12,13 @@ use shared::wire::update::FileUpdate;
 use tracing::warn;
 
 use crate::blobs::error::BlobError;
+use crate::sql::Sql;
 use crate::sqlite::DbError;
+use crate::store::catalogue::Committed;
 use crate::store::error::{NameConflict, StoreError};
 use crate::store::metadata::{self, FileRecord};
 use crate::store::precondition::Precondition;
-use crate::store::{NewContent, Store, StoreInner, latest_if_owner, new_file_id};
+use crate::store::{NewContent, Store, StoreInner, lock_if_owner, new_file_id, search};
 
 /// Not part of the schema: queries work without it, and release 0.1.0 maintains it without knowing it.
 const CREATE_INDEX: &str = "CREATE INDEX IF NOT EXISTS versions_by_name ON versions (name)";
@@ -32,20 +33,13 @@ pub struct Published {
     pub change: Option<ChangeKind>,
 }
 
-/// The result of a write, with the blobs that it released.
-struct Committed {
-    published: Published,
-    shared_with: Vec<UserId>,
-    released: Vec<ContentHash>,
-}
-
 impl Store {
     /// Returns the latest version of the file that has `name`.
     ///
     /// # Errors
     /// Returns [`StoreError::NotFound`] if there is none.
     pub async fn named(&self, name: QualifiedName) -> Result<FileRecord, StoreError> {
-        self.db.read(move |connection| metadata::named(connection, &name, 1)?.pop().ok_or(StoreError::NotFound)).await
+        self.db.read(move |connection| search::named(connection, &name, 1)?.pop().ok_or(StoreError::NotFound)).await
     }
 
     /// Lists up to `limit` of `owner`'s names that begin with `prefix` and sort after `after`, each with its file.
@@ -59,7 +53,7 @@ impl Store {
         after: String,
         limit: u32,
     ) -> Result<Vec<FileRecord>, StoreError> {
-        self.db.read(move |connection| Ok(metadata::names(connection, &owner, &prefix, &after, limit)?)).await
+        self.db.read(move |connection| Ok(search::names(connection, &owner, &prefix, &after, limit)?)).await
     }
 
     /// Creates the named file or adds a version to it, unless its latest version has the same content.
@@ -72,11 +66,11 @@ impl Store {
         name: QualifiedName,
         precondition: Precondition,
         may_create: bool,
-        new: NewContent,
+        mut new: NewContent,
     ) -> Result<Published, StoreError> {
-        let inner = Arc::clone(&self.inner);
-        let publish = move |connection: &Connection| inner.publish(connection, &name, &precondition, may_create, new);
-        Ok(self.announce(self.db.write(publish).await?).await)
+        let object = new.received.store_object().await?;
+        self.change(object, move |inner, connection| inner.publish(connection, &name, &precondition, may_create, new))
+            .await
     }
 
     /// Publishes the content of `version` as a new version, unless the latest version has that content.
@@ -90,24 +84,23 @@ impl Store {
         precondition: Precondition,
         version: Version,
     ) -> Result<Published, StoreError> {
-        let inner = Arc::clone(&self.inner);
-        let roll_back = move |connection: &Connection| {
-            let latest = latest_if_owner(connection, &file, &user, &Precondition::ANY)?;
+        let roll_back = move |inner: &StoreInner, connection: &dyn Sql| {
+            let latest = lock_if_owner(connection, &file, &user, &Precondition::ANY)?;
             let old = metadata::version(connection, &file, version)?.ok_or(StoreError::NotFound)?;
             let content = old.content.ok_or(NameConflict::Pruned(version))?;
             if inner.is_repeat(&latest, content, &precondition)? {
-                return Ok(Committed::unchanged(latest, Vec::new()));
+                return Ok(unchanged(latest));
             }
-            if let Some(fault) = inner.bad_blobs.of(content).or_else(|| inner.blobs.fault(content, old.size_bytes)) {
+            if let Some(fault) = inner.bad_blobs.of(content).or(inner.fault(connection, content, old.size_bytes)?) {
                 return Err(BlobError::Bad(fault).into());
             }
             let FileRecord { version, name, stored_ms, .. } = inner.next_version(connection, latest, false)?;
             let file = FileRecord { version, name, stored_ms, ..old };
             inner.add_version(connection, &file, ChangeKind::Updated)?;
             let released = inner.prune_versions(connection, &file.id)?;
-            Committed::changed(connection, file, ChangeKind::Updated, released)
+            changed(connection, &file, ChangeKind::Updated, released)
         };
-        Ok(self.announce(self.db.write(roll_back).await?).await)
+        self.change(None, roll_back).await
     }
 
     /// Deletes the named file, like [`Store::delete`].
@@ -115,82 +108,82 @@ impl Store {
     /// # Errors
     /// Fails if there is none, if the precondition fails, or if peers would deploy a duplicate in its place.
     pub async fn delete_name(&self, name: QualifiedName, precondition: Precondition) -> Result<(), StoreError> {
-        let inner = Arc::clone(&self.inner);
-        let delete = move |connection: &Connection| {
-            let mut files = metadata::named(connection, &name, 1 + MAX_LISTED)?.into_iter();
+        let delete = move |inner: &StoreInner, connection: &dyn Sql| {
+            let mut files = lock_named(connection, &name, 1 + MAX_LISTED)?.into_iter();
             let file = files.next().ok_or(StoreError::NotFound)?;
             precondition.check(file.version)?;
             let duplicates: Vec<_> = files.map(|duplicate| duplicate.id.to_string()).collect();
             if !duplicates.is_empty() {
                 return Err(NameConflict::Duplicates(duplicates.join(", ")).into());
             }
-            let shared_with = metadata::targets(connection, &file.id)?;
-            let (file, released) = inner.delete(connection, file)?;
-            let published = Published { file, change: Some(ChangeKind::Deleted) };
-            Ok::<_, StoreError>(Committed { published, shared_with, released })
+            inner.delete(connection, file)
         };
-        self.announce(self.db.write(delete).await?).await;
-        Ok(())
+        self.change(None, delete).await.map(drop)
     }
 
     pub(super) async fn index_names(&self) {
-        let created = self.db.write(|connection| Ok::<_, DbError>(connection.execute_batch(CREATE_INDEX)?)).await;
+        let created = self.db.write(|connection| connection.script(CREATE_INDEX)).await;
         if let Err(error) = created {
             let error = &error as &dyn std::error::Error;
             warn!(error, "failed to index file names; publishing by name is slower until the next start");
         }
     }
-
-    async fn announce(&self, Committed { published, shared_with, released }: Committed) -> Published {
-        if let Some(change) = published.change {
-            self.notify_change(change, &published.file, shared_with);
-        }
-        self.clear_pending_deletions(released).await;
-        published
-    }
 }
 
-impl Committed {
-    fn unchanged(file: FileRecord, released: Vec<ContentHash>) -> Self {
-        Self { published: Published { file, change: None }, shared_with: Vec::new(), released }
-    }
+fn unchanged(file: FileRecord) -> Committed<Published> {
+    Committed::unchanged(Published { file, change: None })
+}
 
-    fn changed(
-        connection: &Connection,
-        file: FileRecord,
-        change: ChangeKind,
-        released: Vec<ContentHash>,
-    ) -> Result<Self, StoreError> {
-        let shared_with = metadata::targets(connection, &file.id)?;
-        Ok(Self { published: Published { file, change: Some(change) }, shared_with, released })
+fn changed(
+    connection: &dyn Sql,
+    file: &FileRecord,
+    change: ChangeKind,
+    released: Vec<ContentHash>,
+) -> Result<Committed<Published>, StoreError> {
+    let published = Published { file: file.clone(), change: Some(change) };
+    Ok(Committed::changed(published, change, file, metadata::targets(connection, &file.id)?).releasing(released))
+}
+
+/// Returns up to `limit` files with `name`, oldest first. Other hosts can change neither the name nor the first file
+/// until the transaction ends.
+fn lock_named(connection: &dyn Sql, name: &QualifiedName, limit: u32) -> Result<Vec<FileRecord>, DbError> {
+    connection.lock(format_args!("name {} {}", name.owner, name.name.as_str()))?;
+    let mut locked = None;
+    loop {
+        let files = search::named(connection, name, limit)?;
+        match files.first().filter(|file| connection.sqlite().is_none() && locked.as_ref() != Some(&file.id)) {
+            // A request by ID may change the file before the lock is granted, so read it again.
+            Some(file) => metadata::lock_file(connection, locked.insert(file.id.clone()))?,
+            None => return Ok(files),
+        }
     }
 }
 
 impl StoreInner {
     fn publish(
         &self,
-        connection: &Connection,
+        connection: &dyn Sql,
         name: &QualifiedName,
         precondition: &Precondition,
         may_create: bool,
         new: NewContent,
-    ) -> Result<Committed, StoreError> {
+    ) -> Result<Committed<Published>, StoreError> {
         let (local, mut released) = self.surviving_file(connection, name)?;
         let adopted = self.older_file_on_peers(connection, name, local.as_ref())?;
         if let Some(previous) = local.filter(|_| adopted.is_none()) {
             if self.is_repeat(&previous, new.received.hash, precondition)? {
                 // Prefer the freshly hashed copy; the stored one may have been damaged since.
                 self.persist_blob(connection, new.received)?;
-                return Ok(Committed::unchanged(previous, released));
+                return Ok(unchanged(previous).releasing(released));
             }
             let (file, pruned) = self.replace(connection, previous, new)?;
             released.extend(pruned);
-            return Committed::changed(connection, file, ChangeKind::Updated, released);
+            return changed(connection, &file, ChangeKind::Updated, released);
         }
         let (id, last) = match adopted {
             Some(update) => precondition.check(update.version).map(|()| (update.file.clone(), Some(update.version)))?,
             // Numbering continues after a deletion, so that an `ETag` of this name never means other content.
-            None if may_create => (new_file_id()?, metadata::last_version_named(connection, name)?),
+            None if may_create => (new_file_id()?, search::last_version_named(connection, name)?),
             None => return Err(StoreError::NotFound),
         };
         let version = last.map_or(Some(Version::FIRST), Version::next).ok_or(StoreError::NoMoreVersions)?;
@@ -198,7 +191,7 @@ impl StoreInner {
         self.persist_blob(connection, new.received)?;
         metadata::insert_file(connection, &file)?;
         self.add_version(connection, &file, ChangeKind::Uploaded)?;
-        Committed::changed(connection, file, ChangeKind::Uploaded, released)
+        changed(connection, &file, ChangeKind::Uploaded, released)
     }
 
     /// Evaluates `precondition`, and returns whether `latest` already has `content`, here and on the peers. A retry
@@ -221,13 +214,16 @@ impl StoreInner {
     /// the blobs that this releases.
     fn surviving_file(
         &self,
-        connection: &Connection,
+        connection: &dyn Sql,
         name: &QualifiedName,
     ) -> Result<(Option<FileRecord>, Vec<ContentHash>), StoreError> {
         let mut released = Vec::new();
-        while let Some(file) = metadata::named(connection, name, 1)?.pop() {
+        while let Some(file) = lock_named(connection, name, 1)?.pop() {
             let tombstone = self.divergence().peer_entry(&file.id).cloned();
-            let tombstone = tombstone.filter(|update| update.deleted && update.origin == self.key.peer());
+            let tombstone = match tombstone {
+                Some(update) if update.deleted && self.origins(connection)?.contains(&update.origin) => Some(update),
+                Some(_) | None => None,
+            };
             match tombstone.map(|tombstone| self.import(connection, &tombstone)).transpose()?.flatten() {
                 Some(blobs) => released.extend(blobs),
                 None => return Ok((Some(file), released)),
@@ -239,7 +235,7 @@ impl StoreInner {
     /// Returns the file that has `name` on the peers, if the catalogue has lost it and has no older one.
     fn older_file_on_peers(
         &self,
-        connection: &Connection,
+        connection: &dyn Sql,
         name: &QualifiedName,
         local: Option<&FileRecord>,
     ) -> Result<Option<Arc<FileUpdate>>, StoreError> {
@@ -250,7 +246,7 @@ impl StoreInner {
         for update in candidates {
             match metadata::file_state(connection, &update.file)? {
                 Some(_) => {}
-                None if update.origin == self.key.peer() => return Ok(Some(update)),
+                None if self.origins(connection)?.contains(&update.origin) => return Ok(Some(update)),
                 None => return Err(NameConflict::Elsewhere(update.origin).into()),
             }
         }

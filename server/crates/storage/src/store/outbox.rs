@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use grapevine_base::clock;
-use rusqlite::{Connection, OptionalExtension as _, Row, params};
+use rusqlite::params;
 use shared::hybrid_clock::Stamp;
 use shared::ids::{ContentHash, FileId, ManifestHash, PeerId, UserId, Version};
 use shared::wire::queue::{ChangeKind, FileEvent};
@@ -12,9 +12,10 @@ use tokio::sync::watch;
 use uuid::Uuid;
 
 use crate::blobs::error::BlobError;
+use crate::sql::{Row, Sql, column_error, encoding_error, to_column};
 use crate::sqlite::DbError;
 use crate::store::error::StoreError;
-use crate::store::metadata::{self, FileRecord, LatestVersion, column_error, count, to_column};
+use crate::store::metadata::{self, FileRecord, LatestVersion, count};
 use crate::store::{OutboxRow, Store};
 
 /// Files republished per transaction, so that other writes are not starved.
@@ -22,30 +23,29 @@ const REPUBLISH_BATCH_SIZE: u32 = 500;
 /// Republishing is refused above this many pending events (an estimated 50 MiB), so that repeated requests during a
 /// broker outage cannot fill the disk.
 const MAX_REPUBLISH_BACKLOG: u64 = 100_000;
+/// How long an event in a shared outbox belongs to one host.
+const LEASE_SECONDS: i64 = 5;
 
 impl Store {
-    /// Returns up to `limit` events after sequence number `after`, in order, excluding dead letters.
+    /// Returns up to `limit` events after sequence number `after`, in order, excluding dead letters. In a
+    /// shared catalogue, leases them to this host, and includes earlier events that no host is relaying.
     ///
     /// # Errors
     /// Fails on a database error.
     pub async fn outbox_pending(&self, after: i64, limit: u32) -> Result<Vec<OutboxRow>, StoreError> {
-        self.db.read(move |connection| Ok(pending(connection, after, limit).map_err(DbError::from)?)).await
+        let relay = self.node();
+        Ok(self.db.read(move |connection| pending(connection, relay, after, limit)).await?)
     }
 
     /// Atomically deletes events that the broker has confirmed.
     ///
     /// # Errors
     /// Fails on a database error.
-    pub async fn outbox_sent(&self, ids: Vec<Uuid>) -> Result<(), StoreError> {
-        self.db
-            .write(move |connection| {
-                let remove = "DELETE FROM outbox WHERE message_id = ?1";
-                let mut remove = connection.prepare_cached(remove).map_err(DbError::from)?;
-                ids.iter()
-                    .try_for_each(|id| remove.execute([id.to_string()]).map(drop))
-                    .map_err(|error| DbError::from(error).into())
-            })
-            .await
+    pub async fn outbox_sent(&self, mut ids: Vec<Uuid>) -> Result<(), StoreError> {
+        // Two hosts that relayed the same rows must lock them in the same order.
+        ids.sort_unstable();
+        let remove = "DELETE FROM outbox WHERE message_id = ?1";
+        Ok(self.db.write(move |sql| ids.iter().try_for_each(|id| sql.submit(remove, params![id.to_string()]))).await?)
     }
 
     /// Marks an undeliverable event as a dead letter.
@@ -54,8 +54,7 @@ impl Store {
     /// Fails on a database error.
     pub async fn outbox_dead(&self, id: Uuid, reason: String) -> Result<(), StoreError> {
         let mark = "UPDATE outbox SET dead_reason = ?2 WHERE message_id = ?1";
-        let done = self.db.write(move |connection| Ok(connection.execute(mark, params![id.to_string(), reason])?));
-        done.await.map(drop).map_err(|error: DbError| error.into())
+        Ok(self.db.write(move |sql| sql.submit(mark, params![id.to_string(), reason])).await?)
     }
 
     /// Moves all dead letters to the back of the outbox for redelivery and returns their count.
@@ -64,11 +63,13 @@ impl Store {
     /// Fails on a database error.
     pub async fn outbox_requeue(&self) -> Result<u64, StoreError> {
         // Assign new sequence numbers, because the relay's cursor has passed the old ones.
-        let enqueue = "INSERT OR REPLACE INTO outbox (message_id, event, created_ms)
+        let sqlite = "INSERT OR REPLACE INTO outbox (message_id, event, created_ms)
                      SELECT message_id, event, created_ms FROM outbox WHERE dead_reason IS NOT NULL ORDER BY seq";
-        let requeued = self.db.write(move |connection| Ok::<_, DbError>(connection.execute(enqueue, [])?)).await?;
+        let postgres =
+            "UPDATE outbox SET seq = DEFAULT, dead_reason = NULL, leased_until = DEFAULT WHERE dead_reason IS NOT NULL";
+        let requeued = self.db.write(move |sql| sql.execute(sql.pick(sqlite, postgres), &[])).await?;
         self.wake_relay();
-        Ok(u64::try_from(requeued).unwrap_or(u64::MAX))
+        Ok(requeued)
     }
 
     /// Returns the number of pending events and the number of dead letters.
@@ -86,9 +87,9 @@ impl Store {
     /// # Errors
     /// Fails on a database error.
     pub async fn oldest_pending_ms(&self) -> Result<Option<u64>, StoreError> {
-        let select = |connection: &Connection| {
+        let select = |connection: &dyn Sql| {
             let sql = "SELECT created_ms FROM outbox WHERE dead_reason IS NULL ORDER BY seq LIMIT 1";
-            let found = connection.prepare_cached(sql)?.query_row([], |row| row.get::<_, i64>(0)).optional()?;
+            let found = connection.optional(sql, &[], |row| row.get::<i64>(0))?;
             Ok::<_, DbError>(found.and_then(|ms| u64::try_from(ms).ok()))
         };
         Ok(self.db.read(select).await?)
@@ -111,7 +112,7 @@ impl Store {
                 return Err(BlobError::NoRoom.into());
             }
             let (from, origin) = (after, self.inner.key.peer());
-            let enqueue = move |connection: &Connection| republish_batch(connection, &from, since_ms, origin);
+            let enqueue = move |connection: &dyn Sql| republish_batch(connection, &from, since_ms, origin);
             let (last, written) = self.db.write(enqueue).await?;
             events += written;
             self.wake_relay();
@@ -132,7 +133,7 @@ impl Store {
                 return Err(BlobError::NoRoom.into());
             }
             let (batch, origin) = (batch.to_vec(), self.inner.key.peer());
-            let enqueue = move |connection: &Connection| {
+            let enqueue = move |connection: &dyn Sql| {
                 for file in &batch {
                     if let Some(newest) = metadata::newest_of(connection, file)? {
                         republish_version(connection, &newest, origin)?;
@@ -164,13 +165,13 @@ impl Store {
     /// # Errors
     /// Fails on a database error.
     pub async fn outbox_files(&self) -> Result<BTreeSet<FileId>, StoreError> {
-        self.db.read(|connection| Ok(files(connection).map_err(DbError::from)?)).await
+        Ok(self.db.read(files).await?)
     }
 
     /// Records a blob's new manifest and republishes the files whose latest version references the blob.
     pub(super) async fn set_manifest(&self, content: ContentHash, manifest: ManifestHash) -> Result<(), StoreError> {
         let origin = self.inner.key.peer();
-        let set = move |connection: &Connection| {
+        let set = move |connection: &dyn Sql| {
             let newest = metadata::set_manifest(connection, content, manifest)?;
             Ok::<_, StoreError>(newest.iter().try_for_each(|newest| republish_version(connection, newest, origin))?)
         };
@@ -194,24 +195,32 @@ impl Store {
     }
 }
 
-fn pending(connection: &Connection, after: i64, limit: u32) -> rusqlite::Result<Vec<OutboxRow>> {
-    let mut select = connection.prepare_cached(
-        "SELECT seq, message_id, event FROM outbox
-         WHERE dead_reason IS NULL AND seq > ?1 ORDER BY seq LIMIT ?2",
-    )?;
-    select.query_map(params![after, limit], row)?.collect()
+fn pending(sql: &dyn Sql, relay: PeerId, after: i64, limit: u32) -> Result<Vec<OutboxRow>, DbError> {
+    if sql.sqlite().is_some() {
+        let select =
+            "SELECT seq, message_id, event FROM outbox WHERE dead_reason IS NULL AND seq > ?1 ORDER BY seq LIMIT ?2";
+        return sql.all(select, params![after, limit], row);
+    }
+    // `is_sent` finds this host's rows that committed after a later one had moved the cursor.
+    let lease = "WITH leased AS (
+                     UPDATE outbox SET relay = ?3, is_sent = true, leased_until = now() + ?4::bigint * interval '1 second'
+                     WHERE seq = ANY (ARRAY (
+                         SELECT seq FROM outbox
+                         WHERE dead_reason IS NULL AND (leased_until < now() OR (relay = ?3 AND (seq > ?1 OR NOT is_sent)))
+                         ORDER BY seq LIMIT ?2 FOR UPDATE SKIP LOCKED))
+                     RETURNING seq, message_id, event)
+                 SELECT * FROM leased ORDER BY seq";
+    sql.all(lease, params![after, limit, relay.to_string(), LEASE_SECONDS], row)
 }
 
-fn files(connection: &Connection) -> rusqlite::Result<BTreeSet<FileId>> {
-    let mut select =
-        connection.prepare_cached("SELECT event ->> 'file_id' AS file FROM outbox WHERE file IS NOT NULL")?;
-    select.query_map([], |row| row.get::<_, String>(0)?.parse().map_err(|error| column_error(0, error)))?.collect()
+fn files(sql: &dyn Sql) -> Result<BTreeSet<FileId>, DbError> {
+    let select = sql.pick("SELECT event ->> 'file_id' FROM outbox", "SELECT event::json ->> 'file_id' FROM outbox");
+    Ok(sql.all(select, &[], |row| row.parsed_optional(0))?.into_iter().flatten().collect())
 }
 
-fn row(row: &Row<'_>) -> rusqlite::Result<OutboxRow> {
-    let message_id = Uuid::parse_str(&row.get::<_, String>(1)?).map_err(|error| column_error(1, error))?;
-    let event = serde_json::from_str(&row.get::<_, String>(2)?).map_err(|error| column_error(2, error))?;
-    Ok(OutboxRow { seq: row.get(0)?, message_id, event })
+fn row(row: &dyn Row) -> Result<OutboxRow, DbError> {
+    let event = serde_json::from_str(&row.get::<String>(2)?).map_err(|error| column_error(2, error))?;
+    Ok(OutboxRow { seq: row.get(0)?, message_id: row.parsed(1)?, event })
 }
 
 /// A file change to publish to the broker.
@@ -221,13 +230,15 @@ pub(super) struct Change<'a> {
     pub(super) file: &'a FileRecord,
     pub(super) stamp: Stamp,
     pub(super) origin: PeerId,
+    /// The host that enqueues the event, and relays it unless it fails.
+    pub(super) relay: PeerId,
     /// The user granted access, for a share event.
     pub(super) target: Option<UserId>,
 }
 
 /// Inserts the event for a change. Must run in the same transaction as the change.
-pub(super) fn add(connection: &Connection, change: Change<'_>) -> Result<(), DbError> {
-    let Change { kind, file, stamp, origin, target } = change;
+pub(super) fn add(connection: &dyn Sql, change: Change<'_>) -> Result<(), DbError> {
+    let Change { kind, file, stamp, origin, relay, target } = change;
     let event = FileEvent {
         event: kind,
         file_id: file.id.clone(),
@@ -242,16 +253,20 @@ pub(super) fn add(connection: &Connection, change: Change<'_>) -> Result<(), DbE
         content_at: None,
         target,
     };
-    let json = serde_json::to_string(&event).map_err(|error| rusqlite::Error::ToSqlConversionFailure(error.into()))?;
-    let message_id = Uuid::now_v7().to_string();
-    let insert = "INSERT INTO outbox (message_id, event, created_ms) VALUES (?1, ?2, ?3)";
-    connection.prepare_cached(insert)?.execute(params![message_id, json, to_column(clock::now_ms())])?;
-    Ok(())
+    let json = serde_json::to_string(&event).map_err(encoding_error)?;
+    let (message_id, now_ms) = (Uuid::now_v7().to_string(), to_column(clock::now_ms()));
+    if connection.sqlite().is_some() {
+        let insert = "INSERT INTO outbox (message_id, event, created_ms) VALUES (?1, ?2, ?3)";
+        return connection.submit(insert, params![message_id, json, now_ms]);
+    }
+    let insert = "INSERT INTO outbox (message_id, event, created_ms, relay, leased_until)
+                  VALUES (?1, ?2, ?3, ?4, now() + ?5::bigint * interval '1 second')";
+    connection.submit(insert, params![message_id, json, now_ms, relay.to_string(), LEASE_SECONDS])
 }
 
 /// Runs one batch of [`Store::republish`]. Returns the last file ID scanned and the number of events written.
 fn republish_batch(
-    connection: &Connection,
+    connection: &dyn Sql,
     after: &str,
     since_ms: u64,
     origin: PeerId,
@@ -267,14 +282,10 @@ fn republish_batch(
 }
 
 /// Enqueues another event for a file's latest version.
-pub(super) fn republish_version(
-    connection: &Connection,
-    newest: &LatestVersion,
-    origin: PeerId,
-) -> Result<(), DbError> {
-    let LatestVersion { file, stamp, is_deleted } = newest;
+pub(super) fn republish_version(connection: &dyn Sql, newest: &LatestVersion, relay: PeerId) -> Result<(), DbError> {
+    let LatestVersion { file, stamp, is_deleted, origin } = newest;
     let kind = kind(file.version, *is_deleted);
-    add(connection, Change { kind, file, stamp: *stamp, origin, target: None })
+    add(connection, Change { kind, file, stamp: *stamp, origin: origin.unwrap_or(relay), relay, target: None })
 }
 
 /// Infers the kind of change that produced a version.

@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
-use rusqlite::Connection;
 use shared::ids::{ContentHash, FileId, PeerId};
 use shared::wire::update::FileUpdate;
 use tokio::task;
 use tracing::info;
 use uuid::Uuid;
 
+use crate::sql::Sql;
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord, FileState};
 use crate::store::{Store, StoreInner, outbox};
@@ -18,13 +18,24 @@ use crate::store::{Store, StoreInner, outbox};
 const BATCH_SIZE: usize = 500;
 
 impl Store {
+    /// Returns the IDs of this server and of all hosts that have shared its catalogue.
+    ///
+    /// # Errors
+    /// Fails on a database error.
+    pub async fn origins(&self) -> Result<Vec<PeerId>, StoreError> {
+        let inner = Arc::clone(&self.inner);
+        Ok(self.db.read(move |connection| inner.origins(connection)).await?)
+    }
+
     /// Imports the updates in `updates` that `origin` created and the catalogue lacks, and returns their count. Blobs
-    /// that are not on disk are marked missing and later fetched from peers.
+    /// that are not on disk are marked missing and later fetched from peers. This server's own ID stands for all
+    /// of [`Store::origins`].
     ///
     /// # Errors
     /// Fails on a database or I/O error. Earlier batches remain imported.
     pub async fn recover(&self, updates: &[Arc<FileUpdate>], origin: PeerId) -> Result<u64, StoreError> {
-        let made: Vec<_> = updates.iter().filter(|update| update.origin == origin).cloned().collect();
+        let origins = if origin == self.node() { self.origins().await? } else { vec![origin] };
+        let made: Vec<_> = updates.iter().filter(|update| origins.contains(&update.origin)).cloned().collect();
         let mut files = 0;
         for batch in made.chunks(BATCH_SIZE) {
             let (inner, batch) = (Arc::clone(&self.inner), batch.to_vec());
@@ -49,7 +60,7 @@ impl StoreInner {
     /// Imports a batch of updates. Returns the number imported and the blobs of pruned versions.
     fn import_batch(
         &self,
-        connection: &Connection,
+        connection: &dyn Sql,
         updates: &[Arc<FileUpdate>],
     ) -> Result<(u64, Vec<ContentHash>), StoreError> {
         let (mut imported, mut unused) = (0, Vec::new());
@@ -65,9 +76,10 @@ impl StoreInner {
     /// Imports one update. Returns the blobs of pruned versions, or `None` if the update was skipped.
     pub(super) fn import(
         &self,
-        connection: &Connection,
+        connection: &dyn Sql,
         update: &FileUpdate,
     ) -> Result<Option<Vec<ContentHash>>, StoreError> {
+        metadata::lock_file(connection, &update.file)?;
         let state = metadata::file_state(connection, &update.file)?;
         let Some(mut file) = record(update, state.as_ref()) else { return Ok(None) };
         if let Some(previous) = metadata::latest(connection, &file.id)? {
@@ -79,8 +91,8 @@ impl StoreInner {
             }
             None => metadata::insert_file(connection, &file)?,
         }
-        if update.origin == self.key.peer() {
-            metadata::insert_version(connection, &file, update.stamp)?;
+        if self.origins(connection)?.contains(&update.origin) {
+            metadata::insert_version(connection, &file, update.stamp, update.origin)?;
         } else {
             // Republish an adopted file under this origin, so that it can be recovered again if this catalogue is lost.
             self.add_version(connection, &file, outbox::kind(file.version, update.deleted))?;
@@ -88,7 +100,7 @@ impl StoreInner {
         let Some(content) = file.content else { return self.release_blobs(connection, &file.id).map(Some) };
         self.blobs.find_again(content);
         // Do not prune until the new blob arrives: older versions may be all that is left of the file.
-        let is_here = self.blobs.fault(content, file.size_bytes).is_none();
+        let is_here = self.fault(connection, content, file.size_bytes)?.is_none();
         Ok(Some(if is_here { self.prune_versions(connection, &file.id)? } else { Vec::new() }))
     }
 }

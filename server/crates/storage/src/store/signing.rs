@@ -1,8 +1,9 @@
 //! Records the CA key under which the whole catalogue was last published with signatures.
 
-use rusqlite::{Connection, OptionalExtension as _};
+use rusqlite::params;
 
-use crate::sqlite::DbError;
+use crate::installation::set_meta;
+use crate::sql::Sql;
 use crate::store::Store;
 use crate::store::error::StoreError;
 
@@ -15,11 +16,14 @@ impl Store {
     /// # Errors
     /// Fails on a database error.
     pub async fn signed_under(&self) -> Result<Option<[u8; 32]>, StoreError> {
-        let select = |connection: &Connection| {
-            let found = connection.query_row("SELECT unhex(value) FROM meta WHERE key = ?1", [KEY], |row| row.get(0));
-            Ok(found.optional().map_err(DbError::from)?)
+        let select = |sql: &dyn Sql| {
+            let select = sql.pick(
+                "SELECT unhex(value) FROM meta WHERE key = ?1",
+                "SELECT decode(value, 'hex') FROM meta WHERE key = ?1",
+            );
+            sql.optional(select, params![KEY], |row| row.get(0))
         };
-        self.db.read(select).await
+        Ok(self.db.read(select).await?)
     }
 
     /// Republishes every file and tombstone, then records `ca_key`. Returns the number of events.
@@ -28,8 +32,8 @@ impl Store {
     /// Fails like [`Store::republish`], without recording the key.
     pub async fn republish_under(&self, ca_key: [u8; 32]) -> Result<u64, StoreError> {
         let events = self.republish(0).await?;
-        let record = "INSERT OR REPLACE INTO meta (key, value) VALUES (?1, hex(?2))";
-        self.db.write(move |connection| Ok::<_, DbError>(connection.execute(record, (KEY, ca_key))?)).await?;
+        let hex = blake3::Hash::from(ca_key).to_hex().to_uppercase();
+        self.db.write(move |sql| set_meta(sql, KEY, &hex)).await?;
         Ok(events)
     }
 }

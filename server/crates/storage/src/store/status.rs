@@ -1,11 +1,11 @@
 //! Looks up files for rollout status, which some callers may read for every owner.
 
-use rusqlite::Connection;
 use shared::ids::{FileId, UserId, Version};
 
+use crate::sql::Sql;
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord};
-use crate::store::{Store, latest_if_visible};
+use crate::store::{Store, latest_if_visible, search};
 
 /// The files whose status a caller may read.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,7 +26,7 @@ impl Store {
         file: FileId,
         version: Option<Version>,
     ) -> Result<(FileRecord, Version), StoreError> {
-        let find = move |connection: &Connection| {
+        let find = move |connection: &dyn Sql| {
             let mut record = match &scope {
                 FileScope::All => metadata::latest(connection, &file)?.ok_or(StoreError::NotFound)?,
                 FileScope::User(user) => latest_if_visible(connection, &file, user)?,
@@ -52,12 +52,12 @@ impl Store {
         after: Option<FileId>,
         limit: u32,
     ) -> Result<Vec<FileRecord>, StoreError> {
-        let list = move |connection: &Connection| {
+        let list = move |connection: &dyn Sql| {
             let user = match &scope {
                 FileScope::All => None,
                 FileScope::User(user) => Some(user),
             };
-            Ok(metadata::list_matching(connection, user, name.as_deref(), after.as_ref(), limit)?)
+            Ok(search::list_matching(connection, user, name.as_deref(), after.as_ref(), limit)?)
         };
         self.db.read(list).await
     }

@@ -2,6 +2,8 @@
 #![cfg(test)]
 
 mod backend;
+mod names;
+mod shared_backend;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,6 +23,7 @@ use shared::wire::queue::ChangeKind;
 use shared::wire::rest::FileOrder;
 
 use crate::backend::{Backend, DirectoryBackend, KEPT_VERSIONS, report_ack, run_and_kill_writer, writer_backend};
+use crate::shared_backend::SharedBackend;
 
 const BYTES_MAX: u64 = 1 << 20;
 const CONCURRENCY: usize = 4;
@@ -32,6 +35,11 @@ async fn directory_store_meets_the_contract() {
     check_contract::<DirectoryBackend>().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn shared_store_meets_the_contract() {
+    Box::pin(check_contract::<SharedBackend>()).await;
+}
+
 async fn check_contract<P: Backend>() {
     if let Some(backend) = writer_backend::<P>() {
         return write_for_ever(&backend.open().await).await;
@@ -39,6 +47,10 @@ async fn check_contract<P: Backend>() {
     created_file_round_trips(&P::new()).await;
     replace_keeps_history(&P::new()).await;
     search_sorts_and_paginates(&P::new()).await;
+    names::concurrent_publications_share_one_file(&P::new()).await;
+    names::names_are_listed_rolled_back_and_deleted(&P::new()).await;
+    names::status_queries_see_every_owner(&P::new()).await;
+    names::lost_files_are_recovered_from_peers(&P::new(), &P::new()).await;
     failed_precondition_changes_nothing(&P::new()).await;
     one_concurrent_replace_wins(&P::new()).await;
     delete_publishes_a_tombstone(&P::new()).await;
@@ -117,7 +129,9 @@ async fn search_sorts_and_paginates(backend: &impl Backend) {
     assert_eq!(all("NOTES", FileOrder::Name).await, ["bob's notes", "Notes.txt", "old notes"]);
     assert_eq!(all("", FileOrder::Largest).await, ["old notes", "song.ogg", "bob's notes", "Notes.txt", "100%"]);
     assert_eq!(all("%", FileOrder::Name).await, ["100%"]);
-    assert_eq!(all("nothing", FileOrder::Newest).await, Vec::<String>::new());
+    for absent in ["nothing", "notes\0", "' OR ''='", "?1"] {
+        assert_eq!(all(absent, FileOrder::Newest).await, Vec::<String>::new(), "{absent:?}");
+    }
     // A deleted file still works as a pagination cursor.
     let song = store.find(user("alice"), ("song".to_owned(), FileOrder::Newest), None, 1).await.unwrap().remove(0);
     store.delete(song.id.clone(), user("alice"), Precondition::ANY).await.unwrap();

@@ -44,6 +44,8 @@ pub(super) enum JobResult {
     Inspected(ManifestHash),
     /// A missing manifest was rebuilt.
     ManifestRebuilt(ManifestHash, Result<(), BlobError>),
+    /// A blob was downloaded from shared storage.
+    Cached(ManifestHash, Result<(), BlobError>),
     /// The files of an unreferenced blob were deleted.
     Removed,
 }
@@ -198,6 +200,7 @@ impl Actor {
         }
         if self.policy.follow == Follow::Origin {
             self.missing.entry(name).or_insert(None);
+            self.fill_cache(name);
         }
         // Files with different names can share a blob.
         if !self.files.referring_to(name).any(|update| self.policy.follow.wants(update)) {
@@ -323,6 +326,7 @@ impl Actor {
                 self.collect_damage_reports();
             }
             JobResult::ManifestRebuilt(name, result) => self.on_manifest_rebuilt(name, &result),
+            JobResult::Cached(name, result) => self.on_cached(name, &result),
             JobResult::Removed => {}
         }
     }

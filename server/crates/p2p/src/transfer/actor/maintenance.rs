@@ -33,6 +33,7 @@ impl Actor {
         }
         if self.policy.follow == Follow::Origin {
             self.scan_for_added();
+            self.tend_cache(now);
         }
         self.collect_damage_reports();
         self.scan_for_missing(now);

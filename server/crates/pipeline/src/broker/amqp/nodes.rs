@@ -20,8 +20,8 @@ pub(super) struct Nodes {
 
 impl Nodes {
     /// Parses a comma-separated list of URLs.
-    pub(super) fn parse(urls: &str) -> Result<Self, BrokerError> {
-        let uris = split_urls(urls).iter().map(|url| parse_url(url)).collect::<Result<_, _>>()?;
+    pub(super) fn parse(list: &str) -> Result<Self, BrokerError> {
+        let uris = split_urls(list).iter().map(|url| parse_url(url)).collect::<Result<_, _>>()?;
         let nodes = Self { uris, preferred: AtomicUsize::new(0) };
         if nodes.uris.iter().any(|uri| uri.vhost != nodes.vhost()) {
             return Err(BrokerError::Url("all nodes must use the same virtual host".to_owned()));

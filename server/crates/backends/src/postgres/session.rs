@@ -1,0 +1,193 @@
+//! A blocking session on a pooled connection. Statements whose results are not needed wait for the next round trip, so
+//! most transactions take one or two.
+
+use std::cell::{Cell, RefCell};
+use std::pin::pin;
+use std::time::Duration;
+
+use deadpool_postgres::Object;
+use futures_util::{FutureExt as _, TryStreamExt as _};
+use grapevine_base::error_chain::root_cause;
+use grapevine_storage::database::Session;
+use grapevine_storage::sql::{Params, Sql, Visitor};
+use grapevine_storage::sqlite::DbError;
+use tokio::runtime::Handle;
+use tokio::time::timeout;
+use tokio_postgres::{Error, Statement};
+
+use crate::postgres::values::{Parameter, ResultRow};
+
+/// The server-side limits keep a frozen host from holding its locks.
+const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED;
+    SET LOCAL idle_in_transaction_session_timeout = '10s'; SET LOCAL lock_timeout = '12s'";
+/// Timeout for one response. Searching a million files takes a few seconds.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Timeout for a script, which may build an index.
+const SCRIPT_TIMEOUT: Duration = Duration::from_hours(1);
+const MAX_QUEUED: usize = 256;
+/// SQLSTATE classes and codes of errors that a retry may avoid: connection, transaction state (such as a standby), an
+/// expired host lease, rollback, resources, object state, operator intervention and system errors.
+const TRANSIENT: [&str; 8] = ["08", "25", "23503", "40", "53", "55", "57", "58"];
+
+pub(super) struct PooledSession {
+    /// `None` only while dropping.
+    client: Option<Object>,
+    runtime: Handle,
+    queue: RefCell<Vec<Queued>>,
+    is_in_transaction: Cell<bool>,
+    /// Whether a statement has failed. PostgreSQL would treat `COMMIT` as `ROLLBACK` without an error.
+    has_failed: Cell<bool>,
+    /// Whether the connection has failed or timed out, and must not be reused.
+    is_broken: Cell<bool>,
+}
+
+enum Queued {
+    Begin,
+    Statement(Statement, Vec<Parameter>),
+}
+
+impl PooledSession {
+    pub(super) fn new(client: Object) -> Self {
+        let (queue, is_in_transaction, has_failed, is_broken) = Default::default();
+        Self { client: Some(client), runtime: Handle::current(), queue, is_in_transaction, has_failed, is_broken }
+    }
+
+    fn client(&self) -> Result<&Object, DbError> {
+        let client = self.client.as_ref().filter(|_| !self.is_broken.get());
+        client.ok_or_else(|| DbError::Unavailable("the connection has failed".to_owned()))
+    }
+
+    fn prepare(&self, statement: &str, params: Params<'_>) -> Result<(Statement, Vec<Parameter>), DbError> {
+        let (client, text) = (self.client()?, statement.replace('?', "$"));
+        let statement = self.runtime.block_on(self.receive(RESPONSE_TIMEOUT, client.prepare_cached(&text)))?;
+        Ok((statement, params.iter().map(|value| Parameter::new(*value)).collect::<Result<_, _>>()?))
+    }
+
+    /// Sends the queued statements and then `last` without waiting in between, and returns the first error.
+    async fn flush<T>(&self, limit: Duration, last: impl Future<Output = Result<T, Error>>) -> Result<T, DbError> {
+        let (client, queue) = (self.client()?, self.queue.take());
+        let pipeline = async {
+            let mut sent = Vec::with_capacity(queue.len());
+            for queued in &queue {
+                let mut request = Box::pin(async move {
+                    match queued {
+                        Queued::Begin => client.batch_execute(BEGIN).await,
+                        Queued::Statement(statement, params) => client.execute_raw(statement, params).await.map(drop),
+                    }
+                });
+                // The first poll sends a request.
+                match request.as_mut().now_or_never() {
+                    Some(result) => result?,
+                    None => sent.push(request),
+                }
+            }
+            let mut last = pin!(last);
+            let early = last.as_mut().now_or_never();
+            for request in sent {
+                request.await?;
+            }
+            match early {
+                Some(result) => result,
+                None => last.await,
+            }
+        };
+        self.receive(limit, pipeline).await
+    }
+
+    async fn receive<T>(
+        &self,
+        limit: Duration,
+        response: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, DbError> {
+        let error = match timeout(limit, response).await {
+            Ok(Ok(value)) => return Ok(value),
+            Ok(Err(error)) => Some(error),
+            Err(_elapsed) => None,
+        };
+        self.has_failed.set(true);
+        let code = error.as_ref().and_then(Error::code);
+        self.is_broken.set(code.is_none());
+        let message = error.as_ref().map_or_else(|| "timed out waiting for a response".to_owned(), describe);
+        let is_transient = code.is_none_or(|code| TRANSIENT.iter().any(|prefix| code.code().starts_with(prefix)));
+        Err(if is_transient { DbError::Unavailable(message) } else { DbError::Rejected(message) })
+    }
+
+    fn run_script(&self, limit: Duration, statements: &str) -> Result<(), DbError> {
+        self.runtime.block_on(self.flush(limit, self.client()?.batch_execute(statements)))
+    }
+
+    fn roll_back(&self) {
+        self.queue.take();
+        if self.is_in_transaction.get() && self.run_script(RESPONSE_TIMEOUT, "ROLLBACK").is_ok() {
+            self.is_in_transaction.set(false);
+        }
+    }
+}
+
+/// Describes an error in one line, without the details that may quote stored values.
+pub(super) fn describe(error: &Error) -> String {
+    error.as_db_error().map_or_else(|| root_cause(error), |error| error.message().to_owned())
+}
+
+impl Sql for PooledSession {
+    fn sqlite(&self) -> Option<&rusqlite::Connection> {
+        None
+    }
+
+    fn for_each(&self, query: &str, params: Params<'_>, visit: Visitor<'_>) -> Result<(), DbError> {
+        let (statement, params) = self.prepare(query, params)?;
+        self.runtime.block_on(async {
+            let mut rows = pin!(self.flush(RESPONSE_TIMEOUT, self.client()?.query_raw(&statement, &params)).await?);
+            while let Some(row) = self.receive(RESPONSE_TIMEOUT, rows.try_next()).await? {
+                visit(&ResultRow(row))?;
+            }
+            Ok(())
+        })
+    }
+
+    fn execute(&self, statement: &str, params: Params<'_>) -> Result<u64, DbError> {
+        let (statement, params) = self.prepare(statement, params)?;
+        self.runtime.block_on(self.flush(RESPONSE_TIMEOUT, self.client()?.execute_raw(&statement, &params)))
+    }
+
+    fn submit(&self, statement: &str, params: Params<'_>) -> Result<(), DbError> {
+        if !self.is_in_transaction.get() || self.queue.borrow().len() >= MAX_QUEUED {
+            return self.execute(statement, params).map(drop);
+        }
+        let (statement, params) = self.prepare(statement, params)?;
+        self.queue.borrow_mut().push(Queued::Statement(statement, params));
+        Ok(())
+    }
+
+    fn script(&self, statements: &str) -> Result<(), DbError> {
+        self.run_script(SCRIPT_TIMEOUT, statements)
+    }
+}
+
+impl Session for PooledSession {
+    fn begin(&self) {
+        self.is_in_transaction.set(true);
+        self.queue.borrow_mut().push(Queued::Begin);
+    }
+
+    fn commit(self: Box<Self>) -> Result<(), DbError> {
+        let committed =
+            if self.has_failed.get() { Err(DbError::RolledBack) } else { self.run_script(RESPONSE_TIMEOUT, "COMMIT") };
+        self.is_in_transaction.set(committed.is_err());
+        self.roll_back();
+        // Even an error from the server, such as a shutdown, may follow the commit.
+        committed.map_err(|error| if let DbError::Unavailable(cause) = error { DbError::InDoubt(cause) } else { error })
+    }
+
+    fn release(self: Box<Self>) {
+        self.roll_back();
+    }
+}
+
+impl Drop for PooledSession {
+    fn drop(&mut self) {
+        if let Some(client) = self.client.take().filter(|_| self.is_broken.get() || self.is_in_transaction.get()) {
+            drop(Object::take(client));
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Merges the roster with those of the other hosts that share a database, so that all of them expect the same machines.
+//!
+//! Only membership and configuration are shared. Machines report their file states to every host themselves.
+
+use std::collections::BTreeMap;
+
+use grapevine_base::clock;
+use shared::ids::PeerId;
+use shared::wire::installation::{RosterEntry, SharedRoster};
+use shared::wire::roster::{MachineSource, StoredMachine};
+use shared::wire::status::MachineInfo;
+
+use crate::file_states::FileStates;
+use crate::machine::Machine;
+use crate::roster::{MAX_MACHINES, Roster};
+
+impl Roster {
+    /// Applies the other hosts' entries, and returns those that this host must write.
+    pub(crate) fn merge(&mut self, shared: &SharedRoster) -> SharedRoster {
+        let mut changes = SharedRoster::new();
+        for (id, entry) in shared {
+            if self.apply_entry(*id, entry) {
+                changes.insert(*id, RosterEntry { at_ms: later_than(Some(entry)), machine: None });
+            }
+        }
+        let is_shared = |(id, machine): &(&PeerId, &Machine)| {
+            machine.source != MachineSource::Local && !self.is_ephemeral(id, machine)
+        };
+        for (id, machine) in self.machines.iter().filter(is_shared) {
+            let (entry, own) = (shared.get(id), description(machine));
+            let listed = entry.and_then(|entry| entry.machine.as_ref());
+            // Two hosts may see different addresses, so an address alone never causes a write.
+            let differs =
+                |listed: &StoredMachine| MachineInfo { addr: own.info.addr, ..listed.info.clone() } != own.info;
+            if listed.is_none_or(|listed| machine.connection.is_some() && differs(listed)) {
+                changes.insert(*id, RosterEntry { at_ms: later_than(entry), machine: Some(own) });
+            }
+        }
+        changes
+    }
+
+    /// Adopts one entry. Returns whether it lists a machine that this host has forgotten since.
+    fn apply_entry(&mut self, id: PeerId, RosterEntry { at_ms, machine: listed }: &RosterEntry) -> bool {
+        let is_outdated = |known: &Machine| !known.is_online() && known.last_seen_ms < Some(*at_ms);
+        let may_add = id != self.server && self.machines.len() < MAX_MACHINES;
+        match (self.machines.get_mut(&id), listed) {
+            (None, Some(_)) if self.forgotten.get(&id).is_some_and(|forgotten_ms| forgotten_ms >= at_ms) => {
+                return true;
+            }
+            (None, Some(listed)) if may_add => {
+                self.forgotten.remove(&id);
+                self.machines.insert(id, Machine::restore(listed.clone(), FileStates::default()));
+            }
+            (Some(known), Some(listed))
+                if is_outdated(known)
+                    && known.source != MachineSource::Local
+                    && description(known).info != listed.info =>
+            {
+                known.member = listed.member;
+                known.set_info(listed.info.clone());
+            }
+            (Some(known), None) if is_outdated(known) && known.source != MachineSource::Local => self.forget(id),
+            _ => return false,
+        }
+        self.names_changed = true;
+        self.touch(id);
+        false
+    }
+}
+
+/// Describes a machine without the parts that change while it runs.
+fn description(machine: &Machine) -> StoredMachine {
+    let info = MachineInfo {
+        ephemeral: false,
+        free_bytes: None,
+        neighbours: Vec::new(),
+        conditions: Vec::new(),
+        rejections: None,
+        ..machine.info.clone()
+    };
+    let (source, member, timings, errors) = (machine.source, machine.member, BTreeMap::new(), BTreeMap::new());
+    StoredMachine { source, info, member, stopped: false, last_seen_ms: None, timings, errors }
+}
+
+/// Returns the time for an entry that replaces `entry`, whose writer's clock may be ahead.
+fn later_than(entry: Option<&RosterEntry>) -> u64 {
+    clock::now_ms().max(entry.map_or(0, |entry| entry.at_ms.saturating_add(1)))
+}

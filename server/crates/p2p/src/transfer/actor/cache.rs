@@ -1,0 +1,74 @@
+//! Lets the origin peer of a host with shared storage serve any file, by caching the blobs that peers ask for.
+
+use std::time::Duration;
+
+use grapevine_base::error_chain::explain;
+use grapevine_storage::blobs::error::BlobError;
+use shared::ids::ManifestHash;
+use tokio::time::Instant;
+use tracing::debug;
+
+use crate::transfer::actor::Actor;
+use crate::transfer::actor::downloads::JobResult;
+
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Delay before retrying a blob that the bucket lacks or has damaged, since an attempt may download all of it.
+const BAD_BLOB_DELAY: Duration = Duration::from_secs(30);
+
+impl Actor {
+    /// Withdraws a blob that the cache has evicted, before a peer is told that it is available.
+    pub(super) fn check_cached(&mut self, name: ManifestHash) {
+        let blob_dir = &self.inventory.blob_dir;
+        let complete = blob_dir.shared_blobs.cache.as_ref().zip(self.inventory.complete(name));
+        let Some((store, blob)) = complete else { return };
+        store.keep_cached(blob.content);
+        if blob_dir.find(blob.content, blob.size_bytes).is_none() {
+            self.download_again(name, "was evicted");
+        }
+    }
+
+    /// Starts caching a missing blob if a peer is waiting for it.
+    pub(super) fn fill_cache(&mut self, name: ManifestHash) {
+        let Some(store) = &self.inventory.blob_dir.shared_blobs.cache else { return };
+        if self.caching.contains_key(&name)
+            || !self.missing.contains_key(&name)
+            || !self.announcer.has_subscribers(name)
+        {
+            return;
+        }
+        let update = self.files.referring_to(name).next();
+        let Some((content, size_bytes)) = update.and_then(|update| Some((update.content?, update.size_bytes))) else {
+            return;
+        };
+        let (store, token) = (store.clone(), self.tasks.token().clone());
+        self.caching.insert(name, None);
+        self.jobs.spawn(async move {
+            let cached = token.run_until_cancelled(store.cache_blob(content, size_bytes)).await;
+            JobResult::Cached(name, cached.unwrap_or(Err(BlobError::Interrupted)))
+        });
+    }
+
+    pub(super) fn on_cached(&mut self, name: ManifestHash, result: &Result<(), BlobError>) {
+        let delay = if matches!(result, Err(BlobError::Bad(_))) { BAD_BLOB_DELAY } else { RETRY_DELAY };
+        self.caching.insert(name, Some(Instant::now() + delay));
+        if let Err(error) = result {
+            // The store raises a condition for each cause.
+            return debug!(error = explain(error), manifest = %name, "failed to cache a blob for a peer");
+        }
+        // The new file may have the inode number of a corrupt predecessor.
+        if self.missing.remove(&name).is_some() {
+            self.start_download(name, Vec::new());
+            self.report_already_stored();
+        }
+    }
+
+    /// Retries failed downloads, and keeps the blobs that peers are reading from being evicted.
+    pub(super) fn tend_cache(&mut self, now: Instant) {
+        let Some(store) = &self.inventory.blob_dir.shared_blobs.cache else { return };
+        self.inventory.take_served().into_iter().for_each(|content| store.keep_cached(content));
+        let due: Vec<_> = self.caching.extract_if(.., |_, retry_at| retry_at.is_some_and(|at| at <= now)).collect();
+        for (name, _) in due {
+            self.fill_cache(name);
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! The index from blobs to the objects in a shared bucket, and its garbage collection.
+//!
+//! Every upload writes to a new random key, which is leased in the database before the first byte is sent. The
+//! transaction that adds the version also attaches the key to the blob. A key that is neither leased nor attached is
+//! garbage and never becomes live again, so deleting it cannot race with an upload on another host.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use rusqlite::params;
+use shared::ids::ContentHash;
+use tokio::sync::Semaphore;
+use uuid::Uuid;
+
+use crate::blobs::bucket::Bucket;
+use crate::blobs::error::BlobError;
+use crate::database::SharedDb;
+use crate::sql::{Sql, json_list, to_column};
+use crate::sqlite::DbError;
+
+/// Keys leased at once, so that most uploads need no commit of their own for that.
+const LEASE_BATCH: usize = 32;
+/// Rows per step of garbage collection. Each released blob takes a lock in PostgreSQL.
+const COLLECT_BATCH: u32 = 200;
+const CONCURRENT_DELETIONS: usize = 8;
+/// Memory for the data of all requests in flight to the bucket.
+pub(super) const BUFFER_KIB: u32 = 32 * 1024;
+
+#[derive(Debug)]
+pub(crate) struct Objects {
+    pub(super) db: SharedDb,
+    pub(super) bucket: Arc<dyn Bucket>,
+    /// How long the object of a blob outlives its last reference, in seconds.
+    retention_s: i64,
+    /// Leased keys that no upload has used.
+    spare: Mutex<Vec<String>>,
+    /// Keys of failed uploads that the database still lists as leased.
+    abandoned: Mutex<Vec<String>>,
+    /// One permit per KiB.
+    pub(super) buffers: Semaphore,
+}
+
+/// A key that this process may write. Dropping it gives the key up for deletion, unless it was attached.
+#[derive(Debug)]
+pub(crate) struct LeasedKey {
+    objects: Arc<Objects>,
+    pub(crate) key: String,
+    is_attached: AtomicBool,
+}
+
+/// Where a blob is stored.
+#[derive(Debug)]
+pub(crate) struct Located {
+    pub(crate) key: String,
+    pub(crate) size_bytes: u64,
+    pub(crate) manifest: Vec<u8>,
+}
+
+impl Objects {
+    pub(crate) fn new(db: SharedDb, bucket: Arc<dyn Bucket>, retention: Duration) -> Arc<Self> {
+        Arc::new(Self {
+            db,
+            bucket,
+            retention_s: to_column(retention.as_secs()),
+            spare: Mutex::default(),
+            abandoned: Mutex::default(),
+            buffers: Semaphore::new(BUFFER_KIB as usize),
+        })
+    }
+
+    pub(super) async fn lease(self: &Arc<Self>) -> Result<LeasedKey, DbError> {
+        let lease = |key| LeasedKey { objects: Arc::clone(self), key, is_attached: AtomicBool::new(false) };
+        loop {
+            if let Some(key) = self.spare().pop() {
+                return Ok(lease(key));
+            }
+            let keys: Vec<_> = (0..LEASE_BATCH).map(|_| format!("blobs/{}", Uuid::new_v4().simple())).collect();
+            let (objects, run) = (Arc::clone(self), self.db.run());
+            // The keys become spare on the blocking thread, even if this future is dropped.
+            let insert = move |sql: &dyn Sql| {
+                let insert = "INSERT INTO objects (key, run) SELECT json_array_elements_text(?1::text::json), ?2";
+                sql.execute(insert, params![json_list(&keys), run]).map(|_count| objects.spare().extend(keys))
+            };
+            self.db.query(insert).await?;
+        }
+    }
+
+    /// Forgets the unused keys after this process's lease has expired.
+    pub(crate) fn discard_spare_keys(&self) {
+        self.spare().clear();
+    }
+
+    fn spare(&self) -> MutexGuard<'_, Vec<String>> {
+        self.spare.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) async fn locate(&self, content: ContentHash) -> Result<Option<Located>, DbError> {
+        let select = "SELECT key, size_bytes, manifest FROM objects WHERE content = ?1";
+        let query = move |sql: &dyn Sql| {
+            sql.optional(select, params![content.to_string()], |row| {
+                Ok(Located { key: row.get(0)?, size_bytes: row.unsigned(1)?, manifest: row.get(2)? })
+            })
+        };
+        self.db.query(query).await
+    }
+
+    /// Turns the objects of those `blobs` that no version references into garbage, and returns these blobs.
+    pub(crate) fn release(&self, sql: &dyn Sql, mut blobs: Vec<ContentHash>) -> Result<Vec<ContentHash>, DbError> {
+        blobs.sort_unstable();
+        blobs.iter().try_for_each(|content| sql.lock(format_args!("content {content}")))?;
+        let update = "UPDATE objects o
+                      SET content = NULL, manifest = NULL, delete_after = now() + ?2::bigint * interval '1 second'
+                      FROM json_array_elements_text(?1::text::json) AS blob (content)
+                      WHERE o.content = blob.content AND NOT EXISTS (SELECT FROM versions v WHERE v.content = o.content)
+                      RETURNING blob.content";
+        sql.all(update, params![json_list(blobs), self.retention_s], |row| row.parsed(0))
+    }
+
+    /// Runs one step of garbage collection. Returns whether more work is waiting.
+    pub(crate) async fn collect(self: &Arc<Self>) -> Result<bool, BlobError> {
+        let abandoned = self.abandoned.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let (objects, count) = (Arc::clone(self), abandoned.len());
+        let released = self.db.write(move |sql| objects.release_unused(sql, &abandoned)).await?;
+        self.abandoned.lock().unwrap_or_else(PoisonError::into_inner).drain(..count);
+
+        // Postponing the deletion leases it to this process.
+        let claim = "UPDATE objects SET delete_after = now() + interval '15 seconds' WHERE key = ANY (ARRAY (
+                         SELECT key FROM objects WHERE run IS NULL AND content IS NULL AND delete_after <= now()
+                         ORDER BY delete_after LIMIT ?1 FOR UPDATE SKIP LOCKED))
+                     RETURNING key, upload_id";
+        let claim = move |sql: &dyn Sql| sql.all(claim, params![COLLECT_BATCH], |row| Ok((row.get(0)?, row.get(1)?)));
+        let garbage: Vec<(String, Option<String>)> = self.db.query(claim).await?;
+        let deletions = stream::iter(garbage).map(|(key, upload)| self.delete(key, upload));
+        let deleted: Vec<String> = deletions.buffer_unordered(CONCURRENT_DELETIONS).try_collect().await?;
+        let has_more = released.max(deleted.len()) == COLLECT_BATCH as usize;
+        if !deleted.is_empty() {
+            let delete =
+                "DELETE FROM objects WHERE key = ANY (ARRAY (SELECT json_array_elements_text(?1::text::json)))";
+            self.db.query(move |sql| sql.execute(delete, params![json_list(deleted)])).await?;
+        }
+        Ok(has_more)
+    }
+
+    /// Ends the leases of `abandoned`, and checks a batch of the blobs that lost a reference. Returns its size.
+    fn release_unused(&self, sql: &dyn Sql, abandoned: &[String]) -> Result<usize, DbError> {
+        let take = "DELETE FROM forgotten WHERE seq = ANY (ARRAY (
+                        SELECT seq FROM forgotten ORDER BY seq LIMIT ?1 FOR UPDATE SKIP LOCKED)) RETURNING content";
+        let blobs = sql.all(take, params![COLLECT_BATCH], |row| row.parsed(0))?;
+        let count = blobs.len();
+        if count > 0 {
+            self.release(sql, blobs)?;
+        }
+        // The row is gone if the lease expired first. The delay lets a cancelled request reach the bucket.
+        let abandon = "INSERT INTO objects (key, delete_after) VALUES (?1, now() + interval '3 seconds')
+                       ON CONFLICT (key) DO UPDATE SET run = NULL, delete_after = excluded.delete_after
+                       WHERE objects.run IS NOT NULL";
+        abandoned.iter().try_for_each(|key| sql.submit(abandon, params![key]))?;
+        Ok(count)
+    }
+
+    async fn delete(&self, key: String, upload: Option<String>) -> Result<String, BlobError> {
+        if let Some(upload) = upload {
+            self.bucket.abort_upload(&key, &upload).await?;
+        }
+        self.bucket.delete(&key).await?;
+        Ok(key)
+    }
+}
+
+impl LeasedKey {
+    /// Records the multipart upload, so that any host can abort it.
+    pub(super) async fn record_upload(&self, upload: String) -> Result<(), DbError> {
+        let (key, run) = (self.key.clone(), self.objects.db.run());
+        let update = "UPDATE objects SET upload_id = ?3 WHERE key = ?1 AND run = ?2";
+        match self.objects.db.query(move |sql| sql.execute(update, params![key, run, upload])).await? {
+            0 => Err(DbError::Unavailable("the lease of the upload has expired".to_owned())),
+            _ => Ok(()),
+        }
+    }
+
+    /// Makes this key the object of `content`. Must be the last step of the transaction that references the blob.
+    pub(crate) fn attach(
+        &self,
+        sql: &dyn Sql,
+        content: ContentHash,
+        size_bytes: u64,
+        manifest: &[u8],
+    ) -> Result<(), DbError> {
+        sql.lock(format_args!("content {content}"))?;
+        let (run, content, size_bytes) = (self.objects.db.run(), content.to_string(), to_column(size_bytes));
+        let parameters = params![self.key, run, content, size_bytes, manifest, self.objects.retention_s];
+        sql.submit("SELECT attach_object(?1, ?2, ?3, ?4, ?5, ?6)", parameters)
+    }
+
+    /// Records that the transaction of [`Self::attach`] has committed.
+    pub(crate) fn confirm(&self) {
+        self.is_attached.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Drop for LeasedKey {
+    fn drop(&mut self) {
+        if !*self.is_attached.get_mut() {
+            self.objects.abandoned.lock().unwrap_or_else(PoisonError::into_inner).push(std::mem::take(&mut self.key));
+        }
+    }
+}

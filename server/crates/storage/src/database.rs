@@ -1,0 +1,164 @@
+//! Runs queries and transactions on the PostgreSQL database that several hosts share.
+
+pub mod documents;
+
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use rusqlite::params;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
+use uuid::Uuid;
+
+use crate::sql::Sql;
+use crate::sqlite::DbError;
+
+/// How long a request waits to learn the outcome of a commit whose connection failed.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
+const RESOLVE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A pool of PostgreSQL connections.
+pub trait Pool: Debug + Send + Sync {
+    /// Takes a connection, on which each statement commits by itself until [`Session::begin`].
+    fn session(&self) -> BoxFuture<'_, Result<Box<dyn Session>, DbError>>;
+
+    /// Closes the idle connections and refuses new sessions.
+    fn close(&self);
+}
+
+/// One connection. Its methods block.
+pub trait Session: Sql + Send {
+    /// Starts a transaction at the isolation level `READ COMMITTED`.
+    fn begin(&self);
+
+    /// Commits the transaction.
+    ///
+    /// # Errors
+    /// Returns [`DbError::InDoubt`] if the outcome is unknown. After any other error, nothing was changed.
+    fn commit(self: Box<Self>) -> Result<(), DbError>;
+
+    /// Rolls back the transaction, if any, and returns the connection to the pool.
+    fn release(self: Box<Self>);
+}
+
+/// One process's handle to the shared database. Clones share state.
+#[derive(Debug, Clone)]
+pub struct SharedDb {
+    pool: Arc<dyn Pool>,
+    /// Identifies this process in leases and in the change log.
+    run: Arc<str>,
+}
+
+impl SharedDb {
+    pub fn new(pool: Arc<dyn Pool>) -> Self {
+        Self { pool, run: Uuid::now_v7().to_string().into() }
+    }
+
+    pub(crate) fn run(&self) -> Arc<str> {
+        Arc::clone(&self.run)
+    }
+
+    pub(crate) fn close(&self) {
+        self.pool.close();
+    }
+
+    /// Runs `work` outside a transaction. Each statement sees the latest commit.
+    pub(crate) async fn query<T, E>(&self, work: impl FnOnce(&dyn Sql) -> Result<T, E> + Send + 'static) -> Result<T, E>
+    where
+        T: Send + 'static,
+        E: From<DbError> + Send + 'static,
+    {
+        let run = move |session: Box<dyn Session>| {
+            let result = work(&*session);
+            session.release();
+            result
+        };
+        self.with_session(run).await?
+    }
+
+    /// Runs `work` in a transaction that is safe to repeat after [`DbError::InDoubt`].
+    pub(crate) async fn write<T, E>(&self, work: impl FnOnce(&dyn Sql) -> Result<T, E> + Send + 'static) -> Result<T, E>
+    where
+        T: Send + 'static,
+        E: From<DbError> + Send + 'static,
+    {
+        let (value, committed) = self.transact(work).await?;
+        committed?;
+        Ok(value)
+    }
+
+    /// Runs `work` in a transaction and adds the event that it returns to the change log. If the connection fails during
+    /// the commit, the log entry shows whether it took effect.
+    pub(crate) async fn change<T, E>(
+        &self,
+        work: impl FnOnce(&dyn Sql) -> Result<(T, Option<String>), E> + Send + 'static,
+    ) -> Result<T, E>
+    where
+        T: Send + 'static,
+        E: From<DbError> + Send + 'static,
+    {
+        let id: Arc<str> = Uuid::now_v7().to_string().into();
+        let (entry, run) = (Arc::clone(&id), self.run());
+        let logged = move |sql: &dyn Sql| {
+            let (value, event) = work(sql)?;
+            sql.submit("INSERT INTO changes (id, run, event) VALUES (?1, ?2, ?3)", params![entry, run, event])?;
+            Ok::<_, E>(value)
+        };
+        let (value, committed) = self.transact(logged).await?;
+        match committed {
+            Err(DbError::InDoubt(cause)) => self.resolve(id, cause).await?,
+            committed => committed?,
+        }
+        Ok(value)
+    }
+
+    /// Returns `Ok` if the change `id` was committed. The insert waits for a transaction that is still running, and
+    /// stops one that has not reached its own insert yet.
+    async fn resolve(&self, id: Arc<str>, cause: String) -> Result<(), DbError> {
+        let deadline = Instant::now() + RESOLVE_TIMEOUT;
+        while Instant::now() < deadline {
+            let id = Arc::clone(&id);
+            let outcome = self.write(move |sql| {
+                sql.submit("INSERT INTO changes (id) VALUES (?1) ON CONFLICT DO NOTHING", params![id])?;
+                sql.scalar("SELECT run IS NOT NULL FROM changes WHERE id = ?1", params![id])
+            });
+            match outcome.await {
+                Ok(true) => return Ok(()),
+                Ok(false) => return Err(DbError::Unavailable(cause)),
+                Err(_unreachable) => sleep(RESOLVE_INTERVAL).await,
+            }
+        }
+        Err(DbError::InDoubt(cause))
+    }
+
+    async fn transact<T, E>(
+        &self,
+        work: impl FnOnce(&dyn Sql) -> Result<T, E> + Send + 'static,
+    ) -> Result<(T, Result<(), DbError>), E>
+    where
+        T: Send + 'static,
+        E: From<DbError> + Send + 'static,
+    {
+        let run = move |session: Box<dyn Session>| {
+            session.begin();
+            match work(&*session) {
+                Ok(value) => Ok((value, session.commit())),
+                Err(error) => {
+                    session.release();
+                    Err(error)
+                }
+            }
+        };
+        self.with_session(run).await?
+    }
+
+    async fn with_session<T: Send + 'static>(
+        &self,
+        run: impl FnOnce(Box<dyn Session>) -> T + Send + 'static,
+    ) -> Result<T, DbError> {
+        let session = self.pool.session().await?;
+        spawn_blocking(move || run(session)).await.map_err(|_panicked| DbError::Closed)
+    }
+}

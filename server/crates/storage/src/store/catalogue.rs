@@ -1,0 +1,165 @@
+//! Runs the store's transactions on its back end: SQLite beside a blob directory, or PostgreSQL beside a bucket.
+
+use std::sync::Arc;
+
+use rusqlite::Connection;
+use shared::ids::{ContentHash, UserId};
+use shared::wire::event::{Audience, Event};
+use shared::wire::installation::LoggedChange;
+use shared::wire::queue::ChangeKind;
+use tracing::warn;
+
+use crate::blobs::objects::LeasedKey;
+use crate::blobs::writer::StagedBlob;
+use crate::database::SharedDb;
+use crate::sql::{Sql, encoding_error};
+use crate::sqlite::{Db, DbError};
+use crate::store::error::StoreError;
+use crate::store::metadata::{self, FileRecord};
+use crate::store::{Store, StoreInner};
+
+#[derive(Debug, Clone)]
+pub(super) enum Catalogue {
+    Embedded(Db),
+    Shared(SharedDb),
+}
+
+impl Catalogue {
+    /// Runs queries. Only SQLite gives them one snapshot.
+    pub(super) async fn read<T, E>(&self, work: impl FnOnce(&dyn Sql) -> Result<T, E> + Send + 'static) -> Result<T, E>
+    where
+        T: Send + 'static,
+        E: From<DbError> + Send + 'static,
+    {
+        match self {
+            Self::Embedded(db) => db.read(|connection| work(connection)).await,
+            Self::Shared(db) => Box::pin(db.query(work)).await,
+        }
+    }
+
+    /// Runs a transaction that is safe to repeat. Changes to files use [`Store::change`].
+    pub(super) async fn write<T, E>(&self, work: impl FnOnce(&dyn Sql) -> Result<T, E> + Send + 'static) -> Result<T, E>
+    where
+        T: Send + 'static,
+        E: From<DbError> + Send + 'static,
+    {
+        match self {
+            Self::Embedded(db) => db.write(|connection| work(connection)).await,
+            Self::Shared(db) => Box::pin(db.write(work)).await,
+        }
+    }
+}
+
+/// The outcome of a transaction that may have changed a file.
+pub(super) struct Committed<T> {
+    value: T,
+    change: Option<LoggedChange>,
+    /// Blobs that lost a reference.
+    released: Vec<ContentHash>,
+}
+
+impl<T> Committed<T> {
+    pub(super) fn unchanged(value: T) -> Self {
+        Self { value, change: None, released: Vec::new() }
+    }
+
+    /// `shared_with` lists the users to notify besides the owner.
+    pub(super) fn changed(value: T, change: ChangeKind, file: &FileRecord, shared_with: Vec<UserId>) -> Self {
+        let (version, size_bytes, owner) = (file.version, file.size_bytes, file.owner.clone());
+        let change = LoggedChange { file: file.id.clone(), version, change, size_bytes, owner, shared_with };
+        Self { value, change: Some(change), released: Vec::new() }
+    }
+
+    pub(super) fn releasing(self, released: Vec<ContentHash>) -> Self {
+        Self { released, ..self }
+    }
+}
+
+/// An object in the shared bucket that no version references yet.
+pub(super) struct NewObject {
+    key: LeasedKey,
+    content: ContentHash,
+    size_bytes: u64,
+    manifest: Vec<u8>,
+}
+
+impl StagedBlob {
+    /// Completes the blob's upload to the shared bucket, if the store has one.
+    pub(super) async fn store_object(&mut self) -> Result<Option<Arc<NewObject>>, StoreError> {
+        let Some(upload) = self.upload.take() else { return Ok(None) };
+        let key = Box::pin(upload.finish(self.size_bytes)).await?;
+        let manifest = self.manifest.bytes.clone();
+        Ok(Some(Arc::new(NewObject { key, content: self.hash, size_bytes: self.size_bytes, manifest })))
+    }
+}
+
+impl Store {
+    /// Commits `work` together with the uploaded `object`, announces the change, and deletes the blobs that it released.
+    pub(super) async fn change<T: Send + 'static>(
+        &self,
+        object: Option<Arc<NewObject>>,
+        work: impl FnOnce(&StoreInner, &dyn Sql) -> Result<Committed<T>, StoreError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let (inner, attached) = (Arc::clone(&self.inner), object.clone());
+        let Committed { value, change, released } = match &self.db {
+            Catalogue::Embedded(db) => db.write(move |connection| work(&inner, connection)).await?,
+            Catalogue::Shared(db) => {
+                let logged = move |sql: &dyn Sql| {
+                    let committed = work(&inner, sql)?;
+                    if let Some(object) = attached {
+                        object.key.attach(sql, object.content, object.size_bytes, &object.manifest)?;
+                    }
+                    let event = committed.change.as_ref().map(serde_json::to_string).transpose();
+                    Ok::<_, StoreError>((committed, event.map_err(encoding_error)?))
+                };
+                Box::pin(db.change(logged)).await?
+            }
+        };
+        object.inspect(|object| object.key.confirm());
+        if let Some(change) = change {
+            self.inner.announce(change);
+            // After the announcement, so that the relay's events follow it.
+            self.wake_relay();
+        }
+        self.clear_pending_deletions(released).await;
+        Ok(value)
+    }
+
+    /// Finishes the deletion of those `blobs` that have no reference left. A failure is retried later.
+    pub(super) async fn clear_pending_deletions(&self, blobs: Vec<ContentHash>) {
+        if blobs.is_empty() {
+            return;
+        }
+        let inner = Arc::clone(&self.inner);
+        let cleared = match (&self.db, &self.inner.host) {
+            (Catalogue::Embedded(db), _) => db.write(move |connection| inner.clear_deleted(connection, blobs)).await,
+            (Catalogue::Shared(_), Some(host)) => Box::pin(host.release(blobs)).await,
+            (Catalogue::Shared(_), None) => Ok(()),
+        };
+        if let Err(error) = cleared {
+            warn!(error = &error as &dyn std::error::Error, "failed to clear pending blob deletions; will retry later");
+        }
+    }
+}
+
+impl StoreInner {
+    pub(super) fn announce(&self, change: LoggedChange) {
+        let LoggedChange { file, version, change, size_bytes, owner, shared_with } = change;
+        let audience = Audience { owner: Some(owner), shared_with };
+        let tracked = self.host.as_ref().filter(|_| change != ChangeKind::Shared).map(|host| (host, file.clone()));
+        self.hub.emit(Event::FileStored { file, version, change, size_bytes, audience });
+        if let Some((host, file)) = tracked {
+            host.deliveries().expect(file, version);
+        }
+    }
+
+    /// Removes the pending-deletion records of `blobs`, except for failed deletions, which the next start retries.
+    fn clear_deleted(&self, connection: &Connection, blobs: Vec<ContentHash>) -> Result<(), DbError> {
+        for hash in blobs {
+            if !self.blobs.path(hash).exists() || metadata::is_used(connection, hash)? {
+                metadata::remove_pending_deletion(connection, hash)?;
+            }
+        }
+        Ok(())
+    }
+}

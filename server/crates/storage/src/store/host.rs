@@ -1,0 +1,152 @@
+//! This process's membership among the hosts that share a catalogue: its lease, and what depends on it.
+
+pub(super) mod deliveries;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use grapevine_base::error_chain::explain;
+use rusqlite::params;
+use shared::ids::{ContentHash, PeerId, UserId};
+use tokio::time::timeout;
+use tracing::warn;
+use uuid::Uuid;
+
+use crate::blobs::cache::Cache;
+use crate::blobs::objects::Objects;
+use crate::installation::Installation;
+use crate::sql::Sql;
+use crate::sqlite::DbError;
+use crate::store::host::deliveries::Deliveries;
+
+/// Seconds without a heartbeat after which a host counts as lost.
+const LOST_AFTER_S: i64 = 5;
+/// Seconds without a heartbeat after which a host's unfinished uploads are deleted.
+const EXPIRED_AFTER_S: i64 = 15;
+const END_CLAIM: &str = "DELETE FROM claims WHERE id = ?1";
+/// Blobs that a request releases itself. Garbage collection releases the rest.
+const MAX_RELEASED: usize = 100;
+
+#[derive(Debug)]
+pub(super) struct Host {
+    pub(super) installation: Installation,
+    pub(super) objects: Arc<Objects>,
+    pub(super) cache: Arc<Cache>,
+    deliveries: Mutex<Deliveries>,
+    /// The running processes, including this one.
+    live: Mutex<BTreeSet<String>>,
+    /// IDs of the claims that have ended but are still in the database.
+    ended_claims: Arc<Mutex<Vec<String>>>,
+}
+
+/// Reserves an idempotency key on all hosts. If it is dropped, the key is released within a second.
+#[derive(Debug)]
+pub struct KeyClaim {
+    id: Option<String>,
+    installation: Installation,
+    ended: Arc<Mutex<Vec<String>>>,
+}
+
+impl Host {
+    pub(super) fn new(installation: Installation, objects: Arc<Objects>, cache: Arc<Cache>) -> Self {
+        let (deliveries, live, ended_claims) = Default::default();
+        Self { installation, objects, cache, deliveries, live, ended_claims }
+    }
+
+    pub(super) fn deliveries(&self) -> MutexGuard<'_, Deliveries> {
+        lock(&self.deliveries)
+    }
+
+    /// Returns the number of other running hosts.
+    pub(super) fn others(&self) -> usize {
+        lock(&self.live).len().saturating_sub(1)
+    }
+
+    /// Renews this process's lease and, if `may_expire`, ends the overdue ones. Returns whether a host has stopped.
+    pub(super) async fn heartbeat(&self, may_expire: bool) -> Result<bool, DbError> {
+        let (run, ended) = (self.installation.db.run(), lock(&self.ended_claims).clone());
+        let (count, objects) = (ended.len(), Arc::clone(&self.objects));
+        let beat = move |sql: &dyn Sql| {
+            if sql.execute("UPDATE hosts SET seen_at = now() WHERE run = ?1", params![run])? == 0 {
+                objects.discard_spare_keys();
+                sql.submit("INSERT INTO hosts (run) VALUES (?1)", params![run])?;
+            }
+            ended.iter().try_for_each(|id| sql.submit(END_CLAIM, params![id]))?;
+            if may_expire {
+                let expire = "DELETE FROM hosts WHERE run IN (
+                    SELECT run FROM hosts WHERE seen_at < now() - ?1::bigint * interval '1 second' FOR UPDATE SKIP LOCKED)";
+                sql.submit(expire, params![EXPIRED_AFTER_S])?;
+            }
+            let live = "SELECT run FROM hosts WHERE seen_at > now() - ?1::bigint * interval '1 second'";
+            sql.all(live, params![LOST_AFTER_S], |row| row.get(0))
+        };
+        let live: BTreeSet<String> = self.installation.db.write(beat).await?.into_iter().collect();
+        lock(&self.ended_claims).drain(..count);
+        let mut known = lock(&self.live);
+        let has_stopped = !known.is_subset(&live);
+        *known = live;
+        Ok(has_stopped)
+    }
+
+    /// Hands this host's work to the others and disconnects. Waits at most `limit`.
+    pub(super) async fn leave(&self, relay: PeerId, limit: Duration) {
+        let (db, run) = (&self.installation.db, self.installation.db.run());
+        self.cache.cancel_downloads();
+        let leave = db.write(move |sql| {
+            sql.submit("DELETE FROM hosts WHERE run = ?1", params![run])?;
+            sql.submit("UPDATE outbox SET leased_until = DEFAULT WHERE relay = ?1", params![relay.to_string()])
+        });
+        if let Err(reason) = timeout(limit, leave)
+            .await
+            .map_or_else(|late| Err(late.to_string()), |left| left.map_err(|error| explain(&error)))
+        {
+            warn!("failed to end this host's leases, so they expire instead: {reason}");
+        }
+        db.close();
+    }
+
+    /// Gives up the objects and cached copies of those `blobs` that no version references.
+    pub(super) async fn release(&self, blobs: Vec<ContentHash>) -> Result<(), DbError> {
+        let (objects, blobs) = (Arc::clone(&self.objects), blobs.into_iter().take(MAX_RELEASED).collect());
+        let released = self.installation.db.write(move |sql| objects.release(sql, blobs)).await?;
+        self.cache.discard_all(released).await;
+        Ok(())
+    }
+
+    /// Reserves a key that this process is not using. Returns `None` if another running host is.
+    pub(super) async fn claim(&self, user: UserId, key: String) -> Result<Option<KeyClaim>, DbError> {
+        let (id, run) = (Uuid::now_v7().to_string(), self.installation.db.run());
+        let claim = KeyClaim {
+            id: Some(id.clone()),
+            installation: self.installation.clone(),
+            ended: Arc::clone(&self.ended_claims),
+        };
+        let upsert = r#"INSERT INTO claims ("user", key, id, run) VALUES (?1, ?2, ?3, ?4)
+                        ON CONFLICT ("user", key) DO UPDATE SET id = ?3, run = ?4
+                        WHERE claims.run = ?4 OR NOT EXISTS (
+                            SELECT FROM hosts WHERE run = claims.run AND seen_at > now() - ?5::bigint * interval '1 second')"#;
+        let upsert = move |sql: &dyn Sql| sql.execute(upsert, params![user.as_str(), key, id, run, LOST_AFTER_S]);
+        Ok((self.installation.db.query(upsert).await? == 1).then_some(claim))
+    }
+}
+
+impl KeyClaim {
+    /// Releases the key at once, so that a retry on another host is not refused.
+    pub async fn release(mut self) {
+        let Some(id) = self.id.clone() else { return };
+        if self.installation.db.query(move |sql| sql.execute(END_CLAIM, params![id])).await.is_ok() {
+            self.id = None;
+        }
+    }
+}
+
+impl Drop for KeyClaim {
+    fn drop(&mut self) {
+        lock(&self.ended).extend(self.id.take());
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,265 @@
+//! Copies a data directory's catalogue, blobs and accounts to an installation, without changing the directory.
+//!
+//! Each blob is read back and committed on its own, so a later run skips it. The rows follow in one transaction, which
+//! compares them with the source before it commits. Hosts refuse the installation until then.
+
+mod rows;
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use grapevine_base::identity::{IDENTITY_FILE, Key, KeyError};
+use rusqlite::{Connection, params};
+use shared::ids::{ContentHash, PeerId};
+use tokio::task::spawn_blocking;
+
+use crate::accounts::{self, AccountsError, in_database};
+use crate::blobs::error::BlobError;
+use crate::blobs::objects::Objects;
+use crate::blobs::upload::Upload;
+use crate::blobs::{manifests, open_file};
+use crate::database::documents;
+use crate::installation::{Contents, Installation, MIGRATING, SetupError, link, set_meta};
+use crate::sql::Sql;
+use crate::sqlite::DbError;
+use crate::sqlite::connections::{is_empty, open_read_only, quick_check};
+use crate::store::error::StoreError;
+use crate::store::startup::CATALOGUE_FILE;
+use crate::store::{inherited, metadata, schema};
+
+/// Key in `meta` for the last timestamp of the catalogue that was migrated.
+const MIGRATED: &str = "migrated_stamp";
+const BATCH_SIZE: u32 = 1000;
+const CONCURRENT_BLOBS: usize = 16;
+
+#[derive(Debug, thiserror::Error)]
+pub enum MigrationError {
+    #[error(transparent)]
+    Setup(#[from] SetupError),
+    #[error("{} is not the data directory of a server with its own catalogue", .0.display())]
+    NoSource(PathBuf),
+    #[error("failed to read the catalogue in {}", .0.display())]
+    Source(PathBuf, #[source] DbError),
+    #[error(transparent)]
+    Key(#[from] KeyError),
+    #[error(transparent)]
+    Accounts(#[from] AccountsError),
+    #[error(
+        "the catalogue was written by another release; run this release's `grapevine serve` on it until it has built \
+         all manifests, then stop it and migrate"
+    )]
+    OtherRelease,
+    #[error("the database is already in use or holds another server's migration; migrate to an empty database")]
+    NotEmpty,
+    #[error(
+        "failed to copy the content of {files}; if it is damaged, run `grapevine fsck`, and repair or delete the file"
+    )]
+    Blob {
+        files: String,
+        #[source]
+        source: BlobError,
+    },
+    #[error("failed to copy the catalogue; run the command again to resume")]
+    Copy(#[from] DbError),
+    #[error("the copy of the table {0} differs from the source, so no rows were migrated")]
+    Mismatch(&'static str),
+}
+
+impl MigrationError {
+    /// Returns whether the source or the target is unsuitable, as opposed to a failure while copying.
+    pub fn is_refusal(&self) -> bool {
+        !matches!(self, Self::Blob { .. } | Self::Copy(_) | Self::Mismatch(_))
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Migrated {
+    /// Files that are not deleted.
+    pub files: u64,
+    /// Referenced blobs, and how many of them this run uploaded.
+    pub blobs: u64,
+    pub uploaded: u64,
+    pub users: usize,
+}
+
+/// A stopped server's data.
+struct Source {
+    dir: PathBuf,
+    origin: PeerId,
+    catalogue: Mutex<Connection>,
+    /// The last timestamp, which identifies this state of the catalogue.
+    stamp: String,
+    accounts: Option<String>,
+    totals: Migrated,
+}
+
+/// Migrates the data directory `dir`, which the caller must have locked. Calls `progress` after each batch of blobs.
+/// Repeating a complete migration changes nothing.
+///
+/// # Errors
+/// Fails if either side is unsuitable, a blob is damaged, or a request fails.
+pub async fn run(
+    dir: &Path,
+    installation: &Installation,
+    mut progress: impl FnMut(Migrated),
+) -> Result<Migrated, MigrationError> {
+    let dir = dir.to_owned();
+    let source = Arc::new(blocking(move || Source::open(dir)).await??);
+    if installation.inspect().await?.meta.get(MIGRATED) == Some(&source.stamp) {
+        return Ok(source.totals);
+    }
+    installation.prepare().await?;
+    let (db, origin) = (&installation.db, source.origin.to_string());
+    let run = db.run();
+    db.write(move |sql| begin(sql, &origin, &run)).await?;
+    let objects = Objects::new(db.clone(), Arc::clone(&installation.bucket), Duration::ZERO);
+    let uploaded = copy_blobs(&source, &objects, installation, &mut progress).await?;
+    let (copied, run) = (Arc::clone(&source), db.run());
+    db.write(move |sql| copied.finish(sql, &run)).await?;
+    Ok(Migrated { uploaded, ..source.totals })
+}
+
+/// Refuses a data directory whose own catalogue has files that `installation` lacks. Performs blocking I/O.
+pub(super) fn check_migrated(dir: &Path, installation: &Contents) -> Result<(), StoreError> {
+    let path = dir.join(CATALOGUE_FILE);
+    if is_empty(&path) {
+        return Ok(());
+    }
+    let stamp = metadata::last_stamp(&open_read_only(&path)?)?.0;
+    if stamp == 0 || installation.meta.get(MIGRATED) == Some(&stamp.to_string()) {
+        return Ok(());
+    }
+    Err(SetupError::NotMigrated(path).into())
+}
+
+/// Reserves the installation for the migration of `origin`, unless a host or another migration has used it.
+fn begin(sql: &dyn Sql, origin: &str, run: &str) -> Result<(), MigrationError> {
+    sql.lock(format_args!("schema"))?;
+    let is_used = "SELECT EXISTS (SELECT FROM meta WHERE key LIKE 'origin:%' OR (key = ?1 AND value <> ?2))";
+    if sql.scalar(is_used, params![MIGRATING, origin])? {
+        return Err(MigrationError::NotEmpty);
+    }
+    set_meta(sql, MIGRATING, origin)?;
+    // This lease needs no heartbeat, because no host runs that could end it.
+    Ok(sql.submit("INSERT INTO hosts (run) VALUES (?1)", params![run])?)
+}
+
+async fn copy_blobs(
+    source: &Arc<Source>,
+    objects: &Arc<Objects>,
+    installation: &Installation,
+    progress: &mut impl FnMut(Migrated),
+) -> Result<u64, MigrationError> {
+    let (mut after, mut done) = (String::new(), Migrated { blobs: 0, ..source.totals });
+    loop {
+        let reader = Arc::clone(source);
+        let batch = blocking(move || reader.read(|catalogue| metadata::contents_after(catalogue, &after, BATCH_SIZE)))
+            .await??;
+        let Some((last, _)) = batch.last() else { return Ok(done.uploaded) };
+        (after, done.blobs) = (last.to_string(), done.blobs + batch.len() as u64);
+        let copy = async |(content, _size)| {
+            copy_blob(&source.dir, objects, installation, content).await.map_err(|error| {
+                let files = source.read(|catalogue| metadata::files_with(catalogue, content));
+                MigrationError::Blob {
+                    files: files.map_or_else(|_| content.to_string(), |files| files.join(", ")),
+                    source: error,
+                }
+            })
+        };
+        let copies: Vec<bool> = stream::iter(batch).map(copy).buffer_unordered(CONCURRENT_BLOBS).try_collect().await?;
+        done.uploaded += copies.into_iter().map(u64::from).sum::<u64>();
+        progress(done);
+    }
+}
+
+/// Uploads a blob unless an earlier run has, and returns whether it did.
+async fn copy_blob(
+    dir: &Path,
+    objects: &Arc<Objects>,
+    installation: &Installation,
+    content: ContentHash,
+) -> Result<bool, BlobError> {
+    if objects.locate(content).await?.is_some() {
+        return Ok(false);
+    }
+    let dir = dir.join("contents");
+    let open = move || {
+        Ok::<_, BlobError>((manifests::chunk_blob(&dir, content)?, open_file(&dir.join(content.to_string()))?.0))
+    };
+    let ((manifest, scanned), file) = blocking(open).await??;
+    let size_bytes = manifest.size_bytes();
+    let key = Arc::new(Upload::new(Arc::clone(objects), file, size_bytes).finish(size_bytes).await?);
+    let mut hasher = Box::new(blake3::Hasher::new());
+    if let Some(mut copy) = installation.bucket.get(&key.key).await? {
+        while let Some(piece) = copy.body.try_next().await? {
+            hasher.update(&piece);
+        }
+        if hasher.finalize() == content.0 {
+            let attached = Arc::clone(&key);
+            installation.db.write(move |sql| attached.attach(sql, content, size_bytes, &scanned.bytes)).await?;
+            key.confirm();
+            return Ok(true);
+        }
+    }
+    Err(BlobError::Unavailable("the bucket did not return the uploaded data".to_owned()))
+}
+
+impl Source {
+    fn open(dir: PathBuf) -> Result<Self, MigrationError> {
+        let path = dir.join(CATALOGUE_FILE);
+        if is_empty(&path) || link::read(&dir)?.is_some() {
+            return Err(MigrationError::NoSource(dir));
+        }
+        let unreadable = |error| MigrationError::Source(dir.clone(), error);
+        let catalogue = open_read_only(&path).map_err(unreadable)?;
+        let inspect = || {
+            quick_check(&catalogue)?;
+            if schema::version(&catalogue)? != schema::VERSION
+                || inherited::has_former_origin(&catalogue)?
+                || metadata::next_unchunked(&catalogue, "")?.is_some()
+            {
+                return Ok(None);
+            }
+            let files = metadata::count(&catalogue, "SELECT count(*) FROM files WHERE deleted = 0")?;
+            let blobs = metadata::count(&catalogue, "SELECT count(DISTINCT content) FROM versions")?;
+            Ok(Some((files, blobs, metadata::last_stamp(&catalogue)?.0.to_string())))
+        };
+        let (files, blobs, stamp) = inspect().map_err(unreadable)?.ok_or(MigrationError::OtherRelease)?;
+        let accounts = accounts::load(&dir)?;
+        let totals =
+            Migrated { files, blobs, uploaded: 0, users: accounts.as_ref().map_or(0, |accounts| accounts.users.len()) };
+        let accounts = accounts.as_ref().map(in_database::encode_accounts).transpose()?;
+        let origin = Key::read(&dir.join(IDENTITY_FILE))?.peer();
+        Ok(Self { dir, origin, catalogue: Mutex::new(catalogue), stamp, accounts, totals })
+    }
+
+    fn read<T>(&self, read: impl FnOnce(&Connection) -> Result<T, DbError>) -> Result<T, MigrationError> {
+        let catalogue = self.catalogue.lock().unwrap_or_else(PoisonError::into_inner);
+        read(&catalogue).map_err(|error| MigrationError::Source(self.dir.clone(), error))
+    }
+
+    /// Copies and verifies the rows, and opens the installation to hosts.
+    fn finish(&self, sql: &dyn Sql, run: &str) -> Result<(), MigrationError> {
+        let origin = self.origin.to_string();
+        let catalogue = self.catalogue.lock().unwrap_or_else(PoisonError::into_inner);
+        for table in &rows::TABLES {
+            if !table.copy(&*catalogue, sql, &origin)? {
+                return Err(MigrationError::Mismatch(table.name));
+            }
+        }
+        if let Some(accounts) = &self.accounts {
+            documents::create(sql, documents::ACCOUNTS, accounts)?;
+        }
+        set_meta(sql, &format!("origin:{origin}"), &origin)?;
+        set_meta(sql, MIGRATED, &self.stamp)?;
+        sql.submit("DELETE FROM meta WHERE key = ?1", params![MIGRATING])?;
+        sql.submit("DELETE FROM hosts WHERE run = ?1", params![run])?;
+        Ok(sql.script("ANALYZE files, versions, shares, objects")?)
+    }
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, DbError> {
+    spawn_blocking(work).await.map_err(|_panicked| DbError::Closed)
+}

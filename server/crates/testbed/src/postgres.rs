@@ -1,0 +1,145 @@
+//! A private PostgreSQL server. It runs as `nobody` if the tests run as root, which PostgreSQL refuses.
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt as _, chown};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Output};
+use std::sync::LazyLock;
+
+use rustix::process::geteuid;
+use tempfile::TempDir;
+
+use crate::ports::free_ports;
+use crate::process_group::{ProcessGroup, remove_at_exit};
+use crate::{unique_name, wait_for};
+
+pub const PASSWORD: &str = "pg-secret";
+const NOBODY: u32 = 65534;
+
+/// Field order matters: the server must stop before its directory is deleted.
+#[derive(Debug)]
+pub struct Postgres {
+    server: Option<ProcessGroup>,
+    pub port: u16,
+    dir: TempDir,
+}
+
+/// One database of a [`Postgres`].
+#[derive(Debug, Clone)]
+pub struct Database {
+    pub port: u16,
+    pub name: String,
+}
+
+impl Postgres {
+    /// Returns a server that starts on first use and stops when the process exits.
+    pub fn shared() -> &'static Self {
+        static SERVER: LazyLock<(Postgres, Child)> = LazyLock::new(|| {
+            let server = Postgres::start(None);
+            let cleaner = remove_at_exit(server.dir.path());
+            (server, cleaner)
+        });
+        &SERVER.0
+    }
+
+    /// Starts a server that requires a password. It offers TLS if given a PEM certificate and key.
+    pub fn start(tls: Option<[&str; 2]>) -> Self {
+        let dir = tempfile::Builder::new().prefix("grapevine-postgres").tempdir().unwrap();
+        let (data, password) = (dir.path().join("data"), dir.path().join("password"));
+        hand_over(dir.path());
+        write_private(&password, PASSWORD);
+        let mut initdb = as_server_user("initdb");
+        initdb.extend(
+            ["-U", "grapevine", "-A", "scram-sha-256", "-E", "UTF8", "--no-locale", "--no-sync"].map(str::to_owned),
+        );
+        let (program, args) = initdb.split_first().unwrap();
+        let done = Command::new(program).args(args).arg("--pwfile").arg(password).arg(&data).current_dir(&dir).output();
+        assert!(
+            done.as_ref().is_ok_and(|done| done.status.success()),
+            "initdb failed; `make test` installs it: {done:?}"
+        );
+        let [port] = free_ports();
+        for (name, pem) in ["server.crt", "server.key"].into_iter().zip(tls.into_iter().flatten()) {
+            write_private(&data.join(name), pem);
+        }
+        let settings = format!(
+            "port = {port}\nlisten_addresses = '127.0.0.1'\nunix_socket_directories = ''\nmax_connections = 200\nssl = {}\n",
+            tls.is_some()
+        );
+        fs::write(data.join("postgresql.auto.conf"), settings).unwrap();
+        let mut server = Self { server: None, port, dir };
+        server.restart();
+        server
+    }
+
+    /// Stops the server without a checkpoint, like a crash.
+    pub fn crash(&mut self) {
+        self.server = None;
+    }
+
+    pub fn restart(&mut self) {
+        self.crash();
+        let mut command = as_server_user("postgres");
+        command.extend(["-D".to_owned(), self.dir.path().join("data").display().to_string()]);
+        let command: Vec<&str> = command.iter().map(String::as_str).collect();
+        // SIGKILL would leave the server's shared memory behind.
+        let environment = [("STOP_SIGNAL", "QUIT".to_owned())];
+        self.server = Some(ProcessGroup::spawn(&command, &self.dir.path().join("log"), &environment));
+        wait_for("PostgreSQL", || self.maintenance().psql("SELECT 1").status.success());
+    }
+
+    pub fn create_database(&self) -> Database {
+        let name = unique_name();
+        self.maintenance().query(&format!("CREATE DATABASE {name}"));
+        Database { port: self.port, name }
+    }
+
+    fn maintenance(&self) -> Database {
+        Database { port: self.port, name: "postgres".to_owned() }
+    }
+}
+
+impl Database {
+    pub fn url(&self) -> String {
+        format!("postgres://grapevine:{PASSWORD}@127.0.0.1:{}/{}", self.port, self.name)
+    }
+
+    /// Runs SQL and returns one line per row, with `|` between columns.
+    pub fn query(&self, sql: &str) -> Vec<String> {
+        let done = self.psql(sql);
+        assert!(done.status.success(), "{sql}: {}", String::from_utf8_lossy(&done.stderr));
+        String::from_utf8_lossy(&done.stdout).lines().map(str::to_owned).collect()
+    }
+
+    fn psql(&self, sql: &str) -> Output {
+        Command::new(program("psql")).args(["-XAtq", "-d", &self.url(), "-c", sql]).output().unwrap()
+    }
+}
+
+/// Finds a program in Debian's versioned directories, which are not in `PATH`.
+fn program(name: &str) -> PathBuf {
+    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
+    versions
+        .map(|version| version.path().join("bin").join(name))
+        .filter(|path| path.exists())
+        .max()
+        .unwrap_or(name.into())
+}
+
+fn as_server_user(name: &str) -> Vec<String> {
+    let prefix =
+        ["setpriv".to_owned(), format!("--reuid={NOBODY}"), format!("--regid={NOBODY}"), "--clear-groups".to_owned()];
+    prefix.into_iter().filter(|_| geteuid().is_root()).chain([program(name).display().to_string()]).collect()
+}
+
+fn write_private(path: &Path, text: &str) {
+    fs::write(path, text).unwrap();
+    fs::set_permissions(path, fs::Permissions::from_mode(0o600)).unwrap();
+    hand_over(path);
+}
+
+fn hand_over(path: &Path) {
+    if geteuid().is_root() {
+        chown(path, Some(NOBODY), Some(NOBODY)).unwrap();
+    }
+}

@@ -1,0 +1,69 @@
+//! Runs a server under a watchdog that stops it when its handle is dropped or the test process dies.
+
+use std::fs::File;
+use std::io::{BufRead as _, BufReader};
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Child, ChildStdin, Command, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process_group};
+
+/// Watchdog script: runs its arguments in a new process group and kills the group when standard input closes.
+const WATCHDOG: &str = r#"
+set -m
+"$@" </dev/null >>"$LOG" 2>&1 &
+group=$!
+echo "$group"
+read -r _
+kill "-${STOP_SIGNAL:-KILL}" -- "-$group" 2>/dev/null
+wait "$group" 2>/dev/null
+"#;
+
+/// A process group that is killed on drop or when the test process dies.
+#[derive(Debug)]
+pub struct ProcessGroup {
+    watchdog: Child,
+    /// Closing this pipe makes the watchdog kill the group.
+    lifeline: Option<ChildStdin>,
+    group: Pid,
+}
+
+impl ProcessGroup {
+    /// Starts `command`. `STOP_SIGNAL` in `environment` replaces SIGKILL.
+    pub fn spawn(command: &[&str], log: &Path, environment: &[(&str, String)]) -> Self {
+        let mut watchdog = Command::new("bash")
+            .args(["-c", WATCHDOG, "guardian"])
+            .args(command)
+            .envs(environment.iter().map(|(name, value)| (name, value)))
+            .env("LOG", log)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(File::options().append(true).create(true).open(log).unwrap())
+            // Keep Ctrl+C from killing the watchdog before it cleans up.
+            .process_group(0)
+            .spawn()
+            .unwrap();
+        let mut group = String::new();
+        BufReader::new(watchdog.stdout.take().unwrap()).read_line(&mut group).unwrap();
+        let group = Pid::from_raw(group.trim().parse().unwrap()).unwrap();
+        Self { lifeline: watchdog.stdin.take(), watchdog, group }
+    }
+
+    pub fn signal(&self, signal: Signal) {
+        kill_process_group(self.group, signal).unwrap();
+    }
+}
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        drop(self.lifeline.take());
+        self.watchdog.wait().unwrap();
+    }
+}
+
+/// Starts a process that deletes `dir` after this process exits. For servers in statics, which are never dropped.
+pub fn remove_at_exit(dir: &Path) -> Child {
+    let mut command = Command::new("sh");
+    command.args(["-c", r#"read -r _; sleep 1; rm -rf -- "$1""#, "cleaner"]).arg(dir);
+    command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0).spawn().unwrap()
+}

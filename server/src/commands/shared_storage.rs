@@ -1,0 +1,139 @@
+//! Connects commands to PostgreSQL and S3, and runs `grapevine migrate`.
+
+use std::io::Write as _;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use grapevine_base::shutdown::Tasks;
+use grapevine_storage::accounts::AccountRegistry;
+use grapevine_storage::blobs::bucket::Bucket;
+use grapevine_storage::database::{Pool, SharedDb};
+use grapevine_storage::installation::{Installation, link};
+use grapevine_storage::store::Store;
+use grapevine_storage::store::error::StoreError;
+use grapevine_storage::store::migration::{self, Migrated, MigrationError};
+use grapevine_storage::store::multi_host::{self, SharedConfig};
+use grapevine_storage::store::startup::CATALOGUE_FILE;
+use shared::format::counted;
+use tracing::info;
+
+use crate::cli::shared_storage::{Migrate, SecretUrl, SharedStorageFlags, StorageUrls};
+use crate::commands::BadInput;
+use crate::commands::data_dir::lock;
+use crate::output::Output;
+
+/// Interval at which open event streams notice a token that another host has revoked.
+const ACCOUNTS_INTERVAL: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Shared storage that a server may join.
+pub(super) struct Checked {
+    pub(super) config: SharedConfig,
+    pub(super) database_url: String,
+    pub(super) has_accounts: bool,
+}
+
+/// Checks that the flags, the data directory and the shared storage, if any, belong together. Changes nothing.
+pub(super) async fn check(flags: &SharedStorageFlags, data_dir: &Path) -> anyhow::Result<Option<Checked>> {
+    let Some((installation, database_url)) = connect(&flags.urls)? else {
+        return Ok(refuse_linked(data_dir, "pass --database-url and --blob-url").map(|()| None)?);
+    };
+    let has_worked =
+        link::read(data_dir).map_err(BadInput::from)?.is_some_and(|link| link.database_url == database_url);
+    let has_accounts = match multi_host::check(data_dir, &installation).await {
+        Ok(contents) => contents.has_accounts,
+        // A service manager restarts the server after a runtime failure.
+        Err(StoreError::Setup(error)) if has_worked && error.is_outage() => return Err(error.into()),
+        Err(StoreError::Setup(error)) => return Err(BadInput::from(error).into()),
+        Err(error) => return Err(error.into()),
+    };
+    let config = SharedConfig {
+        installation,
+        cache_bytes: flags.cache_bytes,
+        retention: flags.blob_retention.unwrap_or_default(),
+    };
+    Ok(Some(Checked { config, database_url, has_accounts }))
+}
+
+/// Refuses a data directory whose files are in shared storage. Any catalogue in it is out of date.
+pub(super) fn refuse_linked(data_dir: &Path, remedy: &'static str) -> Result<(), BadInput> {
+    link::read(data_dir)?.map_or(Ok(()), |_link| Err(BadInput::Linked(data_dir.join(link::FILE), remedy)))
+}
+
+/// Opens a server's accounts. Keeps shared ones current, for connections that send no further requests.
+pub(super) async fn follow_accounts(data_dir: &Path, store: &Store, tasks: &Tasks) -> anyhow::Result<AccountRegistry> {
+    let Some(db) = store.shared_db() else { return Ok(AccountRegistry::at(data_dir)) };
+    let accounts = AccountRegistry::shared(data_dir, db.clone()).await?;
+    let registry = accounts.clone();
+    tasks.spawn(tasks.token().clone().run_until_cancelled_owned(async move {
+        loop {
+            tokio::time::sleep(ACCOUNTS_INTERVAL).await;
+            // The registry denies access after a failure, and the store reports the outage.
+            drop(registry.refresh().await);
+        }
+    }));
+    Ok(accounts)
+}
+
+/// Opens the accounts of the server in `data_dir`, wherever it stores them.
+pub(super) async fn accounts(data_dir: &Path) -> anyhow::Result<AccountRegistry> {
+    Ok(match link::read(data_dir).map_err(BadInput::from)? {
+        Some(link) => AccountRegistry::shared(data_dir, SharedDb::new(pool(&link.database_url)?)).await?,
+        None => AccountRegistry::at(data_dir),
+    })
+}
+
+pub(super) async fn migrate(Migrate { data_dir, urls }: Migrate) -> anyhow::Result<()> {
+    let missing = || BadInput::Backend("migrate requires --database-url and --blob-url".into());
+    let (installation, _url) = connect(&urls)?.ok_or_else(missing)?;
+    if !data_dir.join(CATALOGUE_FILE).exists() {
+        return Err(BadInput::Migration(MigrationError::NoSource(data_dir)).into());
+    }
+    let _lock = lock(&data_dir)?;
+    let mut reported_at = Instant::now();
+    let progress = |done: Migrated| {
+        if reported_at.elapsed() >= PROGRESS_INTERVAL {
+            reported_at = Instant::now();
+            info!("copied and verified {}", counted(done.blobs, "blob"));
+        }
+    };
+    let Migrated { files, blobs, uploaded, users } = match migration::run(&data_dir, &installation, progress).await {
+        Err(error) if error.is_refusal() => return Err(BadInput::Migration(error).into()),
+        migrated => migrated?,
+    };
+    let (files, blobs, users) = (counted(files, "file"), counted(blobs, "blob"), counted(users as u64, "user"));
+    let mut out = Output::default();
+    writeln!(out, "Migrated {files}, {blobs} ({uploaded} uploaded by this run) and {users}.")?;
+    Ok(writeln!(out, "Start `grapevine serve` with the same --data-dir, --database-url and --blob-url.")?)
+}
+
+/// Returns the installation and its database URL, or `None` for embedded storage.
+fn connect(urls: &StorageUrls) -> Result<Option<(Installation, String)>, BadInput> {
+    let (Some(SecretUrl(database)), Some(SecretUrl(blobs))) = (&urls.database_url, &urls.blob_url) else {
+        return Ok(None);
+    };
+    Ok(Some((Installation::new(pool(database)?, bucket(blobs)?), database.clone())))
+}
+
+#[cfg(feature = "multi-host")]
+fn pool(url: &str) -> Result<Arc<dyn Pool>, BadInput> {
+    Ok(Arc::new(grapevine_backends::postgres::Postgres::new(url).map_err(|error| BadInput::Backend(error.into()))?))
+}
+
+#[cfg(feature = "multi-host")]
+fn bucket(url: &str) -> Result<Arc<dyn Bucket>, BadInput> {
+    let variables =
+        std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    Ok(Arc::new(grapevine_backends::s3::S3::new(url, variables).map_err(|error| BadInput::Backend(error.into()))?))
+}
+
+#[cfg(not(feature = "multi-host"))]
+fn pool(_url: &str) -> Result<Arc<dyn Pool>, BadInput> {
+    Err(BadInput::Backend("this build lacks PostgreSQL support; use `make build` instead of `make run`".into()))
+}
+
+#[cfg(not(feature = "multi-host"))]
+fn bucket(_url: &str) -> Result<Arc<dyn Bucket>, BadInput> {
+    Err(BadInput::Backend("this build lacks S3 support; use `make build` instead of `make run`".into()))
+}

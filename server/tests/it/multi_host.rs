@@ -1,0 +1,195 @@
+//! Servers in separate processes that share PostgreSQL and S3, in a cluster that requires signatures.
+
+mod accounts;
+mod content;
+mod faults;
+mod migration;
+mod model;
+mod refusals;
+
+use std::process::Command;
+
+use grapevine_testbed::postgres::{Database, Postgres};
+use grapevine_testbed::proxy::Proxy;
+use grapevine_testbed::seaweed::{Bucket, Seaweed};
+use reqwest::{Method, Response};
+use serde_json::{Value, json};
+use shared::wire::fleet::{MachineState, RolloutState};
+use shared::wire::rest::{FileOut, ReadyOut};
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
+
+use crate::support::app::{assert_problem, eventually};
+use crate::support::client::Outcome;
+use crate::support::fleet::{Fleet, Variables, cluster_command, form};
+
+/// An empty database and bucket, which servers reach through proxies.
+struct Storage {
+    database: Database,
+    bucket: Bucket,
+    database_proxy: Proxy,
+    bucket_proxy: Proxy,
+}
+
+impl Storage {
+    fn new() -> Self {
+        Self::on(Postgres::shared())
+    }
+
+    fn on(server: &Postgres) -> Self {
+        let (database, bucket) = (server.create_database(), Seaweed::shared().create_bucket());
+        Self {
+            database_proxy: Proxy::start(database.port),
+            bucket_proxy: Proxy::start(bucket.s3_port),
+            database,
+            bucket,
+        }
+    }
+
+    fn variables(&self) -> Variables {
+        let mut variables = Bucket { s3_port: self.bucket_proxy.port, ..self.bucket.clone() }.variables();
+        let database = Database { port: self.database_proxy.port, ..self.database.clone() };
+        let urls = [("GRAPEVINE_DATABASE_URL", database.url()), ("GRAPEVINE_BLOB_URL", self.bucket.url())];
+        variables.extend(urls.map(|(name, url)| (name.to_owned(), url)));
+        variables
+    }
+
+    /// Creates a cluster and starts its first host.
+    fn first_host(&self, flags: &[&str]) -> Fleet {
+        let dir = tempfile::tempdir().unwrap();
+        cluster_command(dir.path(), &["init"]);
+        Fleet::start_with(dir, true, 0, flags, self.variables())
+    }
+
+    fn another_host(&self, first: &Fleet, flags: &[&str]) -> Fleet {
+        Fleet::start_with(first.enrol(&["--role", "api"]), true, 0, flags, self.variables())
+    }
+
+    fn two_hosts(&self, flags: &[&str]) -> [Fleet; 2] {
+        let first = self.first_host(flags);
+        let second = self.another_host(&first, flags);
+        [first, second]
+    }
+
+    fn count(&self, rows: &str) -> usize {
+        self.database.query(&format!("SELECT count(*) FROM {rows}"))[0].parse().unwrap()
+    }
+
+    /// Waits until the bucket has exactly the objects that versions reference, and only running hosts have leases.
+    async fn wait_until_tidy(&self, running_hosts: usize) {
+        let referenced = "SELECT key FROM objects WHERE content IN (SELECT content FROM versions) ORDER BY key";
+        let leftovers = ["objects WHERE run IS NULL AND content IS NULL", "forgotten", "claims", "outbox"];
+        eventually("nothing is orphaned", async || {
+            tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+            self.count("hosts") == running_hosts
+                && leftovers.iter().all(|rows| self.count(rows) == 0)
+                && (self.bucket.blobs(), self.bucket.open_uploads()) == (self.database.query(referenced), 0)
+        })
+        .await;
+        let blobs = self.count("(SELECT DISTINCT content FROM versions WHERE content IS NOT NULL) blobs");
+        assert_eq!((self.bucket.blobs().len(), self.count("objects WHERE content IS NOT NULL")), (blobs, blobs));
+    }
+}
+
+/// Runs `grapevine` to completion. Later variables override earlier ones.
+fn run(args: &[&str], variables: &[(String, String)]) -> Outcome {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_grapevine"));
+    command.args(args).envs(variables.iter().cloned()).env_remove("RUST_LOG").output().unwrap().into()
+}
+
+fn random_bytes(seed: u64, count: usize) -> Vec<u8> {
+    let mut bytes = vec![0; count];
+    blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut bytes);
+    bytes
+}
+
+async fn try_upload(host: &Fleet, name: &str, content: &[u8]) -> Response {
+    host.request(Method::POST, "/files").multipart(form(name, content)).send().await.unwrap()
+}
+
+async fn download(host: &Fleet, file: &FileOut) -> Vec<u8> {
+    let response = host.request(Method::GET, &format!("/files/{}", file.id)).send().await.unwrap();
+    response.error_for_status().unwrap().bytes().await.unwrap().into()
+}
+
+/// Begins an upload with an idempotency key and sends `sent` bytes of a larger file.
+async fn begin_upload(host: &Fleet, key: &str, sent: usize) -> TcpStream {
+    let address = host.url.trim_start_matches("http://");
+    let head = format!(
+        "POST /files HTTP/1.1\r\nHost: {address}\r\nX-User-Id: alice\r\nIdempotency-Key: {key}\r\nContent-Length: 99999999\r\n\
+         Content-Type: multipart/form-data; boundary=b\r\n\r\n\
+         --b\r\nContent-Disposition: form-data; name=uploaded; filename=a\r\n\r\n"
+    );
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    stream.write_all(&[head.as_bytes(), &vec![7; sent]].concat()).await.unwrap();
+    stream
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_host_serves_changes_and_reports_the_other_hosts_files() {
+    let storage = Storage::new();
+    let [a, b] = storage.two_hosts(&["--keep-versions", "1"]);
+    let _peers = a.peers(2).await;
+    let first = a.upload("plan'; --.txt", b"one").await;
+    assert_eq!(download(&b, &first).await, b"one");
+    let second = b.replace(&first, b"two").await;
+    assert_eq!((second.version, download(&a, &second).await), (2, b"two".to_vec()));
+    let share = a.request(Method::POST, &format!("/shares/{}", first.id)).json(&json!({ "target_user_id": "bob" }));
+    share.send().await.unwrap().error_for_status().unwrap();
+    assert_eq!(b.get::<Vec<Value>>(&format!("/shares/{}", first.id)).await.len(), 1);
+    for host in [&a, &b] {
+        host.wait_for_states(&second, &[("web-01", RolloutState::Done), ("web-02", RolloutState::Done)]).await;
+        // Each dashboard learns of all three changes, and of both deliveries.
+        let count = |events: &Value, kind: &str| events.to_string().matches(&format!("\"{kind}\"")).count();
+        let has_all = |events: &Value| count(events, "file_stored") == 3 && count(events, "file_forwarded") >= 2;
+        host.wait_for("/events?limit=500", has_all).await;
+        assert_eq!(host.get::<ReadyOut>("/ready").await.conditions, []);
+    }
+    storage.wait_until_tidy(2).await;
+    assert_eq!(storage.bucket.blobs().len(), 1);
+    assert_eq!(storage.count("(SELECT DISTINCT origin FROM versions) origins"), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn idempotency_key_holds_across_hosts_while_in_flight_and_afterwards() {
+    let storage = Storage::new();
+    let [a, b] = storage.two_hosts(&[]);
+    let upload = async |host: &Fleet| {
+        let request = host.request(Method::POST, "/files").header("Idempotency-Key", "k");
+        request.multipart(form("a", b"one")).send().await.unwrap()
+    };
+    let stalled = begin_upload(&a, "k", 10).await;
+    eventually("the key is claimed", async || storage.count("claims") == 1).await;
+    assert_problem(upload(&b).await, 409, "key-at-work").await;
+    drop(stalled);
+    eventually("the key is released", async || storage.count("claims") == 0).await;
+    let (first, repeated) = (upload(&b).await, upload(&a).await);
+    assert_eq!(repeated.headers()["idempotency-replayed"], "true");
+    assert_eq!(first.headers()["location"], repeated.headers()["location"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_host_expects_absent_machines_and_forgetting_reaches_every_host() {
+    let storage = Storage::new();
+    let a = storage.first_host(&[]);
+    let mut peers = a.peers(2).await;
+    let _never_started = a.enrol(&[]);
+    let is_shared = || storage.database.query("SELECT body FROM documents WHERE name = 'roster'").concat();
+    eventually("the roster is shared", async || {
+        is_shared().matches("at_ms").count() == 3 && is_shared().contains("web-02")
+    })
+    .await;
+    peers[1].kill();
+    let b = storage.another_host(&a, &[]);
+    let file = b.upload("a", b"one").await;
+    let rollout = b.wait_for_rollout(&file, |rollout| rollout.done == 1).await;
+    assert_eq!((rollout.expected, rollout.complete), (3, false));
+
+    let offline = b.wait_for_machine("web-02", MachineState::Offline).await;
+    b.request(Method::DELETE, &format!("/machines/{}", offline.id)).send().await.unwrap().error_for_status().unwrap();
+    a.wait_for_machines(|machines| machines.len() == 2).await;
+    peers[1].restart();
+    for host in [&a, &b] {
+        host.wait_for_rollout(&file, |rollout| (rollout.expected, rollout.done) == (3, 2)).await;
+    }
+}
