@@ -25,7 +25,7 @@ pub(super) fn back_up(Backup { dir, verify, data_dir }: &Backup) -> anyhow::Resu
         }
         return Ok(writeln!(out, "The backup in {shown} is intact: {}.", describe(&manifest))?);
     }
-    refuse_linked(data_dir, "back up the database and the bucket instead, and copy this directory")?;
+    refuse_linked(data_dir, "back up the database and the bucket instead")?;
     let create::Created { manifest, copied, damage } = create::run(data_dir, dir).map_err(classify)?;
     writeln!(out, "Wrote a backup to {shown}: {}; copied {}.", describe(&manifest), counted(copied, "new blob"))?;
     if !damage.is_empty() {

@@ -8,12 +8,13 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use deadpool_postgres::{Manager, PoolError, Runtime};
+use deadpool_postgres::{Hook, HookError, Manager, PoolError, Runtime};
 use futures_util::future::BoxFuture;
 use grapevine_base::error_chain::explain;
 use grapevine_net::tls::Trust;
-use grapevine_storage::database::{Pool, Session};
+use grapevine_storage::database::{POOL_SIZE, Pool, Session};
 use grapevine_storage::sqlite::DbError;
+use tokio::time::timeout;
 use tokio_postgres::NoTls;
 use tokio_postgres::config::SslMode;
 use tokio_postgres_rustls::MakeRustlsConnect;
@@ -21,8 +22,6 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 use crate::ConfigError;
 use crate::postgres::session::PooledSession;
 
-/// Connections per process. Five hosts fit PostgreSQL's default limit of 100.
-const POOL_SIZE: usize = 16;
 /// Timeout for connecting to one address.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for waiting for a pooled connection, and for opening one, including authentication.
@@ -59,6 +58,13 @@ impl Postgres {
             Manager::new(config, MakeRustlsConnect::new(tls))
         };
         let pool = deadpool_postgres::Pool::builder(manager).max_size(POOL_SIZE).runtime(Runtime::Tokio1);
+        // Otherwise a query would keep running after its client has given up.
+        let pool = pool.post_create(Hook::async_fn(|client, _metrics| {
+            Box::pin(async {
+                let limited = timeout(POOL_TIMEOUT, client.batch_execute("SET statement_timeout = '14s'")).await;
+                limited.map_err(|_elapsed| HookError::message("timed out"))?.map_err(HookError::Backend)
+            })
+        }));
         let pool = pool.wait_timeout(Some(POOL_TIMEOUT)).create_timeout(Some(POOL_TIMEOUT)).build();
         pool.map(Self).map_err(|error| ConfigError::Database(error.to_string()))
     }

@@ -152,8 +152,8 @@ impl Relay {
         poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             self.fill(&mut publisher).await?;
-            if self.lacks_quorum && self.in_flight.is_empty() && self.retry_at.is_none() && self.next_batch_at.is_none()
-            {
+            // Another host may have delivered the rows, or may be failing to.
+            if self.lacks_quorum && self.store.outbox_counts().await?.0 == 0 {
                 self.lacks_quorum = false;
                 self.report(PartState::Up);
             }
@@ -232,7 +232,7 @@ impl Relay {
             }
         }
         if !confirmed.is_empty() {
-            self.failures = 0;
+            (self.failures, self.lacks_quorum) = (0, false);
             self.store.outbox_sent(confirmed.iter().copied().collect()).await?;
             self.in_flight.retain(|id, _| !confirmed.contains(id));
         }

@@ -8,13 +8,19 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use rusqlite::params;
+use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep};
+use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use crate::sql::Sql;
 use crate::sqlite::DbError;
 
+/// Connections per process. Five hosts fit PostgreSQL's default limit of 100.
+pub const POOL_SIZE: usize = 16;
+/// Connections that only heartbeats and documents may use, so that slow queries cannot starve leases or authentication.
+const RESERVED: usize = 3;
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a request waits to learn the outcome of a commit whose connection failed.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 const RESOLVE_INTERVAL: Duration = Duration::from_millis(200);
@@ -49,11 +55,22 @@ pub struct SharedDb {
     pool: Arc<dyn Pool>,
     /// Identifies this process in leases and in the change log.
     run: Arc<str>,
+    /// The unreserved connections, or `None` for a handle that may use any.
+    permits: Option<Arc<Semaphore>>,
 }
 
 impl SharedDb {
     pub fn new(pool: Arc<dyn Pool>) -> Self {
-        Self { pool, run: Uuid::now_v7().to_string().into() }
+        Self {
+            pool,
+            run: Uuid::now_v7().to_string().into(),
+            permits: Some(Arc::new(Semaphore::new(POOL_SIZE - RESERVED))),
+        }
+    }
+
+    /// Returns a handle that may use the reserved connections.
+    pub(crate) fn with_priority(&self) -> Self {
+        Self { permits: None, ..self.clone() }
     }
 
     pub(crate) fn run(&self) -> Arc<str> {
@@ -117,20 +134,25 @@ impl SharedDb {
     /// Returns `Ok` if the change `id` was committed. The insert waits for a transaction that is still running, and
     /// stops one that has not reached its own insert yet.
     async fn resolve(&self, id: Arc<str>, cause: String) -> Result<(), DbError> {
-        let deadline = Instant::now() + RESOLVE_TIMEOUT;
-        while Instant::now() < deadline {
-            let id = Arc::clone(&id);
-            let outcome = self.write(move |sql| {
+        let attempt = |id: Arc<str>| {
+            self.write(move |sql| {
                 sql.submit("INSERT INTO changes (id) VALUES (?1) ON CONFLICT DO NOTHING", params![id])?;
                 sql.scalar("SELECT run IS NOT NULL FROM changes WHERE id = ?1", params![id])
-            });
-            match outcome.await {
-                Ok(true) => return Ok(()),
-                Ok(false) => return Err(DbError::Unavailable(cause)),
-                Err(_unreachable) => sleep(RESOLVE_INTERVAL).await,
+            })
+        };
+        let is_committed = async {
+            loop {
+                match attempt(Arc::clone(&id)).await {
+                    Ok(is_committed) => return is_committed,
+                    Err(_unreachable) => sleep(RESOLVE_INTERVAL).await,
+                }
             }
+        };
+        match timeout(RESOLVE_TIMEOUT, is_committed).await {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(DbError::Unavailable(cause)),
+            Err(_elapsed) => Err(DbError::InDoubt(cause)),
         }
-        Err(DbError::InDoubt(cause))
     }
 
     async fn transact<T, E>(
@@ -158,7 +180,16 @@ impl SharedDb {
         &self,
         run: impl FnOnce(Box<dyn Session>) -> T + Send + 'static,
     ) -> Result<T, DbError> {
+        let permit = match self.permits.clone() {
+            Some(permits) => timeout(QUEUE_TIMEOUT, permits.acquire_owned()).await.map(Some),
+            None => Ok(None),
+        };
+        let permit = permit.map_err(|_elapsed| DbError::Unavailable("all connections are busy".to_owned()))?;
         let session = self.pool.session().await?;
-        spawn_blocking(move || run(session)).await.map_err(|_panicked| DbError::Closed)
+        let run = move || {
+            let _permit = permit;
+            run(session)
+        };
+        spawn_blocking(run).await.map_err(|_panicked| DbError::Closed)
     }
 }

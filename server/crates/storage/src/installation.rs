@@ -19,6 +19,8 @@ use crate::sqlite::DbError;
 
 /// Key of the object that holds the installation's ID.
 pub(crate) const ID_OBJECT: &str = "installation";
+/// Key of an object that is written and deleted to check permissions.
+const PROBE_OBJECT: &str = "write-test";
 /// Migrations, indexed by the schema version they start from.
 const MIGRATIONS: [&str; 1] = [include_str!("installation/schema.sql")];
 /// The oldest server with 64-bit transaction IDs and Unicode normalisation, as `server_version_num`.
@@ -52,7 +54,7 @@ pub enum SetupError {
     #[error("a migration into the database is incomplete; run `grapevine migrate` again")]
     Migrating,
     #[error(
-        "{} has files that are not in the database; copy them to an empty database with `grapevine migrate`, or use \
+        "{} has files or other changes that the database lacks; copy them to an empty database with `grapevine migrate`, or use \
          another --data-dir", .0.display()
     )]
     NotMigrated(PathBuf),
@@ -101,6 +103,13 @@ impl Installation {
     /// # Errors
     /// Fails if either is unreachable or unsuitable.
     pub async fn inspect(&self) -> Result<Contents, SetupError> {
+        let contents = self.check_pairing().await?;
+        self.bucket.put(PROBE_OBJECT, PROBE_OBJECT.into()).await?;
+        self.bucket.delete(PROBE_OBJECT).await?;
+        Ok(contents)
+    }
+
+    async fn check_pairing(&self) -> Result<Contents, SetupError> {
         let before = self.db.query(read_contents).await?;
         self.bucket.check().await?;
         let Some(id) = self.bucket_id().await? else {

@@ -263,7 +263,7 @@ impl Store {
     /// # Errors
     /// Fails if `key` was used for a different upload, or on a database or I/O error.
     pub async fn create(&self, owner: UserId, mut new: NewContent, key: Option<String>) -> Result<Created, StoreError> {
-        let object = new.received.store_object().await?;
+        let object = self.store_object(&mut new.received).await?;
         self.change(object, move |inner, connection| {
             let created = inner.create_idempotent(connection, owner, new, key.as_deref())?;
             if created.is_repeated {
@@ -288,7 +288,7 @@ impl Store {
         precondition: Precondition,
         mut new: NewContent,
     ) -> Result<FileRecord, StoreError> {
-        let object = new.received.store_object().await?;
+        let object = self.store_object(&mut new.received).await?;
         self.change(object, move |inner, connection| {
             let previous = lock_if_owner(connection, &file, &user, &Precondition::ANY)?;
             if let Err(refused) = precondition.check(previous.version) {

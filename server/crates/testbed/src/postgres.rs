@@ -111,6 +111,16 @@ impl Database {
         String::from_utf8_lossy(&done.stdout).lines().map(str::to_owned).collect()
     }
 
+    /// Dumps this database and restores it to an empty one.
+    pub fn copy_to(&self, target: &Self) {
+        let dump = tempfile::NamedTempFile::new().unwrap();
+        for (name, args) in
+            [("pg_dump", ["-Fc", "-d", &self.url(), "-f"]), ("pg_restore", ["-O", "-e", "-d", &target.url()])]
+        {
+            assert!(Command::new(program(name)).args(args).arg(dump.path()).status().unwrap().success());
+        }
+    }
+
     fn psql(&self, sql: &str) -> Output {
         Command::new(program("psql")).args(["-XAtq", "-d", &self.url(), "-c", sql]).output().unwrap()
     }

@@ -95,8 +95,12 @@ async fn uploads_of_a_lost_client_and_a_killed_host_are_aborted() {
 async fn retention_keeps_the_object_of_a_deleted_file() {
     let storage = Storage::new();
     let host = storage.first_host(&["--blob-retention", "8d"]);
-    let file = host.upload("a", b"one").await;
-    let delete = host.request(Method::DELETE, &format!("/files/{}", file.id)).header("If-Match", "*");
+    for _ in 0..3 {
+        host.request(Method::PUT, "/names/a").body("one").send().await.unwrap().error_for_status().unwrap();
+    }
+    // The duplicates are not retained.
+    storage.wait_until_tidy(1).await;
+    let delete = host.request(Method::DELETE, "/names/a").header("If-Match", "*");
     delete.send().await.unwrap().error_for_status().unwrap();
     eventually("garbage collection has run", async || storage.count("forgotten") == 0).await;
     assert_eq!(
@@ -104,5 +108,19 @@ async fn retention_keeps_the_object_of_a_deleted_file() {
         (1, 1)
     );
     storage.database.query("UPDATE objects SET delete_after = now()");
+    storage.wait_until_tidy(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn host_on_a_copy_of_the_database_does_not_delete_newer_objects() {
+    let storage = Storage::new();
+    let host = storage.first_host(&[]);
+    host.upload("before", b"before").await;
+    let copy = Storage { bucket: storage.bucket.clone(), ..Storage::new() };
+    storage.database.copy_to(&copy.database);
+    // This upload uses a key that the copy still lists as leased.
+    host.upload("after", b"after").await;
+    let _drill = Fleet::start_with(tempfile::tempdir().unwrap(), false, 0, &[], copy.variables());
+    eventually("the copied leases have ended", async || copy.count("objects WHERE content IS NULL") == 0).await;
     storage.wait_until_tidy(1).await;
 }

@@ -60,6 +60,13 @@ async fn migration_resumes_copies_everything_and_leaves_the_source_unchanged() {
     }
     assert_eq!(snapshot(&dir), before);
 
+    // A later change to the accounts would be lost.
+    let accounts = fs::read(dir.join("users.json")).unwrap();
+    add_user_with_token(&dir, "late", UserRole::User);
+    assert_refused(&serve, &variables, "changes that the database lacks");
+    assert_refused(&migrate, &variables, "already in use");
+    fs::write(dir.join("users.json"), accounts).unwrap();
+
     host.server.variables = variables;
     host.server.restart();
     let get = async |path: String| {

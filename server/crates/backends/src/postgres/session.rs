@@ -17,9 +17,10 @@ use tokio_postgres::{Error, Statement};
 
 use crate::postgres::values::{Parameter, ResultRow};
 
-/// The server-side limits keep a frozen host from holding its locks.
+/// The server-side limits keep a frozen host from holding its locks. Migrations need long statements.
 const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED;
-    SET LOCAL idle_in_transaction_session_timeout = '10s'; SET LOCAL lock_timeout = '12s'";
+    SET LOCAL idle_in_transaction_session_timeout = '10s'; SET LOCAL lock_timeout = '12s';
+    SET LOCAL statement_timeout = 0";
 /// Timeout for one response. Searching a million files takes a few seconds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for a script, which may build an index.

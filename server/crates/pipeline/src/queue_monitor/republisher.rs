@@ -9,7 +9,7 @@ use grapevine_base::events::Hub;
 use grapevine_net::pki::Cluster;
 use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
-use shared::hybrid_clock::Stamp;
+use shared::hybrid_clock::{Clock, Stamp};
 use shared::ids::Version;
 use shared::wire::condition::Condition;
 use shared::wire::event::{PartState, PeerState};
@@ -26,6 +26,8 @@ use crate::queue_monitor::loss_detector::{Cause, EmptyQueue, LossDetector};
 const MAX_TRACKED: usize = 50_000;
 /// Interval between full scans. They find changes that were stamped before the cursor because the clock was set back.
 const RESCAN_INTERVAL: Duration = Duration::from_hours(1);
+/// Allowance for slow transactions and for the difference between hosts' clocks.
+const MAX_COMMIT_DELAY_MS: u64 = 30_000;
 
 /// Fetches the origin peer's trusted catalogue, or `None` if the peer does not respond.
 pub(super) type OriginCatalogue = Box<dyn Fn() -> BoxFuture<'static, Option<Vec<Arc<FileUpdate>>>> + Send + Sync>;
@@ -119,6 +121,11 @@ impl Republisher {
         for (file, version, stamp) in changes {
             self.detector.track(file, version, stamp);
             self.cursor = Some(stamp);
+        }
+        // In a shared catalogue, a change may commit after one with a later stamp.
+        if self.store.is_shared() && !self.is_catching_up {
+            let settled = Clock::after(Stamp(0)).tick(now_ms().saturating_sub(MAX_COMMIT_DELAY_MS));
+            self.cursor = self.cursor.map(|cursor| cursor.min(settled));
         }
         Ok(())
     }

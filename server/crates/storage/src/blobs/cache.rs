@@ -23,8 +23,8 @@ use crate::blobs::{BlobStore, hashes_in};
 
 /// Downloads from the bucket that run at once. Further ones wait.
 const MAX_DOWNLOADS: usize = 32;
-/// Faults kept until the store collects them. Further ones are found again by the next read.
-const MAX_FAULTS: usize = 1000;
+/// Findings kept until the store collects them. Further ones are found again by the next read.
+const MAX_FINDINGS: usize = 10_000;
 
 #[derive(Debug)]
 pub(crate) struct Cache {
@@ -41,8 +41,8 @@ struct State {
     usage: Usage,
     downloading: HashMap<ContentHash, watch::Receiver<Arrival>>,
     downloads: JoinSet<()>,
-    /// Blobs that the bucket lacks or has damaged.
-    faults: BTreeMap<ContentHash, BlobFault>,
+    /// The state in which recent downloads found their blobs in the bucket.
+    findings: BTreeMap<ContentHash, Option<BlobFault>>,
     /// Whether a write has failed for lack of disk space.
     needs_space: bool,
 }
@@ -139,20 +139,22 @@ impl Cache {
         let mut state = self.lock();
         state.downloading.remove(&hash);
         match result {
-            Ok(size_bytes) => return state.usage.insert(hash, *size_bytes, Instant::now()),
-            Err(BlobError::Bad(fault)) if state.faults.len() < MAX_FAULTS => drop(state.faults.insert(hash, *fault)),
-            Err(error) => state.needs_space |= error.is_disk_full(),
+            Ok(size_bytes) => state.usage.insert(hash, *size_bytes, Instant::now()),
+            Err(_) => state.usage.remove(hash),
         }
-        state.usage.remove(hash);
+        let fault = match result {
+            Ok(_) => None,
+            Err(BlobError::Bad(fault)) => Some(*fault),
+            Err(error) => return state.needs_space |= error.is_disk_full(),
+        };
+        if state.findings.len() < MAX_FINDINGS {
+            state.findings.insert(hash, fault);
+        }
     }
 
     /// Marks a blob as recently used.
     pub(crate) fn touch(&self, hash: ContentHash) {
         self.lock().usage.touch(hash, Instant::now());
-    }
-
-    pub(crate) fn contains(&self, hash: ContentHash) -> bool {
-        self.lock().usage.contains(hash)
     }
 
     pub(crate) fn hashes(&self) -> Vec<ContentHash> {
@@ -191,9 +193,9 @@ impl Cache {
         self.discard_all(evicted).await;
     }
 
-    /// Returns the faults that downloads have found since the previous call.
-    pub(crate) fn take_faults(&self) -> BTreeMap<ContentHash, BlobFault> {
-        std::mem::take(&mut self.lock().faults)
+    /// Returns the blobs downloaded since the previous call, each with the fault of its object, if any.
+    pub(crate) fn take_findings(&self) -> BTreeMap<ContentHash, Option<BlobFault>> {
+        std::mem::take(&mut self.lock().findings)
     }
 
     pub(crate) fn cancel_downloads(&self) {

@@ -106,6 +106,16 @@ impl Objects {
         self.db.query(query).await
     }
 
+    /// Returns the key of a blob's object if it exists and replacing it would keep a second copy for the retention time.
+    pub(crate) async fn worth_keeping(&self, content: ContentHash) -> Result<Option<String>, BlobError> {
+        if self.retention_s == 0 {
+            return Ok(None);
+        }
+        let Some(located) = self.locate(content).await? else { return Ok(None) };
+        let object = self.bucket.get(&located.key).await?;
+        Ok(object.is_some_and(|object| object.size_bytes == located.size_bytes).then_some(located.key))
+    }
+
     /// Turns the objects of those `blobs` that no version references into garbage, and returns these blobs.
     pub(crate) fn release(&self, sql: &dyn Sql, mut blobs: Vec<ContentHash>) -> Result<Vec<ContentHash>, DbError> {
         blobs.sort_unstable();
@@ -180,18 +190,19 @@ impl LeasedKey {
         }
     }
 
-    /// Makes this key the object of `content`. Must be the last step of the transaction that references the blob.
+    /// Makes this key the object of `content`, unless `existing` still is. Must be the last step of the transaction that
+    /// references the blob.
     pub(crate) fn attach(
         &self,
         sql: &dyn Sql,
         content: ContentHash,
-        size_bytes: u64,
-        manifest: &[u8],
+        (size_bytes, manifest): (u64, &[u8]),
+        existing: Option<&str>,
     ) -> Result<(), DbError> {
         sql.lock(format_args!("content {content}"))?;
         let (run, content, size_bytes) = (self.objects.db.run(), content.to_string(), to_column(size_bytes));
-        let parameters = params![self.key, run, content, size_bytes, manifest, self.objects.retention_s];
-        sql.submit("SELECT attach_object(?1, ?2, ?3, ?4, ?5, ?6)", parameters)
+        let parameters = params![self.key, run, content, size_bytes, manifest, self.objects.retention_s, existing];
+        sql.submit("SELECT attach_object(?1, ?2, ?3, ?4, ?5, ?6, ?7)", parameters)
     }
 
     /// Records that the transaction of [`Self::attach`] has committed.

@@ -19,6 +19,8 @@ const MIN_PART_BYTES: u64 = 8 << 20;
 const MAX_PART_BYTES: u64 = 512 << 20;
 /// S3's limit.
 const MAX_PARTS: u64 = 10_000;
+/// Data up to this size, which every request buffers anyway, does not wait for memory behind large parts.
+const UNCOUNTED_KIB: u32 = 256;
 const CONCURRENT_PARTS: usize = 3;
 /// Parts by which the file may be ahead of the bucket. Bounds the wait after the client's last byte.
 const MAX_LEAD_PARTS: u64 = 4;
@@ -122,10 +124,11 @@ impl Source {
     }
 
     /// Reads a range into memory, for which the caller holds the permit.
-    async fn read(&self, range: Range<u64>) -> Result<(Bytes, SemaphorePermit<'_>), BlobError> {
+    async fn read(&self, range: Range<u64>) -> Result<(Bytes, Option<SemaphorePermit<'_>>), BlobError> {
         let len = range.end - range.start;
         let kib = u32::try_from(len.div_ceil(1024)).unwrap_or(u32::MAX).min(BUFFER_KIB);
-        let permit = self.objects.buffers.acquire_many(kib).await.map_err(|_closed| BlobError::Interrupted)?;
+        let permit = if kib > UNCOUNTED_KIB { Some(self.objects.buffers.acquire_many(kib).await) } else { None };
+        let permit = permit.transpose().map_err(|_closed| BlobError::Interrupted)?;
         let (file, mut data) = (Arc::clone(&self.file), vec![0; usize::try_from(len).unwrap_or_default()]);
         let read = move || file.read_exact_at(&mut data, range.start).map(|()| data);
         let data = spawn_blocking(read).await.map_err(io::Error::other).flatten();

@@ -35,7 +35,7 @@ impl SharedDb {
                 Ok(Document { name: row.get(0)?, revision: row.get(1)?, body: row.get(2)? })
             })
         };
-        self.query(query).await
+        self.with_priority().query(query).await
     }
 
     /// Replaces a document with the text that `edit` returns, excluding other writers meanwhile.

@@ -72,10 +72,16 @@ CREATE TABLE outbox (
     is_sent boolean NOT NULL DEFAULT false
 ) WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000);
 
+-- Differs in any copy of the database, and after a restart.
+CREATE FUNCTION database_incarnation() RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT oid || ' ' || extract(epoch FROM pg_postmaster_start_time()) FROM pg_database WHERE datname = current_database()
+$$;
+
 -- Running server processes. Deleting a row ends that process's leases.
 CREATE TABLE hosts (
     run text PRIMARY KEY,
-    seen_at timestamptz NOT NULL DEFAULT now()
+    seen_at timestamptz NOT NULL DEFAULT now(),
+    seen_in text NOT NULL DEFAULT database_incarnation()
 );
 
 -- Idempotency keys of uploads in progress.
@@ -118,15 +124,20 @@ CREATE TABLE documents (
     body text NOT NULL
 );
 
--- Makes a leased key the object of a blob. The new object replaces any earlier one, which may have been damaged since.
--- The caller holds the lock on the content.
-CREATE FUNCTION attach_object(new_key text, holder text, hash text, size bigint, chunks bytea, retention_s bigint)
-RETURNS void LANGUAGE plpgsql AS $$
+-- Makes a leased key the object of a blob. Unless the caller has checked the `existing` object, the new one replaces it,
+-- because it may have been damaged. The caller holds the lock on the content.
+CREATE FUNCTION attach_object(
+    new_key text, holder text, hash text, size bigint, chunks bytea, retention_s bigint, existing text
+) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
-    UPDATE objects SET content = NULL, manifest = NULL, delete_after = now() + retention_s * interval '1 second'
-    WHERE content = hash;
-    UPDATE objects SET run = NULL, upload_id = NULL, content = hash, size_bytes = size, manifest = chunks
-    WHERE key = new_key AND run = holder;
+    IF existing IS NOT NULL AND EXISTS (SELECT FROM objects WHERE key = existing AND content = hash) THEN
+        UPDATE objects SET run = NULL, upload_id = NULL WHERE key = new_key AND run = holder;
+    ELSE
+        UPDATE objects SET content = NULL, manifest = NULL, delete_after = now() + retention_s * interval '1 second'
+        WHERE content = hash;
+        UPDATE objects SET run = NULL, upload_id = NULL, content = hash, size_bytes = size, manifest = chunks
+        WHERE key = new_key AND run = holder;
+    END IF;
     IF NOT FOUND THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = 'the lease of the upload has expired';
     END IF;

@@ -81,19 +81,23 @@ pub(super) struct NewObject {
     content: ContentHash,
     size_bytes: u64,
     manifest: Vec<u8>,
-}
-
-impl StagedBlob {
-    /// Completes the blob's upload to the shared bucket, if the store has one.
-    pub(super) async fn store_object(&mut self) -> Result<Option<Arc<NewObject>>, StoreError> {
-        let Some(upload) = self.upload.take() else { return Ok(None) };
-        let key = Box::pin(upload.finish(self.size_bytes)).await?;
-        let manifest = self.manifest.bytes.clone();
-        Ok(Some(Arc::new(NewObject { key, content: self.hash, size_bytes: self.size_bytes, manifest })))
-    }
+    /// The key of an object with the same content, which is kept instead if it is still attached.
+    existing: Option<String>,
 }
 
 impl Store {
+    /// Completes a blob's upload to the shared bucket, if the store has one.
+    pub(super) async fn store_object(&self, blob: &mut StagedBlob) -> Result<Option<Arc<NewObject>>, StoreError> {
+        let Some((upload, host)) = blob.upload.take().zip(self.inner.host.as_ref()) else { return Ok(None) };
+        let (content, size_bytes, manifest) = (blob.hash, blob.size_bytes, blob.manifest.bytes.clone());
+        let key = Box::pin(upload.finish(size_bytes)).await?;
+        let existing = match self.inner.bad_blobs.of(content) {
+            None => Box::pin(host.objects.worth_keeping(content)).await?,
+            Some(_) => None,
+        };
+        Ok(Some(Arc::new(NewObject { key, content, size_bytes, manifest, existing })))
+    }
+
     /// Commits `work` together with the uploaded `object`, announces the change, and deletes the blobs that it released.
     pub(super) async fn change<T: Send + 'static>(
         &self,
@@ -107,7 +111,12 @@ impl Store {
                 let logged = move |sql: &dyn Sql| {
                     let committed = work(&inner, sql)?;
                     if let Some(object) = attached {
-                        object.key.attach(sql, object.content, object.size_bytes, &object.manifest)?;
+                        object.key.attach(
+                            sql,
+                            object.content,
+                            (object.size_bytes, &object.manifest),
+                            object.existing.as_deref(),
+                        )?;
                     }
                     let event = committed.change.as_ref().map(serde_json::to_string).transpose();
                     Ok::<_, StoreError>((committed, event.map_err(encoding_error)?))
@@ -115,7 +124,10 @@ impl Store {
                 Box::pin(db.change(logged)).await?
             }
         };
-        object.inspect(|object| object.key.confirm());
+        if let Some(object) = object {
+            object.key.confirm();
+            self.inner.bad_blobs.gone(object.content);
+        }
         if let Some(change) = change {
             self.inner.announce(change);
             // After the announcement, so that the relay's events follow it.

@@ -189,8 +189,8 @@ impl StoreInner {
             self.in_flight.mark(connection, &self.blobs, hash)?;
             self.blobs.rename_into_place(received)?;
             self.has_unsynced_blobs.store(true, Ordering::Relaxed);
+            self.bad_blobs.gone(hash);
         }
-        self.bad_blobs.gone(hash);
         Ok(())
     }
 

@@ -147,7 +147,7 @@ impl Store {
     /// # Errors
     /// Fails on a database or I/O error.
     pub async fn bring_back(&self, mut received: StagedBlob) -> Result<(), StoreError> {
-        let object = received.store_object().await?;
+        let object = self.store_object(&mut received).await?;
         self.change(object, move |inner, connection| {
             if metadata::is_referenced(connection, received.hash)? {
                 metadata::set_sha256(connection, received.hash, received.sha256)?;

@@ -103,7 +103,7 @@ impl Divergence {
             format!(
                 "the catalogue is behind the peers for {} file(s): {}{more}. Either an older catalogue was \
                  restored or another server published them. Recover this server's files with POST /recover or \
-                 from the dashboard, or restore the newer grapevine.db (without the current -wal file)",
+                 from the dashboard, or restore a newer copy of the catalogue",
                 self.files.len(),
                 named.join(", ")
             )

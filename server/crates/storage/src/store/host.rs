@@ -68,20 +68,18 @@ impl Host {
         let (run, ended) = (self.installation.db.run(), lock(&self.ended_claims).clone());
         let (count, objects) = (ended.len(), Arc::clone(&self.objects));
         let beat = move |sql: &dyn Sql| {
-            if sql.execute("UPDATE hosts SET seen_at = now() WHERE run = ?1", params![run])? == 0 {
+            if sql.execute("UPDATE hosts SET seen_at = DEFAULT, seen_in = DEFAULT WHERE run = ?1", params![run])? == 0 {
                 objects.discard_spare_keys();
                 sql.submit("INSERT INTO hosts (run) VALUES (?1)", params![run])?;
             }
             ended.iter().try_for_each(|id| sql.submit(END_CLAIM, params![id]))?;
             if may_expire {
-                let expire = "DELETE FROM hosts WHERE run IN (
-                    SELECT run FROM hosts WHERE seen_at < now() - ?1::bigint * interval '1 second' FOR UPDATE SKIP LOCKED)";
-                sql.submit(expire, params![EXPIRED_AFTER_S])?;
+                expire_leases(sql)?;
             }
             let live = "SELECT run FROM hosts WHERE seen_at > now() - ?1::bigint * interval '1 second'";
             sql.all(live, params![LOST_AFTER_S], |row| row.get(0))
         };
-        let live: BTreeSet<String> = self.installation.db.write(beat).await?.into_iter().collect();
+        let live: BTreeSet<String> = self.installation.db.with_priority().write(beat).await?.into_iter().collect();
         lock(&self.ended_claims).drain(..count);
         let mut known = lock(&self.live);
         let has_stopped = !known.is_subset(&live);
@@ -129,6 +127,24 @@ impl Host {
         let upsert = move |sql: &dyn Sql| sql.execute(upsert, params![user.as_str(), key, id, run, LOST_AFTER_S]);
         Ok((self.installation.db.query(upsert).await? == 1).then_some(claim))
     }
+}
+
+/// Ends the leases of the hosts that are overdue, which turns their keys into garbage.
+///
+/// A lease that was last renewed in another incarnation of the database may come from a backup, and the original database
+/// may have attached its keys since. Those keys are forgotten instead, at the risk of orphaning an object.
+fn expire_leases(sql: &dyn Sql) -> Result<(), DbError> {
+    let overdue = "SELECT run, seen_in <> database_incarnation() FROM hosts
+                   WHERE seen_at < now() - ?1::bigint * interval '1 second' FOR UPDATE SKIP LOCKED";
+    for (run, may_be_restored) in
+        sql.all(overdue, params![EXPIRED_AFTER_S], |row| Ok((row.get::<String>(0)?, row.get(1)?)))?
+    {
+        if may_be_restored {
+            sql.submit("DELETE FROM objects WHERE run = ?1", params![run])?;
+        }
+        sql.submit("DELETE FROM hosts WHERE run = ?1", params![run])?;
+    }
+    Ok(())
 }
 
 impl KeyClaim {

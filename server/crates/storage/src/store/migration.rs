@@ -13,6 +13,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use grapevine_base::identity::{IDENTITY_FILE, Key, KeyError};
 use rusqlite::{Connection, params};
 use shared::ids::{ContentHash, PeerId};
+use shared::wire::accounts::Accounts;
 use tokio::task::spawn_blocking;
 
 use crate::accounts::{self, AccountsError, in_database};
@@ -22,15 +23,15 @@ use crate::blobs::upload::Upload;
 use crate::blobs::{manifests, open_file};
 use crate::database::documents;
 use crate::installation::{Contents, Installation, MIGRATING, SetupError, link, set_meta};
-use crate::sql::Sql;
+use crate::sql::{Sql, encoding_error};
 use crate::sqlite::DbError;
 use crate::sqlite::connections::{is_empty, open_read_only, quick_check};
 use crate::store::error::StoreError;
 use crate::store::startup::CATALOGUE_FILE;
 use crate::store::{inherited, metadata, schema};
 
-/// Key in `meta` for the last timestamp of the catalogue that was migrated.
-const MIGRATED: &str = "migrated_stamp";
+/// Key in `meta` for the [`fingerprint`] of the data directory that was migrated.
+const MIGRATED: &str = "migrated_from";
 const BATCH_SIZE: u32 = 1000;
 const CONCURRENT_BLOBS: usize = 16;
 
@@ -51,7 +52,7 @@ pub enum MigrationError {
          all manifests, then stop it and migrate"
     )]
     OtherRelease,
-    #[error("the database is already in use or holds another server's migration; migrate to an empty database")]
+    #[error("the database is already in use or holds another migration; migrate to an empty database and a new prefix")]
     NotEmpty,
     #[error(
         "failed to copy the content of {files}; if it is damaged, run `grapevine fsck`, and repair or delete the file"
@@ -89,8 +90,7 @@ struct Source {
     dir: PathBuf,
     origin: PeerId,
     catalogue: Mutex<Connection>,
-    /// The last timestamp, which identifies this state of the catalogue.
-    stamp: String,
+    fingerprint: String,
     accounts: Option<String>,
     totals: Migrated,
 }
@@ -107,7 +107,7 @@ pub async fn run(
 ) -> Result<Migrated, MigrationError> {
     let dir = dir.to_owned();
     let source = Arc::new(blocking(move || Source::open(dir)).await??);
-    if installation.inspect().await?.meta.get(MIGRATED) == Some(&source.stamp) {
+    if installation.inspect().await?.meta.get(MIGRATED) == Some(&source.fingerprint) {
         return Ok(source.totals);
     }
     installation.prepare().await?;
@@ -121,17 +121,30 @@ pub async fn run(
     Ok(Migrated { uploaded, ..source.totals })
 }
 
-/// Refuses a data directory whose own catalogue has files that `installation` lacks. Performs blocking I/O.
+/// Refuses a data directory whose own catalogue has files that `installation` lacks, or has changed since its migration.
+/// Performs blocking I/O.
 pub(super) fn check_migrated(dir: &Path, installation: &Contents) -> Result<(), StoreError> {
     let path = dir.join(CATALOGUE_FILE);
     if is_empty(&path) {
         return Ok(());
     }
-    let stamp = metadata::last_stamp(&open_read_only(&path)?)?.0;
-    if stamp == 0 || installation.meta.get(MIGRATED) == Some(&stamp.to_string()) {
-        return Ok(());
-    }
-    Err(SetupError::NotMigrated(path).into())
+    let (catalogue, origin) = (open_read_only(&path)?, Key::read(&dir.join(IDENTITY_FILE)).map(|key| key.peer()).ok());
+    let migrated =
+        origin.zip(installation.meta.get(MIGRATED)).filter(|(origin, from)| from.starts_with(&origin.to_string()));
+    let is_covered = match migrated {
+        // An unreadable accounts file differs too.
+        Some((origin, from)) => *from == fingerprint(origin, &catalogue, accounts::load(dir).ok().flatten().as_ref())?,
+        None => metadata::last_stamp(&catalogue)?.0 == 0,
+    };
+    if is_covered { Ok(()) } else { Err(SetupError::NotMigrated(path).into()) }
+}
+
+/// Identifies a server and the state of its versions, shares, users and tokens.
+fn fingerprint(origin: PeerId, catalogue: &dyn Sql, accounts: Option<&Accounts>) -> Result<String, DbError> {
+    let shares = catalogue.all("SELECT id FROM shares ORDER BY id", &[], |row| row.get::<String>(0))?;
+    let access = accounts.map(|accounts| (&accounts.users, accounts.tokens.keys().collect::<Vec<_>>()));
+    let json = serde_json::to_vec(&(metadata::last_stamp(catalogue)?.0, shares, access)).map_err(encoding_error)?;
+    Ok(format!("{origin} {}", blake3::hash(&json)))
 }
 
 /// Reserves the installation for the migration of `origin`, unless a host or another migration has used it.
@@ -198,7 +211,7 @@ async fn copy_blob(
         }
         if hasher.finalize() == content.0 {
             let attached = Arc::clone(&key);
-            installation.db.write(move |sql| attached.attach(sql, content, size_bytes, &scanned.bytes)).await?;
+            installation.db.write(move |sql| attached.attach(sql, content, (size_bytes, &scanned.bytes), None)).await?;
             key.confirm();
             return Ok(true);
         }
@@ -224,15 +237,16 @@ impl Source {
             }
             let files = metadata::count(&catalogue, "SELECT count(*) FROM files WHERE deleted = 0")?;
             let blobs = metadata::count(&catalogue, "SELECT count(DISTINCT content) FROM versions")?;
-            Ok(Some((files, blobs, metadata::last_stamp(&catalogue)?.0.to_string())))
+            Ok(Some((files, blobs)))
         };
-        let (files, blobs, stamp) = inspect().map_err(unreadable)?.ok_or(MigrationError::OtherRelease)?;
+        let (files, blobs) = inspect().map_err(unreadable)?.ok_or(MigrationError::OtherRelease)?;
         let accounts = accounts::load(&dir)?;
         let totals =
             Migrated { files, blobs, uploaded: 0, users: accounts.as_ref().map_or(0, |accounts| accounts.users.len()) };
-        let accounts = accounts.as_ref().map(in_database::encode_accounts).transpose()?;
         let origin = Key::read(&dir.join(IDENTITY_FILE))?.peer();
-        Ok(Self { dir, origin, catalogue: Mutex::new(catalogue), stamp, accounts, totals })
+        let fingerprint = fingerprint(origin, &catalogue, accounts.as_ref()).map_err(unreadable)?;
+        let accounts = accounts.as_ref().map(in_database::encode_accounts).transpose()?;
+        Ok(Self { dir, origin, catalogue: Mutex::new(catalogue), fingerprint, accounts, totals })
     }
 
     fn read<T>(&self, read: impl FnOnce(&Connection) -> Result<T, DbError>) -> Result<T, MigrationError> {
@@ -253,7 +267,7 @@ impl Source {
             documents::create(sql, documents::ACCOUNTS, accounts)?;
         }
         set_meta(sql, &format!("origin:{origin}"), &origin)?;
-        set_meta(sql, MIGRATED, &self.stamp)?;
+        set_meta(sql, MIGRATED, &self.fingerprint)?;
         sql.submit("DELETE FROM meta WHERE key = ?1", params![MIGRATING])?;
         sql.submit("DELETE FROM hosts WHERE run = ?1", params![run])?;
         Ok(sql.script("ANALYZE files, versions, shares, objects")?)

@@ -68,7 +68,7 @@ impl Store {
         may_create: bool,
         mut new: NewContent,
     ) -> Result<Published, StoreError> {
-        let object = new.received.store_object().await?;
+        let object = self.store_object(&mut new.received).await?;
         self.change(object, move |inner, connection| inner.publish(connection, &name, &precondition, may_create, new))
             .await
     }

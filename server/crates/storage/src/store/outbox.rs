@@ -218,6 +218,17 @@ fn files(sql: &dyn Sql) -> Result<BTreeSet<FileId>, DbError> {
     Ok(sql.all(select, &[], |row| row.parsed_optional(0))?.into_iter().flatten().collect())
 }
 
+/// Returns the versions that the relays have yet to deliver.
+pub(super) fn queued_versions(sql: &dyn Sql) -> Result<BTreeSet<(FileId, Version)>, DbError> {
+    let mut queued = BTreeSet::new();
+    sql.for_each("SELECT seq, message_id, event FROM outbox WHERE dead_reason IS NULL", &[], &mut |found| {
+        let event = row(found)?.event;
+        queued.extend((event.event != ChangeKind::Shared).then_some((event.file_id, event.version)));
+        Ok(())
+    })?;
+    Ok(queued)
+}
+
 fn row(row: &dyn Row) -> Result<OutboxRow, DbError> {
     let event = serde_json::from_str(&row.get::<String>(2)?).map_err(|error| column_error(2, error))?;
     Ok(OutboxRow { seq: row.get(0)?, message_id: row.parsed(1)?, event })

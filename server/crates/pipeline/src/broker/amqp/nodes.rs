@@ -26,6 +26,9 @@ impl Nodes {
         if nodes.uris.iter().any(|uri| uri.vhost != nodes.vhost()) {
             return Err(BrokerError::Url("all nodes must use the same virtual host".to_owned()));
         }
+        if nodes.any_uses_tls() && nodes.uris.iter().any(|uri| uri.scheme != AMQPScheme::AMQPS) {
+            return Err(BrokerError::Url("either all nodes or none must use amqps".to_owned()));
+        }
         Ok(nodes)
     }
 
@@ -103,8 +106,9 @@ mod tests {
         {
             assert_eq!(split_urls(list), ["amqp://me:a,b@one", "amqps://two"], "{list}");
         }
-        assert!(matches!(Nodes::parse("amqp://one/a,amqp://two/b"), Err(BrokerError::Url(_))));
-        assert!(matches!(Nodes::parse(""), Err(BrokerError::Url(_))));
+        for invalid in ["", "amqp://one/a,amqp://two/b", "amqps://one,amqp://two"] {
+            assert!(matches!(Nodes::parse(invalid), Err(BrokerError::Url(_))), "{invalid}");
+        }
     }
 
     #[test]

@@ -24,10 +24,6 @@ impl Usage {
         self.bytes
     }
 
-    pub(super) fn contains(&self, hash: ContentHash) -> bool {
-        self.blobs.contains_key(&hash)
-    }
-
     pub(super) fn hashes(&self) -> Vec<ContentHash> {
         self.blobs.keys().copied().collect()
     }

@@ -47,8 +47,9 @@ impl Deliveries {
         std::mem::take(&mut self.arrived)
     }
 
-    pub(crate) fn awaited_files(&self) -> Vec<FileId> {
-        let mut files: Vec<_> = self.awaited.iter().map(|(file, _)| file.clone()).collect();
+    /// Returns the files with an awaited version that is not in `queued`.
+    pub(crate) fn awaited_files(&self, queued: &BTreeSet<(FileId, Version)>) -> Vec<FileId> {
+        let mut files: Vec<_> = self.awaited.difference(queued).map(|(file, _)| file.clone()).collect();
         files.dedup();
         files
     }
@@ -71,6 +72,7 @@ mod tests {
         deliveries.heard(&FileUpdate::injected(file.clone(), Version(3), Stamp(0), PeerId([1; 32])));
         deliveries.expect(file.clone(), Version(3));
         assert_eq!(deliveries.take_arrived(), [1, 2, 3].map(|version| (file.clone(), Version(version))));
-        assert_eq!((deliveries.take_arrived(), deliveries.awaited_files()), (Vec::new(), vec![file]));
+        let awaited = |queued| deliveries.awaited_files(&[(file.clone(), Version(queued))].into());
+        assert_eq!([awaited(3), awaited(4)], [vec![file.clone()], Vec::new()]);
     }
 }

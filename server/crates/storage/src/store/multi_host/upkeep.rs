@@ -21,7 +21,7 @@ use crate::store::bad_blobs::BadBlob;
 use crate::store::error::StoreError;
 use crate::store::host::Host;
 use crate::store::multi_host::change_log;
-use crate::store::{Store, idempotency, metadata};
+use crate::store::{Store, idempotency, metadata, outbox};
 
 /// Pause between heartbeats, and between checks of an unavailable bucket.
 const HEARTBEAT_PAUSE: Duration = Duration::from_millis(500);
@@ -144,8 +144,8 @@ impl Store {
         }
         if due.is_some() {
             // The relays deliver what is still in the outbox.
-            let (queued, mut files) = (self.outbox_files().await?, host.deliveries().awaited_files());
-            files.retain(|file| !queued.contains(file));
+            let queued = db.query(outbox::queued_versions).await?;
+            let files = host.deliveries().awaited_files(&queued);
             self.republish_files(&files).await?;
             takeover.send_modify(|at| *at = at.filter(|at| Some(*at) != due));
             if !files.is_empty() {
@@ -175,9 +175,14 @@ impl Store {
         loop {
             sleep(COLLECT_PAUSE).await;
             host.cache.evict().await;
-            let repaired = self.bad_contents().into_iter().filter(|content| host.cache.contains(*content));
-            repaired.for_each(|content| self.inner.bad_blobs.gone(content));
-            if let Err(error) = self.report_faults(host.cache.take_faults().into_iter().collect()).await {
+            let mut faults = Vec::new();
+            for (content, fault) in host.cache.take_findings() {
+                match fault {
+                    Some(fault) => faults.push((content, fault)),
+                    None => self.inner.bad_blobs.gone(content),
+                }
+            }
+            if let Err(error) = self.report_faults(faults).await {
                 debug!(error = &error as &dyn std::error::Error, "failed to look up the files of a bad blob");
             }
         }
