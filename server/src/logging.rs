@@ -42,7 +42,7 @@ pub fn start(format: LogFormat, no_color: Option<&OsStr>, output: LogOutput) {
     let variable = std::env::var("RUST_LOG").unwrap_or_default();
     let (directives, unknown) = directives::parse(unquote(&variable));
     let directives = directives
-        .with_targets(["lapin", "object_store", "deadpool_postgres"].map(|client| (client, LevelFilter::OFF)));
+        .with_targets(["lapin", "object_store", "deadpool.postgres"].map(|client| (client, LevelFilter::OFF)));
     let max_level = directives.iter().map(|(_, level)| level).chain(directives.default_level()).max();
     // `filter_fn` evaluates each call site once and caches the result.
     let filter = filter_fn(move |site| *site.level() <= targets::level(&directives, site.target()));

@@ -4,10 +4,10 @@ use std::io::Write as _;
 use std::path::{Path, absolute};
 
 use grapevine_base::clock;
+use grapevine_base::identity::IDENTITY_FILE;
 use grapevine_storage::accounts::{
     AccountRegistry, AccountsError, add_user, change_role, create_token, remove_user, revoke_token, token_id,
 };
-use grapevine_storage::installation::link;
 use grapevine_storage::store::startup::CATALOGUE_FILE;
 use tokio::runtime::{Builder, Runtime};
 
@@ -22,7 +22,7 @@ pub(super) fn run_user(command: User) -> anyhow::Result<()> {
         User::Add(flags) => {
             let dir = &flags.directory.data_dir;
             let is_first = add_user(&at, &flags.name, flags.role).map_err(classify)?;
-            if ![CATALOGUE_FILE, link::FILE].iter().any(|file| dir.join(file).exists())
+            if ![CATALOGUE_FILE, IDENTITY_FILE].iter().any(|file| dir.join(file).exists())
                 && !packaged::is_service_dir(dir)
             {
                 writeln!(

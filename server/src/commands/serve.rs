@@ -64,7 +64,7 @@ pub(super) async fn run(
     let is_restored = recovery::check_marker(&flags.data_dir).map_err(BadInput::Backup)?;
     let cluster = membership::load(&flags.overlay.cluster, Some(&flags.data_dir), Role::Api).await?;
     membership::refuse_new_identity(flags.new_identity, &cluster)?;
-    let storage = shared_storage::check(&flags.storage, &flags.data_dir);
+    let storage = shared_storage::check(&flags.storage, &flags.data_dir, &cluster);
     let Some(storage) = unless_stopped(&mut signals, storage).await.transpose()? else { return Ok(()) };
     let requires_auth = requires_auth(&flags, storage.as_ref())?;
     check_listeners(&flags, &cluster, requires_auth)?;
@@ -83,6 +83,7 @@ pub(super) async fn run(
     let Some(store) = unless_stopped(&mut signals, open_store(&flags, storage, &hub)).await.transpose()? else {
         return Ok(());
     };
+    shared_storage::record_cluster(&store, &cluster).await?;
     store.start_upkeep(&tasks);
     let accounts = shared_storage::follow_accounts(&flags.data_dir, &store, &tasks).await?;
     membership::spawn_maintenance(&cluster, Some(&flags.data_dir), Some(&hub), &tasks);

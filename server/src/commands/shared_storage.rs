@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use grapevine_base::shutdown::Tasks;
+use grapevine_base::text::unquote;
+use grapevine_net::pki::Cluster;
 use grapevine_storage::accounts::AccountRegistry;
 use grapevine_storage::blobs::bucket::Bucket;
 use grapevine_storage::database::{Pool, SharedDb};
@@ -16,6 +18,7 @@ use grapevine_storage::store::migration::{self, Migrated, MigrationError};
 use grapevine_storage::store::multi_host::{self, SharedConfig};
 use grapevine_storage::store::startup::CATALOGUE_FILE;
 use shared::format::counted;
+use shared::ids::ClusterName;
 use tracing::info;
 
 use crate::cli::shared_storage::{Migrate, SecretUrl, SharedStorageFlags, StorageUrls};
@@ -35,25 +38,36 @@ pub(super) struct Checked {
 }
 
 /// Checks that the flags, the data directory and the shared storage, if any, belong together. Changes nothing.
-pub(super) async fn check(flags: &SharedStorageFlags, data_dir: &Path) -> anyhow::Result<Option<Checked>> {
+pub(super) async fn check(
+    flags: &SharedStorageFlags,
+    data_dir: &Path,
+    cluster: &Cluster,
+) -> anyhow::Result<Option<Checked>> {
     let Some((installation, database_url)) = connect(&flags.urls)? else {
         return Ok(refuse_linked(data_dir, "pass --database-url and --blob-url").map(|()| None)?);
     };
     let has_worked =
         link::read(data_dir).map_err(BadInput::from)?.is_some_and(|link| link.database_url == database_url);
-    let has_accounts = match multi_host::check(data_dir, &installation).await {
-        Ok(contents) => contents.has_accounts,
-        // A service manager restarts the server after a runtime failure.
-        Err(StoreError::Setup(error)) if has_worked && error.is_outage() => return Err(error.into()),
-        Err(StoreError::Setup(error)) => return Err(BadInput::from(error).into()),
-        Err(error) => return Err(error.into()),
-    };
+    let contents = multi_host::check(data_dir, &installation).await.map_err(|error| classify(error, has_worked))?;
+    contents.check_cluster(enrolled_in(cluster)).map_err(BadInput::from)?;
     let config = SharedConfig {
         installation,
         cache_bytes: flags.cache_bytes,
         retention: flags.blob_retention.unwrap_or_default(),
     };
-    Ok(Some(Checked { config, database_url, has_accounts }))
+    Ok(Some(Checked { config, database_url, has_accounts: contents.has_accounts }))
+}
+
+/// Records the cluster of an enrolled host, so that hosts outside it are refused.
+pub(super) async fn record_cluster(store: &Store, cluster: &Cluster) -> Result<(), StoreError> {
+    match enrolled_in(cluster) {
+        Some(name) => store.record_cluster(name.clone()).await,
+        None => Ok(()),
+    }
+}
+
+fn enrolled_in(cluster: &Cluster) -> Option<&ClusterName> {
+    cluster.role().map(|_| cluster.name())
 }
 
 /// Refuses a data directory whose files are in shared storage. Any catalogue in it is out of date.
@@ -76,12 +90,31 @@ pub(super) async fn follow_accounts(data_dir: &Path, store: &Store, tasks: &Task
     Ok(accounts)
 }
 
-/// Opens the accounts of the server in `data_dir`, wherever it stores them.
+/// Opens the accounts of the server in `data_dir`, wherever it stores them. `GRAPEVINE_DATABASE_URL` overrides the URL
+/// of the last start, because the database may have moved since.
 pub(super) async fn accounts(data_dir: &Path) -> anyhow::Result<AccountRegistry> {
-    Ok(match link::read(data_dir).map_err(BadInput::from)? {
-        Some(link) => AccountRegistry::shared(data_dir, SharedDb::new(pool(&link.database_url)?)).await?,
-        None => AccountRegistry::at(data_dir),
-    })
+    let variable = std::env::var("GRAPEVINE_DATABASE_URL").unwrap_or_default();
+    let configured = Some(unquote(&variable)).filter(|url| !url.is_empty());
+    let link = link::read(data_dir).map_err(BadInput::from)?;
+    let Some(url) = configured.or(link.as_ref().map(|link| link.database_url.as_str())) else {
+        return Ok(AccountRegistry::at(data_dir));
+    };
+    let db = SharedDb::new(pool(url)?);
+    match multi_host::is_member(data_dir, &db).await {
+        Ok(true) => Ok(AccountRegistry::shared(data_dir, db).await?),
+        Ok(false) => Ok(AccountRegistry::at(data_dir)),
+        Err(error) => Err(classify(error, true)),
+    }
+}
+
+/// Treats a refusal as bad input. So is an outage, unless the settings have worked before.
+fn classify(error: StoreError, has_worked: bool) -> anyhow::Error {
+    match error {
+        // A service manager restarts the server after a runtime failure.
+        StoreError::Setup(error) if has_worked && error.is_outage() => error.into(),
+        StoreError::Setup(error) => BadInput::from(error).into(),
+        error => error.into(),
+    }
 }
 
 pub(super) async fn migrate(Migrate { data_dir, urls }: Migrate) -> anyhow::Result<()> {

@@ -356,7 +356,7 @@ async fn fsck_reports_and_repairs_faults() {
         let (code, output) = fsck(&[]);
         assert_eq!((code, output.last().unwrap().as_str()), (1, "5 blobs checked; 5 problems found, 0 repaired"));
         has(&output, &blob_path(dir.path(), "damaged"), "blob does not match its hash");
-        has(&output, &blob_path(dir.path(), "missing"), "blob not found on disk");
+        has(&output, &blob_path(dir.path(), "missing"), "blob not found");
         has(&output, &blob_path(dir.path(), "mislaid"), "an intact copy exists at");
         has(&output, &blob_path(dir.path(), "unknown"), "not referenced by any file");
         has(&output, &dir.path().join("contents/tmp/.tmpAbc"), "interrupted");

@@ -131,7 +131,7 @@ pub enum ApiError {
     NoExperiments,
     #[error("this server was restored from a backup and is waiting for newer versions from its peers; see /ready")]
     Restoring,
-    #[error("the shared database or bucket is unavailable; nothing was changed, so retry later (see /ready)")]
+    #[error("the shared database or bucket is unavailable; nothing was changed, so retry later")]
     StorageUnavailable,
     /// An unexpected server error. Its cause is logged but not sent to the client.
     #[error("internal server error; see the server log")]

@@ -206,7 +206,7 @@ fn finish_router<S: Clone + Send + Sync + 'static>(
         .layer(CompressionLayer::new().compress_when(SizeAbove::new(MIN_COMPRESS_BYTES).and(may_compress)))
         .layer(CatchPanicLayer::custom(error::panicked))
         .layer(from_fn_with_state(requests, requests::record))
-        .layer(TraceLayer::new_for_http())
+        .layer(TraceLayer::new_for_http().on_failure(()))
         .with_state(state);
     base_path::serve_under(base_path, routes)
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use grapevine_base::error_chain::root_cause;
+use grapevine_base::text::unquote;
 use grapevine_storage::blobs::bucket::{Bucket, Object, Request};
 use grapevine_storage::blobs::error::BlobError;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
@@ -59,9 +60,9 @@ impl S3 {
             .with_config(client_key(ClientConfigKey::Timeout), "7d")
             .with_config(client_key(ClientConfigKey::ConnectTimeout), "2s");
         for (name, value) in
-            variables.into_iter().filter(|(name, value)| name.starts_with("AWS_") && !value.trim().is_empty())
+            variables.into_iter().filter(|(name, value)| name.starts_with("AWS_") && !unquote(value).is_empty())
         {
-            let (Ok(key), value) = (name.to_ascii_lowercase().parse(), value.trim()) else { continue };
+            let (Ok(key), value) = (name.to_ascii_lowercase().parse(), unquote(&value)) else { continue };
             if matches!(key, AmazonS3ConfigKey::Endpoint | AmazonS3ConfigKey::S3Endpoint) {
                 let is_plain = is_plain_endpoint(value).ok_or_else(|| {
                     ConfigError::Variables(format!("{name} must be an http or https URL without credentials"))

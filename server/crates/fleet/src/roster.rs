@@ -21,6 +21,7 @@ use roaring::RoaringBitmap;
 use shared::gossip::trust::{Publisher, Trust};
 use shared::ids::{PeerId, Version};
 use shared::wire::census::Record;
+use shared::wire::condition::Condition;
 use shared::wire::event::Event;
 use shared::wire::fleet::{MachineOut, RolloutCounts, RolloutOut};
 use shared::wire::roster::MachineSource;
@@ -204,8 +205,13 @@ impl Roster {
         let slots = self.index.slots(&file.id);
         // The catalogue drops the hash of a pruned version.
         let pruned = slots.iter().rev().find(|slot| file.content.is_none() && slot.revision.version == file.version);
+        let has_newer = self.index.latest(&file.id).is_some_and(|update| update.version > latest);
         let is_overtaken = latest == file.version
-            && self.hub.read(|overview| overview.files.get(&file.id).is_some_and(|view| view.is_foreign(latest)));
+            && self.hub.read(|overview| {
+                // Without local peers, the overview lacks the versions that arrived before this server started.
+                (has_newer && overview.conditions.contains_key(&Condition::CatalogueBehind))
+                    || overview.files.get(&file.id).is_some_and(|view| view.is_foreign(latest))
+            });
         let revision = pruned.map_or_else(|| Revision::new(file.version, file.content), |slot| slot.revision);
         let highest_signed = self.index.signed_version(&file.id).map(|signed| signed.max(latest));
         Rollout {

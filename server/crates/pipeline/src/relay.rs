@@ -145,6 +145,8 @@ impl Relay {
     async fn connect_and_pump<B: Broker>(&mut self, broker: &B) -> Result<std::convert::Infallible, RelayError> {
         let mut publisher = broker.publisher().await?;
         self.broker_name = broker.place();
+        // A shared outbox can be unavailable too.
+        self.fill(&mut publisher).await?;
         if !self.lacks_quorum {
             self.report(PartState::Up);
         }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use futures_util::TryStreamExt as _;
 use rusqlite::params;
+use shared::ids::ClusterName;
 use uuid::Uuid;
 
 use crate::blobs::bucket::Bucket;
@@ -27,6 +28,8 @@ const MIGRATIONS: [&str; 1] = [include_str!("installation/schema.sql")];
 const MIN_SERVER_VERSION: i64 = 130_000;
 /// Key in `meta` that exists while `grapevine migrate` is incomplete.
 pub(crate) const MIGRATING: &str = "migrating_from";
+/// Key in `meta` for the cluster of the hosts.
+pub(crate) const CLUSTER: &str = "hosts_cluster";
 
 /// A reason to refuse a database, bucket or data directory.
 #[derive(Debug, thiserror::Error)]
@@ -58,6 +61,10 @@ pub enum SetupError {
          another --data-dir", .0.display()
     )]
     NotMigrated(PathBuf),
+    #[error(
+        "the other hosts are members of the cluster {0}; join it with an invitation from `grapevine cluster invite --role api`"
+    )]
+    OtherCluster(String),
     #[error("failed to access {}", .0.display())]
     File(PathBuf, #[source] std::io::Error),
 }
@@ -86,6 +93,15 @@ pub struct Contents {
 impl Contents {
     pub fn id(&self) -> Option<&str> {
         self.meta.get("installation").map(String::as_str)
+    }
+
+    /// Checks that a host that is enrolled in `cluster`, if any, can reach the other hosts' peers.
+    ///
+    /// # Errors
+    /// Fails if the other hosts are enrolled in another cluster.
+    pub fn check_cluster(&self, cluster: Option<&ClusterName>) -> Result<(), SetupError> {
+        let other = self.meta.get(CLUSTER).filter(|name| cluster.is_none_or(|own| own.to_string() != **name));
+        other.map_or(Ok(()), |name| Err(SetupError::OtherCluster(name.clone())))
     }
 
     fn schema_version(&self) -> usize {
@@ -155,7 +171,7 @@ pub(crate) fn set_meta(sql: &dyn Sql, key: &str, value: &str) -> Result<(), DbEr
     sql.submit(upsert, params![key, value])
 }
 
-fn read_contents(sql: &dyn Sql) -> Result<Contents, SetupError> {
+pub(crate) fn read_contents(sql: &dyn Sql) -> Result<Contents, SetupError> {
     let is_supported = "SELECT current_setting('server_version_num')::bigint >= ?1 AND getdatabaseencoding() = 'UTF8'";
     if !sql.scalar(is_supported, params![MIN_SERVER_VERSION])? {
         return Err(SetupError::Unsupported);

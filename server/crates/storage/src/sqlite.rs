@@ -63,7 +63,7 @@ pub enum DbError {
     #[error("the database is closed")]
     Closed,
     /// PostgreSQL is unreachable or temporarily refuses the operation.
-    #[error("PostgreSQL is unavailable: {0}")]
+    #[error("PostgreSQL request failed: {0}")]
     Unavailable(String),
     /// The connection failed during `COMMIT`, so the changes may have taken effect.
     #[error("lost the connection to PostgreSQL during a commit: {0}")]

@@ -102,6 +102,8 @@ async fn unsigned_versions_are_left_for_the_operator_to_recover() {
     let ready: ReadyOut = restored.get("/ready").await;
     assert!(ready.conditions.iter().any(|condition| condition.name == Condition::CatalogueBehind));
     assert_eq!(content(&restored, &file).await, b"1");
+    // The machine has another version than the one that this server considers current.
+    assert!(!restored.wait_for_states(&file, &[("web", RolloutState::Failed)]).await.complete);
     assert_eq!(restored.replace(&file, b"3").await.version, 3);
 }
 

@@ -1,5 +1,7 @@
 //! Accounts and sessions that hosts share.
 
+use std::path::Path;
+
 use reqwest::Method;
 
 use crate::multi_host::{Storage, run};
@@ -66,4 +68,27 @@ async fn first_host_brings_the_accounts_of_its_data_directory() {
     for host in &hosts {
         assert_problem(host.request(Method::GET, "/files").send().await.unwrap(), 401, "no-token").await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn account_commands_follow_the_database_url_in_the_environment() {
+    let (storage, new_host) = (Storage::new(), tempfile::tempdir().unwrap());
+    let user = |args: &str, dir: &Path, variables: &[(String, String)]| {
+        let args: Vec<_> = args.split(' ').chain(["--data-dir", dir.to_str().unwrap()]).collect();
+        let outcome = run(&args, variables);
+        assert_eq!(outcome.status, Some(0), "{outcome:?}");
+        outcome.stdout
+    };
+    // An empty database has no accounts yet.
+    let first = tempfile::tempdir().unwrap();
+    user("user add alice --role admin", first.path(), &storage.variables());
+    assert_eq!(storage.count("pg_tables WHERE schemaname = 'public'"), 0);
+    let host = Fleet::start_with(first, false, 0, &[], storage.variables());
+
+    user("user add bob --role admin", new_host.path(), &storage.variables());
+    assert_eq!(administer(&host, "user list"), "alice  admin\nbob  admin");
+
+    storage.database_proxy.set_down(true);
+    let moved = [("GRAPEVINE_DATABASE_URL".to_owned(), format!("\"{}\"", storage.database.url()))];
+    assert_eq!(user("user list", host.server.dir(), &moved).lines().count(), 2);
 }

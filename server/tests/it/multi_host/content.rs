@@ -114,7 +114,7 @@ async fn retention_keeps_the_object_of_a_deleted_file() {
 #[tokio::test(flavor = "multi_thread")]
 async fn host_on_a_copy_of_the_database_does_not_delete_newer_objects() {
     let storage = Storage::new();
-    let host = storage.first_host(&[]);
+    let host = Fleet::start_with(tempfile::tempdir().unwrap(), false, 0, &[], storage.variables());
     host.upload("before", b"before").await;
     let copy = Storage { bucket: storage.bucket.clone(), ..Storage::new() };
     storage.database.copy_to(&copy.database);

@@ -79,6 +79,13 @@ fn parts_of_different_installations_are_refused() {
 }
 
 #[test]
+fn host_outside_the_cluster_is_refused() {
+    let storage = Storage::new();
+    let _host = storage.first_host(&[]);
+    assert_new_host_refused(&storage.variables(), "the other hosts are members of the cluster");
+}
+
+#[test]
 fn hosts_that_start_together_create_one_installation() {
     let storage = Storage::new();
     let start = || Fleet::start_with(tempfile::tempdir().unwrap(), false, 0, &[], storage.variables());

@@ -40,7 +40,7 @@ impl Inode {
 impl fmt::Display for BlobFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Missing => f.write_str("blob not found on disk"),
+            Self::Missing => f.write_str("blob not found"),
             Self::Length { found, expected } => write!(f, "blob has {found} bytes instead of {expected}"),
             Self::NotAFile => f.write_str("blob is not a regular file"),
             Self::Bytes { .. } => f.write_str("blob does not match its hash"),

@@ -40,6 +40,8 @@ pub(crate) struct Objects {
     abandoned: Mutex<Vec<String>>,
     /// One permit per KiB.
     pub(super) buffers: Semaphore,
+    /// Buffers of parts that were sent. Freed ones would pile up in the allocator's per-thread arenas.
+    pub(super) idle_parts: Mutex<Vec<Vec<u8>>>,
 }
 
 /// A key that this process may write. Dropping it gives the key up for deletion, unless it was attached.
@@ -67,6 +69,7 @@ impl Objects {
             spare: Mutex::default(),
             abandoned: Mutex::default(),
             buffers: Semaphore::new(BUFFER_KIB as usize),
+            idle_parts: Mutex::default(),
         })
     }
 

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -120,7 +120,11 @@ impl Source {
 
     async fn send_part(&self, key: &str, upload: &str, index: usize, range: Range<u64>) -> Result<String, BlobError> {
         let (data, _permit) = self.read(range).await?;
-        self.objects.bucket.put_part(key, upload, index, data).await
+        let tag = self.objects.bucket.put_part(key, upload, index, data.clone()).await?;
+        if data.len() as u64 == MIN_PART_BYTES {
+            self.idle_parts().extend(data.try_into_mut().map(Vec::from));
+        }
+        Ok(tag)
     }
 
     /// Reads a range into memory, for which the caller holds the permit.
@@ -129,9 +133,15 @@ impl Source {
         let kib = u32::try_from(len.div_ceil(1024)).unwrap_or(u32::MAX).min(BUFFER_KIB);
         let permit = if kib > UNCOUNTED_KIB { Some(self.objects.buffers.acquire_many(kib).await) } else { None };
         let permit = permit.transpose().map_err(|_closed| BlobError::Interrupted)?;
-        let (file, mut data) = (Arc::clone(&self.file), vec![0; usize::try_from(len).unwrap_or_default()]);
+        let idle = if len == MIN_PART_BYTES { self.idle_parts().pop() } else { None };
+        let mut data = idle.unwrap_or_else(|| vec![0; usize::try_from(len).unwrap_or_default()]);
+        let file = Arc::clone(&self.file);
         let read = move || file.read_exact_at(&mut data, range.start).map(|()| data);
         let data = spawn_blocking(read).await.map_err(io::Error::other).flatten();
         Ok((data.map_err(BlobError::io("read a blob"))?.into(), permit))
+    }
+
+    fn idle_parts(&self) -> MutexGuard<'_, Vec<Vec<u8>>> {
+        self.objects.idle_parts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -33,7 +33,7 @@ CREATE TABLE versions (
 );
 CREATE INDEX versions_by_content ON versions (content) WHERE content IS NOT NULL;
 CREATE INDEX versions_by_stamp ON versions (stamp);
-CREATE INDEX versions_by_name ON versions (name);
+CREATE INDEX versions_by_name ON versions (name, file);
 
 CREATE TABLE shares (
     id text COLLATE "C" PRIMARY KEY,

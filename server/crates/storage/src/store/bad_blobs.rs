@@ -27,12 +27,18 @@ pub struct BadBlob {
 #[derive(Debug)]
 pub struct BadBlobs {
     hub: Hub,
+    /// Where the operator finds the other bad blobs.
+    hint: &'static str,
     known: Mutex<BTreeMap<ContentHash, BadBlob>>,
 }
 
 impl BadBlobs {
     pub fn new(hub: Hub) -> Self {
-        Self { hub, known: Mutex::default() }
+        Self { hub, hint: "Run `grapevine fsck` to list them", known: Mutex::default() }
+    }
+
+    pub(crate) fn in_bucket(hub: Hub) -> Self {
+        Self { hint: "See the server log for the other files", ..Self::new(hub) }
     }
 
     /// Returns the fault recorded for a blob, if any.
@@ -81,8 +87,8 @@ impl BadBlobs {
         let (subject, example) = if count == 1 { ("blob is", "namely") } else { ("blobs are", "including") };
         let detail = format!(
             "{count}{more} {subject} missing or damaged, {example} {content} of {files}: {fault}. Blobs are \
-             repaired automatically from peers that have a copy, or when the same content is uploaded again. \
-             Run `grapevine fsck` to list them"
+             repaired automatically from peers that have a copy, or when the same content is uploaded again. {}",
+            self.hint
         );
         self.hub.raise(Condition::BadContents, detail);
     }

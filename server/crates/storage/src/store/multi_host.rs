@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use grapevine_base::events::Hub;
 use grapevine_base::identity::Key;
-use shared::ids::UserId;
+use shared::ids::{ClusterName, UserId};
 use shared::wire::installation::Link;
 use tokio::task::spawn_blocking;
 
@@ -21,7 +21,8 @@ use crate::blobs::cache::Cache;
 use crate::blobs::disk_space::DiskSpace;
 use crate::blobs::objects::Objects;
 use crate::database::SharedDb;
-use crate::installation::{Contents, Installation, MIGRATING, SetupError, link, set_meta};
+use crate::installation::{CLUSTER, Contents, Installation, MIGRATING, SetupError, link, read_contents, set_meta};
+use crate::store::bad_blobs::BadBlobs;
 use crate::store::catalogue::Catalogue;
 use crate::store::error::StoreError;
 use crate::store::host::{Host, KeyClaim};
@@ -44,10 +45,27 @@ pub struct SharedConfig {
 /// # Errors
 /// Fails if the installation is unusable or foreign, or lacks the files of a catalogue in `dir`.
 pub async fn check(dir: &Path, installation: &Installation) -> Result<Contents, StoreError> {
-    let (contents, dir) = (installation.inspect().await?, dir.to_owned());
+    check_directory(dir, installation.inspect().await?).await
+}
+
+/// Returns whether the server with the data directory `dir` keeps its accounts in `db`, or will once it starts. It does
+/// not before the database is initialised or `dir` is migrated.
+///
+/// # Errors
+/// Fails if the database is unusable, or `dir` belongs to another one.
+pub async fn is_member(dir: &Path, db: &SharedDb) -> Result<bool, StoreError> {
+    match check_directory(dir, db.query(read_contents).await?).await {
+        Ok(contents) => Ok(contents.id().is_some()),
+        Err(StoreError::Setup(SetupError::NotMigrated(_))) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+async fn check_directory(dir: &Path, contents: Contents) -> Result<Contents, StoreError> {
     if contents.meta.contains_key(MIGRATING) {
         return Err(SetupError::Migrating.into());
     }
+    let dir = dir.to_owned();
     let check = move || match link::read(&dir)? {
         Some(link) if contents.id() == Some(&link.installation) => Ok(contents),
         Some(_) => Err(SetupError::ForeignDirectory(dir.join(link::FILE)).into()),
@@ -81,7 +99,9 @@ impl Store {
             let objects = Objects::new(installation.db.clone(), Arc::clone(&installation.bucket), retention);
             let cache = Cache::open(blobs.clone(), Arc::clone(&objects), Arc::clone(&space), cache_bytes)?;
             let host = Some(Host::new(installation, objects, cache));
-            let inner = StoreInner { host, ..StoreInner::new(&dir, (blobs, space), (key, last_stamp), config, hub) };
+            let bad_blobs = BadBlobs::in_bucket(hub.clone());
+            let inner =
+                StoreInner { host, bad_blobs, ..StoreInner::new(&dir, (blobs, space), (key, last_stamp), config, hub) };
             inner.check_free_space();
             Ok::<_, StoreError>(Arc::new(inner))
         };
@@ -92,6 +112,15 @@ impl Store {
             host.heartbeat(false).await?;
         }
         Ok(Self { db: Catalogue::Shared(db), inner })
+    }
+
+    /// Records the cluster that every host must be enrolled in, if the catalogue is shared.
+    ///
+    /// # Errors
+    /// Fails on a database error.
+    pub async fn record_cluster(&self, name: ClusterName) -> Result<(), StoreError> {
+        let Some(db) = self.shared_db() else { return Ok(()) };
+        Ok(db.write(move |sql| set_meta(sql, CLUSTER, &name.to_string())).await?)
     }
 
     /// Returns whether other hosts may use the same catalogue.

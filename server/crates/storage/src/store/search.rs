@@ -75,13 +75,13 @@ pub(super) fn names(
                   FROM versions v CROSS JOIN files f ON f.id = v.file AND f.version = v.version
                   WHERE v.name >= ?2 AND v.name <> ?3 AND v.name < ?4 AND f.owner = ?1 AND f.deleted = 0
                   GROUP BY v.name ORDER BY v.name LIMIT ?5";
-    // The offset keeps the lookup of each file inside the loop over the name index.
+    // The offset keeps the lookup of each file inside the loop over the name index, whose order avoids a sort.
     let postgres = "SELECT DISTINCT ON (v.name) f.id, f.owner, v.version, v.name, v.content_type, v.size_bytes, v.content,
                            v.sha256, f.created_ms, v.stored_ms, v.manifest
                     FROM versions v, LATERAL (
                         SELECT * FROM files WHERE id = v.file AND version = v.version AND owner = ?1 AND deleted = 0 OFFSET 0
                     ) f
-                    WHERE v.name >= ?2 AND v.name <> ?3 AND v.name < ?4 ORDER BY v.name, f.id LIMIT ?5";
+                    WHERE v.name >= ?2 AND v.name <> ?3 AND v.name < ?4 ORDER BY v.name, v.file LIMIT ?5";
     let (first, end) = (prefix.max(after), format!("{prefix}{}", char::MAX));
     sql.all(sql.pick(sqlite, postgres), params![owner.as_str(), first, after, end, limit], record)
 }

@@ -95,7 +95,7 @@ impl Store {
     /// Logs only the start of an outage, not every change of its error.
     fn report_outages(&self, outages: &Outages) {
         let (hub, reasons) = (&self.inner.hub, outages.iter().flatten().cloned().collect::<Vec<_>>());
-        let detail = format!("{}. Uploads are refused; the server keeps retrying", reasons.join("; "));
+        let detail = format!("{}. Requests that need it fail with 503 until it returns", reasons.join("; "));
         if reasons.is_empty() {
             hub.clear(Condition::StorageUnavailable);
         } else if hub.is_active(Condition::StorageUnavailable) {
@@ -149,7 +149,7 @@ impl Store {
             self.republish_files(&files).await?;
             takeover.send_modify(|at| *at = at.filter(|at| Some(*at) != due));
             if !files.is_empty() {
-                info!("[Store] republished {} change(s) that a stopped host may not have delivered", files.len());
+                info!("[Store] republished {} change(s) that had not reached this host", files.len());
             }
         }
         Ok(())
