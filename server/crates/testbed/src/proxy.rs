@@ -3,6 +3,7 @@
 use std::io::{self, Read as _, Write as _};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
@@ -11,18 +12,40 @@ use crate::pause;
 
 /// PostgreSQL's simple query message for `COMMIT`.
 const COMMIT: &[u8] = b"Q\0\0\0\x0bCOMMIT\0";
-/// Long enough for the server to commit, and for the client to ask for the outcome.
+/// A query whose result shows that the server has run everything sent before it.
+const BARRIER_QUERY: &[u8] = b"Q\0\0\0\x15SELECT 'barrier'\0";
+const BARRIER_RESULT: &[u8] = b"barrier";
+/// Time for the client to ask for the outcome while the transaction is still open.
 const CUT_PAUSE: Duration = Duration::from_millis(700);
+const CUT_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// When the client loses its connection, relative to the commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cut {
     /// The server never receives the commit.
     Before,
-    /// The server receives the commit only after the client has lost the connection.
+    /// The server receives the statements and the commit only in [`PendingCut::finish`].
+    Delayed,
+    /// The server runs the statements, and receives the commit only after the client has lost the connection.
     During,
     /// The server commits, and its response is lost.
     After,
+}
+
+/// The test's end of a cut.
+#[derive(Debug)]
+pub struct PendingCut {
+    resume: Sender<()>,
+    done: Receiver<()>,
+}
+
+/// The proxy's end of a cut.
+#[derive(Debug)]
+struct PlannedCut {
+    cut: Cut,
+    text: String,
+    resume: Receiver<()>,
+    done: Sender<()>,
 }
 
 #[derive(Debug, Clone)]
@@ -36,8 +59,7 @@ struct State {
     is_down: AtomicBool,
     response_bytes: AtomicU64,
     clients: Mutex<Vec<Arc<TcpStream>>>,
-    /// Applies to the next transaction that contains the text.
-    cut: Mutex<Option<(Cut, String)>>,
+    cut: Mutex<Option<PlannedCut>>,
 }
 
 impl Proxy {
@@ -66,13 +88,19 @@ impl Proxy {
         self.state.response_bytes.load(Ordering::Relaxed)
     }
 
-    /// Cuts the next transaction that contains `text`.
-    pub fn cut(&self, cut: Cut, text: &str) {
-        *self.state.cut.lock().unwrap() = Some((cut, text.to_owned()));
+    /// Cuts the next transaction that contains `text`. The client must pipeline everything from there to its commit.
+    pub fn cut(&self, cut: Cut, text: &str) -> PendingCut {
+        let ((send_resume, resume), (done, receive_done)) = (channel(), channel());
+        *self.state.cut.lock().unwrap() = Some(PlannedCut { cut, text: text.to_owned(), resume, done });
+        PendingCut { resume: send_resume, done: receive_done }
     }
+}
 
-    pub fn has_cut(&self) -> bool {
-        self.state.cut.lock().unwrap().is_none()
+impl PendingCut {
+    /// Waits until the server has run all that it will receive of the transaction.
+    pub fn finish(self) {
+        drop(self.resume);
+        assert_eq!(self.done.recv_timeout(CUT_TIMEOUT), Ok(()), "no commit was cut");
     }
 }
 
@@ -86,10 +114,15 @@ impl State {
         }
         clients.push(Arc::clone(client));
         drop(clients);
-        let is_muted = AtomicBool::new(false);
+        let (is_muted, (barrier_passed, barriers)) = (Mutex::new(false), channel());
         thread::scope(|scope| {
-            scope.spawn(|| self.forward_responses(&server, client, &is_muted).and(client.shutdown(Shutdown::Both)));
-            drop(self.forward_requests(client, &server, &is_muted));
+            scope.spawn(|| {
+                self.forward_responses(&server, client, &is_muted, &barrier_passed).and(client.shutdown(Shutdown::Both))
+            });
+            if let Ok(Some((planned, statements))) = self.forward_requests(client, &server) {
+                *is_muted.lock().unwrap() = true;
+                drop(planned.run(&statements, client, &server, &barriers));
+            }
             drop([&server, client].map(|stream| stream.shutdown(Shutdown::Both)));
         });
         self.clients.lock().unwrap().retain(|other| !Arc::ptr_eq(other, client));
@@ -100,47 +133,76 @@ impl State {
         &self,
         mut server: &TcpStream,
         mut client: &TcpStream,
-        is_muted: &AtomicBool,
+        is_muted: &Mutex<bool>,
+        barrier_passed: &Sender<()>,
     ) -> io::Result<()> {
         let mut buffer = vec![0; 1 << 16];
         while let count @ 1.. = server.read(&mut buffer)? {
             self.response_bytes.fetch_add(count as u64, Ordering::Relaxed);
-            if !is_muted.load(Ordering::SeqCst) {
-                client.write_all(buffer.split_at(count).0)?;
+            // Locked during the write, which a cut would otherwise make fail.
+            let (data, is_muted) = (buffer.split_at(count).0, is_muted.lock().unwrap());
+            if !*is_muted {
+                client.write_all(data)?;
+            } else if find(data, BARRIER_RESULT).is_some() {
+                barrier_passed.send(()).map_err(io::Error::other)?;
             }
         }
         Ok(())
     }
 
+    /// Stops at a transaction to cut, and returns its statements that the server has not received, without the commit.
     fn forward_requests(
         &self,
         mut client: &TcpStream,
         mut server: &TcpStream,
-        is_muted: &AtomicBool,
-    ) -> io::Result<()> {
-        let (mut buffer, mut armed) = (vec![0; 1 << 16], None);
+    ) -> io::Result<Option<(PlannedCut, Vec<u8>)>> {
+        let (mut buffer, mut held, mut planned) = (vec![0; 1 << 16], Vec::new(), None);
         while let count @ 1.. = client.read(&mut buffer)? {
             let data = buffer.split_at(count).0;
-            armed = armed.or_else(|| {
-                Some(self.cut.lock().unwrap().take_if(|(_, text)| find(data, text.as_bytes()).is_some())?.0)
-            });
-            let Some((cut, at)) = armed.and_then(|cut| Some((cut, find(data, COMMIT)?))) else {
+            let applies = |planned: &mut PlannedCut| find(data, planned.text.as_bytes()).is_some();
+            planned = planned.or_else(|| self.cut.lock().unwrap().take_if(applies));
+            if planned.is_none() {
                 server.write_all(data)?;
                 continue;
-            };
-            is_muted.store(true, Ordering::SeqCst);
-            server.write_all(data.split_at(at).0)?;
-            if cut == Cut::During {
+            }
+            held.extend(data);
+            if let Some(at) = find(&held, COMMIT) {
+                held.truncate(at);
+                return Ok(planned.zip(Some(held)));
+            }
+        }
+        Ok(None)
+    }
+}
+
+impl PlannedCut {
+    fn run(
+        self,
+        statements: &[u8],
+        client: &TcpStream,
+        mut server: &TcpStream,
+        barriers: &Receiver<()>,
+    ) -> io::Result<()> {
+        let mut execute = |requests: &[&[u8]]| {
+            server.write_all(&[&requests.concat(), BARRIER_QUERY].concat())?;
+            barriers.recv_timeout(CUT_TIMEOUT).map_err(io::Error::other)
+        };
+        match self.cut {
+            Cut::Before => execute(&[statements])?,
+            Cut::Delayed => {
+                client.shutdown(Shutdown::Both)?;
+                self.resume.iter().for_each(drop);
+                execute(&[statements, COMMIT])?;
+            }
+            Cut::During => {
+                execute(&[statements])?;
                 client.shutdown(Shutdown::Both)?;
                 pause(CUT_PAUSE);
+                execute(&[COMMIT])?;
             }
-            if cut != Cut::Before {
-                server.write_all(COMMIT)?;
-                pause(CUT_PAUSE);
-            }
-            break;
+            Cut::After => execute(&[statements, COMMIT])?,
         }
-        Ok(())
+        self.done.send(()).map_err(io::Error::other)
     }
 }
 

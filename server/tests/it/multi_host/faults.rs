@@ -58,11 +58,11 @@ async fn response_matches_the_outcome_of_a_commit_whose_connection_is_cut() {
     let storage = Storage::new();
     let host = storage.first_host(&[]);
     let _peer = host.peer("web", &[]);
-    for (cut, is_committed) in [(Cut::Before, false), (Cut::During, true), (Cut::After, true)] {
+    for (cut, is_committed) in [(Cut::Before, false), (Cut::Delayed, false), (Cut::During, true), (Cut::After, true)] {
         let name = format!("cut {cut:?} commit");
-        storage.database_proxy.cut(cut, &name);
+        let pending = storage.database_proxy.cut(cut, &name);
         let response = try_upload(&host, &name, name.as_bytes()).await;
-        assert!(storage.database_proxy.has_cut());
+        pending.finish();
         assert_eq!(storage.count(&format!("versions WHERE name = '{name}'")), usize::from(is_committed), "{cut:?}");
         if is_committed {
             let file: FileOut = response.error_for_status().unwrap().json().await.unwrap();
