@@ -75,8 +75,8 @@ impl Seaweed {
 
     pub fn create_bucket(&self) -> Bucket {
         let bucket = Bucket { s3_port: self.s3_port, filer_port: self.filer_port, name: unique_name() };
-        // A file outside the prefix creates the bucket and its first volume.
-        bucket.filer("PUT", "created", b"created").unwrap();
+        // A file outside the prefix creates the bucket and its first volume. A busy server may refuse the first attempt.
+        wait_for("the bucket", || bucket.filer("PUT", "created", b"created").is_some());
         bucket
     }
 }
