@@ -3,6 +3,7 @@
 mod accounts;
 mod content;
 mod faults;
+mod group_commit;
 mod migration;
 mod model;
 mod refusals;

@@ -58,10 +58,9 @@ impl Postgres {
             Manager::new(config, MakeRustlsConnect::new(tls))
         };
         let pool = deadpool_postgres::Pool::builder(manager).max_size(POOL_SIZE).runtime(Runtime::Tokio1);
-        // Otherwise a query would keep running after its client has given up.
         let pool = pool.post_create(Hook::async_fn(|client, _metrics| {
             Box::pin(async {
-                let limited = timeout(POOL_TIMEOUT, client.batch_execute("SET statement_timeout = '14s'")).await;
+                let limited = timeout(POOL_TIMEOUT, client.batch_execute(session::SET_LIMITS)).await;
                 limited.map_err(|_elapsed| HookError::message("timed out"))?.map_err(HookError::Backend)
             })
         }));

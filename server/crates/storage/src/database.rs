@@ -13,7 +13,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
-use crate::sql::Sql;
+use crate::sql::{Sql, json_list};
 use crate::sqlite::DbError;
 
 /// Connections per process. Five hosts fit PostgreSQL's default limit of 100.
@@ -106,11 +106,11 @@ impl SharedDb {
         Ok(value)
     }
 
-    /// Runs `work` in a transaction and adds the event that it returns to the change log. If the connection fails during
-    /// the commit, the log entry shows whether it took effect.
+    /// Runs `work` in a transaction and adds the events that it returns to the change log. If the connection fails during
+    /// the commit, the first log entry shows whether it took effect.
     pub(crate) async fn change<T, E>(
         &self,
-        work: impl FnOnce(&dyn Sql) -> Result<(T, Option<String>), E> + Send + 'static,
+        work: impl FnOnce(&dyn Sql) -> Result<(T, Vec<String>), E> + Send + 'static,
     ) -> Result<T, E>
     where
         T: Send + 'static,
@@ -119,8 +119,11 @@ impl SharedDb {
         let id: Arc<str> = Uuid::now_v7().to_string().into();
         let (entry, run) = (Arc::clone(&id), self.run());
         let logged = move |sql: &dyn Sql| {
-            let (value, event) = work(sql)?;
-            sql.submit("INSERT INTO changes (id, run, event) VALUES (?1, ?2, ?3)", params![entry, run, event])?;
+            let (value, events) = work(sql)?;
+            let insert = "INSERT INTO changes (id, run, event)
+                          SELECT concat(?1::text, '/' || nullif(n, 1)), ?2, event FROM (VALUES (1)) AS always
+                          LEFT JOIN json_array_elements_text(?3::text::json) WITH ORDINALITY AS events (event, n) ON true";
+            sql.submit(insert, params![entry, run, json_list(events)])?;
             Ok::<_, E>(value)
         };
         let (value, committed) = self.transact(logged).await?;

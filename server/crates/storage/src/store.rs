@@ -64,6 +64,7 @@ use crate::store::host::Host;
 use crate::store::in_flight::InFlight;
 use crate::store::known_chunks::InterruptedUploads;
 use crate::store::metadata::{FileRecord, ShareRecord};
+use crate::store::multi_host::group_commit::MAX_GROUPED_BYTES;
 use crate::store::precondition::Precondition;
 use crate::store::startup::{OpenParams, Opened};
 
@@ -264,6 +265,12 @@ impl Store {
     /// Fails if `key` was used for a different upload, or on a database or I/O error.
     pub async fn create(&self, owner: UserId, mut new: NewContent, key: Option<String>) -> Result<Created, StoreError> {
         let object = self.store_object(&mut new.received).await?;
+        if let (Some(object), Some(host), None) = (&object, &self.inner.host, &key)
+            && new.received.size_bytes <= MAX_GROUPED_BYTES
+        {
+            let file = Box::pin(self.create_in_group(host, owner, new, object)).await?;
+            return Ok(Created { file, is_repeated: false });
+        }
         self.change(object, move |inner, connection| {
             let created = inner.create_idempotent(connection, owner, new, key.as_deref())?;
             if created.is_repeated {

@@ -1,9 +1,10 @@
 //! A private PostgreSQL server. It runs as `nobody` if the tests run as root, which PostgreSQL refuses.
 
 use std::fs;
+use std::io::Write as _;
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output};
+use std::process::{Child, Command, Output, Stdio};
 use std::sync::LazyLock;
 
 use rustix::process::geteuid;
@@ -109,6 +110,15 @@ impl Database {
         let done = self.psql(sql);
         assert!(done.status.success(), "{sql}: {}", String::from_utf8_lossy(&done.stderr));
         String::from_utf8_lossy(&done.stdout).lines().map(str::to_owned).collect()
+    }
+
+    /// Requests one of the catalogue's advisory locks, and keeps it until the caller waits for the process.
+    pub fn hold_lock(&self, subject: &str) -> Child {
+        let mut psql = Command::new(program("psql"));
+        let mut psql =
+            psql.args(["-Xq", "-d", &self.url()]).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+        writeln!(psql.stdin.as_mut().unwrap(), "SELECT pg_advisory_lock(hashtextextended('{subject}', 0));").unwrap();
+        psql
     }
 
     /// Dumps this database and restores it to an empty one.

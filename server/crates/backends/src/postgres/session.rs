@@ -17,10 +17,10 @@ use tokio_postgres::{Error, Statement};
 
 use crate::postgres::values::{Parameter, ResultRow};
 
-/// The server-side limits keep a frozen host from holding its locks. Migrations need long statements.
-const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED;
-    SET LOCAL idle_in_transaction_session_timeout = '10s'; SET LOCAL lock_timeout = '12s';
-    SET LOCAL statement_timeout = 0";
+/// Keeps a frozen host from holding its locks, and a query from running after its client has given up.
+pub(super) const SET_LIMITS: &str =
+    "SET idle_in_transaction_session_timeout = '10s'; SET lock_timeout = '12s'; SET statement_timeout = '14s'";
+const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED";
 /// Timeout for one response. Searching a million files takes a few seconds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for a script, which may build an index.
@@ -161,7 +161,7 @@ impl Sql for PooledSession {
     }
 
     fn script(&self, statements: &str) -> Result<(), DbError> {
-        self.run_script(SCRIPT_TIMEOUT, statements)
+        self.run_script(SCRIPT_TIMEOUT, &format!("SET LOCAL statement_timeout = 0; {statements}"))
     }
 }
 

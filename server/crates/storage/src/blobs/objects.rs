@@ -193,8 +193,8 @@ impl LeasedKey {
         }
     }
 
-    /// Makes this key the object of `content`, unless `existing` still is. Must be the last step of the transaction that
-    /// references the blob.
+    /// Makes this key the object of `content`, unless `existing` still is. Must follow the insert of the version
+    /// that references the blob. Locks the content.
     pub(crate) fn attach(
         &self,
         sql: &dyn Sql,
@@ -202,7 +202,6 @@ impl LeasedKey {
         (size_bytes, manifest): (u64, &[u8]),
         existing: Option<&str>,
     ) -> Result<(), DbError> {
-        sql.lock(format_args!("content {content}"))?;
         let (run, content, size_bytes) = (self.objects.db.run(), content.to_string(), to_column(size_bytes));
         let parameters = params![self.key, run, content, size_bytes, manifest, self.objects.retention_s, existing];
         sql.submit("SELECT attach_object(?1, ?2, ?3, ?4, ?5, ?6, ?7)", parameters)

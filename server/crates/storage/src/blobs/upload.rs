@@ -1,5 +1,5 @@
-//! Copies a file to the shared bucket while it is still being written. Parts are read back from the file, so an upload
-//! holds no data in memory while it waits.
+//! Copies a file to the shared bucket while it is still being written. Parts are read back from the file, so a large
+//! upload holds no data in memory while it waits.
 
 use std::fs::File;
 use std::io;
@@ -33,6 +33,8 @@ pub(crate) struct Upload {
     /// Bytes in the bucket, once a multipart upload has begun. The channel closes when that ends.
     uploaded: Option<watch::Receiver<u64>>,
     multipart: JoinSet<Result<LeasedKey, BlobError>>,
+    /// The whole content of a small file, which saves reading it back.
+    pub(super) content: Option<Bytes>,
 }
 
 #[derive(Debug)]
@@ -53,7 +55,7 @@ impl Upload {
     pub(crate) fn new(objects: Arc<Objects>, file: File, bytes_max: u64) -> Self {
         let part_bytes = bytes_max.div_ceil(MAX_PARTS).clamp(MIN_PART_BYTES, MAX_PART_BYTES);
         let source = Arc::new(Source { objects, file: Arc::new(file), part_bytes });
-        Self { source, written: watch::Sender::default(), uploaded: None, multipart: JoinSet::new() }
+        Self { source, written: watch::Sender::default(), uploaded: None, multipart: JoinSet::new(), content: None }
     }
 
     /// Reports that the file has `bytes` bytes, and waits if the bucket is far behind.
@@ -74,7 +76,10 @@ impl Upload {
             return self.join().await;
         }
         let lease = self.source.objects.lease().await?;
-        let (data, _permit) = self.source.read(0..bytes).await?;
+        let (data, _permit) = match self.content {
+            Some(content) => (content, None),
+            None => self.source.read(0..bytes).await?,
+        };
         self.source.objects.bucket.put(&lease.key, data).await?;
         Ok(lease)
     }

@@ -143,6 +143,9 @@ impl BlobWriter {
     pub async fn finish(mut self) -> Result<StagedBlob, BlobError> {
         let (mut partial, mut hashes) = self.wait_idle().await?;
         let finish = move || {
+            if let Some(upload) = self.upload.as_mut().filter(|_| partial.size_bytes == 0) {
+                upload.content = Some(self.buffer.concat().into());
+            }
             partial.add(&self.buffer)?;
             hashes.add(&self.buffer)?;
             partial.finish(*hashes, self.upload)

@@ -58,7 +58,7 @@ impl SharedDb {
             let upsert = "INSERT INTO documents (name, revision, body) VALUES (?1, ?2, ?3)
                           ON CONFLICT (name) DO UPDATE SET revision = ?2, body = ?3";
             sql.submit(upsert, params![name, Uuid::now_v7().to_string(), body])?;
-            Ok((value, None))
+            Ok((value, Vec::new()))
         };
         self.change(change).await
     }

@@ -106,8 +106,8 @@ CREATE TABLE objects (
 CREATE INDEX objects_leased ON objects (run) WHERE run IS NOT NULL;
 CREATE INDEX objects_garbage ON objects (delete_after) WHERE run IS NULL AND content IS NULL;
 
--- Recent transactions. Hosts follow them by snapshot, because `seq` becomes visible out of order. A row without `run`
--- records that the change with this ID was not committed.
+-- Recent events. Hosts follow them by snapshot, because `seq` becomes visible out of order. A transaction's first row has
+-- its ID, and further rows `ID/N`. A row without `run` records that the transaction was not committed.
 CREATE TABLE changes (
     seq bigint GENERATED ALWAYS AS IDENTITY UNIQUE,
     id text PRIMARY KEY,
@@ -125,11 +125,12 @@ CREATE TABLE documents (
 );
 
 -- Makes a leased key the object of a blob. Unless the caller has checked the `existing` object, the new one replaces it,
--- because it may have been damaged. The caller holds the lock on the content.
+-- because it may have been damaged. Takes the same lock on the content as garbage collection.
 CREATE FUNCTION attach_object(
     new_key text, holder text, hash text, size bigint, chunks bytea, retention_s bigint, existing text
 ) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
+    PERFORM pg_advisory_xact_lock(hashtextextended('content ' || hash, 0));
     IF existing IS NOT NULL AND EXISTS (SELECT FROM objects WHERE key = existing AND content = hash) THEN
         UPDATE objects SET run = NULL, upload_id = NULL WHERE key = new_key AND run = holder;
     ELSE

@@ -51,6 +51,7 @@ impl Catalogue {
 }
 
 /// The outcome of a transaction that may have changed a file.
+#[derive(Debug)]
 pub(super) struct Committed<T> {
     value: T,
     change: Option<LoggedChange>,
@@ -73,9 +74,15 @@ impl<T> Committed<T> {
     pub(super) fn releasing(self, released: Vec<ContentHash>) -> Self {
         Self { released, ..self }
     }
+
+    /// Encodes the change for the shared change log.
+    pub(super) fn event(&self) -> Result<Option<String>, DbError> {
+        self.change.as_ref().map(serde_json::to_string).transpose().map_err(encoding_error)
+    }
 }
 
 /// An object in the shared bucket that no version references yet.
+#[derive(Debug)]
 pub(super) struct NewObject {
     key: LeasedKey,
     content: ContentHash,
@@ -83,6 +90,12 @@ pub(super) struct NewObject {
     manifest: Vec<u8>,
     /// The key of an object with the same content, which is kept instead if it is still attached.
     existing: Option<String>,
+}
+
+impl NewObject {
+    pub(super) fn attach(&self, sql: &dyn Sql) -> Result<(), DbError> {
+        self.key.attach(sql, self.content, (self.size_bytes, &self.manifest), self.existing.as_deref())
+    }
 }
 
 impl Store {
@@ -105,25 +118,26 @@ impl Store {
         work: impl FnOnce(&StoreInner, &dyn Sql) -> Result<Committed<T>, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
         let (inner, attached) = (Arc::clone(&self.inner), object.clone());
-        let Committed { value, change, released } = match &self.db {
+        let committed = match &self.db {
             Catalogue::Embedded(db) => db.write(move |connection| work(&inner, connection)).await?,
             Catalogue::Shared(db) => {
                 let logged = move |sql: &dyn Sql| {
                     let committed = work(&inner, sql)?;
                     if let Some(object) = attached {
-                        object.key.attach(
-                            sql,
-                            object.content,
-                            (object.size_bytes, &object.manifest),
-                            object.existing.as_deref(),
-                        )?;
+                        object.attach(sql)?;
                     }
-                    let event = committed.change.as_ref().map(serde_json::to_string).transpose();
-                    Ok::<_, StoreError>((committed, event.map_err(encoding_error)?))
+                    let events = Vec::from_iter(committed.event()?);
+                    Ok::<_, StoreError>((committed, events))
                 };
                 Box::pin(db.change(logged)).await?
             }
         };
+        Ok(self.complete(object, committed).await)
+    }
+
+    /// Announces a committed change, and deletes the blobs that it released.
+    pub(super) async fn complete<T>(&self, object: Option<Arc<NewObject>>, committed: Committed<T>) -> T {
+        let Committed { value, change, released } = committed;
         if let Some(object) = object {
             object.key.confirm();
             self.inner.bad_blobs.gone(object.content);
@@ -134,7 +148,7 @@ impl Store {
             self.wake_relay();
         }
         self.clear_pending_deletions(released).await;
-        Ok(value)
+        value
     }
 
     /// Finishes the deletion of those `blobs` that have no reference left. A failure is retried later.

@@ -256,6 +256,8 @@ impl Source {
 
     /// Copies and verifies the rows, and opens the installation to hosts.
     fn finish(&self, sql: &dyn Sql, run: &str) -> Result<(), MigrationError> {
+        // Verification reads each table with one statement.
+        sql.submit("SET LOCAL statement_timeout = 0", &[])?;
         let origin = self.origin.to_string();
         let catalogue = self.catalogue.lock().unwrap_or_else(PoisonError::into_inner);
         for table in &rows::TABLES {

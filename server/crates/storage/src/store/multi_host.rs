@@ -4,6 +4,7 @@
 //! through advisory locks. Work that a host has begun is leased to it, and other hosts finish it if the host fails.
 
 mod change_log;
+pub(super) mod group_commit;
 mod upkeep;
 
 use std::path::Path;

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use uuid::Uuid;
 
 use crate::blobs::error::BlobError;
-use crate::sql::{Row, Sql, column_error, encoding_error, to_column};
+use crate::sql::{Row, Sql, column_error, encoding_error, json_list, to_column};
 use crate::sqlite::DbError;
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord, LatestVersion, count};
@@ -41,11 +41,14 @@ impl Store {
     ///
     /// # Errors
     /// Fails on a database error.
-    pub async fn outbox_sent(&self, mut ids: Vec<Uuid>) -> Result<(), StoreError> {
+    pub async fn outbox_sent(&self, ids: Vec<Uuid>) -> Result<(), StoreError> {
+        let sqlite = "DELETE FROM outbox WHERE message_id IN (SELECT value FROM json_each(?1))";
         // Two hosts that relayed the same rows must lock them in the same order.
-        ids.sort_unstable();
-        let remove = "DELETE FROM outbox WHERE message_id = ?1";
-        Ok(self.db.write(move |sql| ids.iter().try_for_each(|id| sql.submit(remove, params![id.to_string()]))).await?)
+        let postgres = "DELETE FROM outbox WHERE seq = ANY (ARRAY (
+                            SELECT seq FROM outbox
+                            WHERE message_id = ANY (ARRAY (SELECT json_array_elements_text(?1::text::json)))
+                            ORDER BY seq FOR UPDATE))";
+        Ok(self.db.write(move |sql| sql.submit(sql.pick(sqlite, postgres), params![json_list(ids)])).await?)
     }
 
     /// Marks an undeliverable event as a dead letter.

@@ -1,0 +1,136 @@
+//! Commits concurrent uploads of new files in one transaction, which saves CPU time on the host and in PostgreSQL.
+//!
+//! Only a small `POST /files` without an idempotency key qualifies. It reads nothing and locks only its content, so a group takes
+//! one round trip and acquires its locks in order.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use grapevine_base::error_chain::explain;
+use rusqlite::params;
+use shared::ids::UserId;
+use shared::wire::queue::ChangeKind;
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::timeout;
+
+use crate::sql::Sql;
+use crate::sqlite::DbError;
+use crate::store::catalogue::{Committed, NewObject};
+use crate::store::error::StoreError;
+use crate::store::host::Host;
+use crate::store::metadata::FileRecord;
+use crate::store::{NewContent, Store};
+
+/// One group can run while the other waits for PostgreSQL's disk.
+const CONCURRENT_GROUPS: usize = 2;
+/// How long an upload waits for the previous groups, which a lock or a failed connection may be holding up.
+const MAX_WAIT: Duration = Duration::from_millis(100);
+/// Maximum uploads per transaction. Each takes a lock in PostgreSQL.
+const MAX_GROUP: usize = 32;
+/// Larger uploads gain nothing, and are more likely to have lost their lease, which would fail the whole group.
+pub(in crate::store) const MAX_GROUPED_BYTES: u64 = 1 << 20;
+
+/// Uploads that wait for a transaction.
+#[derive(Debug)]
+pub(in crate::store) struct Creations {
+    waiting: Mutex<Vec<Creation>>,
+    turns: Semaphore,
+}
+
+#[derive(Debug)]
+struct Creation {
+    owner: UserId,
+    new: NewContent,
+    object: Arc<NewObject>,
+    result: oneshot::Sender<Result<FileRecord, DbError>>,
+}
+
+impl Default for Creations {
+    fn default() -> Self {
+        Self { waiting: Mutex::default(), turns: Semaphore::new(CONCURRENT_GROUPS) }
+    }
+}
+
+impl Creations {
+    fn waiting(&self) -> MutexGuard<'_, Vec<Creation>> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Takes the upload of `object` and as many others as fit, or nothing if another group has taken that upload.
+    fn take_group(&self, object: &Arc<NewObject>) -> Vec<Creation> {
+        let mut waiting = self.waiting();
+        let Some(own) = waiting.iter().position(|creation| Arc::ptr_eq(&creation.object, object)) else {
+            return Vec::new();
+        };
+        let own = waiting.remove(own);
+        let others = waiting.len().min(MAX_GROUP - 1);
+        waiting.drain(..others).chain([own]).collect()
+    }
+}
+
+impl Store {
+    /// Creates a file. The first waiting caller to get a turn commits the uploads of the others too. Not cancel
+    /// safe: dropping that caller leaves the outcome unknown to its whole group.
+    pub(in crate::store) async fn create_in_group(
+        &self,
+        host: &Host,
+        owner: UserId,
+        new: NewContent,
+        object: &Arc<NewObject>,
+    ) -> Result<FileRecord, StoreError> {
+        let (result, mut received) = oneshot::channel();
+        host.creations.waiting().push(Creation { owner, new, object: Arc::clone(object), result });
+        let result = tokio::select! {
+            biased;
+            result = &mut received => result,
+            turn = timeout(MAX_WAIT, host.creations.turns.acquire()) => {
+                let group = host.creations.take_group(object);
+                if !group.is_empty() {
+                    self.commit_group(host, group).await;
+                }
+                drop(turn);
+                received.await
+            }
+        };
+        Ok(result.map_err(|_cancelled| StoreError::Interrupted)??)
+    }
+
+    async fn commit_group(&self, host: &Host, mut group: Vec<Creation>) {
+        // The order in which garbage collection and other groups lock contents.
+        group.sort_by_key(|creation| creation.new.received.hash);
+        let split = |Creation { owner, new, object, result }| ((owner, new, Arc::clone(&object)), (object, result));
+        let (uploads, callers): (Vec<_>, Vec<_>) = group.into_iter().map(split).unzip();
+        let (inner, run) = (Arc::clone(&self.inner), host.installation.db.run());
+        let create = move |sql: &dyn Sql| {
+            // Ending the lease would lock the group's objects in another order.
+            sql.submit("SELECT FROM hosts WHERE run = ?1 FOR KEY SHARE", params![run])?;
+            let (mut changes, mut events) = (Vec::new(), Vec::new());
+            for (owner, new, object) in uploads {
+                let file = inner.create(sql, owner, new)?;
+                object.attach(sql)?;
+                let change = Committed::changed(file.clone(), ChangeKind::Uploaded, &file, Vec::new());
+                events.extend(change.event()?);
+                changes.push(change);
+            }
+            Ok::<_, StoreError>((changes, events))
+        };
+        match host.installation.db.change(create).await {
+            Ok(changes) => {
+                for ((object, result), change) in callers.into_iter().zip(changes) {
+                    drop(result.send(Ok(self.complete(Some(object), change).await)));
+                }
+            }
+            Err(error) => callers.into_iter().for_each(|(_, result)| drop(result.send(Err(copy(&error))))),
+        }
+    }
+}
+
+/// Reproduces an error for each upload of a group.
+fn copy(error: &StoreError) -> DbError {
+    match error {
+        StoreError::Db(DbError::Unavailable(cause)) => DbError::Unavailable(cause.clone()),
+        StoreError::Db(DbError::InDoubt(cause)) => DbError::InDoubt(cause.clone()),
+        StoreError::Db(DbError::Closed) => DbError::Closed,
+        other => DbError::Rejected(explain(other)),
+    }
+}
