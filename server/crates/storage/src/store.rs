@@ -64,7 +64,7 @@ use crate::store::host::Host;
 use crate::store::in_flight::InFlight;
 use crate::store::known_chunks::InterruptedUploads;
 use crate::store::metadata::{FileRecord, ShareRecord};
-use crate::store::multi_host::group_commit::MAX_GROUPED_BYTES;
+use crate::store::multi_host::group_commit::{Creations, MAX_GROUPED_BYTES};
 use crate::store::precondition::Precondition;
 use crate::store::startup::{OpenParams, Opened};
 
@@ -122,6 +122,7 @@ pub struct Store {
 struct StoreInner {
     /// Set if other hosts share the catalogue.
     host: Option<Host>,
+    creations: Creations,
     /// The blob directory or, with `host`, the cache.
     blobs: BlobStore,
     space: Arc<DiskSpace>,
@@ -159,6 +160,7 @@ impl StoreInner {
     ) -> Self {
         Self {
             host: None,
+            creations: Creations::default(),
             blobs,
             space,
             space_errors: Mutex::default(),

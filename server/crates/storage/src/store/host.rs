@@ -19,7 +19,6 @@ use crate::installation::Installation;
 use crate::sql::Sql;
 use crate::sqlite::DbError;
 use crate::store::host::deliveries::Deliveries;
-use crate::store::multi_host::group_commit::Creations;
 
 /// Seconds without a heartbeat after which a host counts as lost.
 const LOST_AFTER_S: i64 = 5;
@@ -34,7 +33,6 @@ pub(super) struct Host {
     pub(super) installation: Installation,
     pub(super) objects: Arc<Objects>,
     pub(super) cache: Arc<Cache>,
-    pub(super) creations: Creations,
     deliveries: Mutex<Deliveries>,
     /// The running processes, including this one.
     live: Mutex<BTreeSet<String>>,
@@ -52,8 +50,8 @@ pub struct KeyClaim {
 
 impl Host {
     pub(super) fn new(installation: Installation, objects: Arc<Objects>, cache: Arc<Cache>) -> Self {
-        let (creations, deliveries, live, ended_claims) = Default::default();
-        Self { installation, objects, cache, creations, deliveries, live, ended_claims }
+        let (deliveries, live, ended_claims) = Default::default();
+        Self { installation, objects, cache, deliveries, live, ended_claims }
     }
 
     pub(super) fn deliveries(&self) -> MutexGuard<'_, Deliveries> {

@@ -79,12 +79,12 @@ impl Store {
         object: &Arc<NewObject>,
     ) -> Result<FileRecord, StoreError> {
         let (result, mut received) = oneshot::channel();
-        host.creations.waiting().push(Creation { owner, new, object: Arc::clone(object), result });
+        self.inner.creations.waiting().push(Creation { owner, new, object: Arc::clone(object), result });
         let result = tokio::select! {
             biased;
             result = &mut received => result,
-            turn = timeout(MAX_WAIT, host.creations.turns.acquire()) => {
-                let group = host.creations.take_group(object);
+            turn = timeout(MAX_WAIT, self.inner.creations.turns.acquire()) => {
+                let group = self.inner.creations.take_group(object);
                 if !group.is_empty() {
                     self.commit_group(host, group).await;
                 }
