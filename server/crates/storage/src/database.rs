@@ -120,6 +120,7 @@ impl SharedDb {
         let (entry, run) = (Arc::clone(&id), self.run());
         let logged = move |sql: &dyn Sql| {
             let (value, events) = work(sql)?;
+            // One row per event, with the IDs `ID`, `ID/2`, and so on. Without events, one row still records the commit.
             let insert = "INSERT INTO changes (id, run, event)
                           SELECT concat(?1::text, '/' || nullif(n, 1)), ?2, event FROM (VALUES (1)) AS always
                           LEFT JOIN json_array_elements_text(?3::text::json) WITH ORDINALITY AS events (event, n) ON true";
