@@ -2,7 +2,7 @@
 
 use std::any::Any;
 use std::error::Error;
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::LazyLock;
 
 use axum::body::{Body, to_bytes};
 use axum::extract::rejection::QueryRejection;
@@ -20,6 +20,7 @@ use grapevine_pipeline::broker::BrokerError;
 use grapevine_storage::blobs::error::BlobError;
 use grapevine_storage::sqlite::DbError;
 use grapevine_storage::store::error::StoreError;
+use parking_lot::Mutex;
 use shared::ids::{IdError, UserId, Version};
 use shared::wire::accounts::UserRole;
 use shared::wire::directory::DirectoryError;
@@ -197,7 +198,7 @@ impl ApiError {
     /// Logs the cause, which the health checks may not see: the bucket may refuse only writes, for example.
     pub(crate) fn storage_unavailable(cause: &dyn Error) -> Self {
         static FAILURES: LazyLock<Mutex<LogThrottle>> = LazyLock::new(Mutex::default);
-        let line = FAILURES.lock().unwrap_or_else(PoisonError::into_inner).failed(&explain(cause), Instant::now());
+        let line = FAILURES.lock().failed(&explain(cause), Instant::now());
         if let Some(line) = line {
             warn!("[Store] refused a request: {line}");
         }

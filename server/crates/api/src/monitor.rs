@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use grapevine_base::clock;
 use grapevine_base::events::Hub;
 use grapevine_p2p::peer::settling::PeerStatus;
 use grapevine_p2p::peer::totals::PeerTotals;
 use grapevine_p2p::transfer::TransferPolicy;
+use parking_lot::Mutex;
 use shared::wire::condition::Condition;
 use shared::wire::event::PartState;
 use shared::wire::rest::ReadyOut;
@@ -70,7 +71,7 @@ impl Monitor {
 
     /// Reports the process as not ready for `reason`. With `None`, its components decide.
     pub fn set_waiting(&self, reason: Option<&'static str>) {
-        *self.0.waiting.lock().unwrap_or_else(PoisonError::into_inner) = reason;
+        *self.0.waiting.lock() = reason;
     }
 
     pub(crate) fn requests(&self) -> Arc<RequestMetrics> {
@@ -95,7 +96,7 @@ impl Monitor {
                 Health { reason, conditions: active(hub), server: None }
             }
         };
-        let waiting = *self.0.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let waiting = *self.0.waiting.lock();
         Health { reason: waiting.or(health.reason), ..health }
     }
 

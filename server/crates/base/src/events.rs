@@ -8,10 +8,11 @@ pub mod subscription;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use shared::wire::condition::Condition;
 use shared::wire::event::{Entry, Event};
 use shared::wire::overview::{Overview, RestoredFiles};
@@ -100,7 +101,7 @@ impl Hub {
     }
 
     fn publish(&self, event: Event, at_ms: impl FnOnce() -> u64) {
-        let mut state = self.lock();
+        let mut state = self.inner.state.lock();
         if state.is_closed {
             return;
         }
@@ -118,7 +119,7 @@ impl Hub {
     /// Discards all further events. Called at shutdown, so that subscribers do not mistake stopping components for
     /// network failures.
     pub fn close(&self) {
-        self.lock().is_closed = true;
+        self.inner.state.lock().is_closed = true;
     }
 
     /// Raises a health condition. Publishes and logs it only if it is new or its human-readable `detail` changed.
@@ -160,19 +161,19 @@ impl Hub {
 
     /// Returns the number of updates that a bridge has forwarded.
     pub fn forwarded(&self) -> u64 {
-        self.lock().forwarded
+        self.inner.state.lock().forwarded
     }
 
     /// Updates the outbox counts. Subscribers receive changed counts immediately.
     pub fn count_outbox(&self, counts: OutboxView) {
-        self.lock().outbox = Some(counts);
+        self.inner.state.lock().outbox = Some(counts);
         self.inner.wakeup.send_replace(());
     }
 
     /// Loads the file versions that a peer restored from disk into the overview, without emitting an event for each.
     pub fn load(&self, restored: RestoredFiles) {
         let recorded = recording::newest_of(&restored);
-        let mut state = self.lock();
+        let mut state = self.inner.state.lock();
         let last = state.overview.seq;
         state.recording.record_restored(recorded, last);
         state.overview.load(restored);
@@ -184,7 +185,7 @@ impl Hub {
 
     /// Lowers a file in the overview to the signed `update` that replaced a forged version.
     pub fn roll_back(&self, update: &FileUpdate) {
-        let mut state = self.lock();
+        let mut state = self.inner.state.lock();
         state.overview.roll_back(&update.file, update.version, update.deleted);
         state.loads += 1;
         state.loaded_after = state.overview.seq;
@@ -226,14 +227,14 @@ impl Hub {
     }
 
     fn recent_history(&self) -> Recording {
-        let mut state = self.lock();
+        let mut state = self.inner.state.lock();
         state.recording.close_batch();
         state.recording.clone()
     }
 
     /// Calls `read` on the overview under the hub's lock, so it must return quickly.
     pub fn read<T>(&self, read: impl FnOnce(&Overview) -> T) -> T {
-        read(&self.lock().overview)
+        read(&self.inner.state.lock().overview)
     }
 
     /// Subscribes to events, starting with a snapshot.
@@ -244,10 +245,6 @@ impl Hub {
     /// Resumes the stream at an earlier position, or starts with a snapshot if that position is unavailable.
     pub fn resume(&self, position: StreamPosition) -> Subscription {
         Subscription::new(self.clone(), Some(position))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HubState> {
-        self.inner.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -8,8 +8,9 @@ use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustix::fs::{MemfdFlags, memfd_create};
 
 use crate::procfs::now_ns;
@@ -130,7 +131,7 @@ impl Arrivals {
     }
 
     fn record(&self, apply: impl FnOnce(&mut Inner, u64)) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let (now_ns, before) = (now_ns(), inner.count);
         apply(&mut inner, now_ns);
         let write = inner.count / WRITE_EVERY > before / WRITE_EVERY || now_ns - inner.written_ns > MILLISECOND_NS;
@@ -146,19 +147,15 @@ impl Arrivals {
 
     /// Counts the files that are missing or stale on this node, given that `updates` untimed updates were published.
     pub(crate) fn stale_files(&self, updates: usize) -> usize {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let last = |file: usize| updates.saturating_sub(file).div_ceil(VERSION_FILES);
         (0..VERSION_FILES).filter(|file| inner.versions.get(*file).copied().unwrap_or(0) < last(*file)).count()
     }
 
     /// Returns the delivery times of a range of updates in nanoseconds, with 0 for undelivered updates.
     pub(crate) fn times(&self, first: usize, count: usize) -> Vec<u64> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         self.progress.write(self.node, inner.count);
         inner.times.iter().skip(first).take(count).copied().collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

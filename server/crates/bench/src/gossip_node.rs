@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use grapevine_base::clock;
 use grapevine_base::shutdown::Tasks;
@@ -14,6 +14,7 @@ use grapevine_p2p::peer::metrics::EventCounters;
 use grapevine_p2p::peer::observer::{Observer, Observers, PeerEndpoint};
 use grapevine_p2p::peer::state::{self, Identity};
 use grapevine_p2p::peer::{self, PeerConfig, PeerError, PeerHandle};
+use parking_lot::Mutex;
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::NodeEvent;
 use shared::gossip::stats::Stats;
@@ -67,19 +68,19 @@ impl Observer for TimingObserver {
                 let Some(arrival) = update_ids::arrival(&update.file, update.version) else { return };
                 self.arrivals.arrived(&arrival);
                 if arrival == Arrival::Preloaded {
-                    let mut status = self.statistics();
+                    let mut status = self.statistics.lock();
                     status.files += 1;
                     status.files_at_ns = now_ns();
                 }
             }
-            NodeEvent::NeighbourUp { .. } => self.statistics().neighbours += 1,
+            NodeEvent::NeighbourUp { .. } => self.statistics.lock().neighbours += 1,
             NodeEvent::NeighbourDown { reason, .. } => {
-                let mut status = self.statistics();
+                let mut status = self.statistics.lock();
                 status.neighbours -= 1;
                 *status.lost.entry(reason.to_string()).or_default() += 1;
             }
             NodeEvent::Suspected { .. } => {
-                let mut status = self.statistics();
+                let mut status = self.statistics.lock();
                 status.suspected += 1;
                 status.suspected_at_ns = now_ns();
             }
@@ -107,12 +108,6 @@ impl Observer for TimingObserver {
     fn stopped(&self, _at: PeerEndpoint, _state: PeerState, _stats: &Stats) {}
 
     fn state_was_damaged(&self, _quarantined: &Path, _error: &PeerError) {}
-}
-
-impl TimingObserver {
-    fn statistics(&self) -> MutexGuard<'_, Status> {
-        self.statistics.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Node {
@@ -159,7 +154,7 @@ impl Node {
     }
 
     pub(crate) fn status(&self) -> Status {
-        self.observer.statistics().clone()
+        self.observer.statistics.lock().clone()
     }
 
     /// Publishes one update, of about `payload` bytes, from the stream that starts at update `first`.

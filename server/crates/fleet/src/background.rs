@@ -22,7 +22,7 @@ const IDLE_FACTOR: u32 = 4;
 pub(crate) async fn publish(fleet: Fleet) {
     loop {
         let started = Instant::now();
-        fleet.lock().publish();
+        fleet.0.roster.lock().publish();
         fleet.0.changes.send_replace(());
         sleep(PUBLISH_PAUSE.max(started.elapsed() * IDLE_FACTOR)).await;
         fleet.0.changed.notified().await;
@@ -35,7 +35,7 @@ pub(crate) async fn maintain(fleet: Fleet) {
     loop {
         sleep(pause).await;
         read_registry(&fleet, &mut registry_read).await;
-        let mut roster = fleet.lock();
+        let mut roster = fleet.0.roster.lock();
         let started = Instant::now();
         let has_restored = roster.refresh_links(is_revoked);
         if roster.expire(config.expiry, is_revoked) || has_restored {
@@ -69,7 +69,7 @@ pub(crate) async fn save(fleet: Fleet) {
     loop {
         let is_last = token.run_until_cancelled(sleep(pause)).await.is_none();
         if is_last {
-            fleet.lock().mark_online_unsaved();
+            fleet.0.roster.lock().mark_online_unsaved();
         }
         let started = Instant::now();
         let saved = fleet.save().await;

@@ -15,8 +15,8 @@ mod versions;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use grapevine_base::events::Hub;
@@ -24,6 +24,7 @@ use grapevine_base::shutdown::Tasks;
 use grapevine_net::connection::Connection;
 use grapevine_net::pki::Cluster;
 use grapevine_storage::store::metadata::FileRecord;
+use parking_lot::Mutex;
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::NodeEvent;
 use shared::gossip::trust::Trust;
@@ -131,22 +132,22 @@ impl Fleet {
 
     /// Returns all machines, sorted by their unique names.
     pub fn machines(&self) -> Vec<MachineOut> {
-        let mut machines = self.lock().list();
+        let mut machines = self.0.roster.lock().list();
         machines.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         machines
     }
 
     pub fn machine_counts(&self) -> MachineCounts {
-        self.lock().machines().values().map(|machine| machine.state).collect()
+        self.0.roster.lock().machines().values().map(|machine| machine.state).collect()
     }
 
     pub fn summary(&self) -> FleetSummary {
-        self.lock().summary()
+        self.0.roster.lock().summary()
     }
 
     /// Returns whether a remote machine is reporting, and `entries` has every version that online machines reported.
     pub fn is_covered_by(&self, entries: &[Arc<FileUpdate>]) -> bool {
-        self.lock().is_covered_by(entries)
+        self.0.roster.lock().is_covered_by(entries)
     }
 
     /// Returns the number of malformed, oversized, impersonating or excess reports since the server started.
@@ -171,18 +172,18 @@ impl Fleet {
 
     /// Counts the machines by their progress with a file's latest version.
     pub fn counts(&self, file: &FileRecord) -> RolloutCounts {
-        self.lock().counts(file)
+        self.0.roster.lock().counts(file)
     }
 
     /// Returns a cheap test that recognises most complete rollouts, for skipping them when scanning many files.
     pub fn known_complete(&self) -> impl Fn(&FileRecord) -> bool {
-        let complete = self.lock().complete_positions();
-        move |file| self.lock().position(file).is_some_and(|position| complete.contains(position))
+        let complete = self.0.roster.lock().complete_positions();
+        move |file| self.0.roster.lock().position(file).is_some_and(|position| complete.contains(position))
     }
 
     /// Returns every machine's progress with a version of a file whose newest version is `latest`.
     pub fn rollout(&self, file: &FileRecord, latest: Version, legacy: &LegacyProbes) -> RolloutOut {
-        let mut rollout = self.lock().rollout(file, latest, legacy);
+        let mut rollout = self.0.roster.lock().rollout(file, latest, legacy);
         rollout.machines.sort_unstable_by(|a, b| (a.state, &a.name).cmp(&(b.state, &b.name)));
         rollout
     }
@@ -194,7 +195,7 @@ impl Fleet {
 
     /// Returns the machines in `state` that are too old to report.
     pub fn legacy_peers_in(&self, state: MachineState) -> Vec<(PeerId, SocketAddr)> {
-        let roster = self.lock();
+        let roster = self.0.roster.lock();
         let legacy = roster.machines().iter().filter(|(_, machine)| machine.source == MachineSource::Legacy);
         legacy.filter(|(_, machine)| machine.state == state).map(|(id, machine)| (*id, machine.info.addr)).collect()
     }
@@ -211,7 +212,7 @@ impl Fleet {
 
     /// Waits until the server has learnt what the reconnecting machines know, but only until `window` after its start.
     pub async fn wait_for_reconnection(&self, window: Duration) {
-        while self.0.started.elapsed() < window && !self.lock().has_caught_up() {
+        while self.0.started.elapsed() < window && !self.0.roster.lock().has_caught_up() {
             sleep(RECONNECTION_POLL_INTERVAL).await;
         }
     }
@@ -227,17 +228,17 @@ impl Fleet {
             NodeEvent::Applied { update, .. } => self.update(|roster| roster.register(update, true)),
             _ if local_peer != self.server() => {}
             NodeEvent::Recorded { record } => self.update(|roster| roster.recorded(record)),
-            NodeEvent::Unverified { sender, reason, .. } => self.lock().origin_rejected(*sender, *reason),
-            NodeEvent::Unrecorded { peer } => self.lock().unrecorded(*peer),
-            NodeEvent::NeighbourUp { peer, addr, .. } => self.lock().set_neighbour(*peer, Some(*addr)),
-            NodeEvent::NeighbourDown { peer, .. } => self.lock().set_neighbour(*peer, None),
+            NodeEvent::Unverified { sender, reason, .. } => self.0.roster.lock().origin_rejected(*sender, *reason),
+            NodeEvent::Unrecorded { peer } => self.0.roster.lock().unrecorded(*peer),
+            NodeEvent::NeighbourUp { peer, addr, .. } => self.0.roster.lock().set_neighbour(*peer, Some(*addr)),
+            NodeEvent::NeighbourDown { peer, .. } => self.0.roster.lock().set_neighbour(*peer, None),
             _ => {}
         }
     }
 
     /// Sets the publishers whose versions replace all others.
     pub fn set_trust(&self, trust: Trust) {
-        self.lock().set_trust(trust);
+        self.0.roster.lock().set_trust(trust);
     }
 
     /// Indexes a version that a peer in this process has verified.
@@ -258,8 +259,8 @@ impl Fleet {
         let fleet = self.clone();
         let commit = move || {
             let Some(store) = &fleet.0.store else { return Ok(()) };
-            let mut store = store.lock().unwrap_or_else(PoisonError::into_inner);
-            fleet.lock().take_changes(&mut store.pending);
+            let mut store = store.lock();
+            fleet.0.roster.lock().take_changes(&mut store.pending);
             store.commit()
         };
         spawn_blocking(commit).await.map_err(io::Error::other)?
@@ -267,12 +268,8 @@ impl Fleet {
 
     /// Changes the roster and schedules publication.
     fn update<T>(&self, change: impl FnOnce(&mut Roster) -> T) -> T {
-        let result = change(&mut self.lock());
+        let result = change(&mut self.0.roster.lock());
         self.0.changed.notify_one();
         result
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Roster> {
-        self.0.roster.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

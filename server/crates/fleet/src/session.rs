@@ -53,7 +53,7 @@ impl Session {
     /// Fails if the session has been replaced or the report is out of sequence.
     pub fn report(&self, report: Report) -> Result<Option<Digests>, Refusal> {
         match report {
-            Report::Heartbeat => self.fleet.lock().report(self.ticket, report),
+            Report::Heartbeat => self.fleet.0.roster.lock().report(self.ticket, report),
             report => self.fleet.update(|roster| roster.report(self.ticket, report)),
         }
     }

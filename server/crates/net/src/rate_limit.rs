@@ -2,9 +2,9 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::dial::network;
@@ -46,20 +46,16 @@ impl RateLimiter {
     /// Returns whether `address` has reached the limit.
     pub fn is_full(&self, address: IpAddr) -> bool {
         let is_full = |(count, since): &(u32, Instant)| *count >= self.limit && since.elapsed() < self.window;
-        self.lock().get(&network(address)).is_some_and(is_full)
+        self.counts.lock().get(&network(address)).is_some_and(is_full)
     }
 
     /// Locks the counts and ensures that there is capacity for `address`.
     fn lock_for(&self, address: IpAddr) -> MutexGuard<'_, HashMap<IpAddr, (u32, Instant)>> {
-        let mut counts = self.lock();
+        let mut counts = self.counts.lock();
         if counts.len() >= MAX_ADDRESSES && !counts.contains_key(&network(address)) {
             counts.clear();
         }
         counts
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<IpAddr, (u32, Instant)>> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -87,10 +83,10 @@ mod tests {
         for address in 0..20_000_u32 {
             assert!(limiter.count(IpAddr::V4(address.into())));
         }
-        assert!(limiter.lock().len() <= MAX_ADDRESSES);
+        assert!(limiter.counts.lock().len() <= MAX_ADDRESSES);
         for address in 0..20_000_u32 {
             limiter.begin(IpAddr::V4(address.into()));
         }
-        assert!(limiter.lock().len() <= MAX_ADDRESSES);
+        assert!(limiter.counts.lock().len() <= MAX_ADDRESSES);
     }
 }

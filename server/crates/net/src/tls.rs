@@ -5,11 +5,12 @@ use std::fs;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use grapevine_base::pem::{self, PemError};
 use grapevine_base::private_file::FileStamp;
+use parking_lot::Mutex;
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::{self, ServerName};
 use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
@@ -168,7 +169,7 @@ impl ServerCertificate {
 
     fn current(&self) -> Loaded {
         let Files { certificate, key, read } = &*self.0;
-        let mut read = read.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut read = read.lock();
         let stamps = file_stamps(certificate, key);
         if stamps != read.0 {
             read.0 = stamps;

@@ -5,11 +5,12 @@
 //! configuration.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_base::names::QualifiedName;
 use grapevine_base::shutdown::Tasks;
+use parking_lot::Mutex;
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::NodeEvent;
 use shared::gossip::signatures::Verifier;
@@ -83,21 +84,17 @@ impl Deployer {
 
     /// Returns the deployed names that no file has.
     pub fn unknown_names(&self) -> Vec<QualifiedName> {
-        self.candidates().unknown_names()
+        self.candidates.lock().unknown_names()
     }
 
     /// Returns whether `file` is not deployed because an older file has its name.
     pub fn is_shadowed(&self, file: &FileId) -> bool {
-        self.candidates().shadowed().any(|(update, _)| update.file == *file)
-    }
-
-    fn candidates(&self) -> MutexGuard<'_, Candidates> {
-        self.candidates.lock().unwrap_or_else(PoisonError::into_inner)
+        self.candidates.lock().shadowed().any(|(update, _)| update.file == *file)
     }
 
     /// Applies a change, and wakes the workers if it concerns a deployed name.
     fn change(&self, change: impl FnOnce(&mut Candidates) -> bool) {
-        if change(&mut self.candidates()) {
+        if change(&mut self.candidates.lock()) {
             self.changed.send_replace(());
         }
     }
@@ -127,7 +124,7 @@ impl Observer for Deployer {
     }
 
     fn trust_changed(&self, verifier: &Arc<dyn Verifier>) {
-        self.candidates().trust = Trust::new(Arc::clone(verifier));
+        self.candidates.lock().trust = Trust::new(Arc::clone(verifier));
         self.changed.send_replace(());
     }
 

@@ -7,10 +7,11 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use grapevine_storage::sqlite::DbError;
 use grapevine_storage::sqlite::connections::{open_read_only, quick_check};
+use parking_lot::Mutex;
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::NodeEvent;
 use shared::gossip::signatures::Verifier;
@@ -99,13 +100,9 @@ impl Exporter {
         self.results.clone()
     }
 
-    fn desired(&self) -> MutexGuard<'_, Desired> {
-        self.desired.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Modifies the desired state and wakes the worker.
     fn change(&self, change: impl FnOnce(&mut Desired)) {
-        change(&mut self.desired());
+        change(&mut self.desired.lock());
         self.changed.notify_one();
     }
 
@@ -130,7 +127,7 @@ impl Observer for Exporter {
     fn state_was_damaged(&self, _quarantined: &Path, _cause: &PeerError) {}
 
     fn trust_changed(&self, verifier: &Arc<dyn Verifier>) {
-        self.desired().trust = Trust::new(Arc::clone(verifier));
+        self.desired.lock().trust = Trust::new(Arc::clone(verifier));
     }
 
     fn signed(&self, signed: &SignedUpdate) {

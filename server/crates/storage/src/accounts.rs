@@ -8,7 +8,7 @@ pub mod sessions;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
@@ -17,6 +17,7 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use grapevine_base::private_file::{self, FileStamp};
 use grapevine_base::secret::{self, TOKEN_PREFIX};
 use grapevine_base::{clock, text};
+use parking_lot::Mutex;
 use shared::ids::UserId;
 use shared::wire::accounts::{Accounts, Token, UserRole};
 use tokio::task::spawn_blocking;
@@ -168,7 +169,7 @@ impl AccountRegistry {
         }
         let Some(dir) = &self.0.dir else { return Ok(None) };
         let path = dir.join(FILE);
-        let mut cache = self.0.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.0.cache.lock();
         let file = match FileStamp::of(&path) {
             Ok(stamp) => Some(stamp),
             // Once accounts have been loaded, deleting the file must not disable authentication.
@@ -235,7 +236,7 @@ impl AccountRegistry {
 
     fn record_use(&self, id: &str) {
         let now_ms = clock::now_ms();
-        let mut cache = self.0.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.0.cache.lock();
         let every_ms = u64::try_from(LAST_USED_INTERVAL.as_millis()).unwrap_or(u64::MAX);
         if cache.last_used_ms.get(id).is_some_and(|used_ms| used_ms + every_ms > now_ms) {
             return;

@@ -9,10 +9,11 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rusqlite::{Connection, ErrorCode};
 use tokio::sync::mpsc::{self, Sender};
 use tokio::sync::{Semaphore, oneshot};
@@ -192,7 +193,7 @@ impl Db {
         self.readers.close().await;
         // Sending fails only if the writer has already exited.
         drop(self.jobs.send(Job::Close).await);
-        let writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let writer = self.writer.lock().take();
         if let Some(WriterThread { thread, ended }) = writer {
             // After this signal the thread is finished, so the join does not block.
             drop(ended.await);
@@ -292,13 +293,13 @@ struct Readers {
 
 impl Readers {
     fn read<T, E: From<DbError>>(&self, work: impl FnOnce(&Connection) -> Result<T, E>) -> Result<T, E> {
-        let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let idle = self.idle.lock().pop();
         let connection = idle.map_or_else(|| self.connect(), Ok)?;
         // One transaction gives all statements the same snapshot. It is rolled back on drop.
         let transaction = connection.unchecked_transaction().map_err(DbError::from)?;
         let result = work(&transaction);
         drop(transaction);
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner).push(connection);
+        self.idle.lock().push(connection);
         result
     }
 
@@ -313,7 +314,7 @@ impl Readers {
         let all = self.permits.acquire_many(READERS).await;
         self.permits.close();
         drop(all);
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.idle.lock().clear();
     }
 }
 

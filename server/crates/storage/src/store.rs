@@ -36,13 +36,14 @@ pub mod status;
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use grapevine_base::events::Hub;
 use grapevine_base::identity::Key;
 use grapevine_base::log_throttle::LogThrottle;
+use parking_lot::Mutex;
 use shared::hybrid_clock::{Clock, Stamp};
 use shared::ids::{ContentHash, FileId, PeerId, UserId, Version};
 use shared::wire::queue::{ChangeKind, FileEvent};

@@ -5,8 +5,8 @@ mod epilogue;
 
 use std::error::Error;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
 use axum::body::{Body, BodyDataStream};
@@ -18,6 +18,7 @@ use grapevine_base::names::check_file_name;
 use grapevine_storage::store::NewContent;
 use grapevine_storage::store::metadata::DEFAULT_MEDIA_TYPE;
 use multer::{Field, Multipart};
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use crate::AppState;
@@ -119,10 +120,10 @@ impl Form {
         let mut rest =
             BoundedBody { body: self.body.clone(), allowance: Arc::clone(&self.allowance), should_yield: false };
         while read_with_timeout(&mut self.min_rate, async { rest.next().await.transpose() }).await?.is_some() {}
-        if self.body.lock().epilogue.has_trailing_data() {
+        if self.body.0.lock().epilogue.has_trailing_data() {
             return Err(ApiError::BrokenBody("unexpected data after the closing multipart boundary".to_owned()));
         }
-        self.body.lock().digests.verify_either(&self.file_digests)
+        self.body.0.lock().digests.verify_either(&self.file_digests)
     }
 
     async fn field(&mut self) -> Result<Option<Field<'static>>, ApiError> {
@@ -181,17 +182,13 @@ struct BodyState {
 
 impl SharedBody {
     fn poll(&self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, axum::Error>>> {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         let next = Pin::new(&mut state.body).poll_next(context);
         if let Poll::Ready(Some(Ok(chunk))) = &next {
             state.epilogue.feed(chunk);
             state.digests.update(chunk);
         }
         next
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BodyState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -3,9 +3,10 @@
 //! This module parses keys and tracks uploads in progress. The store records the keys of completed uploads.
 
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use axum::http::HeaderMap;
+use parking_lot::Mutex;
 use shared::ids::UserId;
 
 use crate::error::ApiError;
@@ -39,7 +40,7 @@ impl InFlightKeys {
             ApiError::BadRequest(format!("Idempotency-Key must be one string of 1 to {MAX_KEY_BYTES} characters"))
         })?;
         let entry = (user.clone(), key);
-        if !self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(entry.clone()) {
+        if !self.0.lock().insert(entry.clone()) {
             return Err(ApiError::KeyAtWork);
         }
         Ok(Some(KeyGuard { keys: self.clone(), entry }))
@@ -54,7 +55,7 @@ impl KeyGuard {
 
 impl Drop for KeyGuard {
     fn drop(&mut self) {
-        self.keys.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.entry);
+        self.keys.0.lock().remove(&self.entry);
     }
 }
 

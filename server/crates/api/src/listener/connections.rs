@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use grapevine_net::dial::network;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -90,7 +91,7 @@ impl ConnectionTracker {
     /// Registers a connection from `address`. Returns `None` if even the health check reserve is full.
     pub(super) fn admit(&self, address: IpAddr, cancel: CancellationToken) -> Option<Arc<ConnectionSlot>> {
         let (address, now) = (network(address), Instant::now());
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         let health_only = !table.ensure_capacity(address, &self.limits);
         if health_only && table.reserve.count >= HEALTH_RESERVE && !table.close_longest_waiting(true, |_address| true) {
             return None;
@@ -106,18 +107,14 @@ impl ConnectionTracker {
 
     /// Evicts the longest-idle connection from any address.
     pub(super) fn evict_idle(&self) {
-        self.lock().close_longest_waiting(false, |_address| true);
+        self.table.lock().close_longest_waiting(false, |_address| true);
     }
 
     /// Waits until at most [`MAX_PENDING_EVICTIONS`] evicted connections are still open.
     pub(super) async fn wait_for_evictions(&self) {
-        while self.lock().evicted > MAX_PENDING_EVICTIONS {
+        while self.table.lock().evicted > MAX_PENDING_EVICTIONS {
             self.closed.notified().await;
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -203,12 +200,12 @@ impl ConnectionSlot {
 
     /// Returns whether the connection is waiting for a request.
     pub(super) fn is_waiting(&self) -> bool {
-        matches!(self.lock().phase, Phase::Idle(_) | Phase::Head(_))
+        matches!(self.state.lock().phase, Phase::Idle(_) | Phase::Head(_))
     }
 
     /// Returns when the connection times out, or `None` during a request.
     pub(super) fn deadline(&self, limits: &Limits) -> Option<Instant> {
-        match self.lock().phase {
+        match self.state.lock().phase {
             Phase::Idle(since) => Some(since + limits.idle_time),
             Phase::Head(since) => Some(since + limits.head_time),
             Phase::Serving | Phase::Flushing => None,
@@ -217,7 +214,7 @@ impl ConnectionSlot {
 
     /// Starts the header timeout when data arrives on an idle connection.
     pub(super) fn on_bytes(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if let Phase::Idle(_) = state.phase {
             state.phase = Phase::Head(Instant::now());
         }
@@ -225,10 +222,10 @@ impl ConnectionSlot {
 
     /// Marks the connection as busy once the request headers are complete.
     pub(super) fn on_request(&self) {
-        let previous = std::mem::replace(&mut self.lock().phase, Phase::Serving);
+        let previous = std::mem::replace(&mut self.state.lock().phase, Phase::Serving);
         if let Phase::Idle(_) | Phase::Head(_) = previous {
-            let key = (self.lock().waiting_since, self.id);
-            let mut table = self.tracker.lock();
+            let key = (self.state.lock().waiting_since, self.id);
+            let mut table = self.tracker.table.lock();
             table.pool(self.health_only).waiting.remove(&key);
             table.reinstate(self.id);
         }
@@ -236,34 +233,30 @@ impl ConnectionSlot {
 
     /// Records that hyper has the whole response, although it may not be flushed yet.
     pub(super) fn on_response(&self) {
-        self.lock().phase = Phase::Flushing;
+        self.state.lock().phase = Phase::Flushing;
     }
 
     /// Marks the connection as idle once the response is flushed.
     pub(super) fn on_written(&self) {
         let now = Instant::now();
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.phase != Phase::Flushing {
             return;
         }
         *state = State { phase: Phase::Idle(now), waiting_since: now };
         drop(state);
-        let mut table = self.tracker.lock();
+        let mut table = self.tracker.table.lock();
         if let Some(Entry { address, .. }) = table.entries.get(&self.id) {
             let address = *address;
             table.pool(self.health_only).waiting.insert((now, self.id), address);
         }
     }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        let key = (self.lock().waiting_since, self.id);
-        let mut table = self.tracker.lock();
+        let key = (self.state.lock().waiting_since, self.id);
+        let mut table = self.tracker.table.lock();
         table.pool(self.health_only).waiting.remove(&key);
         if table.remove(self.id) {
             self.tracker.closed.notify_one();
@@ -346,7 +339,7 @@ mod tests {
         evicted.on_response();
         evicted.on_written();
         let counts = || {
-            let table = visitors.lock();
+            let table = visitors.table.lock();
             (table.regular.count, table.evicted)
         };
         assert_eq!(counts(), (3, 0), "the evicted connection must be counted again");
@@ -355,7 +348,7 @@ mod tests {
         drop(evicted);
         drop(others);
         drop(other);
-        let table = visitors.lock();
+        let table = visitors.table.lock();
         assert_eq!(
             (table.regular.count, table.reserve.count, table.entries.len(), table.addresses.len()),
             (0, 0, 0, 0)

@@ -1,12 +1,13 @@
 //! Counts API responses and times uploads.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use axum::extract::{MatchedPath, Request, State};
 use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
+use parking_lot::Mutex;
 use prometheus_client::metrics::histogram::Histogram;
 use tokio::time::Instant;
 
@@ -34,7 +35,7 @@ impl Default for RequestMetrics {
 
 impl RequestMetrics {
     pub(crate) fn collect(&self, out: &mut Snapshot) {
-        for ((operation, status), count) in &*self.responses.lock().unwrap_or_else(PoisonError::into_inner) {
+        for ((operation, status), count) in &*self.responses.lock() {
             out.add(&families::HTTP_REQUESTS, &[operation, status.as_str()], *count);
         }
         out.add(&families::UPLOAD_DURATION, &[], Value::Histogram(self.upload_seconds.clone()));
@@ -49,12 +50,7 @@ pub(crate) async fn record(State(metrics): State<Arc<RequestMetrics>>, request: 
     if operation == UPLOAD && response.status().is_success() {
         metrics.upload_seconds.observe(started.elapsed().as_secs_f64());
     }
-    *metrics
-        .responses
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .entry((operation, response.status()))
-        .or_default() += 1;
+    *metrics.responses.lock().entry((operation, response.status())).or_default() += 1;
     response
 }
 

@@ -7,13 +7,14 @@ use std::io::{self, Write as _};
 use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::{Method, StatusCode};
 use grapevine_base::clock;
 use grapevine_net::rate_limit::RateLimiter;
 use grapevine_storage::accounts::SignedIn;
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::task::spawn_blocking;
 use tracing::warn;
@@ -87,7 +88,7 @@ impl AuditLog {
         }
         let dir = Arc::clone(&self.dir);
         let written = spawn_blocking(move || {
-            let dir = dir.lock().unwrap_or_else(PoisonError::into_inner);
+            let dir = dir.lock();
             write(&dir, &entry.line())
         });
         if let Ok(Err(error)) = written.await {

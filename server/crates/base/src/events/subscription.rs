@@ -47,7 +47,7 @@ impl Subscription {
     /// Creates a subscription, resuming at the given position if all later events are available.
     pub(super) fn new(hub: Hub, position: Option<StreamPosition>) -> Self {
         let resumed = position.filter(|position| position.began_ms == hub.inner.began_ms).and_then(|position| {
-            let state = hub.lock();
+            let state = hub.inner.state.lock();
             // A subscriber that saw an event after the last bulk load also received the snapshot for that load.
             let has_loaded = state.loads == 0 || state.loaded_after < position.seq;
             (has_loaded && state.can_resume_from(position.seq)).then_some((position.seq, state.loads))
@@ -79,7 +79,7 @@ impl Subscription {
 
     fn due(&mut self) -> Due {
         let hub = self.hub.clone();
-        let mut state = hub.lock();
+        let mut state = hub.inner.state.lock();
         let now = Instant::now();
         let Some(loaded) = self.loaded else { return self.snapshot(&mut state, 0) };
         if !state.can_resume_from(self.seen) {

@@ -1,8 +1,9 @@
 //! TLS state shared by the read and write halves of an established connection. Performs no I/O.
 
 use std::io::{self, BufRead as _, Read as _, Write as _};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustls::{AlertDescription, CertificateError, Connection as Tls, Error};
 use shared::wire::revocations::RevocationList;
 
@@ -64,7 +65,7 @@ impl Session {
     }
 
     pub(super) fn is_api_member(&self) -> bool {
-        matches!(self.lock().peer_certificates(), Some([_leaf, machine]) if certificates::has_api_role(machine))
+        matches!(self.tls.lock().peer_certificates(), Some([_leaf, machine]) if certificates::has_api_role(machine))
     }
 
     pub(super) fn revocation_list(&self) -> Option<Arc<RevocationList>> {
@@ -76,7 +77,7 @@ impl Session {
     /// # Errors
     /// Fails if the remote end has closed the session.
     pub(super) fn encrypt(&self, bytes: &[u8]) -> io::Result<Vec<u8>> {
-        let mut tls = self.lock();
+        let mut tls = self.tls.lock();
         tls.writer().write_all(bytes)?;
         let mut ciphertext = Vec::with_capacity(bytes.len() + OVERHEAD_BYTES * (1 + bytes.len() / RECORD_BYTES));
         while tls.wants_write() {
@@ -92,7 +93,7 @@ impl Session {
     /// Fails if a record was tampered with or the remote end sent a fatal alert.
     pub(super) fn decrypt(&self, mut ciphertext: &[u8], bytes: &mut [u8]) -> io::Result<Option<usize>> {
         self.check()?;
-        let (mut tls, mut count) = (self.lock(), 0);
+        let (mut tls, mut count) = (self.tls.lock(), 0);
         loop {
             let unfilled = bytes.get_mut(count..).unwrap_or_default();
             let has_capacity = !unfilled.is_empty();
@@ -113,11 +114,7 @@ impl Session {
 
     /// Peeks at the first byte of buffered plaintext.
     pub(super) fn peek(&self) -> Option<u8> {
-        self.lock().reader().fill_buf().ok()?.first().copied()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Tls> {
-        self.tls.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tls.lock().reader().fill_buf().ok()?.first().copied()
     }
 }
 

@@ -3,16 +3,17 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{PoisonError, RwLock};
+
+use parking_lot::RwLock;
 
 /// One entry per forwarded port. Entries stay valid when a listener closes, since the router still forwards its port.
 static FORWARDED: RwLock<BTreeMap<SocketAddr, SocketAddr>> = RwLock::new(BTreeMap::new());
 
 /// Makes this process connect to `local` whenever it dials `external`.
 pub fn register(external: SocketAddr, local: SocketAddr) {
-    FORWARDED.write().unwrap_or_else(PoisonError::into_inner).insert(external, local);
+    FORWARDED.write().insert(external, local);
 }
 
 pub(super) fn redirect(addr: SocketAddr) -> SocketAddr {
-    FORWARDED.read().unwrap_or_else(PoisonError::into_inner).get(&addr).copied().unwrap_or(addr)
+    FORWARDED.read().get(&addr).copied().unwrap_or(addr)
 }

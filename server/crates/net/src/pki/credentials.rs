@@ -2,11 +2,12 @@
 
 use std::future::pending;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::{fmt, io};
 
 use grapevine_base::identity::{Key, KeyError};
 use grapevine_base::pem::{self, PemError};
+use parking_lot::Mutex;
 use rustls::client::{Resumption, WantsClientCert, WebPkiServerVerifier};
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::CertificateDer;
@@ -226,7 +227,7 @@ impl Machine {
         if certificates::requires_signatures(&tls.certificate) {
             self.revocations.require_signatures();
         }
-        self.revocations.trust(tls.ca_key(), || *self.tls.lock().unwrap_or_else(PoisonError::into_inner) = tls)?;
+        self.revocations.trust(tls.ca_key(), || *self.tls.lock() = tls)?;
         // Previously untrusted peers may verify now.
         self.untrusted.send_replace(Vec::new());
         Ok(())
@@ -241,7 +242,7 @@ impl Machine {
     }
 
     fn tls(&self) -> Arc<MachineTls> {
-        Arc::clone(&self.tls.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.tls.lock())
     }
 
     fn build_tls_context(&self, tls: &MachineTls, kind: LeafKind, key: &Key) -> Result<TlsContext, CredentialsError> {
@@ -282,7 +283,7 @@ impl Leaf {
     /// Returns the TLS configuration, rebuilding it if the machine certificate has changed.
     fn tls_context(&self) -> Arc<TlsContext> {
         let tls = self.machine.tls();
-        let mut tls_context = self.tls_context.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tls_context = self.tls_context.lock();
         if !Arc::ptr_eq(&tls_context.0, &tls) {
             match self.machine.build_tls_context(&tls, self.kind, &self.key) {
                 Ok(rebuilt) => tls_context.1 = Arc::new(rebuilt),

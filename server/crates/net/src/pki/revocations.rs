@@ -4,14 +4,15 @@
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::{fs, io};
 
 use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
 use grapevine_base::file_watch::watch_file;
 use grapevine_base::identity::Key;
 use grapevine_base::private_file;
+use parking_lot::{Mutex, RwLock};
 use rcgen::SigningKey as _;
 use shared::ids::{ClusterName, PeerId};
 use shared::wire::enrolment;
@@ -79,10 +80,10 @@ impl Revocations {
     /// Switches to accepting only lists signed by `authority`. On success, calls `switch` before notifying subscribers.
     /// Blocking.
     pub(super) fn trust(&self, authority: CaKey, switch: impl FnOnce()) -> io::Result<()> {
-        let _lock = self.update_lock();
+        let _lock = self.update_lock.lock();
         let list = Arc::new(read(&self.cluster_dir, &self.cluster, &authority.public)?);
         let is_other = !self.trusts(&authority.public);
-        *self.authority.write().unwrap_or_else(PoisonError::into_inner) = authority;
+        *self.authority.write() = authority;
         switch();
         if is_other {
             self.adopt_policy(&list);
@@ -96,7 +97,7 @@ impl Revocations {
 
     /// Returns whether `authority` is the currently trusted CA public key.
     pub(crate) fn trusts(&self, authority: &[u8; 32]) -> bool {
-        self.authority().public == *authority
+        self.authority.read().public == *authority
     }
 
     pub(super) fn requires_signatures(&self) -> bool {
@@ -118,14 +119,6 @@ impl Revocations {
         if list.machines.contains(&RESERVED_ID) {
             self.require_signatures();
         }
-    }
-
-    fn authority(&self) -> RwLockReadGuard<'_, CaKey> {
-        self.authority.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn update_lock(&self) -> MutexGuard<'_, ()> {
-        self.update_lock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns whether `machine` or this machine is revoked.
@@ -163,7 +156,7 @@ impl Revocations {
     /// ignored unverified.
     pub async fn take(self: &Arc<Self>, list: Arc<RevocationList>) -> bool {
         // Another CA machine may have revoked members concurrently, in which case the lists are merged.
-        let is_other = self.authority().key.is_some() && list.machines.iter().any(|machine| !self.has(machine));
+        let is_other = self.authority.read().key.is_some() && list.machines.iter().any(|machine| !self.has(machine));
         if !is_other && self.newest().is_some_and(|known| !list.replaces(&known)) {
             return true;
         }
@@ -173,8 +166,8 @@ impl Revocations {
     }
 
     fn replace(&self, list: Arc<RevocationList>) -> bool {
-        let _lock = self.update_lock();
-        let authority = self.authority().clone();
+        let _lock = self.update_lock.lock();
+        let authority = self.authority.read().clone();
         if !is_signed(&list, &self.cluster, &authority.public) {
             return false;
         }
@@ -214,8 +207,8 @@ impl Revocations {
 
     /// Reloads the list from disk, where a CLI command may have changed it.
     fn reload(&self) -> io::Result<()> {
-        let _lock = self.update_lock();
-        let authority = self.authority().public;
+        let _lock = self.update_lock.lock();
+        let authority = self.authority.read().public;
         self.apply(Arc::new(read(&self.cluster_dir, &self.cluster, &authority)?));
         Ok(())
     }

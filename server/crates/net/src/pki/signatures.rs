@@ -5,10 +5,11 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
 use grapevine_base::identity::peer_id_of;
+use parking_lot::Mutex;
 use rcgen::SigningKey as _;
 use rustls::pki_types::CertificateDer;
 use shared::gossip::close_reason::Refusal;
@@ -70,7 +71,7 @@ impl UpdateSignatures {
 
     fn publisher(&self, certificate: &[u8]) -> Result<Publisher, Refusal> {
         let ca_key = self.machine.ca_key();
-        let lock = || self.publishers.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock = || self.publishers.lock();
         let cached = lock().get(certificate).copied().filter(|publisher| publisher.ca_key == ca_key);
         let publisher = cached.map_or_else(|| Publisher::check(&certificate.into(), ca_key), Ok)?;
         if cached.is_none() {

@@ -62,7 +62,7 @@ impl Attempt<'_> {
         *self.verified = Some(release.dir.clone());
         self.run_hook(config.check.as_ref(), &release).await.map_err(DeployError::Check)?;
         // The version may have been superseded, deleted or distrusted during the check.
-        if self.deployer.candidates().goal(self.index).is_none_or(|now| now.update != goal.update) {
+        if self.deployer.candidates.lock().goal(self.index).is_none_or(|now| now.update != goal.update) {
             return Err(DeployError::Superseded);
         }
         self.activate(release).await
@@ -86,7 +86,7 @@ impl Attempt<'_> {
         let is_newer = |live: &&Release| live.file == goal.update.file && live.version > goal.update.version;
         let Some(live) = self.state.live.as_ref().filter(is_newer) else { return Ok(()) };
         let publisher = live.publisher.as_ref().and_then(|text| BASE64_STANDARD.decode(text).ok()).map(Arc::from);
-        let is_more_trusted = self.deployer.candidates().trust.compare(&goal.publisher, &publisher).is_gt();
+        let is_more_trusted = self.deployer.candidates.lock().trust.compare(&goal.publisher, &publisher).is_gt();
         if is_more_trusted { Ok(()) } else { Err(DeployError::Outdated(live.version)) }
     }
 

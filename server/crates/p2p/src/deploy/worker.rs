@@ -57,7 +57,7 @@ impl Worker {
         while !token.is_cancelled() {
             changed.mark_unchanged();
             self.report_duplicates();
-            let goal = self.deployer.candidates().goal(self.index);
+            let goal = self.deployer.candidates.lock().goal(self.index);
             let inputs = Some((goal.clone(), self.observe().await));
             if inputs != handled {
                 retries = Retries::default();
@@ -81,7 +81,7 @@ impl Worker {
 
     /// A duplicate fails instead of being skipped, because the older file may be a deletion that has not arrived yet.
     fn report_duplicates(&self) {
-        let candidates = self.deployer.candidates();
+        let candidates = self.deployer.candidates.lock();
         for (update, older) in candidates.shadowed().filter(|(update, _)| self.config.name.matches(update)) {
             let reason = format!("not deployed: the older file {older} has the same name; delete one of them");
             self.deployer.results.publish_deployment(update, Err(&reason));
@@ -103,7 +103,7 @@ impl Worker {
         if let Some(Goal { update, .. }) = goal {
             let given_up = if retries.restores < MAX_RESTORES { String::new() } else { format!("\n{GIVEN_UP}") };
             let own = result.as_ref().map_err(|error| error.message() + &given_up).copied();
-            let mut candidates = self.deployer.candidates();
+            let mut candidates = self.deployer.candidates.lock();
             if let Some(all) = candidates.finish(self.index, update, own) {
                 self.deployer.results.publish_deployment(update, all.as_ref().map_err(String::as_str).copied());
             }

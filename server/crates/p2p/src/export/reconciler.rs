@@ -91,7 +91,9 @@ impl Reconciler {
         blocking(move || {
             for (known, path, file) in expected {
                 let differs = known.is_none() || dir.as_ref().ok().and_then(|dir| dir.fingerprint(&path)) != known;
-                if differs && matches!(exporter.desired().goal(&file), Some(Goal { target: Target::Present(_), .. })) {
+                if differs
+                    && matches!(exporter.desired.lock().goal(&file), Some(Goal { target: Target::Present(_), .. }))
+                {
                     exporter.change(|desired| desired.mark(file, Trigger::Recheck));
                 }
             }
@@ -184,7 +186,7 @@ impl Reconciler {
             }
             return Ok(None);
         }
-        let (blob_dirs, content) = (self.exporter.desired().blob_dirs(), wanted.content.clone());
+        let (blob_dirs, content) = (self.exporter.desired.lock().blob_dirs(), wanted.content.clone());
         let blob = blocking(move || verified_blob(&blob_dirs, &content)).await?.map_err(ExportError::Write)?;
         let record =
             ExportRecord { version: update.version, publisher, is_done: false, copy: Some(wanted), fingerprint: None };
@@ -213,7 +215,8 @@ impl Reconciler {
     async fn evict(&self, file: &FileId, contested: &ExportPath) -> Result<(), ExportError> {
         let recorded = self.load(file, None).await?;
         let mut spare = recorded.path().unwrap_or(contested).with_id(file);
-        let is_promised = |path: &ExportPath| self.exporter.desired().winner(path.slot()).is_some_and(|id| id != file);
+        let is_promised =
+            |path: &ExportPath| self.exporter.desired.lock().winner(path.slot()).is_some_and(|id| id != file);
         while is_promised(&spare) || self.occupant(&spare, file).await?.is_some() {
             spare = spare.with_id(file);
         }
@@ -238,7 +241,7 @@ impl Reconciler {
 
     async fn apply(&self, actions: Vec<Action>, ours: Vec<String>) -> Result<Option<String>, ExportError> {
         let Some(dir) = self.dir.clone() else { return Ok(None) };
-        let blob_dirs = self.exporter.desired().blob_dirs();
+        let blob_dirs = self.exporter.desired.lock().blob_dirs();
         blocking(move || dir.apply(&actions, &ours, &blob_dirs)).await?.map_err(ExportError::Write)
     }
 

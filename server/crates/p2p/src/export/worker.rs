@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
@@ -32,7 +32,7 @@ pub(super) struct Worker {
     /// Jobs take turns, because one file's export may move another file. Hooks run outside the turn.
     reconciler: Mutex<Reconciler>,
     /// The jobs that wait for their turn.
-    waiting: std::sync::Mutex<BTreeMap<FileId, Waiting>>,
+    waiting: parking_lot::Mutex<BTreeMap<FileId, Waiting>>,
     db: Db,
     hook: Option<Hook>,
     hook_permits: Semaphore,
@@ -52,7 +52,7 @@ impl Worker {
         Arc::new(Self {
             exporter,
             reconciler: Mutex::new(reconciler),
-            waiting: std::sync::Mutex::default(),
+            waiting: parking_lot::Mutex::default(),
             db,
             hook,
             hook_permits,
@@ -74,7 +74,7 @@ impl Worker {
         loop {
             tokio::select! {
                 () = self.exporter.changed.notified() => {
-                    let dirty = self.exporter.desired().take_dirty();
+                    let dirty = self.exporter.desired.lock().take_dirty();
                     for (file, trigger) in dirty {
                         scheduler.trigger(file, trigger);
                     }
@@ -98,13 +98,13 @@ impl Worker {
     }
 
     async fn export(self: Arc<Self>, file: FileId) -> Result<(), String> {
-        self.waiting().insert(file.clone(), Waiting::NotBatched);
+        self.waiting.lock().insert(file.clone(), Waiting::NotBatched);
         let mut reconciler = self.reconciler.lock().await;
-        if self.waiting().get(&file) == Some(&Waiting::NotBatched) {
+        if self.waiting.lock().get(&file) == Some(&Waiting::NotBatched) {
             self.export_batch(&mut reconciler).await;
         }
-        let waited = self.waiting().remove(&file);
-        let Some(goal) = self.exporter.desired().goal(&file) else { return Ok(()) };
+        let waited = self.waiting.lock().remove(&file);
+        let Some(goal) = self.exporter.desired.lock().goal(&file) else { return Ok(()) };
         let is_finished = matches!(waited, Some(Waiting::Finished(finished)) if finished == goal);
         let outcome = if is_finished { Ok(None) } else { reconciler.reconcile(&goal).await };
         let drift = reconciler.drift.error(&file);
@@ -124,13 +124,13 @@ impl Worker {
     /// Exports the new files among the waiting jobs together, if there are enough.
     async fn export_batch(&self, reconciler: &mut Reconciler) {
         let goals: Vec<_> = {
-            let mut waiting = self.waiting();
+            let mut waiting = self.waiting.lock();
             let unbatched = waiting.iter_mut().filter(|(_, state)| **state == Waiting::NotBatched);
             let batch: Vec<_> = unbatched.take(batch::MAX_FILES).collect();
             if batch.len() < batch::MIN_FILES {
                 return;
             }
-            let desired = self.exporter.desired();
+            let desired = self.exporter.desired.lock();
             let goal = |(file, state): (&FileId, &mut Waiting)| {
                 *state = Waiting::Unfinished;
                 desired.goal(file)
@@ -139,15 +139,12 @@ impl Worker {
         };
         match reconciler.export_new(goals).await {
             Ok(goals) => {
-                self.waiting()
+                self.waiting
+                    .lock()
                     .extend(goals.into_iter().map(|goal| (goal.update.file.clone(), Waiting::Finished(goal))));
             }
             Err(error) => debug!(error = explain(&error), "failed to export a batch; exporting its files singly"),
         }
-    }
-
-    fn waiting(&self) -> MutexGuard<'_, BTreeMap<FileId, Waiting>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn run_hook(&self, update: &FileUpdate, path: ExportPath, argument: PathBuf) -> Result<(), String> {

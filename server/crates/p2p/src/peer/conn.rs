@@ -10,8 +10,8 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use grapevine_base::shutdown::Tasks;
@@ -19,6 +19,7 @@ use grapevine_net::connection::codec::{Codec, Decoded};
 use grapevine_net::connection::{Connection, Input, Output};
 use grapevine_net::pki::certificates::Member;
 use grapevine_net::pki::credentials::{Credentials, FORGED_REVOCATIONS};
+use parking_lot::{Mutex, MutexGuard};
 use shared::gossip::io::{HostName, LinkId};
 use shared::wire::json_lines::Line;
 use shared::wire::peer::{Hello, PeerMessage};
@@ -264,7 +265,7 @@ impl Conn {
 impl Sink {
     /// Locks the send queue. Never hold the guard across an await or a write.
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 
     /// Takes the queued bytes; if there are none, the drain task must exit. The flag is set when congestion has just

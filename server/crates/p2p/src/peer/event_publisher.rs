@@ -1,10 +1,11 @@
 //! Publishes the events and health conditions of local peers to the event hub.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use grapevine_base::events::Hub;
 use grapevine_storage::store::Store;
+use parking_lot::Mutex;
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::event_mapping::{self, EventMapper};
 use shared::gossip::io::NodeEvent;
@@ -43,7 +44,7 @@ impl EventPublisher {
     }
 
     fn update_conditions(&self, at: PeerEndpoint, change: ConditionChange) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         for (condition, message) in inner.conditions.apply(at.peer, change) {
             // Each peer's logger already logs the condition.
             match message {
@@ -52,16 +53,12 @@ impl EventPublisher {
             }
         }
     }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Observer for EventPublisher {
     fn started(&self, at: PeerEndpoint, catalogue: &Catalogue) {
         self.hub.load(event_mapping::restored_state(at.peer, catalogue));
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         self.hub.emit(inner.mapper.started(at.peer, at.addr, catalogue.files()));
     }
 
@@ -70,7 +67,7 @@ impl Observer for EventPublisher {
             self.update_conditions(at, change);
         }
         // Emit under the lock to preserve causal order between peers.
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if let Some(event) = inner.mapper.heard(at.peer, event) {
             self.hub.emit(event);
         }
@@ -78,7 +75,7 @@ impl Observer for EventPublisher {
 
     fn stopped(&self, at: PeerEndpoint, state: PeerState, _stats: &Stats) {
         self.update_conditions(at, conditions::CLEAR_ON_STOP);
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         for event in inner.mapper.stopped(at.peer, state) {
             self.hub.emit(event);
         }
@@ -147,7 +144,7 @@ pub struct OriginEventPublisher(pub Arc<EventPublisher>, pub Store);
 
 impl Observer for OriginEventPublisher {
     fn started(&self, at: PeerEndpoint, _catalogue: &Catalogue) {
-        let mut inner = self.0.lock();
+        let mut inner = self.0.inner.lock();
         self.0.hub.emit(inner.mapper.origin_started(at.peer, at.addr));
     }
 

@@ -1,8 +1,9 @@
 //! Interns file updates and census records, so that the peers of one process share one allocation for each.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use grapevine_net::connection::codec::Decoded;
+use parking_lot::Mutex;
 use shared::gossip::census::short_id;
 use shared::wire::census::Record;
 use shared::wire::peer::{Payload, PeerMessage};
@@ -36,7 +37,7 @@ impl Interner {
     /// Replaces decoded updates and records with their interned copies.
     pub fn share(&self, decoded: &mut Decoded) {
         let Decoded::Messages(messages) = decoded else { return };
-        let Slots { updates, records } = &mut *self.lock();
+        let Slots { updates, records } = &mut *self.slots.lock();
         for message in messages {
             match message {
                 PeerMessage::Broadcast { payload: Payload::Update(update), .. } => intern_update(updates, update),
@@ -62,10 +63,6 @@ impl Interner {
                 _ => {}
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Slots> {
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::NodeEvent;
 use shared::gossip::stats::Stats;
@@ -23,26 +24,22 @@ pub struct KnownFiles {
 impl KnownFiles {
     /// Returns the files that match the predicate, newest first (file IDs are time-ordered).
     pub fn which(&self, predicate: impl Fn(&FileUpdate) -> bool) -> Vec<Arc<FileUpdate>> {
-        self.lock().values().rev().filter(|update| predicate(update)).cloned().collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<FileId, Arc<FileUpdate>>> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+        self.files.lock().values().rev().filter(|update| predicate(update)).cloned().collect()
     }
 }
 
 impl Observer for KnownFiles {
     fn started(&self, _at: PeerEndpoint, catalogue: &Catalogue) {
         let live = catalogue.iter().filter(|update| !update.deleted);
-        *self.lock() = live.map(|update| (update.file.clone(), Arc::clone(update))).collect();
+        *self.files.lock() = live.map(|update| (update.file.clone(), Arc::clone(update))).collect();
     }
 
     fn observe(&self, _at: PeerEndpoint, event: &NodeEvent) {
         if let NodeEvent::Applied { update, .. } = event {
             if update.deleted {
-                self.lock().remove(&update.file);
+                self.files.lock().remove(&update.file);
             } else {
-                self.lock().insert(update.file.clone(), Arc::clone(update));
+                self.files.lock().insert(update.file.clone(), Arc::clone(update));
             }
         }
     }

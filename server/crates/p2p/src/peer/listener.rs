@@ -14,7 +14,7 @@ use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
@@ -25,6 +25,7 @@ use grapevine_net::dial::network;
 use grapevine_net::pki::credentials::Credentials;
 use grapevine_net::pki::enrolment::Applicant;
 use grapevine_net::rate_limit::RateLimiter;
+use parking_lot::Mutex;
 use shared::wire::content::FIRST_BYTE;
 use shared::wire::json_lines::Line;
 use shared::wire::status;
@@ -114,20 +115,20 @@ struct Slot {
 impl Slot {
     fn new(address: IpAddr, pending_by_addr: Arc<Mutex<HashMap<IpAddr, u32>>>, permit: OwnedSemaphorePermit) -> Self {
         let address = network(address);
-        *lock(&pending_by_addr).entry(address).or_default() += 1;
+        *pending_by_addr.lock().entry(address).or_default() += 1;
         Self { address, pending_by_addr, _permit: permit }
     }
 
     /// Returns this connection's handshake timeout while all slots are taken.
     fn busy_timeout(&self) -> Duration {
-        let pending = lock(&self.pending_by_addr).get(&self.address).copied().unwrap_or(1);
+        let pending = self.pending_by_addr.lock().get(&self.address).copied().unwrap_or(1);
         BUSY_TIMEOUT * FAIR_SHARE / pending.max(FAIR_SHARE)
     }
 }
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let mut pending_by_addr = lock(&self.pending_by_addr);
+        let mut pending_by_addr = self.pending_by_addr.lock();
         if let Some(count) = pending_by_addr.get_mut(&self.address) {
             *count -= 1;
             if *count == 0 {
@@ -135,10 +136,6 @@ impl Drop for Slot {
             }
         }
     }
-}
-
-fn lock(pending_by_addr: &Mutex<HashMap<IpAddr, u32>>) -> MutexGuard<'_, HashMap<IpAddr, u32>> {
-    pending_by_addr.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 enum Detection {

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use grapevine_base::log_lines::Line;
+use parking_lot::Mutex;
 use shared::content::io::SourceFault;
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::NodeEvent;
@@ -48,20 +49,16 @@ impl PeerLoggers {
     }
 
     fn is_local(&self, peer: &PeerId) -> bool {
-        self.lock().local_peers.contains(peer)
+        self.process.lock().local_peers.contains(peer)
     }
 
     /// Records `addr` and returns whether it is new to this process.
     fn insert_addr(&self, addr: SocketAddr) -> bool {
-        let learned = &mut self.lock().learned;
+        let learned = &mut self.process.lock().learned;
         if learned.len() >= MAX_LOGGED_ADDRS {
             learned.clear();
         }
         learned.insert(addr)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Process> {
-        self.process.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -81,7 +78,7 @@ struct State {
 
 impl Observer for PeerLogger {
     fn started(&self, at: PeerEndpoint, _catalogue: &Catalogue) {
-        self.logs.lock().local_peers.insert(at.peer);
+        self.logs.process.lock().local_peers.insert(at.peer);
         let advertised = if at.bound.ip().is_unspecified() && at.addr.ip().is_loopback() {
             ", advertised as the IP address that other peers see it connect from".to_owned()
         } else if at.bound == at.addr {
@@ -146,7 +143,7 @@ impl Observer for PeerLogger {
 
 impl PeerLogger {
     fn log_condition(&self, at: PeerEndpoint, change: ConditionChange) {
-        for (condition, fault) in self.lock().conditions.apply(at.peer, change) {
+        for (condition, fault) in self.state.lock().conditions.apply(at.peer, change) {
             if let Some(fault) = fault {
                 warn!(peer.addr = %at.addr, "{condition}: {fault}");
             } else {
@@ -168,12 +165,12 @@ impl PeerLogger {
             NodeEvent::Learned { addr } => debug!(peer.addr = %me, "{}, discovered by {me}", Line::Learned(*addr)),
             NodeEvent::NeighbourUp { peer, addr, content: _ } => {
                 self.log_link(at, *peer, &Line::Connected(*addr));
-                if let Some(text) = self.lock().throttle.joined(*peer, Instant::now()) {
+                if let Some(text) = self.state.lock().throttle.joined(*peer, Instant::now()) {
                     info!(peer.addr = %me, "[P2P] joined {text}");
                 }
             }
             NodeEvent::NeighbourDown { peer, addr, reason } => {
-                self.lock().throttle.lost(peer);
+                self.state.lock().throttle.lost(peer);
                 self.log_link(at, *peer, &Line::Lost(&peer.short(), *addr, &reason.to_string()));
             }
             NodeEvent::Suspected { peer, addr } => {
@@ -188,7 +185,7 @@ impl PeerLogger {
             }
             NodeEvent::Unverified { sender, file, version, reason } => {
                 let (update, sender) = (format!("{file} v{version}"), sender.unwrap_or((at.peer, me)));
-                if let Some(text) = self.lock().throttle.unverified(&update, sender, *reason, Instant::now()) {
+                if let Some(text) = self.state.lock().throttle.unverified(&update, sender, *reason, Instant::now()) {
                     warn!(peer.addr = %me, "[P2P] {text}");
                 }
             }
@@ -219,7 +216,7 @@ impl PeerLogger {
 
     fn log_throttled(&self, at: PeerEndpoint, event: &NodeEvent) {
         let me = at.addr;
-        match (self.lock().throttle.warning_for(at.peer, event, Instant::now()), event) {
+        match (self.state.lock().throttle.warning_for(at.peer, event, Instant::now()), event) {
             (Some(text), NodeEvent::Misbehaved { remote, offences, .. }) => {
                 warn!(peer.addr = %me, offences, "{}", Line::Refused(*remote, &text));
             }
@@ -232,9 +229,5 @@ impl PeerLogger {
             }
             (None, _) => {}
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

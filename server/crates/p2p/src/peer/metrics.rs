@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::NodeEvent;
 use shared::gossip::stats::Stats;
@@ -21,7 +21,7 @@ pub struct EventCounters {
 impl EventCounters {
     /// Formats non-zero counters as `name[.reason] count`: event counters, a semicolon, then the node's statistics.
     fn summary(&self, stats: &Stats) -> String {
-        let events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        let events = self.events.lock();
         let events = events.iter().map(|((name, reason), count)| match reason {
             Some(reason) => format!("{name}.{reason} {count}"),
             None => format!("{name} {count}"),
@@ -38,7 +38,7 @@ impl Observer for EventCounters {
         if matches!(event, NodeEvent::Applied { .. } | NodeEvent::Received { .. }) {
             return;
         }
-        let mut events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut events = self.events.lock();
         *events.entry(event.name()).or_default() += 1;
     }
 

@@ -6,12 +6,13 @@ mod sender;
 mod servers;
 pub(crate) mod tracker;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use grapevine_base::shutdown::Tasks;
 use grapevine_fleet::Fleet;
 use grapevine_net::dial::HostPort;
 use grapevine_net::pki::credentials::Credentials;
+use parking_lot::Mutex;
 use shared::wire::update::FileUpdate;
 use tokio::task::JoinHandle;
 
@@ -49,28 +50,24 @@ struct Subscribers {
 
 impl ExportResults {
     pub(crate) fn publish(&self, update: &FileUpdate, result: Result<(), &str>) {
-        self.lock().trackers.iter().filter_map(Weak::upgrade).for_each(|tracker| tracker.exported(update, result));
+        self.0.lock().trackers.iter().filter_map(Weak::upgrade).for_each(|tracker| tracker.exported(update, result));
     }
 
     pub(crate) fn publish_deployment(&self, update: &FileUpdate, result: Result<(), &str>) {
-        self.lock().trackers.iter().filter_map(Weak::upgrade).for_each(|tracker| tracker.deployed(update, result));
+        self.0.lock().trackers.iter().filter_map(Weak::upgrade).for_each(|tracker| tracker.deployed(update, result));
     }
 
     pub(crate) fn set_drift(&self, detail: Option<String>) {
-        let mut subscribers = self.lock();
+        let mut subscribers = self.0.lock();
         subscribers.trackers.iter().filter_map(Weak::upgrade).for_each(|tracker| tracker.set_drift(detail.clone()));
         subscribers.drift = detail;
     }
 
     fn subscribe(&self, tracker: &Arc<Tracker>) {
-        let mut subscribers = self.lock();
+        let mut subscribers = self.0.lock();
         tracker.set_drift(subscribers.drift.clone());
         subscribers.trackers.retain(|known| known.strong_count() > 0);
         subscribers.trackers.push(Arc::downgrade(tracker));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Subscribers> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

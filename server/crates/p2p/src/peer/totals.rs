@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::NodeEvent;
 use shared::gossip::stats::{Stats, count};
@@ -50,7 +50,7 @@ pub struct Totals {
 
 impl PeerTotals {
     pub fn read(&self) -> Totals {
-        let state = self.lock();
+        let state = self.state.lock();
         Totals {
             neighbours: state.links.len() as u64,
             applied: self.applied.load(Ordering::Relaxed),
@@ -58,10 +58,6 @@ impl PeerTotals {
             received_duplicates: self.received_duplicates.load(Ordering::Relaxed),
             ..state.totals.clone()
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -76,31 +72,31 @@ impl Observer for PeerTotals {
             NodeEvent::Applied { .. } => increment(&self.applied),
             NodeEvent::Received { fresh: true, .. } => increment(&self.received_new),
             NodeEvent::Received { fresh: false, .. } => increment(&self.received_duplicates),
-            NodeEvent::NeighbourUp { peer, .. } => drop(self.lock().links.insert((at.peer, *peer))),
+            NodeEvent::NeighbourUp { peer, .. } => drop(self.state.lock().links.insert((at.peer, *peer))),
             NodeEvent::NeighbourDown { peer, reason, .. } => {
-                let mut state = self.lock();
+                let mut state = self.state.lock();
                 state.links.remove(&(at.peer, *peer));
                 count(&mut state.totals.closed, reason.name());
             }
             NodeEvent::Rejected { reason, .. } | NodeEvent::Unverified { reason, .. } => {
-                count(&mut self.lock().totals.rejected, reason.name());
+                count(&mut self.state.lock().totals.rejected, reason.name());
             }
             _ => {}
         }
     }
 
     fn stopped(&self, at: PeerEndpoint, _state: PeerState, _stats: &Stats) {
-        self.lock().links.retain(|(local, _)| *local != at.peer);
+        self.state.lock().links.retain(|(local, _)| *local != at.peer);
     }
 
     fn state_was_damaged(&self, _quarantined: &Path, _cause: &PeerError) {}
 
     fn content(&self, _at: PeerEndpoint, event: &ContentEvent) {
         match event {
-            ContentEvent::Held { .. } => self.lock().totals.downloads_completed += 1,
-            ContentEvent::Waits { .. } => self.lock().totals.downloads_stalled += 1,
-            ContentEvent::Failed { .. } => self.lock().totals.downloads_failed += 1,
-            ContentEvent::Left { .. } => self.lock().totals.sources_dropped += 1,
+            ContentEvent::Held { .. } => self.state.lock().totals.downloads_completed += 1,
+            ContentEvent::Waits { .. } => self.state.lock().totals.downloads_stalled += 1,
+            ContentEvent::Failed { .. } => self.state.lock().totals.downloads_failed += 1,
+            ContentEvent::Left { .. } => self.state.lock().totals.sources_dropped += 1,
             ContentEvent::Came { .. }
             | ContentEvent::Stored(..)
             | ContentEvent::Gone(_)

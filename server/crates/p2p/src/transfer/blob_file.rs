@@ -6,9 +6,9 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use grapevine_storage::blobs::damage::Inode;
+use parking_lot::Mutex;
 use rustix::fs::{AtFlags, CWD, linkat};
 use shared::content::bitset::BitSet;
 use shared::content::manifest::{ChunkLocation, Manifest};
@@ -69,11 +69,11 @@ impl BlobFile {
 
     /// Whether the file was complete when it was opened.
     pub(super) fn is_complete(&self) -> bool {
-        matches!(*self.lock(), Written::All)
+        matches!(*self.written.lock(), Written::All)
     }
 
     pub(super) fn has(&self, chunk: u32) -> bool {
-        match &*self.lock() {
+        match &*self.written.lock() {
             Written::All => true,
             Written::Chunks(chunks) => chunks.contains(chunk),
         }
@@ -119,7 +119,7 @@ impl BlobFile {
 
     /// Allows `corrupt` chunks to be written again. Returns `false` if the file is read-only.
     pub(super) fn discard(&self, corrupt: &[Run]) -> bool {
-        let Written::Chunks(chunks) = &mut *self.lock() else { return false };
+        let Written::Chunks(chunks) = &mut *self.written.lock() else { return false };
         for chunk in corrupt.iter().flat_map(|run| run.first..run.end()) {
             chunks.remove(chunk);
         }
@@ -128,12 +128,12 @@ impl BlobFile {
 
     /// Makes the next [`Self::verify`] read the file again. Blocking.
     pub(super) fn reset_verification(&self) {
-        *self.checked.lock().unwrap_or_else(PoisonError::into_inner) = false;
+        *self.checked.lock() = false;
     }
 
     fn mark_written(&self, chunk: u32) {
         self.dirty.store(true, Ordering::Release);
-        if let Written::Chunks(chunks) = &mut *self.lock() {
+        if let Written::Chunks(chunks) = &mut *self.written.lock() {
             chunks.insert(chunk);
         }
     }
@@ -153,7 +153,7 @@ impl BlobFile {
 
     /// Whether the whole file has the hash `content`. Blocking.
     pub(super) fn verify(&self, content: ContentHash) -> io::Result<bool> {
-        let mut checked = self.checked.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut checked = self.checked.lock();
         if !*checked {
             let len = usize::try_from(self.file.metadata()?.len()).unwrap_or(usize::MAX);
             let (mut hasher, mut buffer, mut offset) = (blake3::Hasher::new(), vec![0; len.clamp(1, READ_BYTES)], 0);
@@ -192,7 +192,7 @@ impl BlobFile {
 
     /// Syncs all writes to disk. Blocking.
     pub(super) fn sync(&self) -> io::Result<()> {
-        let _guard = self.syncing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.syncing.lock();
         self.check_usable()?;
         if self.dirty.swap(false, Ordering::AcqRel)
             && let Err(error) = self.file.sync_data()
@@ -213,9 +213,5 @@ impl BlobFile {
 
     pub(super) fn inode(&self) -> Option<Inode> {
         self.file.metadata().ok().as_ref().map(Inode::of)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Written> {
-        self.written.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use grapevine_storage::blobs::damage::Inode;
+use parking_lot::Mutex;
 use shared::ids::ContentHash;
 
 /// Maximum uncollected reports per directory. Further damage is found again by the next scrub.
@@ -18,18 +18,18 @@ pub(super) struct DamageReports(Mutex<BTreeMap<PathBuf, Reports>>);
 
 impl DamageReports {
     pub(super) fn register(&self, dir: &Path) {
-        self.lock().entry(dir.to_owned()).or_default();
+        self.0.lock().entry(dir.to_owned()).or_default();
     }
 
     pub(super) fn dirs(&self) -> Vec<PathBuf> {
-        self.lock().keys().cloned().collect()
+        self.0.lock().keys().cloned().collect()
     }
 
     /// Reports a corrupt file to each directory that links to it. Blocking.
     pub(super) fn report(&self, content: ContentHash, inode: Inode) {
         for dir in self.dirs() {
             if dir.join(content.to_string()).symlink_metadata().is_ok_and(|found| Inode::of(&found) == inode)
-                && let Some(reports) = self.lock().get_mut(&dir).filter(|reports| reports.len() < MAX_REPORTS)
+                && let Some(reports) = self.0.lock().get_mut(&dir).filter(|reports| reports.len() < MAX_REPORTS)
             {
                 reports.insert(content, inode);
             }
@@ -37,10 +37,6 @@ impl DamageReports {
     }
 
     pub(super) fn take(&self, dir: &Path) -> Reports {
-        self.lock().get_mut(dir).map(std::mem::take).unwrap_or_default()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Reports>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().get_mut(dir).map(std::mem::take).unwrap_or_default()
     }
 }

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use shared::ids::{ContentHash, ManifestHash};
 
 use crate::transfer::blob_dir::{BlobDir, CompleteBlob};
@@ -40,7 +41,7 @@ impl BlobInventory {
 
     /// Registers a complete blob that is stored under its final name.
     pub(super) fn insert_complete(&self, name: ManifestHash, info: CompleteBlob) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.partial.remove(&name);
         if inner.complete.insert(name, info).is_none() {
             let ref_count = inner.ref_counts.entry(info.content).or_default();
@@ -52,24 +53,24 @@ impl BlobInventory {
     }
 
     pub(super) fn insert_partial(&self, blob: Arc<LocalBlob>) {
-        self.lock().partial.insert(blob.manifest.name(), blob);
+        self.inner.lock().partial.insert(blob.manifest.name(), blob);
     }
 
     pub(super) fn partial(&self, name: ManifestHash) -> Option<Arc<LocalBlob>> {
-        self.lock().partial.get(&name).cloned()
+        self.inner.lock().partial.get(&name).cloned()
     }
 
     pub(super) fn size_bytes(&self) -> u64 {
-        self.lock().size_bytes
+        self.inner.lock().size_bytes
     }
 
     pub(super) fn all_partial(&self) -> Vec<Arc<LocalBlob>> {
-        self.lock().partial.values().cloned().collect()
+        self.inner.lock().partial.values().cloned().collect()
     }
 
     /// Unregisters a blob. Returns it if it was complete and no other manifest refers to it.
     pub(super) fn remove(&self, name: ManifestHash) -> Option<CompleteBlob> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.partial.remove(&name);
         inner.open.retain(|blob| blob.manifest.name() != name);
         let info = inner.complete.remove(&name)?;
@@ -85,11 +86,12 @@ impl BlobInventory {
     /// Returns up to `count` complete blobs after `name`, ordered by manifest hash.
     pub(super) fn complete_after(&self, name: ManifestHash, count: usize) -> Vec<(ManifestHash, CompleteBlob)> {
         let range = (Bound::Excluded(name), Bound::Unbounded);
-        self.lock().complete.range(range).take(count).map(|(name, info)| (*name, *info)).collect()
+        self.inner.lock().complete.range(range).take(count).map(|(name, info)| (*name, *info)).collect()
     }
 
     pub(super) fn complete_where(&self, selects: impl Fn(ContentHash) -> bool) -> Vec<(ManifestHash, CompleteBlob)> {
-        self.lock()
+        self.inner
+            .lock()
             .complete
             .iter()
             .filter(|(_, info)| selects(info.content))
@@ -99,21 +101,21 @@ impl BlobInventory {
 
     /// Makes the next request for a complete blob open its file again.
     pub(super) fn close(&self, name: ManifestHash) {
-        self.lock().open.retain(|blob| blob.manifest.name() != name);
+        self.inner.lock().open.retain(|blob| blob.manifest.name() != name);
     }
 
     pub(super) fn complete(&self, name: ManifestHash) -> Option<CompleteBlob> {
-        self.lock().complete.get(&name).copied()
+        self.inner.lock().complete.get(&name).copied()
     }
 
     pub(super) fn take_served(&self) -> BTreeSet<ContentHash> {
-        std::mem::take(&mut self.lock().served)
+        std::mem::take(&mut self.inner.lock().served)
     }
 
     /// Returns a complete or partial blob for reading. May block to open its file.
     pub(super) fn find(&self, name: ManifestHash) -> Option<Arc<LocalBlob>> {
         let info = {
-            let mut inner = self.lock();
+            let mut inner = self.inner.lock();
             if self.blob_dir.shared_blobs.cache.is_some() {
                 let content = inner.complete.get(&name).map(|info| info.content);
                 inner.served.extend(content);
@@ -125,15 +127,11 @@ impl BlobInventory {
             *inner.complete.get(&name)?
         };
         let opened = Arc::new(self.blob_dir.open(name, info.content, info.size_bytes)?);
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.open.len() >= MAX_OPEN_BLOBS {
             inner.open.pop_front();
         }
         inner.open.push_back(Arc::clone(&opened));
         Some(opened)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

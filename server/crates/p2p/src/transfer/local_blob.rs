@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use shared::content::bitset::BitSet;
 use shared::content::delta;
 use shared::content::manifest::Manifest;
@@ -64,14 +65,14 @@ impl LocalBlob {
     /// # Errors
     /// Fails if the chunk has no delta base or the read fails.
     pub(super) fn read_base(&self, chunk: u32) -> io::Result<Vec<u8>> {
-        let base = self.delta_bases.lock().unwrap_or_else(PoisonError::into_inner).get(&chunk).cloned();
+        let base = self.delta_bases.lock().get(&chunk).cloned();
         let DeltaBase { file, offset } = base.ok_or(io::ErrorKind::NotFound)?;
         file.read(offset, self.manifest.len_bytes(chunk))
     }
 
     /// Closes the previous versions, so that deleting them frees their space.
     pub(super) fn close_bases(&self) {
-        self.delta_bases.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.delta_bases.lock().clear();
     }
 
     /// Returns the blob without the `corrupt` chunks, to be repaired in the same file. `None` if that is read-only.
@@ -86,7 +87,7 @@ impl LocalBlob {
 
     /// Marks a chunk as present and verified.
     pub(super) fn add(&self, chunk: u32) {
-        if let Availability::Some { chunks, checked } = &mut *self.lock() {
+        if let Availability::Some { chunks, checked } = &mut *self.availability.lock() {
             chunks.insert(chunk);
             checked.insert(chunk);
         }
@@ -94,12 +95,12 @@ impl LocalBlob {
 
     /// Marks the whole blob as present and verified.
     pub(super) fn mark_complete(&self) {
-        *self.lock() = Availability::All;
+        *self.availability.lock() = Availability::All;
     }
 
     /// Whether a chunk is present, verified or not.
     pub(super) fn has(&self, chunk: u32) -> bool {
-        match &*self.lock() {
+        match &*self.availability.lock() {
             Availability::All => chunk < self.manifest.chunks(),
             Availability::Some { chunks, .. } => chunks.contains(chunk),
         }
@@ -107,7 +108,7 @@ impl LocalBlob {
 
     /// Whether a chunk is verified and may be served.
     pub(super) fn can_serve(&self, chunk: u32) -> bool {
-        match &*self.lock() {
+        match &*self.availability.lock() {
             Availability::All => chunk < self.manifest.chunks(),
             Availability::Some { checked, .. } => checked.contains(chunk),
         }
@@ -115,7 +116,7 @@ impl LocalBlob {
 
     /// Returns the chunks that are present.
     pub(super) fn runs(&self) -> Vec<Run> {
-        match &*self.lock() {
+        match &*self.availability.lock() {
             Availability::All => all_runs(&self.manifest),
             Availability::Some { chunks, .. } => chunks.runs().collect(),
         }
@@ -123,7 +124,7 @@ impl LocalBlob {
 
     /// Returns the chunks that may be served, or `None` if the blob is complete.
     pub(super) fn servable_runs(&self) -> Option<Vec<Run>> {
-        match &*self.lock() {
+        match &*self.availability.lock() {
             Availability::All => None,
             Availability::Some { checked, .. } => Some(checked.runs().collect()),
         }
@@ -132,10 +133,6 @@ impl LocalBlob {
     /// Returns the total size of a run of chunks.
     pub(super) fn len_bytes(&self, chunks: Run) -> u64 {
         (chunks.first..chunks.end()).map(|chunk| u64::from(self.manifest.len_bytes(chunk))).sum()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Availability> {
-        self.availability.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

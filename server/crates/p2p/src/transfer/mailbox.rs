@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use grapevine_net::connection::bulk::Detached;
+use parking_lot::Mutex;
 use shared::ids::{FileId, PeerId};
 use shared::wire::update::FileUpdate;
 use tokio::sync::Notify;
@@ -64,15 +65,11 @@ impl Mailbox {
     /// Waits for changes and takes all of them. Cancel safe.
     pub(super) async fn next(&self) -> PendingChanges {
         self.notify.notified().await;
-        std::mem::take(&mut *self.lock())
+        std::mem::take(&mut *self.pending.lock())
     }
 
     fn put(&self, put: impl FnOnce(&mut PendingChanges)) {
-        put(&mut self.lock());
+        put(&mut self.pending.lock());
         self.notify.notify_one();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, PendingChanges> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -3,9 +3,10 @@
 //! Requests beyond the protocol's limits are refused.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use grapevine_net::pki::credentials::Credentials;
+use parking_lot::Mutex;
 use shared::ids::{ManifestHash, PeerId};
 use shared::wire::content::{Blob, ContentMessage, MAX_OPEN_BYTES, MAX_OPEN_REQUESTS, Near, Refusal, Run};
 use shared::wire::manifest::MAX_CHUNK_BYTES;
@@ -57,11 +58,11 @@ pub(super) struct Responder {
 impl OpenRequests {
     /// Removes a request. Returns `false` if it was already cancelled or answered.
     pub(super) fn take(&self, request: u32) -> bool {
-        self.lock().remove(&request).is_some()
+        self.requests.lock().remove(&request).is_some()
     }
 
     fn add(&self, request: u32, bytes: u64) -> Result<(), Refusal> {
-        let mut requests = self.lock();
+        let mut requests = self.requests.lock();
         let open_bytes: u64 = requests.values().sum();
         let is_too_much = open_bytes + bytes > MAX_OPEN_BYTES + u64::from(MAX_CHUNK_BYTES);
         if requests.len() >= MAX_OPEN_REQUESTS || is_too_much || requests.contains_key(&request) {
@@ -69,10 +70,6 @@ impl OpenRequests {
         }
         requests.insert(request, bytes);
         Ok(())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, u64>> {
-        self.requests.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use shared::content::delta;
 use shared::content::io::{RequestId, SourceId};
 use shared::ids::{ClusterName, ManifestHash, PeerId};
@@ -122,7 +123,11 @@ impl Link {
     /// Requests chunks of a blob that is being downloaded.
     pub(super) fn request_chunks(&self, request: RequestId, blob: Arc<LocalBlob>, chunks: Run, is_unsent_only: bool) {
         let manifest = blob.manifest.name();
-        self.sent_requests.lock().open.insert(request, PendingRequest { blob, chunks, base_checksums: Vec::new() });
+        self.sent_requests
+            .requests
+            .lock()
+            .open
+            .insert(request, PendingRequest { blob, chunks, base_checksums: Vec::new() });
         // The writer fills in the delta base checksums.
         let (request, near) = (request.0, Vec::new());
         self.send(if is_unsent_only {
@@ -187,12 +192,12 @@ pub(super) struct Destination {
 impl SentRequests {
     /// Computes and records the delta base checksums to send with a request. Blocking.
     pub(super) fn base_checksums(&self, request: RequestId) -> Vec<Near> {
-        let Some(PendingRequest { blob, chunks, .. }) = self.lock().open.get(&request).cloned() else {
+        let Some(PendingRequest { blob, chunks, .. }) = self.requests.lock().open.get(&request).cloned() else {
             return Vec::new();
         };
         let near: Vec<_> =
             (chunks.first..chunks.end()).filter_map(|chunk| blob.base_checksums(chunk)).take(MAX_NEAR).collect();
-        if let Some(pending) = self.lock().open.get_mut(&request) {
+        if let Some(pending) = self.requests.lock().open.get_mut(&request) {
             pending.base_checksums.clone_from(&near);
         }
         near
@@ -210,7 +215,7 @@ impl SentRequests {
         len_bytes: u32,
         encoding: Encoding<'_>,
     ) -> Result<Option<Destination>, LinkError> {
-        let mut requests = self.lock();
+        let mut requests = self.requests.lock();
         let Some(pending) = requests.open.get_mut(&request) else {
             requests.late_bytes = requests.late_bytes.checked_sub(len_bytes.into()).ok_or(LinkError::Unsolicited)?;
             return Ok(None);
@@ -237,13 +242,9 @@ impl SentRequests {
 
     /// Abandons a request, tolerating any of its data that is still in flight.
     pub(super) fn abandon(&self, request: RequestId) {
-        let mut requests = self.lock();
+        let mut requests = self.requests.lock();
         if let Some(PendingRequest { blob, chunks, .. }) = requests.open.remove(&request) {
             requests.late_bytes += blob.len_bytes(chunks);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Requests> {
-        self.requests.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use grapevine_storage::store::Store;
+use parking_lot::Mutex;
 use shared::ids::{ContentHash, ManifestHash};
 
 use crate::transfer::blob_file::BlobFile;
@@ -49,7 +50,7 @@ impl SharedBlobs {
     /// Registers a directory whose blobs other peers may hard-link.
     pub fn add(&self, dir: &Path) {
         self.damage.register(dir);
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if !inner.dirs.iter().any(|other| other == dir) {
             inner.dirs.push(dir.to_owned());
         }
@@ -57,7 +58,7 @@ impl SharedBlobs {
 
     /// Finds a complete blob with this hash and size on the file system of `target`. Blocking.
     pub(super) fn find(&self, target: &Path, content: ContentHash, size_bytes: u64) -> Option<PathBuf> {
-        let (device, dirs) = (target.metadata().ok()?.dev(), self.lock().dirs.clone());
+        let (device, dirs) = (target.metadata().ok()?.dev(), self.inner.lock().dirs.clone());
         dirs.into_iter().map(|dir| dir.join(content.to_string())).find(|path| {
             let found = path.symlink_metadata();
             found.is_ok_and(|found| found.is_file() && found.len() == size_bytes && found.dev() == device)
@@ -66,7 +67,7 @@ impl SharedBlobs {
 
     /// Returns the blob's file if a peer in this process is downloading it.
     pub(super) fn downloading(&self, name: ManifestHash) -> Option<Arc<BlobFile>> {
-        self.lock().downloading.get(&name).and_then(Weak::upgrade).filter(|file| file.check_usable().is_ok())
+        self.inner.lock().downloading.get(&name).and_then(Weak::upgrade).filter(|file| file.check_usable().is_ok())
     }
 
     /// Returns the file of a download in progress, or creates it with `make`. Blocking.
@@ -75,7 +76,7 @@ impl SharedBlobs {
         name: ManifestHash,
         make: impl FnOnce() -> io::Result<BlobFile>,
     ) -> io::Result<Arc<BlobFile>> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.downloading.retain(|_, file| file.strong_count() > 0);
         let is_usable = |file: &Arc<BlobFile>| file.check_usable().is_ok();
         if let Some(file) = inner.downloading.get(&name).and_then(Weak::upgrade).filter(is_usable) {
@@ -85,9 +86,5 @@ impl SharedBlobs {
         let file = Arc::new(make()?);
         inner.downloading.insert(name, Arc::downgrade(&file));
         Ok(file)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

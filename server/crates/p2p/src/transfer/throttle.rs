@@ -1,9 +1,9 @@
 //! Bandwidth limiting with the generic cell rate algorithm (ITU-T I.371): a token bucket stored as one timestamp.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 /// Burst allowance after an idle period, expressed as time at the configured rate.
@@ -56,7 +56,7 @@ impl Throttle {
     pub(super) async fn acquire(&self, bytes: u64) {
         let Some(rate) = self.bytes_per_second else { return };
         let at = {
-            let mut next_free_at = self.next_free_at.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut next_free_at = self.next_free_at.lock();
             let now = Instant::now();
             let at = next_free_at.unwrap_or(now).max(now.checked_sub(BURST).unwrap_or(now));
             let cost = Duration::from_micros(bytes.saturating_mul(1_000_000) / rate.max(1));

@@ -1,8 +1,8 @@
 //! State that the peers of one process share, so that they act as one source towards other machines.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use shared::content::sent_chunks::SentChunks;
 use shared::ids::{ManifestHash, PeerId};
 use shared::time::Instant;
@@ -22,7 +22,7 @@ struct Inner {
 
 impl Uplink {
     pub(super) fn register(&self, peer: PeerId, is_origin: bool) {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         inner.peers.insert(peer);
         if is_origin {
             inner.origin = Some((peer, inner.origin.map_or_else(std::time::Instant::now, |(_, since)| since)));
@@ -30,20 +30,20 @@ impl Uplink {
     }
 
     pub(super) fn unregister(&self, peer: PeerId) {
-        self.lock().peers.remove(&peer);
+        self.0.lock().peers.remove(&peer);
     }
 
     pub(super) fn has_store(&self) -> bool {
-        self.lock().origin.is_some()
+        self.0.lock().origin.is_some()
     }
 
     pub(super) fn is_local(&self, peer: PeerId) -> bool {
-        self.lock().peers.contains(&peer)
+        self.0.lock().peers.contains(&peer)
     }
 
     /// Whether the peer `me` presents itself to `other` as a store. Within the process, only the origin does.
     pub(super) fn is_store_for(&self, me: PeerId, other: PeerId) -> bool {
-        let inner = self.lock();
+        let inner = self.0.lock();
         inner.origin.is_some_and(|(origin, _)| origin == me || !inner.peers.contains(&other))
     }
 
@@ -58,7 +58,7 @@ impl Uplink {
         chunks: Run,
         is_unsent_only: bool,
     ) -> Result<(), Vec<Run>> {
-        let inner = &mut *self.lock();
+        let inner = &mut *self.0.lock();
         let Some((_, since)) = inner.origin else { return Ok(()) };
         let sent = if inner.peers.contains(&peer) { &mut inner.sent_to_local } else { &mut inner.sent_to_remote };
         let now = Instant::START + since.elapsed();
@@ -67,9 +67,5 @@ impl Uplink {
         }
         sent.record(manifest, chunks, now);
         Ok(())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

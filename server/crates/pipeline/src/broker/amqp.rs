@@ -7,7 +7,7 @@
 use std::error::Error;
 use std::fmt;
 use std::future::Future;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_net::tls::Trust;
@@ -15,6 +15,7 @@ use lapin::options::{BasicConsumeOptions, BasicQosOptions, ConfirmSelectOptions}
 use lapin::types::{FieldTable, ShortString};
 use lapin::uri::AMQPUri;
 use lapin::{BasicProperties, Channel, Connection, ConnectionProperties};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use uuid::{Builder, Uuid};

@@ -2,10 +2,11 @@
 //! [`Outcome::Taken`] only after the consumer acknowledges it.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use uuid::Uuid;
 
@@ -55,12 +56,6 @@ struct Unacked {
     envelope: Envelope,
 }
 
-impl Embedded {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.inner.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl Broker for Embedded {
     type Publisher = EmbeddedPublisher;
     type Deliveries = EmbeddedDeliveries;
@@ -74,18 +69,18 @@ impl Broker for Embedded {
     }
 
     async fn subscribe(&self) -> Result<EmbeddedDeliveries, BrokerError> {
-        let mut state = self.lock();
+        let mut state = self.inner.state.lock();
         state.last_consumer += 1;
         Ok(EmbeddedDeliveries { broker: self.clone(), consumer: state.last_consumer })
     }
 
     async fn waiting(&self) -> Result<u64, BrokerError> {
-        Ok(u64::try_from(self.lock().ready.len()).unwrap_or(u64::MAX))
+        Ok(u64::try_from(self.inner.state.lock().ready.len()).unwrap_or(u64::MAX))
     }
 
     /// Returns the number of messages dead-lettered since process start. The outbox keeps the durable record.
     async fn dead_letters(&self) -> Result<u64, BrokerError> {
-        Ok(self.lock().dead_letters)
+        Ok(self.inner.state.lock().dead_letters)
     }
 }
 
@@ -152,7 +147,7 @@ pub struct EmbeddedPublisher {
 
 impl Publisher for EmbeddedPublisher {
     async fn send(&mut self, messages: Vec<Message>) -> Result<(), BrokerError> {
-        let mut state = self.broker.lock();
+        let mut state = self.broker.inner.state.lock();
         for Message { id, routing_key: _, body } in messages {
             if self.in_flight.len() >= CAPACITY {
                 self.outcomes.push((id, Outcome::NotTaken(format!("{CAPACITY} messages are already in flight"))));
@@ -190,7 +185,7 @@ pub struct EmbeddedDeliveries {
 
 impl EmbeddedDeliveries {
     fn finish(&self, tag: u64) -> Option<Envelope> {
-        self.broker.lock().delivered.remove(&tag).map(|unacked| unacked.envelope)
+        self.broker.inner.state.lock().delivered.remove(&tag).map(|unacked| unacked.envelope)
     }
 }
 
@@ -201,7 +196,7 @@ impl Deliveries for EmbeddedDeliveries {
             tokio::pin!(arrived);
             // Register before checking the queue, to avoid a lost wakeup.
             arrived.as_mut().enable();
-            let delivery = self.broker.lock().deliver(self.consumer);
+            let delivery = self.broker.inner.state.lock().deliver(self.consumer);
             if let Some(delivery) = delivery {
                 return Ok(delivery);
             }
@@ -218,7 +213,7 @@ impl Deliveries for EmbeddedDeliveries {
 
     async fn reject(&mut self, tag: u64, reason: &str) -> Result<(), BrokerError> {
         if let Some(envelope) = self.finish(tag) {
-            self.broker.lock().dead_letter(envelope, Outcome::Rejected(reason.to_owned()));
+            self.broker.inner.state.lock().dead_letter(envelope, Outcome::Rejected(reason.to_owned()));
         }
         Ok(())
     }
@@ -226,7 +221,7 @@ impl Deliveries for EmbeddedDeliveries {
 
 impl Drop for EmbeddedDeliveries {
     fn drop(&mut self) {
-        self.broker.lock().requeue_unacked(self.consumer);
+        self.broker.inner.state.lock().requeue_unacked(self.consumer);
         self.broker.inner.arrived.notify_waiters();
     }
 }

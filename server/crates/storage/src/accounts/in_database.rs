@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use shared::wire::accounts::{Accounts, SessionRecord};
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
@@ -63,7 +64,7 @@ impl SharedAccounts {
 
     /// Returns the cached accounts. Fails if there are any and the last refresh failed.
     pub(super) fn accounts(&self) -> Result<Option<Arc<Accounts>>, AccountsError> {
-        match &*lock(&self.cached) {
+        match &*self.cached.lock() {
             Cached { accounts: Some(_), failure: Some(error) } => Err(AccountsError::Database(Arc::clone(error))),
             cached => Ok(cached.accounts.clone()),
         }
@@ -76,26 +77,26 @@ impl SharedAccounts {
             let began = Instant::now();
             let documents = self.db.documents(&[ACCOUNTS, SESSIONS], &refreshed.revisions).await;
             let applied = documents.and_then(|documents| self.apply(documents));
-            lock(&self.cached).failure = applied.map(|revisions| refreshed.revisions = revisions).err().map(Arc::new);
+            self.cached.lock().failure = applied.map(|revisions| refreshed.revisions = revisions).err().map(Arc::new);
             refreshed.began = Some(began);
         }
-        lock(&self.cached).failure.clone().map_or(Ok(()), |error| Err(AccountsError::Database(error)))
+        self.cached.lock().failure.clone().map_or(Ok(()), |error| Err(AccountsError::Database(error)))
     }
 
     /// Caches the changed documents and returns all revisions.
     fn apply(&self, documents: Vec<Document>) -> Result<Vec<String>, DbError> {
         let has = |name| documents.iter().any(|document| document.name == name);
         // Once accounts have been loaded, their loss must not disable authentication.
-        if !has(ACCOUNTS) && lock(&self.cached).accounts.is_some() {
+        if !has(ACCOUNTS) && self.cached.lock().accounts.is_some() {
             return Err(DbError::Damaged("the accounts have disappeared".to_owned()));
         }
         if !has(SESSIONS) {
-            lock(&self.sessions).clear();
+            self.sessions.lock().clear();
         }
         for Document { name, body, .. } in &documents {
             match body {
-                Some(json) if name == ACCOUNTS => lock(&self.cached).accounts = Some(Arc::new(decode(json)?)),
-                Some(json) => *lock(&self.sessions) = decode(json)?,
+                Some(json) if name == ACCOUNTS => self.cached.lock().accounts = Some(Arc::new(decode(json)?)),
+                Some(json) => *self.sessions.lock() = decode(json)?,
                 None => {}
             }
         }
@@ -145,8 +146,4 @@ pub(crate) fn encode_accounts(accounts: &Accounts) -> Result<String, DbError> {
 
 fn decode<T: serde::de::DeserializeOwned>(json: &str) -> Result<T, DbError> {
     serde_json::from_str(json).map_err(|error| column_error(0, error))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

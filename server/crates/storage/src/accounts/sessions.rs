@@ -1,12 +1,13 @@
 //! Browser sessions: random IDs that stand in for a token until sign-out, expiry or the token's revocation.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::{fs, io};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use grapevine_base::{clock, private_file};
+use parking_lot::Mutex;
 use shared::wire::accounts::SessionRecord;
 use tracing::warn;
 
@@ -70,7 +71,7 @@ impl Sessions {
         if let Some(shared) = &self.accounts.0.shared {
             return shared.change_sessions(change);
         }
-        change(&mut self.lock());
+        change(&mut self.records.lock());
         self.save();
         Ok(())
     }
@@ -83,8 +84,8 @@ impl Sessions {
     /// Saves the sessions. A failure is not an error, because an operator must be able to sign in on a full disk.
     fn save(&self) {
         let Some(path) = self.accounts.dir().map(|dir| dir.join(FILE)) else { return };
-        let _saving = self.saving.lock().unwrap_or_else(PoisonError::into_inner);
-        let json = serde_json::to_vec(&*self.lock());
+        let _saving = self.saving.lock();
+        let json = serde_json::to_vec(&*self.records.lock());
         let Err(error) = json.map_err(io::Error::from).and_then(|json| private_file::write(&path, &json)) else {
             return;
         };
@@ -94,10 +95,6 @@ impl Sessions {
         {
             warn!(%error, "failed to remove {}; delete it, or a restart restores ended sessions", path.display());
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Records> {
-        self.records.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -129,7 +126,7 @@ impl Session {
     }
 
     fn token_id(&self) -> Option<String> {
-        let records = self.sessions.lock();
+        let records = self.sessions.records.lock();
         records.get(&self.key).filter(|record| clock::now_ms() < record.expires_ms).map(|record| record.token.clone())
     }
 }
@@ -184,10 +181,10 @@ mod tests {
     #[test]
     fn expired_sessions_are_rejected_and_pruned() {
         let sessions = Sessions::load(AccountRegistry::none());
-        insert(&mut sessions.lock(), key("old"), "token", clock::now_ms() - LIFETIME_MS);
+        insert(&mut sessions.records.lock(), key("old"), "token", clock::now_ms() - LIFETIME_MS);
         assert!(sessions.find("old").is_none());
         sessions.start("token").unwrap();
-        assert_eq!(sessions.lock().len(), 1);
+        assert_eq!(sessions.records.lock().len(), 1);
     }
 
     #[test]

@@ -4,8 +4,9 @@ mod download;
 mod usage;
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use shared::ids::ContentHash;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinSet, spawn_blocking};
@@ -75,7 +76,7 @@ impl Cache {
     pub(crate) fn add(&self, staged: StagedBlob) {
         let (hash, size_bytes) = (staged.hash, staged.size_bytes);
         match self.blobs.rename_into_place(staged) {
-            Ok(()) => self.lock().usage.insert(hash, size_bytes, Instant::now()),
+            Ok(()) => self.state.lock().usage.insert(hash, size_bytes, Instant::now()),
             Err(error) => warn!(error = &error as &dyn std::error::Error, content = %hash, "failed to cache a blob"),
         }
     }
@@ -117,7 +118,7 @@ impl Cache {
         hash: ContentHash,
         is_cached: impl FnOnce(&Self) -> bool,
     ) -> Option<watch::Receiver<Arrival>> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if let Some(arrival) = state.downloading.get(&hash) {
             return Some(arrival.clone());
         }
@@ -136,7 +137,7 @@ impl Cache {
     }
 
     fn record_download(&self, hash: ContentHash, result: &Result<u64, BlobError>) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.downloading.remove(&hash);
         match result {
             Ok(size_bytes) => state.usage.insert(hash, *size_bytes, Instant::now()),
@@ -154,16 +155,16 @@ impl Cache {
 
     /// Marks a blob as recently used.
     pub(crate) fn touch(&self, hash: ContentHash) {
-        self.lock().usage.touch(hash, Instant::now());
+        self.state.lock().usage.touch(hash, Instant::now());
     }
 
     pub(crate) fn hashes(&self) -> Vec<ContentHash> {
-        self.lock().usage.hashes()
+        self.state.lock().usage.hashes()
     }
 
     /// Deletes the cached copy of a blob. Performs blocking I/O.
     pub(crate) fn discard(&self, hash: ContentHash) {
-        self.lock().usage.remove(hash);
+        self.state.lock().usage.remove(hash);
         if let Err(error) = self.blobs.forget(hash) {
             warn!(error = &error as &dyn std::error::Error, content = %hash, "failed to delete a cached blob");
         }
@@ -179,13 +180,13 @@ impl Cache {
 
     /// Makes the next [`Self::evict`] free half of the cache.
     pub(crate) fn request_space(&self) {
-        self.lock().needs_space = true;
+        self.state.lock().needs_space = true;
     }
 
     /// Deletes the least recently used blobs while the cache exceeds its limit or the disk is full.
     pub(crate) async fn evict(self: &Arc<Self>) {
         let evicted = {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             let needs_space = std::mem::take(&mut state.needs_space) || self.space.is_low();
             let limit = if needs_space { self.limit_bytes.min(state.usage.bytes() / 2) } else { self.limit_bytes };
             state.usage.evict(limit, Instant::now())
@@ -195,14 +196,10 @@ impl Cache {
 
     /// Returns the blobs downloaded since the previous call, each with the fault of its object, if any.
     pub(crate) fn take_findings(&self) -> BTreeMap<ContentHash, Option<BlobFault>> {
-        std::mem::take(&mut self.lock().findings)
+        std::mem::take(&mut self.state.lock().findings)
     }
 
     pub(crate) fn cancel_downloads(&self) {
-        self.lock().downloads.abort_all();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().downloads.abort_all();
     }
 }

@@ -7,9 +7,9 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::io::Errno;
 use tracing::{info, warn};
@@ -63,7 +63,7 @@ impl DiskSpace {
     /// # Errors
     /// Fails if free space cannot be queried or the reserve cannot be allocated.
     pub fn tend(&self) -> Result<(), BlobError> {
-        let mut reserve = self.lock();
+        let mut reserve = self.reserve.lock();
         let (free, margin) = (self.free()?, self.margin());
         let mut allocated = Ok(());
         if free < margin {
@@ -102,7 +102,7 @@ impl DiskSpace {
     pub fn make_room(&self) {
         // If the query fails, let the write itself report any problem.
         if self.free().is_ok_and(|free| free < self.margin()) {
-            self.release(&mut self.lock());
+            self.release(&mut self.reserve.lock());
         }
     }
 
@@ -128,7 +128,7 @@ impl DiskSpace {
 
     /// Returns the free bytes plus those held by the reserve file.
     fn total(&self) -> Result<u64, BlobError> {
-        let reserve = self.lock().bytes;
+        let reserve = self.reserve.lock().bytes;
         Ok(self.free()?.saturating_add(reserve))
     }
 
@@ -176,10 +176,6 @@ impl DiskSpace {
                 failed(&reason)
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Reserve> {
-        self.reserve.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

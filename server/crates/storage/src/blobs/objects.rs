@@ -4,11 +4,12 @@
 //! transaction that adds the version also attaches the key to the blob. A key that is neither leased nor attached is
 //! garbage and never becomes live again, so deleting it cannot race with an upload on another host.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use parking_lot::Mutex;
 use rusqlite::params;
 use shared::ids::ContentHash;
 use tokio::sync::Semaphore;
@@ -76,7 +77,7 @@ impl Objects {
     pub(super) async fn lease(self: &Arc<Self>) -> Result<LeasedKey, DbError> {
         let lease = |key| LeasedKey { objects: Arc::clone(self), key, is_attached: AtomicBool::new(false) };
         loop {
-            if let Some(key) = self.spare().pop() {
+            if let Some(key) = self.spare.lock().pop() {
                 return Ok(lease(key));
             }
             let keys: Vec<_> = (0..LEASE_BATCH).map(|_| format!("blobs/{}", Uuid::new_v4().simple())).collect();
@@ -84,7 +85,7 @@ impl Objects {
             // The keys become spare on the blocking thread, even if this future is dropped.
             let insert = move |sql: &dyn Sql| {
                 let insert = "INSERT INTO objects (key, run) SELECT json_array_elements_text(?1::text::json), ?2";
-                sql.execute(insert, params![json_list(&keys), run]).map(|_count| objects.spare().extend(keys))
+                sql.execute(insert, params![json_list(&keys), run]).map(|_count| objects.spare.lock().extend(keys))
             };
             self.db.query(insert).await?;
         }
@@ -92,11 +93,7 @@ impl Objects {
 
     /// Forgets the unused keys after this process's lease has expired.
     pub(crate) fn discard_spare_keys(&self) {
-        self.spare().clear();
-    }
-
-    fn spare(&self) -> MutexGuard<'_, Vec<String>> {
-        self.spare.lock().unwrap_or_else(PoisonError::into_inner)
+        self.spare.lock().clear();
     }
 
     pub(crate) async fn locate(&self, content: ContentHash) -> Result<Option<Located>, DbError> {
@@ -133,10 +130,10 @@ impl Objects {
 
     /// Runs one step of garbage collection. Returns whether more work is waiting.
     pub(crate) async fn collect(self: &Arc<Self>) -> Result<bool, BlobError> {
-        let abandoned = self.abandoned.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let abandoned = self.abandoned.lock().clone();
         let (objects, count) = (Arc::clone(self), abandoned.len());
         let released = self.db.write(move |sql| objects.release_unused(sql, &abandoned)).await?;
-        self.abandoned.lock().unwrap_or_else(PoisonError::into_inner).drain(..count);
+        self.abandoned.lock().drain(..count);
 
         // Postponing the deletion leases it to this process.
         let claim = "UPDATE objects SET delete_after = now() + interval '15 seconds' WHERE key = ANY (ARRAY (
@@ -216,7 +213,7 @@ impl LeasedKey {
 impl Drop for LeasedKey {
     fn drop(&mut self) {
         if !*self.is_attached.get_mut() {
-            self.objects.abandoned.lock().unwrap_or_else(PoisonError::into_inner).push(std::mem::take(&mut self.key));
+            self.objects.abandoned.lock().push(std::mem::take(&mut self.key));
         }
     }
 }

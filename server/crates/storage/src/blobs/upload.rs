@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -127,7 +127,7 @@ impl Source {
         let (data, _permit) = self.read(range).await?;
         let tag = self.objects.bucket.put_part(key, upload, index, data.clone()).await?;
         if data.len() as u64 == MIN_PART_BYTES {
-            self.idle_parts().extend(data.try_into_mut().map(Vec::from));
+            self.objects.idle_parts.lock().extend(data.try_into_mut().map(Vec::from));
         }
         Ok(tag)
     }
@@ -138,15 +138,11 @@ impl Source {
         let kib = u32::try_from(len.div_ceil(1024)).unwrap_or(u32::MAX).min(BUFFER_KIB);
         let permit = if kib > UNCOUNTED_KIB { Some(self.objects.buffers.acquire_many(kib).await) } else { None };
         let permit = permit.transpose().map_err(|_closed| BlobError::Interrupted)?;
-        let idle = if len == MIN_PART_BYTES { self.idle_parts().pop() } else { None };
+        let idle = if len == MIN_PART_BYTES { self.objects.idle_parts.lock().pop() } else { None };
         let mut data = idle.unwrap_or_else(|| vec![0; usize::try_from(len).unwrap_or_default()]);
         let file = Arc::clone(&self.file);
         let read = move || file.read_exact_at(&mut data, range.start).map(|()| data);
         let data = spawn_blocking(read).await.map_err(io::Error::other).flatten();
         Ok((data.map_err(BlobError::io("read a blob"))?.into(), permit))
-    }
-
-    fn idle_parts(&self) -> MutexGuard<'_, Vec<Vec<u8>>> {
-        self.objects.idle_parts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,9 +1,9 @@
 //! Tracks missing and damaged blobs. Each is logged once, and a condition stays raised while any remain.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use grapevine_base::events::Hub;
+use parking_lot::Mutex;
 use shared::ids::ContentHash;
 use shared::wire::condition::Condition;
 use tracing::{error, info};
@@ -43,17 +43,17 @@ impl BadBlobs {
 
     /// Returns the fault recorded for a blob, if any.
     pub fn of(&self, content: ContentHash) -> Option<BlobFault> {
-        self.lock().get(&content).map(|found| found.fault)
+        self.known.lock().get(&content).map(|found| found.fault)
     }
 
     pub fn all(&self) -> Vec<ContentHash> {
-        self.lock().keys().copied().collect()
+        self.known.lock().keys().copied().collect()
     }
 
     /// Records the bad blobs for which `is_still_bad` returns true. The check runs under the lock and repairs call
     /// [`Self::gone`] afterwards, so a concurrent repair cannot leave a stale entry.
     pub fn found(&self, found: Vec<BadBlob>, is_still_bad: impl Fn(&BadBlob) -> bool) {
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         let is_new = |found: &BadBlob| !known.contains_key(&found.content) && is_still_bad(found);
         let new: Vec<_> = found.into_iter().filter(is_new).collect();
         if new.is_empty() {
@@ -72,7 +72,7 @@ impl BadBlobs {
 
     /// Clears the fault of a blob that was repaired or deleted.
     pub fn gone(&self, content: ContentHash) {
-        let mut known = self.lock();
+        let mut known = self.known.lock();
         if let Some(BadBlob { files, .. }) = known.remove(&content) {
             info!(%content, "the content of {files} is no longer missing or damaged");
             self.update_condition(&known);
@@ -91,9 +91,5 @@ impl BadBlobs {
             self.hint
         );
         self.hub.raise(Condition::BadContents, detail);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<ContentHash, BadBlob>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,6 +1,5 @@
 //! The steps of which changes consist. Those that take a connection run inside a transaction.
 
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
 use grapevine_base::clock;
@@ -202,7 +201,7 @@ impl StoreInner {
         previous: FileRecord,
         deleted: bool,
     ) -> Result<FileRecord, StoreError> {
-        let known = self.divergence().peer_version(&previous.id).filter(|known| known.0 < VERSION_STEP);
+        let known = self.divergence.lock().peer_version(&previous.id).filter(|known| known.0 < VERSION_STEP);
         let latest = known.map_or(previous.version, |known| known.max(previous.version));
         let version = latest.next().ok_or(StoreError::NoMoreVersions)?;
         if !metadata::advance(connection, &previous.id, previous.version, version, deleted)? {
@@ -232,6 +231,6 @@ impl StoreInner {
     }
 
     pub(super) fn tick(&self) -> Stamp {
-        self.clock.lock().unwrap_or_else(PoisonError::into_inner).tick(clock::now_ms())
+        self.clock.lock().tick(clock::now_ms())
     }
 }

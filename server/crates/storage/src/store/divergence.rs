@@ -2,7 +2,7 @@
 //! restored, or when another origin publishes under the same file IDs. The API and the peers then disagree.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use shared::ids::{FileId, PeerId, Version};
 use shared::wire::condition::Condition;
@@ -11,7 +11,7 @@ use tracing::warn;
 
 use crate::sql::Sql;
 use crate::store::error::StoreError;
-use crate::store::{Store, StoreInner, metadata};
+use crate::store::{Store, metadata};
 
 /// Maximum number of files listed in the condition message.
 const MAX_LISTED: usize = 3;
@@ -115,7 +115,7 @@ impl Store {
     /// Queues an update received by the origin peer for comparison with the catalogue.
     pub fn heard(&self, update: &Arc<FileUpdate>) {
         self.inner.host.iter().for_each(|host| host.deliveries().heard(update));
-        let mut divergence = self.inner.divergence();
+        let mut divergence = self.inner.divergence.lock();
         if divergence.queued.len() < MAX_QUEUED {
             divergence.queued.insert(update.file.clone(), Arc::clone(update));
         }
@@ -132,13 +132,13 @@ impl Store {
             }
             let (batch, inner) = (batch.to_vec(), Arc::clone(&self.inner));
             match self.db.read(move |connection| find_gaps(connection, batch, &inner.origins(connection)?)).await {
-                Ok(found) => self.inner.divergence().record(found),
+                Ok(found) => self.inner.divergence.lock().record(found),
                 Err(error) => {
                     warn!(error = &error as &dyn std::error::Error, "failed to compare the catalogue with the peers");
                 }
             }
         }
-        let detail = self.inner.divergence().explain();
+        let detail = self.inner.divergence.lock().explain();
         match detail {
             Some(detail) => self.inner.hub.raise(Condition::CatalogueBehind, detail),
             None => self.inner.hub.clear(Condition::CatalogueBehind),
@@ -147,7 +147,7 @@ impl Store {
 
     /// Discards the versions received from peers so far. The next [`Store::compare`] updates the condition.
     pub fn reset_divergence(&self) {
-        *self.inner.divergence() = Divergence::default();
+        *self.inner.divergence.lock() = Divergence::default();
     }
 
     /// Returns the latest version of each of `files` that is in the catalogue, including deleted ones.
@@ -166,16 +166,10 @@ impl Store {
 
     /// Compares the catalogue with the updates queued since the last comparison.
     pub(super) async fn compare_queued(&self) {
-        let queued: Vec<_> = self.inner.divergence().queued.values().cloned().collect();
+        let queued: Vec<_> = self.inner.divergence.lock().queued.values().cloned().collect();
         if !queued.is_empty() {
             self.compare(&queued).await;
         }
-    }
-}
-
-impl StoreInner {
-    pub(super) fn divergence(&self) -> MutexGuard<'_, Divergence> {
-        self.divergence.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

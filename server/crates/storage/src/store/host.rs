@@ -3,10 +3,11 @@
 pub(super) mod deliveries;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
+use parking_lot::{Mutex, MutexGuard};
 use rusqlite::params;
 use shared::ids::{ContentHash, PeerId, UserId};
 use tokio::time::timeout;
@@ -55,17 +56,17 @@ impl Host {
     }
 
     pub(super) fn deliveries(&self) -> MutexGuard<'_, Deliveries> {
-        lock(&self.deliveries)
+        self.deliveries.lock()
     }
 
     /// Returns the number of other running hosts.
     pub(super) fn others(&self) -> usize {
-        lock(&self.live).len().saturating_sub(1)
+        self.live.lock().len().saturating_sub(1)
     }
 
     /// Renews this process's lease and, if `may_expire`, ends the overdue ones. Returns whether a host has stopped.
     pub(super) async fn heartbeat(&self, may_expire: bool) -> Result<bool, DbError> {
-        let (run, ended) = (self.installation.db.run(), lock(&self.ended_claims).clone());
+        let (run, ended) = (self.installation.db.run(), self.ended_claims.lock().clone());
         let (count, objects) = (ended.len(), Arc::clone(&self.objects));
         let beat = move |sql: &dyn Sql| {
             if sql.execute("UPDATE hosts SET seen_at = DEFAULT, seen_in = DEFAULT WHERE run = ?1", params![run])? == 0 {
@@ -80,8 +81,8 @@ impl Host {
             sql.all(live, params![LOST_AFTER_S], |row| row.get(0))
         };
         let live: BTreeSet<String> = self.installation.db.with_priority().write(beat).await?.into_iter().collect();
-        lock(&self.ended_claims).drain(..count);
-        let mut known = lock(&self.live);
+        self.ended_claims.lock().drain(..count);
+        let mut known = self.live.lock();
         let has_stopped = !known.is_subset(&live);
         *known = live;
         Ok(has_stopped)
@@ -159,10 +160,6 @@ impl KeyClaim {
 
 impl Drop for KeyClaim {
     fn drop(&mut self) {
-        lock(&self.ended).extend(self.id.take());
+        self.ended.lock().extend(self.id.take());
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -9,10 +9,11 @@ use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::path::PathBuf;
+use std::sync::LazyLock;
 use std::sync::atomic::Ordering;
-use std::sync::{LazyLock, Mutex, PoisonError};
 
 use grapevine_base::error_chain::explain;
+use parking_lot::Mutex;
 use rusqlite::Connection;
 use shared::ids::ContentHash;
 use shared::wire::condition::Condition;
@@ -38,7 +39,7 @@ impl InFlight {
     /// Marks a blob for deletion unless a version references it when the current transaction has ended.
     pub(super) fn mark(&self, connection: &Connection, blobs: &BlobStore, hash: ContentHash) -> Result<(), DbError> {
         let marker = blobs.dir().join(TEMP_DIR).join(format!("{hash}.{}.{}", commit_number(connection)?, *BOOT_ID));
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(hash).or_insert_with(|| {
+        self.0.lock().entry(hash).or_insert_with(|| {
             // Not fatal, because deletions must work on a full disk.
             if let Err(error) = File::create(&marker) {
                 debug!(%error, "failed to create {}", marker.display());
@@ -92,7 +93,7 @@ impl TransactionObserver for StoreInner {
                 return self.hub.raise(Condition::CommitFailed, detail);
             }
         };
-        let marked = std::mem::take(&mut *self.in_flight.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let marked = std::mem::take(&mut *self.in_flight.0.lock());
         let lock = OnceCell::new();
         for (hash, marker) in marked {
             if let Err(error) = self.delete_if_unreferenced(connection, hash, &lock) {

@@ -5,11 +5,12 @@
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use grapevine_base::names::QualifiedName;
+use parking_lot::Mutex;
 use shared::content::manifest::Manifest;
 use shared::ids::ChunkHash;
 use tokio::sync::{Notify, RwLock};
@@ -56,29 +57,25 @@ pub struct KnownChunks {
 }
 
 impl InterruptedUploads {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<QualifiedName, (Instant, Weak<Interrupted>)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn get(&self, name: &QualifiedName) -> Option<Arc<Interrupted>> {
-        self.lock().get(name)?.1.upgrade()
+        self.0.lock().get(name)?.1.upgrade()
     }
 
     fn discard(&self, name: &QualifiedName) {
-        if let Some(upload) = self.lock().remove(name).and_then(|(_, upload)| upload.upgrade()) {
+        if let Some(upload) = self.0.lock().remove(name).and_then(|(_, upload)| upload.upgrade()) {
             upload.discard.notify_one();
         }
     }
 
     pub(super) fn discard_all(&self) {
-        for upload in std::mem::take(&mut *self.lock()).into_values().filter_map(|(_, upload)| upload.upgrade()) {
+        for upload in std::mem::take(&mut *self.0.lock()).into_values().filter_map(|(_, upload)| upload.upgrade()) {
             upload.discard.notify_one();
         }
     }
 
     fn insert(&self, name: QualifiedName, upload: &Arc<Interrupted>) {
         self.discard(&name);
-        let mut uploads = self.lock();
+        let mut uploads = self.0.lock();
         uploads.retain(|_, (_, upload)| upload.strong_count() > 0);
         uploads.insert(name, (Instant::now(), Arc::downgrade(upload)));
         let oldest = uploads.iter().min_by_key(|(_, (since, _))| *since).map(|(name, _)| name.clone());

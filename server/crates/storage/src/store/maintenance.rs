@@ -2,8 +2,8 @@
 //! but the catalogue lacks.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use grapevine_base::shutdown::Tasks;
@@ -206,7 +206,7 @@ impl StoreInner {
     /// Maintains the disk reserve, and raises or clears [`Condition::DiskFull`].
     pub(super) fn check_free_space(&self) {
         let result = self.space.tend();
-        let mut throttle = self.space_errors.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut throttle = self.space_errors.lock();
         match result {
             Ok(()) => {
                 throttle.over(Instant::now()).into_iter().for_each(|text| info!("free-space checks recovered {text}"));

@@ -6,11 +6,12 @@
 mod rows;
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use grapevine_base::identity::{IDENTITY_FILE, Key, KeyError};
+use parking_lot::Mutex;
 use rusqlite::{Connection, params};
 use shared::ids::{ContentHash, PeerId};
 use shared::wire::accounts::Accounts;
@@ -250,7 +251,7 @@ impl Source {
     }
 
     fn read<T>(&self, read: impl FnOnce(&Connection) -> Result<T, DbError>) -> Result<T, MigrationError> {
-        let catalogue = self.catalogue.lock().unwrap_or_else(PoisonError::into_inner);
+        let catalogue = self.catalogue.lock();
         read(&catalogue).map_err(|error| MigrationError::Source(self.dir.clone(), error))
     }
 
@@ -259,7 +260,7 @@ impl Source {
         // Verification reads each table with one statement.
         sql.submit("SET LOCAL statement_timeout = 0", &[])?;
         let origin = self.origin.to_string();
-        let catalogue = self.catalogue.lock().unwrap_or_else(PoisonError::into_inner);
+        let catalogue = self.catalogue.lock();
         for table in &rows::TABLES {
             if !table.copy(&*catalogue, sql, &origin)? {
                 return Err(MigrationError::Mismatch(table.name));

@@ -202,7 +202,7 @@ impl StoreInner {
         content: ContentHash,
         precondition: &Precondition,
     ) -> Result<bool, StoreError> {
-        let is_current = self.divergence().peer_version(&latest.id).is_none_or(|known| known <= latest.version);
+        let is_current = self.divergence.lock().peer_version(&latest.id).is_none_or(|known| known <= latest.version);
         let is_same = is_current && latest.content == Some(content);
         if !(is_same && precondition.was_met_before(latest.version)) {
             precondition.check(latest.version)?;
@@ -219,7 +219,7 @@ impl StoreInner {
     ) -> Result<(Option<FileRecord>, Vec<ContentHash>), StoreError> {
         let mut released = Vec::new();
         while let Some(file) = lock_named(connection, name, 1)?.pop() {
-            let tombstone = self.divergence().peer_entry(&file.id).cloned();
+            let tombstone = self.divergence.lock().peer_entry(&file.id).cloned();
             let tombstone = match tombstone {
                 Some(update) if update.deleted && self.origins(connection)?.contains(&update.origin) => Some(update),
                 Some(_) | None => None,
@@ -240,7 +240,7 @@ impl StoreInner {
         local: Option<&FileRecord>,
     ) -> Result<Option<Arc<FileUpdate>>, StoreError> {
         let is_older = |update: &FileUpdate| local.is_none_or(|local| update.file < local.id);
-        let candidates = self.divergence().peer_entries(|update| {
+        let candidates = self.divergence.lock().peer_entries(|update| {
             !update.deleted && update.version.0 < VERSION_STEP && is_older(update) && name.matches(update)
         });
         for update in candidates {

@@ -40,7 +40,7 @@ impl Reconciler {
             files.iter().try_for_each(|(goal, copy)| state::add_attempt(db, &goal.update.file, copy)).map(|()| files)
         };
         let (goals, copies): (Vec<_>, Vec<_>) = self.db.write(begin).await?.into_iter().unzip();
-        let blob_dirs = self.exporter.desired().blob_dirs();
+        let blob_dirs = self.exporter.desired.lock().blob_dirs();
         let create = move || dir.create_all(&copies, &blob_dirs).map(|fingerprints| (copies, fingerprints));
         let (copies, fingerprints) = blocking(create).await?.map_err(ExportError::Write)?;
         info!("[Export] exported {} files in one batch", copies.len());

@@ -68,16 +68,16 @@ impl Machine {
     }
 
     fn receive(&self, update: &Arc<FileUpdate>, is_held: bool) {
-        self.reconciler.exporter.desired().merge(update, None, is_held.then(|| self.dir.path().into()).as_ref());
+        self.reconciler.exporter.desired.lock().merge(update, None, is_held.then(|| self.dir.path().into()).as_ref());
     }
 
     /// Runs up to `jobs` queued jobs in random order.
     async fn work(&mut self, jobs: u64) {
         for _ in 0..jobs {
-            self.queued.extend(self.reconciler.exporter.desired().take_dirty().into_keys());
+            self.queued.extend(self.reconciler.exporter.desired.lock().take_dirty().into_keys());
             let Some(file) = self.rng.pick(&self.queued).cloned() else { return };
             self.queued.remove(&file);
-            let Some(goal) = self.reconciler.exporter.desired().goal(&file) else { continue };
+            let Some(goal) = self.reconciler.exporter.desired.lock().goal(&file) else { continue };
             if let (Some(_), Target::Present(path)) = (self.reconciler.reconcile(&goal).await.unwrap(), goal.target) {
                 self.hook_runs += 1;
                 self.reconciler.write(&file, move |db, file| state::set_done(db, file, &path, true)).await.unwrap();
@@ -303,13 +303,13 @@ async fn only_a_more_trusted_publisher_lowers_the_version() {
 async fn download_from_a_revoked_publisher_is_not_exported_until_signed_again() {
     let mut machine = Machine::new().await;
     let (exporter, update) = (Arc::clone(&machine.reconciler.exporter), update("f", 1, "a", Some("one")));
-    exporter.desired().trust = Trust::new(Arc::new(Trusts(1)));
-    exporter.desired().merge(&update, Some([1].into()), None);
-    exporter.desired().trust = Trust::new(Arc::new(Trusts(2)));
+    exporter.desired.lock().trust = Trust::new(Arc::new(Trusts(1)));
+    exporter.desired.lock().merge(&update, Some([1].into()), None);
+    exporter.desired.lock().trust = Trust::new(Arc::new(Trusts(2)));
     machine.receive(&update, true);
     machine.settle().await;
     assert_eq!((machine.files().len(), machine.hook_runs), (0, 0));
-    exporter.desired().merge(&update, Some([2].into()), None);
+    exporter.desired.lock().merge(&update, Some([2].into()), None);
     machine.settle().await;
     assert_eq!((machine.files().len(), machine.hook_runs), (1, 1));
 }

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use grapevine_base::names::QualifiedName;
 use grapevine_net::pki::Cluster;
+use parking_lot::Mutex;
 use shared::format::truncated;
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::NodeEvent;
@@ -125,7 +126,7 @@ impl Tracker {
     }
 
     pub(super) fn rejections(&self) -> Option<Rejections> {
-        self.lock().rejections.clone()
+        self.state.lock().rejections.clone()
     }
 
     /// Describes the machine. The arguments can change constantly, so senders sample them once per heartbeat.
@@ -134,7 +135,7 @@ impl Tracker {
             name: condition.code().to_owned(),
             detail: truncated(detail, MAX_TEXT_BYTES).to_owned(),
         };
-        let state = self.lock();
+        let state = self.state.lock();
         let neighbours = state.neighbours.keys().take(MAX_ITEMS).copied().collect();
         let conditions = state.conditions.iter().map(condition).collect();
         MachineInfo { free_bytes, neighbours, conditions, rejections, ..self.description.clone() }
@@ -142,7 +143,7 @@ impl Tracker {
 
     /// Returns the next batch of files that changed after `cursor`, and advances it.
     pub(super) fn changes(&self, cursor: &mut u64) -> Vec<FileReport> {
-        let state = self.lock();
+        let state = self.state.lock();
         let changes = state.by_change.range(*cursor + 1..).take(READ_BATCH).inspect(|(number, _)| *cursor = **number);
         changes.filter_map(|(_, file)| Some(state.files.get(file)?.report(file))).collect()
     }
@@ -150,7 +151,7 @@ impl Tracker {
     /// Compares all files with a server's digests. Returns the buckets that differ and the files to send, and moves
     /// `cursor` past the changes that this covers.
     pub(super) fn compare(&self, theirs: &Digests, cursor: &mut u64) -> (u64, Vec<FileId>) {
-        let state = self.lock();
+        let state = self.state.lock();
         *cursor = state.last_change;
         let summary = |(file, status): (&FileId, &FileStatus)| {
             (file.clone(), status.revision, status.phase(), status.has_details())
@@ -165,11 +166,11 @@ impl Tracker {
     }
 
     pub(super) fn report(&self, file: &FileId) -> Option<FileReport> {
-        Some(self.lock().files.get(file)?.report(file))
+        Some(self.state.lock().files.get(file)?.report(file))
     }
 
     pub(super) fn last_change(&self) -> u64 {
-        self.lock().last_change
+        self.state.lock().last_change
     }
 
     pub(super) fn exported(&self, update: &FileUpdate, result: Result<(), &str>) {
@@ -188,13 +189,13 @@ impl Tracker {
 
     /// Returns the number of files in progress, and the failed ones with their errors.
     pub(crate) fn unfinished(&self) -> (usize, Vec<(FileId, String)>) {
-        let state = self.lock();
+        let state = self.state.lock();
         state.describe(state.unfinished.iter())
     }
 
     /// Like [`Self::unfinished`], for the versions that were unfinished at the first call.
     pub(crate) fn backlog(&self) -> (usize, Vec<(FileId, String)>) {
-        let state = &mut *self.lock();
+        let state = &mut *self.state.lock();
         let versioned = |file: &FileId| Some((file.clone(), state.files.get(file)?.revision.version));
         state.backlog.get_or_insert_with(|| state.unfinished.iter().filter_map(versioned).collect());
         state.describe(state.backlog.iter().flat_map(HashMap::keys))
@@ -202,7 +203,7 @@ impl Tracker {
 
     /// Removes a file from the backlog if its last step succeeded, even if a newer version has arrived meanwhile.
     fn finish_backlog(&self, update: &FileUpdate) {
-        if let Some(backlog) = &mut self.lock().backlog
+        if let Some(backlog) = &mut self.state.lock().backlog
             && backlog.get(&update.file).is_some_and(|version| *version <= update.version)
         {
             backlog.remove(&update.file);
@@ -210,7 +211,7 @@ impl Tracker {
     }
 
     pub(crate) fn conditions(&self) -> Vec<Condition> {
-        self.lock().conditions.keys().copied().collect()
+        self.state.lock().conditions.keys().copied().collect()
     }
 
     pub(super) fn set_drift(&self, detail: Option<String>) {
@@ -232,7 +233,7 @@ impl Tracker {
     }
 
     fn applied(&self, update: &FileUpdate) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let (from, hops) = state.received.take().unzip();
         let mut status = self.initial_status(update);
         // The same version can be announced again with different metadata, without a new download.
@@ -246,7 +247,7 @@ impl Tracker {
 
     /// Modifies a file's status, unless the version has been superseded or is not wanted.
     fn modify(&self, update: &FileUpdate, change: impl FnOnce(&mut FileStatus)) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let Some(status) = state.files.get_mut(&update.file) else { return };
         if status.revision == Revision::of(update) && status.phase() != Phase::Skipped {
             change(status);
@@ -259,8 +260,12 @@ impl Tracker {
     /// Applies a change of condition, if any, and wakes the senders.
     fn notify(&self, condition: Option<ConditionChange>) {
         match condition {
-            Some(ConditionChange::Raise(condition, detail)) => drop(self.lock().conditions.insert(condition, detail)),
-            Some(ConditionChange::Clear(ended)) => self.lock().conditions.retain(|active, _| !ended.contains(active)),
+            Some(ConditionChange::Raise(condition, detail)) => {
+                drop(self.state.lock().conditions.insert(condition, detail));
+            }
+            Some(ConditionChange::Clear(ended)) => {
+                self.state.lock().conditions.retain(|active, _| !ended.contains(active));
+            }
             None => {}
         }
         self.changed.send_replace(());
@@ -268,7 +273,7 @@ impl Tracker {
 
     fn add_server(&self, server: PeerId, announced: SocketAddr) {
         // A neighbour's address is known to work from here.
-        let addr = self.lock().neighbours.get(&server).copied().unwrap_or(announced);
+        let addr = self.state.lock().neighbours.get(&server).copied().unwrap_or(announced);
         self.servers.send_modify(|servers| {
             servers.retain(|(known, known_addr)| *known != server && *known_addr != addr);
             if servers.len() == MAX_SERVERS {
@@ -276,10 +281,6 @@ impl Tracker {
             }
             servers.push((server, addr));
         });
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -318,26 +319,28 @@ impl State {
 
 impl Observer for Tracker {
     fn started(&self, _at: PeerEndpoint, catalogue: &Catalogue) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         catalogue.iter().for_each(|update| state.insert(&update.file, self.initial_status(update)));
     }
 
     fn observe(&self, at: PeerEndpoint, event: &NodeEvent) {
         let condition = conditions::change(at, event);
         match event {
-            NodeEvent::Received { from, hops, fresh: true, .. } => return self.lock().received = Some((*from, *hops)),
+            NodeEvent::Received { from, hops, fresh: true, .. } => {
+                return self.state.lock().received = Some((*from, *hops));
+            }
             NodeEvent::Recorded { record } if record.version.ends_with(SERVER_SUFFIX) && !record.left => {
                 return self.add_server(record.peer, record.addr);
             }
             NodeEvent::Unverified { sender, reason, .. } => {
                 // Do not wake the senders: a flood of updates must not become a flood of reports.
-                let mut state = self.lock();
+                let mut state = self.state.lock();
                 return state.rejections =
                     Some(Rejections::after(state.rejections.as_ref(), *sender, reason.to_string()));
             }
             NodeEvent::Applied { update, .. } => self.applied(update),
-            NodeEvent::NeighbourUp { peer, addr, .. } => drop(self.lock().neighbours.insert(*peer, *addr)),
-            NodeEvent::NeighbourDown { peer, .. } => drop(self.lock().neighbours.remove(peer)),
+            NodeEvent::NeighbourUp { peer, addr, .. } => drop(self.state.lock().neighbours.insert(*peer, *addr)),
+            NodeEvent::NeighbourDown { peer, .. } => drop(self.state.lock().neighbours.remove(peer)),
             NodeEvent::Twin { stays_out: true, .. } => drop(self.lifecycle.send_replace(Lifecycle::Standby)),
             NodeEvent::NoTwin => drop(self.lifecycle.send_replace(Lifecycle::Running)),
             _ if condition.is_none() => return,
@@ -354,7 +357,10 @@ impl Observer for Tracker {
     }
 
     fn state_was_damaged(&self, quarantined: &Path, _cause: &PeerError) {
-        self.lock().conditions.insert(Condition::DamagedPeerState, conditions::damaged_state_message(quarantined));
+        self.state
+            .lock()
+            .conditions
+            .insert(Condition::DamagedPeerState, conditions::damaged_state_message(quarantined));
     }
 
     fn content(&self, _at: PeerEndpoint, event: &ContentEvent) {

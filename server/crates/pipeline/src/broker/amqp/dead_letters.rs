@@ -5,7 +5,6 @@
 //! queue. A 0.1.0 server has no such queue, so its messages stay in the shared one, where it expects them.
 
 use std::io;
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
@@ -68,16 +67,12 @@ impl DeadLetters {
     /// Sorts a batch, except during a resource alarm or the backoff after a failed move.
     pub(super) async fn sort_unless_suspended(&mut self) -> Result<(), BrokerError> {
         let has_alarm = self.broker.alarm.borrow().is_some();
-        let is_allowed = self.backoff().allows(has_alarm, Instant::now());
+        let is_allowed = self.broker.sort_backoff.lock().allows(has_alarm, Instant::now());
         if is_allowed { self.sort().await } else { Ok(()) }
     }
 
-    fn backoff(&self) -> MutexGuard<'_, SortBackoff> {
-        self.broker.sort_backoff.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn suspend(&self, error: &BrokerError) {
-        let seconds = self.backoff().failed(Instant::now()).as_secs();
+        let seconds = self.broker.sort_backoff.lock().failed(Instant::now()).as_secs();
         warn!(
             "[Broker] failed to move a message from {DEAD_QUEUE}: {}; retrying in {seconds} s, or on POST /requeue",
             explain(error)
@@ -103,7 +98,7 @@ impl DeadLetters {
             let published = self.publish(target.as_str(), &letter.data, letter.properties.clone()).await;
             let is_moved = published.inspect_err(|error| self.suspend(error))?;
             self.settle(DEAD_QUEUE, letter, is_moved).await.inspect_err(|error| self.suspend(error))?;
-            *self.backoff() = SortBackoff::default();
+            *self.broker.sort_backoff.lock() = SortBackoff::default();
             self.unsorted -= 1;
             self.left += u32::from(!is_moved);
         }

@@ -3,7 +3,6 @@
 use std::io;
 use std::net::{Shutdown, TcpStream};
 use std::os::fd::AsFd as _;
-use std::sync::{Mutex, PoisonError};
 
 use async_compat::Compat;
 use grapevine_net::dial::{self, HostPort, Resolver};
@@ -11,6 +10,7 @@ use grapevine_net::tls::{self, Trust};
 use lapin::tcp::RustlsConnector;
 use lapin::uri::{AMQPScheme, AMQPUri};
 use lapin::{AsyncTcpStream, Connection, ConnectionProperties};
+use parking_lot::Mutex;
 
 use crate::broker::amqp::CONNECT_TIMEOUT;
 
@@ -38,7 +38,7 @@ pub(super) async fn connect(
     // lapin calls this closure on its own thread, where a timeout could not cancel it, so it must not wait.
     let stream = Mutex::new(Some(stream));
     let take_stream = async move |_uri, _runtime| {
-        let stream = stream.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let stream = stream.lock().take();
         stream.ok_or_else(|| io::Error::from(io::ErrorKind::ConnectionAborted).into())
     };
     let connection = Connection::connector(uri, lapin::runtime::default_runtime()?, take_stream, properties).await?;

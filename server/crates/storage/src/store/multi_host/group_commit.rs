@@ -3,10 +3,11 @@
 //! Only a small `POST /files` without an idempotency key qualifies. It reads nothing and locks only its content, so a group takes
 //! one round trip and acquires its locks in order.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
+use parking_lot::Mutex;
 use rusqlite::params;
 use shared::ids::UserId;
 use shared::wire::queue::ChangeKind;
@@ -52,13 +53,9 @@ impl Default for Creations {
 }
 
 impl Creations {
-    fn waiting(&self) -> MutexGuard<'_, Vec<Creation>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Takes the upload of `object` and as many others as fit, or nothing if another group has taken that upload.
     fn take_group(&self, object: &Arc<NewObject>) -> Vec<Creation> {
-        let mut waiting = self.waiting();
+        let mut waiting = self.waiting.lock();
         let Some(own) = waiting.iter().position(|creation| Arc::ptr_eq(&creation.object, object)) else {
             return Vec::new();
         };
@@ -79,7 +76,7 @@ impl Store {
         object: &Arc<NewObject>,
     ) -> Result<FileRecord, StoreError> {
         let (result, mut received) = oneshot::channel();
-        self.inner.creations.waiting().push(Creation { owner, new, object: Arc::clone(object), result });
+        self.inner.creations.waiting.lock().push(Creation { owner, new, object: Arc::clone(object), result });
         let result = tokio::select! {
             biased;
             result = &mut received => result,
