@@ -1,5 +1,5 @@
-//! Keeps log targets stable when modules move. `RUST_LOG` accepts both the module path and the target of release 0.1.0,
-//! and JSON logs report the latter.
+//! Keeps log targets stable when modules move. `RUST_LOG` accepts the module path, that of release 0.2.0, and the
+//! target of release 0.1.0, which JSON logs report.
 
 use std::fmt;
 
@@ -22,14 +22,17 @@ const STABLE_TARGETS: &[(&str, &str)] = &[
     ("grapevine_base::identity", "server::cluster::key"),
     ("grapevine_base::rlimit", "server::open_files"),
     ("grapevine_client", "server"),
+    ("grapevine_deploy", "server"),
+    ("grapevine_deploy::export::directory", "server::export::folder"),
+    ("grapevine_deploy::export::state", "server::export::folder"),
+    ("grapevine_deploy::export::worker", "server::export"),
+    ("grapevine_deploy::hook", "server::export::hook"),
+    ("grapevine_deploy::hook::stderr_tail", "server::export::stderr_tail"),
     ("grapevine_fleet", "server::fleet"),
     ("grapevine_lab", "server"),
     ("grapevine_net", "server"),
     ("grapevine_net::pki", "server::cluster"),
     ("grapevine_p2p", "server"),
-    ("grapevine_p2p::export::directory", "server::export::folder"),
-    ("grapevine_p2p::export::state", "server::export::folder"),
-    ("grapevine_p2p::export::worker", "server::export"),
     ("grapevine_p2p::peer::listener", "server::peer::door"),
     ("grapevine_p2p::peer::metrics", "server::peer::counts"),
     ("grapevine_p2p::repair", "server::mender"),
@@ -52,8 +55,15 @@ const STABLE_TARGETS: &[(&str, &str)] = &[
     ("server::commands", "server::app"),
 ];
 
-fn stable_target(module: &str) -> String {
-    STABLE_TARGETS
+/// Maps module paths to those of release 0.2.0, where they differ.
+const FORMER_PATHS: &[(&str, &str)] = &[
+    ("grapevine_deploy", "grapevine_p2p"),
+    ("grapevine_deploy::hook", "grapevine_p2p::export::hook"),
+    ("grapevine_deploy::hook::stderr_tail", "grapevine_p2p::export::stderr_tail"),
+];
+
+fn rename(names: &[(&str, &str)], module: &str) -> String {
+    names
         .iter()
         .filter_map(|(path, target)| Some((target, module.strip_prefix(path)?)))
         .filter(|(_, rest)| rest.is_empty() || rest.starts_with("::"))
@@ -61,11 +71,14 @@ fn stable_target(module: &str) -> String {
         .map_or_else(|| module.to_owned(), |(target, rest)| format!("{target}{rest}"))
 }
 
-/// Returns the level of the most specific log directive that matches `module`'s path or its stable log target.
+/// Returns the level of the most specific log directive that matches `module`'s path, former path or stable target.
 pub(super) fn level(directives: &Targets, module: &str) -> LevelFilter {
-    let stable = stable_target(module);
+    let stable = rename(STABLE_TARGETS, module);
+    let former = rename(FORMER_PATHS, module);
     // `grapevine` is the binary's own target, so it must not select the `grapevine_*` crates.
-    let in_module = |prefix| module.strip_prefix(prefix).filter(|rest| !rest.starts_with('_'));
+    let in_module = |prefix| {
+        [module, &former].into_iter().find_map(|path| path.strip_prefix(prefix).filter(|rest| !rest.starts_with('_')))
+    };
     directives
         .iter()
         .filter_map(|(prefix, level)| Some((stable.strip_prefix(prefix).or_else(|| in_module(prefix))?, level)))
@@ -87,7 +100,7 @@ where
         let mut line = String::new();
         format().json().with_target(false).format_event(context, Writer::new(&mut line), event)?;
         let members = line.trim_end().strip_suffix('}').ok_or(fmt::Error)?;
-        let target = serde_json::Value::from(stable_target(event.metadata().target()));
+        let target = serde_json::Value::from(rename(STABLE_TARGETS, event.metadata().target()));
         writeln!(writer, "{members},\"target\":{target}}}")
     }
 }
@@ -116,8 +129,16 @@ mod tests {
     }
 
     #[test]
+    fn directives_match_the_former_path_of_a_moved_module() {
+        for directive in ["grapevine_p2p", "grapevine_p2p::deploy", "grapevine_deploy", "server::deploy"] {
+            let directives = format!("{directive}=debug").parse().unwrap();
+            assert_eq!(level(&directives, "grapevine_deploy::deploy::worker"), LevelFilter::DEBUG, "{directive}");
+        }
+    }
+
+    #[test]
     fn every_mapped_module_exists() {
-        for (module, _) in STABLE_TARGETS {
+        for (module, _) in STABLE_TARGETS.iter().chain(FORMER_PATHS) {
             let (name, path) = module.split_once("::").unwrap_or((module, "lib"));
             let dir = name.strip_prefix("grapevine_").map(|name| format!("crates/{name}/")).unwrap_or_default();
             let file = format!("{dir}src/{}.rs", path.replace("::", "/"));

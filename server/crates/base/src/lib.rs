@@ -6,6 +6,8 @@ pub mod error_chain;
 pub mod events;
 pub mod file_watch;
 pub mod flag_values;
+#[doc(hidden)] // internal
+pub mod free_space;
 pub mod identity;
 pub mod log_lines;
 pub mod log_throttle;
@@ -19,4 +21,8 @@ pub mod run_as;
 pub mod secret;
 pub mod shutdown;
 pub mod text;
+#[doc(hidden)] // internal; released as `grapevine_p2p::transfer::throttle`
+pub mod throttle;
+#[doc(hidden)] // internal; released in `grapevine_p2p::transfer`
+pub mod transfer_policy;
 pub mod unicode;

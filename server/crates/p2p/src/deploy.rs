@@ -1,113 +1,30 @@
-//! Deploys named files and directories atomically: unpack a release, check it, swap a symlink and reload.
-//!
-//! The [`Deployer`] observes one peer and selects the version that each name should have (`candidates`). One `worker`
-//! per deployment makes `attempt`s until its `releases` directory has that version. Paths, owners and commands come only from the local
-//! configuration.
+//! Feeds one peer's catalogue and blobs to a [`Deployer`].
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
-use grapevine_base::names::QualifiedName;
-use grapevine_base::shutdown::Tasks;
-use parking_lot::Mutex;
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::NodeEvent;
 use shared::gossip::signatures::Verifier;
 use shared::gossip::stats::Stats;
 use shared::gossip::trust::Trust;
-use shared::ids::FileId;
-use shared::wire::deployment::Attributes;
 use shared::wire::event::PeerState;
 use shared::wire::signed::SignedUpdate;
-use tokio::sync::watch;
 
-use crate::deploy::candidates::Candidates;
-use crate::deploy::worker::Worker;
 use crate::peer::PeerError;
 use crate::peer::observer::{Observer, PeerEndpoint};
-use crate::peer::status::ExportResults;
 use crate::transfer::events::ContentEvent;
 
-mod attempt;
-mod candidates;
-mod error;
-mod releases;
-mod worker;
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Deployment {
-    pub name: QualifiedName,
-    /// Absolute path of the symlink to the live release.
-    pub path: PathBuf,
-    /// Validates a release before it goes live.
-    pub check: Option<Program>,
-    /// Runs after a release has gone live.
-    pub reload: Option<Program>,
-    /// Time after which `check` or `reload` is killed.
-    pub timeout: Duration,
-    pub attributes: Attributes,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Program {
-    /// Absolute, so that it never resolves to a published file in the working directory.
-    pub path: PathBuf,
-    pub args: Vec<String>,
-}
-
-/// An observer that deploys one peer's files.
-#[derive(Debug)]
-pub struct Deployer {
-    candidates: Mutex<Candidates>,
-    changed: watch::Sender<()>,
-    results: ExportResults,
-}
-
-impl Deployer {
-    /// Starts the deployments, which run until `tasks` is cancelled. The caller registers the result as an observer.
-    pub fn start(deployments: Vec<Deployment>, keep_free_bytes: Option<u64>, tasks: &Tasks) -> Arc<Self> {
-        let candidates = Candidates::new(deployments.iter().map(|deployment| deployment.name.clone()).collect());
-        let (changed, results) = (watch::Sender::new(()), ExportResults::default());
-        let deployer = Arc::new(Self { candidates: Mutex::new(candidates), changed, results });
-        for (index, deployment) in deployments.into_iter().enumerate() {
-            let worker = Worker::new(Arc::clone(&deployer), index, deployment, keep_free_bytes);
-            tasks.spawn(worker.run(tasks.token().clone()));
-        }
-        deployer
-    }
-
-    /// Returns the handle through which the peer learns whether each deployment succeeded.
-    pub fn results(&self) -> ExportResults {
-        self.results.clone()
-    }
-
-    /// Returns the deployed names that no file has.
-    pub fn unknown_names(&self) -> Vec<QualifiedName> {
-        self.candidates.lock().unknown_names()
-    }
-
-    /// Returns whether `file` is not deployed because an older file has its name.
-    pub fn is_shadowed(&self, file: &FileId) -> bool {
-        self.candidates.lock().shadowed().any(|(update, _)| update.file == *file)
-    }
-
-    /// Applies a change, and wakes the workers if it concerns a deployed name.
-    fn change(&self, change: impl FnOnce(&mut Candidates) -> bool) {
-        if change(&mut self.candidates.lock()) {
-            self.changed.send_replace(());
-        }
-    }
-}
+pub use grapevine_deploy::deploy::{Deployer, Deployment, Program};
 
 impl Observer for Deployer {
     fn started(&self, _at: PeerEndpoint, catalogue: &Catalogue) {
-        catalogue.iter().for_each(|update| self.change(|candidates| candidates.apply(update)));
+        catalogue.iter().for_each(|update| self.merge(update));
     }
 
     fn observe(&self, _at: PeerEndpoint, event: &NodeEvent) {
         if let NodeEvent::Applied { update, .. } = event {
-            self.change(|candidates| candidates.apply(update));
+            self.merge(update);
         }
     }
 
@@ -118,17 +35,16 @@ impl Observer for Deployer {
     fn content(&self, _at: PeerEndpoint, event: &ContentEvent) {
         if let ContentEvent::Stored(updates, dir) | ContentEvent::Kept(updates, dir) = event {
             for update in updates {
-                self.change(|candidates| candidates.stored(update, dir));
+                self.merge_stored(update, dir);
             }
         }
     }
 
     fn trust_changed(&self, verifier: &Arc<dyn Verifier>) {
-        self.candidates.lock().trust = Trust::new(Arc::clone(verifier));
-        self.changed.send_replace(());
+        self.set_trust(Trust::new(Arc::clone(verifier)));
     }
 
     fn signed(&self, signed: &SignedUpdate) {
-        self.change(|candidates| candidates.signed(signed));
+        self.merge_signed(signed);
     }
 }

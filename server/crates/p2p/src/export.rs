@@ -1,17 +1,8 @@
-//! Exports replicated files to an ordinary directory and runs a hook for each new version, for example to reload a
-//! service.
-//!
-//! Export is a reconciler. Peers feed the catalogue into `desired`. For each affected file, the `reconciler` loads what
-//! was written before (`state`), observes the `directory`, and applies the actions that `plan` chooses. The `worker`
-//! then runs the hook and retries failures. A periodic scan queues the files that have changed on disk.
+//! Feeds the catalogues and blobs of one or more peers to an [`Exporter`].
 
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
-use grapevine_storage::sqlite::DbError;
-use grapevine_storage::sqlite::connections::{open_read_only, quick_check};
-use parking_lot::Mutex;
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::NodeEvent;
 use shared::gossip::signatures::Verifier;
@@ -19,97 +10,13 @@ use shared::gossip::stats::Stats;
 use shared::gossip::trust::Trust;
 use shared::wire::event::PeerState;
 use shared::wire::signed::SignedUpdate;
-use shared::wire::update::FileUpdate;
-use tokio::sync::Notify;
-use tokio_util::sync::CancellationToken;
 
-use crate::export::desired::Desired;
-use crate::export::directory::WriteOptions;
-use crate::export::hook::Hook;
-use crate::export::reconciler::Reconciler;
-use crate::export::worker::Worker;
 use crate::peer::PeerError;
 use crate::peer::observer::{Observer, PeerEndpoint};
-use crate::peer::status::ExportResults;
-use crate::transfer::TransferPolicy;
 use crate::transfer::events::ContentEvent;
 
-mod atomic_replace;
-mod attributes;
-mod desired;
-pub(crate) mod directory;
-mod drift;
-pub mod hook;
-mod names;
-mod plan;
-mod reconciler;
-pub(crate) mod root;
-mod scheduler;
-mod state;
-mod stderr_tail;
-mod worker;
-
-/// File name of the export state database in the data directory.
-pub const STATE_FILE: &str = "export.sqlite";
-
-#[derive(Debug, thiserror::Error)]
-pub enum ExportError {
-    #[error("cannot export to {}", path.display())]
-    Folder { path: PathBuf, source: io::Error },
-    #[error("failed to access the export state database")]
-    State(#[from] DbError),
-    #[error("failed to write an exported file")]
-    Write(#[source] io::Error),
-}
-
-#[derive(Debug, Clone)]
-pub struct ExportConfig {
-    pub state: PathBuf,
-    /// Directory to export files to.
-    pub folder: Option<PathBuf>,
-    /// Hook to run for each new version.
-    pub program: Option<Hook>,
-}
-
-/// An observer that derives the desired state of the export directory from the catalogues of one or more peers.
-#[derive(Debug, Default)]
-pub struct Exporter {
-    desired: Mutex<Desired>,
-    changed: Notify,
-    options: WriteOptions,
-    results: ExportResults,
-}
-
-impl Exporter {
-    /// Creates an exporter that applies the policy's filter and free space limit.
-    pub fn new(policy: &TransferPolicy) -> Self {
-        let desired = Mutex::new(Desired::new(policy.follow.clone()));
-        let options = WriteOptions { keep_free_bytes: policy.keep_free_bytes, uses_links: false };
-        Self { desired, options, ..Self::default() }
-    }
-
-    /// Sets whether exports are read-only hard links to the blobs, where the file system allows it.
-    #[must_use]
-    pub fn with_hard_links(mut self, uses_links: bool) -> Self {
-        self.options.uses_links = uses_links;
-        self
-    }
-
-    /// Returns the handle through which peers learn whether each export and hook succeeded.
-    pub fn results(&self) -> ExportResults {
-        self.results.clone()
-    }
-
-    /// Modifies the desired state and wakes the worker.
-    fn change(&self, change: impl FnOnce(&mut Desired)) {
-        change(&mut self.desired.lock());
-        self.changed.notify_one();
-    }
-
-    fn merge<'a>(&self, updates: impl IntoIterator<Item = &'a Arc<FileUpdate>>, blob_dir: Option<&Arc<Path>>) {
-        self.change(|desired| updates.into_iter().for_each(|update| desired.merge(update, None, blob_dir)));
-    }
-}
+pub use grapevine_deploy::export::{ExportConfig, ExportError, Exporter, STATE_FILE, check, start};
+pub use grapevine_deploy::hook;
 
 impl Observer for Exporter {
     fn started(&self, _at: PeerEndpoint, catalogue: &Catalogue) {
@@ -127,12 +34,11 @@ impl Observer for Exporter {
     fn state_was_damaged(&self, _quarantined: &Path, _cause: &PeerError) {}
 
     fn trust_changed(&self, verifier: &Arc<dyn Verifier>) {
-        self.desired.lock().trust = Trust::new(Arc::clone(verifier));
+        self.set_trust(Trust::new(Arc::clone(verifier)));
     }
 
     fn signed(&self, signed: &SignedUpdate) {
-        let publisher = Some(Arc::clone(&signed.signature.certificate));
-        self.change(|desired| desired.merge(&signed.update, publisher, None));
+        self.merge_signed(signed);
     }
 
     fn content(&self, _at: PeerEndpoint, event: &ContentEvent) {
@@ -148,26 +54,4 @@ impl Observer for Exporter {
             | ContentEvent::Left { .. } => {}
         }
     }
-}
-
-/// Checks the export state database without modifying it. No exporter may be running. Blocking.
-///
-/// # Errors
-/// Fails if the database is corrupt or unreadable.
-pub fn check(path: &Path) -> Result<(), DbError> {
-    quick_check(&open_read_only(path)?)
-}
-
-/// Returns a future that exports the files queued in `exporter` until `token` is cancelled. Running exports then get a
-/// short grace period.
-///
-/// # Errors
-/// Fails if the export directory or state database cannot be opened.
-pub async fn start(
-    config: ExportConfig,
-    exporter: Arc<Exporter>,
-    token: CancellationToken,
-) -> Result<impl Future<Output = ()> + Send, ExportError> {
-    let reconciler = Reconciler::open(&config, Arc::clone(&exporter)).await?;
-    Ok(Worker::new(exporter, reconciler, config.program).run(token))
 }

@@ -1,4 +1,4 @@
-//! Gossip driver, blob transfer and file export.
+//! Gossip driver, blob transfer and status reports.
 
 pub mod deploy;
 pub mod export;

@@ -8,9 +8,6 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use glob::Pattern;
-use grapevine_base::name_filter::NameFilter;
-use grapevine_base::names::QualifiedName;
 use grapevine_base::shutdown::Tasks;
 use grapevine_net::connection::{Connection, HELLO_TIMEOUT};
 use grapevine_net::pki::credentials::Credentials;
@@ -28,7 +25,9 @@ use crate::transfer::events::Reporter;
 use crate::transfer::mailbox::Mailbox;
 use crate::transfer::session::LinkError;
 use crate::transfer::shared_blobs::SharedBlobs;
-use crate::transfer::throttle::Throttle;
+
+pub use grapevine_base::throttle;
+pub use grapevine_base::transfer_policy::{Follow, TransferPolicy};
 
 mod actor;
 mod announce;
@@ -53,8 +52,7 @@ mod responder;
 pub mod scrub;
 mod session;
 pub mod shared_blobs;
-pub(crate) mod space_budget;
-pub mod throttle;
+mod space_budget;
 mod uplink;
 mod verifier;
 mod writer;
@@ -70,69 +68,6 @@ pub struct TransferConfig {
     pub depot: SharedBlobs,
     pub rules: TransferPolicy,
     pub runtime: Handle,
-}
-
-/// Download filter and resource limits. Clones share the bandwidth limits.
-#[derive(Debug, Clone, Default)]
-pub struct TransferPolicy {
-    pub follow: Follow,
-    /// Upload bandwidth limit.
-    pub up: Arc<Throttle>,
-    /// Download bandwidth limit.
-    pub down: Arc<Throttle>,
-    /// Maximum total size of one peer's blobs.
-    pub quota_bytes: Option<u64>,
-    /// Disk space to leave free. Defaults to 1% of the disk, at most 1 GiB.
-    pub keep_free_bytes: Option<u64>,
-}
-
-/// Selects the files whose content a peer downloads.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub enum Follow {
-    #[default]
-    All,
-    /// Downloads files whose names match the pattern.
-    Matching(Pattern),
-    /// Downloads files whose names match any of several patterns.
-    Filter(NameFilter),
-    /// Replicates metadata only.
-    Nothing,
-    /// Downloads nothing and serves the blobs that the server's store writes to the directory.
-    Origin,
-    /// Downloads the deployed names, and the files that `rest` selects.
-    Deploying { names: Arc<[QualifiedName]>, rest: Box<Self> },
-}
-
-impl Follow {
-    /// Returns the patterns for a status report, or `None` for all files and for a filter too large to report.
-    pub(crate) fn patterns(&self) -> Option<Vec<String>> {
-        match self {
-            Self::All => None,
-            Self::Matching(pattern) => NameFilter::from_iter([pattern.clone()]).to_report(),
-            Self::Filter(filter) => filter.to_report(),
-            Self::Nothing | Self::Origin => Some(Vec::new()),
-            Self::Deploying { rest, .. } => rest.patterns(),
-        }
-    }
-
-    pub(crate) fn deployed_names(&self) -> &[QualifiedName] {
-        if let Self::Deploying { names, .. } = self { names } else { &[] }
-    }
-
-    pub(crate) fn deploys(&self, update: &FileUpdate) -> bool {
-        self.deployed_names().iter().any(|name| name.matches(update))
-    }
-
-    pub(crate) fn wants(&self, update: &FileUpdate) -> bool {
-        let name = &update.name;
-        match self {
-            Self::All => true,
-            Self::Matching(pattern) => NameFilter::from_iter([pattern.clone()]).matches(name),
-            Self::Filter(filter) => filter.matches(name),
-            Self::Nothing | Self::Origin => false,
-            Self::Deploying { rest, .. } => self.deploys(update) || rest.wants(update),
-        }
-    }
 }
 
 /// Handle to a peer's transfer task. Clones share state.

@@ -6,19 +6,19 @@ mod sender;
 mod servers;
 pub(crate) mod tracker;
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use grapevine_base::shutdown::Tasks;
 use grapevine_fleet::Fleet;
 use grapevine_net::dial::HostPort;
 use grapevine_net::pki::credentials::Credentials;
-use parking_lot::Mutex;
-use shared::wire::update::FileUpdate;
 use tokio::task::JoinHandle;
 
 use crate::fault_injection::InjectedFaults;
 use crate::peer::status::sender::Sender;
 use crate::peer::status::tracker::Tracker;
+
+pub use grapevine_deploy::results::ExportResults;
 
 /// A peer's part in status reporting. By default it neither sends nor accepts reports.
 #[derive(Debug, Clone, Default)]
@@ -35,40 +35,6 @@ pub struct StatusConfig {
     pub is_ephemeral: bool,
     /// The roster of the server in this process. The peer passes inbound status connections to it.
     pub fleet: Option<Fleet>,
-}
-
-/// Passes an exporter's or a deployer's results to the peers that share it. Clones share state.
-#[derive(Debug, Clone, Default)]
-pub struct ExportResults(Arc<Mutex<Subscribers>>);
-
-#[derive(Debug, Default)]
-struct Subscribers {
-    trackers: Vec<Weak<Tracker>>,
-    /// Detail of the `ExportDrift` condition, kept for peers that start later.
-    drift: Option<String>,
-}
-
-impl ExportResults {
-    pub(crate) fn publish(&self, update: &FileUpdate, result: Result<(), &str>) {
-        self.0.lock().trackers.iter().filter_map(Weak::upgrade).for_each(|tracker| tracker.exported(update, result));
-    }
-
-    pub(crate) fn publish_deployment(&self, update: &FileUpdate, result: Result<(), &str>) {
-        self.0.lock().trackers.iter().filter_map(Weak::upgrade).for_each(|tracker| tracker.deployed(update, result));
-    }
-
-    pub(crate) fn set_drift(&self, detail: Option<String>) {
-        let mut subscribers = self.0.lock();
-        subscribers.trackers.iter().filter_map(Weak::upgrade).for_each(|tracker| tracker.set_drift(detail.clone()));
-        subscribers.drift = detail;
-    }
-
-    fn subscribe(&self, tracker: &Arc<Tracker>) {
-        let mut subscribers = self.0.lock();
-        tracker.set_drift(subscribers.drift.clone());
-        subscribers.trackers.retain(|known| known.strong_count() > 0);
-        subscribers.trackers.push(Arc::downgrade(tracker));
-    }
 }
 
 /// Starts reporting. The task ends after the peer has left and sent its goodbyes, or when `tasks` is cancelled.

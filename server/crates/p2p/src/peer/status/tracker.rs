@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use grapevine_base::names::QualifiedName;
+use grapevine_deploy::results::Subscriber;
 use grapevine_net::pki::Cluster;
 use parking_lot::Mutex;
 use shared::format::truncated;
@@ -173,20 +174,6 @@ impl Tracker {
         self.state.lock().last_change
     }
 
-    pub(super) fn exported(&self, update: &FileUpdate, result: Result<(), &str>) {
-        self.modify(update, |status| status.exported(result));
-        if result.is_ok() && !self.follow.as_ref().is_some_and(|follow| follow.deploys(update)) {
-            self.finish_backlog(update);
-        }
-    }
-
-    pub(super) fn deployed(&self, update: &FileUpdate, result: Result<(), &str>) {
-        self.modify(update, |status| status.deployed(result));
-        if result.is_ok() {
-            self.finish_backlog(update);
-        }
-    }
-
     /// Returns the number of files in progress, and the failed ones with their errors.
     pub(crate) fn unfinished(&self) -> (usize, Vec<(FileId, String)>) {
         let state = self.state.lock();
@@ -212,13 +199,6 @@ impl Tracker {
 
     pub(crate) fn conditions(&self) -> Vec<Condition> {
         self.state.lock().conditions.keys().copied().collect()
-    }
-
-    pub(super) fn set_drift(&self, detail: Option<String>) {
-        self.notify(Some(match detail {
-            Some(detail) => ConditionChange::Raise(Condition::ExportDrift, detail),
-            None => ConditionChange::Clear(&[Condition::ExportDrift]),
-        }));
     }
 
     fn initial_status(&self, update: &FileUpdate) -> FileStatus {
@@ -314,6 +294,29 @@ impl State {
         self.last_change += 1;
         self.by_change.remove(&std::mem::replace(&mut status.changed, self.last_change));
         self.by_change.insert(self.last_change, file.clone());
+    }
+}
+
+impl Subscriber for Tracker {
+    fn exported(&self, update: &FileUpdate, result: Result<(), &str>) {
+        self.modify(update, |status| status.exported(result));
+        if result.is_ok() && !self.follow.as_ref().is_some_and(|follow| follow.deploys(update)) {
+            self.finish_backlog(update);
+        }
+    }
+
+    fn deployed(&self, update: &FileUpdate, result: Result<(), &str>) {
+        self.modify(update, |status| status.deployed(result));
+        if result.is_ok() {
+            self.finish_backlog(update);
+        }
+    }
+
+    fn set_drift(&self, detail: Option<String>) {
+        self.notify(Some(match detail {
+            Some(detail) => ConditionChange::Raise(Condition::ExportDrift, detail),
+            None => ConditionChange::Clear(&[Condition::ExportDrift]),
+        }));
     }
 }
 

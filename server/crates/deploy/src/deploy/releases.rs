@@ -13,6 +13,7 @@ use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
+use grapevine_base::free_space::check_free_space;
 use grapevine_tree::TreeError;
 use grapevine_tree::remove::remove_tree;
 use grapevine_tree::unpack::Plan;
@@ -22,8 +23,7 @@ use tracing::warn;
 use crate::deploy::candidates::Goal;
 use crate::deploy::error::DeployError;
 use crate::export::directory::verified_blob;
-use crate::export::root::Root;
-use crate::transfer::space_budget::check_free_space;
+use crate::root::Root;
 
 const STATE_FILE: &str = "state.json";
 /// A file or symlink that is about to be renamed.

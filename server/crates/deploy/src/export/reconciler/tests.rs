@@ -5,6 +5,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
+use grapevine_base::transfer_policy::{Follow, TransferPolicy};
 use shared::gossip::close_reason::Refusal;
 use shared::gossip::signatures::Verifier;
 use shared::gossip::trust::Trust;
@@ -15,8 +16,7 @@ use shared::wire::signed::SignedUpdate;
 use tempfile::TempDir;
 
 use super::*;
-use crate::export::hook::Hook;
-use crate::transfer::{Follow, TransferPolicy};
+use crate::hook::Hook;
 
 const CONTENTS: [&str; 4] = ["one", "two", "three", "four"];
 

@@ -7,13 +7,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cap_std::fs::Dir;
+use grapevine_base::free_space::check_free_space;
 use grapevine_tree::bulk_sync;
 use rustix::fs::{Mode, OFlags, fstat, openat};
 
 use crate::export::atomic_replace::{self, TEMP_NAME};
 use crate::export::directory::{ExportDir, copy_verified, find_blob, fingerprint, link_as_temp};
 use crate::export::state::FileCopy;
-use crate::transfer::space_budget::check_free_space;
 
 impl ExportDir {
     /// Whether [`Self::create_all`] can make files durable here.

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cap_std::fs::{Dir, Metadata, MetadataExt as _, OpenOptions, OpenOptionsExt as _};
+use grapevine_base::free_space::check_free_space;
 use grapevine_storage::blobs::{BlobStore, DAMAGED_DIR};
 use grapevine_tree::{direct, sparse};
 use rustix::fs::{AtFlags, CWD, Mode, StatxFlags, fchmod, fstat, linkat, statx};
@@ -17,9 +18,8 @@ use crate::export::atomic_replace::{self, MINE, TEMP_NAME, clean_up_displaced, h
 use crate::export::attributes;
 use crate::export::names::ExportPath;
 use crate::export::plan::{Action, Found, Observed};
-use crate::export::root::Root;
 use crate::export::state::{FileCopy, Recorded};
-use crate::transfer::space_budget::check_free_space;
+use crate::root::Root;
 
 mod bulk;
 

@@ -7,7 +7,7 @@ use shared::ids::FileId;
 use tracing::warn;
 
 use crate::export::names::ExportPath;
-use crate::peer::status::ExportResults;
+use crate::results::ExportResults;
 
 /// Maximum number of paths named in the condition.
 const MAX_NAMED: usize = 3;

@@ -13,9 +13,10 @@ use tokio::process::Command;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use crate::export::stderr_tail::StderrTail;
+use crate::hook::stderr_tail::StderrTail;
 
 pub mod executable;
+mod stderr_tail;
 
 /// Exit status of `env` when it cannot find a script's interpreter.
 const NOT_FOUND_STATUS: i32 = 127;
@@ -63,7 +64,7 @@ impl HookArgs {
         ]
     }
 
-    pub(super) fn new(update: &FileUpdate, content: ContentHash, path: PathBuf) -> Self {
+    pub(crate) fn new(update: &FileUpdate, content: ContentHash, path: PathBuf) -> Self {
         // Arguments cannot contain NUL.
         let (file, version, name) = (update.file.clone(), update.version, update.name.replace('\0', "\u{FFFD}"));
         Self { file, version, name, path, content }
@@ -84,7 +85,7 @@ impl Drop for ProcessGroupGuard {
 
 impl Hook {
     /// Runs an export hook, which also receives the details as arguments.
-    pub(super) async fn run(&self, details: &HookArgs) -> Result<(), String> {
+    pub(crate) async fn run(&self, details: &HookArgs) -> Result<(), String> {
         let mut command = Command::new(&self.path);
         command.args(details.variables().map(|(_, value)| value));
         let result = self.supervise(command, details).await;

@@ -15,11 +15,11 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use crate::export::desired::{Goal, Target};
-use crate::export::hook::{Hook, HookArgs};
 use crate::export::names::ExportPath;
 use crate::export::reconciler::{Reconciler, batch};
 use crate::export::scheduler::{Failure, Scheduler};
 use crate::export::{Exporter, state};
+use crate::hook::{Hook, HookArgs};
 
 /// Maximum concurrent hooks. Hooks are expected to be short.
 const MAX_HOOKS: usize = 4;

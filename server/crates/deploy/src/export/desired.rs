@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 
+use grapevine_base::transfer_policy::Follow;
 use shared::gossip::trust::{Publisher, Trust};
 use shared::ids::{FileId, Version};
 use shared::wire::update::FileUpdate;
@@ -14,7 +15,6 @@ use shared::wire::update::FileUpdate;
 use crate::export::names::{ExportPath, Slot};
 use crate::export::scheduler::Trigger;
 use crate::export::state::ExportRecord;
-use crate::transfer::Follow;
 
 #[derive(Debug, Default)]
 pub(super) struct Desired {

@@ -16,7 +16,7 @@ use crate::deploy::candidates::Goal;
 use crate::deploy::error::DeployError;
 use crate::deploy::releases::Releases;
 use crate::deploy::{Deployer, Deployment, Program};
-use crate::export::hook::{Hook, HookArgs, HookFailure};
+use crate::hook::{Hook, HookArgs, HookFailure};
 
 /// One pass over a deployment, with its loaded state.
 pub(super) struct Attempt<'a> {

@@ -7,7 +7,7 @@ use grapevine_base::error_chain::explain;
 use grapevine_tree::TreeError;
 use shared::ids::Version;
 
-use crate::export::hook::HookFailure;
+use crate::hook::HookFailure;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DeployError {
