@@ -1,23 +1,28 @@
 //! The system state that results from applying the event stream.
 
+mod files;
 mod fleet;
+mod ledger;
 mod peers;
+mod restore;
+mod subsets;
 mod traces;
 
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
-use std::net::SocketAddr;
+use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::ids::{FileId, PeerId, Version};
+use crate::ids::{FileId, PeerId};
 use crate::wire::condition::{ActiveCondition, Condition};
 use crate::wire::event::{Entry, Event, PartState, PeerState};
 use crate::wire::fault::Fault;
-use crate::wire::file_view::{FileView, Reach, Reached};
+use crate::wire::file_view::FileView;
 use crate::wire::peer_view::PeerView;
 use crate::wire::queue::ChangeKind;
 use crate::wire::replica_view::{CopyState, CopyView};
 
+pub use crate::wire::overview::ledger::DeliveryCounters;
+pub use crate::wire::overview::restore::RestoredFiles;
 pub use crate::wire::overview::traces::PropagationTrace;
 
 /// The current state of peers, files and server components, built by applying events in order.
@@ -51,29 +56,6 @@ pub struct Overview {
     pub trails: Vec<PropagationTrace>,
     /// The last [`LOG_LIMIT`] entries, oldest first.
     pub log: VecDeque<Entry>,
-}
-
-/// Delivery counters for file changes since the server started.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct DeliveryCounters {
-    /// Number of changes acknowledged to clients.
-    pub acknowledged: u64,
-    /// Number of acknowledged changes that a peer has stored durably.
-    pub delivered: u64,
-    /// Number of undelivered changes to files that were evicted from the overview.
-    pub beyond: u64,
-    /// Number of duplicate updates that peers received and ignored.
-    pub repeated: u64,
-}
-
-/// The files that a peer restored from disk at startup. Too large to send as an event.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RestoredFiles {
-    pub peer: PeerId,
-    /// One `(file, version, deleted)` tuple per file.
-    pub versions: Vec<(FileId, Version, bool)>,
-    /// Whether the peer has the complete content of these versions rather than only their metadata.
-    pub contents: bool,
 }
 
 /// Number of log entries that an [`Overview`] retains, enough for a few screens.
@@ -129,207 +111,6 @@ impl Overview {
             self.log.pop_front();
         }
         self.log.push_back(entry);
-    }
-
-    /// Returns a copy with only the `limit` most recently touched files.
-    #[must_use]
-    pub fn recent(&self, limit: u32) -> Self {
-        let mut recent = Self { file_limit: limit, files: BTreeMap::new(), ..self.clone_without_files() };
-        let mut is_recent = most_recent(&self.files, limit);
-        for (file, view) in &self.files {
-            if is_recent(view) {
-                recent.files.insert(file.clone(), view.clone());
-            } else {
-                recent.ledger.beyond += u64::from(view.undelivered());
-            }
-        }
-        recent
-    }
-
-    /// Returns a redacted copy for a subscriber with access only to files for which `sees` returns true.
-    #[must_use]
-    pub fn seen(&self, sees: impl Fn(&FileId) -> bool) -> Self {
-        let mut part = self.clone_without_files();
-        let files = self.files.iter().filter(|(file, _)| sees(file));
-        part.files = files.map(|(file, view)| (file.clone(), view.clone())).collect();
-        part.trails.retain(|trace| sees(&trace.file));
-        // The subscriber gets no events for hidden files, so count only pending changes to visible ones.
-        let waiting = part.files.values().map(|view| u64::from(view.undelivered())).sum();
-        part.ledger = DeliveryCounters { acknowledged: waiting, ..DeliveryCounters::default() };
-        part.conditions.values_mut().for_each(|active| active.detail = String::new());
-        let log = self.log.iter().map(|entry| Entry { event: entry.event.seen(&sees), ..*entry });
-        part.log = log.filter(|entry| !entry.event.is_hidden()).collect();
-        part
-    }
-
-    /// Restores timestamps and traces from the overview held `before` a server restart, since the server does not
-    /// resend them.
-    pub fn recall(&mut self, before: Self) {
-        for (file, previous) in &before.files {
-            if let Some(view) = self.files.get_mut(file) {
-                view.restore_history(previous);
-            }
-        }
-        if self.trails.is_empty() {
-            self.trails = before.trails;
-        }
-    }
-
-    pub fn load(&mut self, restored: RestoredFiles) {
-        let RestoredFiles { peer, versions, contents } = restored;
-        let files = versions.iter().map(|(file, version, _)| (file.clone(), *version));
-        if contents {
-            self.load_contents(peer, files);
-        } else {
-            self.load_catalogue(peer, files);
-        }
-        for (file, version, deleted) in &versions {
-            self.record_deletion(file, *version, *deleted);
-        }
-    }
-
-    /// Loads the catalogue of a starting peer. This emits no event, so subscribers need a new snapshot afterwards.
-    pub fn load_catalogue(&mut self, peer: PeerId, files: impl IntoIterator<Item = (FileId, Version)>) {
-        // Keep the timestamps and progress from before the peer stopped. The peer reports lost content separately.
-        let mut before = |file: &FileId, version| {
-            let view = self.files.get_mut(file)?;
-            let held = view.holders.get(&peer).filter(|held| held.version == version)?;
-            Some((held.since_ms, view.copies.remove(&peer)))
-        };
-        let files: Vec<_> = files.into_iter().map(|(file, version)| (before(&file, version), file, version)).collect();
-        self.forget_holdings(peer);
-        for (before, file, version) in files {
-            let (since_ms, copy) = before.unwrap_or_default();
-            self.record_version(peer, file.clone(), version, since_ms);
-            if let Some(copy) = copy {
-                self.record_progress(peer, &file, copy);
-            }
-        }
-        self.evict_old_files();
-    }
-
-    /// Marks the file versions whose complete content `peer` had at startup.
-    pub fn load_contents(&mut self, peer: PeerId, files: impl IntoIterator<Item = (FileId, Version)>) {
-        for (file, version) in files {
-            self.record_progress(peer, &file, CopyView { version, state: CopyState::Whole, at_ms: None });
-        }
-    }
-
-    /// Lowers a file to the signed `version` that replaced a forged one. This emits no event, so subscribers need a new
-    /// snapshot afterwards.
-    pub fn roll_back(&mut self, file: &FileId, version: Version, deleted: bool) {
-        let Some(view) = self.files.get_mut(file).filter(|view| view.is_foreign(version)) else { return };
-        let forged = std::mem::replace(view, FileView { touched_seq: self.seq, ..FileView::new(version) });
-        for (peer, held) in forged.holders.iter().filter(|(_, held)| held.version <= version) {
-            view.record_version(*peer, held.version, held.since_ms);
-        }
-        // The versions stored meanwhile were not tracked, so their deliveries could no longer be matched.
-        self.ledger.delivered += u64::from(forged.undelivered());
-        self.trails.retain(|trace| trace.file != *file);
-        self.record_deletion(file, version, deleted);
-    }
-
-    /// Counts the running local peers with the complete, verified content of `version`. Returns `None` if there are no
-    /// local peers or the file is not tracked.
-    pub fn holding(&self, file: &FileId, version: Version) -> Option<u32> {
-        let view = self.files.get(file).filter(|_| self.has_local_peers())?;
-        let whole = view.copies.iter().filter(|(_, copy)| copy.version == version && copy.state == CopyState::Whole);
-        u32::try_from(whole.filter(|(peer, _)| self.is_running(peer)).count()).ok()
-    }
-
-    /// Counts the running local peers that have the metadata of `version`, or of a newer version from this server.
-    /// Peers with a newer version from elsewhere do not count, because they will reject this one.
-    ///
-    /// Returns `None` if there are no local peers or the file is not tracked.
-    pub fn reached(&self, file: &FileId, version: Version) -> Option<u32> {
-        if !self.has_local_peers() {
-            return None;
-        }
-        let view = self.files.get(file)?;
-        let latest = if view.is_foreign(version) { version } else { view.version.max(version) };
-        let reached = view.holders.iter().filter(|(_, held)| (version..=latest).contains(&held.version));
-        let reached = reached.filter(|(peer, _)| self.is_running(peer));
-        u32::try_from(reached.count()).ok()
-    }
-
-    /// Returns whether any peer other than the origin is known.
-    pub fn has_peers(&self) -> bool {
-        self.peers.values().any(|view| view.state != PeerState::Origin)
-    }
-
-    /// Returns whether there are local peers other than the origin, running or not.
-    pub fn has_local_peers(&self) -> bool {
-        self.peers.values().any(|view| view.state.is_ours() && view.state != PeerState::Origin)
-    }
-
-    /// Returns the number of running local replicas.
-    pub fn running(&self) -> u32 {
-        self.up
-    }
-
-    /// Counts peers by whether they have the latest version of `file`. Returns `None` if the file is not tracked.
-    pub fn reach(&self, file: &FileId) -> Option<Reach> {
-        Some(self.files.get(file)?.reach(&self.peers))
-    }
-
-    fn is_running(&self, peer: &PeerId) -> bool {
-        self.peers.get(peer).is_some_and(|view| view.state.takes_part())
-    }
-
-    /// Returns the IDs and addresses of all running local peers and all remote peers.
-    pub fn reachable(&self) -> impl Iterator<Item = (PeerId, SocketAddr)> {
-        let is_reachable = |view: &PeerView| view.state.runs() || (!view.state.is_ours() && view.has_addr());
-        self.peers.iter().filter(move |(_, view)| is_reachable(view)).map(|(peer, view)| (*peer, view.addr))
-    }
-
-    /// Returns each link that either end has reported, with the smaller peer ID first.
-    pub fn links(&self) -> BTreeSet<(PeerId, PeerId)> {
-        let ends = self.peers.iter().flat_map(|(peer, view)| view.neighbours.iter().map(move |other| (*peer, *other)));
-        ends.map(|(a, b)| (a.min(b), a.max(b))).collect()
-    }
-
-    fn clone_without_files(&self) -> Self {
-        Self {
-            seq: self.seq,
-            peers: self.peers.clone(),
-            up: self.up,
-            files: BTreeMap::new(),
-            file_limit: self.file_limit,
-            broker: self.broker.clone(),
-            bridge: self.bridge.clone(),
-            external_bridges: self.external_bridges,
-            away_since_ms: self.away_since_ms,
-            conditions: self.conditions.clone(),
-            faults: self.faults.clone(),
-            ledger: self.ledger,
-            trails: self.trails.clone(),
-            log: self.log.clone(),
-        }
-    }
-
-    fn count(&mut self, event: &Event) {
-        let is_change = matches!(event, Event::FileStored { change, .. } if *change != ChangeKind::Shared);
-        self.ledger.acknowledged += u64::from(is_change);
-        self.ledger.delivered += u64::from(self.record_delivery(event));
-        self.ledger.repeated += u64::from(matches!(event, Event::UpdateReceived { fresh: false, .. }));
-    }
-
-    /// Returns whether the event is the first delivery of a change acknowledged since startup, and updates the pending
-    /// counts.
-    fn record_delivery(&mut self, event: &Event) -> bool {
-        // Another host's change may be forwarded before this host reads it in the change log.
-        if let Event::FileStored { file, version, change, .. } = event {
-            let is_early =
-                |view: &FileView| view.version == *version && view.stored_ms.is_none() && view.forwarded_ms.is_some();
-            return *change != ChangeKind::Shared && self.files.get(file).is_some_and(is_early);
-        }
-        let Event::FileForwarded { file, version, .. } = event else { return false };
-        let Some(view) = self.files.get_mut(file) else {
-            let was_evicted = self.ledger.beyond > 0;
-            self.ledger.beyond -= u64::from(was_evicted);
-            return was_evicted;
-        };
-        view.record_delivery(*version)
     }
 
     fn apply_event(&mut self, at_ms: u64, event: &Event) {
@@ -404,13 +185,6 @@ impl Overview {
         }
     }
 
-    fn forwarded(&mut self, file: &FileId, version: Version, entry: SocketAddr, at_ms: u64) {
-        self.record_stage(file, version, |view| view.forwarded_ms = view.forwarded_ms.or(Some(at_ms)));
-        if let Some(peer) = self.peers.iter().find(|(_, view)| view.addr == entry).map(|(peer, _)| *peer) {
-            self.record_hop(file, version, peer, None);
-        }
-    }
-
     fn raised(&mut self, condition: Condition, detail: String, at_ms: u64) {
         let since_ms = self.conditions.get(&condition).map_or(at_ms, |active| active.since_ms);
         self.conditions.insert(condition, ActiveCondition { since_ms, detail });
@@ -421,115 +195,6 @@ impl Overview {
             let is_down = matches!(part, Some(PartState::Down { .. }));
             *since_ms = is_down.then(|| since_ms.unwrap_or(at_ms));
         }
-    }
-
-    /// Records that a version was stored. Concurrent changes may be reported out of order.
-    fn stored(&mut self, file: &FileId, version: Version, mark: impl FnOnce(&mut FileView)) {
-        if let Some(view) = self.files.get_mut(file).filter(|view| view.version > version) {
-            view.earlier = view.earlier.saturating_add(1);
-        }
-        self.record_stage(file, version, mark);
-    }
-
-    /// Records a delivery stage of a version, unless a newer version exists. Components report independently, so stages
-    /// may arrive out of order.
-    fn record_stage(&mut self, file: &FileId, version: Version, mark: impl FnOnce(&mut FileView)) {
-        let seq = self.seq;
-        let view = self.files.entry(file.clone()).or_insert_with(|| FileView::new(version));
-        if version >= view.version {
-            view.advance(version, seq);
-            mark(view);
-        }
-        self.evict_old_files();
-    }
-
-    fn record_version(&mut self, peer: PeerId, file: FileId, version: Version, since_ms: Option<u64>) {
-        let seq = self.seq;
-        let view = self.files.entry(file).or_insert_with(|| FileView::new(version));
-        view.advance(version, seq);
-        view.record_version(peer, version, since_ms);
-    }
-
-    fn set_file_count(&mut self, peer: &PeerId, files: u32) {
-        if let Some(peer) = self.peers.get_mut(peer) {
-            peer.files = Some(files);
-        }
-    }
-
-    /// Marks a version as a deletion. This is the only change kind that can be derived from peer events.
-    fn record_deletion(&mut self, file: &FileId, version: Version, deleted: bool) {
-        if let Some(view) = self.files.get_mut(file).filter(|view| deleted && view.version == version) {
-            view.change = Some(ChangeKind::Deleted);
-        }
-    }
-
-    /// Records the download progress of `peer`. Untracked files are ignored.
-    fn record_progress(&mut self, peer: PeerId, file: &FileId, copy: CopyView) {
-        if let Some(view) = self.files.get_mut(file) {
-            view.record_progress(peer, copy);
-        }
-    }
-
-    /// Records when all running peers first have the latest version's content. Skipped if the peer already had its copy
-    /// (`fetched` is false) and the version predates the server's start.
-    fn record_fully_replicated(&mut self, file: &FileId, at_ms: u64, fetched: bool) {
-        let Some(view) = self.files.get_mut(file).filter(|view| fetched || view.stored_ms.is_some()) else { return };
-        if view.held.is_some() || self.up == 0 || view.copies.len() < usize::try_from(self.up).unwrap_or(usize::MAX) {
-            return;
-        }
-        let spread = view.spread(&self.peers);
-        if spread.behind == 0 {
-            view.held = Some(Reached { peers: spread.have, members: spread.members(), at_ms });
-        }
-    }
-
-    /// Records when all running peers first have the latest version's metadata. Scans the peers only once enough of
-    /// them have it.
-    fn record_fully_propagated(&mut self, file: &FileId, at_ms: u64) {
-        let Some(view) = self.files.get_mut(file) else { return };
-        if view.reached.is_some() || self.up == 0 || view.current < self.up {
-            return;
-        }
-        let reach = view.reach(&self.peers);
-        if reach.behind == 0 {
-            view.reached = Some(Reached { peers: reach.have, members: reach.members(), at_ms });
-        }
-    }
-
-    fn forget_holdings(&mut self, peer: PeerId) {
-        for view in self.files.values_mut() {
-            view.remove_peer(&peer);
-        }
-    }
-
-    /// Evicts the least recently touched files once the limit is exceeded by 10%, which amortizes the scan.
-    fn evict_old_files(&mut self) {
-        let limit = usize::try_from(self.file_limit).unwrap_or(usize::MAX);
-        if self.files.len() > limit.saturating_add(limit / 10) {
-            let mut is_recent = most_recent(&self.files, self.file_limit);
-            let ledger = &mut self.ledger;
-            self.files.retain(|_, view| {
-                let is_recent = is_recent(view);
-                ledger.beyond += if is_recent { 0 } else { view.undelivered().into() };
-                is_recent
-            });
-        }
-    }
-}
-
-/// Returns a stateful predicate that selects the `limit` most recently touched files. Call it once per file.
-fn most_recent(files: &BTreeMap<FileId, FileView>, limit: u32) -> impl FnMut(&FileView) -> bool + use<> {
-    // Heap sort keeps the standard library's larger sort out of the dashboard's WASM.
-    let touched = files.values().map(|view| view.touched_seq).collect::<BinaryHeap<u64>>().into_sorted_vec();
-    let kept = usize::try_from(limit.max(1)).unwrap_or(usize::MAX);
-    let recent = touched.split_at(touched.len().saturating_sub(kept)).1;
-    let oldest = recent.first().copied().unwrap_or(0);
-    // Loading a catalogue gives all its files the same sequence number, so limit the ties.
-    let mut ties = recent.iter().take_while(|touched| **touched == oldest).count();
-    move |view| {
-        let is_tie = view.touched_seq == oldest && ties > 0;
-        ties -= usize::from(is_tie);
-        is_tie || view.touched_seq > oldest
     }
 }
 
@@ -542,6 +207,7 @@ mod tests {
     use std::net::SocketAddr;
 
     use super::*;
+    use crate::ids::Version;
     use crate::wire::event::Audience;
     use crate::wire::fault::FaultKind;
     use crate::wire::stream::{OutboxView, StreamFrame};
@@ -561,21 +227,21 @@ mod tests {
         SocketAddr::from(([127, 0, 0, 1], n))
     }
 
-    fn applied(n: u8, file: &str, version: u64) -> Event {
+    pub(super) fn applied(n: u8, file: &str, version: u64) -> Event {
         let (file, version) = (file.parse().unwrap(), Version(version));
         Event::UpdateApplied { peer: peer(n), file, version, deleted: false, files: 1, owner: None }
     }
 
-    fn stored(file: &str, version: u64) -> Event {
+    pub(super) fn stored(file: &str, version: u64) -> Event {
         changed(file, version, ChangeKind::Uploaded)
     }
 
-    fn changed(file: &str, version: u64, change: ChangeKind) -> Event {
+    pub(super) fn changed(file: &str, version: u64, change: ChangeKind) -> Event {
         let (file, version, audience) = (file.parse().unwrap(), Version(version), Audience::default());
         Event::FileStored { file, version, change, size_bytes: 1, audience }
     }
 
-    fn stopped(n: u8, state: PeerState) -> Event {
+    pub(super) fn stopped(n: u8, state: PeerState) -> Event {
         Event::PeerStopped { peer: peer(n), state }
     }
 
@@ -584,181 +250,10 @@ mod tests {
     }
 
     #[test]
-    fn each_delivery_is_counted_once() {
-        let file = |name: &str| -> FileId { name.parse().unwrap() };
-        let entry = ([127, 0, 0, 1], 9001).into();
-        let forwarded = |name: &str, version| Event::FileForwarded {
-            file: file(name),
-            version: Version(version),
-            entry,
-            owner: None,
-        };
-        let mut overview = Overview::new(1, true);
-        feed(
-            &mut overview,
-            [
-                forwarded("old", 1),
-                stored("a", 1),
-                stored("a", 2),
-                forwarded("a", 1),
-                forwarded("a", 1),
-                forwarded("a", 2),
-            ],
-        );
-        feed(&mut overview, [forwarded("a", 2), forwarded("old", 1)]);
-        assert_eq!((overview.ledger.acknowledged, overview.ledger.delivered), (2, 2));
-        // Concurrent changes, reported out of order.
-        feed(&mut overview, [stored("a", 4), stored("a", 3), forwarded("a", 3), forwarded("a", 4)]);
-        assert_eq!((overview.ledger.acknowledged, overview.ledger.delivered), (4, 4));
-        // Evicted files are still counted.
-        feed(&mut overview, ["b", "c", "d"].map(|name| stored(name, 1)));
-        assert_eq!(overview.recent(1).ledger.beyond + 1, 3);
-        // A redacted overview counts only visible files.
-        let mut part = overview.seen(|seen| *seen == file("d"));
-        feed(&mut part, [forwarded("d", 1)]);
-        assert_eq!((part.ledger.acknowledged, part.ledger.delivered), (1, 1));
-        let mut page = overview.recent(1);
-        for view in [&mut overview, &mut page] {
-            feed(view, ["b", "c", "d"].map(|name| forwarded(name, 1)));
-            assert_eq!((view.ledger.delivered, view.ledger.beyond), (7, 0));
-        }
-    }
-
-    #[test]
     fn hidden_events_update_peer_file_counts() {
         let mut overview = Overview::new(10, true);
         feed(&mut overview, [started(1), applied(1, "hidden", 1).seen(|_| false)]);
         assert_eq!((overview.peers[&peer(1)].files, overview.files.len(), overview.log.len()), (Some(1), 0, 1));
-    }
-
-    #[test]
-    fn reached_counts_running_peers_per_version() {
-        let mut overview = Overview::new(10, true);
-        let file: FileId = "f".parse().unwrap();
-        feed(&mut overview, [started(1), started(2), applied(1, "f", 1), applied(2, "f", 1)]);
-        assert_eq!(overview.reached(&file, Version(1)), Some(2));
-        feed(&mut overview, [changed("f", 2, ChangeKind::Updated)]);
-        feed(&mut overview, [applied(1, "f", 2)]);
-        assert_eq!(overview.reached(&file, Version(2)), Some(1));
-        assert_eq!(overview.peers[&peer(1)].files, Some(1));
-        let state = PeerState::Killed;
-        feed(&mut overview, [Event::PeerStopped { peer: peer(1), state }]);
-        assert_eq!(overview.reached(&file, Version(2)), Some(0));
-    }
-
-    #[test]
-    fn newer_foreign_version_does_not_count_as_reached() {
-        let mut overview = Overview::new(10, true);
-        let file: FileId = "f".parse().unwrap();
-        feed(&mut overview, [started(1), started(2), applied(1, "f", 7), stored("f", 3), applied(2, "f", 3)]);
-        assert_eq!(overview.reached(&file, Version(3)), Some(1));
-        // The server overtakes the foreign version.
-        feed(&mut overview, [stored("f", 8), applied(1, "f", 8), applied(2, "f", 8)]);
-        assert_eq!(overview.reached(&file, Version(8)), Some(2));
-        assert_eq!(overview.reached(&file, Version(3)), Some(2), "newer versions from this server should count");
-    }
-
-    #[test]
-    fn bounded_memory_when_loading_a_catalogue() {
-        let mut overview = Overview::new(10, true);
-        feed(&mut overview, [started(1)]);
-        let names = (0..30).map(|n| format!("f{n}").parse().unwrap());
-        overview.load_catalogue(peer(1), names.map(|file| (file, Version(1))));
-        assert_eq!((overview.files.len(), overview.recent(4).files.len()), (10, 4));
-        feed(&mut overview, [stored("new", 1)]);
-        assert!(overview.recent(1).files.contains_key(&"new".parse().unwrap()));
-    }
-
-    #[test]
-    fn reached_is_set_once_per_version() {
-        let mut overview = Overview::new(10, true);
-        let file: FileId = "f".parse().unwrap();
-        feed(&mut overview, [started(1), started(2), stored("f", 1), applied(1, "f", 1)]);
-        assert_eq!(overview.files[&file].reached, None, "only one of two peers has the version");
-        feed(&mut overview, [applied(2, "f", 1)]);
-        let reached = Some(Reached { peers: 2, members: 2, at_ms: 1005 });
-        assert_eq!(overview.files[&file].reached, reached);
-        feed(&mut overview, [stopped(2, PeerState::Killed)]);
-        overview.load_catalogue(peer(2), [(file.clone(), Version(1))]);
-        feed(&mut overview, [started(2), started(3), applied(3, "f", 1)]);
-        assert_eq!(overview.files[&file].reached, reached, "late joiners should not change the result");
-        assert_eq!(overview.reach(&file).unwrap().have, 3);
-        feed(&mut overview, [applied(1, "f", 2)]);
-        assert_eq!(overview.files[&file].reached, None, "a new version should reset the result");
-    }
-
-    #[test]
-    fn killed_peers_count_as_members() {
-        let mut overview = Overview::new(10, true);
-        let file: FileId = "f".parse().unwrap();
-        feed(&mut overview, (1..=5).map(started));
-        feed(&mut overview, [stopped(4, PeerState::Killed), stopped(5, PeerState::Killed), stored("f", 1)]);
-        feed(&mut overview, (1..=2).map(|n| applied(n, "f", 1)));
-        let reach = overview.reach(&file).unwrap();
-        assert_eq!(reach, Reach { have: 2, behind: 1, down: 2, elsewhere: 0 });
-        feed(&mut overview, [applied(3, "f", 1)]);
-        let reach = overview.reach(&file).unwrap();
-        assert_eq!((reach.have, reach.members(), reach.is_whole()), (3, 5, false));
-        assert_eq!(overview.files[&file].reached.map(|reached| (reached.peers, reached.members)), Some((3, 5)));
-        feed(&mut overview, [started(4), stopped(3, PeerState::Left)]);
-        assert_eq!(overview.reach(&file).unwrap(), Reach { have: 2, behind: 1, down: 1, elsewhere: 0 });
-    }
-
-    #[test]
-    fn restored_version_is_counted_once() {
-        let mut overview = Overview::new(10, true);
-        let file: FileId = "f".parse().unwrap();
-        overview.load_catalogue(peer(1), [(file.clone(), Version(1))]);
-        feed(&mut overview, [started(1), started(2), applied(1, "f", 1)]);
-        let view = &overview.files[&file];
-        assert_eq!((view.current, view.reached), (1, None));
-        overview.load_catalogue(peer(1), [(file.clone(), Version(1))]);
-        assert_eq!(overview.files[&file].current, 1);
-        assert_eq!(overview.files[&file].holders[&peer(1)].since_ms, Some(1003), "the first timestamp should be kept");
-    }
-
-    #[test]
-    fn restarted_peer_keeps_download_timestamps() {
-        let (mut overview, file): (_, FileId) = (Overview::new(10, true), "f".parse().unwrap());
-        let held = |took_ms| Event::ContentHeld {
-            peer: peer(1),
-            file: "f".parse().unwrap(),
-            version: Version(1),
-            took_ms,
-            owner: None,
-        };
-        feed(&mut overview, [started(1), stored("f", 1), applied(1, "f", 1), held(Some(5))]);
-        feed(&mut overview, [stopped(1, PeerState::Killed)]);
-        overview.load_catalogue(peer(1), [(file.clone(), Version(1))]);
-        feed(&mut overview, [started(1), held(None)]);
-        assert_eq!(overview.files[&file].copies[&peer(1)].at_ms, Some(1004));
-        overview.load_catalogue(peer(1), []);
-        assert!(overview.files[&file].copies.is_empty(), "an empty catalogue should clear the peer's copies");
-    }
-
-    #[test]
-    fn deletions_are_learned_from_peers() {
-        let (mut overview, [old, new]): (_, [FileId; 2]) =
-            (Overview::new(10, true), ["old", "new"].map(|name| name.parse().unwrap()));
-        let versions = vec![(old.clone(), Version(2), true), (new.clone(), Version(1), false)];
-        overview.load(RestoredFiles { peer: peer(1), versions, contents: false });
-        assert_eq!((overview.files[&old].change, overview.files[&new].change), (Some(ChangeKind::Deleted), None));
-        let (file, version, owner) = (new.clone(), Version(2), None);
-        feed(
-            &mut overview,
-            [started(1), Event::UpdateApplied { peer: peer(1), file, version, deleted: true, files: 0, owner }],
-        );
-        assert_eq!(overview.files[&new].change, Some(ChangeKind::Deleted));
-    }
-
-    #[test]
-    fn least_recently_touched_files_are_evicted() {
-        let mut overview = Overview::new(10, true);
-        feed(&mut overview, (0..30).map(|n| applied(1, &format!("f{n:02}"), 1)));
-        assert!(overview.files.len() <= 11);
-        assert!(overview.files.contains_key(&"f29".parse().unwrap()));
-        assert!(!overview.files.contains_key(&"f00".parse().unwrap()));
-        assert_eq!(overview.recent(3).files.len(), 3);
     }
 
     #[test]

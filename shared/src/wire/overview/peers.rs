@@ -11,6 +11,43 @@ use crate::wire::overview::Overview;
 use crate::wire::peer_view::PeerView;
 
 impl Overview {
+    /// Returns whether any peer other than the origin is known.
+    pub fn has_peers(&self) -> bool {
+        self.peers.values().any(|view| view.state != PeerState::Origin)
+    }
+
+    /// Returns whether there are local peers other than the origin, running or not.
+    pub fn has_local_peers(&self) -> bool {
+        self.peers.values().any(|view| view.state.is_ours() && view.state != PeerState::Origin)
+    }
+
+    /// Returns the number of running local replicas.
+    pub fn running(&self) -> u32 {
+        self.up
+    }
+
+    /// Returns the IDs and addresses of all running local peers and all remote peers.
+    pub fn reachable(&self) -> impl Iterator<Item = (PeerId, SocketAddr)> {
+        let is_reachable = |view: &PeerView| view.state.runs() || (!view.state.is_ours() && view.has_addr());
+        self.peers.iter().filter(move |(_, view)| is_reachable(view)).map(|(peer, view)| (*peer, view.addr))
+    }
+
+    /// Returns each link that either end has reported, with the smaller peer ID first.
+    pub fn links(&self) -> BTreeSet<(PeerId, PeerId)> {
+        let ends = self.peers.iter().flat_map(|(peer, view)| view.neighbours.iter().map(move |other| (*peer, *other)));
+        ends.map(|(a, b)| (a.min(b), a.max(b))).collect()
+    }
+
+    pub(super) fn is_running(&self, peer: &PeerId) -> bool {
+        self.peers.get(peer).is_some_and(|view| view.state.takes_part())
+    }
+
+    pub(super) fn set_file_count(&mut self, peer: &PeerId, files: u32) {
+        if let Some(peer) = self.peers.get_mut(peer) {
+            peer.files = Some(files);
+        }
+    }
+
     pub(super) fn started(&mut self, peer: PeerId, addr: SocketAddr, files: u32) {
         let replaced: Vec<PeerId> = self
             .peers
