@@ -265,7 +265,7 @@ pub struct ServerFlags {
     /// Server URL.
     #[arg(long, value_name = "URL", default_value = DEFAULT_URL, env = "GRAPEVINE_URL")]
     pub url: Endpoint,
-    /// User name to send as `X-User-Id`. Optional, also for servers without accounts.
+    /// User name to send as `X-User-Id`. A server without accounts requires it, except for `status` and `machines`.
     #[arg(long, value_name = "NAME", env = "GRAPEVINE_USER")]
     pub user: Option<UserId>,
     #[command(flatten)]
