@@ -5,6 +5,8 @@ use std::process::Command;
 
 use futures_util::StreamExt as _;
 use grapevine_storage::accounts::{FILE, add_user, create_token, revoke_token};
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::wait::TIMEOUT;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 use shared::ids::Version;
@@ -18,8 +20,7 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, connect_async};
 
 use crate::browser::file;
-use crate::pipeline::Server;
-use crate::support::app::{App, TIMEOUT, assert_problem, form};
+use crate::support::app::{App, assert_problem, form};
 use crate::support::browser::Browser;
 
 /// Adds a user and returns a new token for that user.
@@ -201,9 +202,9 @@ async fn admins_manage_users_and_tokens_over_the_api() {
 #[tokio::test(flavor = "multi_thread")]
 async fn user_header_is_accepted_only_from_trusted_proxies() {
     let (header, of) = ("--user-header=Remote-User", |net: &str| format!("--trusted-proxy={net}"));
-    let trusting = Server::start(0, &[header, &of("127.0.0.0/8")]);
-    let ask = async |server: &Server, user: &str| {
-        let call = reqwest::Client::new().get(format!("{}/files", server.url));
+    let trusting = Fleet::open(0, &[header, &of("127.0.0.0/8")]);
+    let ask = async |fleet: &Fleet, user: &str| {
+        let call = reqwest::Client::new().get(format!("{}/files", fleet.url));
         let call = if user.is_empty() { call } else { call.header("remote-user", user) };
         call.send().await.unwrap()
     };
@@ -211,9 +212,9 @@ async fn user_header_is_accepted_only_from_trusted_proxies() {
     assert_problem(ask(&trusting, "").await, 401, "no-token").await;
     let peers = reqwest::Client::new().post(format!("{}/peers", trusting.url)).header("remote-user", "ann");
     assert_problem(peers.send().await.unwrap(), 403, "not-allowed").await;
-    add_user(trusting.dir(), &"root".parse().unwrap(), UserRole::Admin).unwrap();
+    add_user(trusting.server.dir(), &"root".parse().unwrap(), UserRole::Admin).unwrap();
     assert_problem(ask(&trusting, "ann").await, 403, "no-account").await;
-    let other = Server::start(0, &[header, &of("10.0.0.0/8")]);
+    let other = Fleet::open(0, &[header, &of("10.0.0.0/8")]);
     assert_problem(ask(&other, "ann").await, 400, "bad-request").await;
 }
 

@@ -1,14 +1,14 @@
 //! Changes that RabbitMQ loses reach the peers without an operator. Server, bridge and peer are separate processes.
 
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::process::Process;
+use grapevine_testbed::rabbit::{Access, SharedRabbit};
+use grapevine_testbed::wait::eventually;
 use shared::wire::condition::Condition;
 use shared::wire::fleet::RolloutState;
 use shared::wire::rest::ReadyOut;
 
 use crate::losses::AdminClient;
-use crate::support::app::eventually;
-use crate::support::fleet::Fleet;
-use crate::support::process::Process;
-use crate::support::rabbit::{Access, SharedRabbit};
 
 const QUEUE: &str = "grapevine.republished";
 /// A user with only the permissions that docs/RABBITMQ.md lists. One `eval` saves a second start of `rabbitmqctl`.

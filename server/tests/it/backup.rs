@@ -7,13 +7,12 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use grapevine_storage::blobs::BlobStore;
+use grapevine_testbed::client::Workspace;
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::wait::eventually;
 use reqwest::Method;
 use shared::wire::backup::BackupManifest;
 use shared::wire::rest::FileOut;
-
-use crate::support::app::eventually;
-use crate::support::client::Workspace;
-use crate::support::fleet::Fleet;
 
 mod restore;
 

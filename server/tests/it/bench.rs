@@ -5,10 +5,9 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
+use grapevine_testbed::wait::eventually;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-
-use crate::support::app::eventually;
 
 /// Runs `bench gossip` with the given arguments plus flags that keep the run short.
 fn bench(args: &str) -> Output {

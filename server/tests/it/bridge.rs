@@ -12,6 +12,10 @@ use grapevine_net::pki::Cluster;
 use grapevine_pipeline::bridge::{self, BridgeConfig};
 use grapevine_pipeline::broker::embedded::{Embedded, EmbeddedPublisher};
 use grapevine_pipeline::broker::{Broker, Message, Outcome, PREFETCH, Publisher};
+use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::process::Process;
+use grapevine_testbed::rabbit::Rabbit;
+use grapevine_testbed::wait::eventually;
 use shared::ids::PeerId;
 use shared::wire::condition::Condition;
 use shared::wire::event::{Event, PartState};
@@ -24,11 +28,7 @@ use tokio::time::{advance, timeout};
 use uuid::Uuid;
 
 use crate::encryption::CapturedOutput;
-use crate::support::app::eventually;
 use crate::support::clock::ManualClock;
-use crate::support::ports::free_ports;
-use crate::support::process::Process;
-use crate::support::rabbit::Rabbit;
 
 /// Hang timeout for one step, generous enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -7,10 +7,9 @@ use grapevine_pipeline::broker::embedded::{CAPACITY, Embedded};
 use grapevine_pipeline::broker::{
     Broker, BrokerError, Deliveries, Delivery, Message, Outcome, PREFETCH, Publisher, REDELIVERY_LIMIT, WINDOW,
 };
+use grapevine_testbed::rabbit::Rabbit;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
-
-use crate::support::rabbit::Rabbit;
 
 /// Hang timeout for one step, generous enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -1,12 +1,11 @@
 //! A server and a bridge that are given every node of a RabbitMQ cluster.
 
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::process::Process;
+use grapevine_testbed::rabbit::Rabbit;
 use shared::wire::event::PartState;
 use shared::wire::fleet::MachineState;
 use shared::wire::rest::{FileOut, ReadyOut};
-
-use crate::support::fleet::Fleet;
-use crate::support::process::Process;
-use crate::support::rabbit::Rabbit;
 
 async fn wait_until_delivered(fleet: &Fleet, file: &FileOut) {
     fleet.wait_for_rollout(file, |rollout| rollout.complete).await;

@@ -18,6 +18,8 @@ use std::io::Write;
 use std::path::Path;
 
 use grapevine_base::log_lines::Line;
+use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::process::Process;
 use reqwest::multipart::{Form, Part};
 use reqwest::{Client, Method, RequestBuilder};
 use shared::wire::condition::Condition;
@@ -26,8 +28,6 @@ use tempfile::NamedTempFile;
 
 use crate::support::app::App;
 use crate::support::browser::Browser;
-use crate::support::ports::free_ports;
-use crate::support::process::Process;
 
 fn serve(port: u16, dir: &Path) -> Process {
     let (port, dir) = (port.to_string(), dir.to_str().unwrap());

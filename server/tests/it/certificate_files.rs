@@ -5,12 +5,12 @@ use std::path::Path;
 use std::process::Command;
 
 use grapevine_base::pem;
+use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::process::Process;
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use rustls::client::verify_server_name;
 use rustls::server::ParsedCertificate;
 
-use crate::support::ports::free_ports;
-use crate::support::process::Process;
 use crate::support::unshare::unshare;
 
 const GRAPEVINE: &str = env!("CARGO_BIN_EXE_grapevine");

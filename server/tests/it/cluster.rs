@@ -19,8 +19,12 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, SystemTime};
 
 use grapevine_base::log_lines::Line;
-use grapevine_base::shutdown::Tasks;
 use grapevine_net::pki::{self, admin};
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::process::Process;
+use grapevine_testbed::proxy::Proxy;
+use grapevine_testbed::wait::TIMEOUT;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, GeneralSubtree, IsCa, Issuer, KeyPair,
     NameConstraints, PKCS_ED25519,
@@ -42,11 +46,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use crate::content::random_bytes;
-use crate::pipeline::Server;
 use crate::support::peer_client::hello;
-use crate::support::ports::free_ports;
-use crate::support::process::{Process, TIMEOUT};
-use crate::support::recorder::RecordingProxy;
 
 const CLUSTER: &str = "home";
 const HOUR: Duration = Duration::from_hours(1);
@@ -60,8 +60,8 @@ pub(crate) fn run(args: &[&str]) -> (i32, String) {
     (done.status.code().unwrap(), String::from_utf8([done.stdout, done.stderr].concat()).unwrap())
 }
 
-pub(crate) async fn upload(server: &Server, name: &str, bytes: &[u8]) -> FileOut {
-    server.upload(name.to_owned(), bytes.to_vec()).await.unwrap()
+pub(crate) async fn upload(fleet: &Fleet, name: &str, bytes: &[u8]) -> FileOut {
+    fleet.upload(name, &bytes).await
 }
 
 pub(crate) fn path(dir: &TempDir) -> &str {
@@ -69,18 +69,18 @@ pub(crate) fn path(dir: &TempDir) -> &str {
 }
 
 /// Creates a cluster and starts a server that holds its CA key.
-pub(crate) fn first_member() -> Server {
+pub(crate) fn first_member() -> Fleet {
     let dir = tempfile::tempdir().unwrap();
     pki::init(dir.path(), &CLUSTER.parse().unwrap()).unwrap();
     admin::require_signatures(dir.path()).unwrap();
-    Server::start_in(dir, 1, &[])
+    Fleet::start(dir, false, 1, &[])
 }
 
 /// Enrols a new machine and returns its data directory.
-pub(crate) async fn member(server: &Server, role: Role) -> TempDir {
+pub(crate) async fn member(fleet: &Fleet, role: Role) -> TempDir {
     let (dir, target) =
-        (tempfile::tempdir().unwrap(), SocketAddr::from((Ipv4Addr::LOCALHOST, server.peer_port().await)));
-    let invitation = admin::invite(server.dir(), &target.into(), role, 1, HOUR).unwrap();
+        (tempfile::tempdir().unwrap(), SocketAddr::from((Ipv4Addr::LOCALHOST, fleet.origin_port().await)));
+    let invitation = admin::invite(fleet.server.dir(), &target.into(), role, 1, HOUR).unwrap();
     pki::join(dir.path(), &invitation).await.unwrap();
     dir
 }
@@ -95,10 +95,10 @@ async fn invite_and_join_enrol_a_machine_that_replicates() {
     let (code, output) = run(&["invite", "--data-dir", path(&second)]);
     assert!(code == 2 && output.contains("belongs to no cluster"), "{output}");
 
-    let server = Server::start_in(first, 2, &[]);
-    let file = upload(&server, "plan.txt", b"plan").await;
-    let target = format!("127.0.0.1:{}", server.peer_port().await);
-    let (code, command) = run(&["invite", "--address", &target, "--data-dir", path_of(server.dir())]);
+    let fleet = Fleet::start(first, false, 2, &[]);
+    let file = upload(&fleet, "plan.txt", b"plan").await;
+    let target = format!("127.0.0.1:{}", fleet.origin_port().await);
+    let (code, command) = run(&["invite", "--address", &target, "--data-dir", path_of(fleet.server.dir())]);
     assert_eq!(code, 0, "{command}");
     let args: Vec<&str> = command.lines().next().unwrap().split_whitespace().collect();
     let ["grapevine", "cluster", "join", invitation] = args[..] else { panic!("{command}") };
@@ -106,7 +106,7 @@ async fn invite_and_join_enrol_a_machine_that_replicates() {
     assert_eq!(code, 0, "{output}");
     let (code, output) = run(&["join", invitation, "--data-dir", path(&third)]);
     assert!(code == 1 && output.contains("no such invitation"), "{output}");
-    assert!(!server.process().wait_for_log("refused to enrol machine").contains(invitation));
+    assert!(!fleet.server.process().wait_for_log("refused to enrol machine").contains(invitation));
 
     let (code, output) = run(&["status", "--json", "--data-dir", path(&second)]);
     assert!(code == 0 && output.contains(r#""cluster":"home""#) && output.contains(r#""invites":false"#), "{output}");
@@ -118,7 +118,7 @@ async fn invite_and_join_enrol_a_machine_that_replicates() {
     assert!(code == 2 && output.contains("requires the role api, but this machine has the role peer"), "{output}");
     assert_eq!(run(&["leave", "--data-dir", path(&second)]).0, 0);
     assert!(run(&["status", "--data-dir", path(&second)]).1.contains("belongs to no cluster"));
-    let (code, output) = run(&["leave", "--data-dir", path_of(server.dir())]);
+    let (code, output) = run(&["leave", "--data-dir", path_of(fleet.server.dir())]);
     assert!(code == 2 && output.contains("in use"), "{output}");
 }
 
@@ -136,20 +136,20 @@ fn run_serve(dir: &str) -> (i32, String) {
 /// Transfers a file between two peers through recording proxies, with the server stopped, and returns the secrets found
 /// in the traffic.
 async fn leaked_secrets(is_encrypted: bool) -> Vec<String> {
-    let mut server = if is_encrypted { first_member() } else { Server::start(1, &[]) };
+    let mut fleet = if is_encrypted { first_member() } else { Fleet::open(1, &[]) };
     // Random bytes keep compression from hiding the secret.
     let content = [SECRETS[1].as_bytes(), &random_bytes(1, 100_000)].concat();
-    let file = upload(&server, SECRETS[0], &content).await;
-    let (id, tasks): (FileId, _) = (file.id.parse().unwrap(), Tasks::default());
-    let (mut contact, mut recorders, mut peers) = (server.peer_port().await, Vec::new(), Vec::new());
+    let file = upload(&fleet, SECRETS[0], &content).await;
+    let id: FileId = file.id.parse().unwrap();
+    let (mut contact, mut recorders, mut peers) = (fleet.origin_port().await, Vec::new(), Vec::new());
     let mut dirs = Vec::new();
     for _ in 0..2 {
-        dirs.push(if is_encrypted { member(&server, Role::Peer).await } else { tempfile::tempdir().unwrap() });
+        dirs.push(if is_encrypted { member(&fleet, Role::Peer).await } else { tempfile::tempdir().unwrap() });
     }
     for dir in &dirs {
         let [port] = free_ports();
-        let recorder = RecordingProxy::start(port, &tasks).await;
-        let (port, target) = (port.to_string(), format!("127.0.0.1:{}", recorder.port()));
+        let recorder = Proxy::recording(port);
+        let (port, target) = (port.to_string(), format!("127.0.0.1:{}", recorder.port));
         let joins = format!("127.0.0.1:{contact}");
         let peer = Process::start(&[
             "peer",
@@ -164,13 +164,16 @@ async fn leaked_secrets(is_encrypted: bool) -> Vec<String> {
         ]);
         peer.wait_for_log(Line::Holds(&id, Version(1)));
         if recorders.is_empty() {
-            server.stop();
+            fleet.server.stop();
         }
-        contact = recorder.port();
+        contact = recorder.port;
         recorders.push(recorder);
         peers.push(peer);
     }
-    assert!(recorders[0].len() > content.len(), "the file bypassed the recording proxy");
+    assert!(
+        recorders[0].response_bytes() + recorders[0].request_bytes() > content.len() as u64,
+        "the file bypassed the recording proxy"
+    );
     let secrets = SECRETS.iter().map(ToString::to_string).chain([file.id]);
     secrets.filter(|secret| recorders.iter().any(|recorder| recorder.contains(secret))).collect()
 }
@@ -268,10 +271,10 @@ async fn send_over_tls(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn non_members_are_rejected_with_a_reason() {
-    let server = first_member();
-    let target = SocketAddr::from((Ipv4Addr::LOCALHOST, server.peer_port().await));
+    let fleet = first_member();
+    let target = SocketAddr::from((Ipv4Addr::LOCALHOST, fleet.origin_port().await));
     let refused = |addr: SocketAddr, reason: &str| {
-        let line = server.process().wait_for_log(format!("refused {addr}"));
+        let line = fleet.server.process().wait_for_log(format!("refused {addr}"));
         assert!(line.contains(reason), "{reason:?} isn't in {line:?}");
     };
     let plain_hello = frame::encode(&hello(MAJOR, CLUSTER)).unwrap();
@@ -292,11 +295,11 @@ async fn non_members_are_rejected_with_a_reason() {
         refused(addr, reason);
     }
 
-    let kept = std::fs::read(server.dir().join("cluster/member.json")).unwrap();
+    let kept = std::fs::read(fleet.server.dir().join("cluster/member.json")).unwrap();
     let Admission { authority, .. } = serde_json::from_slice(&kept).unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(authority.as_bytes()).unwrap()).unwrap();
-    let ours = std::fs::read_to_string(server.dir().join("cluster/authority.key")).unwrap();
+    let ours = std::fs::read_to_string(fleet.server.dir().join("cluster/authority.key")).unwrap();
     let ours = KeyPair::from_pem(&ours).unwrap();
     let now = SystemTime::now();
     let bridges_only = |params: &mut CertificateParams| {
@@ -328,16 +331,16 @@ async fn non_members_are_rejected_with_a_reason() {
         "incompatible TLS version",
     );
 
-    let file = upload(&server, "plan.txt", b"plan").await;
-    let (dir, [port]) = (member(&server, Role::Peer).await, free_ports());
+    let file = upload(&fleet, "plan.txt", b"plan").await;
+    let (dir, [port]) = (member(&fleet, Role::Peer).await, free_ports());
     let peer = Process::start(&["peer", "--port", &port.to_string(), "--data-dir", path(&dir)]);
     peer.wait_for_log(Line::Holds(&file.id.parse().unwrap(), Version(1)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn expired_certificate_is_renewed_only_for_its_key_holder() {
-    let server = first_member();
-    let dir = member(&server, Role::Peer).await;
+    let fleet = first_member();
+    let dir = member(&fleet, Role::Peer).await;
     let path = dir.path().join("cluster/member.json");
     let read = || serde_json::from_slice::<Admission>(&std::fs::read(&path).unwrap()).unwrap();
     let fresh = read();
@@ -361,8 +364,8 @@ async fn expired_certificate_is_renewed_only_for_its_key_holder() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn revoked_machine_is_disconnected_and_cannot_return() {
-    let server = first_member();
-    let dirs = [member(&server, Role::Peer).await, member(&server, Role::Peer).await];
+    let fleet = first_member();
+    let dirs = [member(&fleet, Role::Peer).await, member(&fleet, Role::Peer).await];
     let ports: [u16; 2] = free_ports();
     let start = |target: usize| {
         let args = ["peer", "--port", &ports[target].to_string(), "--data-dir", path(&dirs[target])];
@@ -372,10 +375,10 @@ async fn revoked_machine_is_disconnected_and_cannot_return() {
     let machine = serde_json::from_str::<Status>(&status).unwrap().machine;
     let (kept, revoked) = (start(0), start(1));
     kept.wait_for_log(Line::Connected(([127, 0, 0, 1], ports[1]).into()));
-    let before = upload(&server, "before.txt", b"before").await;
+    let before = upload(&fleet, "before.txt", b"before").await;
     revoked.wait_for_log(Line::Holds(&before.id.parse().unwrap(), Version(1)));
 
-    let dir = path_of(server.dir());
+    let dir = path_of(fleet.server.dir());
     let (code, output) = run(&["revoke", &machine.to_string()[..12], "--data-dir", dir]);
     assert_eq!(code, 0, "{output}");
     // The revocation spreads by gossip.
@@ -389,21 +392,21 @@ async fn revoked_machine_is_disconnected_and_cannot_return() {
             .1
             .contains(&format!("{{\"machine\":\"{machine}\",\"role\":\"peer\""))
     );
-    let after = upload(&server, "after.txt", b"after").await;
+    let after = upload(&fleet, "after.txt", b"after").await;
     kept.wait_for_log(Line::Holds(&after.id.parse().unwrap(), Version(1)));
 
     // The revocation survives restarts of both peers.
     revoked.kill();
     kept.kill();
     let (revoked, _kept) = (start(1), start(0));
-    server.process().wait_for_log("was revoked from the cluster");
+    fleet.server.process().wait_for_log("was revoked from the cluster");
     revoked.wait_for_log("this machine was revoked");
     assert_eq!(revoked.count(after.id), 0, "the revoked machine received a later update");
-    let target = SocketAddr::from((Ipv4Addr::LOCALHOST, server.peer_port().await));
-    let again = admin::invite(server.dir(), &target.into(), Role::Peer, 1, HOUR).unwrap();
+    let target = SocketAddr::from((Ipv4Addr::LOCALHOST, fleet.origin_port().await));
+    let again = admin::invite(fleet.server.dir(), &target.into(), Role::Peer, 1, HOUR).unwrap();
     drop(revoked);
     let backup = dirs[0].path().join("backup");
-    let recovery_key = pki::backup::save(server.dir(), &backup).unwrap();
+    let recovery_key = pki::backup::save(fleet.server.dir(), &backup).unwrap();
     let refused = pki::backup::restore(dirs[1].path(), &backup, &recovery_key).unwrap_err().to_string();
     assert!(refused.contains("was revoked"), "{refused}");
     let key = dirs[1].path().join("identity.key");

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 
+use grapevine_testbed::fleet::Fleet;
 use reqwest::multipart::{Form, Part};
 use reqwest::{Method, Response};
 use shared::wire::rest::FileOut;
 
 use crate::support::app::App;
-use crate::support::fleet::Fleet;
 
 async fn call(app: &App, method: &Method, path: &str, headers: &[(&str, &str)]) -> Response {
     let call = app.request_as("alice", method.clone(), path);

@@ -6,12 +6,11 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
+use grapevine_testbed::fleet::{Fleet, states};
+use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::process::Process;
 use shared::wire::fleet::MachineState;
 use shared::wire::fleet::RolloutState::{Done, Offline, Skipped};
-
-use crate::support::fleet::{Fleet, states};
-use crate::support::ports::free_ports;
-use crate::support::process::Process;
 
 /// Starts a command in `dir`, with the home directory `dir/home` and the configuration file `~/g.toml`.
 fn start(dir: &Path, args: &str) -> Process {

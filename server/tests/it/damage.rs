@@ -10,12 +10,13 @@ use grapevine_base::events::Hub;
 use grapevine_base::log_lines::Line;
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::{Store, StoreConfig};
+use grapevine_testbed::process::Process;
+use grapevine_testbed::wait::{TIMEOUT, eventually};
 use reqwest::Method;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::app::{App, UPLOAD_MAX, assert_problem, eventually, form};
-use crate::support::process::{Process, TIMEOUT};
+use crate::support::app::{App, UPLOAD_MAX, assert_problem, form};
 
 /// A file size that spans several download blocks.
 const LARGE: usize = 700_000;

@@ -2,12 +2,11 @@
 
 use std::fs;
 
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::node::Node;
+use grapevine_testbed::process::{applied, grapevine};
 use rusqlite::Connection;
 use shared::wire::fleet::RolloutState::Done;
-
-use crate::durability::grapevine;
-use crate::support::fleet::{Fleet, Node};
-use crate::support::process::applied;
 
 /// Flips one bit of a stored file name.
 fn damage(peer: &Node) {

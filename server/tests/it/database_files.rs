@@ -8,11 +8,10 @@ use std::path::Path;
 use std::process::Command;
 
 use grapevine_base::log_lines::READY;
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::process::Process;
 use rusqlite::Connection;
 use shared::wire::rest::FileOut;
-
-use crate::support::fleet::Fleet;
-use crate::support::process::Process;
 
 const SERVE: [&str; 7] = ["serve", "--port", "0", "--peer-port", "0", "--peers", "1"];
 

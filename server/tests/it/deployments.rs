@@ -3,10 +3,10 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
+use grapevine_testbed::client::Workspace;
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::node::Node;
 use shared::wire::fleet::MachineState;
-
-use crate::support::client::Workspace;
-use crate::support::fleet::{Fleet, Node};
 
 mod bad_input;
 mod crashes;

@@ -2,20 +2,20 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use grapevine_base::events::Hub;
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::{Store, StoreConfig};
+use grapevine_testbed::process::{Process, grapevine};
+use grapevine_testbed::wait::eventually;
 use reqwest::Method;
 use rusqlite::Connection;
 use serde_json::Value;
 use shared::wire::queue::ChangeKind;
 use tempfile::TempDir;
 
-use crate::support::app::{App, UPLOAD_MAX, assert_problem, eventually};
-use crate::support::process::Process;
+use crate::support::app::{App, UPLOAD_MAX, assert_problem};
 
 /// Timeout for closing the store.
 const LIMIT: Duration = Duration::from_secs(30);
@@ -57,12 +57,6 @@ async fn conditions(app: &App) -> (bool, Vec<String>) {
 }
 
 /// Runs `grapevine` and returns its exit code, standard output and standard error.
-pub(crate) fn grapevine(args: &[&str]) -> (i32, String, String) {
-    let done = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(args).output().unwrap();
-    let text = |bytes| String::from_utf8(bytes).unwrap();
-    (done.status.code().unwrap(), text(done.stdout), text(done.stderr))
-}
-
 #[tokio::test]
 async fn startup_never_deletes_acknowledged_blobs() {
     let dir = data_with(&["kept"]).await;
@@ -216,7 +210,7 @@ async fn graceful_shutdown_checkpoints_all_databases() {
         let response = client.post(format!("{url}/files")).header("x-user-id", "alice").multipart(form).send().await;
         assert_eq!(response.unwrap().status(), 201);
     }
-    server.wait_for_log_count("event applied", 60, crate::support::process::TIMEOUT);
+    server.wait_for_log_count("event applied", 60, grapevine_testbed::wait::TIMEOUT);
     assert!(server.terminate().success());
     for database in databases(dir.path()) {
         assert!(database.exists());
@@ -229,7 +223,7 @@ async fn graceful_shutdown_checkpoints_all_databases() {
     let ready: Value = client.get(format!("{url}/ready")).send().await.unwrap().json().await.unwrap();
     assert_eq!((&ready["ready"], &ready["conditions"][0]["name"]), (&true.into(), &"damaged_peer_state".into()));
     assert!(dir.path().join("peers/2/peer.sqlite.damaged-1").exists());
-    server.wait_for_log_count("event applied", 30, crate::support::process::TIMEOUT);
+    server.wait_for_log_count("event applied", 30, grapevine_testbed::wait::TIMEOUT);
     let files: Value =
         client.get(format!("{url}/files")).header("x-user-id", "alice").send().await.unwrap().json().await.unwrap();
     assert_eq!(files.as_array().unwrap().len(), 30);

@@ -6,6 +6,9 @@ use std::net::TcpStream;
 use std::path::Path;
 
 use futures_util::StreamExt as _;
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::node::Node;
+use grapevine_testbed::wait::TIMEOUT;
 use reqwest::Method;
 use rusqlite::Connection;
 use shared::ids::PeerId;
@@ -13,9 +16,6 @@ use shared::wire::fleet::RolloutState;
 use shared::wire::queue::FileEvent;
 use shared::wire::rest::FileOut;
 use shared::wire::update::FileUpdate;
-
-use crate::support::fleet::{Fleet, Node};
-use crate::support::process::TIMEOUT;
 
 const SCHEMA_0: &str = include_str!("catalogues/0.sql");
 /// The file `a.txt` of that catalogue, whose versions are `one` and `two`.

@@ -14,6 +14,11 @@ use grapevine_client::{republish, watch};
 use grapevine_net::tls::Trust;
 use grapevine_pipeline::broker::amqp::Amqp;
 use grapevine_pipeline::broker::{Broker as _, Message, Outcome, Publisher as _};
+use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::process::Process;
+use grapevine_testbed::proxy::Proxy;
+use grapevine_testbed::rabbit::Rabbit;
+use grapevine_testbed::wait::eventually;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs;
@@ -25,11 +30,7 @@ use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsAcceptor;
 use uuid::Uuid;
 
-use crate::support::app::{App, eventually};
-use crate::support::ports::free_ports;
-use crate::support::process::Process;
-use crate::support::rabbit::Rabbit;
-use crate::support::recorder::RecordingProxy;
+use crate::support::app::App;
 
 /// Hang timeout for one step, generous enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -40,27 +41,25 @@ const SECRETS: [&str; 6] = ["guest", "PLAIN", "AMQP", "confidential", "GET /ws",
 async fn amqps_traffic_is_encrypted() {
     let (ours, theirs) = (TestCa::new(), TestCa::new());
     let rabbit = Rabbit::start_encrypted(&ours.cert(), &ours.key()).await;
-    let tasks = Tasks::default();
-    let recorder = RecordingProxy::start(rabbit.encrypted_port(), &tasks).await;
+    let recorder = Proxy::recording(rabbit.encrypted_port());
     let broker = |authority: &TestCa, port| broker(authority, "amqps", port);
-    publish_secret(&broker(&ours, recorder.port())).await;
+    publish_secret(&broker(&ours, recorder.port)).await;
     assert!(recorder.contains("localhost"), "the proxy recorded no handshake");
     for secret in SECRETS {
         assert!(!recorder.contains(secret), "{secret} was sent in plaintext");
     }
 
-    let stranger = broker(&theirs, recorder.port()).publisher().await.unwrap_err();
+    let stranger = broker(&theirs, recorder.port).publisher().await.unwrap_err();
     let reason = explain(&stranger);
     assert!(reason.contains("TLS handshake with localhost failed: ") && reason.contains("--ca-file"), "{reason}");
-    let nobody = Amqp::new(&url("amqps", recorder.port()), "secret").unwrap().publisher().await.unwrap_err();
+    let nobody = Amqp::new(&url("amqps", recorder.port), "secret").unwrap().publisher().await.unwrap_err();
     assert!(explain(&nobody).contains("requires trusted CA certificates"), "{nobody}");
-    let in_the_clear = RecordingProxy::start(rabbit.port(), &tasks).await;
-    let plain = explain(&broker(&ours, in_the_clear.port()).publisher().await.unwrap_err());
+    let in_the_clear = Proxy::recording(rabbit.port());
+    let plain = explain(&broker(&ours, in_the_clear.port).publisher().await.unwrap_err());
     assert!(plain.contains("TLS handshake with localhost failed: "), "{plain}");
     assert!(!in_the_clear.contains("guest"), "the client fell back to plaintext");
-    publish_secret(&Amqp::new(&url("amqp", in_the_clear.port()), "secret").unwrap()).await;
+    publish_secret(&Amqp::new(&url("amqp", in_the_clear.port), "secret").unwrap()).await;
     assert!(SECRETS[..4].iter().all(|secret| in_the_clear.contains(secret)), "the control run must expose the secrets");
-    tasks.shut_down(TIMEOUT).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -90,14 +89,13 @@ async fn abandoned_broker_handshake_releases_its_connection() {
 async fn https_traffic_is_encrypted() {
     let (app, authority, tasks) = (App::start().await, TestCa::new(), Tasks::default());
     let front = authority.start_tls_proxy(app.address, &tasks).await;
-    let recorder = RecordingProxy::start(front, &tasks).await;
-    let (url, printed) = (format!("https://localhost:{}", recorder.port()), CapturedOutput::default());
+    let recorder = Proxy::recording(front);
+    let (url, printed) = (format!("https://localhost:{}", recorder.port), CapturedOutput::default());
     let (mut out, trust, token) = (printed.clone(), authority.trust(), tasks.token().clone());
     tasks.spawn(async move { watch::run(&url.parse().unwrap(), Some(trust), false, &mut out, &token).await });
     eventually("the overview is printed", async || printed.text().contains("0 local peers running")).await;
-    let (mut out, again) =
-        (printed.clone(), RecordingProxy::start(authority.start_tls_proxy(app.address, &tasks).await, &tasks).await);
-    let url = format!("https://localhost:{}", again.port());
+    let (mut out, again) = (printed.clone(), Proxy::recording(authority.start_tls_proxy(app.address, &tasks).await));
+    let url = format!("https://localhost:{}", again.port);
     republish::run(&url.parse().unwrap(), Some(&authority.trust()), None, &mut out).await.unwrap();
     assert!(printed.text().contains("0 versions queued for republishing"));
     for recorder in [recorder, again] {

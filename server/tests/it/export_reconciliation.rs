@@ -5,14 +5,15 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
 use std::path::Path;
 use std::process::Command;
 
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::node::Node;
+use grapevine_testbed::process::Process;
+use grapevine_testbed::wait::eventually;
 use reqwest::Method;
 use shared::wire::fleet::{MachineOut, RolloutState};
 use shared::wire::rest::FileOut;
 
-use crate::support::app::eventually;
 use crate::support::disk::small_disk;
-use crate::support::fleet::{Fleet, Node};
-use crate::support::process::Process;
 
 fn exporter(fleet: &Fleet, dir: &Path, flags: &[&str]) -> Node {
     fleet.peer("web", &[&["--export", dir.to_str().unwrap()], flags].concat())

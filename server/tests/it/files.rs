@@ -3,13 +3,14 @@
 use grapevine_storage::blobs::error::BlobError;
 use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
+use grapevine_testbed::wait::eventually;
 use reqwest::{Method, Response};
 use serde_json::Value;
 use shared::wire::queue::ChangeKind;
 use shared::wire::rest::FileOut;
 use tokio::io::AsyncWriteExt as _;
 
-use crate::support::app::{App, assert_problem, eventually, form};
+use crate::support::app::{App, assert_problem, form};
 
 fn header<'a>(response: &'a Response, name: &str) -> &'a str {
     response.headers().get(name).map_or("", |value| value.to_str().unwrap())

@@ -7,11 +7,10 @@ use std::process::Command;
 
 use clap::builder::PossibleValue;
 use clap::{Arg, ArgAction, CommandFactory};
+use grapevine_testbed::ports::free_ports;
 use server::cli::Cli;
 use server::config::{self, ConfigError};
 use tempfile::NamedTempFile;
-
-use crate::support::ports::free_ports;
 
 mod value_formats;
 

@@ -5,6 +5,10 @@ use std::time::Duration;
 
 use grapevine_api::limits::Limits;
 use grapevine_storage::accounts::revoke_token;
+use grapevine_testbed::fleet::{FailingHook, Fleet};
+use grapevine_testbed::process::Process;
+use grapevine_testbed::rabbit::{Access, SharedRabbit};
+use grapevine_testbed::wait::eventually;
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::{Value, json};
 use shared::wire::accounts::UserRole;
@@ -15,10 +19,7 @@ use shared::wire::rest::{FileOut, HoldersOut, ReadyOut, TopologyOut};
 use tokio::time::timeout;
 
 use crate::access::add_user_with_token;
-use crate::support::app::{App, UPLOAD_MAX, assert_problem, eventually};
-use crate::support::fleet::{FailingHook, Fleet};
-use crate::support::process::Process;
-use crate::support::rabbit::{Access, SharedRabbit};
+use crate::support::app::{App, UPLOAD_MAX, assert_problem};
 
 /// Follows `Link` headers from `path` and returns `field` of every item.
 async fn paged(request: impl Fn(&str) -> RequestBuilder, path: &str, field: &str) -> Vec<String> {

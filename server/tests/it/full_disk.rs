@@ -3,16 +3,17 @@
 use std::time::Duration;
 
 use grapevine_storage::store::StoreConfig;
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::node::Node;
+use grapevine_testbed::process::Process;
+use grapevine_testbed::wait::{TIMEOUT, eventually};
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
 use shared::wire::rest::FileOut;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::content::Peer;
-use crate::pipeline::Server;
-use crate::support::app::{App, assert_problem, eventually, form};
+use crate::support::app::{App, assert_problem, form};
 use crate::support::disk::{DiskFiller, small_disk};
-use crate::support::process::{Process, TIMEOUT};
 
 const MIB: u64 = 1 << 20;
 const RESERVE: StoreConfig =
@@ -236,17 +237,16 @@ fn server_process_starts_on_a_full_disk() {
 #[test]
 fn peers_start_once_space_is_freed() {
     on_small_disk(16, async |dir| {
-        let mut server = Server::start_in(tempfile::tempdir_in(&dir).unwrap(), 2, &["--disk-reserve-bytes", "0"]);
-        server.kill();
-        std::fs::remove_dir_all(server.dir().join("peers")).unwrap();
+        let mut fleet = Fleet::start(tempfile::tempdir_in(&dir).unwrap(), false, 2, &["--disk-reserve-bytes", "0"]);
+        fleet.server.kill();
+        std::fs::remove_dir_all(fleet.server.dir().join("peers")).unwrap();
         let full = DiskFiller::fill(&dir);
-        server.restart();
-        server.process().wait_for_log("waiting to start 2 local peers and the origin peer");
+        fleet.server.restart();
+        fleet.server.process().wait_for_log("waiting to start 2 local peers and the origin peer");
         drop(full);
-        server.process().wait_for_log("condition cleared: peers not started");
-        let file = server.upload("a".to_owned(), b"grapevine".to_vec()).await.unwrap();
-        let is_held =
-            async || server.get::<FileOut>(&format!("/files/{}/meta", file.id)).await.peers_holding == Some(2);
+        fleet.server.process().wait_for_log("condition cleared: peers not started");
+        let file = fleet.upload("a", b"grapevine").await;
+        let is_held = async || fleet.get::<FileOut>(&format!("/files/{}/meta", file.id)).await.peers_holding == Some(2);
         eventually("both peers hold the file", is_held).await;
     });
 }
@@ -254,14 +254,15 @@ fn peers_start_once_space_is_freed() {
 #[test]
 fn large_blob_is_fetched_once_space_is_freed() {
     on_small_disk(32, async |dir| {
-        let server = Server::start(0, &[]);
+        let fleet = Fleet::open(0, &[]);
         let ballast = dir.join("ballast");
         std::fs::write(&ballast, vec![1; 20 << 20]).unwrap();
-        let peer = Peer::at(tempfile::tempdir_in(&dir).unwrap(), &[server.peer_port().await], &["--keep-free", "6MiB"]);
+        let peer =
+            Node::join_in(tempfile::tempdir_in(&dir).unwrap(), &[fleet.origin_port().await], &["--keep-free", "6MiB"]);
         let (large, small) = (vec![2; 8 << 20], vec![3; 1 << 20]);
-        let waiting = server.upload("large".to_owned(), large.clone()).await.unwrap();
+        let waiting = fleet.upload("large", &large).await;
         peer.process().wait_for_log("not enough disk space");
-        let file = server.upload("small".to_owned(), small.clone()).await.unwrap();
+        let file = fleet.upload("small", &small).await;
         peer.wait_for_file(&file, &small);
         std::fs::remove_file(ballast).unwrap();
         peer.wait_for_file(&waiting, &large);

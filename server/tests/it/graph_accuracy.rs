@@ -10,6 +10,9 @@ use dashboard::replay::Replay;
 use dashboard::route::Ripple;
 use dashboard::topology;
 use grapevine_base::log_lines::Line;
+use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::process::Process;
+use grapevine_testbed::wait::eventually;
 use reqwest::{Client, Method};
 use serde_json::json;
 use shared::ids::{FileId, PeerId};
@@ -17,10 +20,6 @@ use shared::rng::Rng;
 use shared::wire::event::{Entry, Event, PeerState};
 use shared::wire::rest::PeerOut;
 use shared::wire::stream::StreamFrame;
-
-use crate::support::app::eventually;
-use crate::support::ports::free_ports;
-use crate::support::process::Process;
 
 /// A visible element of the topology graph.
 #[derive(Debug, Clone, Copy)]

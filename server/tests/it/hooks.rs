@@ -4,9 +4,10 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use grapevine_testbed::fleet::{FailingHook, Fleet};
+use grapevine_testbed::process::Process;
+
 use crate::cluster::path;
-use crate::support::fleet::{FailingHook, Fleet};
-use crate::support::process::Process;
 use crate::support::unshare::unshare;
 
 fn write_hook(dir: &Path, script: &str, mode: u32) -> String {

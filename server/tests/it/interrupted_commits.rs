@@ -5,14 +5,15 @@ use std::os::unix::fs::symlink;
 use std::process::Command;
 
 use grapevine_storage::blobs::hashes_in;
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::process::grapevine;
+use grapevine_testbed::wait::eventually;
 use reqwest::{Method, Response};
 use serde_json::Value;
 use shared::wire::rest::FileOut;
 use tempfile::TempDir;
 
-use crate::durability::grapevine;
-use crate::support::app::{assert_problem, eventually, form};
-use crate::support::fleet::Fleet;
+use crate::support::app::{assert_problem, form};
 
 /// Each write, with the contents of all files if it takes effect.
 const WRITES: [(Method, &[&str]); 3] =

@@ -14,14 +14,13 @@ use grapevine_base::shutdown::Tasks;
 use grapevine_p2p::peer::event_publisher::EventPublisher;
 use grapevine_p2p::peer::observer::Observers;
 use grapevine_p2p::peer::{self, PeerConfig, PeerHandle};
+use grapevine_testbed::wait::{TIMEOUT, eventually};
 use serde_json::{Value, json};
 use shared::gossip::config::Config;
 use shared::ids::{FileId, Version};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::net::{TcpListener, TcpStream};
-
-use crate::support::app::{TIMEOUT, eventually};
 
 /// The default line limit of asyncio's `StreamReader`.
 const LINE_LIMIT: u64 = 64 * 1024;

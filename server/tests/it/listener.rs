@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use grapevine_api::limits::Limits;
 use grapevine_base::rlimit;
+use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::process::Process;
+use grapevine_testbed::wait::{TIMEOUT, eventually};
 use rustix::process::Signal;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
-use crate::support::app::{App, TIMEOUT, UPLOAD_MAX, eventually, form};
-use crate::support::ports::free_ports;
-use crate::support::process::Process;
+use crate::support::app::{App, UPLOAD_MAX, form};
 use crate::support::raw_http::{RawClient, RawResponse};
 
 const SHORT_TIMEOUT: Duration = Duration::from_millis(200);

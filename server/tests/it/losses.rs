@@ -14,6 +14,11 @@ use grapevine_pipeline::broker::{Broker as _, BrokerError, Deliveries as _, Mess
 use grapevine_pipeline::queue_monitor::{self, QueueMonitorConfig};
 use grapevine_pipeline::{bridge, relay};
 use grapevine_storage::store::{NewContent, Store, StoreConfig};
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::process::applied;
+use grapevine_testbed::proxy::Proxy;
+use grapevine_testbed::rabbit::{Access, Rabbit, SharedRabbit};
+use grapevine_testbed::wait::eventually;
 use lapin::options::{
     BasicPublishOptions, ExchangeDeclareOptions, QueueBindOptions, QueueDeclareOptions, QueueDeleteOptions,
     QueuePurgeOptions,
@@ -30,11 +35,6 @@ use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
 use crate::bridge::{MockEntryPeer, config, upload_event};
-use crate::pipeline::Server;
-use crate::support::app::eventually;
-use crate::support::process::applied;
-use crate::support::rabbit::{Access, Rabbit, SharedRabbit};
-use crate::support::recorder::RecordingProxy;
 
 /// Hang timeout for one step, generous enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -266,8 +266,8 @@ async fn relay_retries_a_full_queue_without_reconnecting() {
     let (dir, hub, tasks) = (tempfile::tempdir().unwrap(), Hub::new(10, true), Tasks::default());
     let store = Store::open(dir.path(), StoreConfig::default(), hub.clone()).await.unwrap();
     store_file(&store).await;
-    let proxy = RecordingProxy::start(rabbit.port(), &tasks).await;
-    let proxied = Amqp::new(&format!("amqp://127.0.0.1:{}/%2f", proxy.port()), "full").unwrap();
+    let proxy = Proxy::recording(rabbit.port());
+    let proxied = Amqp::new(&format!("amqp://127.0.0.1:{}/%2f", proxy.port), "full").unwrap();
     tasks.spawn(relay::run(store.clone(), proxied, hub, watch::channel(None).1, tasks.token().clone()));
     eventually("the message is retried", async || proxy.count("file_id") > 3).await;
     rabbit.ctl(&["clear_policy", "length"]).await;
@@ -425,17 +425,17 @@ async fn servers_sharing_a_queue_report_it_and_merge_overlays() {
     let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
     let url = rabbit.url();
     let parts = ["--amqp-url", &url, "--queue", "shared"];
-    let (server, other) = (Server::start(1, &parts), Server::start(1, &parts));
-    for server in [&server, &other] {
-        server.process().wait_for_log("queue shared has 1 consumer(s) besides");
+    let (fleet, other) = (Fleet::open(1, &parts), Fleet::open(1, &parts));
+    for fleet in [&fleet, &other] {
+        fleet.server.process().wait_for_log("queue shared has 1 consumer(s) besides");
     }
     // Each bridge receives some of the events. The origin address in them lets the overlays find each other.
     let mut files = Vec::new();
     for n in 0..6 {
-        files.push(server.upload(format!("file {n}"), vec![n]).await.unwrap());
+        files.push(fleet.upload(&format!("file {n}"), &[n]).await);
     }
-    for (server, file) in [&server, &other].iter().flat_map(|server| files.iter().map(move |file| (server, file))) {
-        server.process().wait_for_log(applied(&file.id));
+    for (fleet, file) in [&fleet, &other].iter().flat_map(|fleet| files.iter().map(move |file| (fleet, file))) {
+        fleet.server.process().wait_for_log(applied(&file.id));
     }
 }
 
@@ -482,13 +482,13 @@ async fn unresponsive_broker_makes_ready_report_null_depths() {
     let admin = AdminClient::on(&rabbit).await;
     admin.publish("", "grapevine.dead").await;
     eventually("the dead letter is queued", async || admin.depth("grapevine.dead").await == 1).await;
-    let server = Server::start(0, &["--no-bridge", "--amqp-url", &rabbit.url(), "--queue", "ready"]);
-    let file = server.upload("README.md".to_owned(), b"one".to_vec()).await.unwrap();
+    let fleet = Fleet::open(0, &["--no-bridge", "--amqp-url", &rabbit.url(), "--queue", "ready"]);
+    let file = fleet.upload("README.md", b"one").await;
     assert_eq!(file.peers_reached, None);
-    let ready = async || server.get::<ReadyOut>("/ready").await;
+    let ready = async || fleet.get::<ReadyOut>("/ready").await;
     eventually("/ready counts the message", async || ready().await.queue == Some(1)).await;
     assert_eq!(ready().await.dead_letters, Some(1));
-    let topology: TopologyOut = server.get("/topology").await;
+    let topology: TopologyOut = fleet.get("/topology").await;
     assert_eq!((topology.peers.len(), topology.links.len()), (1, 0), "expected only the origin peer");
     let unread = |ready: &ReadyOut| ready.conditions.iter().any(|raised| raised.name == Condition::QueueUnread);
     eventually("QueueUnread is raised", async || unread(&ready().await)).await;

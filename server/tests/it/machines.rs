@@ -2,11 +2,11 @@
 
 use std::process::Command;
 
+use grapevine_testbed::fleet::{cluster_command, states};
+use grapevine_testbed::wait::eventually;
 use shared::wire::fleet::{RolloutOut, RolloutState};
 use shared::wire::rest::FileOut;
 
-use crate::support::app::eventually;
-use crate::support::fleet::{cluster_command, states};
 use crate::support::network::Machine;
 
 /// Creates two machines joined by two veth pairs. Without the required privileges, returns `None`, or panics in CI.
@@ -38,7 +38,7 @@ fn check_propagation(machines: &[Machine; 2], wildcard: &str, loopback: &str, se
     let args = ["serve", "--host", wildcard, allow, "--port", "8000", "--peer-port", "9001", "--data-dir", path];
     let here = machines[0].start(&args);
     here.wait_for_log("Grapevine is ready");
-    here.wait_for_log_count("[P2P] connected", 8, crate::support::process::TIMEOUT);
+    here.wait_for_log_count("[P2P] connected", 8, grapevine_testbed::wait::TIMEOUT);
     let peer = |port: &str, contact: &str, file: &str| {
         machines[1].start(&["peer", "--host", wildcard, allow, "--port", port, "--peer", contact, "--inject", file])
     };
@@ -46,7 +46,7 @@ fn check_propagation(machines: &[Machine; 2], wildcard: &str, loopback: &str, se
     first.wait_for_log(format!("[P2P] connected {server}:9001"));
     let second = peer("9002", &format!("{loopback}:9001"), "second:1");
     for file in ["first", "second"] {
-        here.wait_for_log_count(format!("[P2P] event applied {file} -> v1"), 5, crate::support::process::TIMEOUT);
+        here.wait_for_log_count(format!("[P2P] event applied {file} -> v1"), 5, grapevine_testbed::wait::TIMEOUT);
     }
     // The second peer can only have learned this address through gossip.
     second.wait_for_log(format!("[P2P] connected {server}:"));
@@ -54,7 +54,7 @@ fn check_propagation(machines: &[Machine; 2], wildcard: &str, loopback: &str, se
     // Propagation continues without the peer that first connected the machines.
     first.kill();
     let third = peer("9003", &format!("{loopback}:9002"), "third:1");
-    here.wait_for_log_count("[P2P] event applied third -> v1", 5, crate::support::process::TIMEOUT);
+    here.wait_for_log_count("[P2P] event applied third -> v1", 5, grapevine_testbed::wait::TIMEOUT);
     third.wait_for_log("[P2P] event applied first -> v1");
 }
 

@@ -11,13 +11,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use grapevine_base::log_lines::{HOLDS, LISTENING, Line, READY};
+use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::process::{Process, applied, forwarded};
+use grapevine_testbed::rabbit::Rabbit;
+use grapevine_testbed::wait::eventually;
 use shared::wire::rest::FileOut;
 use tempfile::TempDir;
 
-use crate::support::app::{App, eventually};
-use crate::support::ports::free_ports;
-use crate::support::process::{Process, applied, forwarded};
-use crate::support::rabbit::Rabbit;
+use crate::support::app::App;
 
 mod tutorial;
 
@@ -174,17 +175,20 @@ fn install_commands_are_valid() {
     }
 }
 
-#[test]
-fn publishing_and_deployment_examples_run() {
-    let (machine, [api, local, _origin]) = (Machine::new(), free_ports());
+#[tokio::test(flavor = "multi_thread")]
+async fn publishing_and_deployment_examples_run() {
+    let machine = Machine::new();
+    let [api, local, _origin] = free_ports();
     let [commands, canary] = examples("docs/PUBLISHING.md", &[]);
-    let [config, once] = examples("docs/DEPLOYMENTS.md", &[(9001, local)]);
+    let [peer, config, once] = examples("docs/DEPLOYMENTS.md", &[(9001, local), (9201, 0)]);
     let _server = machine.serve(api, local);
     machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api}\n{commands}"));
     assert_eq!(machine.read("copy/index.html"), "one\n");
     machine.run(&canary);
     machine.run(&once);
     assert_eq!(machine.read("site-live/index.html"), "two\n");
+    let _peer = machine.start(&peer, LISTENING);
+    machine.wait_for_file("live/index.html", "two\n").await;
 
     let config = config.replace("/usr/local/bin/check-nginx", "true").replace("systemctl", "true");
     fs::write(machine.path("grapevine.toml"), config.replace("www-data", "root")).unwrap();

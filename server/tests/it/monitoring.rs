@@ -6,18 +6,19 @@ use std::path::Path;
 use std::{env, fs};
 
 use grapevine_api::metrics::families::FAMILIES;
+use grapevine_testbed::client::Workspace;
+use grapevine_testbed::fleet::{FailingHook, Fleet, cluster_command};
+use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::process::Process;
+use grapevine_testbed::rabbit::{Access, SharedRabbit};
+use grapevine_testbed::wait::eventually;
 use reqwest::Method;
 use shared::wire::condition::{Condition, Severity};
 use shared::wire::fleet::MachineState;
 use shared::wire::ops::OpsReady;
 use shared::wire::rest::{MeOut, ReadyOut};
 
-use crate::support::app::{assert_problem, eventually};
-use crate::support::client::Workspace;
-use crate::support::fleet::{FailingHook, Fleet, cluster_command};
-use crate::support::ports::free_ports;
-use crate::support::process::Process;
-use crate::support::rabbit::{Access, SharedRabbit};
+use crate::support::app::assert_problem;
 
 mod prometheus;
 

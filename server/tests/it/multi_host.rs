@@ -10,9 +10,13 @@ mod refusals;
 
 use std::process::Command;
 
+use grapevine_testbed::client::Outcome;
+use grapevine_testbed::fleet::{Fleet, cluster_command, form};
+use grapevine_testbed::node::Variables;
 use grapevine_testbed::postgres::{Database, Postgres};
 use grapevine_testbed::proxy::Proxy;
 use grapevine_testbed::seaweed::{Bucket, Seaweed};
+use grapevine_testbed::wait::eventually;
 use reqwest::{Method, Response};
 use serde_json::{Value, json};
 use shared::wire::fleet::{MachineState, RolloutState};
@@ -20,9 +24,7 @@ use shared::wire::rest::{FileOut, ReadyOut};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
-use crate::support::app::{assert_problem, eventually};
-use crate::support::client::Outcome;
-use crate::support::fleet::{Fleet, Variables, cluster_command, form};
+use crate::support::app::assert_problem;
 
 /// An empty database and bucket, which servers reach through proxies.
 struct Storage {

@@ -1,10 +1,9 @@
 //! Searches and lookups of names that are not ASCII.
 
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::process::grapevine;
 use serde_json::Value;
 use shared::wire::fleet::MachineState;
-
-use crate::durability::grapevine;
-use crate::support::fleet::Fleet;
 
 #[tokio::test]
 async fn names_are_found_as_they_are_typed() {

@@ -3,7 +3,6 @@
 mod api;
 mod commands;
 mod deltas;
-mod proxy;
 mod restore;
 mod retries;
 mod waiting;

@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use grapevine_base::log_lines::READY;
-
-use crate::support::client::Workspace;
-use crate::support::fleet::Fleet;
-use crate::support::process::{Process, TIMEOUT};
+use grapevine_testbed::client::Workspace;
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::process::Process;
+use grapevine_testbed::wait::TIMEOUT;
 
 const GRAPEVINE: &str = env!("CARGO_BIN_EXE_grapevine");
 

@@ -3,14 +3,15 @@
 use std::collections::BTreeSet;
 
 use grapevine_base::log_lines::Line;
+use grapevine_testbed::process::Process;
+use grapevine_testbed::wait::eventually;
 use reqwest::{Method, Response};
 use serde_json::{Value, json};
 use shared::wire::event::PeerState;
 use shared::wire::lab::{LabRunOut, LabState};
 use shared::wire::rest::{PeerDetailOut, PeerOut, TopologyOut};
 
-use crate::support::app::{App, assert_problem, eventually};
-use crate::support::process::Process;
+use crate::support::app::{App, assert_problem};
 
 async fn post(app: &App, path: &str, body: &Value) -> Response {
     app.request(Method::POST, path).json(body).send().await.unwrap()

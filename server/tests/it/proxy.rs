@@ -7,6 +7,10 @@ use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt as _, stream};
 use grapevine_base::log_lines::Line;
+use grapevine_testbed::nginx::Nginx;
+use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::process::Process;
+use grapevine_testbed::wait::{TIMEOUT, eventually};
 use reqwest::multipart::{Form, Part};
 use reqwest::{Body, Client, Method, RequestBuilder, Response};
 use serde_json::{Value, json};
@@ -16,11 +20,8 @@ use tokio::time::timeout;
 use tokio_tungstenite::connect_async;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 
-use crate::support::app::{App, TIMEOUT, eventually, form};
+use crate::support::app::{App, form};
 use crate::support::browser::Browser;
-use crate::support::nginx::Nginx;
-use crate::support::ports::free_ports;
-use crate::support::process::Process;
 
 /// The name and the path that docs/PROXY.md uses.
 const NAME: &str = "grape.example";

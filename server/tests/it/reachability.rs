@@ -2,13 +2,13 @@
 
 use std::net::SocketAddr;
 
+use grapevine_testbed::fleet::{Fleet, cluster_command};
+use grapevine_testbed::process::Process;
 use serde_json::Value;
 use shared::wire::rest::FileOut;
 use tempfile::TempDir;
 
-use crate::support::fleet::{Fleet, cluster_command};
 use crate::support::network::{Machine, configure, private_network};
-use crate::support::process::Process;
 
 const EXTERNAL: &str = "10.78.0.1:7001";
 const RAISED: &str = "content source unreachable: ";

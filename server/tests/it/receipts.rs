@@ -3,24 +3,25 @@
 use std::path::Path;
 
 use grapevine_base::log_lines::Line;
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::process::Process;
+use grapevine_testbed::wait::eventually;
 use shared::ids::Version;
 use shared::wire::enrolment::Role;
 use shared::wire::receipts::ReceiptsOut;
 
 use crate::cluster::{first_member, member, path, run, upload};
-use crate::pipeline::Server;
-use crate::support::app::{assert_problem, eventually};
-use crate::support::ports::free_ports;
-use crate::support::process::Process;
+use crate::support::app::assert_problem;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn receipts_verify_unless_tampered_or_from_another_cluster() {
-    let server = first_member();
-    let (dir, [port]) = (member(&server, Role::Peer).await, free_ports());
-    let file = upload(&server, "plan.txt", b"plan").await;
+    let fleet = first_member();
+    let (dir, [port]) = (member(&fleet, Role::Peer).await, free_ports());
+    let file = upload(&fleet, "plan.txt", b"plan").await;
     let peer = Process::start(&["peer", "--port", &port.to_string(), "--data-dir", path(&dir)]);
     peer.wait_for_log(Line::Holds(&file.id.parse().unwrap(), Version(1)));
-    let fetch = async || server.get::<ReceiptsOut>(&format!("/files/{}/receipts", file.id)).await;
+    let fetch = async || fleet.get::<ReceiptsOut>(&format!("/files/{}/receipts", file.id)).await;
     eventually("the origin, local and remote peers have signed", async || fetch().await.receipts.len() == 3).await;
     let issued = fetch().await;
     assert_eq!((issued.version, issued.asked, issued.silent), (1, 3, 0));
@@ -59,19 +60,19 @@ async fn receipts_verify_unless_tampered_or_from_another_cluster() {
         code == 1 && output.contains("signature is invalid") && output.contains("malformed or incomplete"),
         "{output}"
     );
-    let (code, output) = verify(&issued, &plan, first_member().dir());
+    let (code, output) = verify(&issued, &plan, first_member().server.dir());
     assert!(code == 1 && output.matches("was signed in another cluster").count() == 3, "{output}");
 
     let machine = run(&["status", "--json", "--data-dir", path(&dir)]).1;
     let machine = serde_json::from_str::<shared::wire::enrolment::Status>(&machine).unwrap().machine.to_string();
-    assert_eq!(run(&["revoke", &machine, "--data-dir", server.dir().to_str().unwrap()]).0, 0);
-    let (code, output) = verify(&issued, &plan, server.dir());
+    assert_eq!(run(&["revoke", &machine, "--data-dir", fleet.server.dir().to_str().unwrap()]).0, 0);
+    let (code, output) = verify(&issued, &plan, fleet.server.dir());
     assert!(code == 0 && output.matches("(now revoked)").count() == 1, "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn receipts_require_a_cluster() {
-    let server = Server::start(1, &[]);
-    let file = upload(&server, "plan.txt", b"plan").await;
-    assert_problem(server.get_response(&format!("/files/{}/receipts", file.id)).await, 409, "conflict").await;
+    let fleet = Fleet::open(1, &[]);
+    let file = upload(&fleet, "plan.txt", b"plan").await;
+    assert_problem(fleet.get_response(&format!("/files/{}/receipts", file.id)).await, 409, "conflict").await;
 }

@@ -4,32 +4,33 @@ use std::fs;
 use std::path::Path;
 
 use grapevine_base::log_lines::Line;
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::node::Node;
+use grapevine_testbed::wait::eventually;
 use reqwest::StatusCode;
 use shared::ids::Version;
 use shared::wire::rest::{FileOut, HoldersOut, RecoverOut};
 
-use crate::content::Peer;
-use crate::pipeline::Server;
-use crate::support::app::eventually;
+use crate::pipeline::catalogue_behind;
 use crate::support::browser::Browser;
 
-async fn recover(server: &Server, query: &str) -> RecoverOut {
-    let response = server.post(&format!("/recover{query}")).await;
+async fn recover(fleet: &Fleet, query: &str) -> RecoverOut {
+    let response = fleet.post(&format!("/recover{query}")).await;
     assert_eq!(response.status(), StatusCode::OK, "{}", response.text().await.unwrap());
     response.json().await.unwrap()
 }
 
 /// Waits until a peer other than the origin peer holds the whole file.
-async fn held_by_others(server: &Server, file: &FileOut) {
+async fn held_by_others(fleet: &Fleet, file: &FileOut) {
     eventually("another peer holds the file", async || {
-        let reported: HoldersOut = server.get(&format!("/files/{}/holders", file.id)).await;
+        let reported: HoldersOut = fleet.get(&format!("/files/{}/holders", file.id)).await;
         reported.holders.iter().filter(|holder| holder.held_bytes == file.size_bytes).count() > 1
     })
     .await;
 }
 
-async fn is_gone(server: &Server, file: &FileOut) -> bool {
-    server.get_response(&format!("/files/{}/meta", file.id)).await.status() == StatusCode::NOT_FOUND
+async fn is_gone(fleet: &Fleet, file: &FileOut) -> bool {
+    fleet.get_response(&format!("/files/{}/meta", file.id)).await.status() == StatusCode::NOT_FOUND
 }
 
 fn remove_contents(dir: &Path) {
@@ -38,119 +39,119 @@ fn remove_contents(dir: &Path) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stale_catalogue_recovers_files_from_peers() {
-    let mut server = Server::start(2, &[]);
-    let upload = async |server: &Server, name: &str| server.upload(name.to_owned(), name.into()).await.unwrap();
-    let (replaced, deleted) = (upload(&server, "replaced").await, upload(&server, "deleted").await);
-    let (catalogue, copy) = (server.dir().join("grapevine.db"), server.dir().join("copy"));
-    server.stop();
+    let mut fleet = Fleet::open(2, &[]);
+    let upload = async |fleet: &Fleet, name: &str| fleet.upload(name, name.as_bytes()).await;
+    let (replaced, deleted) = (upload(&fleet, "replaced").await, upload(&fleet, "deleted").await);
+    let (catalogue, copy) = (fleet.server.dir().join("grapevine.db"), fleet.server.dir().join("copy"));
+    fleet.server.stop();
     fs::copy(&catalogue, &copy).unwrap();
-    server.restart();
-    let later = upload(&server, "later").await;
-    let newer = server.put(&replaced.id, 1, b"newer".to_vec()).await;
-    server.delete(&deleted.id, 1).await;
+    fleet.server.restart();
+    let later = upload(&fleet, "later").await;
+    let newer = fleet.put(&replaced.id, 1, "a", b"newer").await;
+    fleet.delete(&deleted.id, 1).await;
     for file in [&later, &newer] {
-        held_by_others(&server, file).await;
+        held_by_others(&fleet, file).await;
     }
-    server.stop();
+    fleet.server.stop();
     fs::rename(&copy, &catalogue).unwrap();
     // Simulate a replaced disk, so that all blobs must come from peers.
-    remove_contents(server.dir());
-    server.restart();
+    remove_contents(fleet.server.dir());
+    fleet.server.restart();
 
     let forgotten = format!("{} (catalogue: none, peers: v1)", later.id);
     eventually("CatalogueBehind is raised", async || {
-        server.catalogue_behind().await.is_some_and(|reported| reported.contains(&forgotten))
+        catalogue_behind(&fleet).await.is_some_and(|reported| reported.contains(&forgotten))
     })
     .await;
-    assert!(is_gone(&server, &later).await && !is_gone(&server, &deleted).await);
+    assert!(is_gone(&fleet, &later).await && !is_gone(&fleet, &deleted).await);
 
-    let browser = Browser::open(&format!("{}/ui/#files", server.url)).await;
+    let browser = Browser::open(&format!("{}/ui/#files", fleet.url)).await;
     browser.click("[data-testid='/recover']").await;
     browser.wait_for_text("notice", "Recovered this server's files").await;
     browser.find(&format!("[data-testid='file-row'][data-file-id='{}']", later.id)).await;
-    eventually("CatalogueBehind clears", async || server.catalogue_behind().await.is_none()).await;
+    eventually("CatalogueBehind clears", async || catalogue_behind(&fleet).await.is_none()).await;
     eventually("the new file is recovered", async || {
-        let back = server.get_response(&format!("/files/{}", later.id)).await;
+        let back = fleet.get_response(&format!("/files/{}", later.id)).await;
         back.status() == StatusCode::OK && back.headers().contains_key("repr-digest")
     })
     .await;
-    assert_eq!(server.download(&later.id).await, b"later");
+    assert_eq!(fleet.download(&later.id).await, b"later");
     eventually("the replaced file is recovered", async || {
-        server.get_response(&format!("/files/{}", replaced.id)).await.status().is_success()
+        fleet.get_response(&format!("/files/{}", replaced.id)).await.status().is_success()
     })
     .await;
-    assert_eq!(server.download(&replaced.id).await, b"newer");
-    assert!(is_gone(&server, &deleted).await);
-    assert_eq!(recover(&server, "").await, RecoverOut { files: 0, elsewhere: [].into() });
+    assert_eq!(fleet.download(&replaced.id).await, b"newer");
+    assert!(is_gone(&fleet, &deleted).await);
+    assert_eq!(recover(&fleet, "").await, RecoverOut { files: 0, elsewhere: [].into() });
     // A recovered file can be updated normally.
-    assert_eq!(server.put(&later.id, 1, b"and on".to_vec()).await.version, 2);
+    assert_eq!(fleet.put(&later.id, 1, "a", b"and on").await.version, 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_server_adopts_files_of_a_lost_server() {
-    let mut lost = Server::start(0, &[]);
-    let peer = Peer::at(tempfile::tempdir().unwrap(), &[lost.peer_port().await], &[]);
-    let file = lost.upload("README.md".to_owned(), b"hello".to_vec()).await.unwrap();
+    let mut lost = Fleet::open(0, &[]);
+    let peer = Node::join_in(tempfile::tempdir().unwrap(), &[lost.origin_port().await], &[]);
+    let file = lost.upload("README.md", b"hello").await;
     peer.wait_for_file(&file, b"hello");
-    lost.kill();
+    lost.server.kill();
 
-    let server = Server::start(0, &["--peer", &format!("127.0.0.1:{}", peer.port)]);
-    eventually("the server learns about the files", async || !recover(&server, "").await.elsewhere.is_empty()).await;
-    assert!(is_gone(&server, &file).await);
-    let known = recover(&server, "").await.elsewhere;
+    let fleet = Fleet::open(0, &["--peer", &format!("127.0.0.1:{}", peer.port)]);
+    eventually("the server learns about the files", async || !recover(&fleet, "").await.elsewhere.is_empty()).await;
+    assert!(is_gone(&fleet, &file).await);
+    let known = recover(&fleet, "").await.elsewhere;
     let (former, count) = known.first_key_value().unwrap();
     assert_eq!(*count, 1);
-    let taken = recover(&server, &format!("?origin={former}")).await;
+    let taken = recover(&fleet, &format!("?origin={former}")).await;
     assert_eq!(taken.files, 1);
     eventually("the blob is fetched", async || {
-        server.get_response(&format!("/files/{}", file.id)).await.status().is_success()
+        fleet.get_response(&format!("/files/{}", file.id)).await.status().is_success()
     })
     .await;
-    assert_eq!(server.download(&file.id).await, b"hello");
-    let refused = server.post("/recover?origin=nobody").await;
+    assert_eq!(fleet.download(&file.id).await, b"hello");
+    let refused = fleet.post("/recover?origin=nobody").await;
     assert_eq!(refused.status(), StatusCode::UNPROCESSABLE_ENTITY);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn recovery_without_local_peers_keeps_the_last_available_blob() {
-    let peer = Peer::at(tempfile::tempdir().unwrap(), &[], &["--content", "none"]);
-    let mut server = Server::start(0, &["--keep-versions", "1", "--peer", &format!("127.0.0.1:{}", peer.port)]);
-    let upload = async |server: &Server, name: &str| server.upload(name.to_owned(), name.into()).await.unwrap();
+    let peer = Node::join_in(tempfile::tempdir().unwrap(), &[], &["--content", "none"]);
+    let mut fleet = Fleet::open(0, &["--keep-versions", "1", "--peer", &format!("127.0.0.1:{}", peer.port)]);
+    let upload = async |fleet: &Fleet, name: &str| fleet.upload(name, name.as_bytes()).await;
     let [precious, deleted, changed] =
-        [upload(&server, "precious").await, upload(&server, "deleted").await, upload(&server, "changed").await];
-    let content = |file: &FileOut| server.dir().join("contents").join(&file.content_hash);
-    let (catalogue, copy) = (server.dir().join("grapevine.db"), server.dir().join("copy"));
-    let (bytes, its_copy) = (content(&precious), server.dir().join("precious"));
-    server.stop();
+        [upload(&fleet, "precious").await, upload(&fleet, "deleted").await, upload(&fleet, "changed").await];
+    let content = |file: &FileOut| fleet.server.dir().join("contents").join(&file.content_hash);
+    let (catalogue, copy) = (fleet.server.dir().join("grapevine.db"), fleet.server.dir().join("copy"));
+    let (bytes, its_copy) = (content(&precious), fleet.server.dir().join("precious"));
+    fleet.server.stop();
     fs::copy(&catalogue, &copy).unwrap();
     fs::copy(&bytes, &its_copy).unwrap();
-    server.restart();
-    let lost = server.put(&precious.id, 1, b"nobody has it".to_vec()).await;
-    server.put(&changed.id, 1, b"two".to_vec()).await;
-    server.put(&changed.id, 2, b"three".to_vec()).await;
-    server.delete(&deleted.id, 1).await;
+    fleet.server.restart();
+    let lost = fleet.put(&precious.id, 1, "a", b"nobody has it").await;
+    fleet.put(&changed.id, 1, "a", b"two").await;
+    fleet.put(&changed.id, 2, "a", b"three").await;
+    fleet.delete(&deleted.id, 1).await;
     peer.process().wait_for_log(Line::Applied(&deleted.id.parse().unwrap(), Version(2)));
-    server.stop();
+    fleet.server.stop();
     fs::rename(&copy, &catalogue).unwrap();
     fs::rename(&its_copy, &bytes).unwrap();
-    fs::remove_file(server.dir().join("contents").join(&lost.content_hash)).unwrap();
+    fs::remove_file(fleet.server.dir().join("contents").join(&lost.content_hash)).unwrap();
     // The origin peer's state was on the lost disk too.
-    fs::remove_dir_all(server.dir().join("peers")).unwrap();
-    server.restart();
+    fs::remove_dir_all(fleet.server.dir().join("peers")).unwrap();
+    fleet.server.restart();
 
     let reported = async |file: &FileOut, ahead: &str| {
         let line = format!("{} ({ahead})", file.id);
         eventually("CatalogueBehind is raised", async || {
-            server.catalogue_behind().await.is_some_and(|reported| reported.contains(&line))
+            catalogue_behind(&fleet).await.is_some_and(|reported| reported.contains(&line))
         })
         .await;
     };
     reported(&precious, "catalogue: v1, peers: v2").await;
     reported(&deleted, "catalogue: v1, peers: v2").await;
     reported(&changed, "catalogue: v1, peers: v3").await;
-    server.delete(&changed.id, 1).await;
-    server.process().wait_for_log(Line::Forwarded(&changed.id.parse().unwrap(), Version(4)));
-    assert_eq!(recover(&server, "").await.files, 2);
-    assert!(server.catalogue_behind().await.is_none() && is_gone(&server, &deleted).await);
+    fleet.delete(&changed.id, 1).await;
+    fleet.server.process().wait_for_log(Line::Forwarded(&changed.id.parse().unwrap(), Version(4)));
+    assert_eq!(recover(&fleet, "").await.files, 2);
+    assert!(catalogue_behind(&fleet).await.is_none() && is_gone(&fleet, &deleted).await);
     assert_eq!(fs::read(bytes).unwrap(), b"precious", "the only surviving version must be kept");
 }

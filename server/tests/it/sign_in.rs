@@ -4,6 +4,8 @@ use std::path::Path;
 
 use futures_util::StreamExt as _;
 use grapevine_storage::accounts::{create_token, revoke_token, sessions};
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::wait::TIMEOUT;
 use reqwest::header::HeaderValue;
 use reqwest::{Method, Response};
 use serde_json::json;
@@ -15,8 +17,7 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 
 use crate::access::{add_user_with_token, secret_of};
-use crate::support::app::{App, TIMEOUT, assert_problem};
-use crate::support::fleet::Fleet;
+use crate::support::app::{App, assert_problem};
 
 /// Signs in and returns the first cookie as `name=value`.
 async fn sign_in(app: &App, token: &str) -> String {

@@ -12,6 +12,10 @@ use grapevine_net::pki::{Cluster, admin};
 use grapevine_pipeline::broker::{Broker as _, Deliveries as _, Delivery, Message, Outcome, Publisher as _};
 use grapevine_pipeline::queue_monitor::{self, QueueMonitorConfig, QueueMonitorDeps};
 use grapevine_storage::store::{Store, StoreConfig};
+use grapevine_testbed::fleet::{Fleet, cluster_command};
+use grapevine_testbed::process::Process;
+use grapevine_testbed::rabbit::{Access, SharedRabbit};
+use grapevine_testbed::wait::{TIMEOUT, eventually};
 use reqwest::Method;
 use serde_json::{Value, json};
 use shared::ids::Version;
@@ -26,10 +30,6 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::losses::store_published_file;
-use crate::support::app::eventually;
-use crate::support::fleet::{Fleet, cluster_command};
-use crate::support::process::{Process, TIMEOUT};
-use crate::support::rabbit::{Access, SharedRabbit};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_signed_messages_pass_a_separate_bridge() {

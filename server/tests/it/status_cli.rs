@@ -2,12 +2,12 @@
 
 use std::process::Command;
 
+use grapevine_testbed::fleet::{FailingHook, Fleet};
+use grapevine_testbed::process::Process;
 use reqwest::Method;
 use shared::wire::fleet::{MachineOut, MachineState, RolloutOut, RolloutState};
 
 use crate::support::app::form;
-use crate::support::fleet::{FailingHook, Fleet};
-use crate::support::process::Process;
 
 mod mock_server;
 

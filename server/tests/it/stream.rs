@@ -6,6 +6,7 @@ use futures_util::{SinkExt as _, StreamExt as _};
 use grapevine_base::shutdown::Tasks;
 use grapevine_client::watch;
 use grapevine_pipeline::outbox_depth;
+use grapevine_testbed::wait::TIMEOUT;
 use serde_json::Value;
 use shared::ids::PeerId;
 use shared::wire::condition::Condition;
@@ -18,7 +19,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, accept_async, connect_async};
 
-use crate::support::app::{App, TIMEOUT};
+use crate::support::app::App;
 
 type Socket = WebSocketStream<MaybeTlsStream<TcpStream>>;
 

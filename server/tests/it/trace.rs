@@ -1,6 +1,7 @@
 //! The `trace` command and route, and their alias `way`.
 
-use crate::durability::grapevine;
+use grapevine_testbed::process::grapevine;
+
 use crate::support::app::App;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,9 +3,10 @@
 use aws_lc_rs::digest::{SHA256, SHA512, digest};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use grapevine_testbed::wait::eventually;
 use reqwest::{Method, RequestBuilder, Response};
 
-use crate::support::app::{App, assert_problem, eventually};
+use crate::support::app::{App, assert_problem};
 
 fn sha256(content: &str) -> String {
     format!("sha-256=:{}:", BASE64_STANDARD.encode(digest(&SHA256, content.as_bytes())))

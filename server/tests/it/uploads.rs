@@ -221,7 +221,7 @@ async fn idempotency_key_is_exclusive_and_survives_restart() {
     let head = post_head(&app, body.len()).replace("\r\n\r\n", "\r\nidempotency-key: \"slow\"\r\n\r\n");
     let (begin, rest) = body.split_at(70);
     slow.write(format!("{head}{begin}")).await;
-    crate::support::app::eventually("the key is in use", async || {
+    grapevine_testbed::wait::eventually("the key is in use", async || {
         upload(&app, "alice", "\"slow\"", "hello").await.status() == 409
     })
     .await;

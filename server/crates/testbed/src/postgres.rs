@@ -11,8 +11,9 @@ use rustix::process::geteuid;
 use tempfile::TempDir;
 
 use crate::ports::free_ports;
-use crate::process_group::{ProcessGroup, remove_at_exit};
-use crate::{unique_name, wait_for};
+use crate::process_group::ProcessGroup;
+use crate::test_run::{self, unique_name};
+use crate::wait::wait_for;
 
 pub const PASSWORD: &str = "pg-secret";
 const NOBODY: u32 = 65534;
@@ -22,7 +23,8 @@ const NOBODY: u32 = 65534;
 pub struct Postgres {
     server: Option<ProcessGroup>,
     pub port: u16,
-    dir: TempDir,
+    /// `None` for the shared server.
+    dir: Option<TempDir>,
 }
 
 /// One database of a [`Postgres`].
@@ -33,20 +35,25 @@ pub struct Database {
 }
 
 impl Postgres {
-    /// Returns a server that starts on first use and stops when the process exits.
+    /// Returns a server that starts on first use and stops when the test run ends.
     pub fn shared() -> &'static Self {
-        static SERVER: LazyLock<(Postgres, Child)> = LazyLock::new(|| {
-            let server = Postgres::start(None);
-            let cleaner = remove_at_exit(server.dir.path());
-            (server, cleaner)
+        static SERVER: LazyLock<Postgres> = LazyLock::new(|| {
+            let port = test_run::once("postgres", || {
+                let Postgres { server, port, dir } = Postgres::start(None);
+                server.unwrap().share();
+                test_run::keep(dir.unwrap());
+                port
+            });
+            Postgres { server: None, port, dir: None }
         });
-        &SERVER.0
+        &SERVER
     }
 
     /// Starts a server that requires a password. It offers TLS if given a PEM certificate and key.
     pub fn start(tls: Option<[&str; 2]>) -> Self {
         let dir = tempfile::Builder::new().prefix("grapevine-postgres").tempdir().unwrap();
-        let (data, password) = (dir.path().join("data"), dir.path().join("password"));
+        let data = dir.path().join("data");
+        let password = dir.path().join("password");
         hand_over(dir.path());
         write_private(&password, PASSWORD);
         let mut initdb = as_server_user("initdb");
@@ -68,7 +75,7 @@ impl Postgres {
             tls.is_some()
         );
         fs::write(data.join("postgresql.auto.conf"), settings).unwrap();
-        let mut server = Self { server: None, port, dir };
+        let mut server = Self { server: None, port, dir: Some(dir) };
         server.restart();
         server
     }
@@ -80,12 +87,13 @@ impl Postgres {
 
     pub fn restart(&mut self) {
         self.crash();
+        let dir = self.dir.as_ref().unwrap().path();
         let mut command = as_server_user("postgres");
-        command.extend(["-D".to_owned(), self.dir.path().join("data").display().to_string()]);
+        command.extend(["-D".to_owned(), dir.join("data").display().to_string()]);
         let command: Vec<&str> = command.iter().map(String::as_str).collect();
         // SIGKILL would leave the server's shared memory behind.
         let environment = [("STOP_SIGNAL", "QUIT".to_owned())];
-        self.server = Some(ProcessGroup::spawn(&command, &self.dir.path().join("log"), &environment));
+        self.server = Some(ProcessGroup::spawn(&command, &dir.join("log"), &environment));
         wait_for("PostgreSQL", || self.maintenance().psql("SELECT 1").status.success());
     }
 

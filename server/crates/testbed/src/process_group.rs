@@ -8,6 +8,10 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process_group};
 
+use crate::test_run;
+
+pub use crate::test_run::remove_at_exit;
+
 /// Watchdog script: runs its arguments in a new process group and kills the group when standard input closes.
 const WATCHDOG: &str = r#"
 set -m
@@ -22,7 +26,8 @@ wait "$group" 2>/dev/null
 /// A process group that is killed on drop or when the test process dies.
 #[derive(Debug)]
 pub struct ProcessGroup {
-    watchdog: Child,
+    /// `None` if the group outlives this process.
+    watchdog: Option<Child>,
     /// Closing this pipe makes the watchdog kill the group.
     lifeline: Option<ChildStdin>,
     group: Pid,
@@ -46,7 +51,19 @@ impl ProcessGroup {
         let mut group = String::new();
         BufReader::new(watchdog.stdout.take().unwrap()).read_line(&mut group).unwrap();
         let group = Pid::from_raw(group.trim().parse().unwrap()).unwrap();
-        Self { lifeline: watchdog.stdin.take(), watchdog, group }
+        Self { lifeline: watchdog.stdin.take(), watchdog: Some(watchdog), group }
+    }
+
+    /// Lets the group run until the test run ends, and returns its ID.
+    pub(crate) fn share(mut self) -> i32 {
+        self.watchdog = None;
+        drop(test_run::at_exit("").stdout(self.lifeline.take().unwrap()).spawn().unwrap());
+        self.group.as_raw_nonzero().get()
+    }
+
+    /// Returns a handle to a shared group. Dropping it has no effect.
+    pub(crate) fn shared(id: i32) -> Self {
+        Self { watchdog: None, lifeline: None, group: Pid::from_raw(id).unwrap() }
     }
 
     pub fn signal(&self, signal: Signal) {
@@ -57,13 +74,8 @@ impl ProcessGroup {
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
         drop(self.lifeline.take());
-        self.watchdog.wait().unwrap();
+        if let Some(watchdog) = &mut self.watchdog {
+            watchdog.wait().unwrap();
+        }
     }
-}
-
-/// Starts a process that deletes `dir` after this process exits. For servers in statics, which are never dropped.
-pub fn remove_at_exit(dir: &Path) -> Child {
-    let mut command = Command::new("sh");
-    command.args(["-c", r#"read -r _; sleep 1; rm -rf -- "$1""#, "cleaner"]).arg(dir);
-    command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0).spawn().unwrap()
 }

@@ -1,52 +1,22 @@
-//! A TCP proxy that counts bytes, simulates outages, and cuts a PostgreSQL connection around a commit.
+//! A TCP proxy that counts or records traffic, simulates outages, and cuts HTTP and PostgreSQL connections at chosen points.
 
-use std::io::{self, Read as _, Write as _};
+mod commit;
+mod interruption;
+
+use std::io::{self, Read as _};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex};
+use std::sync::mpsc::{Sender, channel};
 use std::thread;
-use std::time::Duration;
 
-use crate::pause;
+use parking_lot::Mutex;
 
-/// PostgreSQL's simple query message for `COMMIT`.
-const COMMIT: &[u8] = b"Q\0\0\0\x0bCOMMIT\0";
-/// A query whose result shows that the server has run everything sent before it.
-const BARRIER_QUERY: &[u8] = b"Q\0\0\0\x15SELECT 'barrier'\0";
-const BARRIER_RESULT: &[u8] = b"barrier";
-/// Time for the client to ask for the outcome while the transaction is still open.
-const CUT_PAUSE: Duration = Duration::from_millis(700);
-const CUT_TIMEOUT: Duration = Duration::from_mins(1);
+use crate::proxy::commit::{BARRIER_RESULT, COMMIT, PlannedCut};
+use crate::proxy::interruption::PlannedInterruption;
 
-/// When the client loses its connection, relative to the commit.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Cut {
-    /// The server never receives the commit.
-    Before,
-    /// The server receives the statements and the commit only in [`PendingCut::finish`].
-    Delayed,
-    /// The server runs the statements, and receives the commit only after the client has lost the connection.
-    During,
-    /// The server commits, and its response is lost.
-    After,
-}
-
-/// The test's end of a cut.
-#[derive(Debug)]
-pub struct PendingCut {
-    resume: Sender<()>,
-    done: Receiver<()>,
-}
-
-/// The proxy's end of a cut.
-#[derive(Debug)]
-struct PlannedCut {
-    cut: Cut,
-    text: String,
-    resume: Receiver<()>,
-    done: Sender<()>,
-}
+pub use crate::proxy::commit::{Cut, PendingCut};
+pub use crate::proxy::interruption::{Interruption, PendingInterruption};
 
 #[derive(Debug, Clone)]
 pub struct Proxy {
@@ -57,16 +27,36 @@ pub struct Proxy {
 #[derive(Debug, Default)]
 struct State {
     is_down: AtomicBool,
+    request_bytes: AtomicU64,
     response_bytes: AtomicU64,
+    /// The traffic in both directions, if it is recorded.
+    recording: Option<Mutex<Vec<u8>>>,
     clients: Mutex<Vec<Arc<TcpStream>>>,
     cut: Mutex<Option<PlannedCut>>,
+    interruption: Mutex<Option<PlannedInterruption>>,
+}
+
+/// What happens to the responses on one connection.
+#[derive(Default)]
+struct Responses {
+    are_muted: bool,
+    interruption: Option<PlannedInterruption>,
 }
 
 impl Proxy {
     /// Forwards connections to `target` on loopback until the process exits.
     pub fn start(target: u16) -> Self {
+        Self::listen(target, State::default())
+    }
+
+    /// Like [`Self::start`], but keeps all traffic in memory.
+    pub fn recording(target: u16) -> Self {
+        Self::listen(target, State { recording: Some(Mutex::default()), ..State::default() })
+    }
+
+    fn listen(target: u16, state: State) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        let proxy = Self { port: listener.local_addr().unwrap().port(), state: Arc::default() };
+        let proxy = Self { port: listener.local_addr().unwrap().port(), state: Arc::new(state) };
         let state = Arc::clone(&proxy.state);
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
@@ -79,28 +69,41 @@ impl Proxy {
 
     /// While down, closes every connection.
     pub fn set_down(&self, is_down: bool) {
-        let clients = self.state.clients.lock().unwrap();
+        let clients = self.state.clients.lock();
         self.state.is_down.store(is_down, Ordering::Relaxed);
         clients.iter().filter(|_| is_down).for_each(|client| drop(client.shutdown(Shutdown::Both)));
+    }
+
+    pub fn request_bytes(&self) -> u64 {
+        self.state.request_bytes.load(Ordering::Relaxed)
     }
 
     pub fn response_bytes(&self) -> u64 {
         self.state.response_bytes.load(Ordering::Relaxed)
     }
 
+    /// Counts the occurrences of `text` in the recorded traffic.
+    pub fn count(&self, text: &str) -> usize {
+        let recording = self.state.recording.as_ref().unwrap().lock();
+        recording.windows(text.len()).filter(|window| *window == text.as_bytes()).count()
+    }
+
+    pub fn contains(&self, text: &str) -> bool {
+        self.count(text) > 0
+    }
+
     /// Cuts the next transaction that contains `text`. The client must pipeline everything from there to its commit.
     pub fn cut(&self, cut: Cut, text: &str) -> PendingCut {
-        let ((send_resume, resume), (done, receive_done)) = (channel(), channel());
-        *self.state.cut.lock().unwrap() = Some(PlannedCut { cut, text: text.to_owned(), resume, done });
-        PendingCut { resume: send_resume, done: receive_done }
+        let (planned, pending) = PlannedCut::new(cut, text);
+        *self.state.cut.lock() = Some(planned);
+        pending
     }
-}
 
-impl PendingCut {
-    /// Waits until the server has run all that it will receive of the transaction.
-    pub fn finish(self) {
-        drop(self.resume);
-        assert_eq!(self.done.recv_timeout(CUT_TIMEOUT), Ok(()), "no commit was cut");
+    /// Interrupts the next HTTP exchange whose request begins with `request_start`.
+    pub fn interrupt(&self, request_start: &'static str, at: Interruption) -> PendingInterruption {
+        let (planned, pending) = PlannedInterruption::new(self.port, request_start, at);
+        *self.state.interruption.lock() = Some(planned);
+        pending
     }
 }
 
@@ -108,41 +111,51 @@ impl State {
     fn serve(&self, client: &Arc<TcpStream>, target: u16) -> io::Result<()> {
         let server = TcpStream::connect((Ipv4Addr::LOCALHOST, target))?;
         client.set_nodelay(true).and(server.set_nodelay(true))?;
-        let mut clients = self.clients.lock().unwrap();
+        let mut clients = self.clients.lock();
         if self.is_down.load(Ordering::Relaxed) {
             return Ok(());
         }
         clients.push(Arc::clone(client));
         drop(clients);
-        let (is_muted, (barrier_passed, barriers)) = (Mutex::new(false), channel());
+        let responses = Mutex::default();
+        let (barrier_passed, barriers) = channel();
         thread::scope(|scope| {
             scope.spawn(|| {
-                self.forward_responses(&server, client, &is_muted, &barrier_passed).and(client.shutdown(Shutdown::Both))
+                self.forward_responses(&server, client, &responses, &barrier_passed)
+                    .and(client.shutdown(Shutdown::Both))
             });
-            if let Ok(Some((planned, statements))) = self.forward_requests(client, &server) {
-                *is_muted.lock().unwrap() = true;
+            if let Ok(Some((planned, statements))) = self.forward_requests(client, &server, &responses) {
+                responses.lock().are_muted = true;
                 drop(planned.run(&statements, client, &server, &barriers));
             }
             drop([&server, client].map(|stream| stream.shutdown(Shutdown::Both)));
         });
-        self.clients.lock().unwrap().retain(|other| !Arc::ptr_eq(other, client));
+        self.clients.lock().retain(|other| !Arc::ptr_eq(other, client));
         Ok(())
+    }
+
+    fn record(&self, counter: &AtomicU64, data: &[u8]) {
+        counter.fetch_add(data.len() as u64, Ordering::Relaxed);
+        if let Some(recording) = &self.recording {
+            recording.lock().extend(data);
+        }
     }
 
     fn forward_responses(
         &self,
         mut server: &TcpStream,
-        mut client: &TcpStream,
-        is_muted: &Mutex<bool>,
+        client: &TcpStream,
+        responses: &Mutex<Responses>,
         barrier_passed: &Sender<()>,
     ) -> io::Result<()> {
         let mut buffer = vec![0; 1 << 16];
         while let count @ 1.. = server.read(&mut buffer)? {
-            self.response_bytes.fetch_add(count as u64, Ordering::Relaxed);
+            let data = buffer.split_at(count).0;
+            self.record(&self.response_bytes, data);
             // Locked during the write, which a cut would otherwise make fail.
-            let (data, is_muted) = (buffer.split_at(count).0, is_muted.lock().unwrap());
-            if !*is_muted {
-                client.write_all(data)?;
+            let mut responses = responses.lock();
+            if !responses.are_muted {
+                PlannedInterruption::forward(&mut responses.interruption, data, client)?;
             } else if find(data, BARRIER_RESULT).is_some() {
                 barrier_passed.send(()).map_err(io::Error::other)?;
             }
@@ -154,55 +167,35 @@ impl State {
     fn forward_requests(
         &self,
         mut client: &TcpStream,
-        mut server: &TcpStream,
+        server: &TcpStream,
+        responses: &Mutex<Responses>,
     ) -> io::Result<Option<(PlannedCut, Vec<u8>)>> {
-        let (mut buffer, mut held, mut planned) = (vec![0; 1 << 16], Vec::new(), None);
+        let mut buffer = vec![0; 1 << 16];
+        let mut held = Vec::new();
+        let mut cut = None;
+        let mut interruption = None;
         while let count @ 1.. = client.read(&mut buffer)? {
             let data = buffer.split_at(count).0;
-            let applies = |planned: &mut PlannedCut| find(data, planned.text.as_bytes()).is_some();
-            planned = planned.or_else(|| self.cut.lock().unwrap().take_if(applies));
-            if planned.is_none() {
-                server.write_all(data)?;
+            self.record(&self.request_bytes, data);
+            // An HTTP client waits for each response, so a request begins a read.
+            match self.interruption.lock().take_if(|planned| data.starts_with(planned.request_start.as_bytes())) {
+                Some(planned) if matches!(planned.remaining, Interruption::Response(_)) => {
+                    responses.lock().interruption = Some(planned);
+                }
+                planned => interruption = interruption.or(planned),
+            }
+            cut = cut.or_else(|| self.cut.lock().take_if(|planned| find(data, planned.text.as_bytes()).is_some()));
+            if cut.is_none() {
+                PlannedInterruption::forward(&mut interruption, data, server)?;
                 continue;
             }
             held.extend(data);
             if let Some(at) = find(&held, COMMIT) {
                 held.truncate(at);
-                return Ok(planned.zip(Some(held)));
+                return Ok(cut.zip(Some(held)));
             }
         }
         Ok(None)
-    }
-}
-
-impl PlannedCut {
-    fn run(
-        self,
-        statements: &[u8],
-        client: &TcpStream,
-        mut server: &TcpStream,
-        barriers: &Receiver<()>,
-    ) -> io::Result<()> {
-        let mut execute = |requests: &[&[u8]]| {
-            server.write_all(&[&requests.concat(), BARRIER_QUERY].concat())?;
-            barriers.recv_timeout(CUT_TIMEOUT).map_err(io::Error::other)
-        };
-        match self.cut {
-            Cut::Before => execute(&[statements])?,
-            Cut::Delayed => {
-                client.shutdown(Shutdown::Both)?;
-                self.resume.iter().for_each(drop);
-                execute(&[statements, COMMIT])?;
-            }
-            Cut::During => {
-                execute(&[statements])?;
-                client.shutdown(Shutdown::Both)?;
-                pause(CUT_PAUSE);
-                execute(&[COMMIT])?;
-            }
-            Cut::After => execute(&[statements, COMMIT])?,
-        }
-        self.done.send(()).map_err(io::Error::other)
     }
 }
 

@@ -3,26 +3,23 @@
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
 use std::path::PathBuf;
-use std::process::Child;
 use std::sync::LazyLock;
 use std::{env, fs};
 
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
 use crate::ports::free_ports;
-use crate::process_group::{ProcessGroup, remove_at_exit};
-use crate::{unique_name, wait_for};
+use crate::process_group::ProcessGroup;
+use crate::test_run::{self, unique_name};
+use crate::wait::wait_for;
 
 const ACCESS_KEY: &str = "grapevine";
 pub const SECRET_KEY: &str = "s3-secret";
 
 #[derive(Debug)]
 pub struct Seaweed {
-    _server: ProcessGroup,
     s3_port: u16,
     filer_port: u16,
-    dir: TempDir,
 }
 
 /// One bucket of a [`Seaweed`].
@@ -34,17 +31,17 @@ pub struct Bucket {
 }
 
 impl Seaweed {
-    /// Returns a server that starts on first use and stops when the process exits.
+    /// Returns a server that starts on first use and stops when the test run ends.
     pub fn shared() -> &'static Self {
-        static SERVER: LazyLock<(Seaweed, Child)> = LazyLock::new(|| {
-            let server = Seaweed::start();
-            let cleaner = remove_at_exit(server.dir.path());
-            (server, cleaner)
+        static SERVER: LazyLock<Seaweed> = LazyLock::new(|| {
+            let [s3_port, filer_port] = test_run::once("seaweedfs", Seaweed::start);
+            Seaweed { s3_port, filer_port }
         });
-        &SERVER.0
+        &SERVER
     }
 
-    fn start() -> Self {
+    /// Returns the ports of the S3 gateway and the filer.
+    fn start() -> [u16; 2] {
         let dir = tempfile::Builder::new().prefix("grapevine-seaweed").tempdir().unwrap();
         let credentials = json!([{ "accessKey": ACCESS_KEY, "secretKey": SECRET_KEY }]);
         let identity =
@@ -67,10 +64,12 @@ impl Seaweed {
         let server = ProcessGroup::spawn(&command, &dir.path().join("log"), &environment);
         let probe = Bucket { s3_port, filer_port, name: "probe".to_owned() };
         let is_listening = || TcpStream::connect((Ipv4Addr::LOCALHOST, s3_port)).is_ok();
-        wait_for("SeaweedFS, which `make test` installs,", || {
+        wait_for("SeaweedFS, which `make test` installs", || {
             is_listening() && probe.filer("PUT", "probe", b"probe").is_some()
         });
-        Self { _server: server, s3_port, filer_port, dir }
+        server.share();
+        test_run::keep(dir);
+        [s3_port, filer_port]
     }
 
     pub fn create_bucket(&self) -> Bucket {

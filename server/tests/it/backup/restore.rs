@@ -4,17 +4,18 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
 use grapevine_base::log_lines::READY;
+use grapevine_testbed::client::Workspace;
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::process::Process;
+use grapevine_testbed::wait::eventually;
 use reqwest::Method;
 use shared::wire::condition::Condition;
 use shared::wire::fleet::{MachineState, RolloutState};
 use shared::wire::rest::{FileOut, ReadyOut};
 
 use super::{backup_of, delete, kill_at, tree};
-use crate::support::app::{assert_problem, eventually, form};
-use crate::support::client::Workspace;
-use crate::support::fleet::Fleet;
-use crate::support::ports::free_ports;
-use crate::support::process::Process;
+use crate::support::app::{assert_problem, form};
 
 const RECOVERED: &str = "finished recovering after the restore";
 

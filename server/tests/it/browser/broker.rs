@@ -1,19 +1,19 @@
 //! The dashboard during a RabbitMQ outage.
 
 use grapevine_pipeline::broker::{Broker as _, Message, Publisher as _};
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::rabbit::Rabbit;
+use grapevine_testbed::wait::eventually;
 use uuid::Uuid;
 
 use crate::browser::file;
-use crate::pipeline::Server;
-use crate::support::app::eventually;
 use crate::support::browser::Browser;
-use crate::support::rabbit::Rabbit;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn broker_outage_lesson_and_dead_letter_requeue() {
     let rabbit = Rabbit::start().await;
-    let server = Server::start(5, &["--amqp-url", &rabbit.url()]);
-    let browser = Browser::open(&format!("{}/ui/", server.url)).await;
+    let fleet = Fleet::open(5, &["--amqp-url", &rabbit.url()]);
+    let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
     browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 5).await;
     browser.click("[data-testid='learn']").await;
     browser.click_button("Upload during a broker outage (needs RabbitMQ)").await;
@@ -37,7 +37,7 @@ async fn broker_outage_lesson_and_dead_letter_requeue() {
     browser.wait_for_text("conditions", "dead letters").await;
     browser.click("[data-testid='/requeue']").await;
     browser.wait_for_text("notice", "Requeued.").await;
-    let events = async || server.get_response("/events?topic=broker").await.text().await.unwrap();
+    let events = async || fleet.get_response("/events?topic=broker").await.text().await.unwrap();
     eventually("the message is dead-lettered again", async || events().await.matches("dead_lettered").count() == 2)
         .await;
 }

@@ -4,6 +4,8 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::wait::eventually;
 use reqwest::Method;
 use serde_json::json;
 use shared::wire::directory::{self, Entry, Kind};
@@ -11,9 +13,7 @@ use shared::wire::names::EntryOut;
 use shared::wire::rest::FileOut;
 use tempfile::TempDir;
 
-use crate::support::app::eventually;
 use crate::support::browser::Browser;
-use crate::support::fleet::Fleet;
 
 const ROWS: &str = "[data-testid='entries'] tbody tr";
 

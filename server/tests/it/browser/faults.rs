@@ -1,14 +1,14 @@
 //! Fault injection, guided lessons and the concurrency lab.
 
+use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::wait::eventually;
 use reqwest::Method;
 use reqwest::multipart::{Form, Part};
 use serde_json::json;
 use shared::wire::rest::PeerOut;
 
 use crate::browser::{file, files, request_as_alice, serve};
-use crate::support::app::eventually;
 use crate::support::browser::Browser;
-use crate::support::ports::free_ports;
 
 /// Selects the first `count` running peers in the list.
 async fn select_peers(browser: &Browser, count: usize) {

@@ -3,6 +3,8 @@
 use std::path::Path;
 
 use grapevine_storage::accounts::{add_user, create_token};
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::wait::eventually;
 use reqwest::Method;
 use serde_json::json;
 use shared::wire::accounts::UserRole;
@@ -10,9 +12,7 @@ use shared::wire::fleet::MachineState;
 use shared::wire::rest::FileOut;
 
 use crate::browser::file;
-use crate::support::app::eventually;
 use crate::support::browser::Browser;
-use crate::support::fleet::Fleet;
 
 async fn open_files(fleet: &Fleet) -> Browser {
     let browser = Browser::open(&format!("{}/ui/#files", fleet.url)).await;

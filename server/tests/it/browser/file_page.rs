@@ -1,5 +1,8 @@
 //! A file's propagation trace and detail page.
 
+use grapevine_testbed::fleet::{FailingHook, Fleet};
+use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::process::grapevine;
 use reqwest::Method;
 use reqwest::multipart::{Form, Part};
 use serde_json::json;
@@ -7,10 +10,7 @@ use shared::wire::rest::FileOut;
 
 use crate::browser::file_list::wait_for_download;
 use crate::browser::{file, files, request_as_alice, serve};
-use crate::durability::grapevine;
 use crate::support::browser::Browser;
-use crate::support::fleet::{FailingHook, Fleet};
-use crate::support::ports::free_ports;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn propagation_trace_has_a_permalink() {

@@ -1,7 +1,8 @@
 //! Lessons, the header and replay on a server whose machines are separate processes.
 
+use grapevine_testbed::fleet::Fleet;
+
 use crate::support::browser::Browser;
-use crate::support::fleet::Fleet;
 
 const LESSON: &str = "[data-testid='lesson']";
 const HEADER_HEIGHT: &str = "return document.querySelector('header').offsetHeight";

@@ -1,9 +1,9 @@
 //! The Live view with machines in separate processes.
 
+use grapevine_testbed::fleet::{FailingHook, Fleet};
 use shared::wire::fleet::MachineState;
 
 use crate::support::browser::Browser;
-use crate::support::fleet::{FailingHook, Fleet};
 
 const RIPPLE: &str = "[data-testid='ripple']";
 

@@ -1,12 +1,12 @@
 //! The Machines view and the rollout table, with peers in separate processes.
 
+use grapevine_testbed::fleet::{FailingHook, Fleet};
 use serde_json::json;
 use shared::wire::accounts::UserRole;
 use shared::wire::fleet::MachineState;
 
 use crate::access::add_user_with_token;
 use crate::support::browser::Browser;
-use crate::support::fleet::{FailingHook, Fleet};
 
 const ROWS: &str = "table.machines tr[data-state]";
 

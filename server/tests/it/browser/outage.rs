@@ -1,8 +1,9 @@
 //! Dashboard uploads during a server outage.
 
+use grapevine_testbed::ports::free_ports;
+
 use crate::browser::serve;
 use crate::support::browser::Browser;
-use crate::support::ports::free_ports;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn queued_uploads_resume_and_failed_ones_can_be_retried() {

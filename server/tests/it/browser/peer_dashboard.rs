@@ -1,14 +1,14 @@
 //! The read-only dashboard of a standalone peer.
 
 use grapevine_base::log_lines::Line;
+use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::process::Process;
 use reqwest::multipart::{Form, Part};
 use reqwest::{Client, Method};
 use shared::wire::rest::{FileOut, PeerOut};
 
 use crate::browser::{request_as_alice, serve};
 use crate::support::browser::Browser;
-use crate::support::ports::free_ports;
-use crate::support::process::Process;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn peer_dashboard_shows_overlay_and_files_read_only() {

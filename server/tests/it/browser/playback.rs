@@ -2,13 +2,13 @@
 
 use std::io::Write as _;
 
+use grapevine_testbed::ports::free_ports;
 use reqwest::Client;
 use shared::sim::outcome::simulate;
 use shared::sim::scenario::ScenarioName;
 
 use crate::browser::{file, serve};
 use crate::support::browser::Browser;
-use crate::support::ports::free_ports;
 
 /// The replay digest that the tests in `shared` also check.
 const CHURN_32_SEED_1: &str = include_str!("../../../../shared/tests/it/snapshots/churn-32-seed-1.digest");

@@ -1,9 +1,9 @@
 //! The dashboard of a server that runs with `--no-experiments`.
 
+use grapevine_testbed::fleet::Fleet;
 use shared::wire::fleet::MachineState;
 
 use crate::support::browser::Browser;
-use crate::support::fleet::Fleet;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn experiments_are_hidden_and_conditions_link_to_their_remedy() {

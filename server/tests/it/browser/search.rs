@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use grapevine_base::log_lines::Line;
+use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::process::Process;
 use reqwest::Method;
 use reqwest::multipart::{Form, Part};
 use serde_json::json;
 
 use crate::browser::{request_as_alice, serve};
 use crate::support::browser::Browser;
-use crate::support::ports::free_ports;
-use crate::support::process::Process;
 
 async fn upload(port: u16, name: &str, size: usize) {
     let form = Form::new().part("uploaded", Part::bytes(vec![b'x'; size]).file_name(name.to_owned()));

@@ -8,15 +8,16 @@ use grapevine_net::connection::Connection;
 use grapevine_net::dial::Resolver;
 use grapevine_net::pki::certificates::LeafKind;
 use grapevine_net::pki::{self, admin, rotation};
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::process::Process;
+use grapevine_testbed::wait::TIMEOUT;
 use shared::ids::{FileId, Version};
 use shared::wire::enrolment::{Admission, Role};
 use tempfile::TempDir;
 use tokio::task::spawn_blocking;
 
 use crate::cluster::{CLUSTER, HOUR, first_member, member, path, path_of, run, upload};
-use crate::pipeline::Server;
-use crate::support::ports::free_ports;
-use crate::support::process::{Process, TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ca_can_be_restored_on_another_machine() {
@@ -24,13 +25,13 @@ async fn ca_can_be_restored_on_another_machine() {
     let (peer, files) = (member(&first, Role::Peer).await, tempfile::tempdir().unwrap());
     let file = files.path().join("authority.backup");
     let save = Command::new(env!("CARGO_BIN_EXE_grapevine"))
-        .args(["cluster", "backup", path_of(&file), "--data-dir", path_of(first.dir())])
+        .args(["cluster", "backup", path_of(&file), "--data-dir", path_of(first.server.dir())])
         .output()
         .unwrap();
     let key = String::from_utf8(save.stdout).unwrap().trim().to_owned();
     // Enrolled after the backup, so missing from the restored member registry.
     let later = member(&first, Role::Peer).await;
-    first.kill();
+    first.server.kill();
 
     let second = tempfile::tempdir().unwrap();
     let restore = |key: &str| run(&["restore", path_of(&file), "--recovery-key", key, "--data-dir", path(&second)]);
@@ -38,10 +39,10 @@ async fn ca_can_be_restored_on_another_machine() {
     assert!(code == 2 && output.contains("failed to decrypt"), "{output}");
     let (code, output) = restore(&key);
     assert!(code == 0 && output.contains("can now enrol machines in the cluster home"), "{output}");
-    let server = Server::start_in(second, 1, &[]);
-    let file = upload(&server, "plan.txt", b"plan").await;
-    let newcomer = member(&server, Role::Peer).await;
-    let address = format!("127.0.0.1:{}", server.peer_port().await);
+    let fleet = Fleet::start(second, false, 1, &[]);
+    let file = upload(&fleet, "plan.txt", b"plan").await;
+    let newcomer = member(&fleet, Role::Peer).await;
+    let address = format!("127.0.0.1:{}", fleet.origin_port().await);
     for dir in [&peer, &later, &newcomer] {
         let [port] = free_ports();
         let peer = Process::start(&["peer", "--port", &port.to_string(), "--data-dir", path(dir)]);
@@ -65,7 +66,7 @@ async fn members_reconnect_without_the_ca_machine() {
     let (stays, goes) = (starts(&one, ports[0]), starts(&two, ports[1]));
     let linked = Line::Connected(([127, 0, 0, 1], ports[1]).into()).to_string();
     stays.wait_for_log(&linked);
-    first.kill();
+    first.server.kill();
     assert!(goes.terminate().success());
     let _back = starts(&two, ports[1]);
     stays.wait_for_log_count(linked, 2, TIMEOUT);
@@ -113,11 +114,11 @@ fn revocations_survive_restoring_a_rotated_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn certificate_is_reloaded_without_restart() {
-    let server = first_member();
-    let dir = member(&server, Role::Peer).await;
+    let fleet = first_member();
+    let dir = member(&fleet, Role::Peer).await;
     let member = pki::Cluster::of(dir.path()).unwrap().unwrap();
     let credentials = member.passing(LeafKind::Peer).unwrap();
-    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, server.peer_port().await)).into();
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, fleet.origin_port().await)).into();
     let try_dial = async || Connection::dial(&address, &Resolver::System, &credentials).await.map(drop);
     try_dial().await.unwrap();
     // Trusting another CA makes the dial fail, which proves that the credentials were reloaded.
@@ -139,10 +140,10 @@ async fn certificate_is_reloaded_without_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_follow_key_rotation_without_losing_updates() {
-    let server = first_member();
-    let address = format!("127.0.0.1:{}", server.peer_port().await);
+    let fleet = first_member();
+    let address = format!("127.0.0.1:{}", fleet.origin_port().await);
     let (follows, away, files) =
-        (member(&server, Role::Peer).await, member(&server, Role::Peer).await, tempfile::tempdir().unwrap());
+        (member(&fleet, Role::Peer).await, member(&fleet, Role::Peer).await, tempfile::tempdir().unwrap());
     let starts = |dir: &TempDir| {
         let [port] = free_ports();
         let args = ["peer", "--port", &port.to_string(), "--data-dir", path(dir), "--peer", &address];
@@ -152,19 +153,19 @@ async fn members_follow_key_rotation_without_losing_updates() {
     };
     // An attacker enrols a machine with a stolen CA key.
     let (backup, thiefs) = (files.path().join("stolen"), tempfile::tempdir().unwrap());
-    let first_key = pki::backup::save(server.dir(), &backup).unwrap();
+    let first_key = pki::backup::save(fleet.server.dir(), &backup).unwrap();
     pki::backup::restore(thiefs.path(), &backup, &first_key).unwrap();
     let (peer, thief) = (starts(&follows), starts(&thiefs));
     let renews = || run(&["renew", &address, "--data-dir", path(&thiefs)]);
     assert_eq!(renews().0, 0, "a certificate signed by the current CA key must be renewable");
     let id = pki::status(thiefs.path()).unwrap().machine.short();
 
-    let dir = path_of(server.dir()).to_owned();
+    let dir = path_of(fleet.server.dir()).to_owned();
     let rotated = spawn_blocking(move || run(&["rotate", "--data-dir", &dir]));
     let uploaded = async {
         let mut uploaded = Vec::new();
         for number in 0..200_u8 {
-            uploaded.push(upload(&server, &format!("{number}.txt"), &[number]).await.id.parse::<FileId>().unwrap());
+            uploaded.push(upload(&fleet, &format!("{number}.txt"), &[number]).await.id.parse::<FileId>().unwrap());
         }
         uploaded
     };
@@ -176,22 +177,22 @@ async fn members_follow_key_rotation_without_losing_updates() {
     for file in &uploaded {
         peer.wait_for_log(Line::Holds(file, Version(1)));
     }
-    let last = upload(&server, "secret.txt", b"secret").await.id.parse().unwrap();
+    let last = upload(&fleet, "secret.txt", b"secret").await.id.parse().unwrap();
     peer.wait_for_log(Line::Holds(&last, Version(1)));
     assert_eq!(thief.count(&last), 0, "the holder of the old key still receives updates");
 
     // An offline member catches up across several rotations.
     for _ in 1..4 {
-        assert_eq!(run(&["rotate", "--data-dir", path_of(server.dir())]).0, 0);
+        assert_eq!(run(&["rotate", "--data-dir", path_of(fleet.server.dir())]).0, 0);
     }
     starts(&away).wait_for_log(Line::Holds(&last, Version(1)));
-    let again = pki::backup::restore(server.dir(), &backup, &first_key);
+    let again = pki::backup::restore(fleet.server.dir(), &backup, &first_key);
     assert!(again.is_err(), "a backup of the old key was restored");
     let (code, output) = renews();
     assert!(code == 1 && output.contains("is not a known member"), "{output}");
     drop(thief);
     let new_backup = files.path().join("new");
-    let key = pki::backup::save(server.dir(), &new_backup).unwrap();
+    let key = pki::backup::save(fleet.server.dir(), &new_backup).unwrap();
     pki::backup::restore(thiefs.path(), &new_backup, &key).unwrap();
     starts(&thiefs).wait_for_log(Line::Holds(&last, Version(1)));
 }
@@ -199,63 +200,63 @@ async fn members_follow_key_rotation_without_losing_updates() {
 #[tokio::test(flavor = "multi_thread")]
 async fn second_ca_machine_reports_superseded_key() {
     let (first, files, dir) = (first_member(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (file, address) = (files.path().join("backup"), format!("127.0.0.1:{}", first.peer_port().await));
-    let key = pki::backup::save(first.dir(), &file).unwrap();
+    let (file, address) = (files.path().join("backup"), format!("127.0.0.1:{}", first.origin_port().await));
+    let key = pki::backup::save(first.server.dir(), &file).unwrap();
     pki::backup::restore(dir.path(), &file, &key).unwrap();
-    let second = Server::start_in(dir, 1, &["--peer", &address]);
-    second.process().wait_for_log("[P2P] connected ");
+    let second = Fleet::start(dir, false, 1, &["--peer", &address]);
+    second.server.process().wait_for_log("[P2P] connected ");
     let member = member(&second, Role::Peer).await;
 
-    assert_eq!(run(&["rotate", "--data-dir", path_of(first.dir())]).0, 0);
-    second.process().wait_for_log("CA key superseded: ");
+    assert_eq!(run(&["rotate", "--data-dir", path_of(first.server.dir())]).0, 0);
+    second.server.process().wait_for_log("CA key superseded: ");
     let ready = second.get_response("/ready").await.text().await.unwrap();
     assert!(ready.contains("authority_superseded"), "{ready}");
-    let on_second = |command: &str| run(&[command, "--data-dir", path_of(second.dir())]);
+    let on_second = |command: &str| run(&[command, "--data-dir", path_of(second.server.dir())]);
     for command in ["invite", "status"] {
         let (_code, output) = on_second(command);
         assert!(output.contains("CA key was rotated on another machine"), "{output}");
     }
     let (code, output) =
-        run(&["renew", &format!("127.0.0.1:{}", second.peer_port().await), "--data-dir", path(&member)]);
+        run(&["renew", &format!("127.0.0.1:{}", second.origin_port().await), "--data-dir", path(&member)]);
     assert!(code == 1 && output.contains("CA key was rotated on another machine"), "{output}");
     // If an attacker did the rotation, this machine can rotate again.
     assert_eq!(on_second("rotate").0, 0);
-    second.process().wait_for_log("condition cleared: CA key superseded");
+    second.server.process().wait_for_log("condition cleared: CA key superseded");
     assert_eq!(on_second("invite").0, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unreachable_ca_is_reported_until_renewal() {
     let first = first_member();
-    let (dir, address) = (member(&first, Role::Api).await, format!("127.0.0.1:{}", first.peer_port().await));
+    let (dir, address) = (member(&first, Role::Api).await, format!("127.0.0.1:{}", first.origin_port().await));
     // Simulate a CA that has changed its address.
     let (file, [gone]) = (dir.path().join("cluster/member.json"), free_ports());
     let mut admission: Admission = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
     admission.peers = vec![format!("127.0.0.1:{gone}")];
     std::fs::write(&file, serde_json::to_vec(&admission).unwrap()).unwrap();
-    let second = Server::start_in(dir, 1, &["--peer", &address]);
-    second.process().wait_for_log("[P2P] connected ");
+    let second = Fleet::start(dir, false, 1, &["--peer", &address]);
+    second.server.process().wait_for_log("[P2P] connected ");
 
-    assert_eq!(run(&["rotate", "--data-dir", path_of(first.dir())]).0, 0);
-    second.process().wait_for_log("CA unreachable: ");
+    assert_eq!(run(&["rotate", "--data-dir", path_of(first.server.dir())]).0, 0);
+    second.server.process().wait_for_log("CA unreachable: ");
     let ready = second.get_response("/ready").await.text().await.unwrap();
     assert!(ready.contains("authority_unheard"), "{ready}");
-    let (code, output) = run(&["renew", &address, "--data-dir", path_of(second.dir())]);
+    let (code, output) = run(&["renew", &address, "--data-dir", path_of(second.server.dir())]);
     assert_eq!(code, 0, "{output}");
-    second.process().wait_for_log("condition cleared: CA unreachable");
+    second.server.process().wait_for_log("condition cleared: CA unreachable");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn superseded_ca_machine_becomes_an_ordinary_member() {
     let (mut first, files) = (first_member(), tempfile::tempdir().unwrap());
     let (dir, file) = (member(&first, Role::Peer).await, files.path().join("backup"));
-    let key = pki::backup::save(first.dir(), &file).unwrap();
+    let key = pki::backup::save(first.server.dir(), &file).unwrap();
     pki::backup::restore(dir.path(), &file, &key).unwrap();
-    let (address, [port]) = (format!("127.0.0.1:{}", first.peer_port().await), free_ports());
+    let (address, [port]) = (format!("127.0.0.1:{}", first.origin_port().await), free_ports());
     let second = Process::start(&["peer", "--port", &port.to_string(), "--data-dir", path(&dir), "--peer", &address]);
     second.wait_for_log("[P2P] connected ");
 
-    let rotate = || assert_eq!(run(&["rotate", "--data-dir", path_of(first.dir())]).0, 0);
+    let rotate = || assert_eq!(run(&["rotate", "--data-dir", path_of(first.server.dir())]).0, 0);
     rotate();
     second.wait_for_log("CA key was rotated on another machine");
     let outdated = pki::backup::restore(dir.path(), &file, &key).unwrap_err().to_string();
@@ -270,9 +271,9 @@ async fn superseded_ca_machine_becomes_an_ordinary_member() {
     second.wait_for_log_count("[Cluster] the CA key was rotated", 2, TIMEOUT);
 
     // Replication does not need the CA key.
-    first.kill();
-    std::fs::remove_file(first.dir().join("cluster/authority.key")).unwrap();
-    first.restart();
+    first.server.kill();
+    std::fs::remove_file(first.server.dir().join("cluster/authority.key")).unwrap();
+    first.server.restart();
     let after = upload(&first, "after.txt", b"after").await;
     second.wait_for_log(Line::Holds(&after.id.parse().unwrap(), Version(1)));
 }

@@ -5,15 +5,16 @@ use std::time::Duration;
 
 use grapevine_base::log_lines::Line;
 use grapevine_net::pki::{self, Cluster, renewal};
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::process::Process;
+use grapevine_testbed::wait::TIMEOUT;
 use shared::ids::{PeerId, Version};
 use shared::wire::enrolment::InvitationOut;
 use tempfile::{TempDir, tempdir};
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::{CLUSTER, first_member, path, path_of, run, upload};
-use crate::pipeline::Server;
-use crate::support::ports::free_ports;
-use crate::support::process::{Process, TIMEOUT};
 
 /// Runs `grapevine cluster` in `dir`, checks its exit status and output, and returns the output.
 #[track_caller]
@@ -23,26 +24,26 @@ fn expect(dir: &str, args: &[&str], status: i32, text: &str) -> String {
     output
 }
 
-async fn invite(server: &Server, flags: &[&str]) -> String {
-    invite_at(server, server.peer_port().await, flags)
+async fn invite(fleet: &Fleet, flags: &[&str]) -> String {
+    invite_at(fleet, fleet.origin_port().await, flags)
 }
 
-fn invite_at(server: &Server, peer_port: u16, flags: &[&str]) -> String {
+fn invite_at(fleet: &Fleet, peer_port: u16, flags: &[&str]) -> String {
     let address = format!("127.0.0.1:{peer_port}");
-    let output = expect(path_of(server.dir()), &[&["invite", "--address", &address], flags].concat(), 0, "gv1.");
+    let output = expect(path_of(fleet.server.dir()), &[&["invite", "--address", &address], flags].concat(), 0, "gv1.");
     output.split_whitespace().nth(3).unwrap().to_owned()
 }
 
 /// Runs the stopped `server` with a fixed peer port, so that invitations stay usable across restarts.
-fn serve_at(server: &Server, peer_port: u16) -> Process {
-    let (port, dir) = (peer_port.to_string(), path_of(server.dir()));
+fn serve_at(fleet: &Fleet, peer_port: u16) -> Process {
+    let (port, dir) = (peer_port.to_string(), path_of(fleet.server.dir()));
     let process = Process::start(&["serve", "--port", "0", "--peers", "0", "--peer-port", &port, "--data-dir", dir]);
     process.wait_for_log(Line::Ready(None));
     process
 }
 
-fn invitations(server: &Server) -> Vec<InvitationOut> {
-    serde_json::from_str(&expect(path_of(server.dir()), &["invitations", "--json"], 0, "[")).unwrap()
+fn invitations(fleet: &Fleet) -> Vec<InvitationOut> {
+    serde_json::from_str(&expect(path_of(fleet.server.dir()), &["invitations", "--json"], 0, "[")).unwrap()
 }
 
 fn join(invitation: &str, name: &str) -> (TempDir, PeerId) {
@@ -58,9 +59,9 @@ fn invited_peer(invitation: &str, flags: &[&str]) -> Process {
     Process::start_via(command, &[&["peer", "--port", "0"], flags].concat())
 }
 
-async fn wait_until_online(server: &Server, name: &str) {
+async fn wait_until_online(fleet: &Fleet, name: &str) {
     let listed = async {
-        while server.get::<Vec<serde_json::Value>>(&format!("/machines?state=online&q={name}")).await.is_empty() {
+        while fleet.get::<Vec<serde_json::Value>>(&format!("/machines?state=online&q={name}")).await.is_empty() {
             sleep(Duration::from_millis(50)).await;
         }
     };
@@ -75,7 +76,7 @@ async fn join_is_idempotent_only_for_the_same_cluster() {
     expect(path(&dir), &["join", &invite(&namesake, &[]).await], 2, "already belongs to the cluster home");
     let _running = invited_peer(&spent, &["--data-dir", path(&dir)]);
     wait_until_online(&server, "web-1").await;
-    server.stop();
+    server.server.stop();
     for invitation in [&spent, &expired] {
         expect(path(&dir), &["join", invitation], 0, "already a member");
     }
@@ -85,16 +86,16 @@ async fn join_is_idempotent_only_for_the_same_cluster() {
 #[tokio::test(flavor = "multi_thread")]
 async fn join_stays_idempotent_across_key_rotation() {
     let (mut server, [port]) = (first_member(), free_ports());
-    server.stop();
+    server.server.stop();
     let (ca, before) = (serve_at(&server, port), invite_at(&server, port, &["--uses", "2", "--ephemeral"]));
     let [(renewed, _), (outdated, _)] = ["web-1", "web-2"].map(|name| join(&before, name));
     ca.kill();
-    expect(path_of(server.dir()), &["rotate"], 0, "Rotated");
+    expect(path_of(server.server.dir()), &["rotate"], 0, "Rotated");
     let (_ca, after) = (serve_at(&server, port), invite_at(&server, port, &[]));
     renewal::renew(renewed.path()).await.unwrap();
     expect(path(&renewed), &["join", &before], 0, "already a member");
     expect(path(&outdated), &["join", &after], 0, "already a member");
-    let peers = Cluster::of(server.dir()).unwrap().unwrap().enrolled_peers().unwrap().unwrap();
+    let peers = Cluster::of(server.server.dir()).unwrap().unwrap().enrolled_peers().unwrap().unwrap();
     assert_eq!(peers.iter().filter(|peer| peer.ephemeral).count(), 2);
 }
 
@@ -102,7 +103,7 @@ async fn join_stays_idempotent_across_key_rotation() {
 async fn invited_peer_waits_for_the_ca_then_replicates() {
     let (mut server, dir, [port]) = (first_member(), tempdir().unwrap(), free_ports());
     let (file, invitation) = (upload(&server, "plan.txt", b"plan").await, invite_at(&server, port, &[]));
-    server.stop();
+    server.server.stop();
     let start = || {
         let peer = invited_peer(&invitation, &["--data-dir", path(&dir), "--machine-name", "web-1"]);
         peer.wait_for_log(format!("waiting to join the cluster {CLUSTER}"));
@@ -112,7 +113,7 @@ async fn invited_peer_waits_for_the_ca_then_replicates() {
     let peer = start();
     let _ca = serve_at(&server, port);
     peer.wait_for_log(Line::Holds(&file.id.parse().unwrap(), Version(1)));
-    expect(path_of(server.dir()), &["members"], 0, "web-1");
+    expect(path_of(server.server.dir()), &["members"], 0, "web-1");
     assert_eq!(peer.count(&invitation), 0, "the invitation is a secret");
 
     let late = tempdir().unwrap();
@@ -127,13 +128,13 @@ async fn invited_peer_waits_for_the_ca_then_replicates() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invitations_are_listed_and_cancelled() {
-    let server = first_member();
-    let ca = path_of(server.dir());
+    let fleet = first_member();
+    let ca = path_of(fleet.server.dir());
     expect(ca, &["invitations"], 0, "No open invitations");
-    let limited = invite(&server, &["--uses", "3"]).await;
-    let unlimited = invite(&server, &["--uses", "unlimited", "--ephemeral", "--expires", "90d"]).await;
+    let limited = invite(&fleet, &["--uses", "3"]).await;
+    let unlimited = invite(&fleet, &["--uses", "unlimited", "--ephemeral", "--expires", "90d"]).await;
     let members = [join(&limited, "db"), join(&unlimited, "web-1"), join(&unlimited, "web-2")];
-    let listed = invitations(&server);
+    let listed = invitations(&fleet);
     let terms: Vec<_> = listed.iter().map(|open| (open.used, open.remaining, open.ephemeral)).collect();
     assert_eq!(terms, [(1, Some(2), false), (2, None, true)]);
     expect(ca, &["invitations"], 0, "2 used, unlimited  ephemeral");
@@ -144,11 +145,11 @@ async fn invitations_are_listed_and_cancelled() {
         expect(ca, &["cancel", id], 0, "Cancelled");
         expect(path(&tempdir().unwrap()), &["join", invitation], 1, "no such invitation");
     }
-    assert_eq!(invitations(&server), []);
+    assert_eq!(invitations(&fleet), []);
     for (dir, _) in &members {
         renewal::renew(dir.path()).await.unwrap();
     }
-    let peers = Cluster::of(server.dir()).unwrap().unwrap().enrolled_peers().unwrap().unwrap();
+    let peers = Cluster::of(fleet.server.dir()).unwrap().unwrap().enrolled_peers().unwrap().unwrap();
     let mut peers: Vec<_> = peers.iter().map(|peer| (peer.name.as_str(), peer.ephemeral)).collect();
     peers.sort_unstable();
     assert_eq!(peers, [("db", false), ("web-1", true), ("web-2", true)]);
@@ -156,30 +157,30 @@ async fn invitations_are_listed_and_cancelled() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn revoke_accepts_only_an_unambiguous_name() {
-    let mut server = first_member();
-    let invitation = invite(&server, &["--uses", "unlimited"]).await;
+    let mut fleet = first_member();
+    let invitation = invite(&fleet, &["--uses", "unlimited"]).await;
     let [first, second, third] = ["web", "cache", "db"].map(|name| join(&invitation, name));
     // One machine reports the name under which another enrolled.
     let _peers = [(&second, "web"), (&first, "edge")]
         .map(|((dir, _), name)| invited_peer(&invitation, &["--data-dir", path(dir), "--machine-name", name]));
-    wait_until_online(&server, "edge").await;
-    wait_until_online(&server, "web").await;
+    wait_until_online(&fleet, "edge").await;
+    wait_until_online(&fleet, "web").await;
     // Shutting down flushes the roster.
-    server.stop();
-    let ca = path_of(server.dir());
+    fleet.server.stop();
+    let ca = path_of(fleet.server.dir());
     let revoked = |machine: PeerId| format!("Revoked machine {}", machine.short());
     expect(ca, &["revoke", "nobody"], 2, "no machine has the name");
     let output = expect(ca, &["revoke", "web"], 2, "matches several machines");
     assert!([first.1, second.1].iter().all(|id| output.contains(&id.to_string())), "{output}");
     assert!(expect(ca, &["revoke", "db"], 0, &revoked(third.1)).contains("is no longer valid"));
-    assert_eq!(invitations(&server), [], "a revoked machine could return with a new key");
+    assert_eq!(invitations(&fleet), [], "a revoked machine could return with a new key");
     expect(ca, &["revoke", "edge"], 0, &revoked(first.1));
     expect(ca, &["revoke", "web"], 0, &revoked(second.1));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unenrolled_peer_logs_why_it_is_refused() {
-    let server = first_member();
-    let contact = format!("127.0.0.1:{}", server.peer_port().await);
+    let fleet = first_member();
+    let contact = format!("127.0.0.1:{}", fleet.origin_port().await);
     Process::start(&["peer", "--port", "0", "--peer", &contact]).wait_for_log("only cluster members may connect");
 }

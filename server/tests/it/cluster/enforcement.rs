@@ -7,6 +7,9 @@ use grapevine_base::shutdown::Tasks;
 use grapevine_net::pki::Cluster;
 use grapevine_p2p::peer::observer::Observers;
 use grapevine_p2p::peer::{self, PeerConfig};
+use grapevine_testbed::fleet::{Fleet, cluster_command, states};
+use grapevine_testbed::node::Node;
+use grapevine_testbed::wait::eventually;
 use reqwest::Method;
 use shared::ids::{PeerId, Version};
 use shared::wire::fleet::{MachineState, RolloutState};
@@ -14,9 +17,6 @@ use shared::wire::rest::FileOut;
 use shared::wire::update::FileUpdate;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
-
-use crate::support::app::eventually;
-use crate::support::fleet::{Fleet, Node, cluster_command, states};
 
 /// An export directory with a hook that logs the name of each file.
 struct Export {

@@ -6,6 +6,9 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use grapevine_base::shutdown::Tasks;
+use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::process::Process;
+use grapevine_testbed::wait::TIMEOUT;
 use rustls::crypto::aws_lc_rs;
 use rustls::version::TLS13;
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
@@ -15,13 +18,11 @@ use tokio::net::TcpSocket;
 use tokio::time::timeout;
 
 use crate::cluster::{HOUR, first_member, member, path};
-use crate::support::ports::free_ports;
-use crate::support::process::{Process, TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_handshakes_do_not_lock_out_members() {
     let server = first_member();
-    let (dir, port) = (member(&server, Role::Peer).await, server.peer_port().await);
+    let (dir, port) = (member(&server, Role::Peer).await, server.origin_port().await);
     let tasks = Tasks::default();
     // All clients share one address and reconnect as soon as they are dropped.
     for _ in 0..200 {
@@ -37,7 +38,7 @@ async fn stalled_handshakes_do_not_lock_out_members() {
             }
         }));
     }
-    server.process().wait_for_log("no hello");
+    server.server.process().wait_for_log("no hello");
     let [own] = free_ports();
     let peer = Process::start(&["peer", "--port", &own.to_string(), "--data-dir", path(&dir)]);
     peer.wait_for_log("[P2P] connected ");
@@ -73,7 +74,7 @@ async fn is_answered(host: u8, peer: SocketAddr, hello: &[u8]) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_handshakes_are_rate_limited_per_address() {
     let server = first_member();
-    let (peer, hello) = (SocketAddr::from(([127, 0, 0, 1], server.peer_port().await)), client_hello());
+    let (peer, hello) = (SocketAddr::from(([127, 0, 0, 1], server.origin_port().await)), client_hello());
     // Connect concurrently so that all attempts fall into one window, even on a slow machine.
     let answers = join_all((0..400).map(|_| is_answered(9, peer, &hello))).await;
     let answers = answers.into_iter().filter(|is_answered| *is_answered).count();

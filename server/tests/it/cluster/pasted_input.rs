@@ -6,11 +6,11 @@ use std::path::Path;
 use std::process::Command;
 
 use grapevine_storage::accounts::{add_user, create_token};
+use grapevine_testbed::fleet::{Fleet, cluster_command};
+use grapevine_testbed::process::Process;
 use shared::wire::accounts::UserRole;
 
 use crate::cluster::{path, path_of};
-use crate::support::fleet::{Fleet, cluster_command};
-use crate::support::process::Process;
 
 const GRAPEVINE: &str = env!("CARGO_BIN_EXE_grapevine");
 

@@ -5,6 +5,10 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use grapevine_base::log_lines::Line;
 use grapevine_net::pki;
+use grapevine_testbed::fleet::{Fleet, cluster_command};
+use grapevine_testbed::node::Node;
+use grapevine_testbed::process::applied;
+use grapevine_testbed::wait::eventually;
 use reqwest::Method;
 use serde_json::Value;
 use shared::ids::Version;
@@ -12,9 +16,6 @@ use shared::wire::rest::{FileOut, RecoverOut};
 use tempfile::TempDir;
 
 use crate::cluster::path_of;
-use crate::support::app::eventually;
-use crate::support::fleet::{Fleet, Node, cluster_command};
-use crate::support::process::applied;
 
 const REPUBLISHING: &str = "file(s) with new signatures";
 

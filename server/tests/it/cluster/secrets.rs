@@ -7,12 +7,12 @@ use std::process::Command;
 use grapevine_net::pki::invitation::EncodedInvitation;
 use grapevine_net::pki::{self, admin};
 use grapevine_storage::accounts::{add_user, create_token};
+use grapevine_testbed::fleet::Fleet;
 use shared::wire::accounts::UserRole;
 use shared::wire::enrolment::Role;
 
 use crate::access::secret_of;
 use crate::cluster::{CLUSTER, HOUR, first_member, path_of, run};
-use crate::pipeline::Server;
 
 /// Returns the Base64 lines of a PEM file.
 fn pem_lines(file: &Path) -> Vec<String> {
@@ -27,8 +27,8 @@ async fn secrets_never_appear_in_logs_errors_or_responses() {
     let ann = "ann".parse().unwrap();
     add_user(dir.path(), &ann, UserRole::Admin).unwrap();
     let token = create_token(dir.path(), &ann, false, None).unwrap();
-    let mut server = Server::start_in(dir, 1, &["--log-format", "json"]);
-    let data = server.dir().to_owned();
+    let mut fleet = Fleet::start(dir, false, 1, &["--log-format", "json"]);
+    let data = fleet.server.dir().to_owned();
     let address = "127.0.0.1:9".parse().unwrap();
     let invitation = EncodedInvitation(admin::invite(&data, &address, Role::Peer, 2, HOUR).unwrap()).to_string();
     let mut secrets = vec![secret_of(&token).to_owned(), invitation.clone()];
@@ -38,7 +38,7 @@ async fn secrets_never_appear_in_logs_errors_or_responses() {
     let mut outputs = Vec::new();
     let client = reqwest::Client::new();
     for path in ["/tokens", "/users", "/topology", "/recording", "/events", "/ready", "/openapi.json", "/nowhere"] {
-        let response = client.get(format!("{}{path}", server.url)).bearer_auth(&token).send().await.unwrap();
+        let response = client.get(format!("{}{path}", fleet.url)).bearer_auth(&token).send().await.unwrap();
         outputs.push(format!("{:?} {}", response.headers().clone(), response.text().await.unwrap()));
     }
     // Errors must not echo an almost valid secret.
@@ -51,9 +51,9 @@ async fn secrets_never_appear_in_logs_errors_or_responses() {
         .env("GRAPEVINE_CLUSTER_INVITATION", &invitation)
         .output();
     outputs.push(String::from_utf8(help.unwrap().stdout).unwrap());
-    let wrong = client.get(format!("{}/files", server.url)).bearer_auth(format!("{token}x")).send().await.unwrap();
+    let wrong = client.get(format!("{}/files", fleet.url)).bearer_auth(format!("{token}x")).send().await.unwrap();
     outputs.push(wrong.text().await.unwrap());
-    outputs.push(server.stop().join("\n"));
+    outputs.push(fleet.server.stop().join("\n"));
     outputs.push(std::fs::read_to_string(data.join("audit.log")).unwrap());
     for secret in &secrets {
         let found = outputs.iter().find(|text| text.contains(secret.as_str()));
@@ -63,8 +63,8 @@ async fn secrets_never_appear_in_logs_errors_or_responses() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn openssl_client_without_certificate_is_rejected() {
-    let server = first_member();
-    let port = server.peer_port().await;
+    let fleet = first_member();
+    let port = fleet.origin_port().await;
     let args = ["s_client", "-connect", &format!("127.0.0.1:{port}"), "-alpn", "grapevine/2", "-ign_eof"];
     let output = tokio::task::spawn_blocking({
         let args = args.map(str::to_owned);
@@ -73,7 +73,7 @@ async fn openssl_client_without_certificate_is_rejected() {
     let output = output.await.unwrap();
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(text.contains("TLSv1.3") && text.contains("certificate required"), "{text}");
-    server.process().wait_for_log("presented no certificate");
+    fleet.server.process().wait_for_log("presented no certificate");
 }
 
 #[test]

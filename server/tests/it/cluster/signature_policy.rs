@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::process::Process;
 use serde_json::Value;
 use shared::wire::enrolment::Role;
 
 use super::{member, path, path_of, run};
-use crate::pipeline::Server;
-use crate::support::ports::free_ports;
-use crate::support::process::Process;
 
 fn is_required(dir: &Path) -> bool {
     let (_, output) = run(&["status", "--json", "--data-dir", path_of(dir)]);
@@ -27,9 +27,9 @@ fn new_clusters_require_signatures() {
 async fn unknown_versions_need_force_and_the_policy_reaches_members() {
     let dir = tempfile::tempdir().unwrap();
     assert_eq!(run(&["init", "--allow-unsigned", "--data-dir", path(&dir)]).0, 0);
-    let server = Server::start_in(dir, 1, &[]);
-    server.process().wait_for_log("require-signatures");
-    let (bridge, machine) = (member(&server, Role::Bridge).await, member(&server, Role::Peer).await);
+    let fleet = Fleet::start(dir, false, 1, &[]);
+    fleet.server.process().wait_for_log("require-signatures");
+    let (bridge, machine) = (member(&fleet, Role::Bridge).await, member(&fleet, Role::Peer).await);
     let [port] = free_ports();
     let peer = Process::start(&["peer", "--port", &port.to_string(), "--data-dir", path(&machine)]);
     let require =
@@ -37,12 +37,12 @@ async fn unknown_versions_need_force_and_the_policy_reaches_members() {
 
     let (code, output) = require(bridge.path(), &["--force"]);
     assert!(code == 2 && output.contains("not on this machine"), "{output}");
-    let (code, output) = require(server.dir(), &[]);
+    let (code, output) = require(fleet.server.dir(), &[]);
     assert!(code == 1 && output.contains("  bridge  ") && output.contains("version unknown"), "{output}");
-    assert!(!is_required(server.dir()));
+    assert!(!is_required(fleet.server.dir()));
 
-    assert_eq!(require(server.dir(), &["--force"]).0, 0);
+    assert_eq!(require(fleet.server.dir(), &["--force"]).0, 0);
     peer.wait_for_log("now requires signed updates");
-    assert!(is_required(machine.path()) && is_required(member(&server, Role::Peer).await.path()));
-    assert_eq!(require(server.dir(), &[]), (0, "Signatures are already required.\n".to_owned()));
+    assert!(is_required(machine.path()) && is_required(member(&fleet, Role::Peer).await.path()));
+    assert_eq!(require(fleet.server.dir(), &[]), (0, "Signatures are already required.\n".to_owned()));
 }

@@ -11,6 +11,10 @@ use grapevine_base::log_lines::Line;
 use grapevine_net::peer_client::Link;
 use grapevine_net::pki::certificates::LeafKind;
 use grapevine_net::pki::{self, Cluster};
+use grapevine_testbed::fleet::{Fleet, cluster_command};
+use grapevine_testbed::node::Node;
+use grapevine_testbed::process::applied;
+use grapevine_testbed::wait::{TIMEOUT, eventually};
 use rcgen::SigningKey as _;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
@@ -22,9 +26,6 @@ use shared::wire::update::FileUpdate;
 use tokio::time::timeout;
 
 use crate::cluster::signatures::deployment::{Deployment, NAME};
-use crate::support::app::eventually;
-use crate::support::fleet::{Fleet, Node, cluster_command};
-use crate::support::process::{TIMEOUT, applied};
 
 /// The highest version that a peer accepts for a file that it does not know.
 const HIGH_VERSION: Version = Version(1 << 32);

@@ -6,13 +6,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use grapevine_base::log_lines::{LISTENING, READY};
+use grapevine_testbed::process::Process;
+use grapevine_testbed::wait::{TIMEOUT, eventually};
 use reqwest::{Client, Method, RequestBuilder, Response};
 use serde_json::Value;
 use tempfile::TempDir;
 
 use super::{assert_contains, fixture_path, read_fixture};
-use crate::support::app::{TIMEOUT, eventually, form};
-use crate::support::process::Process;
+use crate::support::app::form;
 
 const EXPORTED_FILES: [&str; 2] = ["alice/notes.txt", "bob/large.txt"];
 

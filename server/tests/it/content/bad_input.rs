@@ -3,6 +3,9 @@
 use std::net::SocketAddr;
 
 use grapevine_p2p::transfer::MAX_INBOUND_CONNECTIONS;
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::node::Node;
+use grapevine_testbed::wait::{TIMEOUT, eventually};
 use shared::content::scanner::Scanner;
 use shared::ids::{ManifestHash, PeerId};
 use shared::wire::content::frame::{encode, read};
@@ -13,9 +16,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::content::{Peer, random_bytes};
-use crate::pipeline::Server;
-use crate::support::app::{TIMEOUT, eventually};
+use crate::content::random_bytes;
 
 const UNKNOWN_MANIFEST: ManifestHash = ManifestHash([7; 32]);
 const CLIENT_ID: PeerId = PeerId([9; 32]);
@@ -80,9 +81,9 @@ fn chunk_request(request: u32, manifest: ManifestHash, first: u32, count: u32) -
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_on_content_connections_is_rejected() {
-    let server = Server::start(1, &[]);
-    let addr = SocketAddr::from(([127, 0, 0, 1], server.peer_port().await));
-    let file = server.upload("a".to_owned(), random_bytes(1, 1 << 20)).await.unwrap();
+    let fleet = Fleet::open(1, &[]);
+    let addr = SocketAddr::from(([127, 0, 0, 1], fleet.origin_port().await));
+    let file = fleet.upload("a", &random_bytes(1, 1 << 20)).await;
 
     let mut other = ContentClient::dial(addr, "others", CLIENT_ID).await;
     assert!(matches!(other.receive().await, Some(ContentMessage::Goodbye { .. })));
@@ -119,19 +120,19 @@ async fn bad_input_on_content_connections_is_rejected() {
     let ended = timeout(TIMEOUT, silent.read(&mut end)).await.expect("the idle connection was not closed");
     assert_eq!(ended.unwrap_or(0), 0);
 
-    crate::content::wait_for_replicas(&server, 1, &file.id).await;
+    crate::content::wait_for_replicas(&fleet, 1, &file.id).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn false_corruption_report_does_not_remove_a_blob() {
-    let server = Server::start(1, &["--own-copies"]);
+    let fleet = Fleet::open(1, &["--own-copies"]);
     let bytes = random_bytes(1, 1 << 20);
-    let file = server.upload("a".to_owned(), bytes.clone()).await.unwrap();
-    crate::content::wait_for_replicas(&server, 1, &file.id).await;
+    let file = fleet.upload("a", &bytes).await;
+    crate::content::wait_for_replicas(&fleet, 1, &file.id).await;
     let mut scanner = Scanner::default();
     scanner.push(&bytes).unwrap();
     let manifest = scanner.finish(file.content_hash.parse().unwrap()).unwrap().name;
-    let topology: TopologyOut = server.get("/topology").await;
+    let topology: TopologyOut = fleet.get("/topology").await;
     for peer in topology.peers {
         let mut guest = ContentClient::connect(peer.addr).await;
         for chunk in [0, 1 << 20, u32::MAX] {
@@ -144,7 +145,7 @@ async fn false_corruption_report_does_not_remove_a_blob() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn content_connections_are_limited() {
-    let peer = Peer::start(&[]);
+    let peer = Node::join(&[], &[]);
     let addr = SocketAddr::from(([127, 0, 0, 1], peer.port));
     let guest = async |number: usize| {
         let id = PeerId(*blake3::hash(&number.to_be_bytes()).as_bytes());

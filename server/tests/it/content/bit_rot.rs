@@ -4,13 +4,13 @@ use std::fs;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::wait::eventually;
 use shared::wire::fleet::RolloutState::{Done, Fetching};
 use shared::wire::receipts::ReceiptsOut;
 use shared::wire::rest::{FileOut, HoldersOut};
 
 use super::{MIB, copies, random_bytes};
-use crate::support::app::eventually;
-use crate::support::fleet::Fleet;
 
 const SCRUB: [&str; 2] = ["--scrub-interval", "1s"];
 

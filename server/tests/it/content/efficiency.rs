@@ -6,14 +6,14 @@ use std::path::Path;
 
 use futures_util::{StreamExt as _, stream};
 use grapevine_base::log_lines::Line;
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::node::Node;
+use grapevine_testbed::wait::{TIMEOUT, eventually};
 use shared::ids::Version;
 use shared::wire::fleet::RolloutState::Done;
 use shared::wire::rest::FileOut;
 
 use crate::content::{MIB, random_bytes};
-use crate::support::app::eventually;
-use crate::support::fleet::{Fleet, Node};
-use crate::support::process::TIMEOUT;
 
 fn fetched_bytes(node: &Node, file: &FileOut) -> usize {
     let line = node.process().wait_for_log(Line::Holds(&file.id.parse().unwrap(), Version(file.version)));

@@ -3,6 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use grapevine_base::clock;
+use grapevine_testbed::node::Node;
 use shared::hybrid_clock::Clock;
 use shared::ids::{ChunkHash, ContentHash, ManifestHash, PeerId, Version};
 use shared::wire::content::{Blob, ContentMessage, Held, Refusal, Run};
@@ -10,7 +11,6 @@ use shared::wire::manifest::{Chunk, MAX_CHUNKS, MAX_PAGE_CHUNKS, Root, encode_pa
 use shared::wire::peer::PeerMessage;
 use shared::wire::update::FileUpdate;
 
-use crate::content::Peer;
 use crate::content::bad_input::ContentClient;
 use crate::support::peer_client::PeerClient;
 
@@ -84,7 +84,7 @@ impl MockSource {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn maximum_chunk_count_uses_bounded_memory() {
-    let peer = Peer::start(&[]);
+    let peer = Node::join(&[], &[]);
     let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, peer.port));
     let source = MockSource::new();
     let before = peer.process().memory_kib();

@@ -4,12 +4,13 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::node::Node;
+use grapevine_testbed::wait::eventually;
 use shared::wire::fleet::RolloutState::{Done, Failed};
 
 use super::{MIB, random_bytes};
-use crate::support::app::eventually;
 use crate::support::disk::small_disk;
-use crate::support::fleet::{Fleet, Node};
 
 /// Returns the size on disk of each partial file.
 fn partial_sizes(peer: &Node) -> Vec<u64> {

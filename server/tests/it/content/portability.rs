@@ -5,11 +5,11 @@ use std::os::unix::fs::symlink;
 use std::process::Command;
 
 use grapevine_base::log_lines::READY;
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::process::Process;
 use shared::wire::fleet::RolloutState::Done;
 
 use super::{MIB, random_bytes};
-use crate::support::fleet::Fleet;
-use crate::support::process::Process;
 
 /// Uploads two versions that share chunks, and waits until both local peers have each.
 async fn replicate_an_edit(fleet: &Fleet) {

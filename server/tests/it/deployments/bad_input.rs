@@ -3,14 +3,14 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
+use grapevine_testbed::client::Workspace;
+use grapevine_testbed::fleet::Fleet;
 use shared::wire::directory::{self, Entry, Kind};
 use shared::wire::fleet::RolloutState::Failed;
 use shared::wire::rest::FileOut;
 
 use crate::deployments::Site;
-use crate::support::client::Workspace;
 use crate::support::disk::small_disk;
-use crate::support::fleet::Fleet;
 
 #[tokio::test]
 async fn unsafe_archive_leaves_the_live_tree_untouched() {

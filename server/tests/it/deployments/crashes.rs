@@ -3,11 +3,10 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
+use grapevine_testbed::wait::{TIMEOUT, eventually};
 use shared::rng::Rng;
 
 use crate::deployments::Site;
-use crate::support::app::eventually;
-use crate::support::process::TIMEOUT;
 
 /// Pushes `page`, and kills the peer while the hook `step` runs for it.
 async fn kill_during(site: &mut Site, step: &str, page: &str) {

@@ -3,15 +3,14 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
+use grapevine_testbed::client::Workspace;
+use grapevine_testbed::fleet::{Fleet, states};
+use grapevine_testbed::wait::{TIMEOUT, eventually};
 use shared::wire::fleet::MachineState;
 use shared::wire::fleet::RolloutState::{Done, Failed, Offline, Skipped};
 use shared::wire::names::PushReport;
 
 use crate::deployments::Site;
-use crate::support::app::eventually;
-use crate::support::client::Workspace;
-use crate::support::fleet::{Fleet, states};
-use crate::support::process::TIMEOUT;
 
 #[tokio::test]
 async fn release_is_checked_before_the_swap_and_reloaded_once_after_it() {

@@ -2,9 +2,10 @@
 
 use std::fs;
 
+use grapevine_testbed::client::Workspace;
+use grapevine_testbed::fleet::{Fleet, cluster_command};
+
 use crate::deployments::Site;
-use crate::support::client::Workspace;
-use crate::support::fleet::{Fleet, cluster_command};
 
 #[tokio::test]
 async fn once_deploys_the_latest_version_from_a_peer_while_the_server_is_down() {

@@ -1,6 +1,11 @@
 //! Healthy and broken fleets, for which the API and the dashboard must show the same, true status.
 
 use grapevine_base::log_lines::LISTENING;
+use grapevine_testbed::fleet::{FailingHook, Fleet, states};
+use grapevine_testbed::node::Node;
+use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::process::{Process, forwarded};
+use grapevine_testbed::rabbit::{Access, SharedRabbit};
 use serde_json::json;
 use shared::wire::condition::Condition;
 use shared::wire::event::PeerState;
@@ -9,10 +14,6 @@ use shared::wire::fleet::{MachineState, RolloutOut};
 use shared::wire::rest::{FileOut, HoldersOut, ReadyOut, TopologyOut};
 
 use crate::support::browser::Browser;
-use crate::support::fleet::{FailingHook, Fleet, Node, states};
-use crate::support::ports::free_ports;
-use crate::support::process::{Process, forwarded};
-use crate::support::rabbit::{Access, SharedRabbit};
 
 const MARKUP: &str = "<b id=injected>";
 

@@ -5,14 +5,13 @@ use std::sync::Arc;
 use grapevine_net::peer_client::Link;
 use grapevine_net::pki::Cluster;
 use grapevine_net::pki::certificates::LeafKind;
+use grapevine_testbed::fleet::Fleet;
 use shared::hybrid_clock::Stamp;
 use shared::ids::Version;
 use shared::wire::condition::Condition;
 use shared::wire::peer::PeerMessage;
 use shared::wire::rest::ReadyOut;
 use shared::wire::update::FileUpdate;
-
-use crate::support::fleet::Fleet;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unsigned_submission_to_the_origin_raises_a_condition() {

@@ -6,12 +6,11 @@ use grapevine_net::connection::Connection;
 use grapevine_net::dial::Resolver;
 use grapevine_net::pki::Cluster;
 use grapevine_net::pki::certificates::LeafKind;
+use grapevine_testbed::fleet::Fleet;
 use shared::ids::{ClusterName, PeerId};
 use shared::wire::fleet::MachineState;
 use shared::wire::rest::ReadyOut;
 use shared::wire::status::{FIRST_BYTE, Hello, MAX_FRAME_BYTES, MachineInfo, Message as _, Report, ServerMessage};
-
-use crate::support::fleet::Fleet;
 
 fn hello(peer: PeerId, incarnation: u64) -> Report {
     let info = MachineInfo {

@@ -1,11 +1,11 @@
 //! Rollout states as machines filter files, fail, lose data and outlive the server.
 
 use grapevine_base::log_lines::Line;
+use grapevine_testbed::fleet::{FailingHook, Fleet, states};
+use grapevine_testbed::node::Node;
 use shared::ids::Version;
 use shared::wire::fleet::MachineState;
 use shared::wire::fleet::RolloutState::{Done, Failed, Offline, Skipped};
-
-use crate::support::fleet::{FailingHook, Fleet, Node, states};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn filter_skips_files_even_while_the_machine_is_offline() {

@@ -2,13 +2,13 @@
 
 use std::process::Command;
 
+use grapevine_testbed::fleet::{FailingHook, Fleet, cluster_command, states};
+use grapevine_testbed::node::Node;
+use grapevine_testbed::process::Process;
 use reqwest::{Method, StatusCode};
 use shared::ids::PeerId;
 use shared::wire::fleet::MachineState::{Offline, Online, Stopped};
 use shared::wire::fleet::{MachineOut, MachineState, RolloutState};
-
-use crate::support::fleet::{FailingHook, Fleet, Node, cluster_command, states};
-use crate::support::process::Process;
 
 fn roster(machines: &[MachineOut]) -> Vec<(&str, MachineState)> {
     machines.iter().map(|machine| (machine.name.as_str(), machine.state)).collect()
@@ -36,7 +36,7 @@ async fn roster_and_rollouts_survive_a_server_crash_and_restart() {
     // Forgetting is durable on return, so everything before it is on disk too.
     assert!(forget(&fleet, fleet.wait_for_machine("web-04", Stopped).await.id).await.is_success());
 
-    for end in [Node::kill, Node::stop] {
+    for end in [Node::kill, |node: &mut Node| drop(node.stop())] {
         end(&mut fleet.server);
         fleet.server.restart();
         assert_eq!(fleet.rollout(&second).await.expected, 4, "the roster must be complete before machines reconnect");

@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use grapevine_base::log_lines::READY;
+use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::process::Process;
+use grapevine_testbed::wait::eventually;
 use tokio::task::JoinHandle;
 
 use crate::manual::{Machine, examples, replace_ports};
-use crate::support::app::eventually;
-use crate::support::ports::free_ports;
-use crate::support::process::Process;
 
 /// A machine with a running nginx, which is stopped on drop.
 struct WebMachine {

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use grapevine_api::metrics::families::FAMILIES;
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::process::Process;
+use grapevine_testbed::wait::eventually;
 use serde_json::{Value, json};
 
 use super::Ops;
-use crate::support::app::eventually;
-use crate::support::fleet::Fleet;
-use crate::support::ports::free_ports;
-use crate::support::process::Process;
 
 fn packaged(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../packaging/monitoring").join(name)

@@ -2,11 +2,12 @@
 
 use std::path::Path;
 
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::wait::eventually;
 use reqwest::Method;
 
 use crate::multi_host::{Storage, run};
-use crate::support::app::{assert_problem, eventually};
-use crate::support::fleet::Fleet;
+use crate::support::app::assert_problem;
 
 /// Runs an account command that knows only the host's data directory, and returns its output.
 fn administer(host: &Fleet, args: &str) -> String {

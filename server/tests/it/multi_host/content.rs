@@ -2,14 +2,15 @@
 
 use std::fs;
 
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::node::Node;
+use grapevine_testbed::wait::eventually;
 use reqwest::Method;
 use shared::wire::condition::Condition;
 use shared::wire::fleet::RolloutState;
 use shared::wire::rest::{FileOut, ReadyOut};
 
 use crate::multi_host::{Storage, begin_upload, download, random_bytes};
-use crate::support::app::eventually;
-use crate::support::fleet::{Fleet, Node};
 
 /// More than one multipart part.
 const LARGE: usize = 9 << 20;

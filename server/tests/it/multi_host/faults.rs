@@ -2,19 +2,20 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use grapevine_testbed::fleet::{Fleet, form};
+use grapevine_testbed::nginx::Nginx;
+use grapevine_testbed::ports::free_ports;
 use grapevine_testbed::postgres::Postgres;
 use grapevine_testbed::proxy::Cut;
+use grapevine_testbed::rabbit::{Access, SharedRabbit};
+use grapevine_testbed::wait::eventually;
 use reqwest::Method;
 use shared::wire::condition::Condition;
 use shared::wire::fleet::{MachineState, RolloutState};
 use shared::wire::rest::{FileOut, ReadyOut};
 
 use crate::multi_host::{Storage, download, run, try_upload};
-use crate::support::app::{assert_problem, eventually};
-use crate::support::fleet::{Fleet, form};
-use crate::support::nginx::Nginx;
-use crate::support::ports::free_ports;
-use crate::support::rabbit::{Access, SharedRabbit};
+use crate::support::app::assert_problem;
 
 async fn assert_outage_is_reported(host: &Fleet) {
     let refused = try_upload(host, "refused", b"refused").await;

@@ -1,12 +1,12 @@
 //! Concurrent uploads that share a transaction.
 
 use futures_util::future::join_all;
+use grapevine_testbed::wait::eventually;
 use serde_json::Value;
 use shared::wire::fleet::RolloutState;
 use shared::wire::rest::FileOut;
 
 use crate::multi_host::{Storage, download};
-use crate::support::app::eventually;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_uploads_commit_together_and_pass_blocked_ones() {

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use grapevine_testbed::fleet::{Fleet, form};
+use grapevine_testbed::node::Node;
 use reqwest::Method;
 use serde_json::{Value, json};
 use shared::wire::accounts::UserRole;
@@ -13,7 +15,6 @@ use crate::access::add_user_with_token;
 use crate::multi_host::refusals::assert_refused;
 use crate::multi_host::{Storage, random_bytes, run};
 use crate::support::app::assert_problem;
-use crate::support::fleet::{Fleet, Node, form};
 
 fn snapshot(dir: &Path) -> BTreeMap<PathBuf, blake3::Hash> {
     let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());

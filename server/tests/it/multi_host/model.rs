@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use grapevine_testbed::fleet::{Fleet, form};
+use grapevine_testbed::node::Node;
 use reqwest::{Client, Method};
 use shared::rng::Rng;
 use shared::wire::rest::FileOut;
@@ -12,7 +14,6 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::multi_host::{Storage, download, random_bytes};
-use crate::support::fleet::{Fleet, Node, form};
 
 const CLIENTS: u64 = 4;
 const NAMES: usize = 5;

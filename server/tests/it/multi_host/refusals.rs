@@ -1,10 +1,11 @@
 //! Wrong settings for shared storage, and TLS to the database.
 
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::node::Variables;
 use grapevine_testbed::postgres::{PASSWORD, Postgres};
 use grapevine_testbed::seaweed::SECRET_KEY;
 
 use crate::multi_host::{Storage, run};
-use crate::support::fleet::{Fleet, Variables};
 
 pub(super) fn assert_refused(args: &[&str], variables: &[(String, String)], reason: &str) {
     let outcome = run(args, variables);

@@ -3,11 +3,10 @@
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 
+use grapevine_testbed::client::{Outcome, Workspace};
+use grapevine_testbed::fleet::Fleet;
 use shared::wire::names::PushReport;
 use shared::wire::rest::FileOut;
-
-use crate::support::client::{Outcome, Workspace};
-use crate::support::fleet::Fleet;
 
 #[test]
 fn directory_round_trips_without_its_excluded_entries() {

@@ -2,28 +2,27 @@
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt as _;
-use std::sync::atomic::Ordering;
 
+use grapevine_testbed::client::Workspace;
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::proxy::{Interruption, Proxy};
+use grapevine_testbed::wait::eventually;
 use reqwest::Method;
 use shared::ids::{ChunkHash, ContentHash};
 use shared::wire::delta_upload::{MEDIA_TYPE, Record};
 
 use crate::content::random_bytes;
-use crate::names::proxy::{Cut, proxy, run_through};
-use crate::support::app::eventually;
-use crate::support::client::Workspace;
-use crate::support::fleet::Fleet;
 
 const SIZE: usize = 32 << 20;
 
 /// Pushes `content`, checks the stored version and returns the uploaded bytes in percent of the content.
 fn push(fleet: &Fleet, workspace: &Workspace, content: &[u8], user: &str) -> u64 {
-    let counting = proxy(fleet, "NEVER", Cut::Request(0));
+    let counting = Proxy::start(fleet.port);
     workspace.write("app", content);
-    workspace.run(&format!("push app --user {user} --url {}", counting.url));
+    workspace.run(&format!("push app --user {user} --url http://127.0.0.1:{}", counting.port));
     workspace.run(&format!("pull app copy --user {user}"));
     assert!(std::fs::read(workspace.path("copy")).unwrap() == content, "the stored content differs");
-    (100 * counting.uploaded.load(Ordering::Relaxed)).div_ceil(content.len() as u64)
+    (100 * counting.request_bytes()).div_ceil(content.len() as u64)
 }
 
 async fn chunks(fleet: &Fleet) -> Vec<u8> {
@@ -46,8 +45,8 @@ async fn later_push_resumes_an_interrupted_one() {
     let fleet = Fleet::cluster(0, &[]);
     let (workspace, content) = (Workspace::new(&fleet), random_bytes(1, SIZE));
     workspace.write("app", &content);
-    let cutting = proxy(&fleet, "PUT", Cut::Request(SIZE / 4 * 3));
-    let failed = run_through(&workspace, &cutting, "push app --retry-for 0", || ());
+    let cutting = Proxy::start(fleet.port).interrupt("PUT", Interruption::Request(SIZE / 4 * 3));
+    let failed = workspace.run_interrupted("push app --retry-for 0", cutting, || ());
     assert_eq!(failed.status, Some(1), "{failed:?}");
     eventually("the server offers the received chunks", async || !chunks(&fleet).await.is_empty()).await;
     workspace.refuses("history app", "you have no file named");

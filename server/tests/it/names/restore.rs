@@ -2,13 +2,12 @@
 
 use std::process::Command;
 
+use grapevine_testbed::client::Workspace;
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::wait::eventually;
 use reqwest::Method;
 use shared::wire::names::PushReport;
 use shared::wire::rest::{FileOut, RecoverOut};
-
-use crate::support::app::eventually;
-use crate::support::client::Workspace;
-use crate::support::fleet::Fleet;
 
 fn shell(workspace: &Workspace, fleet: &Fleet, script: &str) {
     let mut command = Command::new("sh");

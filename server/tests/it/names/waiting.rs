@@ -1,11 +1,10 @@
 //! The exit status and report of `push --wait`.
 
+use grapevine_testbed::client::{Outcome, Workspace};
+use grapevine_testbed::fleet::{FailingHook, Fleet};
 use shared::wire::fleet::MachineState;
 use shared::wire::names::PushReport;
 use shared::wire::rest::FileOut;
-
-use crate::support::client::{Outcome, Workspace};
-use crate::support::fleet::{FailingHook, Fleet};
 
 #[tokio::test]
 async fn exit_status_tells_success_timeout_failure_and_supersession_apart() {

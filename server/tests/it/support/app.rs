@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use grapevine_api::headers::idempotency::InFlightKeys;
 use grapevine_api::limits::Limits;
@@ -14,6 +13,7 @@ use grapevine_net::pki::Cluster;
 use grapevine_p2p::supervisor::{Supervisor, SupervisorConfig};
 use grapevine_storage::accounts::AccountRegistry;
 use grapevine_storage::store::{Store, StoreConfig};
+use grapevine_testbed::wait::{TIMEOUT, eventually};
 use reqwest::multipart::{Form, Part};
 use reqwest::{Client, Method, RequestBuilder, Response};
 use serde_json::Value;
@@ -24,8 +24,6 @@ use tokio::net::TcpListener;
 
 /// Default upload size limit, in bytes.
 pub(crate) const UPLOAD_MAX: u64 = 1 << 20;
-/// Hang timeout, generous enough for a busy machine.
-pub(crate) const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// An in-process API server. Stops when dropped.
 pub(crate) struct App {
@@ -194,16 +192,4 @@ pub(crate) async fn assert_problem(response: Response, status: u16, kind: &str) 
     assert_eq!(problem["type"], format!("urn:grapevine:problem:{kind}"), "{problem}");
     assert_eq!(problem["status"], status);
     assert!(problem["detail"].as_str().is_some_and(|detail| !detail.is_empty()));
-}
-
-/// Polls `condition` until it is true. Panics after [`TIMEOUT`].
-pub(crate) async fn eventually(what: &str, condition: impl AsyncFn() -> bool) {
-    let wait = async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, wait)
-        .await
-        .unwrap_or_else(|_elapsed| panic!("timed out after {TIMEOUT:?} waiting until {what}"));
 }

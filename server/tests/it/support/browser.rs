@@ -5,15 +5,14 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::wait::TIMEOUT;
 use serde_json::json;
 use thirtyfour::error::WebDriverResult;
 use thirtyfour::extensions::query::ElementQueryable;
 use thirtyfour::{
     By, CapabilitiesHelper, ChromeCapabilities, ChromiumLikeCapabilities, DesiredCapabilities, WebDriver, WebElement,
 };
-
-use crate::support::ports::free_ports;
-use crate::support::process::TIMEOUT;
 
 /// A browser window. Closes when dropped.
 pub(crate) struct Browser {

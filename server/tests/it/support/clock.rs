@@ -2,9 +2,8 @@
 
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 
+use grapevine_testbed::wait::TIMEOUT;
 use tokio::task::{JoinHandle, spawn_blocking};
-
-use crate::support::app::TIMEOUT;
 
 /// Keeps a paused clock from auto-advancing while the test waits for I/O, so only `tokio::time::advance` fires timers.
 ///

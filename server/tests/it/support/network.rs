@@ -2,7 +2,8 @@
 
 use std::process::{Child, Command, Stdio};
 
-use crate::support::process::Process;
+use grapevine_testbed::process::Process;
+
 use crate::support::rerun::{current_test, rerun_current_test};
 
 /// Environment variable that marks the child process of [`private_network`].

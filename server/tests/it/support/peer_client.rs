@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use grapevine_base::clock;
+use grapevine_testbed::wait::TIMEOUT;
 use shared::hybrid_clock::Clock;
 use shared::ids::{PeerId, Version};
 use shared::wire::frame::{self, Decoder};
@@ -10,8 +11,6 @@ use shared::wire::peer::{Fingerprint, Hello, MAJOR, MINOR, Partner, PeerMessage,
 use shared::wire::update::FileUpdate;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-
-use crate::support::process::TIMEOUT;
 
 const ID: PeerId = PeerId([7; 32]);
 

@@ -3,12 +3,11 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use grapevine_testbed::wait::TIMEOUT;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-
-use crate::support::app::TIMEOUT;
 
 pub(crate) struct RawClient(pub(crate) TcpStream);
 

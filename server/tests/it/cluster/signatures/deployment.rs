@@ -3,6 +3,9 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::node::Node;
+use grapevine_testbed::wait::eventually;
 use rusqlite::Connection;
 use shared::wire::fleet::RolloutState::Done;
 use shared::wire::rest::FileOut;
@@ -10,8 +13,6 @@ use shared::wire::update::FileUpdate;
 use tempfile::TempDir;
 
 use crate::cluster::path_of;
-use crate::support::app::eventually;
-use crate::support::fleet::{Fleet, Node};
 
 pub(super) const NAME: &str = "nginx.conf";
 

@@ -6,64 +6,64 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use grapevine_base::log_lines::{LISTENING, READY};
+use grapevine_base::log_lines::READY;
 use reqwest::multipart::{Form, Part};
-use reqwest::{Method, RequestBuilder};
+use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde::de::DeserializeOwned;
+use shared::wire::event::PeerState;
 use shared::wire::fleet::{MachineOut, MachineState, RolloutOut, RolloutState};
-use shared::wire::rest::FileOut;
+use shared::wire::rest::{FileOut, TopologyOut};
 use tempfile::TempDir;
 
-use crate::support::ports::free_ports;
-use crate::support::process::{Process, TIMEOUT};
-
-pub(crate) type Variables = Vec<(String, String)>;
+use crate::node::{Node, Variables};
+use crate::ports::free_ports;
+use crate::process::binary;
+use crate::wait::TIMEOUT;
 
 /// A `serve` process, with a client for its API that acts as the user `alice`.
-pub(crate) struct Fleet {
-    pub(crate) server: Node,
-    pub(crate) url: String,
+#[derive(Debug)]
+pub struct Fleet {
+    pub server: Node,
+    pub url: String,
+    /// Port of the API.
+    pub port: u16,
     is_cluster: bool,
     client: reqwest::Client,
 }
 
 impl Fleet {
     /// Starts an unauthenticated server with up to five local peers.
-    pub(crate) fn open(local_peers: u32, flags: &[&str]) -> Self {
+    pub fn open(local_peers: u32, flags: &[&str]) -> Self {
         Self::start(tempfile::tempdir().unwrap(), false, local_peers, flags)
     }
 
     /// Creates a cluster and starts its server with up to five local peers.
-    pub(crate) fn cluster(local_peers: u32, flags: &[&str]) -> Self {
+    pub fn cluster(local_peers: u32, flags: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         cluster_command(dir.path(), &["init"]);
         Self::start(dir, true, local_peers, flags)
     }
 
     /// Like [`Self::cluster`], but the cluster does not require signatures.
-    pub(crate) fn cluster_allowing_unsigned(local_peers: u32, flags: &[&str]) -> Self {
+    pub fn cluster_allowing_unsigned(local_peers: u32, flags: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         cluster_command(dir.path(), &["init", "--allow-unsigned"]);
         Self::start(dir, true, local_peers, flags)
     }
 
     /// Enrols and starts another server in this cluster, without local peers.
-    pub(crate) fn second_server(&self) -> Self {
+    #[must_use]
+    pub fn second_server(&self) -> Self {
         Self::start(self.enrol(&["--role", "api"]), true, 0, &[])
     }
 
-    pub(crate) fn start(dir: TempDir, is_cluster: bool, local_peers: u32, flags: &[&str]) -> Self {
+    pub fn start(dir: TempDir, is_cluster: bool, local_peers: u32, flags: &[&str]) -> Self {
         Self::start_with(dir, is_cluster, local_peers, flags, Vec::new())
     }
 
     /// Like [`Self::start`], with environment variables for the server.
-    pub(crate) fn start_with(
-        dir: TempDir,
-        is_cluster: bool,
-        local_peers: u32,
-        flags: &[&str],
-        variables: Variables,
-    ) -> Self {
+    pub fn start_with(dir: TempDir, is_cluster: bool, local_peers: u32, flags: &[&str], variables: Variables) -> Self {
+        // Local peers and the origin peer take consecutive ports.
         let [api, port, ..] = free_ports::<7>();
         let args = format!("serve --machine-name server --port {api} --peer-port {port} --peers {local_peers}");
         let args: Vec<&str> = args.split(' ').chain(flags.iter().copied()).collect();
@@ -72,13 +72,14 @@ impl Fleet {
         Self {
             server: Node::start(dir, port, READY, &args, variables),
             url: format!("http://127.0.0.1:{api}"),
+            port: api,
             is_cluster,
             client,
         }
     }
 
     /// Enrols a machine, passing `flags` to `cluster invite`, and returns its data directory.
-    pub(crate) fn enrol(&self, flags: &[&str]) -> TempDir {
+    pub fn enrol(&self, flags: &[&str]) -> TempDir {
         let output = cluster_command(self.server.dir(), &[&["invite", "--address", &self.server.addr], flags].concat());
         let dir = tempfile::tempdir().unwrap();
         cluster_command(dir.path(), &["join", output.split_whitespace().nth(3).unwrap()]);
@@ -86,18 +87,18 @@ impl Fleet {
     }
 
     /// Creates a peer's data directory, enrolled if the server is in a cluster.
-    pub(crate) fn peer_dir(&self) -> TempDir {
+    pub fn peer_dir(&self) -> TempDir {
         if self.is_cluster { self.enrol(&[]) } else { tempfile::tempdir().unwrap() }
     }
 
     /// Starts a peer in a new [`Self::peer_dir`].
-    pub(crate) fn peer(&self, name: &str, flags: &[&str]) -> Node {
+    pub fn peer(&self, name: &str, flags: &[&str]) -> Node {
         let contact: &[&str] = if self.is_cluster { &[] } else { &["--peer", &self.server.addr] };
         Node::peer(self.peer_dir(), name, &[contact, flags].concat())
     }
 
     /// Starts peers named `web-01`, `web-02` and so on, and waits until they are online.
-    pub(crate) async fn peers(&self, count: usize) -> Vec<Node> {
+    pub async fn peers(&self, count: usize) -> Vec<Node> {
         let names: Vec<String> = (1..=count).map(|number| format!("web-{number:02}")).collect();
         let peers = names.iter().map(|name| self.peer(name, &[])).collect();
         for name in &names {
@@ -106,34 +107,80 @@ impl Fleet {
         peers
     }
 
-    pub(crate) fn request(&self, method: Method, path: &str) -> RequestBuilder {
+    pub fn request(&self, method: Method, path: &str) -> RequestBuilder {
         self.client.request(method, format!("{}{path}", self.url)).header("X-User-Id", "alice")
     }
 
-    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> T {
+    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> T {
         json(self.request(Method::GET, path)).await
     }
 
-    pub(crate) async fn upload(&self, name: &str, content: &[u8]) -> FileOut {
-        json(self.request(Method::POST, "/files").multipart(form(name, content))).await
+    pub async fn get_response(&self, path: &str) -> Response {
+        self.request(Method::GET, path).send().await.unwrap()
+    }
+
+    pub async fn post(&self, path: &str) -> Response {
+        self.request(Method::POST, path).send().await.unwrap()
+    }
+
+    pub async fn upload(&self, name: &str, content: &[u8]) -> FileOut {
+        self.try_upload(name, content).await.unwrap()
+    }
+
+    pub async fn try_upload(&self, name: &str, content: &[u8]) -> reqwest::Result<FileOut> {
+        let response = self.request(Method::POST, "/files").multipart(form(name, content)).send().await?;
+        assert_eq!(response.error_for_status_ref()?.status(), StatusCode::CREATED);
+        response.json().await
+    }
+
+    pub async fn download(&self, id: &str) -> Vec<u8> {
+        let response = self.get_response(&format!("/files/{id}")).await;
+        response.error_for_status().unwrap().bytes().await.unwrap().into()
+    }
+
+    /// Deletes a file, conditional on `version`.
+    pub async fn delete(&self, id: &str, version: u64) {
+        let request = self.request(Method::DELETE, &format!("/files/{id}"));
+        request.header("If-Match", format!("\"{version}\"")).send().await.unwrap().error_for_status().unwrap();
+    }
+
+    /// Applies an action such as `kill` to a local peer.
+    pub async fn act(&self, peer: &str, action: &str) {
+        let request = self.request(Method::POST, &format!("/peers/{peer}/actions"));
+        request.json(&serde_json::json!({ "action": action })).send().await.unwrap().error_for_status().unwrap();
+    }
+
+    /// Returns the port of the server's origin peer.
+    pub async fn origin_port(&self) -> u16 {
+        let topology: TopologyOut = self.get("/topology").await;
+        topology.peers.into_iter().find(|peer| peer.state == PeerState::Origin).unwrap().addr.port()
     }
 
     /// Uploads the next version of `file`.
-    pub(crate) async fn replace(&self, file: &FileOut, content: &[u8]) -> FileOut {
-        let request = self.request(Method::PUT, &format!("/files/{}", file.id));
-        json(request.header("If-Match", format!("\"{}\"", file.version)).multipart(form(&file.filename, content))).await
+    pub async fn replace(&self, file: &FileOut, content: &[u8]) -> FileOut {
+        self.put(&file.id, file.version, &file.filename, content).await
     }
 
-    pub(crate) async fn machines(&self) -> Vec<MachineOut> {
+    /// Replaces a file's name and content, conditional on `version`.
+    pub async fn put(&self, id: &str, version: u64, name: &str, content: &[u8]) -> FileOut {
+        let request = self.request(Method::PUT, &format!("/files/{id}")).multipart(form(name, content));
+        let response = request.header("If-Match", format!("\"{version}\"")).send().await.unwrap();
+        let etag = response.error_for_status_ref().unwrap().headers().get("etag").cloned();
+        let file: FileOut = response.json().await.unwrap();
+        assert_eq!(etag.unwrap(), format!("\"{}\"", file.version));
+        file
+    }
+
+    pub async fn machines(&self) -> Vec<MachineOut> {
         self.get("/machines").await
     }
 
-    pub(crate) async fn rollout(&self, file: &FileOut) -> RolloutOut {
+    pub async fn rollout(&self, file: &FileOut) -> RolloutOut {
         self.get(&rollout_path(file)).await
     }
 
     /// Polls `path` until the response satisfies `condition`, and returns that response.
-    pub(crate) async fn wait_for<T: DeserializeOwned + Debug>(&self, path: &str, condition: impl Fn(&T) -> bool) -> T {
+    pub async fn wait_for<T: DeserializeOwned + Debug>(&self, path: &str, condition: impl Fn(&T) -> bool) -> T {
         let end = Instant::now() + TIMEOUT;
         loop {
             let response = self.get(path).await;
@@ -145,98 +192,34 @@ impl Fleet {
         }
     }
 
-    pub(crate) async fn wait_for_machines(&self, condition: impl Fn(&[MachineOut]) -> bool) -> Vec<MachineOut> {
+    pub async fn wait_for_machines(&self, condition: impl Fn(&[MachineOut]) -> bool) -> Vec<MachineOut> {
         self.wait_for("/machines", |machines: &Vec<MachineOut>| condition(machines)).await
     }
 
-    pub(crate) async fn wait_for_machine(&self, name: &str, state: MachineState) -> MachineOut {
+    pub async fn wait_for_machine(&self, name: &str, state: MachineState) -> MachineOut {
         let matches = |machine: &MachineOut| machine.name == name && machine.state == state;
         self.wait_for_machines(|machines| machines.iter().any(matches)).await.into_iter().find(matches).unwrap()
     }
 
-    pub(crate) async fn wait_for_rollout(&self, file: &FileOut, condition: impl Fn(&RolloutOut) -> bool) -> RolloutOut {
+    pub async fn wait_for_rollout(&self, file: &FileOut, condition: impl Fn(&RolloutOut) -> bool) -> RolloutOut {
         self.wait_for(&rollout_path(file), condition).await
     }
 
     /// Waits until the rollout lists exactly these machines, in this order: by state, failures first, then by name.
-    pub(crate) async fn wait_for_states(&self, file: &FileOut, expected: &[(&str, RolloutState)]) -> RolloutOut {
+    pub async fn wait_for_states(&self, file: &FileOut, expected: &[(&str, RolloutState)]) -> RolloutOut {
         self.wait_for_rollout(file, |rollout| states(rollout) == expected).await
     }
 }
 
-/// A server or peer process that restarts with the same ports and data directory. Killed when dropped.
-pub(crate) struct Node {
-    /// Peer address, as `127.0.0.1:PORT`.
-    pub(crate) addr: String,
-    process: Option<Process>,
-    args: Vec<String>,
-    pub(crate) variables: Variables,
-    startup_line: &'static str,
-    dir: TempDir,
-}
-
-impl Node {
-    /// Starts a peer with `dir` as its data directory.
-    pub(crate) fn peer(dir: TempDir, name: &str, flags: &[&str]) -> Self {
-        let [port] = free_ports();
-        let args = ["peer", "--machine-name", name, "--port", &port.to_string()];
-        Self::start(dir, port, LISTENING, &[&args, flags].concat(), Vec::new())
-    }
-
-    fn start(dir: TempDir, port: u16, startup_line: &'static str, args: &[&str], variables: Variables) -> Self {
-        let args =
-            args.iter().copied().chain(["--data-dir", dir.path().to_str().unwrap()]).map(str::to_owned).collect();
-        let mut node = Self { addr: format!("127.0.0.1:{port}"), process: None, args, variables, startup_line, dir };
-        node.restart();
-        node
-    }
-
-    /// Starts the process again after [`Self::kill`] or [`Self::stop`].
-    pub(crate) fn restart(&mut self) {
-        self.restart_with(&[]);
-    }
-
-    /// Like [`Self::restart`], with extra flags for this run only.
-    pub(crate) fn restart_with(&mut self, flags: &[&str]) {
-        let args: Vec<&str> = self.args.iter().map(String::as_str).chain(flags.iter().copied()).collect();
-        self.process.insert(Process::start_with(&args, &self.variables)).wait_for_log(self.startup_line);
-        // A server would silently move to the next port.
-        assert_eq!(self.process().count(format!("{} is in use", self.addr)), 0, "another process took the peer port");
-    }
-
-    /// Like [`Self::restart`], with a shared library preloaded for this run only.
-    pub(crate) fn restart_preloading(&mut self, library: &Path) {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_grapevine"));
-        command.args(&self.args).env("LD_PRELOAD", library);
-        self.process.insert(Process::start_via(command, &[])).wait_for_log(self.startup_line);
-    }
-
-    pub(crate) fn kill(&mut self) {
-        self.process.take().unwrap().kill();
-    }
-
-    /// Shuts the process down gracefully.
-    pub(crate) fn stop(&mut self) {
-        assert!(self.process.take().unwrap().terminate().success());
-    }
-
-    pub(crate) fn process(&self) -> &Process {
-        self.process.as_ref().unwrap()
-    }
-
-    pub(crate) fn dir(&self) -> &Path {
-        self.dir.path()
-    }
-}
-
 /// A program for `--on-held` that fails until it is repaired.
-pub(crate) struct FailingHook {
+#[derive(Debug)]
+pub struct FailingHook {
     program: PathBuf,
     dir: TempDir,
 }
 
 impl FailingHook {
-    pub(crate) fn new(stderr: &str) -> Self {
+    pub fn new(stderr: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let program = dir.path().join("hook");
         std::fs::write(dir.path().join("hook.stderr"), stderr).unwrap();
@@ -245,23 +228,23 @@ impl FailingHook {
         Self { program, dir }
     }
 
-    pub(crate) fn flags(&self) -> [&str; 2] {
+    pub fn flags(&self) -> [&str; 2] {
         ["--on-held", self.program.to_str().unwrap()]
     }
 
-    pub(crate) fn repair(&self) {
+    pub fn repair(&self) {
         std::fs::remove_file(self.dir.path().join("hook.stderr")).unwrap();
     }
 }
 
 /// Returns the name and state of each machine in a rollout.
-pub(crate) fn states(rollout: &RolloutOut) -> Vec<(&str, RolloutState)> {
+pub fn states(rollout: &RolloutOut) -> Vec<(&str, RolloutState)> {
     rollout.machines.iter().map(|machine| (machine.name.as_str(), machine.state)).collect()
 }
 
 /// Runs `grapevine cluster` on a data directory, asserts that it succeeds and returns its standard output.
-pub(crate) fn cluster_command(dir: &Path, args: &[&str]) -> String {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_grapevine"));
+pub fn cluster_command(dir: &Path, args: &[&str]) -> String {
+    let mut command = Command::new(binary());
     let output = command.arg("cluster").args(args).arg("--data-dir").arg(dir).output().unwrap();
     assert!(output.status.success(), "cluster {args:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
@@ -271,7 +254,7 @@ fn rollout_path(file: &FileOut) -> String {
     format!("/files/{}/rollout?version={}", file.id, file.version)
 }
 
-pub(crate) fn form(name: &str, content: &[u8]) -> Form {
+pub fn form(name: &str, content: &[u8]) -> Form {
     Form::new().part("uploaded", Part::bytes(content.to_vec()).file_name(name.to_owned()))
 }
 

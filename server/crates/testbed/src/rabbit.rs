@@ -7,95 +7,104 @@ use std::io::Write as _;
 use std::net::{Ipv4Addr, TcpStream};
 use std::ops::Deref;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
-use std::process::Child;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use grapevine_pipeline::broker::Broker as _;
 use grapevine_pipeline::broker::amqp::{Amqp, DEFAULT_QUEUE};
-use grapevine_testbed::process_group::{ProcessGroup, remove_at_exit};
 use lapin::options::QueuePurgeOptions;
 use lapin::{Connection, ConnectionProperties};
 use rustix::process::Signal;
 use tempfile::TempDir;
-use tokio::sync::{Mutex, MutexGuard, OnceCell, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
-use crate::support::ports::free_ports;
+use crate::ports::free_ports;
+use crate::process_group::ProcessGroup;
+use crate::test_run;
+use crate::wait::START_LIMIT;
 
 /// Not `/usr/sbin/rabbitmq-server`, which changes the user and drops the environment.
 const SERVER: &str = "/usr/lib/rabbitmq/bin/rabbitmq-server";
 const CTL: &str = "/usr/lib/rabbitmq/bin/rabbitmqctl";
-/// A node starts within 8 s on an idle machine; 16 s were measured under load.
-const START_LIMIT: Duration = Duration::from_mins(2);
 
 /// A RabbitMQ node. Field order matters: the processes must stop before the directory is deleted.
-pub(crate) struct Rabbit {
+#[derive(Debug)]
+pub struct Rabbit {
     node: Option<ProcessGroup>,
-    _epmd: ProcessGroup,
-    port: u16,
+    epmd: Option<ProcessGroup>,
     encrypted_port: u16,
-    environment: Vec<(&'static str, String)>,
-    dir: TempDir,
+    /// The ports for clients, for other nodes and of epmd.
+    ports: [u16; 3],
+    dir: PathBuf,
+    /// `None` for the shared node.
+    own_dir: Option<TempDir>,
 }
 
 impl Rabbit {
     /// Starts a node and waits until it accepts connections.
-    pub(crate) async fn start() -> Self {
+    pub async fn start() -> Self {
         let mut rabbit = Self::prepare().await;
         rabbit.restart().await;
         rabbit
     }
 
     /// Configures a node without starting it.
-    pub(crate) async fn prepare() -> Self {
+    pub async fn prepare() -> Self {
         let dir = tempfile::Builder::new().prefix("grapevine-rabbit").tempdir().unwrap();
         let [port, encrypted_port, distribution, names] = free_ports();
         let config = format!("listeners.tcp.1 = 127.0.0.1:{port}\ndisk_free_limit.absolute = 50MB\n");
         std::fs::write(dir.path().join("rabbitmq.conf"), config).unwrap();
         std::fs::write(dir.path().join("enabled_plugins"), "[].").unwrap();
-        let environment = environment(dir.path(), [port, distribution, names]);
+        let ports = [port, distribution, names];
         let daemon = ["epmd", "-port", &names.to_string(), "-address", "127.0.0.1"];
-        let name_server = ProcessGroup::spawn(&daemon, &dir.path().join("epmd.log"), &environment);
+        let name_server = ProcessGroup::spawn(&daemon, &dir.path().join("epmd.log"), &environment(dir.path(), ports));
         wait_for("the name server", async || TcpStream::connect((Ipv4Addr::LOCALHOST, names)).is_ok()).await;
-        Self { node: None, _epmd: name_server, port, encrypted_port, environment, dir }
+        Self {
+            node: None,
+            epmd: Some(name_server),
+            encrypted_port,
+            ports,
+            dir: dir.path().to_owned(),
+            own_dir: Some(dir),
+        }
     }
 
     /// Starts a cluster of `N` nodes, each of which replicates every queue.
-    pub(crate) async fn start_cluster<const N: usize>() -> [Self; N] {
+    pub async fn start_cluster<const N: usize>() -> [Self; N] {
         let mut nodes: Vec<Self> = Vec::new();
         for _ in 0..N {
             let mut node = Self::prepare().await;
-            let cookie = node.dir.path().join(".erlang.cookie");
+            let cookie = node.dir.join(".erlang.cookie");
             std::fs::write(&cookie, nodes.first().unwrap_or(&node).name()).unwrap();
             std::fs::set_permissions(cookie, std::fs::Permissions::from_mode(0o600)).unwrap();
             if let Some(first) = nodes.first() {
-                node.environment.extend(first.environment.iter().filter(|(name, _)| *name == "ERL_EPMD_PORT").cloned());
+                node.ports[2] = first.ports[2];
                 node.configure(&format!("cluster_formation.classic_config.nodes.1 = {}\n", first.name()));
             }
             node.launch().await;
             // A queue is replicated only to the nodes that exist when it is declared.
-            wait_for("RabbitMQ", async || TcpStream::connect((Ipv4Addr::LOCALHOST, node.port)).is_ok()).await;
+            wait_for("RabbitMQ", async || TcpStream::connect((Ipv4Addr::LOCALHOST, node.port())).is_ok()).await;
             nodes.push(node);
         }
         for node in &nodes {
             node.wait_until_ready().await;
         }
-        nodes.try_into().ok().unwrap()
+        nodes.try_into().unwrap()
     }
 
     fn name(&self) -> String {
-        format!("grapevine{}@localhost", self.port)
+        format!("grapevine{}@localhost", self.port())
     }
 
     fn configure(&self, settings: &str) {
-        let mut file = File::options().append(true).open(self.dir.path().join("rabbitmq.conf")).unwrap();
+        let mut file = File::options().append(true).open(self.dir.join("rabbitmq.conf")).unwrap();
         file.write_all(settings.as_bytes()).unwrap();
     }
 
     /// Starts a node that also has a TLS listener with the given certificate.
-    pub(crate) async fn start_encrypted(certificate: &Path, key: &Path) -> Self {
+    pub async fn start_encrypted(certificate: &Path, key: &Path) -> Self {
         let mut rabbit = Self::prepare().await;
         let config = format!(
             "listeners.ssl.1 = 127.0.0.1:{}\nssl_options.certfile = {}\nssl_options.keyfile = {}\n\
@@ -109,55 +118,56 @@ impl Rabbit {
         rabbit
     }
 
-    pub(crate) fn port(&self) -> u16 {
-        self.port
+    pub fn port(&self) -> u16 {
+        self.ports[0]
     }
 
-    pub(crate) fn encrypted_port(&self) -> u16 {
+    pub fn encrypted_port(&self) -> u16 {
         self.encrypted_port
     }
 
     /// The value for `--amqp-url`.
-    pub(crate) fn url(&self) -> String {
-        format!("amqp://guest:guest@127.0.0.1:{}/%2f", self.port)
+    pub fn url(&self) -> String {
+        format!("amqp://guest:guest@127.0.0.1:{}/%2f", self.port())
     }
 
     /// Whether `queue` would survive a crash. RabbitMQ 3.10 persists its quorum queue registry with a delay. If killed
     /// earlier, it recreates the queue empty and without a leader.
     fn has_registered(&self, queue: &str) -> bool {
         let node = self.name();
-        let register = self.dir.path().join("mnesia").join(&node).join("quorum").join(&node).join("names.dets");
+        let register = self.dir.join("mnesia").join(&node).join("quorum").join(&node).join("names.dets");
         let bytes = std::fs::read(register).unwrap_or_default();
         bytes.windows(queue.len()).any(|window| window == queue.as_bytes())
     }
 
     /// Returns a broker client for the default queue.
-    pub(crate) fn broker(&self) -> Amqp {
+    pub fn broker(&self) -> Amqp {
         self.broker_on(DEFAULT_QUEUE)
     }
 
     /// Returns a broker client for `queue`.
-    pub(crate) fn broker_on(&self, queue: &str) -> Amqp {
+    pub fn broker_on(&self, queue: &str) -> Amqp {
         Amqp::new(&self.url(), queue).unwrap()
     }
 
     /// Runs `rabbitmqctl`, which takes seconds.
-    pub(crate) async fn ctl(&self, args: &[&str]) {
+    pub async fn ctl(&self, args: &[&str]) {
         let mut command = tokio::process::Command::new(CTL);
-        command.args(["-q"]).args(args).envs(self.environment.iter().map(|(name, value)| (name, value)));
+        command.args(["-q"]).args(args).envs(environment(&self.dir, self.ports));
         let done = command.output().await.unwrap();
         assert!(done.status.success(), "{args:?}: {done:?}");
     }
 
     /// Starts or restarts the node and waits until it is ready.
-    pub(crate) async fn restart(&mut self) {
+    pub async fn restart(&mut self) {
         self.launch().await;
         self.wait_until_ready().await;
     }
 
     async fn launch(&mut self) {
         self.kill().await;
-        let (log, environment) = (self.dir.path().join("rabbit.log"), self.environment.clone());
+        let log = self.dir.join("rabbit.log");
+        let environment = environment(&self.dir, self.ports);
         let spawned = spawn_blocking(move || ProcessGroup::spawn(&[SERVER], &log, &environment));
         self.node = Some(spawned.await.unwrap());
     }
@@ -170,18 +180,18 @@ impl Rabbit {
     }
 
     /// Sends SIGKILL and waits on a blocking thread, because the exit can take seconds under load.
-    pub(crate) async fn kill(&mut self) {
+    pub async fn kill(&mut self) {
         let node = self.node.take();
         spawn_blocking(move || drop(node)).await.unwrap();
     }
 
     /// Suspends the node with SIGSTOP. Its connections stay open.
-    pub(crate) fn freeze(&self) {
+    pub fn freeze(&self) {
         self.node.as_ref().unwrap().signal(Signal::STOP);
     }
 
     /// Resumes the node with SIGCONT.
-    pub(crate) fn thaw(&self) {
+    pub fn thaw(&self) {
         self.node.as_ref().unwrap().signal(Signal::CONT);
     }
 
@@ -192,24 +202,21 @@ impl Rabbit {
         let channel = connection.create_channel().await.unwrap();
         channel.queue_purge("grapevine.dead".into(), QueuePurgeOptions::default()).await.unwrap();
     }
+}
 
-    fn print_logs_if_panicking(&self) {
-        let Ok(logs) = std::fs::read_dir(self.dir.path().join("log")) else { return };
+impl Drop for Rabbit {
+    /// Prints the logs if the test failed.
+    fn drop(&mut self) {
+        let Ok(logs) = std::fs::read_dir(self.dir.join("log")) else { return };
         for log in logs.flatten().filter(|_| std::thread::panicking()) {
             println!("{}:\n{}", log.path().display(), std::fs::read_to_string(log.path()).unwrap_or_default());
         }
     }
 }
 
-impl Drop for Rabbit {
-    fn drop(&mut self) {
-        self.print_logs_if_panicking();
-    }
-}
-
 /// The parts of the shared node that a test needs for itself.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Access {
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Access {
     /// Only queues whose names no other test uses.
     OwnQueues,
     /// Also the dead-letter queue, which starts empty.
@@ -218,55 +225,54 @@ pub(crate) enum Access {
     Exclusive,
 }
 
-/// A test's lease on a shared node, which starts on first use and is killed when the test process exits.
-pub(crate) struct SharedRabbit {
-    rabbit: &'static Rabbit,
-    _dead_letters: Option<MutexGuard<'static, ()>>,
-    _shared: Option<RwLockReadGuard<'static, ()>>,
-    _exclusive: Option<RwLockWriteGuard<'static, ()>>,
+/// A test's lease on a shared node, which starts on first use and is killed when the test run ends.
+#[derive(Debug)]
+pub struct SharedRabbit {
+    rabbit: Rabbit,
+    _locks: [File; 2],
 }
 
 impl SharedRabbit {
-    pub(crate) async fn lease(access: Access) -> Self {
-        static NODE: OnceCell<(Rabbit, Child)> = OnceCell::const_new();
-        static NODE_LOCK: RwLock<()> = RwLock::const_new(());
-        static DEAD_LETTER_LOCK: Mutex<()> = Mutex::const_new(());
-
-        let (rabbit, _) = NODE.get_or_init(|| Box::pin(start_shared())).await;
-        let lease = Self {
-            rabbit,
-            _dead_letters: if access == Access::DeadLetters { Some(DEAD_LETTER_LOCK.lock().await) } else { None },
-            _shared: if access == Access::Exclusive { None } else { Some(NODE_LOCK.read().await) },
-            _exclusive: if access == Access::Exclusive { Some(NODE_LOCK.write().await) } else { None },
-        };
+    pub async fn lease(access: Access) -> Self {
+        let lease = spawn_blocking(move || Self { rabbit: shared_node(), _locks: lock(access) }).await.unwrap();
         // A failed test may have left the node frozen.
-        rabbit.thaw();
+        lease.thaw();
         if access != Access::OwnQueues {
-            Box::pin(rabbit.purge_dead_letters()).await;
+            Box::pin(lease.purge_dead_letters()).await;
         }
         lease
     }
+}
+
+/// Blocking.
+fn shared_node() -> Rabbit {
+    let (group, ports, dir) = test_run::once("rabbitmq", || {
+        let mut rabbit = Handle::current().block_on(Box::pin(Rabbit::start()));
+        rabbit.epmd.take().unwrap().share();
+        test_run::keep(rabbit.own_dir.take().unwrap());
+        (rabbit.node.take().unwrap().share(), rabbit.ports, rabbit.dir.clone())
+    });
+    Rabbit { node: Some(ProcessGroup::shared(group)), epmd: None, encrypted_port: 0, ports, dir, own_dir: None }
+}
+
+/// Blocks until no other test's access conflicts.
+fn lock(access: Access) -> [File; 2] {
+    let [dead_letters, node] = ["dead-letters.lock", "node.lock"].map(|name| test_run::open(&test_run::path(name)));
+    match access {
+        Access::OwnQueues => node.lock_shared(),
+        Access::DeadLetters => dead_letters.lock().and_then(|()| node.lock_shared()),
+        Access::Exclusive => node.lock(),
+    }
+    .unwrap();
+    [dead_letters, node]
 }
 
 impl Deref for SharedRabbit {
     type Target = Rabbit;
 
     fn deref(&self) -> &Rabbit {
-        self.rabbit
+        &self.rabbit
     }
-}
-
-impl Drop for SharedRabbit {
-    fn drop(&mut self) {
-        self.rabbit.print_logs_if_panicking();
-    }
-}
-
-/// Starts a node and a process that deletes its directory after this process exits, since statics are never dropped.
-async fn start_shared() -> (Rabbit, Child) {
-    let rabbit = Rabbit::start().await;
-    let cleaner = remove_at_exit(rabbit.dir.path());
-    (rabbit, cleaner)
 }
 
 fn environment(dir: &Path, [port, distribution, names]: [u16; 3]) -> Vec<(&'static str, String)> {

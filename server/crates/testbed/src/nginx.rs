@@ -6,19 +6,20 @@ use std::process::{Child, Command, Stdio};
 
 use tokio::net::TcpStream;
 
-use crate::support::app::eventually;
+use crate::wait::eventually;
 
 /// Debian's install path, which is not always on `PATH`.
 const BINARY: &str = "/usr/sbin/nginx";
 
-pub(crate) struct Nginx {
+#[derive(Debug)]
+pub struct Nginx {
     child: Child,
     dir: tempfile::TempDir,
 }
 
 impl Nginx {
     /// Starts nginx with `http` as the body of its `http` block and waits until it listens on `port`.
-    pub(crate) async fn start(http: &str, port: u16) -> Self {
+    pub async fn start(http: &str, port: u16) -> Self {
         let dir = tempfile::Builder::new().prefix("grapevine-nginx").tempdir().unwrap();
         let path = |name: &str| dir.path().join(name).display().to_string();
         let folders = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]

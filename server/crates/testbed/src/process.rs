@@ -2,31 +2,47 @@
 
 use std::fmt::{Debug, Display};
 use std::io::{BufRead, BufReader};
+use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use grapevine_base::log_lines::Line;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use rustix::process::{Pid, Signal, kill_process};
 use shared::ids::Version;
 
-/// Hang timeout for a log line or an exit, generous enough for a busy machine.
-pub(crate) const TIMEOUT: Duration = Duration::from_mins(1);
+use crate::wait::TIMEOUT;
+
+/// Returns the path of the `grapevine` binary that Cargo built with the running test.
+pub fn binary() -> PathBuf {
+    // Older versions of Cargo set the variable only for the compiler. Test binaries are in the subdirectory `deps`.
+    let beside_tests = || std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("grapevine");
+    std::env::var_os("CARGO_BIN_EXE_grapevine").map_or_else(beside_tests, PathBuf::from)
+}
+
+/// Runs `grapevine` to completion, and returns its exit status, standard output and standard error.
+pub fn grapevine(args: &[&str]) -> (i32, String, String) {
+    let done = Command::new(binary()).args(args).output().unwrap();
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    (done.status.code().unwrap(), text(done.stdout), text(done.stderr))
+}
 
 /// A running `grapevine`. Killed when dropped.
-pub(crate) struct Process {
+#[derive(Debug)]
+pub struct Process {
     name: String,
     child: Child,
     log: Arc<SharedLog>,
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct SharedLog {
     buffer: Mutex<LogBuffer>,
     changed: Condvar,
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct LogBuffer {
     lines: Vec<String>,
     /// Whether standard error has been closed.
@@ -34,24 +50,21 @@ struct LogBuffer {
 }
 
 impl Process {
-    pub(crate) fn start(args: &[&str]) -> Self {
+    pub fn start(args: &[&str]) -> Self {
         Self::start_with(args, &[])
     }
 
-    pub(crate) fn start_with(args: &[&str], variables: &[(String, String)]) -> Self {
-        Self::spawn(
-            Command::new(env!("CARGO_BIN_EXE_grapevine")).args(args).envs(variables.iter().cloned()),
-            args.join(" "),
-        )
+    pub fn start_with(args: &[&str], variables: &[(String, String)]) -> Self {
+        Self::spawn(Command::new(binary()).args(args).envs(variables.iter().cloned()), args.join(" "))
     }
 
     /// Starts `grapevine` through a wrapper command that `exec`s it.
-    pub(crate) fn start_via(mut command: Command, args: &[&str]) -> Self {
+    pub fn start_via(mut command: Command, args: &[&str]) -> Self {
         Self::spawn(command.args(args), args.join(" "))
     }
 
     /// Runs a command line with `sh -c`.
-    pub(crate) fn shell(command: &str) -> Self {
+    pub fn shell(command: &str) -> Self {
         Self::spawn(Command::new("sh").args(["-c", command]), command.to_owned())
     }
 
@@ -64,25 +77,26 @@ impl Process {
             .spawn()
             .unwrap();
         let log = Arc::new(SharedLog::default());
-        let (writer, stderr) = (Arc::clone(&log), child.stderr.take().unwrap());
+        let writer = Arc::clone(&log);
+        let stderr = child.stderr.take().unwrap();
         std::thread::spawn(move || {
             for line in BufReader::new(stderr).lines().map_while(Result::ok) {
-                writer.buffer.lock().unwrap().lines.push(line);
+                writer.buffer.lock().lines.push(line);
                 writer.changed.notify_all();
             }
-            writer.buffer.lock().unwrap().ended = true;
+            writer.buffer.lock().ended = true;
             writer.changed.notify_all();
         });
         Self { name, child, log }
     }
 
     /// Waits for a log line that contains `text` and returns the first match.
-    pub(crate) fn wait_for_log(&self, text: impl Display) -> String {
+    pub fn wait_for_log(&self, text: impl Display) -> String {
         self.wait_for_logs(&[text.to_string()]).pop().unwrap()
     }
 
     /// Waits until each of `texts` has been logged and returns their first matches.
-    pub(crate) fn wait_for_logs(&self, texts: &[impl AsRef<str>]) -> Vec<String> {
+    pub fn wait_for_logs(&self, texts: &[impl AsRef<str>]) -> Vec<String> {
         let buffer = self.wait_until(TIMEOUT, |lines| {
             let texts = texts.iter().map(AsRef::as_ref);
             let missing: Vec<&str> = texts.filter(|text| !lines.iter().any(|line| line.contains(text))).collect();
@@ -93,7 +107,7 @@ impl Process {
     }
 
     /// Waits until at least `times` log lines contain `text`.
-    pub(crate) fn wait_for_log_count(&self, text: impl Display, times: usize, limit: Duration) {
+    pub fn wait_for_log_count(&self, text: impl Display, times: usize, limit: Duration) {
         let text = text.to_string();
         drop(self.wait_until(limit, |lines| {
             let log = lines.iter().filter(|line| line.contains(&text)).count();
@@ -108,7 +122,7 @@ impl Process {
         missing: impl Fn(&[String]) -> Option<T>,
     ) -> MutexGuard<'_, LogBuffer> {
         let end = Instant::now() + limit;
-        let mut buffer = self.log.buffer.lock().unwrap();
+        let mut buffer = self.log.buffer.lock();
         while let Some(missing) = missing(&buffer.lines) {
             let left = end.saturating_duration_since(Instant::now());
             let state = if buffer.ended { "exited and" } else { "" };
@@ -119,68 +133,68 @@ impl Process {
                 self.name,
                 log()
             );
-            buffer = self.log.changed.wait_timeout(buffer, left).unwrap().0;
+            self.log.changed.wait_for(&mut buffer, left);
         }
         buffer
     }
 
     /// Number of open sockets.
-    pub(crate) fn sockets(&self) -> usize {
+    pub fn sockets(&self) -> usize {
         let files = std::fs::read_dir(format!("/proc/{}/fd", self.child.id())).unwrap();
         let leads_to = files.filter_map(|file| std::fs::read_link(file.ok()?.path()).ok());
         leads_to.filter(|target| target.to_string_lossy().starts_with("socket:")).count()
     }
 
     /// Resident anonymous memory, in KiB.
-    pub(crate) fn memory_kib(&self) -> u64 {
+    pub fn memory_kib(&self) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
         line.trim().trim_end_matches(" kB").parse().unwrap()
     }
 
     /// Number of log lines so far that contain `text`.
-    pub(crate) fn count(&self, text: impl Display) -> usize {
+    pub fn count(&self, text: impl Display) -> usize {
         let text = text.to_string();
-        self.log.buffer.lock().unwrap().lines.iter().filter(|line| line.contains(&text)).count()
+        self.log.buffer.lock().lines.iter().filter(|line| line.contains(&text)).count()
     }
 
     /// Suspends the process with SIGSTOP. Its connections stay open.
-    pub(crate) fn freeze(&self) {
+    pub fn freeze(&self) {
         kill_process(Pid::from_child(&self.child), Signal::STOP).unwrap();
     }
 
     /// Resumes the process with SIGCONT.
-    pub(crate) fn thaw(&self) {
+    pub fn thaw(&self) {
         kill_process(Pid::from_child(&self.child), Signal::CONT).unwrap();
     }
 
-    pub(crate) fn signal(&self, signal: Signal) {
+    pub fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
 
     /// Sends SIGTERM and waits for the process to exit.
-    pub(crate) fn terminate(self) -> ExitStatus {
+    pub fn terminate(self) -> ExitStatus {
         self.stop().0
     }
 
     /// Like [`Self::terminate`], but also returns the log.
-    pub(crate) fn stop(self) -> (ExitStatus, Vec<String>) {
+    pub fn stop(self) -> (ExitStatus, Vec<String>) {
         self.signal(Signal::TERM);
         self.wait_with_log()
     }
 
     /// Waits for the process to exit.
-    pub(crate) fn wait(self) -> ExitStatus {
+    pub fn wait(self) -> ExitStatus {
         self.wait_with_log().0
     }
 
     fn wait_with_log(mut self) -> (ExitStatus, Vec<String>) {
         let end = Instant::now() + TIMEOUT;
-        let mut buffer = self.log.buffer.lock().unwrap();
+        let mut buffer = self.log.buffer.lock();
         while !buffer.ended {
             let left = end.saturating_duration_since(Instant::now());
             assert!(!left.is_zero(), "`{}` did not exit; log:\n{}", self.name, buffer.lines.join("\n"));
-            buffer = self.log.changed.wait_timeout(buffer, left).unwrap().0;
+            self.log.changed.wait_for(&mut buffer, left);
         }
         let lines = buffer.lines.clone();
         drop(buffer);
@@ -188,7 +202,7 @@ impl Process {
     }
 
     /// Sends SIGKILL and waits for the process to exit.
-    pub(crate) fn kill(mut self) {
+    pub fn kill(mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
     }
@@ -200,18 +214,18 @@ impl Drop for Process {
         drop(self.child.kill());
         drop(self.child.wait());
         if std::thread::panicking() {
-            let buffer = self.log.buffer.lock().unwrap_or_else(PoisonError::into_inner);
+            let buffer = self.log.buffer.lock();
             println!("log of `{}`:\n{}", self.name, buffer.lines.join("\n"));
         }
     }
 }
 
 /// The line that a peer logs when it applies version 1 of `file`.
-pub(crate) fn applied(file: &str) -> String {
+pub fn applied(file: &str) -> String {
     Line::Applied(&file.parse().unwrap(), Version(1)).to_string()
 }
 
 /// The line that the bridge logs when it forwards version 1 of `file`.
-pub(crate) fn forwarded(file: &str) -> String {
+pub fn forwarded(file: &str) -> String {
     Line::Forwarded(&file.parse().unwrap(), Version(1)).to_string()
 }

@@ -7,18 +7,21 @@ use std::process::{Command, Output, Stdio};
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 
-use crate::support::fleet::Fleet;
+use crate::fleet::Fleet;
+use crate::process::binary;
+use crate::proxy::PendingInterruption;
 
-pub(crate) struct Workspace {
+#[derive(Debug)]
+pub struct Workspace {
     url: String,
     dir: TempDir,
 }
 
 #[derive(Debug)]
-pub(crate) struct Outcome {
-    pub(crate) status: Option<i32>,
-    pub(crate) stdout: String,
-    pub(crate) stderr: String,
+pub struct Outcome {
+    pub status: Option<i32>,
+    pub stdout: String,
+    pub stderr: String,
 }
 
 impl From<Output> for Outcome {
@@ -29,33 +32,33 @@ impl From<Output> for Outcome {
 }
 
 impl Workspace {
-    pub(crate) fn new(fleet: &Fleet) -> Self {
+    pub fn new(fleet: &Fleet) -> Self {
         Self { url: fleet.url.clone(), dir: tempfile::tempdir().unwrap() }
     }
 
     /// Creates a workspace for commands that need no server.
-    pub(crate) fn offline() -> Self {
+    pub fn offline() -> Self {
         Self { url: String::new(), dir: tempfile::tempdir().unwrap() }
     }
 
-    pub(crate) fn path(&self, name: &str) -> PathBuf {
+    pub fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
     /// Writes a file, creating its parent directories.
-    pub(crate) fn write(&self, name: &str, content: impl AsRef<[u8]>) {
+    pub fn write(&self, name: &str, content: impl AsRef<[u8]>) {
         fs::create_dir_all(self.path(name).parent().unwrap()).unwrap();
         fs::write(self.path(name), content).unwrap();
     }
 
     /// Returns a file's text, or an empty string if it cannot be read.
-    pub(crate) fn read(&self, name: &str) -> String {
+    pub fn read(&self, name: &str) -> String {
         fs::read_to_string(self.path(name)).unwrap_or_default()
     }
 
     /// Prepares `grapevine` with the space-separated `args`.
-    pub(crate) fn command(&self, args: &str) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_grapevine"));
+    pub fn command(&self, args: &str) -> Command {
+        let mut command = Command::new(binary());
         command.args(args.split(' ')).current_dir(&self.dir).env("GRAPEVINE_URL", &self.url);
         command.env("GRAPEVINE_USER", "alice").env_remove("RUST_LOG");
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -64,26 +67,33 @@ impl Workspace {
 
     /// Runs a command and asserts its exit status.
     #[track_caller]
-    pub(crate) fn expect(&self, status: i32, args: &str) -> Outcome {
+    pub fn expect(&self, status: i32, args: &str) -> Outcome {
         let outcome = Outcome::from(self.command(args).output().unwrap());
         assert_eq!(outcome.status, Some(status), "{args}: {outcome:#?}");
         outcome
     }
 
+    /// Runs a command through a proxy, and calls `meanwhile` while the proxy interrupts it.
+    pub fn run_interrupted(&self, args: &str, interruption: PendingInterruption, meanwhile: impl FnOnce()) -> Outcome {
+        let child = self.command(&format!("{args} --url {}", interruption.url)).spawn().unwrap();
+        interruption.meanwhile(meanwhile);
+        child.wait_with_output().unwrap().into()
+    }
+
     /// Runs a command that must succeed, and returns its standard output.
     #[track_caller]
-    pub(crate) fn run(&self, args: &str) -> String {
+    pub fn run(&self, args: &str) -> String {
         self.expect(0, args).stdout
     }
 
     #[track_caller]
-    pub(crate) fn json<T: DeserializeOwned>(&self, args: &str) -> T {
+    pub fn json<T: DeserializeOwned>(&self, args: &str) -> T {
         serde_json::from_str(&self.run(&format!("{args} --json"))).unwrap()
     }
 
     /// Asserts that a command prints one line that contains `reason`, and exits with status 2.
     #[track_caller]
-    pub(crate) fn refuses(&self, args: &str, reason: &str) {
+    pub fn refuses(&self, args: &str, reason: &str) {
         let Outcome { stdout, stderr, .. } = self.expect(2, args);
         assert!(stdout.is_empty() && stderr.lines().count() == 1 && stderr.contains(reason), "{args}: {stderr}");
     }
