@@ -8,6 +8,7 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/say.sh
+. scripts/tools.sh
 
 RABBITMQ=/usr/lib/rabbitmq/bin/rabbitmq-server
 # Debian asks it before a package starts its service; 101 forbids.
@@ -70,25 +71,6 @@ install_postgres() {
     as_root rm /etc/postgresql-common/createcluster.d/grapevine.conf
 }
 
-# The S3 server of the tests. Debian does not package it.
-SEAWEEDFS=${XDG_DATA_HOME:-$HOME/.local/share}/grapevine-tools/seaweedfs
-SEAWEEDFS_VERSION=4.18
-
-have_seaweedfs() { [ -x "$SEAWEEDFS/bin/weed" ] || have weed; }
-
-install_seaweedfs() {
-    say "installing SeaweedFS $SEAWEEDFS_VERSION in $SEAWEEDFS"
-    if have micromamba; then
-        micromamba create -q -y -p "$SEAWEEDFS" --override-channels -c conda-forge "seaweedfs=$SEAWEEDFS_VERSION" >/dev/null
-    else
-        local arch
-        arch=$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')
-        mkdir -p "$SEAWEEDFS/bin"
-        curl -fsSL "https://github.com/seaweedfs/seaweedfs/releases/download/$SEAWEEDFS_VERSION/linux_$arch.tar.gz" |
-            tar -xz -C "$SEAWEEDFS/bin" weed
-    fi || die "failed to install SeaweedFS; put its program weed in PATH"
-}
-
 if [ "${1:-}" = --compiler ]; then
     have_compiler || { have apt-get && apt_install g++; } || die "fuzzing needs a C++ compiler named c++ in PATH"
     exit
@@ -101,6 +83,7 @@ have systemd-analyze || { have apt-get && install_quietly systemd; } || die "the
 have strace || { have apt-get && apt_install strace; } || die "the tests need strace"
 have_postgres || { have apt-get && install_postgres; } || die "the tests need PostgreSQL 13 or later: initdb, postgres and psql"
 have_seaweedfs || install_seaweedfs
+have_nextest || install_nextest
 if ! have_all; then
     have apt-get || die "the tests need RabbitMQ (with $RABBITMQ), nginx, faketime, and chromium and chromedriver of one version in
        PATH. Install them with your distribution's package manager."
@@ -110,4 +93,4 @@ if ! have_all; then
     have faketime || apt_install faketime
     have_all || die "$RABBITMQ, nginx, faketime, chromium or chromedriver is still missing after installation"
 fi
-say "RabbitMQ, PostgreSQL, SeaweedFS, nginx, Chromium, ChromeDriver and axe-core are installed"
+say "RabbitMQ, PostgreSQL, SeaweedFS, nginx, Chromium, ChromeDriver, axe-core and nextest are installed"

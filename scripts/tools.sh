@@ -1,0 +1,47 @@
+# shellcheck shell=bash
+# Installs the test tools that Debian does not package, from conda-forge. Source it after say.sh.
+
+TOOLS=${XDG_DATA_HOME:-$HOME/.local/share}/grapevine-tools
+CONDA_FORGE=https://conda.anaconda.org/conda-forge
+NEXTEST_VERSION=0.9.132
+PATH=$TOOLS/cargo-nextest/bin:$PATH
+
+# download_package NAME VERSION BUILD SHA256: unpacks the programs of a package for x86-64 into $TOOLS/NAME.
+download_package() (
+    local package=$1-$2-$3 work
+    have curl && have unzip && have zstd || { have apt-get && apt_install ca-certificates curl unzip zstd; } ||
+        die "installing $1 needs curl, unzip and zstd"
+    mkdir -p "$TOOLS/$1"
+    work=$(mktemp -d "$TOOLS/$1/download.XXXXXX")
+    trap 'rm -rf "$work"' EXIT
+    curl -fsSL -o "$work/package" "$CONDA_FORGE/linux-64/$package.conda" || die "failed to download $package"
+    sha256sum --check --status <<<"$4  $work/package" || die "the download of $package does not have the SHA-256 checksum $4"
+    unzip -p "$work/package" "pkg-$package.tar.zst" | tar --zstd -x -C "$work" bin && mkdir -p "$TOOLS/$1/bin" &&
+        mv "$work"/bin/* "$TOOLS/$1/bin/"
+)
+
+# install_package NAME VERSION BUILD SHA256: on other architectures, micromamba finds and verifies the package.
+install_package() {
+    say "installing $1 $2 in $TOOLS/$1"
+    if [ "$(uname -m)" = x86_64 ]; then
+        download_package "$@"
+    else
+        have micromamba && micromamba create -q -y -p "$TOOLS/$1" --override-channels -c conda-forge "$1=$2" >/dev/null
+    fi
+}
+
+have_seaweedfs() { [ -x "$TOOLS/seaweedfs/bin/weed" ] || have weed; }
+
+install_seaweedfs() {
+    install_package seaweedfs 4.18 hfc2019e_0 9267bfd6eaa3b3c0fd8278f28cca98b8f63c8593b1ab02b309aad26043445288 ||
+        die "failed to install SeaweedFS; put its program weed in PATH"
+}
+
+# Also fails if nextest is older than .config/nextest.toml requires.
+have_nextest() { have cargo-nextest && cargo-nextest nextest show-config version >/dev/null 2>&1; }
+
+install_nextest() {
+    install_package cargo-nextest "$NEXTEST_VERSION" hb17b654_0 a77214b86490ccf69d3f3fe90cdd25fb537d9b55a717b9ba86cc1b7ade0e45a1 ||
+        cargo install --locked --root "$TOOLS/cargo-nextest" "cargo-nextest@$NEXTEST_VERSION" ||
+        die "failed to install cargo-nextest; put it in PATH"
+}
