@@ -32,6 +32,8 @@ install_axe() {
 have_rabbitmq() { [ -x "$RABBITMQ" ]; }
 have_nginx() { have nginx || [ -x /usr/sbin/nginx ]; } # not in everybody's PATH
 have_browser() { have chromium && have chromedriver; }
+# Optional: the browser tests start much faster with it.
+can_install_headless_shell() { ! have chromium-headless-shell && have apt-cache && apt-cache show chromium-headless-shell >/dev/null 2>&1; }
 have_network_tools() { (PATH=$PATH:/usr/sbin && have ip && have nft); }
 have_compiler() { have c++; }
 have_all() { have_rabbitmq && have_nginx && have_browser && have faketime; }
@@ -93,4 +95,5 @@ if ! have_all; then
     have faketime || apt_install faketime
     have_all || die "$RABBITMQ, nginx, faketime, chromium or chromedriver is still missing after installation"
 fi
+if can_install_headless_shell; then apt_install chromium-headless-shell chromium chromium-driver; fi
 say "RabbitMQ, PostgreSQL, SeaweedFS, nginx, Chromium, ChromeDriver, axe-core and nextest are installed"

@@ -31,7 +31,13 @@ const MIB: usize = 1 << 20;
 /// Returns deterministic pseudo-random bytes.
 pub(crate) fn random_bytes(seed: u64, len: usize) -> Vec<u8> {
     let mut rng = Rng::from_seed(seed);
-    std::iter::from_fn(|| Some(rng.any().to_le_bytes())).flatten().take(len).collect()
+    // An iterator over single bytes would take seconds in a debug build.
+    let mut bytes = Vec::with_capacity(len + 8);
+    while bytes.len() < len {
+        bytes.extend_from_slice(&rng.any().to_le_bytes());
+    }
+    bytes.truncate(len);
+    bytes
 }
 
 /// Returns the number of paths to a blob in a server's data directory, and their distinct inodes.

@@ -28,6 +28,8 @@ use crate::wait::START_LIMIT;
 /// Not `/usr/sbin/rabbitmq-server`, which changes the user and drops the environment.
 const SERVER: &str = "/usr/lib/rabbitmq/bin/rabbitmq-server";
 const CTL: &str = "/usr/lib/rabbitmq/bin/rabbitmqctl";
+/// Erlang's schedulers otherwise spin while they are idle, which takes CPU time from other tests.
+const SINGLE_SCHEDULER: &str = "+S 1:1 +SDcpu 1:1 +sbwt none +sbwtdcpu none +sbwtdio none";
 
 /// A RabbitMQ node. Field order matters: the processes must stop before the directory is deleted.
 #[derive(Debug)]
@@ -293,7 +295,11 @@ fn environment(dir: &Path, [port, distribution, names]: [u16; 3]) -> Vec<(&'stat
         ("RABBITMQ_CONF_ENV_FILE", "/dev/null".to_owned()),
         // Makes the start script `exec` the node, so that the watchdog waits for the node itself to exit.
         ("RUNNING_UNDER_SYSTEMD", "true".to_owned()),
-        ("RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS", "-kernel inet_dist_use_interface {127,0,0,1}".to_owned()),
+        (
+            "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS",
+            format!("{SINGLE_SCHEDULER} -kernel inet_dist_use_interface {{127,0,0,1}}"),
+        ),
+        ("RABBITMQ_CTL_ERL_ARGS", SINGLE_SCHEDULER.to_owned()),
     ]
 }
 

@@ -2,10 +2,10 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::process_group::ProcessGroup;
 use grapevine_testbed::wait::TIMEOUT;
 use serde_json::json;
 use thirtyfour::error::WebDriverResult;
@@ -14,40 +14,28 @@ use thirtyfour::{
     By, CapabilitiesHelper, ChromeCapabilities, ChromiumLikeCapabilities, DesiredCapabilities, WebDriver, WebElement,
 };
 
+const HEADLESS_SHELL: &str = "/usr/bin/chromium-headless-shell";
+
 /// A browser window. Closes when dropped.
 pub(crate) struct Browser {
     driver: WebDriver,
     url: String,
-    _process: Driver,
-    _profile: tempfile::TempDir,
-}
-
-struct Driver(Child);
-
-impl Drop for Driver {
-    fn drop(&mut self) {
-        // The browser exits with its driver, which may already be gone.
-        drop(self.0.kill());
-        drop(self.0.wait());
-    }
+    _processes: ProcessGroup,
+    _dir: tempfile::TempDir,
 }
 
 impl Browser {
     pub(crate) async fn open(url: &str) -> Self {
         let [port] = free_ports();
-        let driver = Command::new("chromedriver")
-            .args([format!("--port={port}"), "--allowed-ips=127.0.0.1".to_owned()])
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("failed to start chromedriver; `make test` installs it");
-        let process = Driver(driver);
-        let profile = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let command = ["chromedriver", &format!("--port={port}"), "--allowed-ips=127.0.0.1"];
+        // The driver creates the browser's profile in the temporary directory.
+        let environment = [("TMPDIR", dir.path().display().to_string())];
+        let processes = ProcessGroup::spawn(&command, &dir.path().join("log"), &environment);
         let driver_url = format!("http://127.0.0.1:{port}");
-        let driver = session(&driver_url, profile.path().to_str().unwrap()).await;
+        let driver = session(&driver_url).await;
         driver.goto(url).await.unwrap();
-        Self { driver, url: driver_url, _process: process, _profile: profile }
+        Self { driver, url: driver_url, _processes: processes, _dir: dir }
     }
 
     /// Waits for an element with this `data-testid` that contains `text`.
@@ -245,18 +233,20 @@ impl Browser {
     }
 }
 
-async fn session(driver_url: &str, profile: &str) -> WebDriver {
+async fn session(driver_url: &str) -> WebDriver {
     let end = Instant::now() + TIMEOUT;
     loop {
-        match WebDriver::new(driver_url, capabilities(profile).unwrap()).await {
+        match WebDriver::new(driver_url, capabilities().unwrap()).await {
             Ok(driver) => return driver,
-            Err(error) => assert!(Instant::now() < end, "failed to start the browser: {error}"),
+            Err(error) => {
+                assert!(Instant::now() < end, "failed to start the browser, which `make test` installs: {error}")
+            }
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
 
-fn capabilities(profile: &str) -> WebDriverResult<ChromeCapabilities> {
+fn capabilities() -> WebDriverResult<ChromeCapabilities> {
     let mut wanted = DesiredCapabilities::chrome();
     for flag in [
         "--headless",
@@ -271,7 +261,10 @@ fn capabilities(profile: &str) -> WebDriverResult<ChromeCapabilities> {
     ] {
         wanted.add_arg(flag)?;
     }
-    wanted.add_arg(&format!("--user-data-dir={profile}"))?;
+    // It has the same engine as the full browser, and starts with a quarter of the CPU time.
+    if Path::new(HEADLESS_SHELL).exists() {
+        wanted.set_binary(HEADLESS_SHELL)?;
+    }
     wanted.set("goog:loggingPrefs", json!({"browser": "ALL"}))?;
     Ok(wanted)
 }
