@@ -1,18 +1,35 @@
-//! Compatibility with release 0.1.0, checked against `tests/fixtures/0.1.0`.
+//! Compatibility with earlier releases, checked against `tests/fixtures`.
 
+mod command_line;
 mod data_dirs;
+mod deployments;
+mod installation;
+mod output;
+mod postgres;
+mod snapshot;
 mod surface;
+mod variables;
 
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-fn fixture_path(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/0.1.0").join(name)
-}
+/// A version, which is also the name of its fixture directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Release(&'static str);
 
-fn read_fixture(name: &str) -> String {
-    std::fs::read_to_string(fixture_path(name)).unwrap()
+const V0_1: Release = Release("0.1.0");
+const V0_2: Release = Release("0.2.0");
+const RELEASES: [Release; 2] = [V0_1, V0_2];
+
+impl Release {
+    fn path(self, name: &str) -> PathBuf {
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(self.0).join(name)
+    }
+
+    fn read(self, name: &str) -> String {
+        std::fs::read_to_string(self.path(name)).unwrap()
+    }
 }
 
 /// Asserts that `actual` equals `expected`, except that its objects may have additional fields.
@@ -31,4 +48,12 @@ fn assert_contains(actual: &Value, expected: &Value, location: &str) {
         }
         _ => assert_eq!(actual, expected, "{location}"),
     }
+}
+
+fn fields(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    object.as_object().into_iter().flatten()
+}
+
+fn elements(array: &Value) -> impl Iterator<Item = &Value> {
+    array.as_array().into_iter().flatten()
 }

@@ -1,99 +1,17 @@
-//! Checks that the names and JSON fields of release 0.1.0 still exist. Additions pass.
+//! Checks that the released routes, JSON fields, codes and metrics still exist. Additions pass.
 
-use std::collections::BTreeSet;
-use std::ffi::OsString;
-
-use clap::{Command, CommandFactory as _};
 use grapevine_api::error::ApiError;
+use grapevine_api::metrics::families::FAMILIES;
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
-use server::cli::Cli;
-use server::config::{self, ConfigError};
 use shared::ids::Version;
 use shared::wire::accounts::UserRole;
 use shared::wire::condition::Condition;
 use shared::wire::stream::StreamFrame;
 
-use super::{assert_contains, read_fixture};
+use super::snapshot::{Snapshot, Surface, add};
+use super::{RELEASES, V0_2, assert_contains, elements, fields};
 use crate::support::app::App;
-
-/// Pairs of a subject, such as a command or route, and one of its items, such as a flag or parameter.
-type Surface = BTreeSet<(String, String)>;
-
-/// Parses a fixture whose lines have the form `subject: item item ...`.
-fn released(fixture: &str) -> Surface {
-    let mut surface = Surface::new();
-    for line in read_fixture(fixture).lines() {
-        let (subject, items) = line.split_once(": ").unwrap();
-        add(&mut surface, subject, items.split(' ').map(str::to_owned));
-    }
-    assert!(!surface.is_empty(), "{fixture} is empty");
-    surface
-}
-
-fn add(surface: &mut Surface, subject: &str, items: impl IntoIterator<Item = String>) {
-    surface.extend(items.into_iter().map(|item| (subject.to_owned(), item)));
-}
-
-fn assert_nothing_removed(fixture: &str, current: &Surface) {
-    let released = released(fixture);
-    let removed: Vec<_> = released.difference(current).collect();
-    assert!(removed.is_empty(), "entries of {fixture} no longer exist: {removed:#?}");
-}
-
-fn add_command(surface: &mut Surface, path: &str, command: &Command) {
-    for arg in command.get_arguments() {
-        let longs = arg.get_all_aliases().into_iter().flatten().chain(arg.get_long());
-        let shorts = arg.get_all_short_aliases().into_iter().flatten().chain(arg.get_short());
-        let names = longs.map(|long| format!("--{long}")).chain(shorts.map(|short| format!("-{short}")));
-        for name in names.chain(arg.get_index().map(|index| format!("#{index}"))) {
-            add(surface, path, arg.get_env().map(|variable| format!("{name}${}", variable.display())));
-            for value in arg.get_possible_values() {
-                add(surface, path, value.get_name_and_aliases().map(|value| format!("{name}={value}")));
-            }
-            add(surface, path, [name]);
-        }
-    }
-    for subcommand in command.get_subcommands() {
-        for name in subcommand.get_all_aliases().chain([subcommand.get_name()]) {
-            add_command(surface, &format!("{path} {name}"), subcommand);
-        }
-    }
-}
-
-#[test]
-fn commands_flags_and_variables_remain() {
-    let mut command = Cli::command();
-    command.build();
-    let mut current = Surface::new();
-    add_command(&mut current, "grapevine", &command);
-    assert_nothing_removed("cli.txt", &current);
-}
-
-#[test]
-fn toml_keys_remain() {
-    let file = tempfile::NamedTempFile::new().unwrap();
-    let read = |table: &str, key: &str| {
-        let header = if table == "[]" { "" } else { table };
-        std::fs::write(file.path(), format!("{header}\n{key} = '1'\n")).unwrap();
-        // Keys are checked in every table, values only in the table of the chosen command.
-        let args = ["grapevine", "--config", file.path().to_str().unwrap(), "fsck"];
-        config::read(args.map(OsString::from), |_| None).err()
-    };
-    assert!(matches!(read("[serve]", "no-such-key"), Some(ConfigError::UnknownKey { .. })));
-    for (table, key) in released("toml.txt") {
-        let error = read(&table, &key);
-        assert!(matches!(error, None | Some(ConfigError::Flags(_))), "{table} {key}: {error:?}");
-    }
-}
-
-fn fields(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    object.as_object().into_iter().flatten()
-}
-
-fn elements(array: &Value) -> impl Iterator<Item = &Value> {
-    array.as_array().into_iter().flatten()
-}
 
 /// Lists `path` and the fields (`path.field`), enum values (`path=value`) and references (`path>Name`) of a schema.
 fn schema_items(path: &str, schema: &Value) -> Vec<String> {
@@ -136,13 +54,15 @@ async fn openapi_operations_and_schemas_remain() {
     for (name, schema) in fields(&document["components"]["schemas"]) {
         add(&mut current, name, schema_items("$", schema));
     }
-    assert_nothing_removed("openapi.txt", &current);
+    for release in RELEASES {
+        Snapshot::of(release, "openapi.txt").assert_nothing_removed(&current);
+    }
 }
 
 #[tokio::test]
 async fn routes_outside_openapi_remain() {
     let app = App::start().await;
-    for (method, path) in released("routes.txt") {
+    for (method, path) in RELEASES.into_iter().flat_map(|release| Snapshot::of(release, "routes.txt").entries) {
         let status = app.request(method.parse().unwrap(), &path).send().await.unwrap().status();
         assert!(!matches!(status.as_u16(), 404 | 405), "{method} {path}: {status}");
     }
@@ -186,16 +106,23 @@ fn problem_types_keep_their_status_codes() {
         ApiError::BrokerAway(String::new()),
         ApiError::BadContent(String::new()),
         ApiError::Displaced,
+        ApiError::DigestMismatch(""),
+        ApiError::CommitFailed,
+        ApiError::NoExperiments,
+        ApiError::Restoring,
+        ApiError::StorageUnavailable,
         ApiError::Internal("test".into()),
     ];
     let problems = errors.iter().map(ApiError::problem);
     let current: Surface = problems.map(|problem| (problem.kind, problem.status.to_string())).collect();
-    assert_nothing_removed("problems.txt", &current);
+    for release in RELEASES {
+        Snapshot::of(release, "problems.txt").assert_nothing_removed(&current);
+    }
 }
 
 #[test]
 fn condition_codes_remain() {
-    for code in read_fixture("conditions.txt").lines() {
+    for code in RELEASES.map(|release| release.read("conditions.txt")).concat().lines() {
         let condition: Condition = serde_json::from_value(Value::from(code)).unwrap();
         assert_eq!(serde_json::to_value(condition).unwrap(), code);
     }
@@ -203,10 +130,23 @@ fn condition_codes_remain() {
 
 #[test]
 fn stream_frames_round_trip_without_losing_fields() {
-    for (number, line) in (1..).zip(read_fixture("stream.jsonl").lines()) {
-        let location = format!("stream.jsonl:{number}");
-        let frame: StreamFrame = serde_json::from_str(line).expect(&location);
-        let recorded: Value = serde_json::from_str(line).unwrap();
-        assert_contains(&serde_json::to_value(frame).unwrap(), &recorded, &location);
+    for release in RELEASES {
+        for (number, line) in (1..).zip(release.read("stream.jsonl").lines()) {
+            let location = format!("{}/stream.jsonl:{number}", release.0);
+            let frame: StreamFrame = serde_json::from_str(line).expect(&location);
+            let recorded: Value = serde_json::from_str(line).unwrap();
+            assert_contains(&serde_json::to_value(frame).unwrap(), &recorded, &location);
+        }
     }
+}
+
+#[test]
+fn metrics_keep_their_types_labels_and_commands() {
+    let mut current = Surface::new();
+    for family in FAMILIES {
+        add(&mut current, family.name, [family.kind().as_str().to_owned()]);
+        add(&mut current, family.name, family.labels.iter().map(|label| format!("{{{label}}}")));
+        add(&mut current, family.name, family.commands.iter().map(|command| format!("@{command}")));
+    }
+    Snapshot::of(V0_2, "metrics.txt").assert_nothing_removed(&current);
 }

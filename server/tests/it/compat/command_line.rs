@@ -1,0 +1,114 @@
+//! Checks that the released commands, flags and TOML keys still exist. Additions pass.
+//!
+//! The tests ask the binary, whose command line may differ from `server::cli::Cli`. A released flag must stay in the
+//! help, at least as a visible alias.
+
+use std::collections::BTreeSet;
+use std::process::{Command, Output};
+
+use super::snapshot::{Snapshot, Surface, add};
+use super::{RELEASES, V0_2};
+
+const DEPLOY_TABLE: &str = "[[peer.deploy]]";
+
+fn grapevine<'a>(args: impl IntoIterator<Item = &'a str>) -> Output {
+    Command::new(env!("CARGO_BIN_EXE_grapevine")).env_clear().args(args).output().unwrap()
+}
+
+/// Splits the short help into one line per argument. Wrapped descriptions are indented further than any argument.
+fn arguments(help: &str) -> Vec<String> {
+    let mut arguments: Vec<String> = Vec::new();
+    for line in help.lines() {
+        if ["  -", "      --", "  <", "  ["].iter().any(|start| line.starts_with(start)) {
+            arguments.push(line.trim().to_owned());
+        } else if let Some(last) = arguments.last_mut().filter(|_| line.starts_with("       ")) {
+            last.extend([" ", line.trim()]);
+        }
+    }
+    arguments
+}
+
+/// Returns the values of an annotation such as `[possible values: human, json]`.
+fn annotation<'a>(argument: &'a str, label: &str) -> impl Iterator<Item = &'a str> {
+    let list = argument.split_once(&format!("[{label}: ")).and_then(|(_, rest)| rest.split_once(']'));
+    list.into_iter().flat_map(|(list, _)| list.split(", "))
+}
+
+/// Lists the flags, positional arguments (`#1`), variables (`$NAME`) and possible values (`=value`) of a command.
+fn help_items(help: &str) -> Vec<String> {
+    let mut items = Vec::new();
+    let mut position = 0;
+    for argument in arguments(help) {
+        let flags = argument.split_whitespace().take_while(|word| word.starts_with('-'));
+        let mut names: Vec<_> = flags.map(|flag| flag.trim_end_matches([',', '.']).to_owned()).collect();
+        if names.is_empty() {
+            position += 1;
+            names.push(format!("#{position}"));
+        }
+        names.extend(annotation(&argument, "alias").chain(annotation(&argument, "aliases")).map(str::to_owned));
+        for name in names {
+            items.extend(annotation(&argument, "env").map(|env| format!("{name}${}", env.trim_end_matches('='))));
+            items.extend(annotation(&argument, "possible values").map(|value| format!("{name}={value}")));
+            items.push(name);
+        }
+    }
+    items
+}
+
+#[test]
+fn commands_flags_and_variables_remain() {
+    let snapshots = RELEASES.map(|release| Snapshot::of(release, "cli.txt"));
+    let mut current = Surface::new();
+    for command in snapshots.iter().flat_map(Snapshot::subjects).collect::<BTreeSet<_>>() {
+        let help = grapevine(command.split(' ').skip(1).chain(["-h"]));
+        assert!(help.status.success(), "{command}: {help:?}");
+        add(&mut current, command, help_items(&String::from_utf8(help.stdout).unwrap()));
+    }
+    for snapshot in &snapshots {
+        snapshot.assert_nothing_removed(&current);
+    }
+}
+
+/// Runs a command with a configuration file, and returns its error message if it fails.
+fn with_config(toml: &str, command: [&str; 2]) -> Result<(), String> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), toml).unwrap();
+    let output = grapevine(command.into_iter().chain(["--config", file.path().to_str().unwrap()]));
+    if output.status.success() { Ok(()) } else { Err(String::from_utf8(output.stderr).unwrap()) }
+}
+
+#[test]
+fn toml_keys_remain() {
+    // Keys are checked in every table, values only at the top level and in the table of the chosen command.
+    let read = |toml: &str| with_config(toml, ["completions", "bash"]);
+    assert!(read("[serve]\nno-such-key = 'json'").unwrap_err().contains("unknown key"));
+    for release in RELEASES {
+        let snapshot = Snapshot::of(release, "toml.txt");
+        let mut lines = Vec::new();
+        for table in snapshot.subjects().into_iter().filter(|table| *table != DEPLOY_TABLE) {
+            lines.extend((table != "[]").then(|| table.to_owned()));
+            let value = if table == "[completions]" { "bash" } else { "json" };
+            lines.extend(snapshot.items(table).iter().map(|key| format!("{key} = '{value}'")));
+        }
+        assert_eq!(read(&lines.join("\n")), Ok(()), "{release:?}");
+    }
+}
+
+#[test]
+fn deployment_keys_remain() {
+    let mut lines = vec!["[peer]\nport = 0\ndata-dir = 'data'".to_owned(), DEPLOY_TABLE.to_owned()];
+    for key in Snapshot::of(V0_2, "toml.txt").items(DEPLOY_TABLE) {
+        let value = match key {
+            "check" | "reload" => "['sh', '-c', 'true']",
+            "owner" | "group" => "'root'",
+            "mode" => "'0755'",
+            "timeout" => "'2m'",
+            _ => "'ci/site'",
+        };
+        lines.push(format!("{key} = {value}"));
+    }
+    let check = |lines: &[String]| with_config(&lines.join("\n"), ["config", "check"]);
+    assert_eq!(check(&lines), Ok(()));
+    lines.push("no-such-key = 1".to_owned());
+    assert!(check(&lines).unwrap_err().contains("unknown key"));
+}

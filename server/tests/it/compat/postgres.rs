@@ -1,0 +1,44 @@
+//! Checks that the PostgreSQL database and S3 objects of release 0.2.0 open whole.
+
+use std::fs;
+use std::path::Path;
+
+use grapevine_testbed::postgres::Postgres;
+use grapevine_testbed::seaweed::{Bucket, Seaweed};
+use reqwest::Method;
+use serde_json::Value;
+
+use super::V0_2;
+use super::installation::Installation;
+
+fn upload_tree(bucket: &Bucket, root: &Path, dir: &Path) {
+    for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
+        if path.is_dir() {
+            upload_tree(bucket, root, &path);
+        } else {
+            bucket.write(path.strip_prefix(root).unwrap().to_str().unwrap(), &fs::read(&path).unwrap());
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn host_keeps_its_catalogue_and_continues_it() {
+    let mut installation = Installation::unpack(V0_2, "postgres/data.tar.gz", "postgres/expected.json");
+    let database = Postgres::shared().create_database();
+    database.query(&V0_2.read("postgres/dump.sql"));
+    let bucket = Seaweed::shared().create_bucket();
+    upload_tree(&bucket, &installation.path("bucket"), &installation.path("bucket"));
+    installation.variables = bucket.variables();
+    installation.set("GRAPEVINE_DATABASE_URL", &database.url());
+    installation.set("GRAPEVINE_BLOB_URL", &bucket.url());
+    // `database.json` names the address at which the fixture was written, so this also needs the variable.
+    assert!(installation.run("user list --data-dir server").contains("alice"));
+
+    let server = installation.serve();
+    installation.assert_served_whole(&server).await;
+    let push = server.request("alice", Method::PUT, "/names/app.conf").body("version 3\n");
+    let pushed: Value = push.send().await.unwrap().json().await.unwrap();
+    assert_eq!(pushed["id"], installation.expected["files"]["app"], "{pushed}");
+    assert_eq!(pushed["version"], 3);
+    assert_eq!(server.get("alice", "/names/app.conf").await.text().await.unwrap(), "version 3\n");
+}

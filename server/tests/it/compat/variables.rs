@@ -1,0 +1,121 @@
+//! Checks that the variables which release 0.2.0 reads without a flag still take effect.
+
+use std::os::unix::net::UnixDatagram;
+use std::process::{Command, Stdio};
+
+use grapevine_base::log_lines::READY;
+use grapevine_testbed::postgres::{PASSWORD, Postgres};
+use grapevine_testbed::process::Process;
+use grapevine_testbed::wait::TIMEOUT;
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+
+use super::V0_2;
+use super::installation::logged_address;
+use super::snapshot::Snapshot;
+
+const GRAPEVINE: &str = env!("CARGO_BIN_EXE_grapevine");
+/// Makes any command log a warning.
+const INVALID_FILTER: &str = "server=loud";
+
+/// Runs a shell command without the caller's variables, and returns both of its outputs.
+fn shell(command: &str, variables: &[(&str, &str)]) -> String {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", command]).env_clear().env("BINARY", GRAPEVINE).envs(variables.iter().copied());
+    let output = shell.stdin(Stdio::null()).output().unwrap();
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
+fn rust_log_is_read() -> bool {
+    shell(r#""$BINARY" completions bash"#, &[("RUST_LOG", INVALID_FILTER)]).contains(INVALID_FILTER)
+}
+
+fn no_color_is_read() -> bool {
+    // `script` provides a terminal.
+    let on_terminal = r#"script -qec '"$BINARY" completions bash >/dev/null' /dev/null"#;
+    let is_coloured = |value| shell(on_terminal, &[("RUST_LOG", INVALID_FILTER), ("NO_COLOR", value)]).contains('\x1b');
+    is_coloured("") && !is_coloured("1")
+}
+
+fn tmpdir_is_read() -> bool {
+    let push = r#""$BINARY" push - --name a --user alice --url http://127.0.0.1:1"#;
+    shell(push, &[("TMPDIR", "/absent-directory")]).contains("/absent-directory")
+}
+
+fn notify_socket_is_read() -> bool {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("notify");
+    let socket = UnixDatagram::bind(&path).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let _peer =
+        Process::start_with(&["peer", "--port", "0"], &[("NOTIFY_SOCKET".to_owned(), path.display().to_string())]);
+    let mut message = [0; 64];
+    socket.recv(&mut message).is_ok() && message.starts_with(b"READY=1")
+}
+
+fn ssl_cert_file_is_read() -> bool {
+    let dir = tempfile::tempdir().unwrap();
+    let certified = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let certificate = dir.path().join("cert.pem");
+    std::fs::write(&certificate, certified.cert.pem()).unwrap();
+    std::fs::write(dir.path().join("key.pem"), certified.signing_key.serialize_pem()).unwrap();
+    let mut serve = Command::new(GRAPEVINE);
+    serve.current_dir(&dir).args("serve --port 0 --peer-port 0 --peers 0 --disk-reserve-bytes 0".split(' '));
+    let server = Process::start_via(serve, &["--tls-cert", "cert.pem", "--tls-key", "key.pem"]);
+    let list = format!(r#""$BINARY" ls --json --user alice --url https://{}"#, logged_address(&server, READY));
+    shell(&list, &[("SSL_CERT_FILE", certificate.to_str().unwrap())]).trim() == "[]"
+}
+
+#[test]
+fn process_variables_take_effect() {
+    for variable in Snapshot::of(V0_2, "variables.txt").items("process") {
+        let is_read = match variable {
+            "NOTIFY_SOCKET" => notify_socket_is_read(),
+            "NO_COLOR" => no_color_is_read(),
+            "RUST_LOG" => rust_log_is_read(),
+            "SSL_CERT_FILE" => ssl_cert_file_is_read(),
+            "TMPDIR" => tmpdir_is_read(),
+            _ => panic!("no check for {variable}"),
+        };
+        assert!(is_read, "{variable} has no effect");
+    }
+}
+
+/// A server that reaches its database sends a request to a stand-in for S3. The test of the database dump shows that a
+/// real store accepts the signature.
+#[tokio::test]
+async fn storage_variables_take_effect() {
+    let store = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = format!("http://{}", store.local_addr().unwrap());
+    let database = Postgres::shared().create_database().url().replace(&format!(":{PASSWORD}"), "");
+    let snapshot = Snapshot::of(V0_2, "variables.txt");
+    let variables = snapshot.items("storage").into_iter().map(|variable| {
+        let value = match variable {
+            "AWS_ACCESS_KEY_ID" => "key-id",
+            "AWS_ENDPOINT_URL" => &endpoint,
+            "AWS_REGION" => "some-region",
+            "AWS_SECRET_ACCESS_KEY" => "secret",
+            "AWS_SESSION_TOKEN" => "session",
+            "GRAPEVINE_DATABASE_URL" => &database,
+            "PGPASSWORD" => PASSWORD,
+            _ => panic!("no check for {variable}"),
+        };
+        (variable, value)
+    });
+    let dir = tempfile::tempdir().unwrap();
+    let mut serve = Command::new(GRAPEVINE);
+    serve.current_dir(&dir).env_clear().envs(variables);
+    let _server = Process::start_via(serve, &["serve", "--port=0", "--peer-port=0", "--blob-url=s3://bucket/prefix"]);
+
+    let read_head = async {
+        let mut lines = BufReader::new(store.accept().await.unwrap().0).lines();
+        let mut head = Vec::new();
+        while let Some(line) = lines.next_line().await.unwrap().filter(|line| !line.is_empty()) {
+            head.push(line);
+        }
+        head.join("\n")
+    };
+    let head = tokio::time::timeout(TIMEOUT, read_head).await.unwrap();
+    for expected in ["Credential=key-id/", "/some-region/s3/", "x-amz-security-token: session"] {
+        assert!(head.contains(expected), "{expected} is missing from {head}");
+    }
+}
