@@ -1,0 +1,126 @@
+# shellcheck shell=bash
+# Scenarios for releases since 0.2.0, which publish by name and deploy. The directory "site" is the only name deployed.
+
+# configure_deployment PEER: deploys the site at PEER-live, and logs each command to PEER.hooks.
+configure_deployment() {
+    : >"$1.hooks"
+    cat >"$1.toml" <<TOML
+[peer]
+ops-listen = "127.0.0.1:0"
+
+[[peer.deploy]]
+name = "alice/site"
+path = "$1-live"
+check = ["sh", "-c", 'echo "check \$GRAPEVINE_VERSION" >>"\$0"; test ! -e broken', "$PWD/$1.hooks"]
+reload = ["sh", "-c", 'echo "reload \$GRAPEVINE_VERSION" >>"\$0"', "$PWD/$1.hooks"]
+TOML
+}
+
+# client BINARY COMMAND...
+client() { "$@" --url "$URL" --user alice 2>>client.log; }
+
+# reports FILTER BINARY COMMAND...: checks a successful command's JSON output with a jq filter.
+reports() {
+    client "${@:2}" --json >output.json || die "'${*:3}' exited with status $?"
+    jq -e "$1" output.json >/dev/null || die "the output of '${*:3}' does not satisfy $1"
+}
+
+# push_site BINARY VERSION: changes one page and waits until every machine has the new version.
+push_site() {
+    mkdir -p site
+    echo "version $2" >site/index.html
+    reports ".changed and .version == $2 and .wait.complete" "$1" push site --wait "$TIMEOUT_SECONDS"
+}
+
+# Runs a command, and prints how many bytes it and its children wrote to files and sockets.
+written_bytes() (
+    local shell=$BASHPID
+    "$@"
+    grep -oP '^wchar: \K\d+' "/proc/$shell/io"
+)
+
+# expect_live PEER DIRECTORY HOOKS: checks the live release and every command so far. A failed check is retried, so
+# consecutive repeats of a check count once.
+expect_live() {
+    local hooks
+    diff -r "$2" "$1-live/" || die "$1 does not have $2 live"
+    hooks=$(awk '!(/^check/ && $0 == last); { last = $0 }' "$1.hooks" | paste -sd,)
+    [ "$hooks" = "$3" ] || die "$1 ran '$hooks' instead of '$3'"
+}
+
+# publish_and_deploy old|new SERVER OTHER: the server runs one binary; its bridge, client and peer run the other.
+publish_and_deploy() {
+    local other=$3 hooks='check 1,reload 1' status=0
+    say "$RELEASE: publishing and deploying, $1 server"
+    begin "deploy-$1"
+    configure_deployment first
+    start_cluster "$2" "$other" first
+    eventually responds /machines 'map(.state) == ["online", "online"]'
+
+    # Content of 1 MiB or more is pushed as a delta.
+    mkdir site
+    head -c 3000000 /dev/urandom >site/large.bin
+    written_bytes push_site "$other" 1 >written
+    (($(<written) > 3000000)) || die "the first push wrote only $(<written) bytes"
+    expect_live first site "$hooks"
+    cp -r site version-1
+    reports '(.changed | not) and .version == 1' "$other" push site
+    written_bytes push_site "$other" 2 >written
+    (($(<written) < 1000000)) || die "a delta push wrote $(<written) bytes"
+    hooks+=',check 2,reload 2'
+    expect_live first site "$hooks"
+    cp -r site version-2
+
+    touch site/broken
+    client "$other" push site --wait "$TIMEOUT_SECONDS" --json >output.json || status=$?
+    [ "$status" = 1 ] || die "a rejected push exited with status $status instead of 1"
+    jq -e '.wait.counts.failed == 1' output.json >/dev/null || die "a rejected push reported no failed machine"
+    hooks+=',check 3'
+    expect_live first version-2 "$hooks"
+
+    reports '.version == 4' "$other" rollback site --to 1
+    reports '.complete and .version == 4' "$other" status alice/site --wait "$TIMEOUT_SECONDS"
+    expect_live first version-1 "$hooks,check 4,reload 4"
+
+    client "$other" pull site pulled --version 2 >>client.log
+    diff -r version-2 pulled
+    reports 'map(.version) | sort == [1, 2, 3, 4]' "$other" history site
+    reports 'map(.filename) == ["site"]' "$other" ls
+    reports 'map(.state) == ["online", "online"]' "$other" machines
+    client "$other" rm site >>client.log
+    reports '. == []' "$other" ls
+    stop first bridge server
+}
+
+# A peer becomes ready only after it has reconciled its deployments, so any command of a restart has run by then.
+is_ready() {
+    local address
+    address=$(grep -m1 -oP '\[Ops\].*?\K127\.0\.0\.1:\d+' "$1.log") &&
+        curl -fs --noproxy '*' --max-time "$TIMEOUT_SECONDS" "http://$address/ready" >/dev/null
+}
+
+# The check for rolling_upgrade. Its first call deploys the site, and later calls find that release untouched.
+expect_first_release() {
+    local peer
+    if [ ! -e site ]; then
+        eventually responds /machines 'map(.state) == ["online", "online", "online"]'
+        push_site "$OLD" 1
+        stat -c '%N %i' {first,second}-live >links
+    fi
+    reports '.complete and .done == 3' "$OLD" status alice/site --wait "$TIMEOUT_SECONDS"
+    for peer in first second; do
+        eventually is_ready "$peer"
+        expect_live "$peer" site 'check 1,reload 1'
+    done
+    stat -c '%N %i' {first,second}-live | diff links - || die "an upgrade replaced a live release"
+}
+
+upgrade_with_deployment() {
+    local peer
+    begin upgrade
+    for peer in first second; do configure_deployment "$peer"; done
+    rolling_upgrade expect_first_release
+    push_site "$OLD" 2
+    for peer in first second; do expect_live "$peer" site 'check 1,reload 1,check 2,reload 2'; done
+    stop first second bridge server
+}
