@@ -43,13 +43,13 @@ lint: ## check formatting, and run clippy and shellcheck
 check: lint ## lint, then run the library tests, which need no browser or RabbitMQ
 	@cargo test --workspace --exclude web --lib --test store --test structure -- --skip shared_store
 
-test: ## install the test servers and Chromium if missing, and run all tests
-	@scripts/test.sh
+test: ## install the test servers and Chromium if missing, and run all tests, or some: make test ARGS=deployments::
+	@scripts/test.sh $(ARGS)
 
 test-package: ## test the packages under systemd, and the container image's contents (needs root and Debian; takes BINARY too)
 	@scripts/test-package.sh $(if $(BINARY),--binary "$(BINARY)")
 
-compat: ## run release 0.1.0 and this checkout in a mixed overlay
+compat: ## run releases 0.1.0 and 0.2.0 with this checkout in mixed overlays
 	@scripts/compat.sh
 
 fuzz: ## fuzz the parsers and the protocol core: make fuzz SECONDS=600 (per target, default 60)
@@ -69,7 +69,7 @@ bench-fleet: build ## compare delivery to many machines with other tools (needs 
 
 bench-shared: build ## benchmark servers on PostgreSQL and S3; with OLDER=BINARY, compare embedded storage with that build instead
 	@scripts/test-setup.sh
-	@cargo bench -p grapevine-backends --bench shared_storage -- "$(abspath $(RELEASE))" $(abspath $(OLDER))
+	@AWS_LC_SYS_NO_JITTER_ENTROPY=0 cargo bench -p grapevine-backends --bench shared_storage -- "$(abspath $(RELEASE))" $(abspath $(OLDER))
 
 bench-report: build ## benchmark the overlay over TCP and update docs/BENCHMARKS.md (25 minutes; needs node, and root and nft for partitions)
 	@node scripts/bench-report.mjs $(RUNS)

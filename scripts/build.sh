@@ -28,6 +28,7 @@ case "${1:-}" in
         ;;
     *) die "unknown argument '$1' (see the top of $0)" ;;
 esac
+[ "$what" = tests ] || export AWS_LC_SYS_NO_JITTER_ENTROPY=0 # overrides .cargo/config.toml
 
 dashboard() {
     scripts/web-build.sh "${web[@]}" "$GRAPEVINE_DASHBOARD_DIR"

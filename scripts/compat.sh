@@ -32,7 +32,7 @@ build_release() {
     local dir=$TARGET/compat/$commit
     BINARIES[$1]=$dir/grapevine
     if [ -x "$dir/grapevine" ]; then return; fi
-    # A shared target directory reuses compiled dependencies. That is safe only if Cargo can tell the two workspaces
+    # A shared target directory reuses the dependencies that have the same profile. That is safe only if Cargo can tell the two workspaces
     # apart by version, and if the next build restores debug/grapevine.
     if [ -n "$NEW" ] || grep -qxF "version = \"$1\"" Cargo.toml; then target=$dir/target; fi
     say "building release $1 ($commit)"
