@@ -13,10 +13,17 @@ use super::snapshot::{Snapshot, Surface, add};
 use super::{RELEASES, V0_2, assert_contains, elements, fields};
 use crate::support::app::App;
 
-/// Lists `path` and the fields (`path.field`), enum values (`path=value`) and references (`path>Name`) of a schema.
+/// Lists `path` and the types (`path:type`), fields (`path.field`), enum values (`path=value`) and references
+/// (`path>Name`) of a schema.
 fn schema_items(path: &str, schema: &Value) -> Vec<String> {
     let mut items = vec![path.to_owned()];
     items.extend(elements(&schema["enum"]).filter_map(Value::as_str).map(|value| format!("{path}={value}")));
+    items.extend(
+        elements(&schema["type"])
+            .chain([&schema["type"]])
+            .filter_map(Value::as_str)
+            .map(|kind| format!("{path}:{kind}")),
+    );
     items.extend(schema["$ref"].as_str().map(|target| format!("{path}>{}", target.rsplit('/').next().unwrap())));
     for (name, field) in fields(&schema["properties"]) {
         items.extend(schema_items(&format!("{path}.{name}"), field));
