@@ -95,5 +95,7 @@ if ! have_all; then
     have faketime || apt_install faketime
     have_all || die "$RABBITMQ, nginx, faketime, chromium or chromedriver is still missing after installation"
 fi
-if can_install_headless_shell; then apt_install chromium-headless-shell chromium chromium-driver; fi
+if can_install_headless_shell; then
+    (apt_install chromium-headless-shell chromium chromium-driver) || say "continuing with the full Chromium"
+fi
 say "RabbitMQ, PostgreSQL, SeaweedFS, nginx, Chromium, ChromeDriver, axe-core and nextest are installed"

@@ -336,7 +336,8 @@ async fn all_changes_survive_a_rabbitmq_crash() {
         loop {
             tokio::select! {
                 () = &mut restarting => break,
-                id = link.accept_submission() => { seen.insert(id); }
+                // Silence is no failure here, however long the restart takes.
+                id = timeout(TIMEOUT / 2, link.accept_submission()) => seen.extend(id),
             }
         }
     }

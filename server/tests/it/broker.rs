@@ -7,7 +7,7 @@ use grapevine_pipeline::broker::embedded::{CAPACITY, Embedded};
 use grapevine_pipeline::broker::{
     Broker, BrokerError, Deliveries, Delivery, Message, Outcome, PREFETCH, Publisher, REDELIVERY_LIMIT, WINDOW,
 };
-use grapevine_testbed::rabbit::Rabbit;
+use grapevine_testbed::rabbit::{Access, Rabbit, SharedRabbit};
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
@@ -21,8 +21,8 @@ async fn embedded_broker_meets_the_contract() {
 
 #[tokio::test]
 async fn rabbitmq_meets_the_contract() {
-    let rabbit = Rabbit::start().await;
-    check_contract(&rabbit.broker()).await;
+    let rabbit = SharedRabbit::lease(Access::DeadLetters).await;
+    check_contract(&rabbit.broker_on("contract")).await;
 }
 
 async fn check_contract(broker: &impl Broker) {

@@ -58,7 +58,7 @@ async fn files(user: &str, port: u16) -> Vec<FileOut> {
 async fn upload_propagates_while_peers_join_and_leave() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let server = serve(port, dir.path());
-    let browser = Browser::open(&format!("http://127.0.0.1:{port}/")).await;
+    let browser = Browser::open_animated(&format!("http://127.0.0.1:{port}/")).await;
     browser.wait_for_text("connection", "Connected").await;
     browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 5).await;
     // The graph also shows the origin peer.

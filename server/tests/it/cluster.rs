@@ -61,7 +61,7 @@ pub(crate) fn run(args: &[&str]) -> (i32, String) {
 }
 
 pub(crate) async fn upload(fleet: &Fleet, name: &str, bytes: &[u8]) -> FileOut {
-    fleet.upload(name, &bytes).await
+    fleet.upload(name, bytes).await
 }
 
 pub(crate) fn path(dir: &TempDir) -> &str {
@@ -141,7 +141,9 @@ async fn leaked_secrets(is_encrypted: bool) -> Vec<String> {
     let content = [SECRETS[1].as_bytes(), &random_bytes(1, 100_000)].concat();
     let file = upload(&fleet, SECRETS[0], &content).await;
     let id: FileId = file.id.parse().unwrap();
-    let (mut contact, mut recorders, mut peers) = (fleet.origin_port().await, Vec::new(), Vec::new());
+    let mut contact = fleet.origin_port().await;
+    let mut recorders = Vec::new();
+    let mut peers = Vec::new();
     let mut dirs = Vec::new();
     for _ in 0..2 {
         dirs.push(if is_encrypted { member(&fleet, Role::Peer).await } else { tempfile::tempdir().unwrap() });
@@ -149,7 +151,8 @@ async fn leaked_secrets(is_encrypted: bool) -> Vec<String> {
     for dir in &dirs {
         let [port] = free_ports();
         let recorder = Proxy::recording(port);
-        let (port, target) = (port.to_string(), format!("127.0.0.1:{}", recorder.port));
+        let port = port.to_string();
+        let target = format!("127.0.0.1:{}", recorder.port);
         let joins = format!("127.0.0.1:{contact}");
         let peer = Process::start(&[
             "peer",
@@ -332,7 +335,8 @@ async fn non_members_are_rejected_with_a_reason() {
     );
 
     let file = upload(&fleet, "plan.txt", b"plan").await;
-    let (dir, [port]) = (member(&fleet, Role::Peer).await, free_ports());
+    let dir = member(&fleet, Role::Peer).await;
+    let [port] = free_ports();
     let peer = Process::start(&["peer", "--port", &port.to_string(), "--data-dir", path(&dir)]);
     peer.wait_for_log(Line::Holds(&file.id.parse().unwrap(), Version(1)));
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
 use grapevine_testbed::process::{Process, grapevine};
-use grapevine_testbed::rabbit::Rabbit;
+use grapevine_testbed::rabbit::{Access, SharedRabbit};
 use grapevine_testbed::wait::eventually;
 use shared::rng::Rng;
 use shared::wire::event::PeerState;
@@ -303,12 +303,12 @@ async fn only_verified_chunks_are_accepted_from_a_corrupt_source() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn separate_overlay_fetches_blobs_announced_through_rabbitmq() {
-    let rabbit = Rabbit::start().await;
+    let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
     let peer = Node::join(&[], &[]);
     let other = Node::join(&[peer.port], &[]);
     let (url, entry) = (rabbit.url(), format!("127.0.0.1:{}", peer.port));
-    let _bridge = Process::start(&["bridge", "--peer", &entry, "--amqp-url", &url]);
-    let fleet = Fleet::open(0, &["--no-bridge", "--amqp-url", &url]);
+    let _bridge = Process::start(&["bridge", "--peer", &entry, "--amqp-url", &url, "--queue", "separate"]);
+    let fleet = Fleet::open(0, &["--no-bridge", "--amqp-url", &url, "--queue", "separate"]);
     let bytes = random_bytes(8, MIB);
     let file = fleet.upload("a", &bytes).await;
     peer.wait_for_file(&file, &bytes);

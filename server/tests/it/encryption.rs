@@ -90,11 +90,13 @@ async fn https_traffic_is_encrypted() {
     let (app, authority, tasks) = (App::start().await, TestCa::new(), Tasks::default());
     let front = authority.start_tls_proxy(app.address, &tasks).await;
     let recorder = Proxy::recording(front);
-    let (url, printed) = (format!("https://localhost:{}", recorder.port), CapturedOutput::default());
+    let url = format!("https://localhost:{}", recorder.port);
+    let printed = CapturedOutput::default();
     let (mut out, trust, token) = (printed.clone(), authority.trust(), tasks.token().clone());
     tasks.spawn(async move { watch::run(&url.parse().unwrap(), Some(trust), false, &mut out, &token).await });
     eventually("the overview is printed", async || printed.text().contains("0 local peers running")).await;
-    let (mut out, again) = (printed.clone(), Proxy::recording(authority.start_tls_proxy(app.address, &tasks).await));
+    let mut out = printed.clone();
+    let again = Proxy::recording(authority.start_tls_proxy(app.address, &tasks).await);
     let url = format!("https://localhost:{}", again.port);
     republish::run(&url.parse().unwrap(), Some(&authority.trust()), None, &mut out).await.unwrap();
     assert!(printed.text().contains("0 versions queued for republishing"));

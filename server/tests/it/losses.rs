@@ -425,7 +425,8 @@ async fn servers_sharing_a_queue_report_it_and_merge_overlays() {
     let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
     let url = rabbit.url();
     let parts = ["--amqp-url", &url, "--queue", "shared"];
-    let (fleet, other) = (Fleet::open(1, &parts), Fleet::open(1, &parts));
+    let fleet = Fleet::open(1, &parts);
+    let other = Fleet::open(1, &parts);
     for fleet in [&fleet, &other] {
         fleet.server.process().wait_for_log("queue shared has 1 consumer(s) besides");
     }

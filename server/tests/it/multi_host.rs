@@ -82,10 +82,11 @@ impl Storage {
     async fn wait_until_tidy(&self, running_hosts: usize) {
         let referenced = "SELECT key FROM objects WHERE content IN (SELECT content FROM versions) ORDER BY key";
         let leftovers = ["objects WHERE run IS NULL AND content IS NULL", "forgotten", "claims", "outbox"];
+        let leftovers = leftovers.map(|rows| format!(" AND NOT EXISTS (SELECT FROM {rows})")).concat();
+        let is_settled = format!("SELECT (SELECT count(*) FROM hosts) = {running_hosts}{leftovers}");
         eventually("nothing is orphaned", async || {
             tokio::time::sleep(std::time::Duration::from_millis(500)).await;
-            self.count("hosts") == running_hosts
-                && leftovers.iter().all(|rows| self.count(rows) == 0)
+            self.database.query(&is_settled) == ["t"]
                 && (self.bucket.blobs(), self.bucket.open_uploads()) == (self.database.query(referenced), 0)
         })
         .await;

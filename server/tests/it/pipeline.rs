@@ -8,7 +8,7 @@ use grapevine_base::log_lines::Line;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::ports::free_ports;
 use grapevine_testbed::process::{Process, applied, forwarded};
-use grapevine_testbed::rabbit::Rabbit;
+use grapevine_testbed::rabbit::{Access, Rabbit, SharedRabbit};
 use grapevine_testbed::wait::{TIMEOUT, eventually};
 use reqwest::{Method, StatusCode};
 use shared::gossip::config::VERSION_STEP;
@@ -139,7 +139,7 @@ async fn nothing_acknowledged_is_lost_in_a_rabbitmq_crash() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn separate_bridge_and_peer_processes_survive_crashes() {
-    let rabbit = Rabbit::start().await;
+    let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
     let url = rabbit.url();
     let [one, two, three] = free_ports().map(|port| port.to_string());
     let at = |port: &str| SocketAddr::from(([127, 0, 0, 1], port.parse().unwrap()));
@@ -153,8 +153,8 @@ async fn separate_bridge_and_peer_processes_survive_crashes() {
     let third_peer = Process::start(&["peer", "--port", &three, "--peer", &other]);
     third_peer.wait_for_logs(&[Line::Learned(at(&one)).to_string(), applied("track_a")]);
 
-    let bridge = Process::start(&["bridge", "--peer", &entry, "--amqp-url", &url]);
-    let fleet = Fleet::open(0, &["--no-bridge", "--amqp-url", &url]);
+    let bridge = Process::start(&["bridge", "--peer", &entry, "--amqp-url", &url, "--queue", "crashes"]);
+    let fleet = Fleet::open(0, &["--no-bridge", "--amqp-url", &url, "--queue", "crashes"]);
     let file = fleet.upload("README.md", b"one").await;
     bridge.wait_for_log(forwarded(&file.id));
     for peer in [&first_peer, &second_peer, &third_peer] {
@@ -162,7 +162,8 @@ async fn separate_bridge_and_peer_processes_survive_crashes() {
     }
     bridge.kill();
 
-    let bridge = Process::start(&["bridge", "--peer", &entry, "--peer", &other, "--amqp-url", &url]);
+    let bridge =
+        Process::start(&["bridge", "--peer", &entry, "--peer", &other, "--amqp-url", &url, "--queue", "crashes"]);
     bridge.wait_for_log(Line::Forwarding(at(&one)));
     first_peer.freeze();
     let file = fleet.upload("frozen", b"three").await;
@@ -185,7 +186,8 @@ async fn stale_catalogue_is_reported_and_next_version_skips_ahead() {
     let mut fleet = Fleet::open(2, &[]);
     let file = fleet.upload("README.md", b"one").await;
     wait_for_propagation(&fleet, 2, &[(file.id.clone(), Vec::new())].into()).await;
-    let (catalogue, copy) = (fleet.server.dir().join("grapevine.db"), fleet.server.dir().join("copy"));
+    let catalogue = fleet.server.dir().join("grapevine.db");
+    let copy = fleet.server.dir().join("copy");
     fleet.server.stop();
     std::fs::copy(&catalogue, &copy).unwrap();
     fleet.server.restart();

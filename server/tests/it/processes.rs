@@ -88,7 +88,7 @@ async fn killed_peers_do_not_block_others_and_catch_up() {
     let killed = [2, 4];
     submit(&peers[0], &before).await;
     for peer in &peers {
-        wait_for_updates(&peer, &before);
+        wait_for_updates(peer, &before);
     }
     for index in killed {
         // Accepting this marker also persists all earlier updates.
@@ -126,14 +126,14 @@ async fn frozen_peer_does_not_block_others_and_catches_up() {
     let (frozen, others) = peers.split_last().unwrap();
     let (before, meanwhile) = (files("before"), files("meanwhile"));
     submit(&others[0], &before).await;
-    wait_for_updates(&frozen, &before);
-    let name = logged_id(&frozen);
+    wait_for_updates(frozen, &before);
+    let name = logged_id(frozen);
 
     frozen.process().freeze();
     let stopped = Instant::now();
     submit(&others[0], &meanwhile).await;
     for peer in others {
-        wait_for_updates(&peer, &meanwhile);
+        wait_for_updates(peer, &meanwhile);
     }
     let mut lost = 0;
     for peer in others {
@@ -143,10 +143,10 @@ async fn frozen_peer_does_not_block_others_and_catches_up() {
         lost += links;
     }
     assert!(lost > 0, "the frozen peer had no neighbours");
-    assert!(!has_applied(&frozen, &meanwhile[0]));
+    assert!(!has_applied(frozen, &meanwhile[0]));
 
     frozen.process().thaw();
-    wait_for_updates(&frozen, &meanwhile);
+    wait_for_updates(frozen, &meanwhile);
     wait_for_convergence(&peers).await;
 }
 
@@ -156,19 +156,19 @@ async fn new_peer_joins_after_the_first_peer_is_gone() {
     let (before, after) = (files("before"), files("after"));
     submit(&peers[0], &before).await;
     for peer in &peers {
-        wait_for_updates(&peer, &before);
+        wait_for_updates(peer, &before);
     }
     let mut first = peers.remove(0);
     first.kill();
     let newcomer = Node::join(&[peers[2].port], &["--inject", "hello-world:1"]);
     wait_for_updates(&newcomer, &before);
     for peer in &peers {
-        wait_for_updates(&peer, &["hello-world".to_owned()]);
+        wait_for_updates(peer, &["hello-world".to_owned()]);
     }
     submit(&newcomer, &after).await;
     peers.push(newcomer);
     for peer in &peers {
-        wait_for_updates(&peer, &after);
+        wait_for_updates(peer, &after);
     }
     wait_for_convergence(&peers).await;
 }
@@ -308,7 +308,9 @@ async fn copied_data_directory_needs_a_new_identity() {
     first.restart();
     first.process().wait_for_log("[P2P] connected");
     let [port] = free_ports();
-    let (port, path, contact) = (port.to_string(), dir.path().to_str().unwrap(), other.addr.clone());
+    let port = port.to_string();
+    let path = dir.path().to_str().unwrap();
+    let contact = other.addr.clone();
     let args = ["peer", "--port", &port, "--data-dir", path, "--peer", &contact];
     let duplicate = Process::start(&args);
     duplicate.wait_for_log(

@@ -17,7 +17,8 @@ use crate::support::app::assert_problem;
 #[tokio::test(flavor = "multi_thread")]
 async fn receipts_verify_unless_tampered_or_from_another_cluster() {
     let fleet = first_member();
-    let (dir, [port]) = (member(&fleet, Role::Peer).await, free_ports());
+    let dir = member(&fleet, Role::Peer).await;
+    let [port] = free_ports();
     let file = upload(&fleet, "plan.txt", b"plan").await;
     let peer = Process::start(&["peer", "--port", &port.to_string(), "--data-dir", path(&dir)]);
     peer.wait_for_log(Line::Holds(&file.id.parse().unwrap(), Version(1)));

@@ -41,8 +41,10 @@ fn remove_contents(dir: &Path) {
 async fn stale_catalogue_recovers_files_from_peers() {
     let mut fleet = Fleet::open(2, &[]);
     let upload = async |fleet: &Fleet, name: &str| fleet.upload(name, name.as_bytes()).await;
-    let (replaced, deleted) = (upload(&fleet, "replaced").await, upload(&fleet, "deleted").await);
-    let (catalogue, copy) = (fleet.server.dir().join("grapevine.db"), fleet.server.dir().join("copy"));
+    let replaced = upload(&fleet, "replaced").await;
+    let deleted = upload(&fleet, "deleted").await;
+    let catalogue = fleet.server.dir().join("grapevine.db");
+    let copy = fleet.server.dir().join("copy");
     fleet.server.stop();
     fs::copy(&catalogue, &copy).unwrap();
     fleet.server.restart();
@@ -120,8 +122,10 @@ async fn recovery_without_local_peers_keeps_the_last_available_blob() {
     let [precious, deleted, changed] =
         [upload(&fleet, "precious").await, upload(&fleet, "deleted").await, upload(&fleet, "changed").await];
     let content = |file: &FileOut| fleet.server.dir().join("contents").join(&file.content_hash);
-    let (catalogue, copy) = (fleet.server.dir().join("grapevine.db"), fleet.server.dir().join("copy"));
-    let (bytes, its_copy) = (content(&precious), fleet.server.dir().join("precious"));
+    let catalogue = fleet.server.dir().join("grapevine.db");
+    let copy = fleet.server.dir().join("copy");
+    let bytes = content(&precious);
+    let its_copy = fleet.server.dir().join("precious");
     fleet.server.stop();
     fs::copy(&catalogue, &copy).unwrap();
     fs::copy(&bytes, &its_copy).unwrap();

@@ -4,7 +4,6 @@ use std::fmt::Debug;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use grapevine_base::log_lines::READY;
 use reqwest::multipart::{Form, Part};
@@ -18,7 +17,7 @@ use tempfile::TempDir;
 use crate::node::{Node, Variables};
 use crate::ports::free_ports;
 use crate::process::binary;
-use crate::wait::TIMEOUT;
+use crate::wait::{Polling, TIMEOUT};
 
 /// A `serve` process, with a client for its API that acts as the user `alice`.
 #[derive(Debug)]
@@ -181,14 +180,14 @@ impl Fleet {
 
     /// Polls `path` until the response satisfies `condition`, and returns that response.
     pub async fn wait_for<T: DeserializeOwned + Debug>(&self, path: &str, condition: impl Fn(&T) -> bool) -> T {
-        let end = Instant::now() + TIMEOUT;
+        let polling = Polling::start();
         loop {
             let response = self.get(path).await;
             if condition(&response) {
                 return response;
             }
-            assert!(Instant::now() < end, "timed out polling {path}; last response: {response:#?}");
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            assert!(polling.has_time(), "timed out polling {path}; last response: {response:#?}");
+            polling.pause().await;
         }
     }
 

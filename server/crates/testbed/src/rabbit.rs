@@ -259,7 +259,10 @@ fn shared_node() -> Rabbit {
 
 /// Blocks until no other test's access conflicts.
 fn lock(access: Access) -> [File; 2] {
-    let [dead_letters, node] = ["dead-letters.lock", "node.lock"].map(|name| test_run::open(&test_run::path(name)));
+    let [queue, dead_letters, node] =
+        ["queue.lock", "dead-letters.lock", "node.lock"].map(|name| test_run::open(&test_run::path(name)));
+    // Held while waiting, because new shared locks would overtake an exclusive one.
+    queue.lock().unwrap();
     match access {
         Access::OwnQueues => node.lock_shared(),
         Access::DeadLetters => dead_letters.lock().and_then(|()| node.lock_shared()),

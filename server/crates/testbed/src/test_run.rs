@@ -65,7 +65,7 @@ pub(crate) fn unique_name() -> String {
 /// Prepares a process that runs the shell command `script` after the run has ended.
 pub(crate) fn at_exit(script: &str) -> Command {
     let mut command = Command::new("sh");
-    command.args(["-c", &format!("while kill -0 {}; do sleep 0.5; done; {script}", *RUNNER), "sh"]);
+    command.args(["-c", &format!("tail --pid={} -f /dev/null; {script}", *RUNNER), "sh"]);
     // In its own process group, so that Ctrl+C does not reach it.
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
     command

@@ -6,11 +6,31 @@ pub const TIMEOUT: Duration = Duration::from_mins(1);
 /// For third-party servers. RabbitMQ, the slowest, takes 8 s on an idle machine.
 pub(crate) const START_LIMIT: Duration = Duration::from_mins(2);
 
+/// Paces the checks of a condition. The pauses grow with the time waited, so that polling takes little CPU time from
+/// the processes that the test is waiting for.
+#[derive(Debug)]
+pub struct Polling(Instant);
+
+impl Polling {
+    pub fn start() -> Self {
+        Self(Instant::now())
+    }
+
+    pub fn has_time(&self) -> bool {
+        self.0.elapsed() < TIMEOUT
+    }
+
+    pub async fn pause(&self) {
+        tokio::time::sleep((self.0.elapsed() / 5).clamp(Duration::from_millis(10), Duration::from_millis(400))).await;
+    }
+}
+
 /// Polls `condition` until it is true. Panics after [`TIMEOUT`].
 pub async fn eventually(what: &str, condition: impl AsyncFn() -> bool) {
+    let polling = Polling::start();
     let wait = async {
         while !condition().await {
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            polling.pause().await;
         }
     };
     tokio::time::timeout(TIMEOUT, wait)

@@ -40,7 +40,7 @@ async fn simulator_runs_offline_and_matches_native_digest() {
 async fn simulator_supports_fault_injection_and_rewind() {
     let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
     let _server = serve(port, dir.path());
-    let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/#simulator/one-sender/20/1")).await;
+    let browser = Browser::open_animated(&format!("http://127.0.0.1:{port}/ui/#simulator/one-sender/20/1")).await;
     let seek = async |ms: u32| {
         let slider = "const slider = document.querySelector(`[data-testid='moment']`)";
         browser

@@ -200,7 +200,8 @@ async fn members_follow_key_rotation_without_losing_updates() {
 #[tokio::test(flavor = "multi_thread")]
 async fn second_ca_machine_reports_superseded_key() {
     let (first, files, dir) = (first_member(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (file, address) = (files.path().join("backup"), format!("127.0.0.1:{}", first.origin_port().await));
+    let file = files.path().join("backup");
+    let address = format!("127.0.0.1:{}", first.origin_port().await);
     let key = pki::backup::save(first.server.dir(), &file).unwrap();
     pki::backup::restore(dir.path(), &file, &key).unwrap();
     let second = Fleet::start(dir, false, 1, &["--peer", &address]);
@@ -228,7 +229,8 @@ async fn second_ca_machine_reports_superseded_key() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unreachable_ca_is_reported_until_renewal() {
     let first = first_member();
-    let (dir, address) = (member(&first, Role::Api).await, format!("127.0.0.1:{}", first.origin_port().await));
+    let dir = member(&first, Role::Api).await;
+    let address = format!("127.0.0.1:{}", first.origin_port().await);
     // Simulate a CA that has changed its address.
     let (file, [gone]) = (dir.path().join("cluster/member.json"), free_ports());
     let mut admission: Admission = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
@@ -252,7 +254,8 @@ async fn superseded_ca_machine_becomes_an_ordinary_member() {
     let (dir, file) = (member(&first, Role::Peer).await, files.path().join("backup"));
     let key = pki::backup::save(first.server.dir(), &file).unwrap();
     pki::backup::restore(dir.path(), &file, &key).unwrap();
-    let (address, [port]) = (format!("127.0.0.1:{}", first.origin_port().await), free_ports());
+    let address = format!("127.0.0.1:{}", first.origin_port().await);
+    let [port] = free_ports();
     let second = Process::start(&["peer", "--port", &port.to_string(), "--data-dir", path(&dir), "--peer", &address]);
     second.wait_for_log("[P2P] connected ");
 

@@ -36,7 +36,8 @@ fn invite_at(fleet: &Fleet, peer_port: u16, flags: &[&str]) -> String {
 
 /// Runs the stopped `server` with a fixed peer port, so that invitations stay usable across restarts.
 fn serve_at(fleet: &Fleet, peer_port: u16) -> Process {
-    let (port, dir) = (peer_port.to_string(), path_of(fleet.server.dir()));
+    let port = peer_port.to_string();
+    let dir = path_of(fleet.server.dir());
     let process = Process::start(&["serve", "--port", "0", "--peers", "0", "--peer-port", &port, "--data-dir", dir]);
     process.wait_for_log(Line::Ready(None));
     process

@@ -22,7 +22,8 @@ use crate::cluster::{HOUR, first_member, member, path};
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_handshakes_do_not_lock_out_members() {
     let server = first_member();
-    let (dir, port) = (member(&server, Role::Peer).await, server.origin_port().await);
+    let dir = member(&server, Role::Peer).await;
+    let port = server.origin_port().await;
     let tasks = Tasks::default();
     // All clients share one address and reconnect as soon as they are dropped.
     for _ in 0..200 {
@@ -74,7 +75,8 @@ async fn is_answered(host: u8, peer: SocketAddr, hello: &[u8]) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_handshakes_are_rate_limited_per_address() {
     let server = first_member();
-    let (peer, hello) = (SocketAddr::from(([127, 0, 0, 1], server.origin_port().await)), client_hello());
+    let peer = SocketAddr::from(([127, 0, 0, 1], server.origin_port().await));
+    let hello = client_hello();
     // Connect concurrently so that all attempts fall into one window, even on a slow machine.
     let answers = join_all((0..400).map(|_| is_answered(9, peer, &hello))).await;
     let answers = answers.into_iter().filter(|is_answered| *is_answered).count();

@@ -29,7 +29,8 @@ async fn unknown_versions_need_force_and_the_policy_reaches_members() {
     assert_eq!(run(&["init", "--allow-unsigned", "--data-dir", path(&dir)]).0, 0);
     let fleet = Fleet::start(dir, false, 1, &[]);
     fleet.server.process().wait_for_log("require-signatures");
-    let (bridge, machine) = (member(&fleet, Role::Bridge).await, member(&fleet, Role::Peer).await);
+    let bridge = member(&fleet, Role::Bridge).await;
+    let machine = member(&fleet, Role::Peer).await;
     let [port] = free_ports();
     let peer = Process::start(&["peer", "--port", &port.to_string(), "--data-dir", path(&machine)]);
     let require =

@@ -24,7 +24,8 @@ async fn empty_manifest_is_rebuilt() {
 async fn local_peers_replicate_across_mounts() {
     let mut fleet = Fleet::open(3, &[]);
     fleet.server.stop();
-    let (contents, mount) = (fleet.server.dir().join("contents"), tempfile::tempdir_in("/dev/shm").unwrap());
+    let contents = fleet.server.dir().join("contents");
+    let mount = tempfile::tempdir_in("/dev/shm").unwrap();
     fs::remove_dir_all(&contents).unwrap();
     symlink(mount.path(), &contents).unwrap();
     fleet.server.restart();

@@ -2,11 +2,11 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use grapevine_testbed::ports::free_ports;
 use grapevine_testbed::process_group::ProcessGroup;
-use grapevine_testbed::wait::TIMEOUT;
+use grapevine_testbed::wait::{Polling, TIMEOUT};
 use serde_json::json;
 use thirtyfour::error::WebDriverResult;
 use thirtyfour::extensions::query::ElementQueryable;
@@ -25,7 +25,16 @@ pub(crate) struct Browser {
 }
 
 impl Browser {
+    /// Opens a page with reduced motion, because drawing animations in software takes most of a core.
     pub(crate) async fn open(url: &str) -> Self {
+        Self::open_with(url, &["--force-prefers-reduced-motion"]).await
+    }
+
+    pub(crate) async fn open_animated(url: &str) -> Self {
+        Self::open_with(url, &[]).await
+    }
+
+    async fn open_with(url: &str, flags: &[&str]) -> Self {
         let [port] = free_ports();
         let dir = tempfile::tempdir().unwrap();
         let command = ["chromedriver", &format!("--port={port}"), "--allowed-ips=127.0.0.1"];
@@ -33,14 +42,14 @@ impl Browser {
         let environment = [("TMPDIR", dir.path().display().to_string())];
         let processes = ProcessGroup::spawn(&command, &dir.path().join("log"), &environment);
         let driver_url = format!("http://127.0.0.1:{port}");
-        let driver = session(&driver_url).await;
+        let driver = session(&driver_url, flags).await;
         driver.goto(url).await.unwrap();
         Self { driver, url: driver_url, _processes: processes, _dir: dir }
     }
 
     /// Waits for an element with this `data-testid` that contains `text`.
     pub(crate) async fn wait_for_text(&self, testid: &str, text: &str) -> WebElement {
-        let end = Instant::now() + TIMEOUT;
+        let polling = Polling::start();
         let selector = format!("[data-testid='{testid}']");
         loop {
             for element in self.driver.find_all(By::Css(selector.as_str())).await.unwrap() {
@@ -49,8 +58,8 @@ impl Browser {
                     return element;
                 }
             }
-            assert!(Instant::now() < end, "no {testid:?} with {text:?}; page text:\n{}", self.text().await);
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            assert!(polling.has_time(), "no {testid:?} with {text:?}; page text:\n{}", self.text().await);
+            polling.pause().await;
         }
     }
 
@@ -69,14 +78,14 @@ impl Browser {
 
     /// Waits until exactly `count` elements match.
     pub(crate) async fn wait_for_count(&self, selector: &str, count: usize) -> Vec<WebElement> {
-        let end = Instant::now() + TIMEOUT;
+        let polling = Polling::start();
         loop {
             let found = self.driver.find_all(By::Css(selector)).await.unwrap();
             if found.len() == count {
                 return found;
             }
-            assert!(Instant::now() < end, "{} of {selector:?} instead of {count}:\n{}", found.len(), self.text().await);
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            assert!(polling.has_time(), "{} of {selector:?} instead of {count}:\n{}", found.len(), self.text().await);
+            polling.pause().await;
         }
     }
 
@@ -88,14 +97,14 @@ impl Browser {
 
     /// Waits until `attribute` of the first matching element equals `value`.
     pub(crate) async fn wait_for_attribute(&self, selector: &str, attribute: &str, value: &str) {
-        let end = Instant::now() + TIMEOUT;
+        let polling = Polling::start();
         loop {
             let now = self.find(selector).await.attr(attribute).await.ok().flatten();
             if now.as_deref() == Some(value) {
                 return;
             }
-            assert!(Instant::now() < end, "{attribute} of {selector:?} is {now:?} instead of {value:?}");
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            assert!(polling.has_time(), "{attribute} of {selector:?} is {now:?} instead of {value:?}");
+            polling.pause().await;
         }
     }
 
@@ -127,11 +136,11 @@ impl Browser {
 
     /// Waits for a matching element and clicks it.
     pub(crate) async fn click(&self, selector: &str) {
-        let end = Instant::now() + TIMEOUT;
+        let polling = Polling::start();
         // Retry, because the element may be replaced or briefly covered.
         while let Err(error) = self.find(selector).await.click().await {
-            assert!(Instant::now() < end, "{selector:?} can't be clicked: {error}");
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            assert!(polling.has_time(), "{selector:?} can't be clicked: {error}");
+            polling.pause().await;
         }
     }
 
@@ -165,10 +174,10 @@ impl Browser {
 
     /// Waits until `condition`, the body of an async JavaScript function, returns true.
     pub(crate) async fn wait_until(&self, condition: &str) {
-        let end = Instant::now() + TIMEOUT;
+        let polling = Polling::start();
         while self.eval(condition).await != Ok(json!(true)) {
-            assert!(Instant::now() < end, "script never returned true: {condition}; page text:\n{}", self.text().await);
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            assert!(polling.has_time(), "script never returned true: {condition}; page text:\n{}", self.text().await);
+            polling.pause().await;
         }
     }
 
@@ -207,12 +216,15 @@ impl Browser {
 
     /// Runs axe-core and returns each violation with its element and explanation.
     pub(crate) async fn accessibility_violations(&self) -> Vec<String> {
-        let axe = Path::new(env!("CARGO_TARGET_TMPDIR")).join("axe/node_modules/axe-core/axe.min.js");
-        let source = fs::read_to_string(&axe).expect("failed to read axe-core; scripts/test-setup.sh installs it");
+        if self.eval("return Boolean(globalThis.axe)").await.unwrap() == false {
+            let axe = Path::new(env!("CARGO_TARGET_TMPDIR")).join("axe/node_modules/axe-core/axe.min.js");
+            let source = fs::read_to_string(&axe).expect("failed to read axe-core; scripts/test-setup.sh installs it");
+            self.eval(&source).await.unwrap();
+        }
         let run = "const result = await axe.run(document, { resultTypes: ['violations'] });
             return result.violations.flatMap(fault => fault.nodes.map(node =>
                 `${fault.id}: ${node.html.slice(0, 200)} ${node.failureSummary}`));";
-        let faults = self.eval(&format!("if (!globalThis.axe) {{ {source} }}\n{run}")).await.unwrap();
+        let faults = self.eval(run).await.unwrap();
         serde_json::from_value(faults).unwrap()
     }
 
@@ -233,22 +245,22 @@ impl Browser {
     }
 }
 
-async fn session(driver_url: &str) -> WebDriver {
-    let end = Instant::now() + TIMEOUT;
+async fn session(driver_url: &str, flags: &[&str]) -> WebDriver {
+    let polling = Polling::start();
     loop {
-        match WebDriver::new(driver_url, capabilities().unwrap()).await {
+        match WebDriver::new(driver_url, capabilities(flags).unwrap()).await {
             Ok(driver) => return driver,
             Err(error) => {
-                assert!(Instant::now() < end, "failed to start the browser, which `make test` installs: {error}")
+                assert!(polling.has_time(), "failed to start the browser, which `make test` installs: {error}");
             }
         }
-        tokio::time::sleep(Duration::from_millis(200)).await;
+        polling.pause().await;
     }
 }
 
-fn capabilities() -> WebDriverResult<ChromeCapabilities> {
+fn capabilities(flags: &[&str]) -> WebDriverResult<ChromeCapabilities> {
     let mut wanted = DesiredCapabilities::chrome();
-    for flag in [
+    let usual = [
         "--headless",
         "--no-sandbox",
         "--disable-gpu",
@@ -258,7 +270,8 @@ fn capabilities() -> WebDriverResult<ChromeCapabilities> {
         "--disable-component-update",
         "--disable-sync",
         "--window-size=1280,1600",
-    ] {
+    ];
+    for flag in usual.iter().chain(flags) {
         wanted.add_arg(flag)?;
     }
     // It has the same engine as the full browser, and starts with a quarter of the CPU time.
