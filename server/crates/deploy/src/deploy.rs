@@ -61,7 +61,8 @@ impl Deployer {
     /// Starts the deployments, which run until `tasks` is cancelled. The caller registers the result as an observer.
     pub fn start(deployments: Vec<Deployment>, keep_free_bytes: Option<u64>, tasks: &Tasks) -> Arc<Self> {
         let candidates = Candidates::new(deployments.iter().map(|deployment| deployment.name.clone()).collect());
-        let (changed, results) = (watch::Sender::new(()), ExportResults::default());
+        let changed = watch::Sender::new(());
+        let results = ExportResults::default();
         let deployer = Arc::new(Self { candidates: Mutex::new(candidates), changed, results });
         for (index, deployment) in deployments.into_iter().enumerate() {
             let worker = Worker::new(Arc::clone(&deployer), index, deployment, keep_free_bytes);

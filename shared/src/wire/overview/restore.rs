@@ -129,7 +129,9 @@ mod tests {
         let versions = vec![(old.clone(), Version(2), true), (new.clone(), Version(1), false)];
         overview.load(RestoredFiles { peer: peer(1), versions, contents: false });
         assert_eq!((overview.files[&old].change, overview.files[&new].change), (Some(ChangeKind::Deleted), None));
-        let (file, version, owner) = (new.clone(), Version(2), None);
+        let file = new.clone();
+        let version = Version(2);
+        let owner = None;
         feed(
             &mut overview,
             [started(1), Event::UpdateApplied { peer: peer(1), file, version, deleted: true, files: 0, owner }],

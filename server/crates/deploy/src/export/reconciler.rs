@@ -186,7 +186,8 @@ impl Reconciler {
             }
             return Ok(None);
         }
-        let (blob_dirs, content) = (self.exporter.desired.lock().blob_dirs(), wanted.content.clone());
+        let blob_dirs = self.exporter.desired.lock().blob_dirs();
+        let content = wanted.content.clone();
         let blob = blocking(move || verified_blob(&blob_dirs, &content)).await?.map_err(ExportError::Write)?;
         let record =
             ExportRecord { version: update.version, publisher, is_done: false, copy: Some(wanted), fingerprint: None };

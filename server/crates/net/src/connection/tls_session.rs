@@ -93,7 +93,8 @@ impl Session {
     /// Fails if a record was tampered with or the remote end sent a fatal alert.
     pub(super) fn decrypt(&self, mut ciphertext: &[u8], bytes: &mut [u8]) -> io::Result<Option<usize>> {
         self.check()?;
-        let (mut tls, mut count) = (self.tls.lock(), 0);
+        let mut tls = self.tls.lock();
+        let mut count = 0;
         loop {
             let unfilled = bytes.get_mut(count..).unwrap_or_default();
             let has_capacity = !unfilled.is_empty();

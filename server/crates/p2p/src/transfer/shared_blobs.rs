@@ -58,7 +58,8 @@ impl SharedBlobs {
 
     /// Finds a complete blob with this hash and size on the file system of `target`. Blocking.
     pub(super) fn find(&self, target: &Path, content: ContentHash, size_bytes: u64) -> Option<PathBuf> {
-        let (device, dirs) = (target.metadata().ok()?.dev(), self.inner.lock().dirs.clone());
+        let device = target.metadata().ok()?.dev();
+        let dirs = self.inner.lock().dirs.clone();
         dirs.into_iter().map(|dir| dir.join(content.to_string())).find(|path| {
             let found = path.symlink_metadata();
             found.is_ok_and(|found| found.is_file() && found.len() == size_bytes && found.dev() == device)

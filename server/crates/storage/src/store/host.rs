@@ -66,7 +66,8 @@ impl Host {
 
     /// Renews this process's lease and, if `may_expire`, ends the overdue ones. Returns whether a host has stopped.
     pub(super) async fn heartbeat(&self, may_expire: bool) -> Result<bool, DbError> {
-        let (run, ended) = (self.installation.db.run(), self.ended_claims.lock().clone());
+        let run = self.installation.db.run();
+        let ended = self.ended_claims.lock().clone();
         let (count, objects) = (ended.len(), Arc::clone(&self.objects));
         let beat = move |sql: &dyn Sql| {
             if sql.execute("UPDATE hosts SET seen_at = DEFAULT, seen_in = DEFAULT WHERE run = ?1", params![run])? == 0 {
