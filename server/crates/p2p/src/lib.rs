@@ -1,7 +1,6 @@
 //! Gossip driver, blob transfer and status reports.
 
-pub mod deploy;
-pub mod export;
+mod deploy_feed;
 pub mod fault_injection;
 mod fleet_feed;
 pub mod peer;
@@ -9,3 +8,11 @@ pub mod repair;
 pub mod resigning;
 pub mod supervisor;
 pub mod transfer;
+
+pub use grapevine_deploy::deploy;
+
+/// Exports replicated files to an ordinary directory.
+pub mod export {
+    pub use grapevine_deploy::export::{ExportConfig, ExportError, Exporter, STATE_FILE, check, start};
+    pub use grapevine_deploy::hook;
+}

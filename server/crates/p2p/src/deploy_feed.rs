@@ -1,8 +1,10 @@
-//! Feeds the catalogues and blobs of one or more peers to an [`Exporter`].
+//! Feeds peers' catalogues and blobs to an [`Exporter`] or a [`Deployer`].
 
 use std::path::Path;
 use std::sync::Arc;
 
+use grapevine_deploy::deploy::Deployer;
+use grapevine_deploy::export::Exporter;
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::NodeEvent;
 use shared::gossip::signatures::Verifier;
@@ -14,9 +16,6 @@ use shared::wire::signed::SignedUpdate;
 use crate::peer::PeerError;
 use crate::peer::observer::{Observer, PeerEndpoint};
 use crate::transfer::events::ContentEvent;
-
-pub use grapevine_deploy::export::{ExportConfig, ExportError, Exporter, STATE_FILE, check, start};
-pub use grapevine_deploy::hook;
 
 impl Observer for Exporter {
     fn started(&self, _at: PeerEndpoint, catalogue: &Catalogue) {
@@ -53,5 +52,37 @@ impl Observer for Exporter {
             | ContentEvent::Unreachable(_)
             | ContentEvent::Left { .. } => {}
         }
+    }
+}
+
+impl Observer for Deployer {
+    fn started(&self, _at: PeerEndpoint, catalogue: &Catalogue) {
+        catalogue.iter().for_each(|update| self.merge(update));
+    }
+
+    fn observe(&self, _at: PeerEndpoint, event: &NodeEvent) {
+        if let NodeEvent::Applied { update, .. } = event {
+            self.merge(update);
+        }
+    }
+
+    fn stopped(&self, _at: PeerEndpoint, _state: PeerState, _stats: &Stats) {}
+
+    fn state_was_damaged(&self, _quarantined: &Path, _cause: &PeerError) {}
+
+    fn content(&self, _at: PeerEndpoint, event: &ContentEvent) {
+        if let ContentEvent::Stored(updates, dir) | ContentEvent::Kept(updates, dir) = event {
+            for update in updates {
+                self.merge_stored(update, dir);
+            }
+        }
+    }
+
+    fn trust_changed(&self, verifier: &Arc<dyn Verifier>) {
+        self.set_trust(Trust::new(Arc::clone(verifier)));
+    }
+
+    fn signed(&self, signed: &SignedUpdate) {
+        self.merge_signed(signed);
     }
 }
