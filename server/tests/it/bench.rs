@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
+use grapevine_testbed::process::grapevine;
 use grapevine_testbed::wait::eventually;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -24,6 +25,12 @@ fn bench_results(args: &str) -> Value {
     let output = bench(args);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     serde_json::from_slice(&output.stdout).unwrap()
+}
+
+fn json_output(args: &str) -> Value {
+    let (status, output, errors) = grapevine(&args.split(' ').collect::<Vec<_>>());
+    assert_eq!(status, 0, "{errors}");
+    serde_json::from_str(&output).unwrap()
 }
 
 #[test]
@@ -52,9 +59,7 @@ fn new_and_outdated_peers_catch_up() {
 #[test]
 fn content_bench_reports_ratios_to_baseline() {
     let args = "bench content --nodes 2 --size 2MiB --runs 1 --small-files 20 --rounds 2 --json";
-    let output = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(args.split(' ')).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let figures: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let figures = json_output(args);
     for ratio in ["ratio", "ratio_ideal"] {
         assert!(["wall", "cpu"].iter().all(|kind| figures[ratio][kind].as_f64().unwrap() > 0.0), "{figures:#}");
     }
@@ -69,9 +74,7 @@ fn content_bench_reports_ratios_to_baseline() {
 #[test]
 fn signatures_bench_measures_both_policies() {
     let args = "bench signatures --nodes 2 --rounds 2 --files 20 --json";
-    let output = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(args.split(' ')).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let figures: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let figures = json_output(args);
     for policy in ["unsigned", "signed"] {
         assert!(figures[policy]["update_ms"]["p50"].as_f64().unwrap() > 0.0, "{figures:#}");
         assert!(figures[policy]["catch_up_seconds"].as_f64().unwrap() > 0.0, "{figures:#}");
@@ -82,9 +85,7 @@ fn signatures_bench_measures_both_policies() {
 fn fleet_bench_measures_processes_and_two_simulated_fleets() {
     let args =
         "bench fleet --nodes 2 --machines 3 --files 20 --rounds 2 --runs 1 --rest 0 --idle 0.1 --busy 0.1 --json";
-    let output = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(args.split(' ')).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let figures: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let figures = json_output(args);
     for latency in ["visible_ms", "killed_ms", "paused_ms"] {
         assert!(figures["processes"][latency]["p50"].as_f64().unwrap() > 0.0, "{figures:#}");
     }

@@ -6,12 +6,10 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use grapevine_base::log_lines::Line;
+use grapevine_testbed::wait::TIMEOUT;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::app::App;
-
-/// Hang timeout for a command to exit, generous enough for a busy machine.
-const TIMEOUT: Duration = Duration::from_mins(1);
 
 fn grapevine(args: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_grapevine"));

@@ -15,13 +15,10 @@ mod production;
 mod search;
 
 use std::io::Write;
-use std::path::Path;
 
-use grapevine_base::log_lines::Line;
-use grapevine_testbed::ports::free_ports;
-use grapevine_testbed::process::Process;
+use grapevine_testbed::fleet::Fleet;
 use reqwest::multipart::{Form, Part};
-use reqwest::{Client, Method, RequestBuilder};
+use reqwest::{Client, Method};
 use shared::wire::condition::Condition;
 use shared::wire::rest::FileOut;
 use tempfile::NamedTempFile;
@@ -29,11 +26,9 @@ use tempfile::NamedTempFile;
 use crate::support::app::App;
 use crate::support::browser::Browser;
 
-fn serve(port: u16, dir: &Path) -> Process {
-    let (port, dir) = (port.to_string(), dir.to_str().unwrap());
-    let process = Process::start(&["serve", "--port", &port, "--peer-port", "0", "--peers", "5", "--data-dir", dir]);
-    process.wait_for_log(Line::Ready(None));
-    process
+async fn files(user: &str, fleet: &Fleet) -> Vec<FileOut> {
+    let request = Client::new().get(format!("{}/files", fleet.url)).header("x-user-id", user);
+    request.send().await.unwrap().json().await.unwrap()
 }
 
 /// Creates a temporary file to upload and returns it with its name.
@@ -44,21 +39,10 @@ pub(crate) fn file(prefix: &str, bytes: &[u8]) -> (NamedTempFile, String) {
     (file, name)
 }
 
-/// Builds a direct API request as `alice`, the dashboard's default user.
-fn request_as_alice(method: Method, port: u16, path: &str) -> RequestBuilder {
-    Client::new().request(method, format!("http://127.0.0.1:{port}{path}")).header("x-user-id", "alice")
-}
-
-async fn files(user: &str, port: u16) -> Vec<FileOut> {
-    let request = Client::new().get(format!("http://127.0.0.1:{port}/files")).header("x-user-id", user);
-    request.send().await.unwrap().json().await.unwrap()
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn upload_propagates_while_peers_join_and_leave() {
-    let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
-    let server = serve(port, dir.path());
-    let browser = Browser::open_animated(&format!("http://127.0.0.1:{port}/")).await;
+    let mut fleet = Fleet::open(5, &[]);
+    let browser = Browser::open_animated(&format!("{}/", fleet.url)).await;
     browser.wait_for_text("connection", "Connected").await;
     browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 5).await;
     // The graph also shows the origin peer.
@@ -94,18 +78,16 @@ async fn upload_propagates_while_peers_join_and_leave() {
     browser.wait_for_text("headline", "5 of 6 machines online").await;
     browser.wait_for_text("upload-progress", "6 of 6 machines done").await;
     assert_eq!(browser.console_errors().await, Vec::<String>::new());
-    drop(server);
+    fleet.server.kill();
 }
 
 /// Replaces v4 of a file after another client has uploaded v5, and resolves the conflict by keeping both.
-async fn keeps_both(browser: &Browser, port: u16, id: &str) {
+async fn keeps_both(browser: &Browser, fleet: &Fleet, id: &str) {
     let (own, own_name) = file("own", b"own");
     let replace = format!("[data-file-id='{id}'] [data-testid='file-replace']");
     browser.open_view("files").await;
     browser.eval(&format!("document.querySelector(`{replace}`).dispatchEvent(new MouseEvent('click'))")).await.unwrap();
-    let body = Form::new().part("uploaded", Part::bytes(b"again".as_slice()).file_name("theirs.txt"));
-    let theirs = request_as_alice(Method::PUT, port, &format!("/files/{id}")).header("if-match", "\"4\"");
-    assert_eq!(theirs.multipart(body).send().await.unwrap().status(), 200);
+    fleet.put(id, 4, "theirs.txt", b"again").await;
     browser.wait_for_text("file-row", "v5").await;
     browser.select_file(&replace, own.path()).await;
     browser.open_view("live").await;
@@ -142,10 +124,9 @@ async fn copies_a_line_without_a_clipboard(browser: &Browser) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replace_drop_cancel_retry_and_share() {
-    let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
-    let _server = serve(port, dir.path());
+    let fleet = Fleet::open(5, &[]);
     // Unknown paths under `/ui/` lead to the dashboard.
-    let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/a/b")).await;
+    let browser = Browser::open(&format!("{}/ui/a/b", fleet.url)).await;
     browser.wait_for_text("connection", "Connected").await;
     let (one, name) = file("one", b"one");
     browser.select_file("[data-testid='upload-input']", one.path()).await;
@@ -190,7 +171,7 @@ async fn replace_drop_cancel_retry_and_share() {
     browser.click("[data-testid='upload-end']").await;
 
     // A retry does not overwrite another client's newer version until the user confirms.
-    let third = files("alice", port).await.into_iter().find(|file| file.filename == name).unwrap();
+    let third = files("alice", &fleet).await.into_iter().find(|file| file.filename == name).unwrap();
     let row = format!("[data-file-id='{}']", third.id);
     browser.throttle_uploads(Some(30_000)).await;
     browser.open_view("files").await;
@@ -200,9 +181,8 @@ async fn replace_drop_cancel_retry_and_share() {
     browser.click("[data-testid='upload-end']").await;
     browser.wait_for_text("upload-progress", "Cancelled").await;
     let body = Form::new().part("uploaded", Part::bytes(b"theirs".as_slice()).file_name("theirs.txt"));
-    let theirs = request_as_alice(Method::PUT, port, &format!("/files/{}", third.id))
-        .header("if-match", "\"2\"")
-        .multipart(body);
+    let theirs =
+        fleet.request(Method::PUT, &format!("/files/{}", third.id)).header("if-match", "\"2\"").multipart(body);
     assert_eq!(theirs.send().await.unwrap().status(), 200);
     browser.throttle_uploads(None).await;
     browser.click("[data-testid='upload-retry']").await;
@@ -212,7 +192,7 @@ async fn replace_drop_cancel_retry_and_share() {
     browser.wait_in_files_view("file-row", "v4").await;
     browser.click("[data-testid='upload-end']").await;
 
-    keeps_both(&browser, port, &third.id).await;
+    keeps_both(&browser, &fleet, &third.id).await;
 
     shares_without_the_mouse(&browser, &row).await;
     copies_a_line_without_a_clipboard(&browser).await;
@@ -223,9 +203,8 @@ async fn replace_drop_cancel_retry_and_share() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dashboard_reports_server_hang_crash_and_recovery() {
-    let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
-    let server = serve(port, dir.path());
-    let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
+    let mut fleet = Fleet::open(5, &[]);
+    let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
     browser.wait_for_text("connection", "Connected").await;
     browser.wait_for_text("age", "updated").await;
     let (song, name) = file("song", b"la la");
@@ -235,7 +214,7 @@ async fn dashboard_reports_server_hang_crash_and_recovery() {
     browser.find("[data-testid='lab-run']").await;
     browser.open_view("live").await;
 
-    server.freeze();
+    fleet.server.process().freeze();
     browser.wait_for_text("stale", "ago").await;
     browser.wait_for_attribute("[data-testid='page']", "class", "page old").await;
     for action in ["peer-start", "peer-kill", "lab-run"] {
@@ -243,17 +222,17 @@ async fn dashboard_reports_server_hang_crash_and_recovery() {
     }
     browser.click("[data-testid='peer-kill']").await;
     browser.wait_for_text("notice", "The request was not sent").await;
-    server.thaw();
+    fleet.server.process().thaw();
     browser.wait_for_text("connection", "Connected").await;
     browser.wait_for_count("[data-testid='stale']", 0).await;
     browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 5).await;
 
-    server.kill();
+    fleet.server.kill();
     browser.wait_for_text("connection", "Disconnected").await;
     browser.wait_for_text("stale", "ago").await;
     browser.open_view("time").await;
     browser.wait_for_text("not-fetched", "Failed to load this view").await;
-    let _again = serve(port, dir.path());
+    fleet.server.restart();
     browser.wait_for_text("connection", "Connected").await;
     browser.click_button("Try again").await;
     browser.wait_for_text("event-row", "started").await;
@@ -268,9 +247,8 @@ async fn dashboard_reports_server_hang_crash_and_recovery() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dashboard_is_accessible_in_both_themes() {
-    let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
-    let server = serve(port, dir.path());
-    let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
+    let fleet = Fleet::open(5, &[]);
+    let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
     browser.wait_for_text("connection", "Connected").await;
     let (song, _) = file("song", b"la la");
     browser.select_file("[data-testid='upload-input']", song.path()).await;
@@ -305,7 +283,7 @@ async fn dashboard_is_accessible_in_both_themes() {
         }
     };
     check("connected").await;
-    server.freeze();
+    fleet.server.process().freeze();
     browser.wait_for_text("stale", "ago").await;
     check("while the server hangs").await;
 }

@@ -22,7 +22,7 @@ use grapevine_base::log_lines::Line;
 use grapevine_net::pki::{self, admin};
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::ports::free_ports;
-use grapevine_testbed::process::Process;
+use grapevine_testbed::process::{Process, grapevine};
 use grapevine_testbed::proxy::Proxy;
 use grapevine_testbed::wait::TIMEOUT;
 use rcgen::{
@@ -38,7 +38,6 @@ use shared::ids::{FileId, Version};
 use shared::wire::enrolment::{Admission, Role, Status};
 use shared::wire::frame;
 use shared::wire::peer::{MAJOR, PeerMessage, Purpose};
-use shared::wire::rest::FileOut;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
@@ -58,10 +57,6 @@ const SECRETS: [&str; 2] = ["confidential-plans.txt", "The recipe is two parts o
 pub(crate) fn run(args: &[&str]) -> (i32, String) {
     let done = Command::new(env!("CARGO_BIN_EXE_grapevine")).arg("cluster").args(args).output().unwrap();
     (done.status.code().unwrap(), String::from_utf8([done.stdout, done.stderr].concat()).unwrap())
-}
-
-pub(crate) async fn upload(fleet: &Fleet, name: &str, bytes: &[u8]) -> FileOut {
-    fleet.upload(name, bytes).await
 }
 
 pub(crate) fn path(dir: &TempDir) -> &str {
@@ -96,7 +91,7 @@ async fn invite_and_join_enrol_a_machine_that_replicates() {
     assert!(code == 2 && output.contains("belongs to no cluster"), "{output}");
 
     let fleet = Fleet::start(first, false, 2, &[]);
-    let file = upload(&fleet, "plan.txt", b"plan").await;
+    let file = fleet.upload("plan.txt", b"plan").await;
     let target = format!("127.0.0.1:{}", fleet.origin_port().await);
     let (code, command) = run(&["invite", "--address", &target, "--data-dir", path_of(fleet.server.dir())]);
     assert_eq!(code, 0, "{command}");
@@ -114,7 +109,7 @@ async fn invite_and_join_enrol_a_machine_that_replicates() {
     let peer = Process::start(&["peer", "--port", &port.to_string(), "--data-dir", path(&second)]);
     peer.wait_for_log(Line::Holds(&file.id.parse().unwrap(), Version(1)));
     drop(peer);
-    let (code, output) = run_serve(path(&second));
+    let (code, _, output) = grapevine(&["serve", "--port", "0", "--data-dir", path(&second)]);
     assert!(code == 2 && output.contains("requires the role api, but this machine has the role peer"), "{output}");
     assert_eq!(run(&["leave", "--data-dir", path(&second)]).0, 0);
     assert!(run(&["status", "--data-dir", path(&second)]).1.contains("belongs to no cluster"));
@@ -126,20 +121,13 @@ fn path_of(dir: &Path) -> &str {
     dir.to_str().unwrap()
 }
 
-fn run_serve(dir: &str) -> (i32, String) {
-    let [port] = free_ports();
-    let args = ["serve", "--port", &port.to_string(), "--data-dir", dir];
-    let done = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(args).output().unwrap();
-    (done.status.code().unwrap(), String::from_utf8(done.stderr).unwrap())
-}
-
 /// Transfers a file between two peers through recording proxies, with the server stopped, and returns the secrets found
 /// in the traffic.
 async fn leaked_secrets(is_encrypted: bool) -> Vec<String> {
     let mut fleet = if is_encrypted { first_member() } else { Fleet::open(1, &[]) };
     // Random bytes keep compression from hiding the secret.
     let content = [SECRETS[1].as_bytes(), &random_bytes(1, 100_000)].concat();
-    let file = upload(&fleet, SECRETS[0], &content).await;
+    let file = fleet.upload(SECRETS[0], &content).await;
     let id: FileId = file.id.parse().unwrap();
     let mut contact = fleet.origin_port().await;
     let mut recorders = Vec::new();
@@ -334,7 +322,7 @@ async fn non_members_are_rejected_with_a_reason() {
         "incompatible TLS version",
     );
 
-    let file = upload(&fleet, "plan.txt", b"plan").await;
+    let file = fleet.upload("plan.txt", b"plan").await;
     let dir = member(&fleet, Role::Peer).await;
     let [port] = free_ports();
     let peer = Process::start(&["peer", "--port", &port.to_string(), "--data-dir", path(&dir)]);
@@ -379,7 +367,7 @@ async fn revoked_machine_is_disconnected_and_cannot_return() {
     let machine = serde_json::from_str::<Status>(&status).unwrap().machine;
     let (kept, revoked) = (start(0), start(1));
     kept.wait_for_log(Line::Connected(([127, 0, 0, 1], ports[1]).into()));
-    let before = upload(&fleet, "before.txt", b"before").await;
+    let before = fleet.upload("before.txt", b"before").await;
     revoked.wait_for_log(Line::Holds(&before.id.parse().unwrap(), Version(1)));
 
     let dir = path_of(fleet.server.dir());
@@ -396,7 +384,7 @@ async fn revoked_machine_is_disconnected_and_cannot_return() {
             .1
             .contains(&format!("{{\"machine\":\"{machine}\",\"role\":\"peer\""))
     );
-    let after = upload(&fleet, "after.txt", b"after").await;
+    let after = fleet.upload("after.txt", b"after").await;
     kept.wait_for_log(Line::Holds(&after.id.parse().unwrap(), Version(1)));
 
     // The revocation survives restarts of both peers.

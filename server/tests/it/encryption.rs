@@ -3,7 +3,6 @@
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use grapevine_net::tls::Trust;
 use grapevine_pipeline::broker::amqp::Amqp;
 use grapevine_pipeline::broker::{Broker as _, Message, Outcome, Publisher as _};
 use grapevine_testbed::ports::free_ports;
-use grapevine_testbed::process::Process;
+use grapevine_testbed::process::{Process, grapevine};
 use grapevine_testbed::proxy::Proxy;
 use grapevine_testbed::rabbit::Rabbit;
 use grapevine_testbed::wait::eventually;
@@ -132,9 +131,8 @@ fn invalid_tls_configuration_fails_at_startup() {
         (vec!["watch", "https://localhost:1", "--ca-file", &missing], "ca.pem"),
         (vec!["watch", "ftp://localhost"], "ftp"),
     ] {
-        let done = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(&args).output().unwrap();
-        let output = String::from_utf8(done.stderr).unwrap();
-        assert_eq!(done.status.code(), Some(2), "{args:?}: {output}");
+        let (status, _, output) = grapevine(&args);
+        assert_eq!(status, 2, "{args:?}: {output}");
         assert!(output.contains(reason), "{args:?}: {output}");
     }
     assert!(!Path::new(&data).exists(), "the data directory was created");

@@ -1,13 +1,13 @@
 //! The export directory follows the catalogue through name collisions, mounts, full disks and local changes.
 
 use std::fs;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
+use std::os::unix::fs::{MetadataExt as _, chown, symlink};
 use std::path::Path;
 use std::process::Command;
 
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
-use grapevine_testbed::process::Process;
+use grapevine_testbed::process::{Process, write_script};
 use grapevine_testbed::wait::eventually;
 use reqwest::Method;
 use shared::wire::fleet::{MachineOut, RolloutState};
@@ -22,8 +22,7 @@ fn exporter(fleet: &Fleet, dir: &Path, flags: &[&str]) -> Node {
 /// Creates a hook that appends the content of each exported file to `hook.log`.
 fn logging_hook(dir: &Path) -> String {
     let hook = dir.join("hook");
-    fs::write(&hook, "#!/bin/sh\ncat \"$GRAPEVINE_PATH\" >> \"$0.log\"\n").unwrap();
-    fs::set_permissions(&hook, fs::Permissions::from_mode(0o755)).unwrap();
+    write_script(&hook, "#!/bin/sh\ncat \"$GRAPEVINE_PATH\" >> \"$0.log\"\n");
     hook.to_str().unwrap().to_owned()
 }
 

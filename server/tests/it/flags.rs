@@ -8,6 +8,7 @@ use std::process::Command;
 use clap::builder::PossibleValue;
 use clap::{Arg, ArgAction, CommandFactory};
 use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::process::grapevine;
 use server::cli::Cli;
 use server::config::{self, ConfigError};
 use tempfile::NamedTempFile;
@@ -208,9 +209,8 @@ fn peer_rejects_a_server_data_directory() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("grapevine.db"), "").unwrap();
     let args = ["peer", "--port", "0", "--data-dir", dir.path().to_str().unwrap()];
-    let done = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(args).output().unwrap();
-    let output = String::from_utf8(done.stderr).unwrap();
-    assert!(done.status.code() == Some(2) && output.contains("is a server's data directory"), "{output}");
+    let (status, _, output) = grapevine(&args);
+    assert!(status == 2 && output.contains("is a server's data directory"), "{output}");
 }
 
 #[test]
@@ -354,9 +354,8 @@ fn port_in_use_fails_before_startup() {
 fn watch_without_server_fails_with_one_line() {
     let [port] = free_ports();
     let url = format!("http://127.0.0.1:{port}");
-    let done = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(["watch", &url]).output().unwrap();
-    let output = String::from_utf8(done.stderr).unwrap();
-    assert_eq!(done.status.code(), Some(1), "{output}");
+    let (status, _, output) = grapevine(&["watch", &url]);
+    assert_eq!(status, 1, "{output}");
     assert!(output.contains("Connection refused") && output.lines().count() == 1, "{output}");
 }
 

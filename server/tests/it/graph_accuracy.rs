@@ -9,12 +9,8 @@ use dashboard::playback::Playback as _;
 use dashboard::replay::Replay;
 use dashboard::route::Ripple;
 use dashboard::topology;
-use grapevine_base::log_lines::Line;
-use grapevine_testbed::ports::free_ports;
-use grapevine_testbed::process::Process;
+use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::wait::eventually;
-use reqwest::{Client, Method};
-use serde_json::json;
 use shared::ids::{FileId, PeerId};
 use shared::rng::Rng;
 use shared::wire::event::{Entry, Event, PeerState};
@@ -98,29 +94,19 @@ fn is_backed_by_events(mark: Mark, file: Option<&FileId>, events: &[Entry]) -> b
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_graph_element_is_backed_by_an_event() {
-    let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
-    let arguments = ["serve", "--port", &port.to_string(), "--peer-port", "0", "--peers", "9", "--data-dir"];
-    let server = Process::start(&[&arguments[..], &[dir.path().to_str().unwrap()]].concat());
-    server.wait_for_log(Line::Ready(None));
-    let call = |method, path: &str| {
-        Client::new().request(method, format!("http://127.0.0.1:{port}{path}")).header("x-user-id", "alice")
-    };
-    let peers: Vec<PeerOut> = call(Method::GET, "/peers").send().await.unwrap().json().await.unwrap();
+    let fleet = Fleet::open(9, &[]);
+    let peers: Vec<PeerOut> = fleet.get("/peers").await;
     for (number, peer) in peers.iter().take(4).enumerate() {
-        let bytes = reqwest::multipart::Part::bytes(vec![b'x'; 100_000 * (number + 1)]).file_name("song.ogg");
-        let form = reqwest::multipart::Form::new().part("uploaded", bytes);
-        assert_eq!(call(Method::POST, "/files").multipart(form).send().await.unwrap().status(), 201);
-        let killed = call(Method::POST, &format!("/peers/{}/actions", peer.id)).json(&json!({"action": "kill"}));
-        assert_eq!(killed.send().await.unwrap().status(), 200);
+        fleet.upload("song.ogg", &vec![b'x'; 100_000 * (number + 1)]).await;
+        fleet.act(&peer.id, "kill").await;
     }
-    let recorded = async || call(Method::GET, "/recording").send().await.unwrap().text().await.unwrap();
     eventually("all running peers hold the last file", async || {
-        let files: Vec<serde_json::Value> = call(Method::GET, "/files").send().await.unwrap().json().await.unwrap();
+        let files: Vec<serde_json::Value> = fleet.get("/files").await;
         files.len() == 4 && files[0]["peers_holding"] == 5
     })
     .await;
 
-    let text = recorded().await;
+    let text = fleet.get_response("/recording").await.text().await.unwrap();
     let frames: Vec<StreamFrame> = serde_json::from_str(&text).unwrap();
     let entries = frames.into_iter().flat_map(|frame| match frame {
         StreamFrame::Batch { entries } => entries,

@@ -360,15 +360,7 @@ async fn purge_before_restart_is_reported() {
     let monitor = MonitorFixture::with(broker, store, dir);
     monitor.hub.emit(Event::Bridge { state: PartState::Up });
     monitor.wait_for_condition(Condition::ChangesVanished, &["1 change(s)", "purged", "grapevine republish"]).await;
-    let peer = PeerId([1; 32]);
-    monitor.hub.emit(Event::UpdateApplied {
-        peer,
-        file: gone,
-        version: Version::FIRST,
-        deleted: false,
-        files: 1,
-        owner: None,
-    });
+    monitor.hub.emit(first_version_applied(gone));
     monitor.wait_until_cleared(Condition::ChangesVanished).await;
     monitor.stop().await;
 }
@@ -387,16 +379,8 @@ async fn competing_consumer_is_reported_only_when_changes_go_missing() {
     });
     taken.await.expect("neither consumer received the message").unwrap();
     // Both consumers could be external bridges that forward to this server's peers.
-    let peer = PeerId([1; 32]);
     let came = store_file(&monitor.store).await;
-    monitor.hub.emit(Event::UpdateApplied {
-        peer,
-        file: came,
-        version: Version::FIRST,
-        deleted: false,
-        files: 1,
-        owner: None,
-    });
+    monitor.hub.emit(first_version_applied(came));
     confirm_outbox(&monitor.store).await;
     monitor.wait_for_depths(|depths| depths.bridge.messages == 0 && depths.bridge.consumers == 2).await;
     assert!(!monitor.has(Condition::QueueShared) && !monitor.has(Condition::ChangesVanished));
@@ -408,14 +392,7 @@ async fn competing_consumer_is_reported_only_when_changes_go_missing() {
         .wait_for_condition(Condition::QueueShared, &["1 change(s)", "taken", "--queue", "grapevine republish"])
         .await;
     assert!(!monitor.has(Condition::ChangesVanished), "QueueShared already explains the loss");
-    monitor.hub.emit(Event::UpdateApplied {
-        peer,
-        file: gone,
-        version: Version::FIRST,
-        deleted: false,
-        files: 1,
-        owner: None,
-    });
+    monitor.hub.emit(first_version_applied(gone));
     monitor.wait_until_cleared(Condition::QueueShared).await;
     monitor.stop().await;
 }
@@ -541,6 +518,10 @@ async fn publish_with_copy(broker: &Amqp, admin: &AdminClient, queue: &str) {
     let outcomes = timeout(TIMEOUT, publisher.settled()).await.expect("no publisher confirm").unwrap();
     assert!(matches!(&outcomes[..], [(_, Outcome::Taken)]), "{outcomes:?}");
     wait_for_copy(&mut publisher, admin, queue).await;
+}
+
+fn first_version_applied(file: FileId) -> Event {
+    Event::UpdateApplied { peer: PeerId([1; 32]), file, version: Version::FIRST, deleted: false, files: 1, owner: None }
 }
 
 async fn wait_for_copy(publisher: &mut AmqpPublisher, admin: &AdminClient, queue: &str) {

@@ -24,6 +24,7 @@ use shared::wire::rest::{FileOut, ReadyOut};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
+use crate::content::random_bytes;
 use crate::support::app::assert_problem;
 
 /// An empty database and bucket, which servers reach through proxies.
@@ -99,12 +100,6 @@ impl Storage {
 fn run(args: &[&str], variables: &[(String, String)]) -> Outcome {
     let mut command = Command::new(env!("CARGO_BIN_EXE_grapevine"));
     command.args(args).envs(variables.iter().cloned()).env_remove("RUST_LOG").output().unwrap().into()
-}
-
-fn random_bytes(seed: u64, count: usize) -> Vec<u8> {
-    let mut bytes = vec![0; count];
-    blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut bytes);
-    bytes
 }
 
 async fn try_upload(host: &Fleet, name: &str, content: &[u8]) -> Response {

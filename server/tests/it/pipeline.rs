@@ -9,7 +9,7 @@ use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::ports::free_ports;
 use grapevine_testbed::process::{Process, applied, forwarded};
 use grapevine_testbed::rabbit::{Access, Rabbit, SharedRabbit};
-use grapevine_testbed::wait::{TIMEOUT, eventually};
+use grapevine_testbed::wait::eventually;
 use reqwest::{Method, StatusCode};
 use shared::gossip::config::VERSION_STEP;
 use shared::ids::Version;
@@ -28,6 +28,11 @@ pub(crate) async fn catalogue_behind(fleet: &Fleet) -> Option<String> {
     let ready: ReadyOut = fleet.get("/ready").await;
     let raised = ready.conditions.into_iter().find(|raised| raised.name == Condition::CatalogueBehind);
     raised.map(|raised| raised.detail)
+}
+
+pub(crate) async fn wait_until_behind(fleet: &Fleet, detail: &str) {
+    let is_raised = async || catalogue_behind(fleet).await.is_some_and(|reported| reported.contains(detail));
+    eventually(&format!("CatalogueBehind names {detail}"), is_raised).await;
 }
 
 /// Uploads [`UPLOADS`] files and returns the acknowledged ones. Calls `meanwhile` after the first quarter.
@@ -55,23 +60,9 @@ async fn upload_many(fleet: &mut Fleet, meanwhile: impl AsyncFnOnce(&mut Fleet))
 
 /// Waits until each of these files is known by `peers` local peers.
 async fn wait_for_propagation(fleet: &Fleet, peers: u32, ids: &BTreeMap<String, Vec<u8>>) {
-    let reached = async {
-        let mut missing: Vec<&String> = ids.keys().collect();
-        while !missing.is_empty() {
-            let mut still = Vec::new();
-            for id in missing {
-                let file: FileOut = fleet.get(&format!("/files/{id}/meta")).await;
-                if file.peers_reached != Some(peers) {
-                    still.push(id);
-                }
-            }
-            missing = still;
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    };
-    let reached = tokio::time::timeout(TIMEOUT * 2, reached).await;
-    let ready: ReadyOut = fleet.get("/ready").await;
-    assert!(reached.is_ok(), "not every acknowledged file reached {peers} peers; {ready:?}");
+    for id in ids.keys() {
+        fleet.wait_for(&format!("/files/{id}/meta"), |file: &FileOut| file.peers_reached == Some(peers)).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -198,10 +189,7 @@ async fn stale_catalogue_is_reported_and_next_version_skips_ahead() {
     fleet.server.restart();
 
     let behind = format!("{} (catalogue: v1, peers: v2)", file.id);
-    eventually("CatalogueBehind is raised", async || {
-        catalogue_behind(&fleet).await.is_some_and(|detail| detail.contains(&behind))
-    })
-    .await;
+    wait_until_behind(&fleet, &behind).await;
     let meta = async || fleet.get::<FileOut>(&format!("/files/{}/meta", file.id)).await;
     assert_eq!((meta().await.version, meta().await.peers_reached), (1, Some(0)), "no peer is at this version");
     assert_eq!(fleet.put(&file.id, 1, "README.md", b"more").await.version, 3);
@@ -213,10 +201,7 @@ async fn stale_catalogue_is_reported_and_next_version_skips_ahead() {
     let (entry, injected) = (peers[0].addr.to_string(), format!("{}:9", file.id));
     let _other = Process::start(&["peer", "--port", "0", "--peer", &entry, "--inject", &injected]);
     let behind = format!("{} (catalogue: v3, peers: v9)", file.id);
-    eventually("CatalogueBehind is raised", async || {
-        catalogue_behind(&fleet).await.is_some_and(|detail| detail.contains(&behind))
-    })
-    .await;
+    wait_until_behind(&fleet, &behind).await;
     // The origin peer raises the condition, possibly before the other peers have the version.
     eventually("no peer is at version 3", async || meta().await.peers_reached == Some(0)).await;
     let delete = fleet.request(Method::DELETE, &format!("/files/{}", file.id));
@@ -234,10 +219,7 @@ async fn next_version_does_not_skip_beyond_the_version_step() {
     let (entry, last) = (peers[0].addr.to_string(), VERSION_STEP);
     let _other = Process::start(&["peer", "--port", "0", "--peer", &entry, "--inject", &format!("{}:{last}", file.id)]);
     let behind = format!("{} (catalogue: v1, peers: v{last})", file.id);
-    eventually("CatalogueBehind is raised", async || {
-        catalogue_behind(&fleet).await.is_some_and(|detail| detail.contains(&behind))
-    })
-    .await;
+    wait_until_behind(&fleet, &behind).await;
     assert_eq!(fleet.put(&file.id, 1, "README.md", b"more").await.version, 2);
 }
 

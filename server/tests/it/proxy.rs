@@ -2,14 +2,13 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt as _, stream};
 use grapevine_base::log_lines::Line;
 use grapevine_testbed::nginx::Nginx;
 use grapevine_testbed::ports::free_ports;
-use grapevine_testbed::process::Process;
+use grapevine_testbed::process::{Process, grapevine};
 use grapevine_testbed::wait::{TIMEOUT, eventually};
 use reqwest::multipart::{Form, Part};
 use reqwest::{Body, Client, Method, RequestBuilder, Response};
@@ -232,9 +231,7 @@ fn base_path_that_shadows_a_route_is_rejected() {
         assert!(grapevine_api::conflicting_route(&path.parse().unwrap()).is_some(), "{path}");
     }
     assert_eq!(grapevine_api::conflicting_route(&"/grapevine/files".parse().unwrap()), None);
-    let refused = Command::new(env!("CARGO_BIN_EXE_grapevine")).args(["serve", "--base-path", "/files"]).output();
-    let refused = refused.unwrap();
-    assert_eq!(refused.status.code(), Some(2));
-    let output = String::from_utf8(refused.stderr).unwrap();
+    let (status, _, output) = grapevine(&["serve", "--base-path", "/files"]);
+    assert_eq!(status, 2);
     assert!(output.lines().count() == 1 && output.contains("conflicts with the server route /files"), "{output}");
 }

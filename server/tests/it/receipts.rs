@@ -11,7 +11,7 @@ use shared::ids::Version;
 use shared::wire::enrolment::Role;
 use shared::wire::receipts::ReceiptsOut;
 
-use crate::cluster::{first_member, member, path, run, upload};
+use crate::cluster::{first_member, member, path, run};
 use crate::support::app::assert_problem;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -19,7 +19,7 @@ async fn receipts_verify_unless_tampered_or_from_another_cluster() {
     let fleet = first_member();
     let dir = member(&fleet, Role::Peer).await;
     let [port] = free_ports();
-    let file = upload(&fleet, "plan.txt", b"plan").await;
+    let file = fleet.upload("plan.txt", b"plan").await;
     let peer = Process::start(&["peer", "--port", &port.to_string(), "--data-dir", path(&dir)]);
     peer.wait_for_log(Line::Holds(&file.id.parse().unwrap(), Version(1)));
     let fetch = async || fleet.get::<ReceiptsOut>(&format!("/files/{}/receipts", file.id)).await;
@@ -74,6 +74,6 @@ async fn receipts_verify_unless_tampered_or_from_another_cluster() {
 #[tokio::test(flavor = "multi_thread")]
 async fn receipts_require_a_cluster() {
     let fleet = Fleet::open(1, &[]);
-    let file = upload(&fleet, "plan.txt", b"plan").await;
+    let file = fleet.upload("plan.txt", b"plan").await;
     assert_problem(fleet.get_response(&format!("/files/{}/receipts", file.id)).await, 409, "conflict").await;
 }

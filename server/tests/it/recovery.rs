@@ -11,7 +11,7 @@ use reqwest::StatusCode;
 use shared::ids::Version;
 use shared::wire::rest::{FileOut, HoldersOut, RecoverOut};
 
-use crate::pipeline::catalogue_behind;
+use crate::pipeline::{catalogue_behind, wait_until_behind};
 use crate::support::browser::Browser;
 
 async fn recover(fleet: &Fleet, query: &str) -> RecoverOut {
@@ -61,10 +61,7 @@ async fn stale_catalogue_recovers_files_from_peers() {
     fleet.server.restart();
 
     let forgotten = format!("{} (catalogue: none, peers: v1)", later.id);
-    eventually("CatalogueBehind is raised", async || {
-        catalogue_behind(&fleet).await.is_some_and(|reported| reported.contains(&forgotten))
-    })
-    .await;
+    wait_until_behind(&fleet, &forgotten).await;
     assert!(is_gone(&fleet, &later).await && !is_gone(&fleet, &deleted).await);
 
     let browser = Browser::open(&format!("{}/ui/#files", fleet.url)).await;
@@ -145,10 +142,7 @@ async fn recovery_without_local_peers_keeps_the_last_available_blob() {
 
     let reported = async |file: &FileOut, ahead: &str| {
         let line = format!("{} ({ahead})", file.id);
-        eventually("CatalogueBehind is raised", async || {
-            catalogue_behind(&fleet).await.is_some_and(|reported| reported.contains(&line))
-        })
-        .await;
+        wait_until_behind(&fleet, &line).await;
     };
     reported(&precious, "catalogue: v1, peers: v2").await;
     reported(&deleted, "catalogue: v1, peers: v2").await;

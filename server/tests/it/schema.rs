@@ -11,6 +11,7 @@ use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::metadata::FileRecord;
 use grapevine_storage::store::schema::VERSION;
 use grapevine_storage::store::{Store, StoreConfig};
+use grapevine_testbed::process::grapevine;
 use rusqlite::Connection;
 use shared::ids::{UserId, Version};
 use shared::wire::queue::ChangeKind;
@@ -142,11 +143,9 @@ async fn newer_schema_is_rejected_unchanged() {
     assert!(matches!(opened, Err(StoreError::NewerCatalogue { found, .. }) if found == VERSION + 1), "{opened:?}");
     let data_dir = dir.path().to_str().unwrap();
     for args in [&["serve", "--port", "0", "--peers", "0"][..], &["fsck"], &["fsck", "--repair"]] {
-        let done =
-            Command::new(env!("CARGO_BIN_EXE_grapevine")).args(args).args(["--data-dir", data_dir]).output().unwrap();
-        let output = String::from_utf8(done.stderr).unwrap();
+        let (status, _, output) = grapevine(&[args, &["--data-dir", data_dir]].concat());
         let is_one_line = output.lines().count() == 1 && output.contains("was written by a newer grapevine");
-        assert!(done.status.code() == Some(2) && is_one_line, "{args:?}: {output}");
+        assert!(status == 2 && is_one_line, "{args:?}: {output}");
     }
     assert!(dir.path().join("contents").join(blake3::hash(b"one").to_hex().as_str()).exists());
     let database = Connection::open(dir.path().join("grapevine.db")).unwrap();

@@ -1,10 +1,9 @@
 //! Build, install and setup scripts. They run in temporary directories, with stubs for commands that modify the host.
 
-use std::fs::Permissions;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use grapevine_testbed::process::write_script;
 use tempfile::TempDir;
 
 /// Stub that keeps overrides in a file, in the format of `rustup override list`, and records all other calls.
@@ -42,8 +41,7 @@ impl Machine {
         for (name, text) in [("rustup", RUSTUP), ("rm", RM), ("sudo", SUDO)] {
             let bin = machine.0.path().join(".cargo/bin");
             std::fs::create_dir_all(&bin).unwrap();
-            std::fs::write(bin.join(name), text).unwrap();
-            std::fs::set_permissions(bin.join(name), Permissions::from_mode(0o755)).unwrap();
+            write_script(bin.join(name), text);
         }
         machine
     }
@@ -118,8 +116,7 @@ fn uninstall_removes_installed_binary() {
 fn build_records_progress_and_prints_full_errors() {
     let dir = tempfile::tempdir().unwrap();
     let cargo = dir.path().join("cargo");
-    std::fs::write(&cargo, CARGO).unwrap();
-    std::fs::set_permissions(&cargo, Permissions::from_mode(0o755)).unwrap();
+    write_script(&cargo, CARGO);
     let script = r#"set -euo pipefail; . scripts/say.sh; . scripts/progress.sh; counted "the server" "$1" build"#;
     let mut bash = Command::new("bash");
     bash.args(["-c", script, "bash"]).arg(&cargo).current_dir(root()).env_remove("GRAPEVINE_STAGES");

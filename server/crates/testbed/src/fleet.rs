@@ -1,7 +1,6 @@
 //! A server and named peers, each in its own process, either unauthenticated or enrolled in a cluster.
 
 use std::fmt::Debug;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -16,7 +15,7 @@ use tempfile::TempDir;
 
 use crate::node::{Node, Variables};
 use crate::ports::free_ports;
-use crate::process::binary;
+use crate::process::{binary, write_script};
 use crate::wait::{Polling, TIMEOUT};
 
 /// A `serve` process, with a client for its API that acts as the user `alice`.
@@ -31,12 +30,12 @@ pub struct Fleet {
 }
 
 impl Fleet {
-    /// Starts an unauthenticated server with up to five local peers.
+    /// Starts an unauthenticated server with up to 13 local peers.
     pub fn open(local_peers: u32, flags: &[&str]) -> Self {
         Self::start(tempfile::tempdir().unwrap(), false, local_peers, flags)
     }
 
-    /// Creates a cluster and starts its server with up to five local peers.
+    /// Creates a cluster and starts its server with up to 13 local peers.
     pub fn cluster(local_peers: u32, flags: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         cluster_command(dir.path(), &["init"]);
@@ -222,8 +221,7 @@ impl FailingHook {
         let dir = tempfile::tempdir().unwrap();
         let program = dir.path().join("hook");
         std::fs::write(dir.path().join("hook.stderr"), stderr).unwrap();
-        std::fs::write(&program, "#!/bin/sh\nif cat \"$0.stderr\" >&2; then exit 1; fi\n").unwrap();
-        std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
+        write_script(&program, "#!/bin/sh\nif cat \"$0.stderr\" >&2; then exit 1; fi\n");
         Self { program, dir }
     }
 

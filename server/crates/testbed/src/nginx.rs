@@ -1,11 +1,10 @@
 //! A single-process nginx with a temporary configuration, killed on drop.
 
-use std::fs::File;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
 
 use tokio::net::TcpStream;
 
+use crate::process_group::ProcessGroup;
 use crate::wait::eventually;
 
 /// Debian's install path, which is not always on `PATH`.
@@ -13,7 +12,7 @@ const BINARY: &str = "/usr/sbin/nginx";
 
 #[derive(Debug)]
 pub struct Nginx {
-    child: Child,
+    _process: ProcessGroup,
     dir: tempfile::TempDir,
 }
 
@@ -31,15 +30,12 @@ impl Nginx {
         );
         std::fs::write(dir.path().join("nginx.conf"), config).unwrap();
         let binary = if Path::new(BINARY).exists() { BINARY } else { "nginx" };
-        let child = Command::new(binary)
-            .args(["-p", &path(""), "-c", &path("nginx.conf"), "-e", &path("error.log")])
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(File::create(dir.path().join("stderr")).unwrap())
-            .spawn()
-            .expect("failed to start nginx; `make test` installs it");
-        let nginx = Self { child, dir };
-        eventually("nginx listens", async || TcpStream::connect(("127.0.0.1", port)).await.is_ok()).await;
+        let command = [binary, "-p", &path(""), "-c", &path("nginx.conf"), "-e", &path("error.log")];
+        let nginx = Self { _process: ProcessGroup::spawn(&command, &dir.path().join("stderr"), &[]), dir };
+        eventually("nginx, which `make test` installs, listens", async || {
+            TcpStream::connect(("127.0.0.1", port)).await.is_ok()
+        })
+        .await;
         nginx
     }
 }
@@ -47,8 +43,6 @@ impl Nginx {
 impl Drop for Nginx {
     /// Prints the nginx logs if the test failed.
     fn drop(&mut self) {
-        drop(self.child.kill());
-        drop(self.child.wait());
         for log in ["stderr", "error.log"].into_iter().filter(|_| std::thread::panicking()) {
             println!("nginx, {log}:\n{}", std::fs::read_to_string(self.dir.path().join(log)).unwrap_or_default());
         }

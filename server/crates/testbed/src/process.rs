@@ -1,8 +1,10 @@
 //! Runs the `grapevine` binary as a child process and captures its log.
 
 use std::fmt::{Debug, Display};
+use std::fs::{self, Permissions};
 use std::io::{BufRead, BufReader};
-use std::path::PathBuf;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,6 +21,12 @@ pub fn binary() -> PathBuf {
     // Older versions of Cargo set the variable only for the compiler. Test binaries are in the subdirectory `deps`.
     let beside_tests = || std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("grapevine");
     std::env::var_os("CARGO_BIN_EXE_grapevine").map_or_else(beside_tests, PathBuf::from)
+}
+
+/// Writes an executable file.
+pub fn write_script(path: impl AsRef<Path>, text: impl AsRef<[u8]>) {
+    fs::write(&path, text).unwrap();
+    fs::set_permissions(path, Permissions::from_mode(0o755)).unwrap();
 }
 
 /// Runs `grapevine` to completion, and returns its exit status, standard output and standard error.
@@ -140,14 +148,14 @@ impl Process {
 
     /// Number of open sockets.
     pub fn sockets(&self) -> usize {
-        let files = std::fs::read_dir(format!("/proc/{}/fd", self.child.id())).unwrap();
-        let leads_to = files.filter_map(|file| std::fs::read_link(file.ok()?.path()).ok());
+        let files = fs::read_dir(format!("/proc/{}/fd", self.child.id())).unwrap();
+        let leads_to = files.filter_map(|file| fs::read_link(file.ok()?.path()).ok());
         leads_to.filter(|target| target.to_string_lossy().starts_with("socket:")).count()
     }
 
     /// Resident anonymous memory, in KiB.
     pub fn memory_kib(&self) -> u64 {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
+        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
         line.trim().trim_end_matches(" kB").parse().unwrap()
     }

@@ -1,5 +1,6 @@
 //! Waits for conditions. The limits only detect hangs, so they are generous enough for a busy machine.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 pub const TIMEOUT: Duration = Duration::from_mins(1);
@@ -36,6 +37,11 @@ pub async fn eventually(what: &str, condition: impl AsyncFn() -> bool) {
     tokio::time::timeout(TIMEOUT, wait)
         .await
         .unwrap_or_else(|_elapsed| panic!("timed out after {TIMEOUT:?} waiting until {what}"));
+}
+
+pub async fn wait_for_content(path: &Path, content: impl AsRef<[u8]>) {
+    let has_content = async || std::fs::read(path).is_ok_and(|found| found == content.as_ref());
+    eventually(&format!("{} has the expected content", path.display()), has_content).await;
 }
 
 /// Blocks until `is_ready` returns true.

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use grapevine_testbed::fleet::Fleet;
-use grapevine_testbed::wait::eventually;
+use grapevine_testbed::wait::wait_for_content;
 use reqwest::Method;
 use serde_json::json;
 use shared::wire::directory::{self, Entry, Kind};
@@ -55,11 +55,6 @@ async fn named(fleet: &Fleet, name: &str) -> FileOut {
 async fn publish(fleet: &Fleet, name: &str, body: impl Into<reqwest::Body>) {
     let response = fleet.request(Method::PUT, &format!("/names/{name}")).body(body).send().await.unwrap();
     assert!(response.status().is_success(), "{}", response.text().await.unwrap());
-}
-
-async fn wait_for_content(path: &Path, content: &str) {
-    let has_content = async || fs::read_to_string(path).is_ok_and(|found| found == content);
-    eventually(&format!("{} contains {content:?}", path.display()), has_content).await;
 }
 
 /// Checks accessibility and horizontal overflow in both themes and on a narrow screen.

@@ -1,13 +1,12 @@
 //! Fault injection, guided lessons and the concurrency lab.
 
-use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::wait::eventually;
 use reqwest::Method;
-use reqwest::multipart::{Form, Part};
 use serde_json::json;
 use shared::wire::rest::PeerOut;
 
-use crate::browser::{file, files, request_as_alice, serve};
+use crate::browser::{file, files};
 use crate::support::browser::Browser;
 
 /// Selects the first `count` running peers in the list.
@@ -19,9 +18,8 @@ async fn select_peers(browser: &Browser, count: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn partitioned_peers_catch_up_after_healing() {
-    let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
-    let _server = serve(port, dir.path());
-    let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
+    let fleet = Fleet::open(5, &[]);
+    let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
     browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 5).await;
     select_peers(&browser, 2).await;
     let links = "Number(document.querySelector('canvas').dataset.links)";
@@ -34,12 +32,12 @@ async fn partitioned_peers_catch_up_after_healing() {
     let (song, _) = file("song", &vec![b'x'; 300_000]);
     browser.select_file("[data-testid='upload-input']", song.path()).await;
     browser.wait_in_files_view("file-reach", "3 of 5 machines done").await;
-    let stored = files("alice", port).await.remove(0);
+    let stored = files("alice", &fleet).await.remove(0);
     assert_eq!((stored.peers_reached, stored.peers_holding), (Some(3), Some(3)));
     // The graph drops the links across the partition.
     browser.wait_until(&format!("return {links} < {before}")).await;
     browser.click_button("Heal").await;
-    eventually("all peers hold the file", async || files("alice", port).await[0].peers_holding == Some(5)).await;
+    eventually("all peers hold the file", async || files("alice", &fleet).await[0].peers_holding == Some(5)).await;
     browser.wait_for_text("headline", "5 of 5 machines online").await;
 
     // Arrow keys select a peer, and all actions apply to the selection.
@@ -73,16 +71,15 @@ async fn partitioned_peers_catch_up_after_healing() {
     browser.wait_for_count("[data-testid='peer-row'] input:checked", 0).await;
 
     // A tab opened later also shows the propagation tree.
-    let late = Browser::open(&format!("http://127.0.0.1:{port}/ui/#hops")).await;
+    let late = Browser::open(&format!("{}/ui/#hops", fleet.url)).await;
     late.wait_until("return Number(document.querySelector('canvas').dataset.links) >= 3").await;
     late.wait_until("return !document.querySelector('.modes').textContent.includes('Showing the map')").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn single_link_can_be_cut_and_components_show_status() {
-    let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
-    let _server = serve(port, dir.path());
-    let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
+    let fleet = Fleet::open(5, &[]);
+    let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
     browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 5).await;
     // Load the inspector first, because the search for a link does not yield to the browser.
     select_peers(&browser, 1).await;
@@ -110,32 +107,28 @@ async fn single_link_can_be_cut_and_components_show_status() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn uploads_propagate_whichever_peer_is_partitioned() {
-    let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
-    let _server = serve(port, dir.path());
-    let peers: Vec<PeerOut> = request_as_alice(Method::GET, port, "/peers").send().await.unwrap().json().await.unwrap();
+    let fleet = Fleet::open(5, &[]);
+    let peers: Vec<PeerOut> = fleet.get("/peers").await;
     for (peer, alive) in peers.iter().zip([4, 3, 2, 1]) {
         let fault = json!({ "kind": "cut", "peers": [peer.id] });
-        assert_eq!(request_as_alice(Method::POST, port, "/faults").json(&fault).send().await.unwrap().status(), 201);
-        let form = Form::new().part("uploaded", Part::bytes(peer.id.clone().into_bytes()).file_name("song.txt"));
-        assert_eq!(request_as_alice(Method::POST, port, "/files").multipart(form).send().await.unwrap().status(), 201);
+        assert_eq!(fleet.request(Method::POST, "/faults").json(&fault).send().await.unwrap().status(), 201);
+        fleet.upload("song.txt", peer.id.as_bytes()).await;
         eventually("the remaining peers hold the file", async || {
-            files("alice", port).await[0].peers_holding == Some(alive)
+            files("alice", &fleet).await[0].peers_holding == Some(alive)
         })
         .await;
         let actions = format!("/peers/{}/actions", peer.id);
-        let killed =
-            request_as_alice(Method::POST, port, &actions).json(&json!({ "action": "kill" })).send().await.unwrap();
+        let killed = fleet.request(Method::POST, &actions).json(&json!({ "action": "kill" })).send().await.unwrap();
         assert_eq!(killed.status(), 200);
-        assert_eq!(request_as_alice(Method::DELETE, port, "/faults").send().await.unwrap().status(), 204);
-        assert_eq!(files("alice", port).await[0].peers_holding, Some(alive));
+        assert_eq!(fleet.request(Method::DELETE, "/faults").send().await.unwrap().status(), 204);
+        assert_eq!(files("alice", &fleet).await[0].peers_holding, Some(alive));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn frozen_peer_catches_up_and_lesson_tracks_progress() {
-    let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
-    let _server = serve(port, dir.path());
-    let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
+    let fleet = Fleet::open(5, &[]);
+    let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
     browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 5).await;
     browser.click("[data-testid='learn']").await;
     browser.wait_for_text("lesson", "Upload a file").await;
@@ -169,9 +162,8 @@ async fn frozen_peer_catches_up_and_lesson_tracks_progress() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lab_shows_starvation_deadlock_and_lost_updates() {
-    let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
-    let _server = serve(port, dir.path());
-    let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/#lab")).await;
+    let fleet = Fleet::open(5, &[]);
+    let browser = Browser::open(&format!("{}/ui/#lab", fleet.url)).await;
     browser.find("[data-testid='lab-run']").await;
     let packets =
         "[...document.querySelectorAll('.fields label')].find(label => /Items per producer/.test(label.textContent))";

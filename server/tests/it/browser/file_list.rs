@@ -1,10 +1,8 @@
 //! The Files view: rollout status, uploads, downloads and roles.
 
-use std::path::Path;
-
 use grapevine_storage::accounts::{add_user, create_token};
 use grapevine_testbed::fleet::Fleet;
-use grapevine_testbed::wait::eventually;
+use grapevine_testbed::wait::wait_for_content;
 use reqwest::Method;
 use serde_json::json;
 use shared::wire::accounts::UserRole;
@@ -42,10 +40,6 @@ async fn wait_for_versions(fleet: &Fleet, name: &str, versions: &[u64]) {
     let matches =
         |files: &Vec<FileOut>| files.iter().filter(|file| file.filename == name).map(|file| &file.version).eq(versions);
     fleet.wait_for("/files", matches).await;
-}
-
-pub(super) async fn wait_for_download(path: &Path, content: &[u8]) {
-    eventually("the file is downloaded", async || std::fs::read(path).is_ok_and(|saved| saved == content)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -177,12 +171,12 @@ async fn downloads_bypass_the_page() {
     browser.click("[data-testid='file-row'] [popovertarget]").await;
     browser.click_button("Download").await;
     let path = saved.path().join("model.bin");
-    wait_for_download(&path, &content).await;
+    wait_for_content(&path, &content).await;
 
     std::fs::remove_file(&path).unwrap();
     browser.click("[data-testid='file-row'] a.name").await;
     browser.click("[data-testid='versions'] li:nth-of-type(2) button").await;
-    wait_for_download(&path, b"one").await;
+    wait_for_content(&path, b"one").await;
     assert_eq!(browser.console_errors().await, Vec::<String>::new());
 }
 
@@ -202,7 +196,7 @@ async fn read_only_token_can_only_download() {
     wait_for_visible(&browser, ".upload-button, .menu :is(button, label)", "", 1).await;
     browser.devtools("Browser.setDownloadBehavior", json!({"behavior": "allow", "downloadPath": saved.path()})).await;
     browser.click_button("Download").await;
-    wait_for_download(&saved.path().join("song.txt"), b"la la").await;
+    wait_for_content(&saved.path().join("song.txt"), b"la la").await;
     drop_files(&browser, &["other.txt"]).await;
     browser.wait_for_text("notice", "read-only access").await;
 }

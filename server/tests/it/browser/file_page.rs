@@ -1,22 +1,20 @@
 //! A file's propagation trace and detail page.
 
 use grapevine_testbed::fleet::{FailingHook, Fleet};
-use grapevine_testbed::ports::free_ports;
 use grapevine_testbed::process::grapevine;
+use grapevine_testbed::wait::wait_for_content;
 use reqwest::Method;
 use reqwest::multipart::{Form, Part};
 use serde_json::json;
 use shared::wire::rest::FileOut;
 
-use crate::browser::file_list::wait_for_download;
-use crate::browser::{file, files, request_as_alice, serve};
+use crate::browser::{file, files};
 use crate::support::browser::Browser;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn propagation_trace_has_a_permalink() {
-    let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
-    let _server = serve(port, dir.path());
-    let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
+    let fleet = Fleet::open(5, &[]);
+    let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
     browser.wait_for_text("headline", "5 of 5 machines online").await;
     let (song, name) = file("song", b"la la");
     browser.select_file("[data-testid='upload-input']", song.path()).await;
@@ -32,9 +30,9 @@ async fn propagation_trace_has_a_permalink() {
     browser.select_file("[data-testid='upload-input']", other.path()).await;
     browser.wait_for_text("file-way", &other_name).await;
     browser.wait_for_attribute("[data-testid='ripple']", "aria-current", "true").await;
-    let files: Vec<FileOut> = request_as_alice(Method::GET, port, "/files").send().await.unwrap().json().await.unwrap();
+    let files: Vec<FileOut> = fleet.get("/files").await;
     let chosen = &files.iter().find(|file| file.filename == name).unwrap().id;
-    let another = Browser::open(&format!("http://127.0.0.1:{port}/ui/#live/{chosen}")).await;
+    let another = Browser::open(&format!("{}/ui/#live/{chosen}", fleet.url)).await;
     another.wait_for_text("file-way", &name).await;
     another.wait_for_attribute("[data-testid='ripple']", "aria-current", "true").await;
     another.click("[data-testid='hops']").await;
@@ -45,25 +43,23 @@ async fn propagation_trace_has_a_permalink() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn file_page_shows_versions_rollout_and_shares() {
-    let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
-    let _server = serve(port, dir.path());
+    let fleet = Fleet::open(5, &[]);
     let form = |text: &'static str| Form::new().part("uploaded", Part::bytes(text.as_bytes()).file_name("song.txt"));
-    let stored = request_as_alice(Method::POST, port, "/files").multipart(form("one")).send().await.unwrap();
+    let stored = fleet.request(Method::POST, "/files").multipart(form("one")).send().await.unwrap();
     let stored: FileOut = stored.json().await.unwrap();
     let path = format!("/files/{}", stored.id);
-    let replaced =
-        request_as_alice(Method::PUT, port, &path).header("if-match", "\"1\"").multipart(form("two, longer"));
+    let replaced = fleet.request(Method::PUT, &path).header("if-match", "\"1\"").multipart(form("two, longer"));
     assert_eq!(replaced.send().await.unwrap().status(), 200);
-    let share = request_as_alice(Method::POST, port, &format!("/shares/{}", stored.id));
+    let share = fleet.request(Method::POST, &format!("/shares/{}", stored.id));
     assert_eq!(share.json(&json!({ "target_user_id": "bob" })).send().await.unwrap().status(), 201);
 
-    let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/#files")).await;
+    let browser = Browser::open(&format!("{}/ui/#files", fleet.url)).await;
     browser.wait_for_text("file-row", "song.txt").await;
     browser.click("[data-testid='file-row'] a.name").await;
     browser.wait_for_text("versions", "v2 · 11 B").await;
     browser.wait_for_text("versions", "v1 · 3 B").await;
     browser.wait_for_text("file-page", "5 of 5 machines done").await;
-    let url = format!("http://127.0.0.1:{port}");
+    let url = fleet.url.clone();
     for file in ["song.txt", &stored.id] {
         let (code, stdout, stderr) = grapevine(&["way", file, &url, "--user", "alice"]);
         assert!(code == 0 && stdout.starts_with("song.txt v2: known to 5 of 5 peers, "), "{stdout}{stderr}");
@@ -76,16 +72,16 @@ async fn file_page_shows_versions_rollout_and_shares() {
     browser.devtools("Browser.setDownloadBehavior", json!({"behavior": "allow", "downloadPath": saved.path()})).await;
     browser.click("[aria-label='Machine to download from'] option:nth-of-type(2)").await;
     browser.click_button("Download from machine").await;
-    wait_for_download(&saved.path().join("song.txt"), b"two, longer").await;
+    wait_for_content(&saved.path().join("song.txt"), b"two, longer").await;
     browser.wait_for_text("shares", "bob").await;
-    let bobs = Browser::open(&format!("http://127.0.0.1:{port}/ui/#files/{}", stored.id)).await;
+    let bobs = Browser::open(&format!("{}/ui/#files/{}", fleet.url, stored.id)).await;
     bobs.switch_user("bob").await;
     bobs.wait_for_text("versions", "v2 · 11 B").await;
     browser.click_button("Revoke").await;
     browser.wait_for_count("[data-testid='shares'] li", 0).await;
     // Revoking the share updates the recipient's open tab.
     bobs.wait_for_count("[data-testid='versions'] li", 0).await;
-    assert_eq!(files("bob", port).await, []);
+    assert_eq!(files("bob", &fleet).await, []);
     // The detail page offers the same actions as the list.
     let (third, _) = file("third", b"three");
     browser.select_file("[data-testid='deeds'] [data-testid='file-replace']", third.path()).await;

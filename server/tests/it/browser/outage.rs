@@ -1,16 +1,14 @@
 //! Dashboard uploads during a server outage.
 
-use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::fleet::Fleet;
 
-use crate::browser::serve;
 use crate::support::browser::Browser;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn queued_uploads_resume_and_failed_ones_can_be_retried() {
     const FILES: usize = 8;
-    let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
-    let server = serve(port, dir.path());
-    let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
+    let mut fleet = Fleet::open(5, &[]);
+    let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
     browser.wait_for_text("headline", "5 of 5 machines").await;
     browser.throttle_uploads(Some(50_000)).await;
     let choose = format!(
@@ -26,10 +24,10 @@ async fn queued_uploads_resume_and_failed_ones_can_be_retried() {
     let may_go = "return window.dispatchEvent(new Event('beforeunload', { cancelable: true }))";
     assert_eq!(browser.eval(may_go).await.unwrap(), false);
 
-    drop(server);
+    fleet.server.kill();
     let failed = browser.wait_for_count("[data-testid='upload-retry']", 3).await.len();
     browser.throttle_uploads(None).await;
-    let _server = serve(port, dir.path());
+    fleet.server.restart();
     browser.open_view("files").await;
     browser.wait_for_count("[data-testid='file-row']", FILES - failed).await;
     browser.open_view("live").await;

@@ -1,20 +1,20 @@
 //! The read-only dashboard of a standalone peer.
 
 use grapevine_base::log_lines::Line;
+use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::ports::free_ports;
 use grapevine_testbed::process::Process;
-use reqwest::multipart::{Form, Part};
-use reqwest::{Client, Method};
+use reqwest::Client;
 use shared::wire::rest::{FileOut, PeerOut};
 
-use crate::browser::{request_as_alice, serve};
 use crate::support::browser::Browser;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn peer_dashboard_shows_overlay_and_files_read_only() {
-    let (dir, own, [port, page]) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), free_ports());
-    let _server = serve(port, dir.path());
-    let peers: Vec<PeerOut> = request_as_alice(Method::GET, port, "/peers").send().await.unwrap().json().await.unwrap();
+    let own = tempfile::tempdir().unwrap();
+    let [page] = free_ports();
+    let fleet = Fleet::open(5, &[]);
+    let peers: Vec<PeerOut> = fleet.get("/peers").await;
     let (address, contact) = (format!("127.0.0.1:{page}"), peers[0].addr.to_string());
     let flags = ["peer", "--port", "0", "--peer", &contact, "--ui-listen", &address, "--data-dir"];
     let peer = Process::start(&[&flags[..], &[own.path().to_str().unwrap()]].concat());
@@ -25,8 +25,7 @@ async fn peer_dashboard_shows_overlay_and_files_read_only() {
     browser.wait_for_text("headline", "1 of 1 peer up, 6 remote").await;
     browser.open_view("files").await;
     browser.wait_until("return document.body.innerText.includes('None yet.')").await;
-    let form = Form::new().part("uploaded", Part::bytes(b"la la".to_vec()).file_name("song.ogg"));
-    assert_eq!(request_as_alice(Method::POST, port, "/files").multipart(form).send().await.unwrap().status(), 201);
+    fleet.upload("song.ogg", b"la la").await;
     browser.wait_for_text("file-row", "song.ogg").await;
     browser.wait_for_text("file-reach", "1 of 1 peer").await;
     browser.wait_for_text("file-row", "song.ogg").await;

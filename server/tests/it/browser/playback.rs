@@ -2,12 +2,12 @@
 
 use std::io::Write as _;
 
-use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::fleet::Fleet;
 use reqwest::Client;
 use shared::sim::outcome::simulate;
 use shared::sim::scenario::ScenarioName;
 
-use crate::browser::{file, serve};
+use crate::browser::file;
 use crate::support::browser::Browser;
 
 /// The replay digest that the tests in `shared` also check.
@@ -15,9 +15,8 @@ const CHURN_32_SEED_1: &str = include_str!("../../../../shared/tests/it/snapshot
 
 #[tokio::test(flavor = "multi_thread")]
 async fn simulator_runs_offline_and_matches_native_digest() {
-    let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
-    let server = serve(port, dir.path());
-    let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
+    let mut fleet = Fleet::open(5, &[]);
+    let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
     browser.wait_for_text("connection", "Connected").await;
     let fetched =
         "return performance.getEntriesByType('resource').filter(entry => /simulator/.test(entry.name)).length";
@@ -26,7 +25,7 @@ async fn simulator_runs_offline_and_matches_native_digest() {
     browser.wait_for_text("now", "s").await;
     assert_eq!(browser.eval(fetched).await.unwrap(), 1);
 
-    drop(server);
+    fleet.server.kill();
     browser.wait_for_text("stale", "ago").await;
     browser.eval("location.hash = '#simulator/churn/32/1'").await.unwrap();
     browser.wait_until("return document.querySelector(`[data-testid='scenario']`).value === 'churn'").await;
@@ -38,9 +37,8 @@ async fn simulator_runs_offline_and_matches_native_digest() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn simulator_supports_fault_injection_and_rewind() {
-    let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
-    let _server = serve(port, dir.path());
-    let browser = Browser::open_animated(&format!("http://127.0.0.1:{port}/ui/#simulator/one-sender/20/1")).await;
+    let fleet = Fleet::open(5, &[]);
+    let browser = Browser::open_animated(&format!("{}/ui/#simulator/one-sender/20/1", fleet.url)).await;
     let seek = async |ms: u32| {
         let slider = "const slider = document.querySelector(`[data-testid='moment']`)";
         browser
@@ -100,9 +98,8 @@ async fn simulator_supports_fault_injection_and_rewind() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn recording_replays_from_a_link_and_from_a_file() {
-    let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
-    let server = serve(port, dir.path());
-    let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
+    let mut fleet = Fleet::open(5, &[]);
+    let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
     browser.wait_for_text("headline", "5 of 5 machines online").await;
     let (song, name) = file("song", b"la la");
     browser.select_file("[data-testid='upload-input']", song.path()).await;
@@ -136,15 +133,15 @@ async fn recording_replays_from_a_link_and_from_a_file() {
     let link = browser.eval("return document.querySelector(`[data-testid='moment-link']`).href").await.unwrap();
     let another = Browser::open(link.as_str().unwrap()).await;
     another.wait_for_text("past-events", "was killed").await;
-    let forgotten = Browser::open(&format!("http://127.0.0.1:{port}/ui/#time/1000")).await;
+    let forgotten = Browser::open(&format!("{}/ui/#time/1000", fleet.url)).await;
     forgotten.wait_for_text("notice", "is outside the server's recording").await;
 
-    let recording = Client::new().get(format!("http://127.0.0.1:{port}/recording")).send().await.unwrap();
+    let recording = Client::new().get(format!("{}/recording", fleet.url)).send().await.unwrap();
     let mut saved = tempfile::Builder::new().suffix(".json").tempfile().unwrap();
     saved.write_all(&recording.bytes().await.unwrap()).unwrap();
-    let fresh = Browser::open(&format!("http://127.0.0.1:{port}/ui/#time")).await;
+    let fresh = Browser::open(&format!("{}/ui/#time", fleet.url)).await;
     fresh.find("[data-testid='recording']").await;
-    drop(server);
+    fleet.server.kill();
     fresh.wait_for_text("stale", "ago").await;
     fresh.select_file("[data-testid='recording']", song.path()).await;
     fresh.wait_for_text("notice", "invalid recording").await;
@@ -159,7 +156,7 @@ async fn recording_replays_from_a_link_and_from_a_file() {
         .await;
 
     // Events from before a server restart are kept.
-    let _server = serve(port, dir.path());
+    fleet.server.restart();
     browser.click("[data-testid='live']").await;
     browser.wait_for_text("past-events", "stored").await;
     let topic = "const topic = document.querySelector(`select[aria-label='Topic']`)";

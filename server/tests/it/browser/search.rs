@@ -3,19 +3,13 @@
 use std::time::Duration;
 
 use grapevine_base::log_lines::Line;
+use grapevine_testbed::fleet::{Fleet, form};
 use grapevine_testbed::ports::free_ports;
 use grapevine_testbed::process::Process;
-use reqwest::Method;
-use reqwest::multipart::{Form, Part};
+use reqwest::Client;
 use serde_json::json;
 
-use crate::browser::{request_as_alice, serve};
 use crate::support::browser::Browser;
-
-async fn upload(port: u16, name: &str, size: usize) {
-    let form = Form::new().part("uploaded", Part::bytes(vec![b'x'; size]).file_name(name.to_owned()));
-    assert_eq!(request_as_alice(Method::POST, port, "/files").multipart(form).send().await.unwrap().status(), 201);
-}
 
 /// Sets the value of the input or select with the given `data-testid` or ARIA label.
 async fn set_field(browser: &Browser, name: &str, value: &str) {
@@ -29,12 +23,11 @@ async fn set_field(browser: &Browser, name: &str, value: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn files_can_be_searched_and_sorted() {
-    let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
-    let _server = serve(port, dir.path());
+    let fleet = Fleet::open(5, &[]);
     for (name, size) in [("notes.txt", 9), ("song.ogg", 900), ("Notes of old", 90)] {
-        upload(port, name, size).await;
+        fleet.upload(name, &vec![b'x'; size]).await;
     }
-    let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/#files")).await;
+    let browser = Browser::open(&format!("{}/ui/#files", fleet.url)).await;
     let expect_rows = async |names: &[&str]| {
         let shown = "[...document.querySelectorAll(`[data-testid='file-row'] .name`)].map(name => name.textContent)";
         browser.wait_until(&format!("return JSON.stringify({shown}) == {}", json!(json!(names).to_string()))).await;
@@ -60,11 +53,10 @@ async fn files_can_be_searched_and_sorted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn events_can_be_filtered_paused_and_linked() {
-    let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
-    let _server = serve(port, dir.path());
-    upload(port, "song.ogg", 9).await;
-    upload(port, "other.ogg", 9).await;
-    let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/#time")).await;
+    let fleet = Fleet::open(5, &[]);
+    fleet.upload("song.ogg", &[b'x'; 9]).await;
+    fleet.upload("other.ogg", &[b'x'; 9]).await;
+    let browser = Browser::open(&format!("{}/ui/#time", fleet.url)).await;
     browser.wait_for_text("event-row", "song.ogg").await;
     set_field(&browser, "Topic", "peer").await;
     let all = |what: &str| {
@@ -98,7 +90,7 @@ async fn events_can_be_filtered_paused_and_linked() {
     browser.click_button("Pause").await;
     let rows = "return document.querySelector('ol.events').textContent";
     let before = browser.eval(rows).await.unwrap();
-    upload(port, "later.ogg", 9).await;
+    fleet.upload("later.ogg", &[b'x'; 9]).await;
     browser.wait_for_text("live", " new").await;
     assert_eq!(browser.eval(rows).await.unwrap(), before);
     // Playback catches up and goes live.
@@ -133,15 +125,15 @@ async fn long_peer_list_is_paginated() {
         browser.wait_for_count("[data-testid='peer-row']", shown).await;
     }
     browser.wait_for_count("[data-testid='more-peers']", 0).await;
-    upload(port, "everywhere.txt", 9).await;
+    let request = Client::new().post(format!("http://127.0.0.1:{port}/files")).header("x-user-id", "alice");
+    assert_eq!(request.multipart(form("everywhere.txt", b"xxxxxxxxx")).send().await.unwrap().status(), 201);
     browser.wait_for_text("file-way", "content: 320 of 320 machines").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lasso_selects_peers_and_shortcut_toggles_presentation_mode() {
-    let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
-    let _server = serve(port, dir.path());
-    let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
+    let fleet = Fleet::open(5, &[]);
+    let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
     browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 5).await;
     let around = "const canvas = document.querySelector(`[data-testid='topology']`), box = canvas.getBoundingClientRect();
         const at = (type, x, y) => canvas.dispatchEvent(new MouseEvent(type,

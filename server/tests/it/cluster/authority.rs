@@ -17,7 +17,7 @@ use shared::wire::enrolment::{Admission, Role};
 use tempfile::TempDir;
 use tokio::task::spawn_blocking;
 
-use crate::cluster::{CLUSTER, HOUR, first_member, member, path, path_of, run, upload};
+use crate::cluster::{CLUSTER, HOUR, first_member, member, path, path_of, run};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ca_can_be_restored_on_another_machine() {
@@ -40,7 +40,7 @@ async fn ca_can_be_restored_on_another_machine() {
     let (code, output) = restore(&key);
     assert!(code == 0 && output.contains("can now enrol machines in the cluster home"), "{output}");
     let fleet = Fleet::start(second, false, 1, &[]);
-    let file = upload(&fleet, "plan.txt", b"plan").await;
+    let file = fleet.upload("plan.txt", b"plan").await;
     let newcomer = member(&fleet, Role::Peer).await;
     let address = format!("127.0.0.1:{}", fleet.origin_port().await);
     for dir in [&peer, &later, &newcomer] {
@@ -165,7 +165,7 @@ async fn members_follow_key_rotation_without_losing_updates() {
     let uploaded = async {
         let mut uploaded = Vec::new();
         for number in 0..200_u8 {
-            uploaded.push(upload(&fleet, &format!("{number}.txt"), &[number]).await.id.parse::<FileId>().unwrap());
+            uploaded.push(fleet.upload(&format!("{number}.txt"), &[number]).await.id.parse::<FileId>().unwrap());
         }
         uploaded
     };
@@ -177,7 +177,7 @@ async fn members_follow_key_rotation_without_losing_updates() {
     for file in &uploaded {
         peer.wait_for_log(Line::Holds(file, Version(1)));
     }
-    let last = upload(&fleet, "secret.txt", b"secret").await.id.parse().unwrap();
+    let last = fleet.upload("secret.txt", b"secret").await.id.parse().unwrap();
     peer.wait_for_log(Line::Holds(&last, Version(1)));
     assert_eq!(thief.count(&last), 0, "the holder of the old key still receives updates");
 
@@ -268,7 +268,7 @@ async fn superseded_ca_machine_becomes_an_ordinary_member() {
     assert!(code == 0 && output.contains("can no longer enrol others"), "{output}");
     // The machine follows the next rotation like any member.
     rotate();
-    let plan = upload(&first, "plan.txt", b"plan").await;
+    let plan = first.upload("plan.txt", b"plan").await;
     second.wait_for_log(Line::Holds(&plan.id.parse().unwrap(), Version(1)));
     // Once for the manual renewal and once automatically.
     second.wait_for_log_count("[Cluster] the CA key was rotated", 2, TIMEOUT);
@@ -277,6 +277,6 @@ async fn superseded_ca_machine_becomes_an_ordinary_member() {
     first.server.kill();
     std::fs::remove_file(first.server.dir().join("cluster/authority.key")).unwrap();
     first.server.restart();
-    let after = upload(&first, "after.txt", b"after").await;
+    let after = first.upload("after.txt", b"after").await;
     second.wait_for_log(Line::Holds(&after.id.parse().unwrap(), Version(1)));
 }

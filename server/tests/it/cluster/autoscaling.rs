@@ -14,7 +14,7 @@ use shared::wire::enrolment::InvitationOut;
 use tempfile::{TempDir, tempdir};
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::{CLUSTER, first_member, path, path_of, run, upload};
+use crate::cluster::{CLUSTER, first_member, path, path_of, run};
 
 /// Runs `grapevine cluster` in `dir`, checks its exit status and output, and returns the output.
 #[track_caller]
@@ -103,7 +103,7 @@ async fn join_stays_idempotent_across_key_rotation() {
 #[tokio::test(flavor = "multi_thread")]
 async fn invited_peer_waits_for_the_ca_then_replicates() {
     let (mut server, dir, [port]) = (first_member(), tempdir().unwrap(), free_ports());
-    let (file, invitation) = (upload(&server, "plan.txt", b"plan").await, invite_at(&server, port, &[]));
+    let (file, invitation) = (server.upload("plan.txt", b"plan").await, invite_at(&server, port, &[]));
     server.server.stop();
     let start = || {
         let peer = invited_peer(&invitation, &["--data-dir", path(&dir), "--machine-name", "web-1"]);

@@ -1,7 +1,6 @@
 //! Requiring signatures replaces the forged versions that a cluster accepted earlier, even though they are higher.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 
 use grapevine_base::shutdown::Tasks;
 use grapevine_net::pki::Cluster;
@@ -9,6 +8,7 @@ use grapevine_p2p::peer::observer::Observers;
 use grapevine_p2p::peer::{self, PeerConfig};
 use grapevine_testbed::fleet::{Fleet, cluster_command, states};
 use grapevine_testbed::node::Node;
+use grapevine_testbed::process::write_script;
 use grapevine_testbed::wait::eventually;
 use reqwest::Method;
 use shared::ids::{PeerId, Version};
@@ -28,8 +28,7 @@ impl Export {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let hook = format!("{}/hook", dir.path().display());
-        fs::write(&hook, "#!/bin/sh\nbasename \"$GRAPEVINE_PATH\" >> \"$0.log\"\n").unwrap();
-        fs::set_permissions(&hook, fs::Permissions::from_mode(0o755)).unwrap();
+        write_script(&hook, "#!/bin/sh\nbasename \"$GRAPEVINE_PATH\" >> \"$0.log\"\n");
         Self { dir, hook }
     }
 

@@ -1,13 +1,12 @@
 //! Files stay deployed and reach new machines after renewal, CA key rotation, recovery and a publisher's revocation.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 
 use grapevine_base::log_lines::Line;
 use grapevine_net::pki;
 use grapevine_testbed::fleet::{Fleet, cluster_command};
 use grapevine_testbed::node::Node;
-use grapevine_testbed::process::applied;
+use grapevine_testbed::process::{applied, write_script};
 use grapevine_testbed::wait::eventually;
 use reqwest::Method;
 use serde_json::Value;
@@ -29,8 +28,7 @@ impl Target {
     fn start(fleet: &Fleet) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let (hook, export) = (dir.path().join("hook"), dir.path().join("export"));
-        fs::write(&hook, "#!/bin/sh\necho \"$GRAPEVINE_NAME\" >> \"$0.runs\"\n").unwrap();
-        fs::set_permissions(&hook, fs::Permissions::from_mode(0o755)).unwrap();
+        write_script(&hook, "#!/bin/sh\necho \"$GRAPEVINE_NAME\" >> \"$0.runs\"\n");
         Self { node: fleet.peer("target", &["--export", path_of(&export), "--on-held", path_of(&hook)]), dir }
     }
 

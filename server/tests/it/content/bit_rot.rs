@@ -5,7 +5,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use grapevine_testbed::fleet::Fleet;
-use grapevine_testbed::wait::eventually;
+use grapevine_testbed::wait::wait_for_content;
 use shared::wire::fleet::RolloutState::{Done, Fetching};
 use shared::wire::receipts::ReceiptsOut;
 use shared::wire::rest::{FileOut, HoldersOut};
@@ -24,10 +24,6 @@ fn rot(path: &Path) {
     let before = file.metadata().unwrap();
     file.write_all_at(b"rot", before.len() / 2).unwrap();
     file.set_modified(before.modified().unwrap()).unwrap();
-}
-
-async fn wait_for_repair(path: &Path, bytes: &[u8]) {
-    eventually("the blob is repaired", async || fs::read(path).is_ok_and(|read| read == bytes)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -65,7 +61,7 @@ async fn server_repairs_every_hard_link_and_reports_old_versions() {
     fleet.server.process().wait_for_log(format!("cannot serve the content of {} v1", old.id));
     let peers = fs::read_dir(dir.join("peers")).unwrap().map(|entry| entry.unwrap().path());
     for dir in peers.filter(|peer| peer.join("contents").exists()).chain([dir.to_owned()]) {
-        wait_for_repair(&blob(&dir, &file), &bytes).await;
+        wait_for_content(&blob(&dir, &file), &bytes).await;
     }
     fleet.server.process().wait_for_log("is no longer missing or damaged");
     assert!(copies(dir, &file.content_hash).1.len() <= 2, "each local peer made its own copy");
@@ -82,5 +78,5 @@ async fn corrupt_blob_gets_no_receipt_until_it_is_repaired() {
     let issued = fleet.wait_for(&path, |issued: &ReceiptsOut| issued.asked == 2).await;
     assert!(issued.receipts.len() < 2);
     fleet.wait_for(&path, |issued: &ReceiptsOut| issued.receipts.len() == 2).await;
-    wait_for_repair(&blob(peer.dir(), &file), &bytes).await;
+    wait_for_content(&blob(peer.dir(), &file), &bytes).await;
 }

@@ -1,13 +1,11 @@
 //! The `--export` directory and the `--on-held` hook.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
 
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
-use grapevine_testbed::process::Process;
-use grapevine_testbed::wait::eventually;
+use grapevine_testbed::process::{Process, write_script};
+use grapevine_testbed::wait::{eventually, wait_for_content};
 use shared::wire::event::PeerState;
 use shared::wire::rest::{FileOut, TopologyOut};
 use tempfile::TempDir;
@@ -17,11 +15,6 @@ async fn exporting(fleet: &Fleet) -> (Node, TempDir) {
     let dir = tempfile::tempdir().unwrap();
     let peer = Node::join(&[fleet.origin_port().await], &["--export", dir.path().to_str().unwrap()]);
     (peer, dir)
-}
-
-async fn wait_for_content(path: &Path, bytes: &[u8]) {
-    let what = format!("{} has the expected content", path.display());
-    eventually(&what, async || fs::read(path).is_ok_and(|found| found == bytes)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -121,8 +114,7 @@ async fn hook_runs_once_per_version_and_retries_on_failure() {
         "#!/bin/sh\nprintf '%s|%s|%s\\n' \"$2\" \"$3\" \"$(cat \"$GRAPEVINE_PATH\")\" >> '{log}'\n[ \"$(wc -l < '{log}')\" -gt 1 ]\n",
         log = log.display()
     );
-    fs::write(&program, script).unwrap();
-    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+    write_script(&program, script);
     let flags = ["--on-held", program.to_str().unwrap(), "--on-held-limit", "30"];
     let mut peer = Node::join(&[fleet.origin_port().await], &flags);
     let name = "$(reboot); a";

@@ -4,7 +4,8 @@ use std::process::{Child, Command, Stdio};
 
 use grapevine_testbed::process::Process;
 
-use crate::support::rerun::{current_test, rerun_current_test};
+use crate::support::rerun::rerun_current_test;
+use crate::support::unshare::unshare;
 
 /// Environment variable that marks the child process of [`private_network`].
 const INSIDE_VAR: &str = "GRAPEVINE_TEST_NETWORK";
@@ -70,17 +71,10 @@ pub(crate) fn private_network() -> Option<Machine> {
         remote.ip("link set cable up");
         return Some(remote);
     }
-    let candidates: [&[&str]; 2] = [&["--net"], &["--net", "--map-root-user"]];
-    let works = |flags: &&[&str]| {
-        Command::new("unshare").args(*flags).arg("true").output().is_ok_and(|done| done.status.success())
-    };
-    if let Some(flags) = candidates.into_iter().find(works) {
-        let (test, path) = (std::env::current_exe().unwrap(), std::env::var("PATH").unwrap() + ":/usr/sbin");
-        rerun_current_test(Command::new("unshare").args(flags).arg(test).env(INSIDE_VAR, "1").env("PATH", path));
-    } else {
-        assert!(std::env::var_os("CI").is_none(), "CI must be allowed network namespaces");
-        eprintln!("SKIPPED {}: this process may not make network namespaces", current_test());
-    }
+    let path = std::env::var("PATH").unwrap() + ":/usr/sbin";
+    rerun_current_test(
+        unshare(&["--net"])?.arg(std::env::current_exe().unwrap()).env(INSIDE_VAR, "1").env("PATH", path),
+    );
     None
 }
 

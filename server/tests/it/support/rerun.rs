@@ -2,16 +2,12 @@
 
 use std::process::Command;
 
-/// Returns the full name of the running test. Call it on the test's own thread, which the harness names after the test.
-pub(crate) fn current_test() -> String {
-    std::thread::current().name().expect("the test thread has no name").to_owned()
-}
-
 /// Reruns the current test through `command`, which must execute this test binary, and forwards its standard error.
 ///
 /// The harness also exits successfully when no test matches, so this asserts that exactly one test passed.
 pub(crate) fn rerun_current_test(command: &mut Command) {
-    let test = current_test();
+    // The harness names each test's thread after the test.
+    let test = std::thread::current().name().expect("the test thread has no name").to_owned();
     let output = command.args(["--exact", &test, "--nocapture", "--color", "never"]).output().unwrap();
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{test} failed in the child process:\n{stdout}\n{stderr}");

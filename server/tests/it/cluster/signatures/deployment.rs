@@ -1,10 +1,10 @@
 //! A fleet that deploys one file, with checks that nothing else reaches its machines.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
+use grapevine_testbed::process::write_script;
 use grapevine_testbed::wait::eventually;
 use rusqlite::Connection;
 use shared::wire::fleet::RolloutState::Done;
@@ -90,8 +90,7 @@ impl Receiver {
     fn start(start_peer: impl FnOnce(&[&str]) -> Node) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let (export, hook) = (dir.path().join("export"), dir.path().join("hook"));
-        fs::write(&hook, "#!/bin/sh\necho \"$GRAPEVINE_NAME $GRAPEVINE_HASH\" >>\"$0.runs\"\n").unwrap();
-        fs::set_permissions(&hook, fs::Permissions::from_mode(0o755)).unwrap();
+        write_script(&hook, "#!/bin/sh\necho \"$GRAPEVINE_NAME $GRAPEVINE_HASH\" >>\"$0.runs\"\n");
         Self { node: start_peer(&["--export", path_of(&export), "--on-held", path_of(&hook)]), dir }
     }
 
