@@ -3,6 +3,7 @@
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::process::Process;
 use grapevine_testbed::rabbit::Rabbit;
+use grapevine_testbed::wait::Polling;
 use shared::wire::event::PartState;
 use shared::wire::fleet::MachineState;
 use shared::wire::rest::{FileOut, ReadyOut};
@@ -31,7 +32,14 @@ async fn delivery_survives_the_connected_node_and_lost_quorum_is_reported() {
     let waiting = fleet.upload("no quorum", b"no quorum").await;
     let lacks_quorum =
         |ready: &ReadyOut| matches!(&ready.broker, PartState::Down { reason } if reason.contains("lost quorum"));
-    let ready = fleet.wait_for("/ready", lacks_quorum).await;
+    // The broker's next refusal can replace this reason within 200 ms, so the usual pauses would miss it.
+    let polling = Polling::start();
+    let mut ready: ReadyOut = fleet.get("/ready").await;
+    while !lacks_quorum(&ready) {
+        assert!(polling.has_time(), "the lost quorum was not reported: {ready:#?}");
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        ready = fleet.get("/ready").await;
+    }
     assert_eq!((ready.ready, ready.outbox), (true, Some(1)));
 
     nodes[2].restart().await;
