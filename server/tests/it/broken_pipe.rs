@@ -3,7 +3,6 @@
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
-use std::time::Duration;
 
 use grapevine_base::log_lines::Line;
 use grapevine_testbed::wait::TIMEOUT;
