@@ -21,7 +21,7 @@ pub(crate) struct Describer<'a> {
     workspace: &'a Workspace,
     names: &'a Names,
     mentioned: RefCell<Vec<Target>>,
-    /// What impl blocks anywhere in the workspace add to each definition.
+    /// The members of each definition's impl blocks, from the whole workspace.
     impls: BTreeMap<Target, Description>,
 }
 

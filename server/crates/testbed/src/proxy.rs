@@ -36,7 +36,7 @@ struct State {
     interruption: Mutex<Option<PlannedInterruption>>,
 }
 
-/// What happens to the responses on one connection.
+/// The faults applied to one connection's responses.
 #[derive(Default)]
 struct Responses {
     are_muted: bool,

@@ -103,7 +103,8 @@ async fn join_stays_idempotent_across_key_rotation() {
 #[tokio::test(flavor = "multi_thread")]
 async fn invited_peer_waits_for_the_ca_then_replicates() {
     let (mut server, dir, [port]) = (first_member(), tempdir().unwrap(), free_ports());
-    let (file, invitation) = (server.upload("plan.txt", b"plan").await, invite_at(&server, port, &[]));
+    let file = server.upload("plan.txt", b"plan").await;
+    let invitation = invite_at(&server, port, &[]);
     server.server.stop();
     let start = || {
         let peer = invited_peer(&invitation, &["--data-dir", path(&dir), "--machine-name", "web-1"]);
