@@ -31,6 +31,8 @@ use crate::cli::watch::Watch;
 use crate::logging::LogFormat;
 
 pub mod accounts;
+#[doc(hidden)]
+pub mod added;
 pub mod backup;
 pub mod bridge;
 pub mod cluster;

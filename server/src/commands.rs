@@ -39,6 +39,7 @@ use tokio::runtime::Runtime;
 use tracing::warn;
 
 use crate::backup::error::BackupError;
+use crate::cli::added::Added;
 use crate::cli::concurrency::Concurrency;
 use crate::cli::contents::{ContentFlags, ContentSelection};
 use crate::cli::fsck::Fsck;
@@ -189,6 +190,12 @@ pub fn log_output(command: &Command) -> LogOutput {
 /// # Errors
 /// Returns [`BadInput`] for usage and configuration errors, and other error types for runtime failures.
 pub fn run(command: Command) -> anyhow::Result<()> {
+    run_with(command, &Added::default())
+}
+
+/// Like [`run`], with the flags that [`Command`] has no field for. Internal.
+#[doc(hidden)]
+pub fn run_with(command: Command, added: &Added) -> anyhow::Result<()> {
     if let Some(dir) = command.administered_dir() {
         data_dir::act_as_owner(dir)?;
     }
@@ -203,11 +210,11 @@ pub fn run(command: Command) -> anyhow::Result<()> {
         Command::Man(flags) => setup::write_man_pages(&flags),
         Command::User(command) => accounts::run_user(command),
         Command::Token(command) => accounts::run_token(command),
-        command => run_async(command),
+        command => run_async(command, added),
     }
 }
 
-fn run_async(command: Command) -> anyhow::Result<()> {
+fn run_async(command: Command, added: &Added) -> anyhow::Result<()> {
     match &command {
         Command::Serve(flags) => warn_about_patterns(&flags.contents),
         Command::Peer(flags) => warn_about_patterns(&flags.contents),

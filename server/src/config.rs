@@ -15,6 +15,7 @@ use grapevine_base::secret::redact;
 use grapevine_base::text::unquote;
 use grapevine_client::endpoint::Endpoint;
 
+use crate::cli::added::Added;
 use crate::cli::setup::Config;
 use crate::cli::{self, Cli, URL_FLAG};
 use crate::config::file::{ConfigFile, dotted};
@@ -66,6 +67,15 @@ pub fn read(
     args: impl IntoIterator<Item = OsString>,
     variable: impl Fn(&str) -> Option<OsString>,
 ) -> Result<Settings, ConfigError> {
+    read_all(args, variable).map(|(settings, _added)| settings)
+}
+
+/// Like [`read`], and also returns the flags that [`Settings`] has no field for. Internal.
+#[doc(hidden)]
+pub fn read_all(
+    args: impl IntoIterator<Item = OsString>,
+    variable: impl Fn(&str) -> Option<OsString>,
+) -> Result<(Settings, Added), ConfigError> {
     parse(&args.into_iter().collect::<Vec<_>>(), &variable)?.map_err(ConfigError::Flags)
 }
 
@@ -98,7 +108,7 @@ pub fn check(
 fn parse(
     args: &[OsString],
     variable: &dyn Fn(&str) -> Option<OsString>,
-) -> Result<Result<Settings, String>, ConfigError> {
+) -> Result<Result<(Settings, Added), String>, ConfigError> {
     let mut layers = Layers { variable, presets: Vec::new(), service_links: BTreeMap::new() };
     let mut definition = Cli::command();
     // A lenient first pass finds the file and the command, while required flags may still be missing.
@@ -144,10 +154,11 @@ fn parse(
         cli::Command::Config(Config::Check(check)) => check.file = check.file.take().or(cli.config.clone()),
         _ => {}
     }
-    match cli.command.contradiction() {
-        Some(message) => Err(ConfigError::Flags(message)),
-        None => Ok(Ok(Settings { notes: layers.notes(&definition, &matches), cli })),
+    if let Some(message) = cli.command.contradiction() {
+        return Err(ConfigError::Flags(message));
     }
+    let settings = Settings { notes: layers.notes(&definition, &matches), cli };
+    Ok(Ok((settings, Added::new(innermost(&matches).clone()))))
 }
 
 fn innermost(matches: &ArgMatches) -> &ArgMatches {

@@ -23,7 +23,7 @@ fn main() -> ExitCode {
             }
         }
     }
-    let Settings { cli, notes } = match config::read(std::env::args_os(), |name| std::env::var_os(name)) {
+    let (Settings { cli, notes }, added) = match config::read_all(std::env::args_os(), |name| std::env::var_os(name)) {
         Ok(settings) => settings,
         Err(ConfigError::Help(error)) => {
             // clap chooses stdout or stderr. Ignore write errors: the terminal may be closed.
@@ -36,7 +36,7 @@ fn main() -> ExitCode {
     for note in notes {
         info!("{note}");
     }
-    match commands::run(cli.command) {
+    match commands::run_with(cli.command, &added) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if output::is_stdout_closed(&error) => ExitCode::SUCCESS,
         Err(error) if error.is::<commands::BadInput>() => fail(&error, BAD_INPUT),
