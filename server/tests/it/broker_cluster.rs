@@ -1,9 +1,10 @@
 //! A server and a bridge that are given every node of a RabbitMQ cluster.
 
+use std::time::Duration;
+
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::process::Process;
 use grapevine_testbed::rabbit::Rabbit;
-use grapevine_testbed::wait::Polling;
 use shared::wire::event::PartState;
 use shared::wire::fleet::MachineState;
 use shared::wire::rest::{FileOut, ReadyOut};
@@ -32,15 +33,13 @@ async fn delivery_survives_the_connected_node_and_lost_quorum_is_reported() {
     let waiting = fleet.upload("no quorum", b"no quorum").await;
     let lacks_quorum =
         |ready: &ReadyOut| matches!(&ready.broker, PartState::Down { reason } if reason.contains("lost quorum"));
-    // The broker's next refusal can replace this reason within 200 ms, so the usual pauses would miss it.
-    let polling = Polling::start();
-    let mut ready: ReadyOut = fleet.get("/ready").await;
-    while !lacks_quorum(&ready) {
-        assert!(polling.has_time(), "the lost quorum was not reported: {ready:#?}");
-        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-        ready = fleet.get("/ready").await;
-    }
+    let ready = fleet.wait_for("/ready", lacks_quorum).await;
     assert_eq!((ready.ready, ready.outbox), (true, Some(1)));
+    // The relay reconnects and retries meanwhile, and the remaining node refuses each message.
+    for _ in 0..10 {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        assert_eq!(fleet.get::<ReadyOut>("/ready").await.broker, ready.broker);
+    }
 
     nodes[2].restart().await;
     wait_until_delivered(&fleet, &waiting).await;

@@ -63,7 +63,7 @@ pub async fn run_in_cluster<B: Broker>(
     let rng = Rng::from_seed(u64::from_le_bytes(seed));
     let relay = Relay {
         broker_name: String::new(),
-        lacks_quorum: false,
+        lost_quorum: None,
         cluster,
         store,
         hub,
@@ -93,8 +93,9 @@ enum RelayError {
 
 struct Relay {
     broker_name: String,
-    /// Whether the last failure was lost quorum, which a successful connection does not disprove.
-    lacks_quorum: bool,
+    /// The report of a lost quorum. Only a delivery disproves it: a node without quorum still accepts connections, and
+    /// refuses messages as if the queue were full.
+    lost_quorum: Option<String>,
     cluster: Cluster,
     store: Store,
     hub: Hub,
@@ -129,7 +130,9 @@ impl Relay {
             self.in_flight.clear();
             self.cursor = 0;
             let Err(error) = self.connect_and_pump(&broker).await;
-            self.lacks_quorum = matches!(error, RelayError::Broker(BrokerError::NoQuorum { .. }));
+            if matches!(error, RelayError::Broker(BrokerError::NoQuorum { .. })) {
+                self.lost_quorum = Some(explain(&error));
+            }
             sleep(self.back_off(explain(&error))).await;
         }
     }
@@ -147,7 +150,7 @@ impl Relay {
         self.broker_name = broker.place();
         // A shared outbox can be unavailable too.
         self.fill(&mut publisher).await?;
-        if !self.lacks_quorum {
+        if self.lost_quorum.is_none() {
             self.report(PartState::Up);
         }
         let mut poll = interval(POLL_INTERVAL);
@@ -155,8 +158,8 @@ impl Relay {
         loop {
             self.fill(&mut publisher).await?;
             // Another host may have delivered the rows, or may be failing to.
-            if self.lacks_quorum && self.store.outbox_counts().await?.0 == 0 {
-                self.lacks_quorum = false;
+            if self.lost_quorum.is_some() && self.store.outbox_counts().await?.0 == 0 {
+                self.lost_quorum = None;
                 self.report(PartState::Up);
             }
             tokio::select! {
@@ -234,13 +237,15 @@ impl Relay {
             }
         }
         if !confirmed.is_empty() {
-            (self.failures, self.lacks_quorum) = (0, false);
+            self.failures = 0;
+            self.lost_quorum = None;
             self.store.outbox_sent(confirmed.iter().copied().collect()).await?;
             self.in_flight.retain(|id, _| !confirmed.contains(id));
         }
         if let Some(reason) = refusal {
             self.cursor = 0;
-            self.retry_at = Some(Instant::now() + self.back_off(format!("the broker refused a message: {reason}")));
+            let reason = self.lost_quorum.clone().unwrap_or_else(|| format!("the broker refused a message: {reason}"));
+            self.retry_at = Some(Instant::now() + self.back_off(reason));
         } else if !confirmed.is_empty() {
             self.report(PartState::Up);
         }
