@@ -3,6 +3,7 @@
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt as _;
 
+use futures_util::future::join_all;
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::proxy::{Interruption, Proxy};
@@ -90,4 +91,34 @@ async fn invalid_delta_publishes_nothing() {
         assert_eq!(request.send().await.unwrap().status(), status, "{records:?}");
     }
     assert_eq!(chunks(&fleet).await, hash);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tiny_records_cost_little_memory_and_few_system_calls() {
+    const RECORDS: usize = 250_000;
+    let fleet = Fleet::open(0, &[]);
+    let server = fleet.server.process();
+    let content = vec![b'x'; RECORDS];
+    let put = async |name: String, record: Record<'_>| {
+        let mut body = Vec::new();
+        record.encode(&mut body);
+        body = body.repeat(RECORDS);
+        Record::End(ContentHash(*blake3::hash(&content).as_bytes())).encode(&mut body);
+        let request = fleet.request(Method::PUT, &format!("/names/{name}")).header("content-type", MEDIA_TYPE);
+        request.body(body).send().await.unwrap().error_for_status().unwrap();
+    };
+    fleet.request(Method::PUT, "/names/app").body("x").send().await.unwrap().error_for_status().unwrap();
+    let memory_before = server.peak_memory_kib();
+    let calls_before = server.io_calls();
+
+    join_all((0..4).map(|number| put(format!("literals-{number}"), Record::Literal(b"x")))).await;
+    put("app".to_owned(), Record::Known(ChunkHash(*blake3::hash(b"x").as_bytes()))).await;
+
+    let growth_kib = server.peak_memory_kib() - memory_before;
+    assert!(growth_kib < 24 << 10, "the peak grew by {growth_kib} KiB");
+    let calls = server.io_calls() - calls_before;
+    assert!(calls < RECORDS as u64 / 10, "{calls} reads and writes");
+    for name in ["literals-3", "app"] {
+        assert!(fleet.get_response(&format!("/names/{name}")).await.bytes().await.unwrap() == content, "{name}");
+    }
 }

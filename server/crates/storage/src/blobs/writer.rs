@@ -32,6 +32,8 @@ pub struct BlobWriter {
     /// The temporary file and hashers, or `None` after an error or cancellation.
     work: Option<Work>,
     buffer: Vec<Bytes>,
+    /// Short pieces that follow `buffer`, joined so that each does not cost an allocation and a system call.
+    tail: Vec<u8>,
     buffered_bytes: usize,
     received_bytes: u64,
     bytes_max: u64,
@@ -101,7 +103,15 @@ impl BlobWriter {
             next_sync_bytes: SYNC_BYTES,
         };
         let work = Some(Work::Idle(partial, Box::default()));
-        Ok(Self { work, buffer: Vec::new(), buffered_bytes: 0, received_bytes: 0, bytes_max, upload: None })
+        Ok(Self {
+            work,
+            buffer: Vec::new(),
+            tail: Vec::new(),
+            buffered_bytes: 0,
+            received_bytes: 0,
+            bytes_max,
+            upload: None,
+        })
     }
 
     /// Also streams the blob to the shared bucket. Must be called before the first write.
@@ -125,7 +135,13 @@ impl BlobWriter {
             return Err(BlobError::TooLarge { bytes_max: self.bytes_max });
         }
         self.buffered_bytes += piece.len();
-        self.buffer.push(piece);
+        // Longer pieces stay separate, because they may become holes.
+        if piece.len() < ZERO_BLOCK.len() {
+            self.tail.extend_from_slice(&piece);
+        } else {
+            self.end_tail();
+            self.buffer.push(piece);
+        }
         if self.buffered_bytes < WRITE_BYTES {
             return Ok(());
         }
@@ -142,6 +158,7 @@ impl BlobWriter {
     /// Fails on an I/O error.
     pub async fn finish(mut self) -> Result<StagedBlob, BlobError> {
         let (mut partial, mut hashes) = self.wait_idle().await?;
+        self.end_tail();
         let finish = move || {
             if let Some(upload) = self.upload.as_mut().filter(|_| partial.size_bytes == 0) {
                 upload.content = Some(self.buffer.concat().into());
@@ -153,10 +170,17 @@ impl BlobWriter {
         join_task(task::spawn_blocking(finish)).await
     }
 
+    fn end_tail(&mut self) {
+        if !self.tail.is_empty() {
+            self.buffer.push(std::mem::take(&mut self.tail).into());
+        }
+    }
+
     /// Starts writing and hashing the buffered data in the background.
     async fn flush(&mut self) -> Result<(), BlobError> {
         let (mut partial, mut hashes) = self.wait_idle().await?;
         let written_bytes = partial.size_bytes;
+        self.end_tail();
         let pieces: Arc<[Bytes]> = std::mem::take(&mut self.buffer).into();
         self.buffered_bytes = 0;
         let same = Arc::clone(&pieces);
@@ -258,6 +282,24 @@ async fn join_task<T>(work: JoinHandle<Result<T, BlobError>>) -> Result<T, BlobE
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn short_pieces_are_joined_in_order() {
+        let dir = tempfile::tempdir().unwrap();
+        let space = Arc::new(DiskSpace::open(dir.path(), 0));
+        let mut writer = BlobWriter::begin(dir.path().to_owned(), u64::MAX, space).await.unwrap();
+        let mut expected = Vec::new();
+        for number in 0..=300_000_u32 {
+            let len = if number % 100_000 == 7 { 5000 } else { 1 };
+            let piece = vec![number.to_le_bytes()[0]; len];
+            expected.extend_from_slice(&piece);
+            writer.write(piece.into()).await.unwrap();
+            assert!(writer.buffer.len() <= 6);
+        }
+        let staged = writer.finish().await.unwrap();
+        assert!(std::fs::read(staged.path()).unwrap() == expected);
+        assert_eq!(blake3::hash(&expected), staged.hash.0);
+    }
 
     #[tokio::test]
     async fn failed_background_sync_fails_the_upload() {
