@@ -83,9 +83,13 @@ fn is_local(host: &Authority) -> bool {
 
 /// Returns whether `host` is in the allow list, assuming the given default ports if it has none.
 fn is_allowed(config: &HttpConfig, host: &Authority, default_ports: &[u16]) -> bool {
-    let port = host.port_u16();
-    let ports = port.as_ref().map_or(default_ports, std::slice::from_ref);
-    config.allowed_hosts.iter().any(|allowed| allowed.covers(host.host(), ports))
+    let ports = ports(host, default_ports);
+    config.allowed_hosts.iter().any(|allowed| allowed.covers(host.host(), &ports))
+}
+
+/// Returns the ports that `host` may mean. An invalid port is none of them.
+fn ports(host: &Authority, default_ports: &[u16]) -> Vec<u16> {
+    if host.as_str().ends_with(host.host()) { default_ports.to_vec() } else { host.port_u16().into_iter().collect() }
 }
 
 fn is_trusted_origin(config: &HttpConfig, origin: &HeaderValue, host: &Authority) -> bool {
@@ -95,4 +99,16 @@ fn is_trusted_origin(config: &HttpConfig, origin: &HeaderValue, host: &Authority
         _ => return false,
     };
     authority.parse().is_ok_and(|authority| authority == *host || is_allowed(config, &authority, &[port]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_port_is_not_the_default() {
+        for (host, expected) in [("h", &[80][..]), ("[::1]", &[80]), ("h:8000", &[8000]), ("h:80000", &[])] {
+            assert_eq!(ports(&host.parse().unwrap(), &[HTTP_PORT]), expected, "{host}");
+        }
+    }
 }
