@@ -1,5 +1,7 @@
 //! Packs directories into the format of [`shared::wire::directory`] and unpacks them. All functions block.
 
+#[doc(hidden)] // internal
+pub mod attributes;
 pub mod bulk_sync;
 pub mod direct;
 mod error;
