@@ -45,6 +45,7 @@ pub mod limits;
 pub mod machines;
 pub mod names;
 pub mod peer;
+pub(crate) mod proxy;
 pub mod republish;
 pub mod serve;
 pub mod setup;
@@ -252,6 +253,7 @@ pub struct CaFlags {
 
 /// Options shared by commands that connect to a server's API.
 #[derive(Debug, Clone, Args)]
+#[command(args = added::args::<proxy::ProxyFlag>())]
 pub struct ClientFlags {
     /// API token, for servers with accounts. Prefer `GRAPEVINE_TOKEN`: other local users can see command-line
     /// arguments.
@@ -265,7 +267,7 @@ pub struct ClientFlags {
 #[derive(Debug, Clone, Args)]
 pub struct ServerFlags {
     /// Server URL.
-    #[arg(long, value_name = "URL", default_value = DEFAULT_URL, env = "GRAPEVINE_URL")]
+    #[arg(long, value_name = "URL", default_value = DEFAULT_URL, env = "GRAPEVINE_URL", hide_env_values = true)]
     pub url: Endpoint,
     /// User name to send as `X-User-Id`. A server without accounts requires it, except for `status` and `machines`.
     #[arg(long, value_name = "NAME", env = "GRAPEVINE_USER")]
@@ -276,7 +278,7 @@ pub struct ServerFlags {
 
 /// Defines `--url` as an alternative to a positional URL. `config::read` copies its value to the command's `url` field.
 fn url_flag() -> Arg {
-    let flag = Arg::new(URL_FLAG).long("url").value_name("URL").env("GRAPEVINE_URL");
+    let flag = Arg::new(URL_FLAG).long("url").value_name("URL").env("GRAPEVINE_URL").hide_env_values(true);
     flag.value_parser(value_parser!(Endpoint)).help("Server URL, instead of the positional argument")
 }
 

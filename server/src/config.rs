@@ -144,6 +144,7 @@ fn parse(
     let mut cli =
         Cli::from_arg_matches(&matches).map_err(|error| ConfigError::Flags(layers.format_error(error, &command)))?;
     apply_url_flag(&mut cli.command, &matches)?;
+    cli::proxy::apply(&mut cli.command, innermost(&matches), variable).map_err(ConfigError::Flags)?;
     match &mut cli.command {
         cli::Command::Serve(serve) => {
             serve.keep_versions_given = layers.is_given(&matches, "keep-versions");

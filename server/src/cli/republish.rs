@@ -11,7 +11,7 @@ use crate::cli::{ClientFlags, DEFAULT_URL};
 #[derive(Debug, Args)]
 pub struct Republish {
     /// Server URL.
-    #[arg(default_value = DEFAULT_URL, env = "GRAPEVINE_URL")]
+    #[arg(default_value = DEFAULT_URL, env = "GRAPEVINE_URL", hide_env_values = true)]
     pub url: Endpoint,
     /// Only republish versions stored since this time: a timestamp (2026-11-28T06:00:00Z) or an age (90s, 30m, 12h,
     /// 7d). Defaults to all files.

@@ -14,7 +14,7 @@ pub struct Trace {
     #[arg(value_name = "FILE", env = "GRAPEVINE_FILE")]
     pub file: String,
     /// Server URL.
-    #[arg(value_name = "URL", default_value = DEFAULT_URL, env = "GRAPEVINE_URL")]
+    #[arg(value_name = "URL", default_value = DEFAULT_URL, env = "GRAPEVINE_URL", hide_env_values = true)]
     pub url: Endpoint,
     /// User name to send as `X-User-Id`, for servers without accounts.
     #[arg(long, value_name = "NAME", env = "GRAPEVINE_USER")]

@@ -9,7 +9,7 @@ use crate::cli::{ClientFlags, DEFAULT_URL};
 #[derive(Debug, Args)]
 pub struct Watch {
     /// Server URL.
-    #[arg(value_name = "URL", default_value = DEFAULT_URL, env = "GRAPEVINE_URL")]
+    #[arg(value_name = "URL", default_value = DEFAULT_URL, env = "GRAPEVINE_URL", hide_env_values = true)]
     pub url: Endpoint,
     /// Print one JSON object per line: a snapshot, then each event.
     #[arg(long, env = "GRAPEVINE_WATCH_JSON")]

@@ -12,6 +12,7 @@ mod broker_cluster;
 mod browser;
 mod certificate_files;
 mod cli_reference;
+mod client_connections;
 mod cluster;
 mod compat;
 mod conditional_requests;

@@ -6,7 +6,7 @@ use futures_util::{Stream, TryStreamExt as _, stream};
 use grapevine_net::tls::Trust;
 use reqwest::header::{AUTHORIZATION, HOST, HeaderMap, LINK, LOCATION};
 use reqwest::redirect::Policy;
-use reqwest::{Method, RequestBuilder, Response};
+use reqwest::{Method, Proxy, RequestBuilder, Response};
 use rustls::ClientConfig;
 use serde::de::DeserializeOwned;
 use shared::ids::UserId;
@@ -30,7 +30,7 @@ const MAX_PAGES: u32 = 2000;
 
 /// A client for one server. Clones share connections.
 ///
-/// The token goes only to that server: the client follows no redirects and ignores proxy variables such as `HTTP_PROXY`.
+/// The token goes only to that server: the client follows no redirects and reads no proxy variables itself.
 #[derive(Debug, Clone)]
 pub struct Client {
     http: reqwest::Client,
@@ -50,7 +50,11 @@ impl Client {
     /// # Errors
     /// Fails if the URL uses TLS and `trust` is `None`.
     pub fn new(endpoint: &Endpoint, trust: Option<&Trust>, user: Option<&UserId>) -> Result<Self, ClientError> {
-        let builder = reqwest::Client::builder().no_proxy().redirect(Policy::none()).connect_timeout(CONNECT_TIMEOUT);
+        let route = endpoint.route.clone();
+        let proxy = Proxy::custom(move |_server| Some(route.proxy()?.url()));
+        let builder = reqwest::Client::builder().no_proxy().proxy(proxy).redirect(Policy::none());
+        // Each request has its own limit. reqwest's default would cut an upload that the server pauses for 30 seconds.
+        let builder = builder.connect_timeout(CONNECT_TIMEOUT).tcp_user_timeout(None);
         let builder = match trust {
             Some(trust) => builder.tls_backend_preconfigured(ClientConfig::clone(&trust.config())),
             None if endpoint.encrypted => {
@@ -85,8 +89,8 @@ impl Client {
         let Endpoint { authority, place, encrypted, base, .. } = &self.endpoint;
         let scheme = if *encrypted { "https" } else { "http" };
         let mut request = self.http.request(method, format!("{scheme}://{place}{base}{path}")).header(HOST, authority);
-        if let Some(token) = self.endpoint.authorization() {
-            request = request.header(AUTHORIZATION, token);
+        if let Some(credentials) = self.endpoint.authorization() {
+            request = request.header(AUTHORIZATION, credentials);
         }
         if let Some(user) = &self.user {
             request = request.header(USER_HEADER, user.as_str());
@@ -96,7 +100,7 @@ impl Client {
 
     /// Returns a successful response with its body unread. The caller sets the timeout.
     async fn send(&self, request: RequestBuilder) -> Result<Response, ClientError> {
-        let mut response = request.send().await.map_err(|error| ClientError::from_transport(&error, &self.endpoint))?;
+        let mut response = self.send_by_any_route(request).await?;
         if response.status().is_success() {
             return Ok(response);
         }
@@ -104,6 +108,23 @@ impl Client {
         let body = self.read(&mut response).await.unwrap_or_default();
         let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
         Err(ClientError::from_response(response.status(), location, &body))
+    }
+
+    /// A failure to connect has sent nothing, so any request may be repeated. A streamed body is left to the caller.
+    async fn send_by_any_route(&self, request: RequestBuilder) -> Result<Response, ClientError> {
+        let route = &self.endpoint.route;
+        let failed = |error| ClientError::from_transport(&error, &self.endpoint);
+        let copy = request.try_clone();
+        match request.send().await.map_err(failed) {
+            Err(ClientError::Connect(place, first)) if route.fall_back(&first) => {
+                let Some(copy) = copy else { return Err(ClientError::Connect(place, first)) };
+                copy.send().await.map_err(|error| match failed(error) {
+                    ClientError::Connect(_, second) => ClientError::Connect(place, route.both_failed(&first, &second)),
+                    other => other,
+                })
+            }
+            sent => sent,
+        }
     }
 
     async fn read(&self, response: &mut Response) -> Result<Vec<u8>, ClientError> {

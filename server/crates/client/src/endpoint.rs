@@ -1,15 +1,20 @@
 //! Parses a server URL and connects to it over TCP or TLS.
 
+use std::ffi::OsString;
 use std::str::FromStr;
 use std::time::Duration;
 use std::{fmt, io};
 
-use axum::http::{HeaderValue, Uri};
+use axum::http::HeaderValue;
 use grapevine_base::secret::{self, TOKEN_PREFIX};
 use grapevine_base::text::unquote;
 use grapevine_net::dial::{self, HostPort, Resolver};
-use grapevine_net::tls::{self, Stream, Trust};
+use grapevine_net::tls::{Stream, Trust};
 use tokio::time::timeout;
+use url::Position;
+
+use crate::address::{Address, AddressError};
+use crate::proxy::{Proxy, Route};
 
 /// Timeout for connecting, including the TLS handshake.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,7 +32,10 @@ pub struct Endpoint {
     pub base: String,
     /// Name that the server's certificate must match.
     pub(crate) host: String,
+    pub(crate) route: Route,
     token: Option<Token>,
+    /// The URL's user name and password, for a reverse proxy that asks for them.
+    credentials: Option<HeaderValue>,
 }
 
 /// An API bearer token. Its `Debug` output omits the secret.
@@ -56,38 +64,39 @@ impl FromStr for Token {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("expected an http, https, ws or wss URL: {0}")]
-pub struct InvalidEndpoint(String);
+#[error("expected an http, https, ws or wss URL: {url} ({reason})")]
+pub struct InvalidEndpoint {
+    url: String,
+    reason: AddressError,
+}
 
 impl FromStr for Endpoint {
     type Err = InvalidEndpoint;
 
     /// Accepts the server's base URL, dashboard URL or WebSocket URL.
-    fn from_str(url: &str) -> Result<Self, InvalidEndpoint> {
-        let url = unquote(url);
-        let invalid = || InvalidEndpoint(secret::redact(url));
-        // A misplaced token would otherwise be sent to the resolver as a host name.
-        if url.starts_with(TOKEN_PREFIX) && secret::redact(url) != url {
-            return Err(invalid());
-        }
-        let with_scheme = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
-        let uri: Uri = with_scheme.parse().map_err(|_invalid| invalid())?;
-        let (encrypted, default_port) = match uri.scheme_str() {
-            Some("http" | "ws") => (false, 80),
-            Some("https" | "wss") => (true, 443),
-            Some(_) | None => return Err(invalid()),
-        };
-        let authority = uri.authority().ok_or_else(invalid)?;
-        let host = authority.host().to_owned();
-        let port = authority.port_u16().unwrap_or(default_port);
-        let place = HostPort::new(tls::strip_brackets(&host), port).map_err(|_no_host| invalid())?;
+    fn from_str(text: &str) -> Result<Self, InvalidEndpoint> {
+        let text = unquote(text);
+        let address = Address::parse(text, &["http", "https", "ws", "wss"])
+            .map_err(|reason| InvalidEndpoint { url: without_secrets(text), reason })?;
+        let url = &address.url;
         // The path without a trailing `/ui` or `/ws` is the reverse proxy's prefix.
-        let path = uri.path().trim_end_matches('/');
-        let base = path.strip_suffix("/ui").or(path.strip_suffix("/ws")).unwrap_or(path).to_owned();
-        // A user name and password in the URL are not used, and must not reach messages.
-        let authority = authority.as_str().rsplit('@').next().unwrap_or_default().to_owned();
-        Ok(Self { authority, place, encrypted, base, host, token: None })
+        let path = url.path().trim_end_matches('/');
+        Ok(Self {
+            authority: url[Position::BeforeHost..Position::AfterPort].to_owned(),
+            encrypted: matches!(url.scheme(), "https" | "wss"),
+            base: path.strip_suffix("/ui").or(path.strip_suffix("/ws")).unwrap_or(path).to_owned(),
+            host: url.host_str().unwrap_or_default().to_owned(),
+            route: Route::Direct,
+            token: None,
+            credentials: url.password().and(address.credentials()),
+            place: address.place,
+        })
     }
+}
+
+/// An invalid URL may lack the scheme by which [`secret::redact`] finds a password.
+fn without_secrets(url: &str) -> String {
+    secret::redact(&url.rsplit_once('@').map_or_else(|| url.to_owned(), |(_, rest)| format!("…@{rest}")))
 }
 
 impl Endpoint {
@@ -97,9 +106,25 @@ impl Endpoint {
         Self { token, ..self }
     }
 
-    /// Returns the `Authorization` header value, if a token is set.
+    /// Returns the `Authorization` header value: the token, or else the URL's user name and password.
     pub fn authorization(&self) -> Option<HeaderValue> {
-        self.token.as_ref().map(|Token(value)| value.clone())
+        self.token.as_ref().map(|Token(value)| value).or(self.credentials.as_ref()).cloned()
+    }
+
+    #[doc(hidden)] // internal
+    pub fn has_password(&self) -> bool {
+        self.credentials.is_some()
+    }
+
+    /// Connects through `proxy`. Without one, a TLS URL falls back to the proxy in the environment, which cannot read
+    /// the token.
+    #[doc(hidden)] // internal
+    pub fn choose_proxy(&mut self, proxy: Option<Proxy>, variable: &dyn Fn(&str) -> Option<OsString>) {
+        self.route = match proxy {
+            Some(proxy) => Route::Proxied(proxy),
+            None if self.encrypted => Route::from_environment(&self.place, variable),
+            None => Route::Direct,
+        };
     }
 
     /// Connects to the server. TLS URLs require `trust`.
@@ -107,15 +132,28 @@ impl Endpoint {
     /// # Errors
     /// Fails if the connection or TLS handshake fails, or if they take more than 5 seconds.
     pub async fn connect(&self, trust: Option<&Trust>) -> io::Result<Stream> {
+        match self.connect_once(trust).await {
+            Err(first) if self.route.fall_back(&first) => {
+                self.connect_once(trust).await.map_err(|second| self.route.both_failed(&first, &second))
+            }
+            connected => connected,
+        }
+    }
+
+    async fn connect_once(&self, trust: Option<&Trust>) -> io::Result<Stream> {
         let connecting = async {
-            let (stream, _addr) = dial::connect(&self.place, &Resolver::System, CONNECT_TIMEOUT).await?;
+            let stream = match self.route.proxy() {
+                Some(proxy) => proxy.tunnel(&self.place).await?,
+                None => dial::connect(&self.place, &Resolver::System, CONNECT_TIMEOUT).await?.0,
+            };
             match (self.encrypted, trust) {
                 (false, _) => Ok(Stream::Plain(stream)),
                 (true, Some(trust)) => trust.encrypt(&self.host, stream).await,
                 (true, None) => Err(no_trust()),
             }
         };
-        timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or_else(|_elapsed| Err(connect_timed_out()))
+        let connected = timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or_else(|_elapsed| Err(connect_timed_out()));
+        connected.map_err(|error| self.route.explain(error))
     }
 }
 

@@ -100,7 +100,7 @@ impl ClientError {
             Some(cause) if cause.kind() == io::ErrorKind::InvalidData => tls::handshake_error(&endpoint.host, cause),
             cause => io::Error::new(cause.map_or(io::ErrorKind::Other, io::Error::kind), root_cause(error)),
         };
-        Self::Connect(place, io::Error::new(cause.kind(), printable(&cause.to_string())))
+        Self::Connect(place, endpoint.route.explain(io::Error::new(cause.kind(), printable(&cause.to_string()))))
     }
 }
 

@@ -1,9 +1,12 @@
 //! REST and WebSocket client for the command line.
 
+mod address;
 pub mod client;
 pub mod endpoint;
 pub mod error;
 pub mod machines;
+#[doc(hidden)] // internal
+pub mod proxy;
 pub mod publish;
 pub mod republish;
 pub mod request;

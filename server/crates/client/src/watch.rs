@@ -19,8 +19,9 @@ use tokio_tungstenite::tungstenite::{self, Message};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::endpoint::Endpoint;
+use crate::endpoint::{CONNECT_TIMEOUT, Endpoint};
 use crate::error::ClientError;
+use crate::proxy::Route;
 use crate::terminal;
 use crate::watch::text::TextPrinter;
 
@@ -81,7 +82,10 @@ pub async fn follow(
     token: &CancellationToken,
 ) -> Result<(), WatchError> {
     let mut rng = Rng::from_seed(getrandom::u64()?);
-    let (mut outage, mut failures, mut has_connected, mut position) = (LogThrottle::default(), 0, false, None);
+    let mut outage = LogThrottle::default();
+    let mut failures = 0;
+    let mut has_connected = false;
+    let mut position = None;
     let mut printer = (style == Style::Text).then(TextPrinter::default);
     while !token.is_cancelled() {
         let reason = match connect(endpoint, trust.as_ref(), position, style, token).await {
@@ -89,7 +93,8 @@ pub async fn follow(
                 if let Some(text) = outage.over(Instant::now()) {
                     info!("reconnected to {}, {text}", endpoint.place);
                 }
-                (failures, has_connected) = (0, true);
+                failures = 0;
+                has_connected = true;
                 printable(&print_frames(&mut socket, &mut position, printer.as_mut(), out, token).await?)
             }
             Some(Err(reason)) if !has_connected => {
@@ -134,7 +139,8 @@ async fn connect(
         }
         open(endpoint, trust, position, None).await
     };
-    Some(match token.run_until_cancelled(timeout(HEARTBEAT_TIMEOUT, opening)).await? {
+    let first_attempt = if matches!(endpoint.route, Route::Fallback { .. }) { CONNECT_TIMEOUT } else { Duration::ZERO };
+    Some(match token.run_until_cancelled(timeout(first_attempt + HEARTBEAT_TIMEOUT, opening)).await? {
         Ok(opened) => opened.map_err(|error| handshake_message(&error)),
         Err(_elapsed) => Err(timeout_message()),
     })

@@ -61,6 +61,9 @@ impl Workspace {
         let mut command = Command::new(binary());
         command.args(args.split(' ')).current_dir(&self.dir).env("GRAPEVINE_URL", &self.url);
         command.env("GRAPEVINE_USER", "alice").env_remove("RUST_LOG");
+        for name in ["HTTPS_PROXY", "https_proxy", "NO_PROXY", "no_proxy"] {
+            command.env_remove(name);
+        }
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command
     }
