@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use grapevine_base::flag_values::{duration, path};
 use grapevine_base::names::Name;
+use grapevine_client::publish::pull::is_stdout;
 use grapevine_client::publish::rollout::Quorum;
 use grapevine_tree::exclude::Exclude;
 use shared::ids::{IdError, Version};
@@ -91,7 +92,7 @@ pub struct Pull {
 
 impl Pull {
     pub(super) fn validation_error(&self) -> Option<String> {
-        let is_stream = self.dest.as_ref().is_some_and(|dest| dest.as_os_str() == "-");
+        let is_stream = self.dest.as_deref().is_some_and(is_stdout);
         (is_stream && self.common.json).then(|| "--json cannot share standard output with the content".to_owned())
     }
 }

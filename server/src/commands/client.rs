@@ -34,7 +34,8 @@ pub(super) async fn run_status(flags: Status) -> anyhow::Result<()> {
 }
 
 pub(super) async fn run_machines(flags: Machines) -> anyhow::Result<()> {
-    let (client, mut out) = (client(flags.server)?, Output::default());
+    let client = client(flags.server)?;
+    let mut out = Output::default();
     match flags.action {
         None => {
             machines::print(client.machines().await?, flags.json, &mut out)?;
@@ -83,6 +84,14 @@ pub(super) async fn run_trace(flags: Trace) -> anyhow::Result<()> {
 pub(super) fn client(flags: ServerFlags) -> anyhow::Result<Client> {
     let trust = load_trust_roots(flags.url.encrypted, &flags.client.authorities)?;
     Ok(Client::new(&flags.url.with(flags.client.token), trust.as_ref(), flags.user.as_ref())?)
+}
+
+/// Completes on SIGINT or SIGTERM, which kill the process as usual until this is first polled.
+pub(super) async fn stop_signal() {
+    match StopSignals::take(false) {
+        Ok(mut signals) => signals.asked_to_stop().await,
+        Err(_no_handlers) => std::future::pending().await,
+    }
 }
 
 /// Marks an unknown or ambiguous name as a usage error.

@@ -12,7 +12,7 @@ use shared::wire::names::{PublishOut, PushReport};
 
 use crate::cli::names::{History, List, NameFlags, Pull, Push, Remove, Rollback, WaitFlags};
 use crate::commands::BadInput;
-use crate::commands::client::client;
+use crate::commands::client::{client, stop_signal};
 use crate::output::Output;
 
 pub(super) async fn push(flags: Push) -> anyhow::Result<()> {
@@ -72,7 +72,7 @@ async fn report(
 }
 
 pub(super) async fn pull(Pull { name, dest, version, common }: Pull) -> anyhow::Result<()> {
-    let pulled = session(&common)?.pull(&name, version.map(|version| version.0), dest).await;
+    let pulled = session(&common)?.pull_until(&name, version.map(|version| version.0), dest, stop_signal()).await;
     let mut out = Output::default();
     Ok(match pulled.map_err(classify)? {
         (_, Pulled::Stream(mut content)) => io::copy(&mut content, &mut out).and_then(|_bytes| out.flush()),

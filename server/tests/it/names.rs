@@ -3,6 +3,7 @@
 mod api;
 mod commands;
 mod deltas;
+mod pull;
 mod restore;
 mod retries;
 mod waiting;

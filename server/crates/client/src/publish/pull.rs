@@ -1,23 +1,27 @@
 //! `grapevine pull`: downloads and verifies a named file or directory.
 
-use std::fs::{self, File, Permissions};
-use std::io::{self, Seek as _, Write};
-use std::os::unix::fs::PermissionsExt as _;
+use std::fs::File;
+use std::future::pending;
+use std::io::{self, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::sync::Arc;
 
 use grapevine_base::names::Name;
 use grapevine_tree::TreeError;
-use grapevine_tree::remove::remove_tree;
-use grapevine_tree::unpack::Plan;
-use shared::wire::deployment::Attributes;
+use rustix::fs::{fstat, stat};
+use shared::wire::directory::is_directory;
 use shared::wire::rest::FileOut;
-use tempfile::{Builder, NamedTempFile};
 use tokio::task::spawn_blocking;
+use tokio_util::sync::CancellationToken;
 
 use crate::publish::Session;
 use crate::publish::error::PublishError;
 use crate::publish::progress::Progress;
 use crate::publish::push::STDIO;
+
+mod directory;
+mod file;
 
 const TEMP_PREFIX: &str = ".grapevine-pull";
 
@@ -42,39 +46,50 @@ impl Session {
         version: Option<u64>,
         destination: Option<PathBuf>,
     ) -> Result<(FileOut, Pulled), PublishError> {
+        self.pull_until(name, version, destination, pending()).await
+    }
+
+    /// Like [`Self::pull`], but cleans up and fails once `stop` completes.
+    ///
+    /// The download has no name on disk, so the process may die at any time until it is saved. `stop` is first polled
+    /// then, and can install signal handlers without making a blocked write to a pipe uninterruptible.
+    #[doc(hidden)] // internal
+    pub async fn pull_until(
+        &self,
+        name: &Name,
+        version: Option<u64>,
+        destination: Option<PathBuf>,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(FileOut, Pulled), PublishError> {
         let mut file = self.latest(name).await?;
         if let Some(version) = version {
             file = self.version(name, &file, version).await?;
         }
-        let segment = name.last_segment().to_owned();
-        let is_stream = destination.as_deref() == Some(Path::new(STDIO));
-        let is_explicit = destination.is_some();
-        let destination = destination.unwrap_or_else(|| PathBuf::from(&segment));
-        let is_special = destination.metadata().is_ok_and(|found| !found.is_file() && !found.is_dir());
-        // On the destination's file system, so that a rename completes the download.
-        let resolved = destination.canonicalize().unwrap_or_else(|_missing| destination.clone());
-        let dir = match resolved.parent() {
-            _ if is_stream || is_special => std::env::temp_dir(),
-            _ if destination.is_dir() => destination.clone(),
-            parent => Path::new(".").join(parent.unwrap_or(&destination)),
+        let inner_name = destination.is_some().then(|| name.last_segment());
+        let destination = destination.unwrap_or_else(|| PathBuf::from(name.last_segment()));
+        let is_stream = inner_name.is_some() && is_stdout(&destination);
+        // On the destination's file system, so that a link completes the download.
+        let dir = match destination.canonicalize() {
+            _ if is_stream || file::is_fixed(&destination) => std::env::temp_dir(),
+            Ok(resolved) if resolved.is_dir() => destination.clone(),
+            resolved => parent(resolved.as_ref().unwrap_or(&destination)),
         };
-        // Like any new file, the result has the permissions that the umask allows.
-        let mode = Permissions::from_mode(if is_stream || is_special { 0o600 } else { 0o666 });
-        let created = Builder::new().prefix(TEMP_PREFIX).permissions(mode).tempfile_in(&dir);
-        let mut temp = created.map_err(|error| PublishError::Source(TreeError::io("write to", &dir)(error.kind())))?;
-        self.download(&file, &mut temp).await?;
-        temp.rewind().map_err(TreeError::io("read", &dir))?;
+        let created = tempfile::tempfile_in(&dir);
+        let mut content =
+            created.map_err(|error| PublishError::Source(TreeError::io("write to", &dir)(error.kind())))?;
+        self.download(&file, &mut content, &dir).await?;
+        content.rewind().map_err(TreeError::io("read the download in", &dir))?;
         if is_stream {
-            return Ok((file, Pulled::Stream(temp.into_file())));
+            return Ok((file, Pulled::Stream(content)));
         }
-        let save = move || save(temp, destination, is_explicit.then_some(&segment), is_special);
-        Ok((file, Pulled::Saved(spawn_blocking(save).await??)))
+        Ok((file, Pulled::Saved(save(content, destination, inner_name, stop).await?)))
     }
 
     /// Resumes after transient failures. Writes block, because the command has nothing else to do meanwhile.
-    async fn download(&self, file: &FileOut, temp: &mut NamedTempFile) -> Result<(), PublishError> {
-        let (mut hasher, mut progress, mut retry) = (blake3::Hasher::new(), Progress::new("downloading"), self.retry());
-        let path = temp.path().to_owned();
+    async fn download(&self, file: &FileOut, temp: &mut File, dir: &Path) -> Result<(), PublishError> {
+        let mut hasher = blake3::Hasher::new();
+        let mut progress = Progress::new("downloading");
+        let mut retry = self.retry();
         while hasher.count() < file.size_bytes {
             let (mut response, start) = match self.client.download(file, hasher.count()).await {
                 Ok(started) => started,
@@ -85,12 +100,12 @@ impl Session {
             };
             if start == 0 {
                 hasher.reset();
-                temp.rewind().map_err(TreeError::io("write", &path))?;
+                temp.rewind().map_err(TreeError::io("write to", dir))?;
             }
             loop {
                 match self.client.next_chunk(&mut response).await {
                     Ok(Some(chunk)) if hasher.count() + chunk.len() as u64 <= file.size_bytes => {
-                        temp.write_all(&chunk).map_err(TreeError::io("write", &path))?;
+                        temp.write_all(&chunk).map_err(TreeError::io("write to", dir))?;
                         progress.set_bytes(hasher.update(&chunk).count(), file.size_bytes);
                     }
                     Ok(None) if hasher.count() == file.size_bytes => break,
@@ -109,60 +124,69 @@ impl Session {
     }
 }
 
-/// Moves or unpacks the download. A file goes inside an existing directory as `inner_name`, if given. Blocking.
-fn save(
-    mut temp: NamedTempFile,
+/// Returns whether `destination` is `-`, or a link to standard output such as `/dev/stdout`.
+#[doc(hidden)] // internal
+pub fn is_stdout(destination: &Path) -> bool {
+    let identity = |found: rustix::fs::Stat| (found.st_dev, found.st_ino);
+    let is_same_file = || stat(destination).is_ok_and(|found| fstat(io::stdout()).map(identity) == Ok(identity(found)));
+    destination == Path::new(STDIO) || (destination.is_symlink() && is_same_file())
+}
+
+/// Saves or unpacks the download, and returns its path. A file goes inside an existing directory as `inner_name`.
+async fn save(
+    content: File,
     destination: PathBuf,
-    inner_name: Option<&String>,
-    is_special: bool,
+    inner_name: Option<&str>,
+    stop: impl Future<Output = ()>,
 ) -> Result<PathBuf, PublishError> {
-    if is_special {
-        let copied = File::create(&destination).and_then(|mut out| io::copy(&mut temp, &mut out));
-        return Ok(copied.map_err(TreeError::io("write", &destination)).map(|_bytes| destination.clone())?);
-    }
-    if shared::wire::directory::is_directory(&mut temp).map_err(TreeError::io("read", &destination))? {
-        return unpack(&temp.into_file(), &destination).map(|()| destination);
-    }
+    let is_archive = is_directory(&mut &content).map_err(TreeError::io("read the download for", &destination))?;
     let destination = match inner_name {
-        Some(name) if destination.is_dir() => destination.join(name),
+        Some(name) if !is_archive && destination.is_dir() => destination.join(name),
         _ => destination,
     };
-    // A symlink stays, and its target is replaced.
-    let target = destination.canonicalize().unwrap_or_else(|_missing| destination.clone());
-    let failed = TreeError::io("write", &destination);
-    if let Ok(replaced) = destination.metadata() {
-        let mode = Permissions::from_mode(replaced.permissions().mode() & 0o777);
-        temp.as_file().set_permissions(mode).map_err(&failed)?;
+    let is_fixed = file::is_fixed(&destination);
+    if is_fixed && !destination.is_file() {
+        return spawn_blocking(move || file::overwrite(&content, &destination).map(|()| destination)).await?;
     }
-    temp.as_file().sync_all().and_then(|()| temp.persist(&target).map_err(io::Error::from)).map_err(&failed)?;
-    Ok(destination.clone())
-}
-
-fn unpack(archive: &File, destination: &Path) -> Result<(), PublishError> {
-    let plan = Plan::new(archive, "".as_ref(), None, Attributes::default())?;
-    if destination.symlink_metadata().is_ok() {
-        if fs::read_dir(destination).is_ok_and(|mut entries| entries.next().is_none()) {
-            return Ok(unpack_in_place(&plan, destination)?);
+    if !is_archive && destination.is_dir() {
+        return Err(PublishError::Refused(format!(
+            "{} is a directory; choose another destination",
+            destination.display()
+        )));
+    }
+    let content = Arc::new(content);
+    let token = CancellationToken::new();
+    let work = {
+        let content = Arc::clone(&content);
+        let token = token.clone();
+        move || {
+            match (is_archive, is_fixed) {
+                (true, _) => directory::unpack(&content, &destination, &token)?,
+                // Stopping would leave a part of the content.
+                (false, true) => file::overwrite(&content, &destination)?,
+                (false, false) => file::replace(&content, &destination, &token)?,
+            }
+            Ok(destination)
         }
-        let problem = "exists and is not an empty directory; choose another destination";
-        return Err(PublishError::Refused(format!("{} {problem}", destination.display())));
+    };
+    let mut saving = pin!(async { spawn_blocking(work).await? });
+    tokio::select! {
+        biased;
+        () = stop => token.cancel(),
+        saved = &mut saving => return saved,
     }
-    let parent = Path::new(".").join(destination.parent().unwrap_or(destination));
-    let temp = Builder::new().prefix(TEMP_PREFIX).tempdir_in(&parent).map_err(TreeError::io("write to", &parent))?;
-    plan.unpack(temp.path())?;
-    fs::rename(&temp, destination).map_err(TreeError::io("create", destination))?;
-    drop(temp.keep());
-    Ok(())
+    if is_archive {
+        // Unpacking fails at its next read. If truncating fails, it stops at the end instead.
+        drop(content.set_len(0));
+    }
+    saving.await
 }
 
-/// Fills an existing empty directory, which keeps its mode. A failure leaves it empty.
-fn unpack_in_place(plan: &Plan<'_>, dir: &Path) -> Result<(), TreeError> {
-    let mode = dir.metadata().map_err(TreeError::io("read", dir))?.permissions();
-    let unpacked = plan.unpack(dir);
-    let restored = fs::set_permissions(dir, mode).map_err(TreeError::io("set the mode of", dir));
-    for entry in fs::read_dir(dir).into_iter().flatten().flatten().filter(|_| unpacked.is_err()) {
-        // The unpacking error is the one to report.
-        drop(fs::remove_file(entry.path()).or_else(|_is_directory| remove_tree(&entry.path())));
-    }
-    unpacked.and(restored)
+fn check_stop(stop: &CancellationToken, destination: &Path) -> Result<(), TreeError> {
+    if stop.is_cancelled() { Err(TreeError::io("save", destination)(io::ErrorKind::Interrupted)) } else { Ok(()) }
+}
+
+/// Returns the directory that contains `path`, which is `.` for a bare name.
+fn parent(path: &Path) -> PathBuf {
+    Path::new(".").join(path.parent().unwrap_or(path))
 }
