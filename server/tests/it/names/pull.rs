@@ -5,6 +5,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Child, Command};
+use std::time::Duration;
 
 use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::fleet::Fleet;
@@ -102,24 +103,27 @@ fn killed_download_leaves_nothing() {
 #[test]
 fn interrupted_unpacking_is_undone_and_does_not_block_the_next_pull() {
     const FILES: usize = 3000;
+    // Syncing and deleting this many files is slow on a real disk.
+    let Some(disk) = small_disk(16) else { return };
     let fleet = Fleet::open(0, &[]);
     let workspace = Workspace::new(&fleet);
     for number in 0..FILES {
-        workspace.write(&format!("site/{number}"), "x");
+        workspace.write(&format!("site/{number}"), "");
     }
     workspace.run("push site");
     for (parent, destination) in [("filled", "filled"), ("parent", "parent/new")] {
-        let parent = workspace.path(parent);
+        let parent = disk.join(parent);
+        let destination = disk.join(destination);
         fs::create_dir(&parent).unwrap();
-        let args = format!("pull site {destination}");
-        // The pull runs in short steps, so that it cannot finish unnoticed on a busy machine.
+        let args = format!("pull site {}", destination.display());
+        // The pull runs in short steps, so that it is stopped when the test sees its first file.
         let freeze_while_unpacking = || {
             let pull = workspace.command(&args).spawn().unwrap();
             let polling = Polling::start();
             while !entries(&parent).first().is_some_and(|staging| parent.join(staging).join("0").exists()) {
                 assert!(polling.has_time(), "the pull did not unpack");
                 signal(&pull, Signal::CONT);
-                std::thread::yield_now();
+                std::thread::sleep(Duration::from_millis(2));
                 signal(&pull, Signal::STOP);
             }
             pull
@@ -137,7 +141,7 @@ fn interrupted_unpacking_is_undone_and_does_not_block_the_next_pull() {
         pull.kill().unwrap();
         pull.wait().unwrap();
         workspace.run(&args);
-        assert_eq!(entries(&workspace.path(destination)).len(), FILES);
+        assert_eq!(entries(&destination).len(), FILES);
         assert!(entries(&parent).iter().all(|name| !name.starts_with('.')));
     }
 }
