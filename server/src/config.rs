@@ -4,6 +4,7 @@
 //! share the same validation.
 
 use std::collections::BTreeMap;
+use std::error::Error as _;
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
@@ -18,11 +19,13 @@ use grapevine_client::endpoint::Endpoint;
 use crate::cli::added::Added;
 use crate::cli::setup::Config;
 use crate::cli::{self, Cli, URL_FLAG};
-use crate::config::file::{ConfigFile, dotted};
-use crate::config::keys::{DATA_DIR, arg_name};
+use crate::config::file::{ConfigFile, Setting};
+use crate::config::keys::{DATA_DIR, arg_name, dotted};
+use crate::config::lines::Lines;
 
 mod file;
 mod keys;
+mod lines;
 pub mod packaged;
 
 /// URL schemes in the `<SERVICE>_PORT` variables that Kubernetes injects into pods.
@@ -51,7 +54,10 @@ pub enum ConfigError {
     Read { path: PathBuf, source: std::io::Error },
     #[error("the configuration file {path} is not valid TOML: line {line}: {reason}")]
     Syntax { path: PathBuf, line: usize, reason: String },
-    #[error("the configuration file {path} has an unknown key {:?}{}", redact(.key), keys::hint(.key))]
+    #[error(
+        "the configuration file {} has an unknown key {:?}{}",
+        Lines::read(.path).place(.path, .key), redact(.key), keys::hint(.key)
+    )]
     UnknownKey {
         path: PathBuf,
         /// Dotted path, such as `serve.port`.
@@ -109,7 +115,7 @@ fn parse(
     args: &[OsString],
     variable: &dyn Fn(&str) -> Option<OsString>,
 ) -> Result<Result<(Settings, Added), String>, ConfigError> {
-    let mut layers = Layers { variable, presets: Vec::new(), service_links: BTreeMap::new() };
+    let mut layers = Layers { variable, presets: Vec::new(), lines: Lines::default(), service_links: BTreeMap::new() };
     let mut definition = Cli::command();
     // A lenient first pass finds the file and the command, while required flags may still be missing.
     if let Ok(lenient) = layers.with_environment(definition.clone()).ignore_errors(true).try_get_matches_from(args) {
@@ -122,6 +128,7 @@ fn parse(
         if let Some(path) = named.or(default) {
             let file = ConfigFile::read(path, &definition)?;
             definition = layers.with_file(definition, &file, "", &lenient)?;
+            layers.lines = file.lines;
         }
     }
     let mut command = layers.with_environment(definition.clone());
@@ -193,6 +200,7 @@ struct Layers<'a> {
     variable: &'a dyn Fn(&str) -> Option<OsString>,
     /// Values applied so far, kept so that errors can name their source.
     presets: Vec<Preset>,
+    lines: Lines,
     /// Ignored Kubernetes service variables, by name.
     service_links: BTreeMap<String, OsString>,
 }
@@ -202,8 +210,13 @@ struct Preset {
     /// The flag's long name.
     flag: String,
     value: OsString,
-    /// The variable name or file path that supplied the value.
-    source: String,
+    source: Source,
+}
+
+#[derive(Clone)]
+enum Source {
+    Variable(String),
+    File { path: PathBuf, key: String },
 }
 
 impl Layers<'_> {
@@ -232,7 +245,7 @@ impl Layers<'_> {
                 self.service_links.insert(name, value);
                 arg
             }
-            Some(value) => self.preset(arg, vec![value], &name),
+            Some(value) => self.preset(arg, vec![(value, Source::Variable(name))]),
         }
     }
 
@@ -249,10 +262,11 @@ impl Layers<'_> {
         for arg in command.get_arguments().filter(|arg| arg.get_id() != URL_FLAG) {
             values.extend(file.values(table, arg)?.map(|texts| (arg.get_id().clone(), texts)));
         }
-        let source = file.path.display().to_string();
+        let with_source =
+            |Setting { key, value }| (OsString::from(value), Source::File { path: file.path.to_owned(), key });
         // Unlike `mut_arg`, this keeps positional arguments in order.
         command = command.mut_args(|arg| match values.remove(arg.get_id()) {
-            Some(texts) => self.preset(arg, texts.into_iter().map(OsString::from).collect(), &source),
+            Some(texts) => self.preset(arg, texts.into_iter().map(with_source).collect()),
             None => arg,
         });
         if let Some((name, matches)) = matches.subcommand()
@@ -263,17 +277,34 @@ impl Layers<'_> {
         Ok(command)
     }
 
-    fn preset(&mut self, arg: Arg, mut values: Vec<OsString>, source: &str) -> Arg {
-        if let Some(delimiter) = arg.get_value_delimiter() {
-            let lists: Vec<_> = values.iter().map(|list| list.to_string_lossy().into_owned()).collect();
-            let items = lists.iter().flat_map(|list| list.split(delimiter)).map(unquote);
-            values = items.filter(|item| !item.is_empty()).map(OsString::from).collect();
+    fn preset(&mut self, arg: Arg, given: Vec<(OsString, Source)>) -> Arg {
+        let mut values = Vec::new();
+        for (value, source) in given {
+            let items = match arg.get_value_delimiter() {
+                Some(delimiter) => {
+                    let list = value.to_string_lossy();
+                    list.split(delimiter).map(unquote).filter(|item| !item.is_empty()).map(OsString::from).collect()
+                }
+                None => vec![value],
+            };
+            for value in items {
+                values.push(value.clone());
+                self.presets.push(Preset { flag: arg_name(&arg).to_owned(), value, source: source.clone() });
+            }
         }
-        let flag = arg_name(&arg).to_owned();
-        let from = |value: &OsString| Preset { flag: flag.clone(), value: value.clone(), source: source.to_owned() };
-        self.presets.extend(values.iter().map(from));
         let secret = arg.is_hide_env_values_set();
         arg.required(false).default_values(values).hide_default_value(secret)
+    }
+
+    /// Returns the variable, or the file and line, that supplied a `value` which was rejected for `reason`.
+    fn source_of(&self, flag: &str, value: &str, reason: &str) -> Option<String> {
+        let presets = self.presets.iter().filter(|preset| preset.flag == flag);
+        let candidates = presets.filter(|preset| preset.value.to_string_lossy().contains(value));
+        // Of equal candidates, this is the last, which has precedence.
+        Some(match &candidates.max_by_key(|preset| preset.value == value)?.source {
+            Source::Variable(name) => name.clone(),
+            Source::File { path, key } => self.lines.place(path, self.lines.blamed(key, reason)),
+        })
     }
 
     /// Formats a clap error as one line without usage hints or secrets. Names the variable or file that supplied the
@@ -283,12 +314,13 @@ impl Layers<'_> {
             Some(ContextValue::String(text)) => text.clone(),
             _ => String::new(),
         };
-        let (arg, value) = (text(ContextKind::InvalidArg), text(ContextKind::InvalidValue));
+        let arg = text(ContextKind::InvalidArg);
+        let value = text(ContextKind::InvalidValue);
         // clap displays positional arguments as <NAME>.
         let flag = arg.split_whitespace().next().unwrap_or_default().trim_start_matches("--");
         let flag = flag.trim_matches(['<', '>', '[', ']']).to_lowercase();
-        let supplied_value = |preset: &&Preset| preset.flag == flag && preset.value.to_string_lossy().contains(&value);
-        let source = self.presets.iter().rfind(supplied_value).map(|preset| format!(" (from {})", preset.source));
+        let reason = error.source().map(ToString::to_string).unwrap_or_default();
+        let source = self.source_of(&flag, &value, &reason).map(|source| format!(" (from {source})"));
         if is_secret(command, &flag) && !value.is_empty() {
             error.insert(ContextKind::InvalidValue, ContextValue::String("…".to_owned()));
         }

@@ -9,13 +9,21 @@ use grapevine_base::text;
 use toml::{Table, Value};
 
 use crate::config::ConfigError;
-use crate::config::keys::{DATA_DIR, arg_name, find_arg, normalise};
+use crate::config::keys::{DATA_DIR, arg_name, dotted, find_arg, normalise};
+use crate::config::lines::Lines;
 
 /// A configuration file whose keys are all known. Values are checked only for the command that runs.
 pub(super) struct ConfigFile<'a> {
     pub(super) path: &'a Path,
     /// Values by table and flag name. A table is named by its dotted command path, and the top level by `""`.
-    tables: BTreeMap<String, Table>,
+    tables: BTreeMap<String, BTreeMap<String, Setting<Value>>>,
+    pub(super) lines: Lines,
+}
+
+/// A value, with its dotted key as the file spells it.
+pub(super) struct Setting<T> {
+    pub(super) key: String,
+    pub(super) value: T,
 }
 
 impl<'a> ConfigFile<'a> {
@@ -27,19 +35,23 @@ impl<'a> ConfigFile<'a> {
             line: error.span().and_then(|span| text.get(..span.start)).map_or(1, |before| before.split('\n').count()),
             reason: error.message().replace('\n', "; "),
         })?;
-        let mut file = Self { path, tables: BTreeMap::new() };
-        file.add_table("", table, root)?;
+        let mut file = Self { path, tables: BTreeMap::new(), lines: Lines::new(&text) };
+        file.add_table("", "", table, root)?;
         Ok(file)
     }
 
-    fn add_table(&mut self, name: &str, table: Table, command: &Command) -> Result<(), ConfigError> {
-        let mut values = Table::new();
+    /// `spelling` is the table's `name` as the file has it, which may be an alias.
+    fn add_table(&mut self, name: &str, spelling: &str, table: Table, command: &Command) -> Result<(), ConfigError> {
+        let mut values = BTreeMap::new();
         for (key, value) in table {
-            let (flag, key) = (normalise(&key), dotted(name, &key));
+            let flag = normalise(&key);
+            let key = dotted(spelling, &key);
             match (value, command.find_subcommand(&flag)) {
-                (Value::Table(table), Some(child)) => self.add_table(&dotted(name, child.get_name()), table, child)?,
+                (Value::Table(table), Some(child)) => {
+                    self.add_table(&dotted(name, child.get_name()), &key, table, child)?
+                }
                 (value, _) if find_arg(command, &flag).is_some() || (name.is_empty() && flag == DATA_DIR) => {
-                    if values.insert(flag, value).is_some() {
+                    if values.insert(flag, Setting { key: key.clone(), value }).is_some() {
                         return Err(self.invalid(&key, "it is set twice with different spellings"));
                     }
                 }
@@ -58,7 +70,7 @@ impl<'a> ConfigFile<'a> {
     }
 
     /// Returns the values of `arg` for the command whose table is `table`, or `None` if the file does not set it.
-    pub(super) fn values(&self, table: &str, arg: &Arg) -> Result<Option<Vec<String>>, ConfigError> {
+    pub(super) fn values(&self, table: &str, arg: &Arg) -> Result<Option<Vec<Setting<String>>>, ConfigError> {
         let flag = arg_name(arg);
         let fallbacks = match (table, flag) {
             (_, DATA_DIR) | ("cluster.join", "machine-name") => self.data_dir_tables(table),
@@ -66,9 +78,11 @@ impl<'a> ConfigFile<'a> {
             _ => &[],
         };
         let mut tables = std::iter::once(&table).chain(fallbacks);
-        let found = tables.find_map(|table| Some((table, self.tables.get(*table)?.get(flag)?)));
-        let Some((table, value)) = found else { return Ok(None) };
-        to_arg_values(value, arg).map(Some).map_err(|reason| self.invalid(&dotted(table, flag), reason))
+        let found = tables.find_map(|table| self.tables.get(*table)?.get(flag));
+        let values = |Setting { key, value }: &Setting<Value>| {
+            to_arg_values(key, value, arg).map_err(|reason| self.invalid(key, reason))
+        };
+        found.map(values).transpose()
     }
 
     /// Returns the tables from which a command inherits `data-dir`, in order. Administrative commands must reach the
@@ -82,20 +96,20 @@ impl<'a> ConfigFile<'a> {
     }
 
     fn invalid(&self, key: &str, reason: &str) -> ConfigError {
-        ConfigError::Flags(format!("the configuration file {} has an invalid {key:?}: {reason}", self.path.display()))
+        let place = self.lines.place(self.path, key);
+        ConfigError::Flags(format!("the configuration file {place} has an invalid {key:?}: {reason}"))
     }
 }
 
-pub(super) fn dotted(table: &str, key: &str) -> String {
-    if table.is_empty() { key.to_owned() } else { format!("{table}.{key}") }
-}
-
 /// Converts a TOML value to argument values, rejecting types that would be misread as text.
-fn to_arg_values(value: &Value, arg: &Arg) -> Result<Vec<String>, &'static str> {
+fn to_arg_values(key: &str, value: &Value, arg: &Arg) -> Result<Vec<Setting<String>>, &'static str> {
+    let is_path = arg.get_value_parser().type_id() == TypeId::of::<PathBuf>();
     // `export = 0` is an attempt to switch exports off, whereas `data-dir = 1` can only name a directory.
-    let needs_string = arg.get_value_parser().type_id() == TypeId::of::<PathBuf>() && arg_name(arg) != DATA_DIR;
+    let needs_string = is_path && arg_name(arg) != DATA_DIR;
     let text = match value {
-        Value::String(text) => text.clone(),
+        // Their parsers keep the spaces of names that exist.
+        Value::String(text) if is_path || arg_name(arg) == "exclude" => text.clone(),
+        Value::String(text) => text.trim().to_owned(),
         Value::Boolean(switch) if matches!(arg.get_action(), ArgAction::SetTrue) => switch.to_string(),
         Value::Boolean(_) => return Err("it is not a switch; give it a value or remove the key"),
         Value::Integer(_) | Value::Float(_) if needs_string => return Err("expected a path in quotes, not a number"),
@@ -106,10 +120,26 @@ fn to_arg_values(value: &Value, arg: &Arg) -> Result<Vec<String>, &'static str> 
             return Err("expected one value, not a list");
         }
         Value::Array(items) => {
-            return Ok(items.iter().map(|item| to_arg_values(item, arg)).collect::<Result<Vec<_>, _>>()?.concat());
+            let mut values = Vec::new();
+            for (index, item) in items.iter().enumerate() {
+                values.extend(to_arg_values(&dotted(key, &index.to_string()), item, arg)?);
+            }
+            return Ok(values);
         }
-        Value::Table(_) if arg_name(arg) == "deploy" => value.to_string(),
+        Value::Table(table) if arg_name(arg) == "deploy" => Value::Table(trim_deployment(table.clone())).to_string(),
         Value::Table(_) => return Err("expected a value, not a table"),
     };
-    Ok(vec![text])
+    Ok(vec![Setting { key: key.to_owned(), value: text }])
+}
+
+/// Leaves the path to its parser, and the arguments of commands as they are.
+fn trim_deployment(mut table: Table) -> Table {
+    for (key, value) in &mut table {
+        if let Value::String(text) = value
+            && normalise(key) != "path"
+        {
+            *text = text.trim().to_owned();
+        }
+    }
+    table
 }

@@ -141,6 +141,44 @@ fn toml_syntax_error_reports_line_number() {
 }
 
 #[test]
+fn errors_name_the_line() {
+    let deploy = "[[peer.deploy]]\nname = 'ci/a'\npath = '/a'\n\n[[peer.deploy]]\nname = 'ci/b'\n";
+    for (text, line) in [
+        ("\u{feff}# A comment\r\n[serve]\r\nport = 70000\r\n".to_owned(), 3),
+        ("[serve]\n\nprot = 1".to_owned(), 3),
+        ("\n[server]\nport = 1".to_owned(), 2),
+        ("[serve]\nexport = false".to_owned(), 2),
+        ("\ndata_dir = '$STATE/a'".to_owned(), 2),
+        ("[way]\nuser = ''".to_owned(), 2),
+        ("[peer]\npeer = [\n'a:1',\n'a',\n'a:2',\n]".to_owned(), 4),
+        (deploy.to_owned(), 5),
+        (format!("{deploy}Path = '/srv/$APP'"), 7),
+        (format!("{deploy}path = '/b'\ntimeout = 0"), 8),
+        (format!("{deploy}path = '/b'\nrelaod = ['true']"), 8),
+    ] {
+        let mut config = tempfile::NamedTempFile::new().unwrap();
+        config.write_all(text.as_bytes()).unwrap();
+        let message = check(config.path(), |_| None).unwrap_err().to_string();
+        assert!(message.contains(&format!("{} at line {line}", config.path().display())), "{text}: {message}");
+    }
+}
+
+#[test]
+fn stray_spaces_and_home_are_corrected() {
+    let mut config = tempfile::NamedTempFile::new().unwrap();
+    let deploy = "name = 'ci/site '\npath = ' $HOME/absent-live '\nmode = ' 0644'\nreload = ['echo', ' a ']";
+    writeln!(config, "[peer]\nport = ' 1'\ndata-dir = ' /absent '\n[[peer.deploy]]\n{deploy}").unwrap();
+    let args = ["grapevine", "peer", "--config", config.path().to_str().unwrap()];
+    let cli::Command::Peer(peer) = read(args.map(OsString::from), |_| None).unwrap().cli.command else {
+        panic!("expected the peer command")
+    };
+    assert_eq!((peer.port, peer.data_dir), (1, Some("/absent".into())));
+    assert_eq!(peer.deploy[0].name.to_string(), "ci/site");
+    assert_eq!(peer.deploy[0].path, std::env::home_dir().unwrap().join("absent-live"));
+    assert_eq!(peer.deploy[0].reload.as_ref().unwrap().args, [" a "]);
+}
+
+#[test]
 fn invalid_value_error_names_its_source() {
     let message = "invalid value '70000' for '--port <PORT>': 70000 is not in 0..=65535";
     assert_eq!(error_message("", &["--port", "70000"], &[]), message);

@@ -1,7 +1,7 @@
 //! Parsers for counts, sizes, rates, durations and paths, shared by flags, variables and the configuration file.
 
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::builder::{PathBufValueParser, RangedU64ValueParser, TypedValueParser};
@@ -138,21 +138,51 @@ pub fn milliseconds_in(range: RangeInclusive<u32>) -> impl TypedValueParser<Valu
     }
 }
 
-/// Parses a path and replaces a leading `~` with the home directory.
+/// Parses a path. Removes surrounding whitespace, replaces a leading `~` or `$HOME` with the home directory, and
+/// refuses other variables. Earlier releases took all of these literally, so what exists under such a name stays in use.
 pub fn path() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().try_map(|path| {
-        if path.to_string_lossy().contains("-----BEGIN") {
-            return Err("expected the path of a file, not its content");
+    PathBufValueParser::new().try_map(|path| match path.to_str() {
+        _ if path.to_string_lossy().contains("-----BEGIN") => {
+            Err("expected the path of a file, not its content".to_owned())
         }
-        match path.strip_prefix("~") {
-            // Release 0.1.0 created a directory named `~`. Data stored there must stay in use.
-            Ok(rest) if !path.exists() => {
-                let home = std::env::home_dir().ok_or("failed to expand ~: set HOME or use an absolute path")?;
-                Ok(home.join(rest))
-            }
-            _ => Ok(path),
-        }
+        Some(text) if !exists(&path) => correct_path(Path::new(text.trim())),
+        _ => Ok(path),
     })
+}
+
+fn correct_path(path: &Path) -> Result<PathBuf, String> {
+    if path.as_os_str().is_empty() {
+        return Err("expected a path".to_owned());
+    }
+    let is_home = |home: &&str| path.starts_with(home) && (*home == "~" || !exists(Path::new(home)));
+    let expanded = match ["~", "$HOME", "${HOME}"].into_iter().find(is_home) {
+        Some(prefix) => {
+            let home = std::env::home_dir();
+            let home = home.ok_or_else(|| format!("failed to expand {prefix}: set HOME or use an absolute path"))?;
+            home.join(path.strip_prefix(prefix).unwrap_or(path))
+        }
+        None => path.to_owned(),
+    };
+    for missing in expanded.ancestors().take_while(|ancestor| !exists(ancestor)) {
+        let name = missing.file_name().unwrap_or_default().to_string_lossy();
+        let is_other_home = name.starts_with('~') && missing == Path::new(&*name) && missing != expanded;
+        if is_other_home || has_variable(&name) {
+            return Err(format!("{name} is not expanded; write the path in full"));
+        }
+    }
+    Ok(expanded)
+}
+
+/// Finds `${name}` and `$NAME`, but not the dollar signs of file names such as `$id.tsx` and `Outer$Inner.class`.
+fn has_variable(name: &str) -> bool {
+    name.split('$').skip(1).any(|rest| {
+        let word = rest.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default();
+        rest.starts_with('{') || word.starts_with(char::is_uppercase) && !word.contains(char::is_lowercase)
+    })
+}
+
+fn exists(path: &Path) -> bool {
+    path.symlink_metadata().is_ok()
 }
 
 fn is_bare_number(text: &str) -> bool {
@@ -170,6 +200,25 @@ fn within<T: TryFrom<u64>>(value: u128, range: &RangeInclusive<u64>, unit: &str)
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn paths_are_trimmed_and_expanded_unless_they_exist() {
+        let parse = |text: &str| path().parse_ref(&clap::Command::default(), None, text.as_ref()).ok();
+        for text in ["~/live", "$HOME/live", " ${HOME}/live\t"] {
+            assert_eq!(parse(text), Some(std::env::home_dir().unwrap().join("live")), "{text}");
+        }
+        for text in [" ", "$STATE_DIRECTORY/live", "/srv/${app}/live", "/srv/live-$ENV", "$HOME/$APP", "~bob/live"] {
+            assert_eq!(parse(text), None, "{text}");
+        }
+        let dir = tempfile::tempdir().unwrap();
+        for name in ["$APP", "live "] {
+            std::fs::create_dir(dir.path().join(name)).unwrap();
+        }
+        for name in ["$APP/new", "live ", "$id.tsx", "Outer$Inner.class", "~draft", "a b"] {
+            let literal = dir.path().join(name);
+            assert_eq!(parse(literal.to_str().unwrap()), Some(literal));
+        }
+    }
 
     #[test]
     fn sizes_accept_decimal_and_binary_units() {
