@@ -10,12 +10,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Extension;
 use axum::http::{Method, StatusCode};
 use grapevine_base::clock;
 use grapevine_net::rate_limit::RateLimiter;
 use grapevine_storage::accounts::SignedIn;
+use grapevine_storage::store::metadata::FileRecord;
 use parking_lot::Mutex;
 use serde_json::json;
+use shared::ids::{UserId, Version};
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
@@ -33,10 +36,26 @@ const MAX_ANONYMOUS_PER_MINUTE: u32 = 60;
 pub(crate) struct AuditEntry {
     /// The authenticated user, or `None` if authentication failed.
     pub(crate) identity: Option<SignedIn>,
+    /// The other user for whom the request acted, or tried to act.
+    pub(crate) acted_for: Option<UserId>,
+    pub(crate) subject: Option<Subject>,
     pub(crate) from: Option<IpAddr>,
     pub(crate) method: Method,
     pub(crate) path: String,
     pub(crate) status: StatusCode,
+}
+
+/// Response extension with the file version that a request published, deleted or left unchanged.
+#[derive(Debug, Clone)]
+pub(crate) struct Subject {
+    name: String,
+    version: Version,
+}
+
+impl Subject {
+    pub(crate) fn of(file: &FileRecord) -> Extension<Self> {
+        Extension(Self { name: file.name.clone(), version: file.version })
+    }
 }
 
 impl AuditEntry {
@@ -50,15 +69,19 @@ impl AuditEntry {
     }
 
     fn line(&self) -> String {
-        let Self { identity, from, method, path, status } = self;
+        let Self { identity, acted_for, subject, from, method, path, status } = self;
+        let actor = identity.as_ref().map(|identity| &identity.user);
         let line = json!({
             "at": clock::rfc3339(clock::now_ms()),
-            "user": identity.as_ref().map(|identity| identity.user.as_str()),
+            "actor": actor,
+            "user": acted_for.as_ref().or(actor),
             "token": identity.as_ref().and_then(|identity| identity.token.as_deref()),
             "from": from,
             "method": truncate(method.as_str()),
             "path": truncate(path),
             "status": status.as_u16(),
+            "name": subject.as_ref().map(|subject| &subject.name),
+            "version": subject.as_ref().map(|subject| subject.version),
         });
         format!("{line}\n")
     }

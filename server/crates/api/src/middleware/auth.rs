@@ -129,6 +129,31 @@ fn is_read(method: &Method) -> bool {
     matches!(*method, Method::GET | Method::HEAD)
 }
 
+/// The authenticated sender of a request.
+#[derive(Debug)]
+struct Actor {
+    identity: SignedIn,
+    /// Another user that the request names.
+    acts_for: Option<UserId>,
+}
+
+impl Actor {
+    /// Returns the identity with which the request runs. Admins may act as any user.
+    fn authorise(&self, permission: Permission, method: &Method) -> Result<SignedIn, ApiError> {
+        let mut identity = self.identity.clone();
+        if let Some(user) = &self.acts_for {
+            if identity.role != UserRole::Admin {
+                return Err(ApiError::SomebodyElse(identity.user));
+            }
+            identity.user = user.clone();
+        }
+        if !permission.is_granted_to(identity.role) || (identity.reads_only && !is_read(method)) {
+            return Err(ApiError::NotAllowed(identity.role));
+        }
+        Ok(identity)
+    }
+}
+
 /// Authenticates requests by token, session or trusted proxy header. Clones share state.
 #[derive(Debug, Clone)]
 pub struct Authenticator {
@@ -182,13 +207,13 @@ impl Authenticator {
     }
 
     /// Authenticates a request. Returns `None` if neither accounts nor proxy authentication are configured.
-    fn identify(&self, parts: &mut Parts) -> Result<Option<SignedIn>, ApiError> {
+    fn identify(&self, parts: &mut Parts) -> Result<Option<Actor>, ApiError> {
         // A bearer token takes precedence over the proxy header because it may be read-only.
         if let Some(user) = self.proxies.user(parts)?
             && bearer(&parts.headers)?.is_none()
         {
             let vouched_for = self.accounts.vouched_for(user);
-            return vouched_for.map(Some).map_err(|error| match error {
+            return vouched_for.map(|identity| Some(Actor { identity, acts_for: None })).map_err(|error| match error {
                 AccountsError::NoUser(user) => ApiError::NoAccount(user),
                 error => error.into(),
             });
@@ -196,17 +221,9 @@ impl Authenticator {
         if self.accounts.now()?.is_none() && !self.proxies.authenticates_users() {
             return Ok(None);
         }
-        let mut signed_in = self.verify_credentials(parts)?;
-        // Admins may act as any user.
-        if let Some(user) = requested_user(parts)?
-            && user != signed_in.user
-        {
-            if signed_in.role != UserRole::Admin {
-                return Err(ApiError::SomebodyElse(signed_in.user));
-            }
-            signed_in.user = user;
-        }
-        Ok(Some(signed_in))
+        let identity = self.verify_credentials(parts)?;
+        let acts_for = requested_user(parts)?.filter(|user| *user != identity.user);
+        Ok(Some(Actor { identity, acts_for }))
     }
 
     /// Writes a mutating or denied request to the audit log.
@@ -240,22 +257,32 @@ pub(crate) async fn check(State(authenticator): State<Authenticator>, request: R
     if permission == Permission::Public {
         return next.run(Request::from_parts(parts, body)).await;
     }
-    let (from, method, path) = (authenticator.address(&parts), parts.method.clone(), parts.uri.path().to_owned());
-    let (identity, response) = match authenticator.identify(&mut parts) {
+    let from = authenticator.address(&parts);
+    let method = parts.method.clone();
+    let path = parts.uri.path().to_owned();
+    let mut actor = None;
+    let authorised = match authenticator.identify(&mut parts) {
         Ok(None) => return next.run(Request::from_parts(parts, body)).await,
-        Ok(Some(identity))
-            if !permission.is_granted_to(identity.role) || (identity.reads_only && !is_read(&method)) =>
-        {
-            let refusal = ApiError::NotAllowed(identity.role).into_response();
-            (Some(identity), refusal)
-        }
-        Ok(Some(identity)) => {
-            parts.extensions.insert(identity.clone());
-            (Some(identity), next.run(Request::from_parts(parts, body)).await)
-        }
-        Err(error) => (None, error.into_response()),
+        Ok(Some(identified)) => actor.insert(identified).authorise(permission, &method),
+        Err(error) => Err(error),
     };
-    authenticator.record(AuditEntry { identity, from, method, path, status: response.status() }).await;
+    let mut response = match authorised {
+        Ok(identity) => {
+            parts.extensions.insert(identity);
+            next.run(Request::from_parts(parts, body)).await
+        }
+        Err(error) => error.into_response(),
+    };
+    let entry = AuditEntry {
+        acted_for: actor.as_ref().and_then(|actor| actor.acts_for.clone()),
+        identity: actor.map(|actor| actor.identity),
+        subject: response.extensions_mut().remove(),
+        from,
+        method,
+        path,
+        status: response.status(),
+    };
+    authenticator.record(entry).await;
     response
 }
 

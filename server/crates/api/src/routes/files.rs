@@ -21,6 +21,7 @@ use crate::extract::multipart;
 use crate::extract::path::Path;
 use crate::headers::idempotency::{self, KeyGuard};
 use crate::headers::{pagination, preconditions};
+use crate::middleware::audit::Subject;
 use crate::middleware::auth::Caller;
 use crate::{AppState, etag, file_cursor, file_id};
 
@@ -100,7 +101,8 @@ pub(crate) async fn upload(
     if is_repeated {
         insert_header(&mut head, HeaderName::from_static(idempotency::REPLAYED_HEADER), "true".to_owned());
     }
-    Ok((StatusCode::CREATED, head, Json(describe_latest(state.swarm.fleet(), &file))).into_response())
+    Ok((StatusCode::CREATED, head, Subject::of(&file), Json(describe_latest(state.swarm.fleet(), &file)))
+        .into_response())
 }
 
 /// Creates the file, or returns the one already created with this idempotency key.
@@ -183,7 +185,12 @@ pub(crate) async fn replace(
     let new = multipart::receive(&state, &headers, body).await?;
     let store = state.store.clone();
     let file = run_to_completion(&state, async move { store.replace(file.id, user, precondition, new).await }).await?;
-    Ok(([(header::ETAG, etag::of(file.version))], Json(describe_latest(state.swarm.fleet(), &file))).into_response())
+    Ok((
+        [(header::ETAG, etag::of(file.version))],
+        Subject::of(&file),
+        Json(describe_latest(state.swarm.fleet(), &file)),
+    )
+        .into_response())
 }
 
 /// Delete a file
@@ -207,12 +214,13 @@ pub(crate) async fn delete(
     Caller(user): Caller,
     Path(id): Path<String>,
     headers: HeaderMap,
-) -> Result<StatusCode, ApiError> {
+) -> Result<Response<Body>, ApiError> {
     let file = owned_file(&state, &id, &user).await?;
     let precondition = preconditions::for_write(&headers, &file)?;
     let store = state.store.clone();
+    let subject = Subject::of(&file);
     run_to_completion(&state, async move { store.delete(file.id, user, precondition).await }).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok((StatusCode::NO_CONTENT, subject).into_response())
 }
 
 /// Returns the file if `user` owns it. This is an early check; the write transaction checks again.

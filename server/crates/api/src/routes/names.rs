@@ -31,6 +31,7 @@ use crate::error::ApiError;
 use crate::extract::path::Path;
 use crate::extract::{delta, raw};
 use crate::headers::{pagination, preconditions};
+use crate::middleware::audit::Subject;
 use crate::middleware::auth::Caller;
 use crate::routes::download::{VersionQuery, download_file};
 use crate::routes::files::{describe_latest, insert_header, run_to_completion};
@@ -139,13 +140,14 @@ async fn inspect(blob: StagedBlob) -> Result<(StagedBlob, Option<u64>), ApiError
 }
 
 pub(crate) fn respond(state: &AppState, Published { file, change }: &Published) -> Response<Body> {
-    let (mut headers, is_new) = (HeaderMap::new(), *change == Some(ChangeKind::Uploaded));
+    let mut headers = HeaderMap::new();
+    let is_new = *change == Some(ChangeKind::Uploaded);
     insert_header(&mut headers, header::ETAG, etag::of(file.version));
     if is_new {
         insert_header(&mut headers, header::LOCATION, format!("/files/{}", file.id));
     }
     let body = PublishOut { file: describe_latest(state.swarm.fleet(), file), changed: change.is_some() };
-    (if is_new { StatusCode::CREATED } else { StatusCode::OK }, headers, Json(body)).into_response()
+    (if is_new { StatusCode::CREATED } else { StatusCode::OK }, headers, Subject::of(file), Json(body)).into_response()
 }
 
 /// List the chunks that a delta upload may refer to
@@ -220,11 +222,14 @@ pub(crate) async fn delete_name(
     Caller(user): Caller,
     Path(name): Path<String>,
     headers: HeaderMap,
-) -> Result<StatusCode, ApiError> {
-    let (store, name, precondition) = (state.store.clone(), qualify(user, &name)?, preconditions::optional(&headers));
+) -> Result<Response<Body>, ApiError> {
+    let store = state.store.clone();
+    let name = qualify(user, &name)?;
+    let precondition = preconditions::optional(&headers);
     store.discard_interrupted(&name);
+    let latest = store.named(name.clone()).await?;
     run_to_completion(&state, async move { store.delete_name(name, precondition).await }).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok((StatusCode::NO_CONTENT, Subject::of(&latest)).into_response())
 }
 
 /// Query parameters for listing names.

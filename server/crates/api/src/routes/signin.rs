@@ -44,9 +44,16 @@ async fn sign_in(
     match authenticator.verify_token(token, authenticator.address(&parts)) {
         Ok(identity) => start_session(authenticator, &parts.headers, identity).await.into_response(),
         Err(error @ (ApiError::WrongToken | ApiError::TooManyAttempts)) => {
-            let (from, path) = (authenticator.address(&parts), parts.uri.path().to_owned());
-            let (identity, method, status) = (None, parts.method, StatusCode::UNAUTHORIZED);
-            authenticator.record(AuditEntry { identity, from, method, path, status }).await;
+            let entry = AuditEntry {
+                identity: None,
+                acted_for: None,
+                subject: None,
+                from: authenticator.address(&parts),
+                path: parts.uri.path().to_owned(),
+                method: parts.method,
+                status: StatusCode::UNAUTHORIZED,
+            };
+            authenticator.record(entry).await;
             page(&error.to_string())
         }
         Err(error) => error.into_response(),
