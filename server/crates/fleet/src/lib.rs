@@ -1,6 +1,7 @@
 //! The server's view of its fleet: which machines exist, and how far each has got with every file.
 
 mod background;
+mod deployers;
 mod file_states;
 pub mod link;
 mod machine;

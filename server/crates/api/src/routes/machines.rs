@@ -6,6 +6,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Extension, Query, State};
 use axum::http::{Response, StatusCode};
 use axum::response::IntoResponse as _;
+use grapevine_base::names::QualifiedName;
 use grapevine_base::unicode::fold;
 use grapevine_storage::accounts::SignedIn;
 use serde::Deserialize;
@@ -34,6 +35,9 @@ pub(crate) struct MachinesQuery {
     /// Return only machines in this state.
     #[param(inline)]
     state: Option<MachineState>,
+    /// Return only machines that deploy this `OWNER/NAME`, even if it is not published yet. Another user's name matches
+    /// only for admins and viewers.
+    deploys: Option<String>,
 }
 
 /// Shorter searches, such as `db`, would match unrelated hexadecimal IDs.
@@ -58,6 +62,12 @@ pub(crate) async fn list(
     let limit = pagination::limit(query.limit)?;
     let search = query.q.as_deref().map(fold);
     let mut machines = state.swarm.fleet().machines();
+    if let Some(name) = query.deploys.as_deref().map(str::parse::<QualifiedName>).transpose()? {
+        let is_visible =
+            identity.as_deref().is_none_or(|caller| caller.user == name.owner || sees_all_files(Some(caller)));
+        let deployers = state.swarm.fleet().deployers(&name);
+        machines.retain(|machine| is_visible && deployers.contains(&machine.id));
+    }
     machines.retain(|machine| {
         query.after.as_ref().is_none_or(|after| machine.name > *after)
             && query.state.is_none_or(|state| machine.state == state)
@@ -65,7 +75,12 @@ pub(crate) async fn list(
     });
     let link = pagination::paginate(&mut machines, limit, |last| {
         let state = query.state.map(|state| state.to_string());
-        let rest = [("q", query.q.as_deref()), ("state", state.as_deref()), ("after", Some(last.name.as_str()))];
+        let rest = [
+            ("q", query.q.as_deref()),
+            ("state", state.as_deref()),
+            ("deploys", query.deploys.as_deref()),
+            ("after", Some(last.name.as_str())),
+        ];
         format!("/machines?limit={limit}{}", rest.map(|(name, value)| pagination::parameter(name, value)).concat())
     });
     let machines: Vec<_> = machines.into_iter().map(|machine| redact(machine, identity.as_deref())).collect();
