@@ -82,7 +82,11 @@ fn composed(text: &str) -> Option<String> {
 }
 
 /// Expands commas and braces outside character classes. An unclosed brace leaves the text unexpanded.
-fn expand(text: &str) -> Result<Vec<String>, FilterError> {
+///
+/// # Errors
+/// Fails if there are too many alternatives.
+#[doc(hidden)] // internal
+pub fn expand(text: &str) -> Result<Vec<String>, FilterError> {
     // `done` holds the finished alternatives of the innermost group, and `current` the expansions of the one being read.
     let (mut done, mut current) = (Vec::new(), vec![String::new()]);
     let mut outer_groups = Vec::new();

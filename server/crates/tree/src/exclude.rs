@@ -2,38 +2,50 @@
 
 use std::str::FromStr;
 
-use glob::{MatchOptions, Pattern};
+use grapevine_base::name_filter::expand;
+use grapevine_base::text::unquote;
+
+use crate::exclude::glob::Glob;
+
+pub(crate) mod filter;
+mod gitignore;
+mod glob;
+mod typed_path;
 
 /// A glob pattern. Without a slash it matches a name at any depth, and with one a path from the root. A trailing slash
 /// restricts it to directories.
+///
+/// A pattern that matches nothing in that way is read as a shell user means it: commas and braces list alternatives,
+/// and a path may lead into the directory from outside.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Exclude {
-    pattern: Pattern,
-    is_anchored: bool,
-    is_for_directories: bool,
-}
-
-impl Exclude {
-    pub(crate) fn matches(&self, path: &[u8], is_directory: bool) -> bool {
-        let path = String::from_utf8_lossy(path);
-        let subject = if self.is_anchored { &path } else { path.rsplit('/').next().unwrap_or_default() };
-        let options = MatchOptions { require_literal_separator: true, ..MatchOptions::new() };
-        (is_directory || !self.is_for_directories) && self.pattern.matches_with(subject, options)
-    }
+    text: String,
+    /// `None` if only the items are valid patterns, as in `**/a,**/b`.
+    literal: Option<Glob>,
+    /// The patterns that `text` lists, or just `text`.
+    items: Vec<String>,
 }
 
 impl FromStr for Exclude {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let path = text.trim_end_matches('/');
-        let relative = path.strip_prefix("./").unwrap_or(path).trim_start_matches('/');
-        if relative.is_empty() || relative.starts_with('!') {
-            return Err("expected a pattern such as .git, *.log or /build/; negation is not supported".to_owned());
-        }
-        let pattern = Pattern::new(relative).map_err(|error| format!("invalid pattern: {}", error.msg))?;
-        Ok(Self { pattern, is_anchored: path.contains('/'), is_for_directories: text.ends_with('/') })
+        let items = items(text)?;
+        let is_list = !items.is_empty() && items.iter().all(|item| item.parse::<Glob>().is_ok());
+        let literal = match text.parse() {
+            Ok(glob) => Some(glob),
+            Err(_) if is_list => None,
+            Err(reason) => return Err(reason),
+        };
+        Ok(Self { text: text.to_owned(), literal, items })
     }
+}
+
+fn items(text: &str) -> Result<Vec<String>, String> {
+    // `*,v` names the files of RCS and CVS. As a list it would exclude everything.
+    let is_list = text.contains(',') && !text.starts_with("*,") && !text.ends_with("*,v");
+    let items = if is_list { expand(text).map_err(|error| error.to_string())? } else { vec![text.to_owned()] };
+    Ok(items.iter().map(|item| unquote(item)).filter(|item| !item.is_empty()).map(str::to_owned).collect())
 }
 
 #[cfg(test)]
@@ -41,19 +53,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slashes_anchor_a_pattern_or_restrict_it_to_directories() {
-        for (pattern, excluded, kept) in [
-            (".git", "a/.git/", "a/.github/"),
-            ("*.log", "a/.b.log", "a.log/b"),
-            ("/build", "build", "a/build"),
-            ("./build/", "build/", "build"),
-            ("a/*.o", "a/b.o", "a/b/c.o"),
-            ("**/cache/*", "a/b/cache/c", "a/cache"),
+    fn commas_and_braces_list_patterns() {
+        for (text, expected) in [
+            ("*.{key,pem}", &["*.key", "*.pem"][..]),
+            ("'.git', '.env',", &[".git", ".env"]),
+            ("**/a,**/b", &["**/a", "**/b"]),
+            ("logs/*,venv", &["logs/*", "venv"]),
+            ("{{name}}", &["{{name}}"]),
+            ("a[,]b", &["a[,]b"]),
+            ("*,v", &["*,v"]),
+            ("rcs/*,v", &["rcs/*,v"]),
         ] {
-            let exclude: Exclude = pattern.parse().unwrap();
-            let matches = |path: &str| exclude.matches(path.trim_end_matches('/').as_bytes(), path.ends_with('/'));
-            assert!(matches(excluded) && !matches(kept), "{pattern}");
+            assert_eq!(text.parse::<Exclude>().unwrap().items, expected);
         }
-        assert!(["", "/", "!a", "a["].iter().all(|pattern| pattern.parse::<Exclude>().is_err()));
+        assert!(["", "/", "!a", "a[", "a,b["].iter().all(|pattern| pattern.parse::<Exclude>().is_err()));
     }
 }

@@ -1,16 +1,21 @@
 //! Streams a file as it is, or a directory as an archive, and detects changes while it does so.
 
-use std::fs::{self, File, Metadata};
+use std::fs::{self, File, FileType, Metadata};
 use std::io::{self, Read as _, Write};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
 use shared::wire::directory::{self, DirectoryError, Entry, Kind, Rules, TRAILER};
 
 use crate::error::TreeError;
 use crate::exclude::Exclude;
+use crate::exclude::filter::{Filter, Hits};
+use crate::pack::warnings::Warnings;
+
+mod warnings;
 
 const BUFFER_BYTES: usize = 128 * 1024;
 
@@ -18,8 +23,20 @@ const BUFFER_BYTES: usize = 128 * 1024;
 #[derive(Debug, Clone)]
 pub struct Source {
     path: PathBuf,
-    excludes: Vec<Exclude>,
+    filter: Filter,
+    follow_links: bool,
     summary: Summary,
+    warnings: Warnings,
+}
+
+/// The options of [`Source::scan_with`].
+#[doc(hidden)] // internal
+#[derive(Debug, Clone, Default)]
+pub struct ScanOptions {
+    /// Files with exclusions in the format of `.gitignore`.
+    pub exclude_from: Vec<PathBuf>,
+    /// Whether each symlink is replaced by its target.
+    pub follow_links: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,9 +55,40 @@ impl Source {
     /// # Errors
     /// Fails if an entry is unreadable, unsafe or beyond a limit.
     pub fn scan(path: &Path, excludes: Vec<Exclude>) -> Result<Self, TreeError> {
+        Self::scan_with(path, excludes, ScanOptions::default())
+    }
+
+    /// Like [`Self::scan`], with further options.
+    ///
+    /// # Errors
+    /// Also fails if a file of exclusions is invalid, or a symlink to follow is dangling or forms a cycle.
+    #[doc(hidden)] // internal
+    pub fn scan_with(path: &Path, excludes: Vec<Exclude>, options: ScanOptions) -> Result<Self, TreeError> {
+        let ScanOptions { exclude_from, follow_links } = options;
         let path = path.canonicalize().map_err(TreeError::io("read", path))?;
-        let summary = traverse(&path, &excludes, None, u64::MAX)?;
-        Ok(Self { path, excludes, summary })
+        let mut filter = Filter::new(&path, excludes, exclude_from)?;
+        let mut ambiguous = Vec::new();
+        // Each repetition leaves fewer patterns with several readings.
+        loop {
+            let mut warnings = Warnings::default();
+            let mut walk = Walk::new(&path, &filter, follow_links);
+            walk.warnings = Some(&mut warnings);
+            let summary = walk.run()?;
+            let hits = walk.hits;
+            warnings.unmatched = filter.unmatched(&hits).into();
+            let narrowed = filter.prefer_literals(&hits);
+            if narrowed.is_empty() {
+                warnings.ambiguous = ambiguous.into();
+                return Ok(Self { path, filter, follow_links, summary, warnings });
+            }
+            ambiguous.extend(narrowed);
+        }
+    }
+
+    /// Returns a few printable lines about what the publisher probably did not intend.
+    #[doc(hidden)] // internal
+    pub fn warnings(&self) -> Vec<String> {
+        self.warnings.lines()
     }
 
     /// Returns the number of bytes that [`Self::write`] writes.
@@ -67,7 +115,10 @@ impl Source {
     pub fn write(&self, out: &mut dyn Write) -> Result<(), TreeError> {
         // The second pass finds changes to the entries that the first had already written.
         for out in [Some(out), None] {
-            if traverse(&self.path, &self.excludes, out, self.summary.size_bytes)? != self.summary {
+            let mut walk = Walk::new(&self.path, &self.filter, self.follow_links);
+            walk.out = out;
+            walk.max_bytes = self.summary.size_bytes;
+            if walk.run()? != self.summary {
                 return Err(TreeError::Changed(self.path.clone()));
             }
         }
@@ -75,39 +126,57 @@ impl Source {
     }
 }
 
-/// Summarises `root` and, given `out`, writes it. Content beyond `max_bytes` counts as a change.
-fn traverse(
-    root: &Path,
-    excludes: &[Exclude],
-    out: Option<&mut dyn Write>,
-    max_bytes: u64,
-) -> Result<Summary, TreeError> {
-    let found = fs::symlink_metadata(root).map_err(TreeError::io("read", root))?;
-    let (rules, state, buffer) = (Rules::default(), blake3::Hasher::new(), vec![0; BUFFER_BYTES]);
-    let mut walk = Walk { root, excludes, out, rules, state, size_bytes: 0, max_bytes, buffer };
-    if found.is_dir() {
-        walk.emit(&directory::preamble())?;
-        walk.entry(root, Vec::new(), &found)?;
-        walk.emit(&TRAILER)?;
-    } else {
-        walk.content(root, &found)?;
-    }
-    let entries = found.is_dir().then(|| walk.rules.entries());
-    Ok(Summary { entries, size_bytes: walk.size_bytes, state: walk.state.finalize() })
-}
-
+/// One pass over a source.
 struct Walk<'a, 'w> {
     root: &'a Path,
-    excludes: &'a [Exclude],
+    filter: &'a Filter,
+    follow_links: bool,
     out: Option<&'w mut dyn Write>,
+    warnings: Option<&'a mut Warnings>,
+    hits: Hits,
+    /// The device and inode numbers of the directories that contain the current entry.
+    ancestors: Vec<(u64, u64)>,
     rules: Rules,
     state: blake3::Hasher,
     size_bytes: u64,
+    /// Content beyond this size counts as a change.
     max_bytes: u64,
     buffer: Vec<u8>,
 }
 
-impl Walk<'_, '_> {
+impl<'a> Walk<'a, '_> {
+    fn new(root: &'a Path, filter: &'a Filter, follow_links: bool) -> Self {
+        let ancestors = root.ancestors().skip(1).filter_map(|parent| Some(identity(&parent.metadata().ok()?)));
+        Self {
+            root,
+            filter,
+            follow_links,
+            out: None,
+            warnings: None,
+            hits: Hits::default(),
+            ancestors: ancestors.collect(),
+            rules: Rules::default(),
+            state: blake3::Hasher::new(),
+            size_bytes: 0,
+            max_bytes: u64::MAX,
+            buffer: vec![0; BUFFER_BYTES],
+        }
+    }
+
+    /// Summarises the source and, given `out`, writes it.
+    fn run(&mut self) -> Result<Summary, TreeError> {
+        let found = fs::symlink_metadata(self.root).map_err(TreeError::io("read", self.root))?;
+        if found.is_dir() {
+            self.emit(&directory::preamble())?;
+            self.entry(self.root, Vec::new(), &found)?;
+            self.emit(&TRAILER)?;
+        } else {
+            self.content(self.root, &found)?;
+        }
+        let entries = found.is_dir().then(|| self.rules.entries());
+        Ok(Summary { entries, size_bytes: self.size_bytes, state: self.state.finalize() })
+    }
+
     /// The recursion is bounded, because the rules limit the depth.
     fn entry(&mut self, location: &Path, path: Vec<u8>, found: &Metadata) -> Result<(), TreeError> {
         let (mode, kind) = if found.is_dir() {
@@ -123,9 +192,17 @@ impl Walk<'_, '_> {
         };
         let entry = Entry { path, mode, kind };
         self.rules.check(&entry)?;
+        if let Some(warnings) = &mut self.warnings {
+            warnings.inspect(&entry, self.root, self.filter);
+        }
         self.emit(&entry.header())?;
         match entry.kind {
-            Kind::Directory => self.children(location, &entry.path),
+            Kind::Directory => {
+                self.ancestors.push(identity(found));
+                self.children(location, &entry.path)?;
+                self.ancestors.pop();
+                Ok(())
+            }
             Kind::File { size_bytes } => {
                 self.content(location, found)?;
                 self.emit(directory::padding(size_bytes))
@@ -138,8 +215,11 @@ impl Walk<'_, '_> {
         let mut names = Vec::new();
         for child in fs::read_dir(location).map_err(read_error(location))? {
             let child = child.map_err(read_error(location))?;
-            let (name, is_directory) = (child.file_name(), child.file_type().is_ok_and(|kind| kind.is_dir()));
-            if !self.excludes.iter().any(|exclude| exclude.matches(&join(path, name.as_bytes()), is_directory)) {
+            let name = child.file_name();
+            let is_followed = |kind: FileType| self.follow_links && kind.is_symlink();
+            let is_directory =
+                child.file_type().is_ok_and(|kind| kind.is_dir() || is_followed(kind) && child.path().is_dir());
+            if !self.filter.excludes(&join(path, name.as_bytes()), is_directory, &mut self.hits) {
                 names.push(name);
             }
             if names.len() as u64 > directory::MAX_ENTRIES {
@@ -149,10 +229,31 @@ impl Walk<'_, '_> {
         names.sort_unstable();
         for name in names {
             let location = location.join(&name);
-            let found = fs::symlink_metadata(&location).map_err(read_error(&location))?;
-            self.entry(&location, join(path, name.as_bytes()), &found)?;
+            let path = join(path, name.as_bytes());
+            let mut found = fs::symlink_metadata(&location).map_err(read_error(&location))?;
+            if self.follow_links && found.is_symlink() {
+                found = self.follow(&location, &path)?;
+            }
+            self.entry(&location, path, &found)?;
         }
         Ok(())
+    }
+
+    /// Returns the metadata of a symlink's target.
+    fn follow(&self, location: &Path, path: &[u8]) -> Result<Metadata, TreeError> {
+        let cycle = "following this symlink leads into a cycle; remove it or use --exclude";
+        let reason = match fs::metadata(location) {
+            Ok(target) if self.ancestors.contains(&identity(&target)) => cycle,
+            Ok(target) => return Ok(target),
+            Err(error) => match Errno::from_io_error(&error) {
+                Some(Errno::LOOP) => cycle,
+                Some(Errno::NOENT | Errno::NOTDIR) => {
+                    "the symlink's target does not exist; restore it or use --exclude"
+                }
+                _ => return Err(TreeError::io("follow", location)(error)),
+            },
+        };
+        Err(DirectoryError::refused(path, reason).into())
     }
 
     fn content(&mut self, location: &Path, found: &Metadata) -> Result<(), TreeError> {
@@ -160,7 +261,8 @@ impl Walk<'_, '_> {
         self.count(found.len())?;
         let Some(out) = &mut self.out else { return Ok(()) };
         // The entry may have been replaced by a symlink or a pipe.
-        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let mut flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        flags.set(OFlags::NOFOLLOW, !self.follow_links);
         let opened = rustix::fs::open(location, flags, Mode::empty()).map_err(io::Error::from);
         let mut file = File::from(opened.map_err(read_error(location))?).take(found.len());
         while let count @ 1.. = file.read(&mut self.buffer).map_err(read_error(location))? {
@@ -187,6 +289,10 @@ impl Walk<'_, '_> {
 
 fn join(path: &[u8], name: &[u8]) -> Vec<u8> {
     if path.is_empty() { name.to_vec() } else { [path, b"/", name].concat() }
+}
+
+fn identity(found: &Metadata) -> (u64, u64) {
+    (found.dev(), found.ino())
 }
 
 /// The `stat` fields that change when a file is written or replaced.

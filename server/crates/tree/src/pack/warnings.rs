@@ -1,0 +1,127 @@
+//! Finds what a publisher probably did not intend: dead links, odd permissions and exclusions without effect.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Component, Path};
+
+use shared::format::printable;
+use shared::wire::directory::{Entry, Kind};
+
+use crate::exclude::filter::{Filter, Hits};
+
+/// Number of paths or patterns that one warning names.
+const MAX_EXAMPLES: usize = 3;
+const STICKY: u32 = 0o1000;
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Warnings {
+    pub(super) unmatched: Examples,
+    pub(super) ambiguous: Examples,
+    outside_links: Examples,
+    dead_links: Examples,
+    private: Examples,
+    world_writable: Examples,
+}
+
+/// The first few items of one kind, and the number of the others.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Examples {
+    first: Vec<String>,
+    others: u64,
+}
+
+impl Warnings {
+    /// Examines an entry of the directory at the canonical `root`.
+    pub(super) fn inspect(&mut self, entry: &Entry, root: &Path, filter: &Filter) {
+        let path = Path::new(OsStr::from_bytes(if entry.path.is_empty() { b"." } else { &entry.path }));
+        let needed = match &entry.kind {
+            Kind::Symlink { target } => {
+                let target = Path::new(OsStr::from_bytes(target));
+                let example = || format!("{} -> {}", path.display(), target.display());
+                if leaves_root(entry.depth(), target) {
+                    self.outside_links.add(example);
+                } else if is_dead(&root.join(path), root, filter) {
+                    self.dead_links.add(example);
+                }
+                return;
+            }
+            Kind::Directory => 0o5,
+            Kind::File { .. } => 0o4,
+        };
+        let example = || format!("{} ({:04o})", path.display(), entry.mode);
+        if [entry.mode >> 3, entry.mode].iter().all(|granted| granted & needed != needed) {
+            self.private.add(example);
+        }
+        if entry.mode & 0o002 != 0 && (entry.kind != Kind::Directory || entry.mode & STICKY == 0) {
+            self.world_writable.add(example);
+        }
+    }
+
+    /// Returns at most one line for each kind of warning.
+    pub(super) fn lines(&self) -> Vec<String> {
+        let kinds = [
+            (&self.unmatched, "exclusions that match nothing", "check their spelling"),
+            (
+                &self.ambiguous,
+                "exclusions that match as written, and so are not read as lists or shell paths",
+                "to omit those entries too, give each as a pattern from the root, such as /build",
+            ),
+            (
+                &self.outside_links,
+                "symlinks that leave the directory work only on machines that have their targets",
+                "pass --follow-links to publish the targets instead",
+            ),
+            (&self.dead_links, "symlinks whose targets are missing or excluded", "they will be dead on the machines"),
+            (
+                &self.private,
+                "entries that only their owner can read",
+                "if the service runs as another user, run `chmod go+rX` on them or set the deployment's `owner`",
+            ),
+            (&self.world_writable, "entries that every user of a machine can change", "run `chmod o-w` on them"),
+        ];
+        let line = |(examples, problem, remedy): (&Examples, &str, &str)| {
+            let others = if examples.others > 0 { format!(" and {} more", examples.others) } else { String::new() };
+            printable(&format!("{problem}: {}{others}; {remedy}", examples.first.join(", ")))
+        };
+        kinds.into_iter().filter(|(examples, ..)| !examples.first.is_empty()).map(line).collect()
+    }
+}
+
+impl Examples {
+    fn add(&mut self, example: impl FnOnce() -> String) {
+        if self.first.len() < MAX_EXAMPLES {
+            self.first.push(example());
+        } else {
+            self.others += 1;
+        }
+    }
+}
+
+impl From<Vec<String>> for Examples {
+    fn from(mut first: Vec<String>) -> Self {
+        let others = first.len().saturating_sub(MAX_EXAMPLES) as u64;
+        first.truncate(MAX_EXAMPLES);
+        Self { first, others }
+    }
+}
+
+/// A target that returns to the root from outside counts too, because a release has another name and place.
+fn leaves_root(link_depth: usize, target: &Path) -> bool {
+    let step = |depth: usize, component| match component {
+        Component::Normal(_) => Some(depth + 1),
+        Component::CurDir => Some(depth),
+        Component::ParentDir => depth.checked_sub(1),
+        Component::RootDir | Component::Prefix(_) => None,
+    };
+    target.components().try_fold(link_depth.saturating_sub(1), step).is_none()
+}
+
+/// A link that reaches the outside through another link is not dead: that link has its own warning.
+fn is_dead(link: &Path, root: &Path, filter: &Filter) -> bool {
+    let Ok(target) = link.canonicalize() else { return true };
+    let is_excluded = |path: &Path| {
+        !path.as_os_str().is_empty()
+            && filter.excludes(path.as_os_str().as_bytes(), root.join(path).is_dir(), &mut Hits::default())
+    };
+    target.strip_prefix(root).is_ok_and(|inside| inside.ancestors().any(is_excluded))
+}
