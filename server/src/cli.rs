@@ -18,7 +18,7 @@ use crate::cli::cluster::Cluster;
 use crate::cli::concurrency::Concurrency;
 use crate::cli::fsck::Fsck;
 use crate::cli::machines::Machines;
-use crate::cli::names::{History, List, Pull, Push, Remove, Rollback};
+use crate::cli::names::{History, List, Pull, Push, Remove, Rollback, SourceFlags};
 use crate::cli::peer::Peer;
 use crate::cli::republish::Republish;
 use crate::cli::serve::Serve;
@@ -132,6 +132,7 @@ pub enum Command {
         grapevine push app.conf --user alice\n  \
         grapevine push ./nginx --name web/nginx --exclude .git --wait 2m\n  \
         grapevine push - --name reports/daily --wait --min 95% --json")]
+    #[command(args = added::args::<SourceFlags>())]
     Push(Push),
     /// Download a named file or directory.
     #[command(after_help = "Examples:\n  grapevine pull web/nginx\n  grapevine pull web/nginx old --version 7")]

@@ -248,7 +248,7 @@ fn run_async(command: Command, added: &Added) -> anyhow::Result<()> {
             Command::Watch(flags) => client::run_watch(flags, signals()?).await,
             Command::Bench(flags) => run_bench(flags).await,
             Command::Republish(flags) => client::run_republish(flags).await,
-            Command::Push(flags) => names::push(flags).await,
+            Command::Push(flags) => names::push(flags, added.get()?).await,
             Command::Pull(flags) => names::pull(flags).await,
             Command::Ls(flags) => names::list(flags).await,
             Command::Rm(flags) => names::remove(flags).await,

@@ -18,7 +18,10 @@ impl Added {
     }
 
     /// Returns the flags of a type that is attached to the selected command.
-    pub(crate) fn get<T: Args + Default>(&self) -> Result<T, clap::Error> {
+    ///
+    /// # Errors
+    /// Fails if the type is not attached to it.
+    pub fn get<T: Args + Default>(&self) -> Result<T, clap::Error> {
         self.0.as_ref().map_or_else(|| Ok(T::default()), T::from_arg_matches)
     }
 

@@ -9,9 +9,10 @@ use grapevine_base::names::Name;
 use grapevine_client::publish::pull::is_stdout;
 use grapevine_client::publish::rollout::Quorum;
 use grapevine_tree::exclude::Exclude;
-use shared::ids::{IdError, Version};
+use shared::ids::Version;
 
 use crate::cli::ServerFlags;
+use crate::cli::values::{DEFAULT_WAIT, version};
 
 /// Options shared by the commands that work with names.
 #[derive(Debug, Args)]
@@ -31,7 +32,7 @@ pub struct NameFlags {
 pub struct WaitFlags {
     /// Wait until every expected machine is done, for up to DURATION (5m if omitted). Ends early once machines keep
     /// failing and no other is in progress.
-    #[arg(long, value_name = "DURATION", value_parser = duration, num_args = 0..=1, default_missing_value = "5m",
+    #[arg(long, value_name = "DURATION", value_parser = duration, num_args = 0..=1, default_missing_value = DEFAULT_WAIT,
         env = "GRAPEVINE_WAIT")]
     pub wait: Option<Duration>,
     /// Succeed as soon as this many of the expected machines are done, such as 95% or 3.
@@ -54,11 +55,13 @@ pub struct Push {
     /// File or directory to publish, or `-` for standard input.
     #[arg(value_name = "PATH", value_parser = path(), env = "GRAPEVINE_PUSH_PATH")]
     pub path: PathBuf,
-    /// Name to publish under, such as web/nginx. Defaults to the last component of PATH.
+    /// Name to publish under, such as web/nginx. Defaults to the last component of PATH. An admin may give another
+    /// user's `OWNER/NAME`.
     #[arg(long, value_name = "NAME", env = "GRAPEVINE_PUSH_NAME")]
     pub name: Option<Name>,
     /// Omit a directory's entries that match a glob pattern (repeatable). A pattern without a slash matches names at
     /// any depth, one with a slash matches from the root, and a trailing slash matches only directories.
+    /// Braces, comma-separated lists and paths as the shell completes them work too.
     #[arg(long, value_name = "PATTERN", env = "GRAPEVINE_EXCLUDE")]
     pub exclude: Vec<Exclude>,
     /// Publish the file or directory even if it is empty.
@@ -73,10 +76,22 @@ pub struct Push {
     pub common: NameFlags,
 }
 
+/// Further flags of `grapevine push`.
+#[doc(hidden)] // internal
+#[derive(Debug, Default, Args)]
+pub struct SourceFlags {
+    /// Omit a directory's entries that match the rules in FILE, which has the format of `.gitignore` (repeatable).
+    #[arg(long, value_name = "FILE", value_parser = path(), env = "GRAPEVINE_EXCLUDE_FROM")]
+    pub(crate) exclude_from: Vec<PathBuf>,
+    /// Publish the target of each symlink in a directory instead of the link. Fails on dangling links and cycles.
+    #[arg(long, env = "GRAPEVINE_FOLLOW_LINKS")]
+    pub(crate) follow_links: bool,
+}
+
 /// Arguments of `grapevine pull`.
 #[derive(Debug, Args)]
 pub struct Pull {
-    /// Name to download.
+    /// Name to download or, for an admin, `OWNER/NAME`.
     #[arg(value_name = "NAME", env = "GRAPEVINE_PULL_NAME")]
     pub name: Name,
     /// Where to save it, or `-` for standard output. Defaults to the last segment of NAME. A file replaces an existing
@@ -110,7 +125,7 @@ pub struct List {
 /// Arguments of `grapevine rm`.
 #[derive(Debug, Args)]
 pub struct Remove {
-    /// Name to delete.
+    /// Name to delete or, for an admin, `OWNER/NAME`.
     #[arg(value_name = "NAME", env = "GRAPEVINE_RM_NAME")]
     pub name: Name,
     #[command(flatten)]
@@ -120,7 +135,7 @@ pub struct Remove {
 /// Arguments of `grapevine history`.
 #[derive(Debug, Args)]
 pub struct History {
-    /// Name whose versions to list.
+    /// Name whose versions to list or, for an admin, `OWNER/NAME`.
     #[arg(value_name = "NAME", env = "GRAPEVINE_HISTORY_NAME")]
     pub name: Name,
     #[command(flatten)]
@@ -130,7 +145,7 @@ pub struct History {
 /// Arguments of `grapevine rollback`.
 #[derive(Debug, Args)]
 pub struct Rollback {
-    /// Name to roll back.
+    /// Name to roll back or, for an admin, `OWNER/NAME`.
     #[arg(value_name = "NAME", env = "GRAPEVINE_ROLLBACK_NAME")]
     pub name: Name,
     /// Version whose content to publish. Defaults to the newest one that differs from the latest.
@@ -140,9 +155,4 @@ pub struct Rollback {
     pub waiting: WaitFlags,
     #[command(flatten)]
     pub common: NameFlags,
-}
-
-/// Also accepts `v7`, as versions are printed.
-fn version(text: &str) -> Result<Version, IdError> {
-    text.strip_prefix(['v', 'V']).unwrap_or(text).parse()
 }

@@ -8,6 +8,7 @@ use grapevine_base::flag_values::duration;
 use shared::ids::Version;
 
 use crate::cli::ServerFlags;
+use crate::cli::values::{DEFAULT_WAIT, version};
 
 /// Arguments of `grapevine status`.
 #[derive(Debug, Args)]
@@ -16,12 +17,13 @@ pub struct Status {
     /// visible files.
     #[arg(value_name = "FILE", value_parser = NonEmptyStringValueParser::new(), env = "GRAPEVINE_STATUS_FILE")]
     pub file: Option<String>,
-    /// Wait up to this long for completion, such as 30s or 2m. The wait continues through failures, which machines may
+    /// Wait for completion, for up to DURATION (5m if omitted). The wait continues through failures, which machines may
     /// retry, and server restarts. With FILE it stays on one version; without, it includes later uploads.
-    #[arg(long, value_name = "DURATION", value_parser = duration, env = "GRAPEVINE_STATUS_WAIT")]
+    #[arg(long, value_name = "DURATION", value_parser = duration, num_args = 0..=1, default_missing_value = DEFAULT_WAIT,
+        env = "GRAPEVINE_STATUS_WAIT")]
     pub wait: Option<Duration>,
     /// Version of FILE to check. Defaults to the latest.
-    #[arg(long, value_name = "N", env = "GRAPEVINE_STATUS_VERSION")]
+    #[arg(long, value_name = "N", value_parser = version, env = "GRAPEVINE_STATUS_VERSION")]
     pub version: Option<Version>,
     /// Count a machine that is too old to report as done once it has the content. Its export and hook results stay
     /// unknown.

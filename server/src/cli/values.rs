@@ -13,8 +13,11 @@ use grapevine_pipeline::broker::amqp::split_urls;
 use ipnet::IpNet;
 use lapin::types::ShortString;
 use lapin::uri::AMQPUri;
-use shared::ids::{FileId, Version};
+use shared::ids::{FileId, IdError, Version};
 use shared::wire::status::MAX_NAME_BYTES;
+
+/// The value of a `--wait` that has none.
+pub(super) const DEFAULT_WAIT: &str = "5m";
 
 /// Parses a CIDR network or a single IP address.
 pub(super) fn net(text: &str) -> Result<IpNet, String> {
@@ -60,11 +63,17 @@ pub(super) fn dialable(text: &str) -> Result<SocketAddr, String> {
     text.parse::<HostPort>()?.addr().ok_or_else(|| "expected IP:PORT; host names cannot be advertised".to_owned())
 }
 
+/// Parses a version number. Also accepts `v7`, as versions are printed.
+pub(super) fn version(text: &str) -> Result<Version, IdError> {
+    let text = text.trim();
+    text.strip_prefix(['v', 'V']).unwrap_or(text).parse()
+}
+
 /// Parses the `ID:VERSION` value of `--inject`.
 pub(super) fn injection(text: &str) -> Result<(FileId, Version), String> {
-    let (file, version) = text.rsplit_once(':').ok_or("expected ID:VERSION")?;
+    let (file, number) = text.rsplit_once(':').ok_or("expected ID:VERSION")?;
     let file = file.parse().map_err(|error| format!("{error}"))?;
-    Ok((file, version.parse().map_err(|error| format!("{error}"))?))
+    Ok((file, version(number).map_err(|error| format!("{error}"))?))
 }
 
 /// Validates a comma-separated list of AMQP URLs. The error omits them, because they may contain a password.
@@ -119,6 +128,7 @@ mod tests {
     #[test]
     fn injected_id_may_contain_colons() {
         assert_eq!(injection("a:b:1"), Ok(("a:b".parse().unwrap(), Version(1))));
+        assert_eq!(injection("a:v7"), injection("a:7"));
         assert!(injection("track_a").is_err());
         assert!(injection("track_a:0").is_err());
     }

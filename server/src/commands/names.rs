@@ -2,29 +2,35 @@
 
 use std::io::{self, Write as _};
 
+use grapevine_base::names::Name;
 use grapevine_client::client::routes::RolloutQuery;
 use grapevine_client::publish::error::PublishError;
+use grapevine_client::publish::owner::Access;
 use grapevine_client::publish::pull::Pulled;
 use grapevine_client::publish::push::PushOptions;
 use grapevine_client::publish::rollout::Quorum;
 use grapevine_client::publish::{Session, print};
+use grapevine_tree::pack::ScanOptions;
 use shared::wire::names::{PublishOut, PushReport};
 
-use crate::cli::names::{History, List, NameFlags, Pull, Push, Remove, Rollback, WaitFlags};
+use crate::cli::names::{History, List, NameFlags, Pull, Push, Remove, Rollback, SourceFlags, WaitFlags};
 use crate::commands::BadInput;
 use crate::commands::client::{client, stop_signal};
 use crate::output::Output;
 
-pub(super) async fn push(flags: Push) -> anyhow::Result<()> {
+pub(super) async fn push(flags: Push, SourceFlags { exclude_from, follow_links }: SourceFlags) -> anyhow::Result<()> {
     let Push { path, name, exclude, allow_empty, allow_kind_change, waiting, common } = flags;
-    let session = session(&common)?;
+    let (session, name) = match name {
+        Some(name) => address(&common, name, Access::Publish).await.map(|(session, name)| (session, Some(name)))?,
+        None => (session(&common)?, None),
+    };
     let options = PushOptions { path, name, excludes: exclude, allow_empty, allow_kind_change };
-    let published = session.push(options).await.map_err(classify)?;
+    let published = session.push_with(options, ScanOptions { exclude_from, follow_links }).await.map_err(classify)?;
     report(&session, published, None, &waiting, common.json).await
 }
 
 pub(super) async fn roll_back(Rollback { name, to, waiting, common }: Rollback) -> anyhow::Result<()> {
-    let session = session(&common)?;
+    let (session, name) = address(&common, name, Access::Existing).await?;
     let (published, restored) = session.roll_back(&name, to.map(|version| version.0)).await.map_err(classify)?;
     report(&session, published, Some(restored), &waiting, common.json).await
 }
@@ -72,7 +78,8 @@ async fn report(
 }
 
 pub(super) async fn pull(Pull { name, dest, version, common }: Pull) -> anyhow::Result<()> {
-    let pulled = session(&common)?.pull_until(&name, version.map(|version| version.0), dest, stop_signal()).await;
+    let (session, name) = address(&common, name, Access::Existing).await?;
+    let pulled = session.pull_until(&name, version.map(|version| version.0), dest, stop_signal()).await;
     let mut out = Output::default();
     Ok(match pulled.map_err(classify)? {
         (_, Pulled::Stream(mut content)) => io::copy(&mut content, &mut out).and_then(|_bytes| out.flush()),
@@ -82,22 +89,31 @@ pub(super) async fn pull(Pull { name, dest, version, common }: Pull) -> anyhow::
 }
 
 pub(super) async fn list(List { prefix, common }: List) -> anyhow::Result<()> {
-    let (files, mut out) = (session(&common)?.list(prefix.as_deref()).await?, Output::default());
+    let files = session(&common)?.list(prefix.as_deref()).await?;
+    let mut out = Output::default();
     Ok(if common.json { print::json(&files, &mut out) } else { print::names(&files, &mut out) }?)
 }
 
 pub(super) async fn remove(Remove { name, common }: Remove) -> anyhow::Result<()> {
-    let (file, mut out) = (session(&common)?.remove(&name).await.map_err(classify)?, Output::default());
+    let (session, name) = address(&common, name, Access::Existing).await?;
+    let file = session.remove(&name).await.map_err(classify)?;
+    let mut out = Output::default();
     Ok(if common.json { print::json(&file, &mut out) } else { print::removed(&file, &mut out) }?)
 }
 
 pub(super) async fn history(History { name, common }: History) -> anyhow::Result<()> {
-    let (versions, mut out) = (session(&common)?.history(&name).await.map_err(classify)?, Output::default());
+    let (session, name) = address(&common, name, Access::Existing).await?;
+    let versions = session.history(&name).await.map_err(classify)?;
+    let mut out = Output::default();
     Ok(if common.json { print::json(&versions, &mut out) } else { print::history(&versions, &mut out) }?)
 }
 
 fn session(flags: &NameFlags) -> anyhow::Result<Session> {
     Ok(Session { client: client(flags.server.clone())?, retry_for: flags.retry_for })
+}
+
+async fn address(flags: &NameFlags, name: Name, access: Access) -> anyhow::Result<(Session, Name)> {
+    session(flags)?.address(name, access).await.map_err(classify)
 }
 
 fn classify(error: PublishError) -> anyhow::Error {

@@ -10,7 +10,8 @@ use clap::{Arg, ArgAction, CommandFactory};
 use grapevine_testbed::ports::free_ports;
 use grapevine_testbed::process::grapevine;
 use server::cli::Cli;
-use server::config::{self, ConfigError};
+use server::cli::names::SourceFlags;
+use server::config::{self, ConfigError, Settings};
 use tempfile::NamedTempFile;
 
 mod value_formats;
@@ -37,6 +38,7 @@ const SAMPLES: &[(&str, &str)] = &[
     ("disk-quota", "9"),
     ("download-limit", "9"),
     ("exclude", "*.log"),
+    ("exclude-from", "ignored.txt"),
     ("expires", "2h"),
     ("export", "exported"),
     ("file", "plan.txt"),
@@ -159,8 +161,9 @@ impl Flag {
         let all = ["grapevine".to_owned()].into_iter().chain(self.command.clone()).chain(self.others.clone());
         let all = all.chain(args.iter().cloned()).map(OsString::from);
         let value = |name: &str| variable.filter(|_| name == self.variable()).map(OsString::from);
-        let cli = config::read(all, value)?.cli;
-        Ok(format!("{:?} {:?}", cli.log_format, cli.command))
+        let (Settings { cli, .. }, added) = config::read_all(all, value)?;
+        let source = (self.command == ["push"]).then(|| added.get::<SourceFlags>().unwrap());
+        Ok(format!("{:?} {:?} {source:?}", cli.log_format, cli.command))
     }
 
     fn read_with_file(&self, value: &str) -> Result<String, ConfigError> {

@@ -179,12 +179,20 @@ fn install_commands_are_valid() {
 async fn publishing_and_deployment_examples_run() {
     let machine = Machine::new();
     let [api, local, _origin] = free_ports();
-    let [commands, canary] = examples("docs/PUBLISHING.md", &[]);
+    let [commands, canary, model] = examples("docs/PUBLISHING.md", &[]);
     let [peer, config, once] = examples("docs/DEPLOYMENTS.md", &[(9001, local), (9201, 0)]);
     let _server = machine.serve(api, local);
     machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api}\n{commands}"));
     assert_eq!(machine.read("copy/index.html"), "one\n");
     machine.run(&canary);
+    let cache = ".cache/huggingface/hub/models--org--model";
+    machine.run(&format!(
+        "mkdir -p {cache} && cd {cache} && mkdir -p blobs refs snapshots/5e && printf 5e >refs/main && \
+         echo weights >blobs/1f && ln -s ../../blobs/1f snapshots/5e/model.bin && cd ~"
+    ));
+    machine.run(&model);
+    machine.run("grapevine pull models/chat");
+    assert_eq!(machine.read("chat/model.bin"), "weights\n");
     machine.run(&once);
     assert_eq!(machine.read("site-live/index.html"), "two\n");
     let _peer = machine.start(&peer, LISTENING);

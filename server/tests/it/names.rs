@@ -3,7 +3,9 @@
 mod api;
 mod commands;
 mod deltas;
+mod owners;
 mod pull;
 mod restore;
 mod retries;
+mod sources;
 mod waiting;

@@ -1,9 +1,11 @@
 //! The commands that work with names: `push`, `pull`, `ls`, `rm`, `history` and `rollback`.
 
+use std::io::{self, Write as _};
 use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
 use grapevine_base::names::Name;
+use shared::format::printable;
 use shared::wire::names::PublishOut;
 use shared::wire::rest::FileOut;
 
@@ -15,6 +17,8 @@ use crate::publish::retry::Retry;
 mod body;
 mod delta;
 pub mod error;
+#[doc(hidden)] // internal
+pub mod owner;
 pub mod print;
 mod progress;
 pub mod pull;
@@ -100,9 +104,7 @@ impl Session {
     async fn latest(&self, name: &Name) -> Result<FileOut, PublishError> {
         let found = self.retry().run(async || self.client.named(name).await).await?;
         found.ok_or_else(|| {
-            PublishError::Refused(format!(
-                "you have no file named {name}; omit the owner, or list names with `grapevine ls`"
-            ))
+            PublishError::Refused(format!("you have no file named {name}; list names with `grapevine ls`"))
         })
     }
 
@@ -126,4 +128,9 @@ impl Session {
     fn retry(&self) -> Retry {
         Retry::new(self.retry_for)
     }
+}
+
+/// Bypasses the log, which would end the command if standard error is closed.
+fn warn(message: &str) {
+    drop(writeln!(io::stderr(), "grapevine: warning: {}", printable(message)));
 }

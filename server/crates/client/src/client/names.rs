@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use futures_util::{Stream, TryStreamExt as _};
-use grapevine_base::names::Name;
+use grapevine_base::names::{Name, QualifiedName};
 use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE, IF_MATCH, RANGE};
 use reqwest::{Body, Method, Response, StatusCode};
+use serde::de::IgnoredAny;
+use shared::ids::UserId;
 use shared::wire::delta_upload;
 use shared::wire::names::{PublishOut, RollbackIn};
-use shared::wire::rest::FileOut;
+use shared::wire::rest::{FileOut, MeOut};
 use tokio::time::timeout;
 
 use crate::client::routes::{parameter, percent_encode};
@@ -31,6 +33,25 @@ impl Client {
     pub async fn named(&self, name: &Name) -> Result<Option<FileOut>, ClientError> {
         let path = format!("/names?name={}", percent_encode(name.as_str()));
         Ok(self.fetch(Method::GET, &path, REQUEST_TIMEOUT).await?.json::<Vec<FileOut>>()?.pop())
+    }
+
+    /// Returns a client with the same token that sends `user` as `X-User-Id`.
+    pub(crate) fn acting_for(&self, user: Option<UserId>) -> Self {
+        Self { user, ..self.clone() }
+    }
+
+    pub(crate) async fn me(&self) -> Result<MeOut, ClientError> {
+        self.fetch(Method::GET, "/me", REQUEST_TIMEOUT).await?.json()
+    }
+
+    /// Returns whether a machine in the roster deploys `name`.
+    pub(crate) async fn is_deployed(&self, name: &QualifiedName) -> Result<bool, ClientError> {
+        let path = format!("/machines?limit=1{}", parameter("deploys", Some(name)));
+        match self.fetch(Method::GET, &path, REQUEST_TIMEOUT).await {
+            // Servers up to release 0.2.0 do not know the parameter.
+            Err(ClientError::Rejected { status: StatusCode::UNPROCESSABLE_ENTITY, .. }) => Ok(false),
+            page => Ok(!page?.json::<Vec<IgnoredAny>>()?.is_empty()),
+        }
     }
 
     /// Returns a file's versions, newest first, for as long as `is_wanted` holds.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use grapevine_base::names::Name;
 use grapevine_tree::TreeError;
 use grapevine_tree::exclude::Exclude;
-use grapevine_tree::pack::Source;
+use grapevine_tree::pack::{ScanOptions, Source};
 use reqwest::StatusCode;
 use shared::wire::directory::MEDIA_TYPE;
 use shared::wire::names::PublishOut;
@@ -22,10 +22,10 @@ use tokio::time::sleep;
 
 use crate::client::names::STALL_TIMEOUT;
 use crate::error::ClientError;
-use crate::publish::Session;
 use crate::publish::body::{self, Upload};
 use crate::publish::error::PublishError;
 use crate::publish::progress::Progress;
+use crate::publish::{Session, warn};
 
 /// The path that means standard input or output.
 pub const STDIO: &str = "-";
@@ -53,15 +53,33 @@ impl Session {
     /// # Errors
     /// Fails if the source is unusable or changes while it is read, or if the server rejects it or stays unavailable.
     pub async fn push(&self, options: PushOptions) -> Result<PublishOut, PublishError> {
+        self.push_with(options, ScanOptions::default()).await
+    }
+
+    /// Like [`Self::push`], with further options for a directory.
+    ///
+    /// # Errors
+    /// Fails as [`Self::push`] does.
+    #[doc(hidden)] // internal
+    pub async fn push_with(&self, options: PushOptions, scan: ScanOptions) -> Result<PublishOut, PublishError> {
+        let is_named = options.name.is_some();
         let name = options.name.clone().map_or_else(|| default_name(&options.path), Ok)?;
         let allow_kind_change = options.allow_kind_change;
-        let (source, _spooled) = spawn_blocking(move || prepare(options)).await??;
+        let (source, _spooled) = spawn_blocking(move || prepare(options, scan)).await??;
         // This also reports a wrong URL or token before the upload.
         let before = self.retry().run(async || self.client.named(&name).await).await?;
         if let Some(before) = before.as_ref().filter(|_| !allow_kind_change) {
             refuse_kind_change(before, &source)?;
         }
-        let (mut retry, mut most_known, mut may_refer) = (self.retry(), 0, true);
+        if is_named && before.is_none() && name.as_str().split('/').any(|segment| segment != segment.trim()) {
+            return Err(PublishError::Refused(format!("the name \"{name}\" has stray spaces; remove them")));
+        }
+        for warning in source.warnings() {
+            warn(&warning);
+        }
+        let mut retry = self.retry();
+        let mut most_known = 0;
+        let mut may_refer = true;
         loop {
             let known = match source.size_bytes() {
                 ..MIN_DELTA_BYTES => None,
@@ -71,7 +89,8 @@ impl Session {
             let count = known.as_ref().map_or(0, Vec::len);
             // An upload that has advanced gets a new budget.
             if count > most_known {
-                (retry, most_known) = (self.retry(), count);
+                retry = self.retry();
+                most_known = count;
             }
             let (response, hash) = self.upload(&name, &source, known).await?;
             match response {
@@ -97,11 +116,12 @@ impl Session {
         known: Option<Vec<[u8; 32]>>,
     ) -> Result<(Result<PublishOut, ClientError>, Option<String>), PublishError> {
         let total = source.size_bytes();
-        let (length, refers) =
-            (known.is_none().then_some(total), known.as_ref().is_some_and(|known| !known.is_empty()));
+        let length = known.is_none().then_some(total);
+        let refers = known.as_ref().is_some_and(|known| !known.is_empty());
         let copy_time = Duration::from_secs(if refers { total / MIN_COPY_BYTES_PER_S } else { 0 });
         let Upload { body, mut sent, reader, guard } = body::start(Arc::clone(source), known);
-        let (mut request, mut progress) = (pin!(self.client.put(name, body, length)), Progress::new("uploading"));
+        let mut request = pin!(self.client.put(name, body, length));
+        let mut progress = Progress::new("uploading");
         let response = loop {
             let done = *sent.borrow_and_update();
             progress.set_bytes(done, total);
@@ -144,9 +164,10 @@ fn is_stream(path: &Path) -> bool {
 }
 
 /// Scans the source. A stream is first copied to a temporary file, so that a retry can read it again. Blocking.
-fn prepare(options: PushOptions) -> Result<(Arc<Source>, Option<NamedTempFile>), PublishError> {
+fn prepare(options: PushOptions, scan: ScanOptions) -> Result<(Arc<Source>, Option<NamedTempFile>), PublishError> {
     let PushOptions { path, excludes, allow_empty, .. } = options;
-    let state = if excludes.is_empty() { "is empty" } else { "is empty after --exclude" };
+    let state =
+        if excludes.is_empty() && scan.exclude_from.is_empty() { "is empty" } else { "is empty after --exclude" };
     let spooled = match &path {
         path if path == Path::new(STDIO) => Some(spool(io::stdin())?),
         path if is_stream(path) => Some(spool(File::open(path).map_err(TreeError::io("read", path))?)?),
@@ -155,7 +176,7 @@ fn prepare(options: PushOptions) -> Result<(Arc<Source>, Option<NamedTempFile>),
         }
         _ => None,
     };
-    let source = Source::scan(spooled.as_ref().map_or(&path, NamedTempFile::path), excludes);
+    let source = Source::scan_with(spooled.as_ref().map_or(&path, NamedTempFile::path), excludes, scan);
     let source = source.map_err(PublishError::Source)?;
     if !allow_empty && source.entries().unwrap_or(source.size_bytes()) == 0 {
         let what = if path == Path::new(STDIO) { "standard input".to_owned() } else { path.display().to_string() };

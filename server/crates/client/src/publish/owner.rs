@@ -1,0 +1,71 @@
+//! Decides whether a name such as `ci/site` is the user's own, or means the name `site` of the owner `ci`.
+
+use grapevine_base::names::{Name, QualifiedName};
+use shared::wire::accounts::UserRole;
+
+use crate::error::ClientError;
+use crate::publish::error::PublishError;
+use crate::publish::{Session, warn};
+
+/// What a command does with a name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    /// Publishes it, and creates it if necessary.
+    Publish,
+    /// Needs it to exist.
+    Existing,
+}
+
+impl Session {
+    /// Returns the session and the name with which to address `name`. A name of the user's own takes precedence.
+    /// Otherwise an admin's `OWNER/NAME` yields a session that acts for the owner.
+    ///
+    /// # Errors
+    /// Fails if a request fails, or the name includes an owner that the user must omit or cannot address.
+    #[doc(hidden)] // internal
+    pub async fn address(self, name: Name, access: Access) -> Result<(Self, Name), PublishError> {
+        let Ok(qualified) = name.as_str().parse::<QualifiedName>() else { return Ok((self, name)) };
+        if self.retry().run(async || self.client.named(&name).await).await?.is_some() {
+            return Ok((self, name));
+        }
+        let anonymous = self.client.acting_for(None);
+        let me = self.retry().run(async || anonymous.me().await).await?;
+        let actor = me.user.and_then(|user| user.parse().ok());
+        let Some(user) = self.client.user().or(actor.as_ref()).cloned() else { return Ok((self, name)) };
+        let is_own = qualified.owner == user;
+        // `--user` has already chosen the owner, unless it repeats the token's user.
+        let is_admin = me.role == UserRole::Admin && actor.as_ref() == Some(&user);
+        let may_look = is_own || is_admin || !me.authenticated;
+        let owner = Self { client: self.client.acting_for(Some(qualified.owner.clone())), ..self.clone() };
+        let literal = QualifiedName { owner: user, name: name.clone() };
+        if !may_look || !owner.knows(&qualified, access).await? || self.knows(&literal, access).await? {
+            return Ok((self, name));
+        }
+        let QualifiedName { owner: user, name: bare } = qualified;
+        match access {
+            Access::Publish if is_own => Err(PublishError::Refused(format!(
+                "{name} would be published as {literal}, not as {name}; omit the owner: --name {bare}"
+            ))),
+            _ if is_admin => {
+                if !is_own {
+                    warn(&format!("acting for the user {user}, who owns the name {bare}"));
+                }
+                Ok((owner, bare))
+            }
+            Access::Publish => {
+                warn(&format!("publishing {literal}; to update {name} instead, pass --user {user} --name {bare}"));
+                Ok((self, name))
+            }
+            Access::Existing => {
+                let remedy = if is_own { "omit the owner".to_owned() } else { format!("pass --user {user}") };
+                Err(PublishError::Refused(format!("you have no file named {name}; {remedy} and use the name {bare}")))
+            }
+        }
+    }
+
+    /// Returns whether `name`, whose owner this session acts for, exists or, for publishing, is deployed.
+    async fn knows(&self, name: &QualifiedName, access: Access) -> Result<bool, ClientError> {
+        Ok(self.retry().run(async || self.client.named(&name.name).await).await?.is_some()
+            || access == Access::Publish && self.retry().run(async || self.client.is_deployed(name).await).await?)
+    }
+}

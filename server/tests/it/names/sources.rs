@@ -1,0 +1,165 @@
+//! What `push` takes from a directory: exclusions, symlinks and permissions.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::Path;
+use std::process::Command;
+
+use grapevine_testbed::client::{Outcome, Workspace};
+use grapevine_testbed::fleet::Fleet;
+use shared::wire::names::{EntryKind, EntryOut, PushReport};
+
+const FILES: [&str; 6] = [".env", "app/[slug]/page", "index.html", "node_modules/a/b.js", "tls.key", "tls.pem"];
+
+/// A server, and a workspace with the directory `site`.
+struct Site {
+    fleet: Fleet,
+    workspace: Workspace,
+}
+
+impl Site {
+    fn new(files: &[&str]) -> Self {
+        rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+        let fleet = Fleet::open(0, &[]);
+        let workspace = Workspace::new(&fleet);
+        for file in files {
+            workspace.write(&format!("site/{file}"), file);
+        }
+        Self { fleet, workspace }
+    }
+
+    fn push(&self, flags: &[&str]) -> Command {
+        let mut command = self.workspace.command("push site --json");
+        command.args(flags);
+        command
+    }
+
+    /// Runs a push. Returns those of `files` that it did not publish, and its warnings.
+    async fn omitted<'a>(&self, push: &mut Command, files: &[&'a str]) -> (Vec<&'a str>, String) {
+        let outcome = Outcome::from(push.output().unwrap());
+        assert_eq!(outcome.status, Some(0), "{push:?}: {outcome:?}");
+        let report: PushReport = serde_json::from_str(&outcome.stdout).unwrap();
+        let entries: Vec<EntryOut> = self.fleet.get(&format!("/files/{}/entries", report.published.file.id)).await;
+        let is_omitted =
+            |file: &&str| !entries.iter().any(|entry| entry.path == *file && entry.kind == EntryKind::File);
+        (files.iter().copied().filter(is_omitted).collect(), outcome.stderr)
+    }
+
+    fn link(&self, path: &str, target: &str) {
+        symlink(target, self.workspace.path(path)).unwrap();
+    }
+
+    fn warnings(&self, args: &str) -> Vec<String> {
+        self.workspace.expect(0, args).stderr.lines().map(str::to_owned).collect()
+    }
+}
+
+#[tokio::test]
+async fn exclusions_work_as_a_shell_user_types_them() {
+    let site = Site::new(&FILES);
+    let absolute = site.workspace.path("site/node_modules").display().to_string();
+    for (pattern, expected) in [
+        ("*.{key,pem}", &["tls.key", "tls.pem"][..]),
+        (".env, *.key", &[".env", "tls.key"]),
+        ("tls.[^k]*", &["tls.pem"]),
+        (".env ", &[".env"]),
+        ("site/node_modules/", &["node_modules/a/b.js"]),
+        ("./site/*.{key,pem}", &["tls.key", "tls.pem"]),
+        (&absolute, &["node_modules/a/b.js"]),
+        ("site/app/[slug]/", &["app/[slug]/page"]),
+    ] {
+        for push in [&mut site.push(&["--exclude", pattern]), site.push(&[]).env("GRAPEVINE_EXCLUDE", pattern)] {
+            assert_eq!(site.omitted(push, &FILES).await, (expected.to_vec(), String::new()), "{pattern}");
+        }
+    }
+    let (omitted, warning) = site.omitted(&mut site.push(&["--exclude", ".evn,*.key"]), &FILES).await;
+    assert_eq!(omitted, ["tls.key"]);
+    assert_eq!(warning, "grapevine: warning: exclusions that match nothing: .evn; check their spelling\n");
+}
+
+#[tokio::test]
+async fn pattern_that_matches_as_written_keeps_that_meaning() {
+    let files = ["a", "a,b", "local.py", "site/local.py", "{{name}}"];
+    let site = Site::new(&files);
+    for (pattern, is_ambiguous) in [("a,b", true), ("site/local.py", true), ("{{name}}", false)] {
+        let (omitted, warning) = site.omitted(&mut site.push(&["--exclude", pattern]), &files).await;
+        assert_eq!(omitted, [pattern]);
+        assert_eq!(warning.contains(&format!("shell paths: {pattern};")), is_ambiguous, "{warning}");
+    }
+}
+
+#[tokio::test]
+async fn exclude_from_follows_gitignore_rules_in_any_encoding() {
+    let site = Site::new(&FILES);
+    let rules = "tls.*\n# index.html\n\n!*.pem\nnode_modules/  \nindex.html/\n/page\n/site/.env\n";
+    let windows = format!("\u{feff}{}", rules.replace('\n', "\r\n"));
+    let utf16 = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for bytes in [rules.into(), windows.into_bytes(), utf16] {
+        site.workspace.write("ignored", &bytes);
+        let result = site.omitted(&mut site.push(&["--exclude-from", "ignored"]), &FILES).await;
+        assert_eq!(result, (vec![".env", "node_modules/a/b.js", "tls.key"], String::new()));
+    }
+    site.workspace.write("ignored", "absent");
+    assert!(site.warnings("push site --exclude-from ignored")[0].contains("nothing: --exclude-from ignored"));
+    site.workspace.write("ignored", "a\n[z-a]");
+    site.workspace.refuses("push site --exclude-from ignored", "ignored: line 2");
+    site.workspace.refuses("push site --exclude-from absent", "failed to read the exclusions in absent");
+}
+
+#[test]
+fn links_are_kept_with_a_warning_or_followed() {
+    let site = Site::new(&["config.json"]);
+    site.workspace.write("blobs/1f2e", "weights");
+    for shard in 0..20 {
+        site.link(&format!("site/model-{shard:02}"), "../blobs/1f2e");
+    }
+    site.link("site/alias", "config.json");
+    site.link("site/store", "../blobs");
+    let [warning] = site.warnings("push site").try_into().unwrap();
+    assert!(warning.contains("model-02 -> ../blobs/1f2e and 18 more; pass --follow-links"), "{warning}");
+    site.workspace.run("pull site kept");
+    assert_eq!(site.workspace.path("kept/store").read_link().unwrap(), Path::new("../blobs"));
+
+    assert_eq!(site.warnings("push site --follow-links"), [""; 0]);
+    let without_store = "push site --name small --follow-links --exclude store/";
+    assert_eq!(site.warnings(without_store), [""; 0]);
+    fs::remove_dir_all(site.workspace.path("blobs")).unwrap();
+    site.workspace.run("pull site followed");
+    let contents = ["model-19", "store/1f2e", "alias"].map(|path| site.workspace.read(&format!("followed/{path}")));
+    assert_eq!(contents, ["weights", "weights", "config.json"]);
+}
+
+#[test]
+fn dead_links_are_reported_and_cycles_are_not_followed() {
+    let site = Site::new(&["dir/page"]);
+    site.link("site/page", "dir/page");
+    assert_eq!(site.warnings("push site"), [""; 0]);
+    assert!(site.warnings("push site --exclude dir")[0].contains("missing or excluded: page -> dir/page"));
+    for (target, reason) in [("absent", "does not exist"), ("link", "cycle"), ("..", "cycle"), ("../..", "cycle")] {
+        site.link("site/dir/link", target);
+        site.workspace.refuses("push site --follow-links", reason);
+        site.workspace.refuses("push site --follow-links", "\"dir/link\"");
+        site.workspace.run("push site --follow-links --exclude link");
+        assert_eq!(site.warnings("push site").is_empty(), target == "..", "{target}");
+        fs::remove_file(site.workspace.path("site/dir/link")).unwrap();
+    }
+}
+
+#[test]
+fn private_and_world_writable_entries_are_reported() {
+    let site = Site::new(&["page"]);
+    for (root, page, expected) in [
+        (0o700, 0o600, Some("only their owner can read: . (0700), page (0600);")),
+        (0o744, 0o644, Some("only their owner can read: . (0744);")),
+        (0o755, 0o666, Some("every user of a machine can change: page (0666);")),
+        (0o750, 0o640, None),
+    ] {
+        fs::set_permissions(site.workspace.path("site"), Permissions::from_mode(root)).unwrap();
+        fs::set_permissions(site.workspace.path("site/page"), Permissions::from_mode(page)).unwrap();
+        let warnings = site.warnings("push site");
+        assert_eq!(warnings.len(), usize::from(expected.is_some()), "{warnings:?}");
+        assert!(expected.is_none_or(|text| warnings[0].contains(text)), "{warnings:?}");
+        // A deployment sets the mode of a single file.
+        assert_eq!(site.warnings("push site/page"), [""; 0]);
+    }
+}
