@@ -7,6 +7,7 @@ use std::path::{Component, Path, PathBuf};
 use grapevine_base::identity::IDENTITY_FILE;
 use grapevine_base::{private_file, text};
 use grapevine_storage::store::startup::CATALOGUE_FILE;
+use grapevine_tree::remove::remove_tree;
 use rustix::fs::{Mode, OFlags};
 use shared::ids::ContentHash;
 use shared::wire::backup::{BackupFormat, BackupManifest, Checksum, FORMAT};
@@ -103,7 +104,7 @@ impl BackupDir {
     fn remove_state_except(&self, kept: u64) -> Result<(), BackupError> {
         let generation = |name: &str| name.strip_prefix(STATE_PREFIX)?.parse::<u64>().ok();
         let is_obsolete = |name: &str| generation(name).is_some_and(|generation| generation != kept);
-        remove_entries(&self.root, is_obsolete, |path| fs::remove_dir_all(path))
+        remove_entries(&self.root, is_obsolete, remove_tree)
     }
 
     pub(super) fn state(&self, generation: u64) -> Location {

@@ -6,6 +6,7 @@ use std::{fs, io};
 use grapevine_storage::accounts;
 use grapevine_storage::store::LOCK_FILE;
 use grapevine_storage::store::startup::CATALOGUE_FILE;
+use grapevine_tree::remove::remove_tree;
 use shared::wire::backup::{BackupManifest, RestoreMarker};
 
 use crate::backup::copy::{LOST_AND_FOUND, Location, Writer, in_parallel};
@@ -82,7 +83,7 @@ impl Plan {
     }
 
     fn undo(&self) -> Result<(), BackupError> {
-        let remove = |path: &Path| if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+        let remove = |path: &Path| if path.is_dir() { remove_tree(path) } else { fs::remove_file(path) };
         remove_entries(&self.target, |name| !IGNORED.contains(&name) && name != MARKER_FILE, remove)?;
         remove_entries(&self.target, |name| name == MARKER_FILE, remove)
     }

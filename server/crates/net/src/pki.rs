@@ -20,6 +20,7 @@ use std::{fs, io};
 
 use grapevine_base::identity::{IDENTITY_FILE, Key, KeyError};
 use grapevine_base::{private_file, text};
+use grapevine_tree::remove::remove_tree;
 use rustix::system::uname;
 use shared::gossip::signatures::Verifier;
 use shared::ids::{ClusterName, PeerId};
@@ -322,10 +323,7 @@ pub fn init(dir: &Path, name: &ClusterName) -> Result<PeerId, ClusterError> {
 /// Deletes the members and invitations left by a previous CA, so that a new cluster does not inherit them. Blocking.
 fn clear_ca_records(cluster_dir: &Path) -> io::Result<()> {
     for subdir in [member_registry::DIR, open_invitations::DIR] {
-        match fs::remove_dir_all(cluster_dir.join(subdir)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        remove_tree(&cluster_dir.join(subdir))?;
     }
     signature_policy::clear(cluster_dir)?;
     key_chain::clear_superseded(cluster_dir)
@@ -400,7 +398,7 @@ pub fn leave(dir: &Path) -> Result<ClusterName, ClusterError> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(ClusterError::File(key, error)),
         _ => {}
     }
-    fs::remove_dir_all(&cluster_dir).map_err(|error| ClusterError::File(cluster_dir, error))?;
+    remove_tree(&cluster_dir).map_err(|error| ClusterError::File(cluster_dir, error))?;
     Ok(cluster)
 }
 

@@ -14,6 +14,7 @@ use grapevine_fleet::{Fleet, FleetConfig};
 use grapevine_net::dial::{HostPort, hairpin, wildcard_to_loopback};
 use grapevine_net::pki::{Cluster, host_name};
 use grapevine_storage::store::Store;
+use grapevine_tree::remove::remove_tree;
 use shared::gossip::config::Config;
 use shared::ids::PeerId;
 use shared::wire::event::Event;
@@ -585,9 +586,7 @@ fn remove_dir_atomically(dir: &Path) -> io::Result<()> {
     name.push(".forgotten");
     let trash = dir.with_file_name(name);
     // Left over from an interrupted removal.
-    if trash.try_exists()? {
-        fs::remove_dir_all(&trash)?;
-    }
+    remove_tree(&trash)?;
     match fs::rename(dir, &trash) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         renamed => renamed?,
@@ -595,5 +594,5 @@ fn remove_dir_atomically(dir: &Path) -> io::Result<()> {
     if let Some(parent) = dir.parent() {
         fs::File::open(parent)?.sync_all()?;
     }
-    fs::remove_dir_all(&trash)
+    remove_tree(&trash)
 }

@@ -1,32 +1,108 @@
-//! Deletes an unpacked tree.
+//! Deletes a tree without following symlinks or entering mount points.
 
-use std::fs::{self, Permissions};
+use std::ffi::{CString, OsStr};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::os::fd::{AsFd as _, BorrowedFd};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
 
-/// Deletes the directory `path` if it exists, including read-only subdirectories. Follows no symlinks.
+use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, Stat, chmodat, fchmod, fstat, openat, statat, unlinkat};
+use rustix::io::Errno;
+use shared::format::printable;
+
+/// Deeper directories are left in place, because each level holds a file descriptor.
+const MAX_DEPTH: usize = 256;
+
+/// Deletes `path` if it exists, including read-only subdirectories. Follows no symlinks and leaves mount points alone.
 ///
 /// # Errors
-/// Fails on an I/O error.
+/// Deletes all that it can, and then returns the first error.
 pub fn remove_tree(path: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        // Root is never denied, so a race with a symlink swap can change only this user's own directories.
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            make_writable(path).and_then(|()| fs::remove_dir_all(path))
+    remove_tree_with(path, |_path, _stat| {})
+}
+
+/// Like [`remove_tree`], and passes each deleted regular file to `removed`, with its relative path. Internal.
+///
+/// # Errors
+/// Fails like [`remove_tree`].
+#[doc(hidden)]
+pub fn remove_tree_with(path: &Path, removed: impl FnMut(&Path, &Stat)) -> io::Result<()> {
+    let mut removal = Removal { root: path, relative: PathBuf::new(), removed, first_error: None };
+    removal.remove(CWD, path.as_os_str(), 0);
+    removal.first_error.map_or(Ok(()), Err)
+}
+
+struct Removal<'a, F> {
+    root: &'a Path,
+    /// The entry that is being deleted.
+    relative: PathBuf,
+    removed: F,
+    first_error: Option<io::Error>,
+}
+
+impl<F: FnMut(&Path, &Stat)> Removal<'_, F> {
+    fn remove(&mut self, parent: BorrowedFd<'_>, name: &OsStr, depth: usize) {
+        let error = match self.try_remove(parent, name, depth) {
+            Ok(()) | Err(Errno::NOENT) => return,
+            Err(_) if self.first_error.is_some() => return,
+            Err(error) => io::Error::from(error),
+        };
+        let path = self.root.iter().chain(&self.relative).collect::<PathBuf>();
+        let path = printable(&path.to_string_lossy());
+        let message = match error.kind() {
+            io::ErrorKind::ResourceBusy => format!("{path} is a mount point"),
+            _ => format!("{path}: {error}"),
+        };
+        self.first_error = Some(io::Error::new(error.kind(), message));
+    }
+
+    fn try_remove(&mut self, parent: BorrowedFd<'_>, name: &OsStr, depth: usize) -> Result<(), Errno> {
+        let stat = statat(parent, name, AtFlags::SYMLINK_NOFOLLOW)?;
+        let kind = FileType::from_raw_mode(stat.st_mode);
+        if kind != FileType::Directory {
+            unlinkat(parent, name, AtFlags::empty())?;
+            if kind == FileType::RegularFile {
+                (self.removed)(&self.relative, &stat);
+            }
+            return Ok(());
         }
-        removed => removed,
+        // For a mount point, `rmdir` reports EBUSY before it looks at the content. Device numbers would miss bind mounts.
+        match unlinkat(parent, name, AtFlags::REMOVEDIR) {
+            Err(Errno::NOTEMPTY | Errno::EXIST) if depth < MAX_DEPTH => {}
+            result => return result,
+        }
+        let dir = open_for_removal(parent, name, &stat)?;
+        // Read all names first: some file systems skip entries of a directory that changes during the listing.
+        let names: Vec<CString> =
+            Dir::read_from(&dir)?.map(|entry| Ok(entry?.file_name().to_owned())).collect::<Result<_, Errno>>()?;
+        for child in names.iter().map(|child| OsStr::from_bytes(child.to_bytes())) {
+            if child != "." && child != ".." {
+                self.relative.push(child);
+                self.remove(dir.as_fd(), child, depth + 1);
+                self.relative.pop();
+            }
+        }
+        unlinkat(parent, name, AtFlags::REMOVEDIR)
     }
 }
 
-fn make_writable(dir: &Path) -> io::Result<()> {
-    fs::set_permissions(dir, Permissions::from_mode(0o700))?;
-    for child in fs::read_dir(dir)? {
-        let child = child?;
-        if child.file_type()?.is_dir() {
-            make_writable(&child.path())?;
-        }
+/// Opens the directory that `stat` describes, and makes it writable if possible.
+fn open_for_removal(parent: BorrowedFd<'_>, name: &OsStr, stat: &Stat) -> Result<File, Errno> {
+    let open = || openat(parent, name, OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty());
+    let dir = match open() {
+        // Root is never denied, so a race with a symlink swap can change only this user's own files.
+        Err(Errno::ACCESS) => chmodat(parent, name, Mode::RWXU, AtFlags::empty()).and_then(|()| open())?,
+        opened => opened?,
+    };
+    let opened = fstat(&dir)?;
+    if (opened.st_dev, opened.st_ino) != (stat.st_dev, stat.st_ino) {
+        return Err(Errno::BUSY);
     }
-    Ok(())
+    let mode = Mode::from_raw_mode(stat.st_mode);
+    if !mode.contains(Mode::RWXU) {
+        // If another user owns the directory, deleting its entries reports that.
+        let _denied = fchmod(&dir, mode | Mode::RWXU);
+    }
+    Ok(dir.into())
 }
