@@ -10,6 +10,8 @@ pub mod pack;
 pub mod remove;
 pub mod sparse;
 pub mod unpack;
+#[doc(hidden)]
+pub mod writable;
 
 pub use self::error::TreeError;
 

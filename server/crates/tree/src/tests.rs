@@ -20,6 +20,8 @@ use crate::TreeError;
 use crate::pack::Source;
 use crate::remove::remove_tree;
 use crate::unpack::Plan;
+use crate::unpack::content::Content;
+use crate::unpack::inventory::Inventory;
 
 fn write(root: &Path, path: impl AsRef<Path>, content: &[u8], mode: u32) {
     let path = root.join(path);
@@ -248,4 +250,50 @@ proptest! {
         prop_assert_eq!(snapshot(unpack(&pack(source.path()), Some(base.path())).path()), snapshot(source.path()));
         prop_assert_eq!(snapshot(base.path()), before);
     }
+}
+
+fn blob_of(root: &Path) -> File {
+    let mut blob = tempfile::tempfile().unwrap();
+    blob.write_all(&pack(root)).unwrap();
+    blob
+}
+
+#[test]
+fn writes_to_a_new_tree_do_not_last_in_the_earlier_one() {
+    let source = varied_tree();
+    let blob = blob_of(source.path());
+    let earlier = unpack(&pack(source.path()), None);
+    let new = tempdir().unwrap();
+    let plan = Plan::new(&blob, "".as_ref(), Some(earlier.path()), Attributes::default()).unwrap();
+    let links = plan.unpack_cloning(new.path()).unwrap();
+    assert_eq!(snapshot(new.path()), snapshot(source.path()));
+    write(new.path(), "bin/run.sh", b"edited", 0o755);
+    fs::set_permissions(new.path().join("bin.txt"), Permissions::from_mode(0o666)).unwrap();
+    fs::remove_file(new.path().join(".hidden")).unwrap();
+    links.restore(&Content::new(&blob, "".as_ref(), Attributes::default()).unwrap(), earlier.path()).unwrap();
+    assert_eq!(snapshot(earlier.path()), snapshot(source.path()));
+    assert_eq!(fs::read(new.path().join("bin/run.sh")).unwrap(), b"edited");
+}
+
+#[test]
+fn inventory_finds_changes_to_published_entries_only() {
+    let source = varied_tree();
+    let blob = blob_of(source.path());
+    let content = Content::new(&blob, "".as_ref(), Attributes::default()).unwrap();
+    let tree = unpack(&pack(source.path()), None);
+    let root = tree.path();
+    write(root, ".hidden", b"written by a check", 0o644);
+    let mut inventory = Inventory::from_bytes(Inventory::take(&content, root).unwrap().as_bytes());
+    write(root, "added", b"", 0o644);
+    write(root, "bin.txt", &[7; 512], 0o600);
+    assert_eq!(inventory.compare(&content, root, &[""; 0]).unwrap(), None);
+
+    write(root, "bin/run.sh", b"#!/bin/bash\n", 0o755);
+    fs::remove_dir(root.join("empty")).unwrap();
+    fs::remove_file(root.join("relative")).unwrap();
+    symlink("elsewhere", root.join("relative")).unwrap();
+    let mut drift =
+        |ignored: &[&str]| inventory.compare(&content, root, ignored).unwrap().map(|all| (all.count, all.first));
+    assert_eq!(drift(&[]), Some((3, "bin/run.sh".to_owned())));
+    assert_eq!(drift(&["bin"]), Some((2, "empty".to_owned())));
 }

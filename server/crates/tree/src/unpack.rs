@@ -5,40 +5,39 @@
 
 use std::ffi::OsStr;
 use std::fs::File;
-use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
+use rustix::process::{getegid, geteuid};
 use shared::wire::deployment::Attributes;
-use shared::wire::directory::{self, DirectoryError, Entry, Kind};
+use shared::wire::directory::Kind;
 
 use crate::error::TreeError;
 use crate::unpack::base::Base;
+use crate::unpack::content::Content;
+use crate::unpack::links::Links;
 use crate::unpack::writer::Writer;
 
 mod base;
+#[doc(hidden)]
+pub mod content;
+#[doc(hidden)]
+pub mod inventory;
+#[doc(hidden)]
+pub mod links;
 mod writer;
 
 /// The allocation unit assumed when estimating disk usage.
 const BLOCK_BYTES: u64 = 4096;
-const DEFAULT_FILE_MODE: u32 = 0o644;
 
 /// Content that has been validated and compared with an earlier tree.
 #[derive(Debug)]
 pub struct Plan<'a> {
     content: Content<'a>,
     base: Option<&'a Path>,
-    attributes: Attributes,
     /// For each entry, whether the earlier tree has an identical file.
     unchanged: Vec<bool>,
     is_in_base: bool,
     needed_bytes: u64,
-}
-
-#[derive(Debug)]
-struct Content<'a> {
-    blob: &'a File,
-    /// The only entry, unless the blob is a directory archive.
-    single: Option<Entry>,
 }
 
 impl<'a> Plan<'a> {
@@ -52,21 +51,20 @@ impl<'a> Plan<'a> {
         base: Option<&'a Path>,
         attributes: Attributes,
     ) -> Result<Self, TreeError> {
-        let single = if directory::is_directory(&mut &*blob).map_err(DirectoryError::Io)? {
-            None
-        } else {
-            let kind = Kind::File { size_bytes: blob.metadata().map_err(DirectoryError::Io)?.len() };
-            Some(Entry {
-                path: file_name.as_bytes().to_vec(),
-                mode: attributes.mode.unwrap_or(DEFAULT_FILE_MODE),
-                kind,
-            })
+        let content = Content::new(blob, file_name, attributes)?;
+        // A reused file must have the owner that a new one would get.
+        let owner = Attributes {
+            uid: attributes.uid.or(Some(geteuid().as_raw())),
+            gid: attributes.gid.or(Some(getegid().as_raw())),
+            mode: None,
         };
-        let (content, mut earlier) = (Content { blob, single }, Base::open(base));
-        let (mut unchanged, mut is_in_base, mut needed_bytes) = (Vec::new(), true, 0);
+        let mut earlier = Base::open(base);
+        let mut unchanged = Vec::new();
+        let mut is_in_base = true;
+        let mut needed_bytes = 0;
         content.visit(|entry, offset| {
             earlier.advance(entry);
-            let is_unchanged = earlier.has_same_file(entry, attributes, blob, offset);
+            let is_unchanged = earlier.has_same_file(entry, owner, blob, offset);
             unchanged.push(is_unchanged);
             is_in_base &= match entry.kind {
                 Kind::File { .. } => is_unchanged,
@@ -77,7 +75,7 @@ impl<'a> Plan<'a> {
             }
             Ok(())
         })?;
-        Ok(Self { content, base, attributes, unchanged, is_in_base, needed_bytes })
+        Ok(Self { content, base, unchanged, is_in_base, needed_bytes })
     }
 
     pub fn is_directory(&self) -> bool {
@@ -100,30 +98,47 @@ impl<'a> Plan<'a> {
     /// # Errors
     /// Fails on an I/O error, leaving a partial tree.
     pub fn unpack(&self, destination: &Path) -> Result<(), TreeError> {
+        self.write(destination, false).map(drop)
+    }
+
+    /// Like [`Self::unpack`], for a tree that other programs may write to. Unchanged files are clones where the file
+    /// system supports them. Returns those that are hard links instead. Internal.
+    ///
+    /// # Errors
+    /// Fails like [`Self::unpack`].
+    #[doc(hidden)]
+    pub fn unpack_cloning(&self, destination: &Path) -> Result<Links, TreeError> {
+        self.write(destination, true)
+    }
+
+    fn write(&self, destination: &Path, mut may_clone: bool) -> Result<Links, TreeError> {
         let written = self.unchanged.iter().filter(|is_unchanged| !**is_unchanged).count();
-        let mut writer = Writer::open(destination, self.attributes, written)?;
-        let (mut earlier, mut unchanged) = (Base::open(self.base), self.unchanged.iter());
+        let mut writer = Writer::open(destination, self.content.attributes, written)?;
+        let mut earlier = Base::open(self.base);
+        let mut unchanged = self.unchanged.iter().enumerate();
+        let mut links = Links::default();
         self.content.visit(|entry, offset| {
             earlier.advance(entry);
-            let is_unchanged = unchanged.next() == Some(&true);
-            let original = earlier.parent(entry).filter(|_| is_unchanged);
+            let reused = unchanged.next().filter(|(_, is_unchanged)| **is_unchanged);
             writer.leave_until(entry.depth())?;
+            if let Some((position, _)) = reused
+                && let Some(original) = earlier.open_file(entry)
+            {
+                may_clone = may_clone && writer.clone_file(entry, &original)?;
+                if may_clone {
+                    return Ok(());
+                }
+                if earlier.parent(entry).is_some_and(|dir| writer.hard_link(entry, dir)) {
+                    links.record(position, &original.metadata().map_err(TreeError::io("inspect", destination))?);
+                    return Ok(());
+                }
+            }
             match &entry.kind {
                 Kind::Directory => writer.directory(entry),
                 Kind::Symlink { target } => writer.symlink(entry, target),
-                Kind::File { .. } if original.is_some_and(|dir| writer.hard_link(entry, dir)) => Ok(()),
                 Kind::File { .. } => writer.file(entry, self.content.blob, offset, earlier.modified(entry)),
             }
         })?;
-        writer.finish()
-    }
-}
-
-impl Content<'_> {
-    fn visit(&self, mut visit: impl FnMut(&Entry, u64) -> Result<(), TreeError>) -> Result<(), TreeError> {
-        match &self.single {
-            Some(entry) => visit(entry, 0),
-            None => directory::read(self.blob, visit).map(drop),
-        }
+        writer.finish().map(|()| links)
     }
 }

@@ -1,11 +1,10 @@
 //! Follows an archive's entries through an earlier tree. Anything unreadable there counts as changed.
 
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
 
-use rustix::fs::{AtFlags, Mode, OFlags, openat, statat};
-use rustix::process::{getegid, geteuid};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat, openat, readlinkat, statat};
 use shared::wire::deployment::Attributes;
 use shared::wire::directory::{Entry, Kind};
 
@@ -38,21 +37,46 @@ impl Base {
 
     /// Returns the modification time of the earlier entry, in Unix seconds.
     pub(super) fn modified(&self, entry: &Entry) -> Option<u64> {
-        let found = statat(self.parent(entry)?, entry.name(), AtFlags::SYMLINK_NOFOLLOW).ok()?;
-        u64::try_from(found.st_mtime).ok()
+        u64::try_from(self.stat(entry)?.st_mtime).ok()
     }
 
-    /// Compares the content itself, so that a local edit never carries over to the next release.
-    pub(super) fn has_same_file(&self, entry: &Entry, attributes: Attributes, blob: &File, offset: u64) -> bool {
+    pub(super) fn stat(&self, entry: &Entry) -> Option<Stat> {
+        statat(self.parent(entry)?, entry.name(), AtFlags::SYMLINK_NOFOLLOW).ok()
+    }
+
+    /// Like [`Self::stat`], also for a file that cannot be read.
+    pub(super) fn metadata(&self, entry: &Entry) -> Option<Metadata> {
+        self.open_entry(entry, OFlags::PATH)?.metadata().ok()
+    }
+
+    pub(super) fn open_file(&self, entry: &Entry) -> Option<File> {
+        self.open_entry(entry, OFlags::NONBLOCK)
+    }
+
+    pub(super) fn has_same_entry(&self, entry: &Entry, owner: Attributes, blob: &File, offset: u64) -> bool {
+        let Some(parent) = self.parent(entry) else { return entry.depth() == 0 };
+        match &entry.kind {
+            Kind::File { .. } => self.has_same_file(entry, owner, blob, offset),
+            Kind::Directory => self.stat(entry).is_some_and(|found| FileType::from_raw_mode(found.st_mode).is_dir()),
+            Kind::Symlink { target } => {
+                readlinkat(parent, entry.name(), Vec::new()).is_ok_and(|found| found.as_bytes() == target)
+            }
+        }
+    }
+
+    /// Compares the content itself, so that a local edit never carries over to the next release. Compares the user and
+    /// the group only if `owner` has them.
+    pub(super) fn has_same_file(&self, entry: &Entry, owner: Attributes, blob: &File, offset: u64) -> bool {
         let Kind::File { size_bytes } = entry.kind else { return false };
-        let Some(file) = self.open_entry(entry, OFlags::NONBLOCK) else { return false };
+        let Some(file) = self.open_file(entry) else { return false };
         let has_same_metadata = file.metadata().is_ok_and(|found| {
             found.is_file()
                 && (found.len(), found.mode() & 0o7777) == (size_bytes, entry.mode)
-                && found.uid() == attributes.uid.unwrap_or_else(|| geteuid().as_raw())
-                && found.gid() == attributes.gid.unwrap_or_else(|| getegid().as_raw())
+                && owner.uid.is_none_or(|uid| uid == found.uid())
+                && owner.gid.is_none_or(|gid| gid == found.gid())
         });
-        let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+        let mut ours = Vec::new();
+        let mut theirs = Vec::new();
         has_same_metadata
             && (0..size_bytes.div_ceil(COMPARE_BYTES)).map(|block| block * COMPARE_BYTES).all(|at| {
                 let len = usize::try_from(COMPARE_BYTES.min(size_bytes - at)).unwrap_or_default();

@@ -8,7 +8,9 @@ use std::os::unix::fs::{PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use rustix::fs::{AtFlags, Gid, Mode, OFlags, Uid, chownat, linkat, mkdirat, openat, symlinkat};
+use rustix::fs::{
+    AtFlags, Gid, Mode, OFlags, Uid, chownat, ioctl_ficlone, linkat, mkdirat, openat, symlinkat, unlinkat,
+};
 use rustix::io::Errno;
 use shared::wire::deployment::Attributes;
 use shared::wire::directory::Entry;
@@ -26,6 +28,8 @@ const DEFAULT_ROOT_MODE: u32 = 0o755;
 pub(super) struct Writer<'a> {
     destination: &'a Path,
     attributes: Attributes,
+    /// Number of entries that need a sync, as far as it is known.
+    written: usize,
     syncs_singly: bool,
     root: OpenDir,
     /// The directories below the root, down to the current entry's parent.
@@ -45,7 +49,7 @@ impl<'a> Writer<'a> {
         let handle = File::open(destination).map_err(TreeError::io("open", destination))?;
         let syncs_singly = written <= MAX_SINGLE_SYNCS || !bulk_sync::is_supported(&handle);
         let root = OpenDir { handle, mode: DEFAULT_ROOT_MODE, location: destination.to_owned() };
-        Ok(Self { destination, attributes, syncs_singly, root, open: Vec::new() })
+        Ok(Self { destination, attributes, written, syncs_singly, root, open: Vec::new() })
     }
 
     /// Completes the directories that are not ancestors of an entry at `depth`.
@@ -63,7 +67,8 @@ impl<'a> Writer<'a> {
             self.root.mode = entry.mode;
             return Ok(());
         }
-        let (location, flags) = (self.locate(entry), OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC);
+        let location = self.locate(entry);
+        let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let created = mkdirat(self.parent(), entry.name(), Mode::RWXU)
             .and_then(|()| openat(self.parent(), entry.name(), flags, Mode::empty()));
         let handle = created.map_err(TreeError::io("create", &location))?.into();
@@ -74,7 +79,8 @@ impl<'a> Writer<'a> {
     pub(super) fn symlink(&self, entry: &Entry, target: &[u8]) -> Result<(), TreeError> {
         let location = self.locate(entry);
         symlinkat(target, self.parent(), entry.name()).map_err(TreeError::io("create", &location))?;
-        let (uid, gid) = (self.attributes.uid.map(Uid::from_raw), self.attributes.gid.map(Gid::from_raw));
+        let uid = self.attributes.uid.map(Uid::from_raw);
+        let gid = self.attributes.gid.map(Gid::from_raw);
         if uid.is_some() || gid.is_some() {
             chownat(self.parent(), entry.name(), uid, gid, AtFlags::SYMLINK_NOFOLLOW)
                 .map_err(TreeError::io("set the owner of", &location))?;
@@ -87,11 +93,27 @@ impl<'a> Writer<'a> {
         linkat(original_dir, entry.name(), self.parent(), entry.name(), AtFlags::empty()).is_ok()
     }
 
+    /// Shares the blocks of `original` and keeps its modification time. Returns `false` if the file system cannot.
+    pub(super) fn clone_file(&mut self, entry: &Entry, original: &File) -> Result<bool, TreeError> {
+        let location = self.locate(entry);
+        let file = self.create(entry, &location)?;
+        if ioctl_ficlone(&file, original).is_err() {
+            unlinkat(self.parent(), entry.name(), AtFlags::empty()).map_err(TreeError::io("delete", &location))?;
+            return Ok(false);
+        }
+        let modified = original.metadata().and_then(|found| found.modified());
+        modified.and_then(|time| file.set_modified(time)).map_err(TreeError::io("set the time of", &location))?;
+        self.written += 1;
+        if self.written == MAX_SINGLE_SYNCS + 1 {
+            self.syncs_singly = !bulk_sync::is_supported(&self.root.handle);
+        }
+        self.complete(&file, entry.mode, &location).map(|()| true)
+    }
+
     /// Copies a file's data from `blob`. `replaced` is the modification time of its predecessor, in Unix seconds.
     pub(super) fn file(&self, entry: &Entry, blob: &File, offset: u64, replaced: Option<u64>) -> Result<(), TreeError> {
-        let (location, flags) = (self.locate(entry), OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC);
-        let created = openat(self.parent(), entry.name(), flags, Mode::RUSR | Mode::WUSR);
-        let file = File::from(created.map_err(TreeError::io("create", &location))?);
+        let location = self.locate(entry);
+        let file = self.create(entry, &location)?;
         copy(blob, offset, entry.size_bytes(), &file).map_err(TreeError::io("write", &location))?;
         // Web servers and interpreters compare whole seconds to detect a change.
         let earliest = replaced.and_then(|seconds| UNIX_EPOCH.checked_add(Duration::from_secs(seconds + 1)));
@@ -115,6 +137,12 @@ impl<'a> Writer<'a> {
             }
         }
         Ok(())
+    }
+
+    fn create(&self, entry: &Entry, location: &Path) -> Result<File, TreeError> {
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        let created = openat(self.parent(), entry.name(), flags, Mode::RUSR | Mode::WUSR);
+        Ok(created.map_err(TreeError::io("create", location))?.into())
     }
 
     fn complete(&self, handle: &File, mode: u32, location: &Path) -> Result<(), TreeError> {
@@ -142,7 +170,7 @@ impl<'a> Writer<'a> {
 }
 
 /// Restores the blob's position afterwards, because the archive reader seeks relative to it.
-fn copy(mut blob: &File, offset: u64, size_bytes: u64, file: &File) -> io::Result<()> {
+pub(super) fn copy(mut blob: &File, offset: u64, size_bytes: u64, file: &File) -> io::Result<()> {
     let position = blob.stream_position()?;
     sparse::copy(blob, offset..offset + size_bytes, file)?;
     blob.seek(SeekFrom::Start(position)).map(drop)

@@ -1,0 +1,128 @@
+//! Records the state of an unpacked tree's entries, so that later changes are found without reading the files.
+
+use std::collections::HashMap;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+
+use rustix::fs::{FileType, Stat};
+
+use crate::error::TreeError;
+use crate::unpack::base::Base;
+use crate::unpack::content::Content;
+
+/// A hash of a path or of an entry's metadata.
+type Digest = [u8; 8];
+
+/// The digests of the path and of the metadata of each published entry, in archive order. An empty inventory is valid
+/// for any tree, and makes the next comparison read every file.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Inventory(Vec<[Digest; 2]>);
+
+/// The published entries that differ from the tree.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Drift {
+    pub count: u64,
+    /// The path of the first one.
+    pub first: String,
+}
+
+/// An [`Inventory`] that is indexed by path.
+#[derive(Debug)]
+pub struct Lookup(HashMap<Digest, Digest>);
+
+impl Inventory {
+    /// Accepts the present state of `tree` as correct.
+    ///
+    /// # Errors
+    /// Fails if the archive is unreadable.
+    pub fn take(content: &Content<'_>, tree: &Path) -> Result<Self, TreeError> {
+        let mut base = Base::open(Some(tree));
+        let mut records = Vec::new();
+        content.visit(|entry, _offset| {
+            base.advance(entry);
+            records.push([digest(&entry.path), stamp(base.stat(entry).as_ref())]);
+            Ok(())
+        })?;
+        Ok(Self(records))
+    }
+
+    /// Compares `tree` with its content, apart from the paths under `ignored`. An entry whose metadata has changed is
+    /// read, and recorded again if it is still correct.
+    ///
+    /// # Errors
+    /// Fails if the archive is unreadable.
+    pub fn compare(
+        &mut self,
+        content: &Content<'_>,
+        tree: &Path,
+        ignored: &[impl AsRef<Path>],
+    ) -> Result<Option<Drift>, TreeError> {
+        let mut base = Base::open(Some(tree));
+        let mut known = std::mem::take(&mut self.0).into_iter();
+        let mut drift: Option<Drift> = None;
+        content.visit(|entry, offset| {
+            base.advance(entry);
+            let found = [digest(&entry.path), stamp(base.stat(entry).as_ref())];
+            let known = known.next();
+            let path = Path::new(OsStr::from_bytes(&entry.path));
+            if known == Some(found)
+                || ignored.iter().any(|ignored| path.starts_with(ignored))
+                || base.has_same_entry(entry, content.attributes, content.blob, offset)
+            {
+                self.0.push(found);
+            } else {
+                self.0.push(known.unwrap_or([digest(&entry.path), [u8::MAX; 8]]));
+                drift.get_or_insert_with(|| Drift { count: 0, first: path.to_string_lossy().into_owned() }).count += 1;
+            }
+            Ok(())
+        })?;
+        Ok(drift)
+    }
+
+    pub fn from_bytes(bytes: &[u8]) -> Self {
+        Self(bytes.as_chunks().0.as_chunks().0.to_vec())
+    }
+
+    pub fn as_bytes(&self) -> &[u8] {
+        self.0.as_flattened().as_flattened()
+    }
+
+    pub fn into_lookup(self) -> Lookup {
+        Lookup(self.0.into_iter().map(|[path, stamp]| (path, stamp)).collect())
+    }
+}
+
+impl Lookup {
+    /// Returns the outermost part of a file's `path` that was not published, or all of it if the file was modified.
+    pub fn local_part<'a>(&self, path: &'a Path, stat: &Stat) -> Option<&'a Path> {
+        let recorded = |path: &Path| self.0.get(&digest(path.as_os_str().as_bytes()));
+        match recorded(path) {
+            // Another link means that another release still has the data.
+            Some(recorded) => (stat.st_nlink == 1 && *recorded != stamp(Some(stat))).then_some(path),
+            None => path.ancestors().take_while(|dir| dir.file_name().is_some() && recorded(dir).is_none()).last(),
+        }
+    }
+}
+
+fn digest(bytes: &[u8]) -> Digest {
+    blake3::hash(bytes).as_bytes().first_chunk().copied().unwrap_or_default()
+}
+
+/// Omits the change time, which every new or deleted hard link advances.
+fn stamp(stat: Option<&Stat>) -> Digest {
+    let Some(stat) = stat else { return Digest::default() };
+    if FileType::from_raw_mode(stat.st_mode) == FileType::Directory {
+        return digest(b"directory");
+    }
+    let fields: [i128; 7] = [
+        stat.st_ino.into(),
+        stat.st_size.into(),
+        stat.st_mtime.into(),
+        stat.st_mtime_nsec.into(),
+        stat.st_mode.into(),
+        stat.st_uid.into(),
+        stat.st_gid.into(),
+    ];
+    digest(fields.map(i128::to_le_bytes).as_flattened())
+}
