@@ -10,6 +10,8 @@ pub mod census;
 pub mod condition;
 pub mod content;
 pub mod delta_upload;
+#[doc(hidden)]
+pub mod deploy_status;
 pub mod deployment;
 pub mod directory;
 pub mod enrolment;

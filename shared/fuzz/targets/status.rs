@@ -4,11 +4,12 @@
 use std::fmt::Debug;
 
 use libfuzzer_sys::fuzz_target;
-use shared::wire::status::{Message, Report, ServerMessage};
+use shared::wire::deploy_status::{FromMachine, FromServer};
+use shared::wire::status::Message;
 
 fuzz_target!(|frame: &[u8]| {
-    check::<Report>(frame);
-    check::<ServerMessage>(frame);
+    check::<FromMachine>(frame);
+    check::<FromServer>(frame);
 });
 
 fn check<M: Message + PartialEq + Debug>(frame: &[u8]) {

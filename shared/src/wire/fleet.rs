@@ -68,7 +68,7 @@ pub struct MachineOut {
     pub ephemeral: bool,
     /// Whether the machine downloads content. `false` without a data directory.
     pub stores_content: bool,
-    /// Free space on the disk of the data directory.
+    /// Free space on the fullest disk that the machine uses for data, exports or deployments.
     pub free_bytes: Option<u64>,
     /// Number of selected files whose latest version is not done. `null` for a legacy machine.
     pub files_behind: Option<u32>,
@@ -214,14 +214,14 @@ pub struct RolloutMachine {
     pub id: PeerId,
     pub name: String,
     pub state: RolloutState,
-    /// Why the machine failed, followed by the end of the hook's standard error, if any.
+    /// Why the machine failed, followed by the end of the command's output, if any.
     pub error: Option<String>,
     /// One line that explains the state.
     pub detail: String,
     pub machine_state: MachineState,
     /// When the server last received a report or probe response (RFC 3339).
     pub last_seen: Option<String>,
-    /// The newest version of this file that the machine has finished.
+    /// The version of this file that is live on the machine or, if it does not deploy it, the newest that it finished.
     pub current_version: Option<u64>,
     /// Verified bytes of this version on the machine. `null` if unknown.
     pub held_bytes: Option<u64>,

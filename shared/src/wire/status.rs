@@ -356,7 +356,7 @@ fn check_info(info: &MachineInfo) -> Result<(), StatusError> {
     })
 }
 
-fn limit(what: &'static str, len: usize, max: usize) -> Result<(), StatusError> {
+pub(super) fn limit(what: &'static str, len: usize, max: usize) -> Result<(), StatusError> {
     if len <= max { Ok(()) } else { Err(StatusError::Limit { what, len, max }) }
 }
 

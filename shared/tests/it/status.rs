@@ -1,6 +1,7 @@
 //! The encoding and limits of the status protocol. The fuzz corpus doubles as its snapshot.
 
 use shared::ids::{PeerId, Version};
+use shared::wire::deploy_status::{DeployReport, DeployRequest, Details, Disk, Extended, LiveRelease};
 use shared::wire::fleet::MachineCondition;
 use shared::wire::status::{
     Arrival, DigestKey, FileReport, Hello, MAX_FRAME_BYTES, MAX_ITEMS, MAX_NAME_BYTES, MAX_TEXT_BYTES, MachineInfo,
@@ -65,12 +66,22 @@ fn check_all<M: Message + PartialEq + std::fmt::Debug>(direction: &str, messages
 #[test]
 fn corpus_has_every_status_message() {
     let hello = Report::Hello(Hello { cluster: "prod".parse().unwrap(), peer: PEER, incarnation: 9, info: info() });
-    let (file, synced) = (file(1, 4), Report::Synced { buckets: 5 });
+    let file = file(1, 4);
+    let revision = file.revision;
+    let synced = Report::Synced { buckets: 5 };
     let digests = [(DigestKey::new(&file.file, file.revision), file.phase)].into_iter().collect();
     let files = Report::Files(vec![file]);
-    check_all("report", vec![hello, Report::Info(info()), files, synced, Report::Heartbeat, Report::Goodbye]);
+    let released = [hello, Report::Info(info()), files, synced, Report::Heartbeat, Report::Goodbye];
+    let live = vec![LiveRelease { file: "f".parse().unwrap(), version: revision.version }];
+    let disks = vec![Disk { directory: "data".to_owned(), free_bytes: 1, size_bytes: 2 }];
+    check_all("report", extended(released, [DeployReport::Details(Details { live, disks })]));
     let refused = ServerMessage::Refused { reason: "full".to_owned() };
-    check_all("server", vec![ServerMessage::Welcome { server: PEER }, ServerMessage::Sync(digests), refused]);
+    let released = [ServerMessage::Welcome { server: PEER }, ServerMessage::Sync(digests), refused];
+    check_all("server", extended(released, [DeployRequest::Retry { file: "f".parse().unwrap(), revision }]));
+}
+
+fn extended<R, A>(released: impl IntoIterator<Item = R>, added: impl IntoIterator<Item = A>) -> Vec<Extended<R, A>> {
+    released.into_iter().map(Extended::Released).chain(added.into_iter().map(Extended::Added)).collect()
 }
 
 #[test]
