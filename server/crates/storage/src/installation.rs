@@ -24,6 +24,8 @@ pub(crate) const ID_OBJECT: &str = "installation";
 const PROBE_OBJECT: &str = "write-test";
 /// Migrations, indexed by the schema version they start from.
 const MIGRATIONS: [&str; 1] = [include_str!("installation/schema.sql")];
+/// The last table in `additions.sql`, whose existence shows that the script has run.
+const LAST_ADDITION: &str = "outcomes";
 /// The oldest server with 64-bit transaction IDs and Unicode normalisation, as `server_version_num`.
 const MIN_SERVER_VERSION: i64 = 130_000;
 /// Key in `meta` that exists while `grapevine migrate` is incomplete.
@@ -176,9 +178,7 @@ pub(crate) fn read_contents(sql: &dyn Sql) -> Result<Contents, SetupError> {
     if !sql.scalar(is_supported, params![MIN_SERVER_VERSION])? {
         return Err(SetupError::Unsupported);
     }
-    // Unlike `to_regclass`, a query of the catalogue sees a table that was created while this transaction waited.
-    let exists = "SELECT EXISTS (SELECT FROM pg_tables WHERE schemaname = current_schema() AND tablename = 'meta')";
-    if !sql.scalar(exists, &[])? {
+    if !has_table(sql, "meta")? {
         return Ok(Contents::default());
     }
     let meta = sql.all("SELECT key, value FROM meta", &[], |row| Ok((row.get(0)?, row.get(1)?)))?;
@@ -191,10 +191,19 @@ pub(crate) fn read_contents(sql: &dyn Sql) -> Result<Contents, SetupError> {
     Ok(contents)
 }
 
+/// Unlike `to_regclass`, a query of the catalogue sees a table that was created while this transaction waited.
+fn has_table(sql: &dyn Sql, name: &str) -> Result<bool, DbError> {
+    let exists = "SELECT EXISTS (SELECT FROM pg_tables WHERE schemaname = current_schema() AND tablename = ?1::text)";
+    sql.scalar(exists, params![name])
+}
+
 fn migrate(sql: &dyn Sql) -> Result<String, SetupError> {
     sql.lock(format_args!("schema"))?;
     let contents = read_contents(sql)?;
     MIGRATIONS.iter().skip(contents.schema_version()).try_for_each(|migration| sql.script(migration))?;
+    if !has_table(sql, LAST_ADDITION)? {
+        sql.script(include_str!("installation/additions.sql"))?;
+    }
     let id = contents.id().map_or_else(|| Uuid::new_v4().to_string(), str::to_owned);
     set_meta(sql, "schema", &MIGRATIONS.len().to_string())?;
     set_meta(sql, "installation", &id)?;

@@ -12,6 +12,8 @@ pub mod bad_blobs;
 mod catalogue;
 mod changes;
 mod content;
+#[doc(hidden)]
+pub mod deployments;
 mod divergence;
 pub mod error;
 pub mod host;

@@ -388,18 +388,19 @@ pub(super) fn advance(
     Ok(sql.execute(update, params![file.as_str(), to_column(from.0), to_column(to.0), deleted])? == 1)
 }
 
-/// Drops a deleted file's shares and blob references. Returns the blobs, which other files may still reference.
+/// Drops a deleted file's shares, outcomes and blob references. Returns the blobs, which other files may still reference.
 pub(super) fn release_blobs(sql: &dyn Sql, file: &FileId) -> Result<Vec<ContentHash>, DbError> {
     let file = params![file.as_str()];
     let select = "SELECT DISTINCT content FROM versions WHERE file = ?1 AND content IS NOT NULL";
     let blobs = sql.all(select, file, |row| row.parsed(0))?;
     sql.submit("UPDATE versions SET content = NULL, sha256 = NULL, manifest = NULL WHERE file = ?1", file)?;
     sql.submit("DELETE FROM shares WHERE file = ?1", file)?;
+    sql.submit("DELETE FROM outcomes WHERE file = ?1", file)?;
     Ok(blobs)
 }
 
-/// Drops the blob references of all but the newest `kept` versions of a file, except those stored up to
-/// `exempt_until_ms`. Returns the blobs, which other versions may still reference.
+/// Drops the blob references of all but the newest `kept` versions of a file, except those that a machine runs and those
+/// stored up to `exempt_until_ms`. Returns the blobs, which other versions may still reference.
 pub(super) fn prune_versions(
     sql: &dyn Sql,
     file: &FileId,
@@ -410,16 +411,18 @@ pub(super) fn prune_versions(
     let oldest =
         sql.optional(oldest, params![file.as_str(), to_column(kept.saturating_sub(1))], |row| row.get::<i64>(0))?;
     let Some(oldest) = oldest else { return Ok(Vec::new()) };
-    let select = "SELECT DISTINCT content FROM versions
-                  WHERE file = ?1 AND version < ?2 AND stored_ms > ?3 AND content IS NOT NULL";
+    let select = "SELECT version, content FROM versions v
+                  WHERE file = ?1 AND version < ?2 AND stored_ms > ?3 AND content IS NOT NULL
+                  AND NOT EXISTS (SELECT 1 FROM live_versions l WHERE l.file = ?1 AND l.version = v.version)";
     let parameters = params![file.as_str(), oldest, exempt_until_ms.unwrap_or(i64::MIN)];
-    let blobs = sql.all(select, parameters, |row| row.parsed(0))?;
-    if !blobs.is_empty() {
-        let update = "UPDATE versions SET content = NULL, sha256 = NULL, manifest = NULL
-                      WHERE file = ?1 AND version < ?2 AND stored_ms > ?3 AND content IS NOT NULL";
-        sql.submit(update, parameters)?;
+    let pruned: Vec<(i64, ContentHash)> = sql.all(select, parameters, |row| Ok((row.get(0)?, row.parsed(1)?)))?;
+    // One by one, because another host may change the live versions between two statements.
+    for (version, _) in &pruned {
+        let update =
+            "UPDATE versions SET content = NULL, sha256 = NULL, manifest = NULL WHERE file = ?1 AND version = ?2";
+        sql.submit(update, params![file.as_str(), version])?;
     }
-    Ok(blobs)
+    Ok(pruned.into_iter().map(|(_, blob)| blob).collect::<BTreeSet<_>>().into_iter().collect())
 }
 
 fn share_record(row: &dyn Row) -> Result<ShareRecord, DbError> {

@@ -6,7 +6,8 @@
 //! - 2: `schema.sql`
 //!
 //! To change the schema, add a migration and update `schema.sql`. A test checks that both give the same result. Also
-//! teach [`version`] to recognise the new schema, because `sqlite3 .dump` omits `user_version`.
+//! teach [`version`] to recognise the new schema, because `sqlite3 .dump` omits `user_version`. A table that older
+//! releases can safely ignore goes in `schema/additions.sql` instead, and needs no new version.
 
 use std::path::Path;
 
@@ -18,6 +19,8 @@ use crate::store::error::StoreError;
 
 /// The schema version that this build writes, and the newest that it can read.
 pub const VERSION: u32 = 2;
+
+const ADDITIONS: &str = include_str!("schema/additions.sql");
 
 /// Migrates the catalogue to the next schema version.
 type Migration = fn(&Connection) -> Result<(), DbError>;
@@ -42,6 +45,7 @@ fn stored_version(connection: &Connection) -> Result<u32, DbError> {
 
 pub(super) fn create(connection: &Connection) -> Result<(), DbError> {
     connection.execute_batch(include_str!("schema.sql"))?;
+    connection.execute_batch(ADDITIONS)?;
     set_version(connection)
 }
 
@@ -73,6 +77,7 @@ pub fn dry_run(connection: &Connection) -> Result<(), DbError> {
 /// Runs the migrations, then checks that every column of the current schema exists.
 fn migrate_from(connection: &Connection, from: u32) -> Result<(), DbError> {
     MIGRATIONS.iter().skip(usize::try_from(from).unwrap_or(usize::MAX)).try_for_each(|step| step(connection))?;
+    connection.execute_batch(ADDITIONS)?;
     let current = Connection::open_in_memory()?;
     create(&current)?;
     let select = "SELECT t.name, c.name FROM sqlite_schema t JOIN pragma_table_info(t.name) c WHERE t.type = 'table'";

@@ -16,7 +16,7 @@ pub(super) struct Table {
 }
 
 /// In the order of their foreign keys.
-pub(super) const TABLES: [Table; 6] = [
+pub(super) const TABLES: [Table; 8] = [
     Table {
         name: "meta",
         columns: "key, value",
@@ -31,18 +31,26 @@ pub(super) const TABLES: [Table; 6] = [
     Table { name: "shares", columns: "id, file, target, created_ms", filter: "" },
     Table { name: "idempotency", columns: r#""user", key, fingerprint, file, created_ms"#, filter: "" },
     Table { name: "outbox", columns: "message_id, event, created_ms, dead_reason", filter: "" },
+    Table { name: "live_versions", columns: "file, version, machine", filter: "" },
+    Table { name: "outcomes", columns: "file, version, live, failed, offline", filter: "" },
 ];
 
 impl Table {
     /// Copies the table, and returns whether reading it back gives the same rows.
     pub(super) fn copy(&self, source: &dyn Sql, target: &dyn Sql, origin: &str) -> Result<bool, DbError> {
         let Self { name, columns, filter } = self;
-        let (count, is_versions) = (columns.split(',').count(), *name == "versions");
+        // A catalogue that only release 0.2.0 has opened lacks the added tables.
+        if source.sqlite().is_some_and(|source| source.table_exists(None, *name) == Ok(false)) {
+            return Ok(true);
+        }
+        let count = columns.split(',').count();
+        let is_versions = *name == "versions";
         let added = if is_versions { ", origin, folded" } else { "" };
         let values: Vec<_> = (1..=count + added.matches(',').count()).map(|index| format!("?{index}")).collect();
         let insert = format!("INSERT INTO {name} ({columns}{added}) VALUES ({})", values.join(", "));
         let select = format!("SELECT {columns} FROM {name} {filter}");
-        let (mut expected, mut found) = (0_u128, 0_u128);
+        let mut expected = 0_u128;
+        let mut found = 0_u128;
         source.for_each(&select, &[], &mut |row| {
             expected = expected.wrapping_add(fingerprint(row, count)?);
             let values = (0..count).map(|index| row.value(index).map(ToSqlOutput::Borrowed));

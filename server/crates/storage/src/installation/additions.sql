@@ -1,0 +1,19 @@
+-- Tables that are not part of the versioned schema, so that hosts of older releases keep working. They mirror
+-- store/schema/additions.sql.
+
+CREATE TABLE IF NOT EXISTS live_versions (
+    file text COLLATE "C" NOT NULL,
+    version bigint NOT NULL,
+    machine text COLLATE "C" NOT NULL,
+    PRIMARY KEY (file, version, machine)
+);
+CREATE INDEX IF NOT EXISTS live_versions_by_machine ON live_versions (machine, file);
+
+CREATE TABLE IF NOT EXISTS outcomes (
+    file text COLLATE "C" NOT NULL,
+    version bigint NOT NULL,
+    live bigint NOT NULL,
+    failed bigint NOT NULL,
+    offline bigint NOT NULL,
+    PRIMARY KEY (file, version)
+);

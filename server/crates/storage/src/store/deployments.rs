@@ -1,0 +1,111 @@
+//! Stores the results of deployments: the versions that machines run, and how each version fared. Internal.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use rusqlite::params;
+use shared::ids::{FileId, PeerId, Version};
+use shared::wire::deploy_status::{LiveRelease, Outcome};
+
+use crate::sql::{Row, Sql, column_error, to_column};
+use crate::sqlite::DbError;
+use crate::store::Store;
+use crate::store::error::StoreError;
+
+/// Changes to commit together. Safe to repeat.
+#[derive(Debug, Clone, Default)]
+pub struct DeploymentChanges {
+    /// Replaces the versions of a file that a machine runs. It has several if it deploys a name at several paths.
+    pub live: BTreeMap<(PeerId, FileId), BTreeSet<Version>>,
+    pub outcomes: BTreeMap<(FileId, Version), Outcome>,
+}
+
+/// What is known about the deployment of a version.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct VersionResults {
+    pub outcome: Option<Outcome>,
+    /// Number of machines that run it.
+    pub running: u32,
+}
+
+impl DeploymentChanges {
+    pub fn is_empty(&self) -> bool {
+        self.live.is_empty() && self.outcomes.is_empty()
+    }
+
+    fn commit(&self, sql: &dyn Sql) -> Result<(), DbError> {
+        // Hosts that share a database receive the same reports at the same time.
+        sql.lock(format_args!("deployments"))?;
+        for ((machine, file), versions) in &self.live {
+            let machine = machine.to_string();
+            sql.submit("DELETE FROM live_versions WHERE machine = ?1 AND file = ?2", params![machine, file.as_str()])?;
+            for version in versions {
+                let insert = "INSERT INTO live_versions (file, version, machine) VALUES (?1, ?2, ?3)";
+                sql.submit(insert, params![file.as_str(), to_column(version.0), machine])?;
+            }
+        }
+        // A host that has just started knows fewer results than are stored.
+        let upsert = "INSERT INTO outcomes (file, version, live, failed, offline) VALUES (?1, ?2, ?3, ?4, ?5)
+                      ON CONFLICT (file, version) DO UPDATE SET live = ?3, failed = ?4, offline = ?5
+                      WHERE excluded.live + excluded.failed >= outcomes.live + outcomes.failed";
+        self.outcomes.iter().try_for_each(|((file, version), outcome)| {
+            let [live, failed, offline] = [outcome.live, outcome.failed, outcome.offline].map(i64::from);
+            sql.submit(upsert, params![file.as_str(), to_column(version.0), live, failed, offline])
+        })
+    }
+}
+
+impl Store {
+    /// # Errors
+    /// Fails on a database error.
+    #[doc(hidden)]
+    pub async fn record_deployments(&self, changes: DeploymentChanges) -> Result<(), StoreError> {
+        Ok(self.db.write(move |sql| changes.commit(sql)).await?)
+    }
+
+    /// Returns every machine's live releases.
+    ///
+    /// # Errors
+    /// Fails on a database error.
+    #[doc(hidden)]
+    pub async fn live_releases(&self) -> Result<Vec<(PeerId, LiveRelease)>, StoreError> {
+        let read =
+            |row: &dyn Row| Ok((row.parsed(0)?, LiveRelease { file: row.parsed(1)?, version: version(row, 2)? }));
+        Ok(self.db.read(move |sql| sql.all("SELECT machine, file, version FROM live_versions", &[], read)).await?)
+    }
+
+    /// Returns the results of those `versions` of a file that have any. The caller checks access to the file.
+    ///
+    /// # Errors
+    /// Fails on a database error.
+    #[doc(hidden)]
+    pub async fn version_results(
+        &self,
+        file: FileId,
+        versions: RangeInclusive<Version>,
+    ) -> Result<BTreeMap<Version, VersionResults>, StoreError> {
+        let read = move |sql: &dyn Sql| {
+            let range = params![file.as_str(), to_column(versions.start().0), to_column(versions.end().0)];
+            let mut results: BTreeMap<_, VersionResults> = BTreeMap::new();
+            let select = "SELECT version, live, failed, offline FROM outcomes
+                          WHERE file = ?1 AND version >= ?2 AND version <= ?3";
+            sql.for_each(select, range, &mut |row| {
+                let outcome = Outcome { live: row.get(1)?, failed: row.get(2)?, offline: row.get(3)? };
+                results.entry(version(row, 0)?).or_default().outcome = Some(outcome);
+                Ok(())
+            })?;
+            let select = "SELECT version, count(*) FROM live_versions
+                          WHERE file = ?1 AND version >= ?2 AND version <= ?3 GROUP BY version";
+            sql.for_each(select, range, &mut |row| {
+                results.entry(version(row, 0)?).or_default().running = row.get(1)?;
+                Ok(())
+            })?;
+            Ok::<_, DbError>(results)
+        };
+        Ok(self.db.read(read).await?)
+    }
+}
+
+fn version(row: &dyn Row, index: usize) -> Result<Version, DbError> {
+    Version::try_from(row.unsigned(index)?).map_err(|error| column_error(index, error))
+}

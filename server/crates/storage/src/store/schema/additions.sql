@@ -1,0 +1,20 @@
+-- Tables that are not part of the versioned schema. Older releases ignore them, so a downgrade remains possible.
+
+-- The versions that each machine in the roster runs. Their content is never pruned.
+CREATE TABLE IF NOT EXISTS live_versions (
+    file TEXT NOT NULL,
+    version INTEGER NOT NULL,
+    machine TEXT NOT NULL,
+    PRIMARY KEY (file, version, machine)
+) STRICT, WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS live_versions_by_machine ON live_versions (machine, file);
+
+-- Numbers of the machines that deploy a name, by their result for each version.
+CREATE TABLE IF NOT EXISTS outcomes (
+    file TEXT NOT NULL,
+    version INTEGER NOT NULL,
+    live INTEGER NOT NULL,
+    failed INTEGER NOT NULL,
+    offline INTEGER NOT NULL,
+    PRIMARY KEY (file, version)
+) STRICT, WITHOUT ROWID;
