@@ -295,6 +295,7 @@ async fn start_supervisor(
     if let Some(db) = store.shared_db() {
         fleet.share(db.clone()).await.context("failed to load the shared roster")?;
     }
+    fleet.record_deployments_in(store.clone()).await.context("failed to load the live versions")?;
     if is_restored {
         config.contacts.extend(recovery::contacts(&fleet));
     }

@@ -2,6 +2,7 @@
 
 mod background;
 mod deployers;
+mod deployments;
 mod file_states;
 pub mod link;
 mod machine;
@@ -38,6 +39,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
+use crate::deployments::Recorder;
 pub use crate::rollout::LegacyProbes;
 pub use crate::roster::summary::FleetSummary;
 use crate::roster::{MAX_MACHINES, Roster};
@@ -82,6 +84,8 @@ struct Inner {
     roster: Mutex<Roster>,
     /// Locked before `roster`, so that changes are committed in order.
     store: Option<Mutex<Store>>,
+    /// Locked before `roster`. `None` if the results of deployments are not stored.
+    recorder: tokio::sync::Mutex<Option<Recorder>>,
     /// Wakes the publishing task.
     changed: Notify,
     changes: watch::Sender<()>,
@@ -113,6 +117,7 @@ impl Fleet {
         let fleet = Self(Arc::new(Inner {
             roster: Mutex::new(Roster::new(hub, config.server, loaded)),
             store: store.map(Mutex::new),
+            recorder: tokio::sync::Mutex::default(),
             changed: Notify::new(),
             changes: watch::Sender::new(()),
             connections: Semaphore::new(config.max_connections.min(MAX_MACHINES)),

@@ -1,5 +1,6 @@
 //! One entry of the roster, and its forms in the API, the event stream and the database.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 
 use grapevine_base::clock;
@@ -7,10 +8,12 @@ use grapevine_base::name_filter::NameFilter;
 use grapevine_base::names::name_key;
 use roaring::RoaringBitmap;
 use shared::format::printable;
-use shared::ids::{PeerId, UserId};
+use shared::ids::{FileId, PeerId, UserId, Version};
+use shared::wire::deploy_status::{DeployRequest, Disk};
 use shared::wire::fleet::{MachineOut, MachineState, MachineView};
 use shared::wire::roster::{MachineSource, StoredMachine};
 use shared::wire::status::{MachineInfo, Phase};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::file_states::FileStates;
@@ -38,6 +41,9 @@ pub(crate) struct Machine {
     pub(crate) last_seen_ms: Option<u64>,
     pub(crate) connection: Option<Connected>,
     pub(crate) files: FileStates,
+    /// The versions of each deployed file that the machine runs.
+    pub(crate) live: BTreeMap<FileId, BTreeSet<Version>>,
+    pub(crate) disks: Vec<Disk>,
     /// The entry most recently sent to the event stream.
     pub(crate) published: Option<MachineView>,
 }
@@ -51,6 +57,10 @@ pub(crate) struct Connected {
     pub(crate) syncing: Option<RoaringBitmap>,
     /// If a report was dropped because its version had no position, the index's next position at that time.
     pub(crate) dropped_at: Option<u32>,
+    /// Set once the machine has sent its details, which shows that it understands requests.
+    pub(crate) requests: Option<mpsc::Sender<DeployRequest>>,
+    /// The files that the machine was asked to retry, and has not reported since.
+    pub(crate) retrying: BTreeSet<FileId>,
 }
 
 impl Machine {
@@ -83,6 +93,8 @@ impl Machine {
             last_seen_ms: None,
             connection: None,
             files: FileStates::default(),
+            live: BTreeMap::new(),
+            disks: Vec::new(),
             published: None,
         }
     }
@@ -130,6 +142,14 @@ impl Machine {
 
     pub(crate) fn is_online(&self) -> bool {
         self.state == MachineState::Online
+    }
+
+    pub(crate) fn reports_details(&self) -> bool {
+        self.connection.as_ref().is_some_and(|open| open.requests.is_some())
+    }
+
+    pub(crate) fn is_retrying(&self, file: &FileId) -> bool {
+        self.connection.as_ref().is_some_and(|open| open.retrying.contains(file))
     }
 
     pub(crate) fn has_filter(&self) -> bool {

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use grapevine_base::clock;
 use shared::format::{self, printable};
 use shared::ids::{FileId, PeerId, UserId, Version};
-use shared::wire::fleet::{MachineState, RolloutCounts, RolloutMachine, RolloutState};
+use shared::wire::deploy_status::{DeployCondition, UNKNOWN_NAME_DETAIL};
+use shared::wire::fleet::{MachineCondition, MachineState, RolloutCounts, RolloutMachine, RolloutState};
 use shared::wire::roster::MachineSource;
 use shared::wire::status::{Phase, Revision};
 
@@ -79,6 +80,7 @@ impl Rollout<'_> {
         let state = match phase {
             Some(Phase::Skipped) => RolloutState::Skipped,
             None if !machine.selects(self.owner, self.name) => RolloutState::Skipped,
+            Some(_) if other.is_none() && machine.is_retrying(self.file) => RolloutState::Fetching,
             Some(Phase::Done) if !is_conflict => RolloutState::Done,
             _ if !machine.is_online() => RolloutState::Offline,
             _ if is_conflict => RolloutState::Failed,
@@ -108,7 +110,6 @@ impl Rollout<'_> {
             Some(progress) => Some(progress.held_bytes.min(self.size_bytes)),
             None => machine.is_online().then_some(0),
         };
-        let finished = machine.files.history(self.file, self.slots).find(|(_, phase)| *phase == Phase::Done);
         RolloutMachine {
             id,
             name: machine.name.clone(),
@@ -117,7 +118,7 @@ impl Rollout<'_> {
             detail: printable(&self.detail(machine, &assessment, held_bytes)),
             machine_state: machine.state,
             last_seen: machine.last_seen_ms.map(clock::rfc3339),
-            current_version: finished.map(|(revision, _)| revision.version.0),
+            current_version: self.current_version(machine).map(|version| version.0),
             held_bytes,
             bytes_per_second: progress.filter(|_| state == RolloutState::Fetching).map(|now| now.bytes_per_second),
             announced_ms,
@@ -126,6 +127,16 @@ impl Rollout<'_> {
             from: arrival.from,
             hops: arrival.hops,
         }
+    }
+
+    /// Of several releases of the file on one machine, returns the oldest.
+    fn current_version(&self, machine: &Machine) -> Option<Version> {
+        if let Some(live) = machine.live.get(self.file) {
+            return live.first().copied();
+        }
+        let has_none = machine.reports_details() && machine.deploys(self.owner, self.name);
+        let finished = machine.files.history(self.file, self.slots).find(|(_, phase)| *phase == Phase::Done);
+        finished.filter(|_| !has_none).map(|(revision, _)| revision.version)
     }
 
     fn detail(&self, machine: &Machine, assessment: &Assessment<'_>, held_bytes: Option<u64>) -> String {
@@ -141,6 +152,9 @@ impl Rollout<'_> {
                 "too old to report, and holds no bytes without a data directory".to_owned()
             }
             RolloutState::Skipped if machine.info.deployments.is_empty() => "excluded by --content".to_owned(),
+            RolloutState::Skipped if machine.info.conditions.iter().any(is_unknown_name) => {
+                UNKNOWN_NAME_DETAIL.to_owned()
+            }
             RolloutState::Skipped => "deploys other names".to_owned(),
             _ if machine.source == MachineSource::Legacy => match held_bytes {
                 Some(held_bytes) => format!("holds {}; too old to report its export and hook", share(held_bytes)),
@@ -169,6 +183,10 @@ impl Rollout<'_> {
             RolloutState::Done => "announcement only; holds no bytes without a data directory".to_owned(),
         }
     }
+}
+
+fn is_unknown_name(condition: &MachineCondition) -> bool {
+    condition.name == DeployCondition::UnknownName.code()
 }
 
 fn error(assessment: &Assessment<'_>) -> Option<String> {

@@ -1,5 +1,6 @@
 //! The roster: every known machine and its file states. Does no I/O besides publishing to the event hub.
 
+mod deployments;
 mod discovery;
 mod publishing;
 mod rejections;
@@ -31,6 +32,7 @@ use tokio::time::Instant;
 
 use crate::machine::Machine;
 use crate::rollout::{LegacyProbes, Rollout};
+use crate::roster::deployments::Unrecorded;
 use crate::roster::publishing::Followed;
 use crate::store::{Changes, Loaded};
 use crate::versions::VersionIndex;
@@ -65,6 +67,7 @@ pub(crate) struct Roster {
     unpublished: BTreeSet<PeerId>,
     /// Machines whose database rows are out of date.
     unsaved: BTreeSet<PeerId>,
+    unrecorded: Unrecorded,
     /// The origin peer's rejections, and the time of the latest.
     origin_rejections: Option<(Rejections, Instant)>,
     done_seconds: Histogram,
@@ -89,6 +92,7 @@ impl Roster {
             ahead: BTreeSet::new(),
             followed: VecDeque::new(),
             unsaved: BTreeSet::new(),
+            unrecorded: Unrecorded::default(),
             origin_rejections: None,
             done_seconds: Histogram::new(summary::DONE_BUCKETS),
             names_changed: true,
@@ -124,6 +128,7 @@ impl Roster {
         });
         if is_new {
             self.follow(&update.file);
+            self.note_version(&update.file, update.version);
         }
         for (id, (report, at_ms)) in early {
             self.apply_files(id, vec![report], at_ms);
@@ -230,6 +235,7 @@ impl Roster {
     /// Removes a machine. It returns if it reports again.
     pub(crate) fn forget(&mut self, id: PeerId) {
         let Some(machine) = self.machines.remove(&id) else { return };
+        self.note_forgotten(id, &machine);
         self.hub.emit(Event::MachineForgotten { peer: id, name: machine.name });
         self.forgotten.insert(id, clock::now_ms());
         if self.forgotten.len() > MAX_FORGOTTEN

@@ -8,9 +8,11 @@ use grapevine_base::error_chain::explain;
 use grapevine_net::connection::{Connection, HELLO_TIMEOUT};
 use grapevine_net::pki::certificates::{LeafKind, Member};
 use shared::ids::PeerId;
+use shared::wire::deploy_status::{DeployReport, DeployRequest, Details, Extended, FromMachine, FromServer};
 use shared::wire::fleet::MachineState;
-use shared::wire::status::{Digests, Hello, OFFLINE_AFTER, Report, ServerMessage};
-use tokio::time::timeout;
+use shared::wire::status::{Digests, Hello, MAX_DEPLOYMENTS, OFFLINE_AFTER, Report, ServerMessage};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};
 
 use crate::Fleet;
@@ -26,6 +28,7 @@ const RESUME_GRACE: Duration = Duration::from_millis(100);
 pub struct Session {
     fleet: Fleet,
     ticket: Ticket,
+    requests: mpsc::Sender<DeployRequest>,
 }
 
 impl Session {
@@ -34,7 +37,8 @@ impl Session {
     /// # Errors
     /// Fails if the peer has the server's own identity.
     pub fn local(fleet: &Fleet, hello: Hello) -> Result<(Self, Digests), Refusal> {
-        Self::open(fleet, hello, None, None)
+        // Local peers have no deployments, so nothing receives their requests.
+        Self::open(fleet, hello, None, None, mpsc::channel(1).0)
     }
 
     fn open(
@@ -42,9 +46,17 @@ impl Session {
         hello: Hello,
         remote: Option<IpAddr>,
         member: Option<PeerId>,
+        requests: mpsc::Sender<DeployRequest>,
     ) -> Result<(Self, Digests), Refusal> {
         let (ticket, digests) = fleet.update(|roster| roster.connect(hello, remote, member))?;
-        Ok((Self { fleet: fleet.clone(), ticket }, digests))
+        Ok((Self { fleet: fleet.clone(), ticket, requests }, digests))
+    }
+
+    /// # Errors
+    /// Fails if the session has been replaced.
+    #[doc(hidden)]
+    pub fn set_details(&self, details: Details) -> Result<(), Refusal> {
+        self.fleet.update(|roster| roster.set_details(self.ticket, details, &self.requests))
     }
 
     /// Applies a report. Returns digests if the machine must synchronise again.
@@ -109,17 +121,36 @@ async fn receive_reports(
 ) -> Result<(), SessionError> {
     let _permit = fleet.0.connections.try_acquire().map_err(|_exhausted| SessionError::Busy)?;
     link.send(&ServerMessage::Welcome { server: fleet.server() }).await?;
-    let Report::Hello(hello) = receive(link, HELLO_TIMEOUT).await? else { return Err(Refusal::OutOfSequence.into()) };
+    let Extended::Released(Report::Hello(hello)) = receive(link, HELLO_TIMEOUT).await? else {
+        return Err(Refusal::OutOfSequence.into());
+    };
     if let Some(mismatch) = member.and_then(|member| member.disagrees(hello.peer, LeafKind::Peer)) {
         return Err(SessionError::Identity(mismatch));
     }
     if hello.cluster != *fleet.0.config.cluster.name() {
         return Err(SessionError::Identity("the machine belongs to a different cluster"));
     }
-    let (session, digests) = Session::open(fleet, hello, Some(remote.ip()), member.map(|member| member.machine))?;
+    let (sender, mut requests) = mpsc::channel(MAX_DEPLOYMENTS);
+    let member = member.map(|member| member.machine);
+    let (session, digests) = Session::open(fleet, hello, Some(remote.ip()), member, sender)?;
     link.send(&ServerMessage::Sync(digests)).await?;
+    let mut heard_at = Instant::now();
     loop {
-        let report = receive(link, OFFLINE_AFTER).await?;
+        let message = tokio::select! {
+            message = receive(link, OFFLINE_AFTER.saturating_sub(heard_at.elapsed())) => message?,
+            Some(request) = requests.recv() => {
+                link.send(&FromServer::Added(request)).await?;
+                continue;
+            }
+        };
+        heard_at = Instant::now();
+        let report = match message {
+            Extended::Released(report) => report,
+            Extended::Added(DeployReport::Details(details)) => {
+                session.set_details(details)?;
+                continue;
+            }
+        };
         let is_last = report == Report::Goodbye;
         if let Some(digests) = session.report(report)? {
             link.send(&ServerMessage::Sync(digests)).await?;
@@ -130,7 +161,7 @@ async fn receive_reports(
     }
 }
 
-async fn receive(link: &mut Link, limit: Duration) -> Result<Report, SessionError> {
+async fn receive(link: &mut Link, limit: Duration) -> Result<FromMachine, SessionError> {
     for limit in [limit, RESUME_GRACE] {
         if let Ok(report) = timeout(limit, link.receive()).await {
             return Ok(report?);

@@ -1,5 +1,6 @@
 //! Applies status reports to the roster.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use grapevine_base::clock;
@@ -31,8 +32,8 @@ pub enum Refusal {
 /// Identifies one status connection.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Ticket {
-    peer: PeerId,
-    number: u64,
+    pub(super) peer: PeerId,
+    pub(super) number: u64,
     /// The connection's source address. `None` for a local peer.
     remote: Option<IpAddr>,
 }
@@ -64,8 +65,14 @@ impl Roster {
         machine.source = if remote.is_some() { MachineSource::Remote } else { MachineSource::Local };
         machine.member = member;
         machine.set_state(MachineState::Online);
-        let syncing = Some(RoaringBitmap::new());
-        machine.connection = Some(Connected { number: ticket.number, incarnation, syncing, dropped_at: None });
+        machine.connection = Some(Connected {
+            number: ticket.number,
+            incarnation,
+            syncing: Some(RoaringBitmap::new()),
+            dropped_at: None,
+            requests: None,
+            retrying: BTreeSet::new(),
+        });
         let digests = machine.files.begin_sync(&self.index);
         self.set_info(ticket, info);
         if is_new {
@@ -101,7 +108,8 @@ impl Roster {
 
     /// Applies a report. Returns digests if the machine must synchronise again.
     pub(crate) fn report(&mut self, ticket: Ticket, report: Report) -> Result<Option<Digests>, Refusal> {
-        let (peer, now_ms) = (ticket.peer, clock::now_ms());
+        let peer = ticket.peer;
+        let now_ms = clock::now_ms();
         let machine = self.machines.get_mut(&peer).ok_or(Refusal::Replaced)?;
         let open = machine.connection.as_mut().filter(|open| open.number == ticket.number).ok_or(Refusal::Replaced)?;
         let previous_ms = machine.last_seen_ms.replace(now_ms).unwrap_or(0);
@@ -136,6 +144,7 @@ impl Roster {
         let Some(machine) = self.machines.get_mut(&ticket.peer) else { return };
         if machine.connection.as_ref().is_some_and(|open| open.number == ticket.number) {
             machine.set_state(state);
+            self.note_absence(ticket.peer);
             self.touch(ticket.peer);
         }
     }
@@ -156,6 +165,7 @@ impl Roster {
 
     pub(super) fn apply_files(&mut self, peer: PeerId, files: Vec<FileReport>, at_ms: u64) {
         for report in files {
+            self.note_result(peer, &report);
             let position = self.index.position(&report.file, report.revision);
             if let Some(position) = position {
                 self.time_report(peer, position, &report, at_ms);

@@ -1,0 +1,74 @@
+//! Records the results of deployments in the catalogue, where retention and rollbacks use them. Internal.
+
+use std::time::Duration;
+
+use grapevine_base::error_chain::explain;
+use grapevine_storage::store::Store;
+use grapevine_storage::store::deployments::DeploymentChanges;
+use grapevine_storage::store::error::StoreError;
+use grapevine_storage::store::metadata::FileRecord;
+use shared::ids::PeerId;
+use shared::wire::deploy_status::Disk;
+use tokio::time::sleep;
+use tracing::debug;
+
+use crate::Fleet;
+
+/// Minimum pause between commits, which batches the reports of many machines.
+const RECORD_PAUSE: Duration = Duration::from_millis(250);
+
+#[derive(Debug)]
+pub(crate) struct Recorder {
+    store: Store,
+    /// Changes that have not been committed. They are kept after a failure.
+    pending: DeploymentChanges,
+}
+
+impl Fleet {
+    /// Loads the live versions from `store`, and records changes there until the fleet stops.
+    ///
+    /// # Errors
+    /// Fails if they cannot be read.
+    #[doc(hidden)]
+    pub async fn record_deployments_in(&self, store: Store) -> Result<(), StoreError> {
+        let stored = store.live_releases().await?;
+        self.update(|roster| roster.load_live(stored));
+        *self.0.recorder.lock().await = Some(Recorder { store, pending: DeploymentChanges::default() });
+        let fleet = self.clone();
+        self.0.tasks.spawn(async move {
+            while fleet.0.tasks.token().run_until_cancelled(sleep(RECORD_PAUSE)).await.is_some() {
+                fleet.record_deployments().await;
+            }
+            fleet.record_deployments().await;
+        });
+        Ok(())
+    }
+
+    /// Commits the results that machines have reported so far. After a failure, a later call commits them.
+    #[doc(hidden)]
+    pub async fn record_deployments(&self) {
+        let mut recorder = self.0.recorder.lock().await;
+        let Some(Recorder { store, pending }) = &mut *recorder else { return };
+        self.0.roster.lock().take_deployment_changes(pending);
+        if pending.is_empty() {
+            return;
+        }
+        match store.record_deployments(pending.clone()).await {
+            Ok(()) => *pending = DeploymentChanges::default(),
+            // The store reports outages and full disks.
+            Err(error) => debug!("[Fleet] failed to record the results of deployments: {}", explain(&error)),
+        }
+    }
+
+    /// Makes the machines that deploy a version retry it, or repair their release. Until they respond, they count as
+    /// in progress.
+    #[doc(hidden)]
+    pub fn request_retry(&self, file: &FileRecord) {
+        self.update(|roster| roster.request_retry(file));
+    }
+
+    #[doc(hidden)]
+    pub fn disks(&self, machine: PeerId) -> Vec<Disk> {
+        self.0.roster.lock().machines().get(&machine).map(|machine| machine.disks.clone()).unwrap_or_default()
+    }
+}

@@ -1,0 +1,156 @@
+//! Tracks the versions that machines run and the outcome of each version, and asks machines to retry.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use grapevine_base::names::name_key;
+use grapevine_storage::store::deployments::DeploymentChanges;
+use grapevine_storage::store::metadata::FileRecord;
+use shared::ids::{FileId, PeerId, Version};
+use shared::wire::deploy_status::{DeployRequest, Details, LiveRelease, Outcome};
+use shared::wire::status::{FileReport, NameKey, Phase, Revision};
+use tokio::sync::mpsc;
+
+use crate::machine::Machine;
+use crate::roster::Roster;
+use crate::roster::reports::{Refusal, Ticket};
+
+/// The rows of the catalogue that are out of date.
+#[derive(Debug, Default)]
+pub(crate) struct Unrecorded {
+    live: BTreeSet<(PeerId, FileId)>,
+    outcomes: BTreeSet<(FileId, Version)>,
+}
+
+impl Roster {
+    /// Adopts the catalogue's live releases, except for machines that have reported theirs.
+    pub(crate) fn load_live(&mut self, stored: Vec<(PeerId, LiveRelease)>) {
+        for (id, LiveRelease { file, version }) in stored {
+            match self.machines.get_mut(&id).filter(|machine| !machine.reports_details()) {
+                Some(machine) => drop(machine.live.entry(file).or_default().insert(version)),
+                None => drop(self.unrecorded.live.insert((id, file))),
+            }
+        }
+    }
+
+    /// Replaces a machine's details. `requests` leads to its connection.
+    pub(crate) fn set_details(
+        &mut self,
+        ticket: Ticket,
+        Details { live, disks }: Details,
+        requests: &mpsc::Sender<DeployRequest>,
+    ) -> Result<(), Refusal> {
+        let machine = self.machines.get_mut(&ticket.peer).ok_or(Refusal::Replaced)?;
+        let open = machine.connection.as_mut().filter(|open| open.number == ticket.number).ok_or(Refusal::Replaced)?;
+        open.requests = Some(requests.clone());
+        machine.disks = disks;
+        let mut now: BTreeMap<FileId, BTreeSet<Version>> = BTreeMap::new();
+        for LiveRelease { file, version } in live {
+            now.entry(file).or_default().insert(version);
+        }
+        let before = std::mem::replace(&mut machine.live, now);
+        let files = before.keys().chain(machine.live.keys());
+        for file in files.filter(|file| before.get(*file) != machine.live.get(*file)) {
+            self.unrecorded.live.insert((ticket.peer, file.clone()));
+            let versions = machine.live.get(file).into_iter().flatten();
+            self.unrecorded.outcomes.extend(versions.map(|version| (file.clone(), *version)));
+        }
+        Ok(())
+    }
+
+    /// Notes a result for a deployed name. This is the only source of live versions for peers of release 0.2.0.
+    pub(super) fn note_result(&mut self, peer: PeerId, FileReport { file, revision, phase, .. }: &FileReport) {
+        let Some(machine) = self.machines.get_mut(&peer) else { return };
+        if let Some(open) = &mut machine.connection {
+            open.retrying.remove(file);
+        }
+        let Some(update) = self.index.latest(file).filter(|update| !update.deleted) else { return };
+        if !machine.deploys(update.owner.as_ref(), &update.name) {
+            return;
+        }
+        self.unrecorded.outcomes.insert((file.clone(), revision.version));
+        let versions = BTreeSet::from([revision.version]);
+        if *phase == Phase::Done && machine.live.insert(file.clone(), versions.clone()) != Some(versions) {
+            self.unrecorded.live.insert((peer, file.clone()));
+        }
+    }
+
+    /// Starts the outcome of a new version, and infers the live version of machines that have not reported one.
+    pub(super) fn note_version(&mut self, file: &FileId, version: Version) {
+        let Some(key) = self.name_key(file) else { return };
+        let slots = self.index.slots(file);
+        for (id, machine) in self.machines.iter_mut().filter(|(_, machine)| machine.info.deployments.contains(&key)) {
+            self.unrecorded.outcomes.insert((file.clone(), version));
+            let finished = machine.files.history(file, slots).find(|(_, phase)| *phase == Phase::Done);
+            if let Some((revision, _)) =
+                finished.filter(|_| !machine.reports_details() && !machine.live.contains_key(file))
+            {
+                machine.live.insert(file.clone(), BTreeSet::from([revision.version]));
+                self.unrecorded.live.insert((*id, file.clone()));
+                self.unrecorded.outcomes.insert((file.clone(), revision.version));
+            }
+        }
+    }
+
+    /// Updates the outcomes of the versions that a machine had not finished when it disconnected.
+    pub(super) fn note_absence(&mut self, peer: PeerId) {
+        let Some(machine) = self.machines.get(&peer).filter(|machine| !machine.info.deployments.is_empty()) else {
+            return;
+        };
+        let (done, skipped) = machine.files.finished();
+        let unfinished = self.index.live() - done - skipped;
+        let updates = unfinished.iter().filter_map(|position| self.index.latest_at(position));
+        let deployed = updates.filter(|update| machine.deploys(update.owner.as_ref(), &update.name));
+        self.unrecorded.outcomes.extend(deployed.map(|update| (update.file.clone(), update.version)));
+    }
+
+    pub(super) fn note_forgotten(&mut self, peer: PeerId, machine: &Machine) {
+        self.unrecorded.live.extend(machine.live.keys().map(|file| (peer, file.clone())));
+    }
+
+    /// Adds everything that changed since the previous call to `changes`.
+    pub(crate) fn take_deployment_changes(&mut self, changes: &mut DeploymentChanges) {
+        let Unrecorded { live, outcomes } = std::mem::take(&mut self.unrecorded);
+        for (id, file) in live {
+            let versions = self.machines.get(&id).and_then(|machine| machine.live.get(&file)).cloned();
+            changes.live.insert((id, file), versions.unwrap_or_default());
+        }
+        for (file, version) in outcomes {
+            changes.outcomes.extend(self.outcome(&file, version).map(|outcome| ((file, version), outcome)));
+        }
+    }
+
+    fn outcome(&self, file: &FileId, version: Version) -> Option<Outcome> {
+        let key = self.name_key(file)?;
+        let slot = self.index.slots(file).iter().rfind(|slot| slot.revision.version == version)?;
+        let mut outcome = Outcome::default();
+        for machine in self.machines.values().filter(|machine| machine.info.deployments.contains(&key)) {
+            match machine.files.phase(slot.position) {
+                Some(Phase::Done) => outcome.live += 1,
+                Some(phase) if phase.is_failure() => outcome.failed += 1,
+                _ => outcome.offline += u32::from(!machine.is_online()),
+            }
+        }
+        Some(outcome)
+    }
+
+    fn name_key(&self, file: &FileId) -> Option<NameKey> {
+        let update = self.index.latest(file).filter(|update| !update.deleted)?;
+        Some(name_key(update.owner.as_ref()?, &update.name))
+    }
+
+    /// Asks the machines that have a result for a version to deploy it again if it failed or has drifted.
+    pub(crate) fn request_retry(&mut self, record: &FileRecord) {
+        let revision = Revision::new(record.version, record.content);
+        let Some(position) = self.index.position(&record.id, revision) else { return };
+        let key = name_key(&record.owner, &record.name);
+        for machine in self.machines.values_mut().filter(|machine| machine.info.deployments.contains(&key)) {
+            let has_result = matches!(machine.files.phase(position), Some(Phase::Done | Phase::ExportFailed));
+            let Some(open) = machine.connection.as_mut().filter(|_| has_result) else { continue };
+            let request = DeployRequest::Retry { file: record.id.clone(), revision };
+            // If the queue is full, the machine keeps its present result.
+            if open.requests.as_ref().is_some_and(|requests| requests.try_send(request).is_ok()) {
+                open.retrying.insert(record.id.clone());
+            }
+        }
+    }
+}
