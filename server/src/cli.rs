@@ -39,7 +39,7 @@ pub mod cluster;
 pub mod concurrency;
 mod content_selection;
 pub mod contents;
-mod deploy;
+pub(crate) mod deploy;
 pub mod fsck;
 pub mod limits;
 pub mod machines;

@@ -243,7 +243,7 @@ fn run_async(command: Command, added: &Added) -> anyhow::Result<()> {
         let signals = || StopSignals::take(ignore_sighup).context("failed to install signal handlers");
         match command {
             Command::Serve(flags) => serve::run(*flags, signals()?, open_files, transfer_runtime).await,
-            Command::Peer(flags) => peer::run(flags, signals()?, transfer_runtime).await,
+            Command::Peer(flags) => peer::run(flags, added, signals()?, transfer_runtime).await,
             Command::Bridge(flags) => bridge::run(flags, signals()?).await,
             Command::Watch(flags) => client::run_watch(flags, signals()?).await,
             Command::Bench(flags) => run_bench(flags).await,

@@ -1,21 +1,39 @@
 //! The values of `peer --deploy`: the short form `OWNER/NAME=PATH`, or a TOML table from `[[peer.deploy]]`.
 
+use std::error::Error as _;
 use std::ffi::OsStr;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use clap::builder::TypedValueParser as _;
 use grapevine_base::flag_values::{path, seconds};
-use grapevine_p2p::deploy::{Deployment, Program};
+use grapevine_p2p::deploy::shared_paths::SharedPath;
+use grapevine_p2p::deploy::{Deployment, Program, Target};
 use grapevine_p2p::export::hook::executable;
 use shared::wire::deployment::Attributes;
 use shared::wire::status::MAX_DEPLOYMENTS;
 use toml::{Table, Value};
 
-const KEYS: &str = "name, path, check, reload, timeout, owner, group and mode";
+use crate::cli::added::Added;
+
+const KEYS: &str = "name, path, check, reload, timeout, shared, owner, group and mode";
 const DEFAULT_TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(super) fn deployment(text: &str) -> Result<Deployment, String> {
+    target(text).map(|target| target.deployment)
+}
+
+/// Completes the parsed `deployments` with the keys that they have no field for.
+pub(crate) fn targets(deployments: &[Deployment], added: &Added) -> Result<Vec<Target>, String> {
+    let mut texts = added.raw("deploy");
+    let complete = |deployment: &Deployment| match texts.next() {
+        Some(text) => target(&text.to_string_lossy()),
+        None => Ok(deployment.clone().into()),
+    };
+    deployments.iter().map(complete).collect()
+}
+
+fn target(text: &str) -> Result<Target, String> {
     let mut table = if text.trim_start().starts_with('{') {
         let value = text.trim().parse::<Value>().map_err(|error| error.message().to_owned())?;
         value.as_table().cloned().unwrap_or_default()
@@ -25,7 +43,9 @@ pub(super) fn deployment(text: &str) -> Result<Deployment, String> {
     };
     let name = field(&mut table, "name", |value| string(value)?.parse().map_err(|error| format!("{error}")))?;
     let path = field(&mut table, "path", |value| link_path(string(value)?))?;
-    let (check, reload) = (field(&mut table, "check", program)?, field(&mut table, "reload", program)?);
+    let check = field(&mut table, "check", program)?;
+    let reload = field(&mut table, "reload", program)?;
+    let shared = field(&mut table, "shared", shared_paths)?.unwrap_or_default();
     let timeout = field(&mut table, "timeout", timeout)?.unwrap_or(DEFAULT_TIMEOUT);
     let attributes = Attributes {
         uid: field(&mut table, "owner", |value| id(value, |name| Some(uzers::get_user_by_name(name)?.uid())))?,
@@ -36,7 +56,7 @@ pub(super) fn deployment(text: &str) -> Result<Deployment, String> {
         return Err(format!("unknown key {key:?}; the keys are {KEYS}"));
     }
     let (name, path) = name.zip(path).ok_or("a deployment needs a name and a path")?;
-    Ok(Deployment { name, path, check, reload, timeout, attributes })
+    Ok(Target { deployment: Deployment { name, path, check, reload, timeout, attributes }, shared })
 }
 
 /// Returns an error message if the deployments cannot run together.
@@ -44,10 +64,24 @@ pub(super) fn conflict(deployments: &[Deployment]) -> Option<String> {
     if deployments.len() > MAX_DEPLOYMENTS {
         return Some(format!("a peer supports at most {MAX_DEPLOYMENTS} deployments"));
     }
-    let mut paths: Vec<_> = deployments.iter().map(|deployment| &deployment.path).collect();
+    overlap(deployments.iter().map(|deployment| &*deployment.path)).map(|paths| format!("the deployment paths {paths}"))
+}
+
+/// Describes two paths of which one contains the other.
+fn overlap<'a>(paths: impl Iterator<Item = &'a Path>) -> Option<String> {
+    let mut paths: Vec<_> = paths.collect();
     paths.sort();
     let (outer, inner) = paths.iter().zip(paths.iter().skip(1)).find(|(outer, inner)| inner.starts_with(outer))?;
-    Some(format!("the deployment paths {} and {} overlap", outer.display(), inner.display()))
+    Some(format!("{} and {} overlap", outer.display(), inner.display()))
+}
+
+fn shared_paths(value: &Value) -> Result<Vec<SharedPath>, String> {
+    if value.as_str().is_some_and(|text| text.contains(',')) {
+        return Err(r#"write several paths as a list, such as ["uploads", "logs"]"#.to_owned());
+    }
+    let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+    let paths: Vec<SharedPath> = items.iter().map(|item| string(item)?.parse()).collect::<Result<_, _>>()?;
+    overlap(paths.iter().map(AsRef::as_ref)).map_or(Ok(()), Err).map(|()| paths)
 }
 
 /// Removes and parses a key, ignoring its case.
@@ -58,11 +92,16 @@ fn field<T>(table: &mut Table, key: &str, parse: impl Fn(&Value) -> Result<T, St
 }
 
 fn string(value: &Value) -> Result<&str, String> {
-    value.as_str().ok_or_else(|| "expected text in quotes".to_owned())
+    value.as_str().map(str::trim).ok_or_else(|| "expected text in quotes".to_owned())
 }
 
 fn text_of(value: &Value) -> Result<String, String> {
     if value.is_integer() || value.is_float() { Ok(value.to_string()) } else { string(value).map(str::to_owned) }
+}
+
+/// Keeps spaces, which may matter to the program.
+fn argument(value: &Value) -> Result<String, String> {
+    value.as_str().map_or_else(|| text_of(value), |text| Ok(text.to_owned()))
 }
 
 fn timeout(value: &Value) -> Result<Duration, String> {
@@ -72,7 +111,8 @@ fn timeout(value: &Value) -> Result<Duration, String> {
 /// Expands `~` as path flags do, and makes the path independent of a hook's working directory.
 fn absolute(text: &str) -> Result<PathBuf, String> {
     let expanded = path().parse_ref(&clap::Command::default(), None, OsStr::new(text));
-    let expanded = expanded.map_err(|_invalid| "expected a path".to_owned())?;
+    let expanded = expanded
+        .map_err(|invalid| invalid.source().map_or_else(|| "expected a path".to_owned(), ToString::to_string))?;
     Ok(std::path::absolute(expanded).map_err(|error| error.to_string())?.components().collect())
 }
 
@@ -85,15 +125,15 @@ fn link_path(text: &str) -> Result<PathBuf, String> {
 
 fn program(value: &Value) -> Result<Program, String> {
     let words = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
-    let words: Vec<String> = words.iter().map(text_of).collect::<Result<_, _>>()?;
     let (first, args) = words.split_first().ok_or(r#"expected a command such as ["nginx", "-t"]"#)?;
-    let given = if first.contains('/') { absolute(first)? } else { first.into() };
+    let first = text_of(first)?;
+    let given = if first.contains('/') { absolute(&first)? } else { first.as_str().into() };
     executable::check(&given).map_err(|error| match error {
         executable::ProgramError::HasArguments => r#"write the command as a list, such as ["nginx", "-t"]"#.to_owned(),
         error => format!("{first}: {error}"),
     })?;
     let path = std::path::absolute(executable::locate(&given).unwrap_or(given)).map_err(|error| error.to_string())?;
-    Ok(Program { path, args: args.to_vec() })
+    Ok(Program { path, args: args.iter().map(argument).collect::<Result<_, _>>()? })
 }
 
 fn id(value: &Value, look_up: impl Fn(&str) -> Option<u32>) -> Result<u32, String> {
@@ -105,7 +145,7 @@ fn id(value: &Value, look_up: impl Fn(&str) -> Option<u32>) -> Result<u32, Strin
 
 /// Requires quotes, because TOML reads `644` as a decimal number.
 fn mode(value: &Value) -> Result<u32, String> {
-    let mode = value.as_str().and_then(|text| u32::from_str_radix(text, 8).ok()).filter(|mode| *mode <= 0o777);
+    let mode = string(value).ok().and_then(|text| u32::from_str_radix(text, 8).ok()).filter(|mode| *mode <= 0o777);
     mode.ok_or_else(|| r#"expected octal permissions in quotes, from "0000" to "0777""#.to_owned())
 }
 
@@ -118,7 +158,7 @@ mod tests {
         let short = deployment("ci/web/nginx=/etc/a=b/live/").unwrap();
         assert_eq!((short.name.owner.as_str(), short.name.name.as_str()), ("ci", "web/nginx"));
         assert_eq!(short.path.as_os_str(), "/etc/a=b/live");
-        assert_eq!(deployment(r#"{ Name = "ci/web/nginx", path = "/etc/a=b/live" }"#), Ok(short));
+        assert_eq!(deployment(r#"{ Name = " ci/web/nginx ", path = " /etc/a=b/live " }"#), Ok(short));
     }
 
     #[test]
@@ -140,6 +180,9 @@ mod tests {
             ("check = []", "check: expected a command"),
             (r#"check = ["/absent"]"#, "check: /absent: program not found"),
             (r#"group = "absent-group""#, "group: \"absent-group\" does not exist"),
+            (r#"shared = "uploads, logs""#, "shared: write several paths as a list"),
+            (r#"shared = ["var", "var/log"]"#, "shared: var and var/log overlap"),
+            (r#"shared = ["/var/uploads"]"#, "shared: \"/var/uploads\" must be a path inside the release"),
             ("timeout = 0", "timeout: must be greater than 0"),
             ("mode = 644", "mode: expected octal"),
             (r#"mode = "4755""#, "mode: expected octal"),

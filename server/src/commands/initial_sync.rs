@@ -11,15 +11,23 @@ use crate::commands::once::{self, OnceError};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Updates `monitor` until `peer --once` would succeed. Later updates do not affect readiness, or each rollout would take
-/// every machine out of its load balancer at once.
+/// Updates `monitor` until `peer --once` would succeed, or fail only where an earlier release is serving. Later updates do
+/// not affect readiness, or each rollout would take every machine out of its load balancer at once.
 pub(super) async fn follow(peer: &PeerHandle, has_contacts: bool, deployer: Option<&Deployer>, monitor: &Monitor) {
     monitor.set_waiting(Some("waiting for a neighbour's catalogue"));
     while !(peer.has_caught_up().await || (!has_contacts && knows_no_address(peer).await)) {
         sleep(POLL_INTERVAL).await;
     }
+    if let Some(deployer) = deployer {
+        deployer.set_caught_up();
+    }
     // Files that arrive from now on are ignored, or a busy overlay would keep the peer from ever being ready.
-    while let Err(error) = once::judge(peer.status().backlog(), deployer, Duration::ZERO) {
+    let backlog = || {
+        let mut files = peer.status().backlog();
+        files.failed.retain(|(file, _)| !deployer.is_some_and(|deployer| deployer.is_serving(file)));
+        files
+    };
+    while let Err(error) = once::judge(backlog(), deployer, Duration::ZERO) {
         monitor.set_waiting(Some(match error {
             OnceError::Failed { .. } => "a download, export, hook or deployment failed",
             OnceError::UnknownName(_) => "a deployed name has not been published",

@@ -13,7 +13,7 @@ use grapevine_base::events::Hub;
 use grapevine_base::log_lines::Line;
 use grapevine_base::shutdown::{StopSignals, Tasks};
 use grapevine_net::pki::{Cluster, host_name};
-use grapevine_p2p::deploy::Deployer;
+use grapevine_p2p::deploy::{Deployer, Options};
 use grapevine_p2p::export::Exporter;
 use grapevine_p2p::peer::event_publisher::EventPublisher;
 use grapevine_p2p::peer::known_files::KnownFiles;
@@ -33,6 +33,8 @@ use tokio::runtime::Handle;
 use tracing::info;
 
 use crate::assets::DASHBOARD;
+use crate::cli::added::Added;
+use crate::cli::deploy;
 use crate::cli::peer::Peer;
 use crate::commands::data_dir::lock;
 use crate::commands::once::{self, Once, OnceError};
@@ -41,8 +43,9 @@ use crate::commands::{
     service, start_exporter, start_scrub, transfer_policy,
 };
 
-pub(super) async fn run(flags: Peer, mut signals: StopSignals, runtime: Handle) -> anyhow::Result<()> {
-    let (tasks, data_dir) = (Tasks::default(), flags.data_dir.as_deref());
+pub(super) async fn run(flags: Peer, added: &Added, mut signals: StopSignals, runtime: Handle) -> anyhow::Result<()> {
+    let tasks = Tasks::default();
+    let data_dir = flags.data_dir.as_deref();
     if let Some(dir) = data_dir.filter(|dir| dir.join(CATALOGUE_FILE).exists()) {
         return Err(BadInput::Servers(dir.display().to_string()).into());
     }
@@ -66,8 +69,7 @@ pub(super) async fn run(flags: Peer, mut signals: StopSignals, runtime: Handle) 
         Some(dir) => start_exporter(&flags.contents, flags.contents.export_links, dir, &tasks).await?,
         None => None,
     };
-    let deployer =
-        (!flags.deploy.is_empty()).then(|| Deployer::start(flags.deploy.clone(), flags.contents.keep_free, &tasks));
+    let deployer = start_deployer(&flags, added, &tasks)?;
     let policy = policy(&flags);
     let transfer = flags.data_dir.as_ref().map(|dir| TransferConfig {
         dir: dir.join("contents"),
@@ -91,8 +93,11 @@ pub(super) async fn run(flags: Peer, mut signals: StopSignals, runtime: Handle) 
     let peer = peer::spawn_reporting(listener, config, status, observers, &tasks).await?;
     service::report_started();
     let report_readiness = async {
+        let is_monitored = hub.is_some();
         if let Some(hub) = hub {
             monitor.attach(Components::Peer { hub, status: peer.status(), totals, policy });
+        }
+        if is_monitored || deployer.is_some() {
             initial_sync::follow(&peer, has_contacts, deployer.as_deref(), &monitor).await;
         }
         std::future::pending().await
@@ -105,6 +110,13 @@ pub(super) async fn run(flags: Peer, mut signals: StopSignals, runtime: Handle) 
     peer.leave().await;
     tasks.shut_down(SHUTDOWN_TIMEOUT).await;
     Ok(outcome?)
+}
+
+fn start_deployer(flags: &Peer, added: &Added, tasks: &Tasks) -> anyhow::Result<Option<Arc<Deployer>>> {
+    let targets = deploy::targets(&flags.deploy, added).map_err(anyhow::Error::msg)?;
+    // A single run is gone before a repeated push could reach it.
+    let options = Options { keep_free_bytes: flags.contents.keep_free, retries_rejected: flags.once };
+    Ok((!targets.is_empty()).then(|| Deployer::start_with(targets, options, tasks)))
 }
 
 fn peer_config(flags: &Peer, cluster: Cluster, transfer: Option<TransferConfig>) -> PeerConfig {

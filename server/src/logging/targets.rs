@@ -27,7 +27,7 @@ const STABLE_TARGETS: &[(&str, &str)] = &[
     ("grapevine_deploy::export::state", "server::export::folder"),
     ("grapevine_deploy::export::worker", "server::export"),
     ("grapevine_deploy::hook", "server::export::hook"),
-    ("grapevine_deploy::hook::stderr_tail", "server::export::stderr_tail"),
+    ("grapevine_deploy::hook::output_tail", "server::export::stderr_tail"),
     ("grapevine_fleet", "server::fleet"),
     ("grapevine_lab", "server"),
     ("grapevine_net", "server"),
@@ -59,7 +59,7 @@ const STABLE_TARGETS: &[(&str, &str)] = &[
 const FORMER_PATHS: &[(&str, &str)] = &[
     ("grapevine_deploy", "grapevine_p2p"),
     ("grapevine_deploy::hook", "grapevine_p2p::export::hook"),
-    ("grapevine_deploy::hook::stderr_tail", "grapevine_p2p::export::stderr_tail"),
+    ("grapevine_deploy::hook::output_tail", "grapevine_p2p::export::stderr_tail"),
 ];
 
 fn rename(names: &[(&str, &str)], module: &str) -> String {

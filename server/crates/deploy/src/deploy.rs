@@ -4,8 +4,10 @@
 //! per deployment makes `attempt`s until its `releases` directory has that version. Paths, owners and commands come only from the local
 //! configuration.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use grapevine_base::names::QualifiedName;
@@ -15,18 +17,33 @@ use shared::gossip::trust::Trust;
 use shared::ids::FileId;
 use shared::wire::deployment::Attributes;
 use shared::wire::signed::SignedUpdate;
+use shared::wire::status::Revision;
 use shared::wire::update::FileUpdate;
-use tokio::sync::watch;
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
 
 use crate::deploy::candidates::Candidates;
+use crate::deploy::error::DeployError;
+use crate::deploy::releases::releases_path;
+use crate::deploy::shared_paths::SharedPath;
+use crate::deploy::status::{Status, Statuses};
 use crate::deploy::worker::Worker;
 use crate::results::ExportResults;
 
 mod attempt;
 mod candidates;
 mod error;
+mod prune;
 mod releases;
+#[doc(hidden)]
+pub mod shared_paths;
+mod staging;
+mod status;
+mod symlinks;
 mod worker;
+
+/// Number of deployments that may use the disk at once, each on a thread.
+const MAX_DISK_THREADS: usize = 8;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Deployment {
@@ -49,25 +66,80 @@ pub struct Program {
     pub args: Vec<String>,
 }
 
+/// A deployment with the settings that [`Deployment`] has no field for. Internal.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Target {
+    pub deployment: Deployment,
+    /// Paths whose content outlives the releases.
+    pub shared: Vec<SharedPath>,
+}
+
+impl Target {
+    /// Identifies the settings that a reload's success can depend on.
+    fn fingerprint(&self) -> String {
+        let Deployment { reload, timeout, attributes, .. } = &self.deployment;
+        let reload = reload.as_ref().map(|program| (program.path.to_string_lossy(), &program.args));
+        let shared: Vec<_> = self.shared.iter().map(|path| path.as_ref().to_string_lossy()).collect();
+        let settings = serde_json::json!([reload, timeout, attributes, shared]);
+        blake3::hash(settings.to_string().as_bytes()).to_string()
+    }
+}
+
+impl From<Deployment> for Target {
+    fn from(deployment: Deployment) -> Self {
+        Self { deployment, shared: Vec::new() }
+    }
+}
+
+/// Settings of all deployments. Internal.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Options {
+    pub keep_free_bytes: Option<u64>,
+    /// Whether to start by trying a version whose reload failed in an earlier run.
+    pub retries_rejected: bool,
+}
+
 /// An observer that deploys one peer's files.
 #[derive(Debug)]
 pub struct Deployer {
+    options: Options,
+    /// Locked before `statuses`.
     candidates: Mutex<Candidates>,
-    changed: watch::Sender<()>,
+    statuses: Mutex<Statuses>,
+    /// Whether the catalogue is complete enough to tell that a name does not exist.
+    has_caught_up: AtomicBool,
+    disk_threads: Semaphore,
     results: ExportResults,
 }
 
 impl Deployer {
     /// Starts the deployments, which run until `tasks` is cancelled. The caller registers the result as an observer.
     pub fn start(deployments: Vec<Deployment>, keep_free_bytes: Option<u64>, tasks: &Tasks) -> Arc<Self> {
-        let candidates = Candidates::new(deployments.iter().map(|deployment| deployment.name.clone()).collect());
-        let changed = watch::Sender::new(());
-        let results = ExportResults::default();
-        let deployer = Arc::new(Self { candidates: Mutex::new(candidates), changed, results });
-        for (index, deployment) in deployments.into_iter().enumerate() {
-            let worker = Worker::new(Arc::clone(&deployer), index, deployment, keep_free_bytes);
-            tasks.spawn(worker.run(tasks.token().clone()));
+        let targets = deployments.into_iter().map(Target::from).collect();
+        Self::start_with(targets, Options { keep_free_bytes, ..Options::default() }, tasks)
+    }
+
+    /// Like [`Self::start`], with all settings. Internal.
+    #[doc(hidden)]
+    pub fn start_with(targets: Vec<Target>, options: Options, tasks: &Tasks) -> Arc<Self> {
+        let names: Vec<_> = targets.iter().map(|target| target.deployment.name.clone()).collect();
+        let links: Arc<[PathBuf]> = targets.iter().map(|target| target.deployment.path.clone()).collect();
+        let deployer = Arc::new(Self {
+            options,
+            candidates: Mutex::new(Candidates::new(names.clone())),
+            statuses: Mutex::new(Statuses::new(names)),
+            has_caught_up: AtomicBool::new(false),
+            disk_threads: Semaphore::new(MAX_DISK_THREADS),
+            results: ExportResults::default(),
+        });
+        deployer.results.set_deployer(&deployer);
+        deployer.results.set_directories(links.iter().map(|link| releases_path(link)).collect());
+        for (index, target) in targets.into_iter().enumerate() {
+            tasks.spawn(Worker::new(Arc::clone(&deployer), index, target, tasks.token().clone()).run());
         }
+        tasks.spawn(tasks.token().clone().run_until_cancelled_owned(symlinks::watch(Arc::clone(&deployer), links)));
         deployer
     }
 
@@ -78,19 +150,62 @@ impl Deployer {
 
     /// Returns the deployed names that no file has.
     pub fn unknown_names(&self) -> Vec<QualifiedName> {
-        self.candidates.lock().unknown_names()
+        self.candidates.lock().unknown_names().collect()
     }
 
     /// Returns whether `file` is not deployed because an older file has its name.
     pub fn is_shadowed(&self, file: &FileId) -> bool {
-        self.candidates.lock().shadowed().any(|(update, _)| update.file == *file)
+        let candidates = self.candidates.lock();
+        let mut shadowed = candidates.deployments_of(file).take(1).flat_map(|index| candidates.shadowed(index));
+        shadowed.any(|(update, _)| update.file == *file)
     }
 
-    /// Applies a change, and wakes the workers if it concerns a deployed name.
+    /// Returns whether `file` has a deployed name, and all its deployments have a working release. Internal.
+    #[doc(hidden)]
+    pub fn is_serving(&self, file: &FileId) -> bool {
+        let deployments: Vec<_> = self.candidates.lock().deployments_of(file).collect();
+        let statuses = self.statuses.lock();
+        !deployments.is_empty() && deployments.into_iter().all(|index| statuses.is_serving(index))
+    }
+
+    /// Starts to report the deployed names that no file has. Internal.
+    #[doc(hidden)]
+    pub fn set_caught_up(&self) {
+        self.has_caught_up.store(true, Ordering::Relaxed);
+        self.change(|_| true);
+    }
+
+    /// Retries a version and repairs its drift. Returns whether it is the goal, so that a result will follow.
+    pub(crate) fn retry(&self, file: &FileId, revision: Revision) -> bool {
+        let mut candidates = self.candidates.lock();
+        // Under the lock, so that the result cannot come first.
+        candidates.retry(file, revision).inspect(|update| self.results.publish_retry(update)).is_some()
+    }
+
+    /// Applies a change, which returns whether it concerns a deployed name.
     fn change(&self, change: impl FnOnce(&mut Candidates) -> bool) {
-        if change(&mut self.candidates.lock()) {
-            self.changed.send_replace(());
+        let mut candidates = self.candidates.lock();
+        if change(&mut candidates) && self.has_caught_up.load(Ordering::Relaxed) {
+            let mut statuses = self.statuses.lock();
+            if statuses.set_unknown(candidates.unknown_names().collect()) {
+                self.results.set_summary(statuses.summary());
+            }
         }
+    }
+
+    fn set_status(&self, index: usize, status: Status) {
+        let mut statuses = self.statuses.lock();
+        if statuses.set(index, status) {
+            self.results.set_summary(statuses.summary());
+        }
+    }
+
+    async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T, DeployError> + Send + 'static,
+    ) -> Result<T, DeployError> {
+        let _permit = self.disk_threads.acquire().await;
+        spawn_blocking(work).await.map_err(io::Error::other)?
     }
 
     /// Records a catalogue entry.
@@ -112,7 +227,6 @@ impl Deployer {
 
     #[doc(hidden)]
     pub fn set_trust(&self, trust: Trust) {
-        self.candidates.lock().trust = trust;
-        self.changed.send_replace(());
+        self.change(|candidates| candidates.set_trust(trust));
     }
 }

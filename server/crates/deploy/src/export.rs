@@ -131,6 +131,7 @@ pub async fn start(
     exporter: Arc<Exporter>,
     token: CancellationToken,
 ) -> Result<impl Future<Output = ()> + Send, ExportError> {
+    exporter.results.set_directories(config.folder.iter().cloned().collect());
     let reconciler = Reconciler::open(&config, Arc::clone(&exporter)).await?;
     Ok(Worker::new(exporter, reconciler, config.program).run(token))
 }

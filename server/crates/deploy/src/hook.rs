@@ -1,25 +1,43 @@
 //! Runs a user's hook without a shell, passing the file's details in environment variables.
 
 use std::ffi::OsString;
-use std::io::ErrorKind;
+use std::future::pending;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process_group};
 use shared::ids::{ContentHash, FileId, Version};
 use shared::wire::update::FileUpdate;
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::time::sleep;
 
-use crate::hook::stderr_tail::StderrTail;
+use crate::hook::failure::HookFailure;
+use crate::hook::orphan::Marker;
+use crate::hook::output_tail::OutputTail;
 
 pub mod executable;
-mod stderr_tail;
+pub(crate) mod failure;
+pub(crate) mod orphan;
+mod output_tail;
 
 /// Exit status of `env` when it cannot find a script's interpreter.
 const NOT_FOUND_STATUS: i32 = 127;
+/// Time for a killed process to end.
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Variables that hold this process's secrets. With `NOTIFY_SOCKET`, `systemctl` and daemons would also report to
+/// systemd in this service's name.
+const PRIVATE_VARIABLES: [&str; 7] = [
+    "GRAPEVINE_INVITATION",
+    "GRAPEVINE_CLUSTER_INVITATION",
+    "GRAPEVINE_CLUSTER_RECOVERY_KEY",
+    "GRAPEVINE_AMQP_URL",
+    "GRAPEVINE_DATABASE_URL",
+    "GRAPEVINE_BLOB_URL",
+    "NOTIFY_SOCKET",
+];
 
 /// A program to run for each exported version.
 #[derive(Debug, Clone)]
@@ -40,16 +58,19 @@ pub(crate) struct HookArgs {
     pub(crate) content: ContentHash,
 }
 
-#[derive(Debug)]
-pub(crate) struct HookFailure {
-    pub(crate) reason: String,
-    /// The end of the hook's standard error.
-    pub(crate) output: String,
+/// A command of a deployment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Step {
+    Check,
+    Reload,
 }
 
-impl From<String> for HookFailure {
-    fn from(reason: String) -> Self {
-        Self { reason, output: String::new() }
+impl Step {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Check => "check",
+            Self::Reload => "reload",
+        }
     }
 }
 
@@ -66,8 +87,9 @@ impl HookArgs {
 
     pub(crate) fn new(update: &FileUpdate, content: ContentHash, path: PathBuf) -> Self {
         // Arguments cannot contain NUL.
-        let (file, version, name) = (update.file.clone(), update.version, update.name.replace('\0', "\u{FFFD}"));
-        Self { file, version, name, path, content }
+        let name = update.name.replace('\0', "\u{FFFD}");
+        let path = std::path::absolute(&path).unwrap_or(path);
+        Self { file: update.file.clone(), version: update.version, name, path, content }
     }
 }
 
@@ -88,51 +110,88 @@ impl Hook {
     pub(crate) async fn run(&self, details: &HookArgs) -> Result<(), String> {
         let mut command = Command::new(&self.path);
         command.args(details.variables().map(|(_, value)| value));
-        let result = self.supervise(command, details).await;
-        result.map_err(|HookFailure { reason, output }| format!("{reason}\n{output}").trim_end().to_owned())
+        let result =
+            async { self.supervise("hook", self.spawn("hook", command, details).await?, pending::<()>()).await };
+        let describe = |failure: HookFailure| {
+            std::iter::once(failure.reason.as_str()).chain(failure.output()).collect::<Vec<_>>().join("\n")
+        };
+        result.await.map_err(describe)
     }
 
-    /// Runs a deployment's hook in the working directory `dir`.
-    pub(crate) async fn run_in(&self, dir: &Path, args: &[String], details: &HookArgs) -> Result<(), HookFailure> {
+    /// Runs a deployment's command in the working directory `dir`, and kills it if `cancel` completes. While it runs,
+    /// the file `marker` names it for [`orphan::finish`].
+    pub(crate) async fn run_step(
+        &self,
+        step: Step,
+        dir: &Path,
+        args: &[String],
+        marker: &Path,
+        details: &HookArgs,
+        cancel: impl Future,
+    ) -> Result<(), HookFailure> {
         let mut command = Command::new(&self.path);
         command.args(args).current_dir(dir).env("PWD", dir);
-        // Otherwise `systemctl` and daemons that the hook starts would report to systemd in this service's name.
-        command.env_remove("NOTIFY_SOCKET");
-        self.supervise(command, details).await
+        let child = self.spawn(step.name(), command, details).await?;
+        // An interrupted check has no use, whereas killing a reload may leave the service stopped.
+        let grace = if step == Step::Reload { self.limit } else { Duration::ZERO };
+        let _marker = pid(&child).map(|pid| Marker::create(marker, pid, grace));
+        self.supervise(step.name(), child, cancel).await
     }
 
-    async fn supervise(&self, mut command: Command, details: &HookArgs) -> Result<(), HookFailure> {
-        command.envs(details.variables()).stdin(Stdio::null()).stderr(Stdio::piped()).process_group(0);
-        let mut child = match command.spawn() {
-            Ok(child) => child,
-            Err(error) => {
-                let cause = self.diagnose().await.unwrap_or_else(|| match error.kind() {
-                    ErrorKind::NotFound => "its interpreter or dynamic loader is missing".to_owned(),
-                    _ => error.to_string(),
-                });
-                return Err(format!("failed to start the hook {}: {cause}", self.path.display()).into());
-            }
-        };
-        let mut group = ProcessGroupGuard(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)));
-        let pipe = child.stderr.take().ok_or_else(|| "failed to capture the hook's standard error".to_owned())?;
-        let mut stderr = StderrTail::new(pipe);
-        let ended = stderr.copy_until(timeout(self.limit, child.wait())).await;
-        if ended.is_ok() {
-            group.0 = None;
+    async fn spawn(&self, noun: &str, mut command: Command, details: &HookArgs) -> Result<Child, HookFailure> {
+        for name in PRIVATE_VARIABLES {
+            command.env_remove(name);
         }
-        drop(group);
-        let output = stderr.finish();
-        let reason = match ended {
-            Ok(Ok(status)) if status.success() => return Ok(()),
-            Ok(Ok(status)) if status.code() == Some(NOT_FOUND_STATUS) => {
-                let cause = self.diagnose().await.map(|cause| format!(": {cause}"));
-                format!("the hook failed with {status}{}", cause.unwrap_or_default())
-            }
-            Ok(Ok(status)) => format!("the hook failed with {status}"),
-            Ok(Err(error)) => format!("failed to wait for the hook: {error}"),
-            Err(_elapsed) => format!("the hook timed out and was killed after {:?}", self.limit),
+        command.envs(details.variables()).process_group(0);
+        let error = match command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn() {
+            Ok(child) => return Ok(child),
+            Err(error) => error,
         };
-        Err(HookFailure { reason: format!("{reason} ({})", self.path.display()), output })
+        let cause = self.diagnose().await.unwrap_or_else(|| match error.kind() {
+            ErrorKind::NotFound => "its interpreter or dynamic loader is missing".to_owned(),
+            _ => error.to_string(),
+        });
+        Err(format!("failed to start the {noun} {}: {cause}", self.path.display()).into())
+    }
+
+    async fn supervise(&self, noun: &str, mut child: Child, cancel: impl Future) -> Result<(), HookFailure> {
+        let group = ProcessGroupGuard(pid(&child));
+        let (mut stdout, mut stderr) =
+            capture(&mut child).map_err(|error| format!("failed to capture the {noun}'s output: {error}"))?;
+        let ended = stdout.copy_until(stderr.copy_until(self.wait(&mut child, group, cancel))).await;
+        let stdout = stdout.finish();
+        let stderr = stderr.finish();
+        let reason = match ended {
+            Ok(status) if status.success() => return Ok(()),
+            Ok(status) if status.code() == Some(NOT_FOUND_STATUS) => {
+                let cause = self.diagnose().await.map(|cause| format!(": {cause}"));
+                format!("failed with {status}{}", cause.unwrap_or_default())
+            }
+            Ok(status) => format!("failed with {status}"),
+            Err(reason) => reason,
+        };
+        Err(HookFailure { reason: format!("the {noun} {reason} ({})", self.path.display()), stdout, stderr })
+    }
+
+    /// Waits until the process has ended, and leaves its group alone unless it must be killed.
+    async fn wait(
+        &self,
+        child: &mut Child,
+        mut group: ProcessGroupGuard,
+        cancel: impl Future,
+    ) -> Result<ExitStatus, String> {
+        let reason = tokio::select! {
+            status = child.wait() => {
+                group.0 = None;
+                return status.map_err(|error| format!("could not be awaited: {error}"));
+            }
+            () = sleep(self.limit) => format!("timed out and was killed after {:?}", self.limit),
+            _ = cancel => "was cancelled".to_owned(),
+        };
+        drop(group);
+        // A process of another user, as under `sudo`, may survive the signal.
+        drop(tokio::time::timeout(KILL_TIMEOUT, child.wait()).await);
+        Err(reason)
     }
 
     /// Repeats the startup check, because the program may have changed since.
@@ -140,4 +199,17 @@ impl Hook {
         let path = self.path.clone();
         spawn_blocking(move || executable::check(&path)).await.ok()?.err().map(|cause| cause.to_string())
     }
+}
+
+fn pid(child: &Child) -> Option<Pid> {
+    Pid::from_raw(i32::try_from(child.id()?).ok()?)
+}
+
+/// Returns the tails of the standard output and error.
+fn capture(child: &mut Child) -> io::Result<(OutputTail, OutputTail)> {
+    let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).ok_or(ErrorKind::BrokenPipe)?;
+    Ok((
+        OutputTail::new(stdout.into_owned_fd()?, io::stdout())?,
+        OutputTail::new(stderr.into_owned_fd()?, io::stderr())?,
+    ))
 }

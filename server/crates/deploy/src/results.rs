@@ -1,10 +1,16 @@
 //! Passes the outcome of each export and deployment to the peers that report it.
 
 use std::fmt::Debug;
+use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use shared::ids::FileId;
+use shared::wire::deploy_status::{DeployCondition, LiveRelease};
+use shared::wire::status::Revision;
 use shared::wire::update::FileUpdate;
+
+use crate::deploy::Deployer;
 
 /// Passes an exporter's or a deployer's results to the peers that share it. Clones share state.
 #[derive(Debug, Clone, Default)]
@@ -14,8 +20,19 @@ pub struct ExportResults(Arc<Mutex<State>>);
 pub trait Subscriber: Debug + Send + Sync {
     fn exported(&self, update: &FileUpdate, result: Result<(), &str>);
     fn deployed(&self, update: &FileUpdate, result: Result<(), &str>);
+    /// The deployment of a version has started again.
+    fn retrying(&self, update: &FileUpdate);
+    fn set_summary(&self, summary: Arc<Summary>);
     /// Raises the `ExportDrift` condition, or clears it if `detail` is `None`.
     fn set_drift(&self, detail: Option<String>);
+}
+
+/// The state of all deployments.
+#[derive(Debug, Default)]
+pub struct Summary {
+    /// `None` until the state of every deployment has been read.
+    pub live: Option<Vec<LiveRelease>>,
+    pub conditions: Vec<(DeployCondition, String)>,
 }
 
 #[derive(Debug, Default)]
@@ -23,6 +40,10 @@ struct State {
     subscribers: Vec<Weak<dyn Subscriber>>,
     /// Detail of the `ExportDrift` condition, kept for peers that start later.
     drift: Option<String>,
+    summary: Option<Arc<Summary>>,
+    /// The export directory, or the releases' directory of each deployment.
+    directories: Vec<PathBuf>,
+    deployer: Weak<Deployer>,
 }
 
 impl ExportResults {
@@ -31,9 +52,44 @@ impl ExportResults {
     pub fn subscribe(&self, subscriber: &Arc<impl Subscriber + 'static>) {
         let mut state = self.0.lock();
         subscriber.set_drift(state.drift.clone());
+        if let Some(summary) = &state.summary {
+            subscriber.set_summary(Arc::clone(summary));
+        }
         state.subscribers.retain(|known| known.strong_count() > 0);
         let subscriber = Arc::downgrade(subscriber);
         state.subscribers.push(subscriber);
+    }
+
+    /// Returns the directories that the exporter or the deployer writes to.
+    #[doc(hidden)]
+    pub fn directories(&self) -> Vec<PathBuf> {
+        self.0.lock().directories.clone()
+    }
+
+    /// Asks the deployer to retry a version and to repair its drift. Returns whether a result will follow.
+    #[doc(hidden)]
+    pub fn retry(&self, file: &FileId, revision: Revision) -> bool {
+        let deployer = self.0.lock().deployer.upgrade();
+        deployer.is_some_and(|deployer| deployer.retry(file, revision))
+    }
+
+    pub(crate) fn set_deployer(&self, deployer: &Arc<Deployer>) {
+        self.0.lock().deployer = Arc::downgrade(deployer);
+    }
+
+    pub(crate) fn set_directories(&self, directories: Vec<PathBuf>) {
+        self.0.lock().directories = directories;
+    }
+
+    pub(crate) fn set_summary(&self, summary: Summary) {
+        let summary = Arc::new(summary);
+        let mut state = self.0.lock();
+        state.subscribers().for_each(|subscriber| subscriber.set_summary(Arc::clone(&summary)));
+        state.summary = Some(summary);
+    }
+
+    pub(crate) fn publish_retry(&self, update: &FileUpdate) {
+        self.0.lock().subscribers().for_each(|subscriber| subscriber.retrying(update));
     }
 
     pub(crate) fn publish(&self, update: &FileUpdate, result: Result<(), &str>) {

@@ -1,12 +1,14 @@
 //! A locked directory handle that detects when a mount, rename or removal puts another directory at its path.
 
-use std::fs::{self, File, Metadata, TryLockError};
+use std::fs::{self, File, Metadata, Permissions, TryLockError};
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use cap_std::fs::Dir;
+
+pub(crate) const SETGID: u32 = 0o2000;
 
 #[derive(Debug)]
 pub(crate) struct Root {
@@ -38,4 +40,11 @@ impl Root {
         let created = self.opened.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
         format!("{}:{}:{}", self.opened.dev(), self.opened.ino(), created.unwrap_or_default().as_nanos())
     }
+}
+
+/// Lets services reach a new directory whatever the peer's umask is. Keeps an inherited setgid bit.
+pub(crate) fn make_reachable(dir: &Path) -> io::Result<()> {
+    let mode = fs::metadata(dir)?.mode();
+    // For a user outside the directory's group, any change of mode clears the setgid bit.
+    if mode & 0o777 == 0o755 { Ok(()) } else { fs::set_permissions(dir, Permissions::from_mode(mode & SETGID | 0o755)) }
 }

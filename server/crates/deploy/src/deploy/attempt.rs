@@ -1,157 +1,250 @@
 //! The steps of one deployment: stage, check, swap, reload, and restore after a failure.
 //!
 //! A release is recorded as pending before the symlink moves, and as live after its reload. A restart repeats the steps
-//! in between, so hooks run at least once.
+//! in between, so commands run at least once.
 
 use std::ffi::OsString;
-use std::io;
+use std::future::pending;
 use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use grapevine_tree::unpack::inventory::Drift;
 use shared::wire::deployment::{DeploymentState, Release};
+use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::deploy::candidates::Goal;
-use crate::deploy::error::DeployError;
-use crate::deploy::releases::Releases;
-use crate::deploy::{Deployer, Deployment, Program};
-use crate::hook::{Hook, HookArgs, HookFailure};
+use crate::deploy::error::{DeployError, command_message};
+use crate::deploy::releases::{Rejection, Releases, State};
+use crate::deploy::staging::Staged;
+use crate::deploy::{Deployer, Program, Target};
+use crate::hook::failure::HookFailure;
+use crate::hook::{Hook, HookArgs, Step};
+
+/// What a worker knows between attempts.
+#[derive(Debug, Default)]
+pub(super) struct Memory {
+    /// Whether the goal was pushed again since the last attempt.
+    pub(super) is_pushed: bool,
+    /// Whether drift is to be repaired. Stays set through retries.
+    pub(super) must_repair: bool,
+    pub(super) drift: Option<Drift>,
+    /// The failure of the latest reload, if that was for the live release.
+    pub(super) outage: Option<HookFailure>,
+}
 
 /// One pass over a deployment, with its loaded state.
 pub(super) struct Attempt<'a> {
     pub(super) deployer: &'a Deployer,
     pub(super) index: usize,
-    pub(super) config: &'a Deployment,
-    pub(super) keep_free_bytes: Option<u64>,
+    pub(super) target: Arc<Target>,
     pub(super) releases: Arc<Releases>,
-    pub(super) state: DeploymentState,
-    /// The directory of the release that this process unpacked or verified last.
-    pub(super) verified: &'a mut Option<String>,
+    pub(super) state: State,
+    pub(super) memory: &'a mut Memory,
+    pub(super) shutdown: &'a CancellationToken,
 }
 
 impl Attempt<'_> {
     /// Without a goal, only finishes an interrupted activation and restores the symlink.
     pub(super) async fn run(&mut self, goal: Option<&Goal>, linked: Option<OsString>) -> Result<(), DeployError> {
-        let (config, keep_free_bytes) = (self.config, self.keep_free_bytes);
+        let attributes = self.target.deployment.attributes;
         let is_wanted = |release: &Release| {
-            goal.is_none_or(|goal| (release.content, release.attributes) == (goal.content, config.attributes))
+            goal.is_none_or(|goal| (release.content, release.attributes) == (goal.content, attributes))
         };
-        let unlinked = self.state.live.clone().filter(|live| linked.as_deref() != Some(live.dir.as_ref()));
-        if let Some(release) = self.state.pending.clone().or(unlinked) {
+        if std::mem::take(&mut self.memory.is_pushed) && self.state.rejected.is_some() {
+            self.save(State { rejected: None, ..self.state.clone() }).await?;
+        }
+        let unlinked = self.live().filter(|live| linked.as_deref() != Some(live.dir.as_ref()));
+        if let Some(release) = self.state.releases.pending.clone().or(unlinked) {
             let is_final = is_wanted(&release);
-            self.activate(release).await.or_else(|error| if is_final { Err(error) } else { Ok(()) })?;
+            self.activate(release, None).await.or_else(|error| if is_final { Err(error) } else { Ok(()) })?;
         }
         let Some(goal) = goal else { return Ok(()) };
         self.refuse_downgrade(goal)?;
-        if let Some(live) = self.state.live.clone().filter(|live| is_wanted(live) && self.state.pending.is_none())
-            && self.verify(&live, goal).await?
-        {
-            let relabelled = Some(labelled(live, goal));
-            if relabelled != self.state.live {
-                self.save(DeploymentState { live: relabelled, ..self.state.clone() }).await?;
+        if let Some(live) = self.live() {
+            let linked = live.clone();
+            self.on_disk(move |releases, target| releases.link_shared(&linked, target, true)).await?;
+            if is_wanted(&live) && self.state.releases.pending.is_none() && self.keep(live, goal).await? {
+                return Ok(());
             }
-            return Ok(());
         }
-        // A crash may have left a partial release.
-        on_disk(&self.releases, Releases::prune).await?;
-        let (wanted, attributes) = (goal.clone(), config.attributes);
-        let base = self.state.live.clone().or_else(|| self.state.pending.clone());
-        let stage = move |releases: &Releases| releases.stage(&wanted, base.as_ref(), attributes, keep_free_bytes);
-        let release = labelled(on_disk(&self.releases, stage).await?, goal);
-        *self.verified = Some(release.dir.clone());
-        self.run_hook(config.check.as_ref(), &release).await.map_err(DeployError::Check)?;
-        // The version may have been superseded, deleted or distrusted during the check.
-        if self.deployer.candidates.lock().goal(self.index).is_none_or(|now| now.update != goal.update) {
-            return Err(DeployError::Superseded);
+        let is_current = |rejected: &&Rejection| {
+            (&rejected.file, rejected.version) == (&goal.update.file, goal.update.version)
+                && rejected.configuration == self.target.fingerprint()
+        };
+        if let Some(rejected) = self.state.rejected.as_ref().filter(is_current) {
+            return Err(DeployError::Rejected(rejected.message.clone()));
         }
-        self.activate(release).await
+        let staged = self.stage(goal).await?;
+        self.check(&staged, goal).await?;
+        self.activate(staged.release.clone(), Some(staged)).await
     }
 
-    /// Whether the live release is free of local edits and deletions.
-    async fn verify(&mut self, live: &Release, goal: &Goal) -> Result<bool, DeployError> {
-        if self.verified.as_ref() != Some(&live.dir) {
-            let (release, goal) = (live.clone(), goal.clone());
-            if !on_disk(&self.releases, move |releases| releases.is_intact(&release, &goal)).await? {
-                warn!("[Deploy] {} was modified locally; deploying it again", self.config.path.display());
-                return Ok(false);
-            }
-            *self.verified = Some(live.dir.clone());
+    /// Keeps the live release, which has the content of `goal`, unless it has drifted and was pushed again.
+    async fn keep(&mut self, live: Release, goal: &Goal) -> Result<bool, DeployError> {
+        let is_new_version = (&live.file, live.version) != (&goal.update.file, goal.update.version);
+        let must_repair = self.memory.must_repair || is_new_version;
+        let compared = live.clone();
+        let wanted = goal.clone();
+        match self.on_disk(move |releases, target| releases.drift(&compared, &wanted, target)).await {
+            Ok(drift) => self.memory.drift = drift,
+            Err(error) if must_repair => return Err(error),
+            // The service does not depend on the blob, which may be under repair.
+            Err(_) => {}
+        }
+        if must_repair && self.memory.drift.is_some() {
+            warn!("[Deploy] {} was modified locally; deploying it again", self.target.deployment.path.display());
+            return Ok(false);
+        }
+        let live = Some(goal.label(live));
+        if live != self.state.releases.live {
+            let releases = DeploymentState { live, ..self.state.releases.clone() };
+            self.save(State { releases, rejected: None }).await?;
         }
         Ok(true)
     }
 
     /// A peer that has lost its catalogue may receive an old version first.
     fn refuse_downgrade(&self, goal: &Goal) -> Result<(), DeployError> {
-        let is_newer = |live: &&Release| live.file == goal.update.file && live.version > goal.update.version;
-        let Some(live) = self.state.live.as_ref().filter(is_newer) else { return Ok(()) };
+        let is_newer = |live: &Release| live.file == goal.update.file && live.version > goal.update.version;
+        let Some(live) = self.live().filter(is_newer) else { return Ok(()) };
         let publisher = live.publisher.as_ref().and_then(|text| BASE64_STANDARD.decode(text).ok()).map(Arc::from);
         let is_more_trusted = self.deployer.candidates.lock().trust.compare(&goal.publisher, &publisher).is_gt();
         if is_more_trusted { Ok(()) } else { Err(DeployError::Outdated(live.version)) }
     }
 
+    async fn stage(&mut self, goal: &Goal) -> Result<Arc<Staged>, DeployError> {
+        let goal = goal.clone();
+        let base = self.live().or_else(|| self.state.releases.pending.clone());
+        let keep_free_bytes = self.deployer.options.keep_free_bytes;
+        let stage = move |releases: &Releases, target: &Target| {
+            // A crash may have left a partial release.
+            releases.prune()?;
+            let staged = releases.stage(&goal, base.as_ref(), target, keep_free_bytes)?;
+            // Staging may have dropped the previous release.
+            Ok((staged, releases.load()?))
+        };
+        let (staged, state) = self.on_disk(stage).await?;
+        self.state = state;
+        Ok(Arc::new(staged))
+    }
+
+    /// Runs the check, and cancels it once the version is superseded, deleted or distrusted.
+    async fn check(&self, staged: &Arc<Staged>, goal: &Goal) -> Result<(), DeployError> {
+        let is_superseded =
+            || self.deployer.candidates.lock().goal(self.index).is_none_or(|now| now.update != goal.update);
+        let mut changed = self.deployer.candidates.lock().subscribe(self.index);
+        let cancel =
+            self.shutdown.run_until_cancelled(async { while !is_superseded() && changed.changed().await.is_ok() {} });
+        let program = self.target.deployment.check.as_ref();
+        let result = self.run_command(Step::Check, program, &staged.release, cancel).await;
+        if program.is_some() {
+            self.protect_base(staged).await?;
+        }
+        if is_superseded() || self.shutdown.is_cancelled() {
+            return Err(DeployError::Superseded);
+        }
+        result.map_err(DeployError::Check)?;
+        let staged = Arc::clone(staged);
+        self.on_disk(move |releases, _| releases.seal(&staged)).await
+    }
+
     /// Makes `release` live, or restores the live one if the reload fails. A release with no predecessor stays linked,
     /// because its service may need it in order to start.
-    async fn activate(&mut self, release: Release) -> Result<(), DeployError> {
-        let earlier = self.state.live.clone().filter(|live| live.dir != release.dir);
-        self.save(DeploymentState { pending: Some(release.clone()), ..self.state.clone() }).await?;
-        let Err(failure) = self.switch_to(&release).await? else {
-            let (config, version) = (self.config, release.version);
-            let previous = earlier.or_else(|| self.state.previous.clone());
-            self.save(DeploymentState { live: Some(release), previous, pending: None }).await?;
-            info!("[Deploy] {} v{version} is live at {}", config.name, config.path.display());
-            return Ok(());
-        };
+    async fn activate(&mut self, release: Release, staged: Option<Arc<Staged>>) -> Result<(), DeployError> {
+        let earlier = self.live().filter(|live| live.dir != release.dir);
+        if self.state.releases.pending.as_ref() != Some(&release) {
+            self.save(self.state.with_pending(Some(release.clone()))).await?;
+        }
+        let Err(failure) = self.switch_to(&release).await? else { return self.confirm(release, earlier).await };
         let Some(earlier) = earlier else { return Err(DeployError::Reload(failure)) };
+        if let Some(staged) = staged
+            && let Err(error) = self.protect_base(&staged).await
+        {
+            warn!("[Deploy] {}", error.message());
+        }
+        let outcome = format!("restored v{}; push again to retry", earlier.version);
+        let message = format!("{}\n{outcome}", command_message(Step::Reload, &failure));
+        let configuration = self.target.fingerprint();
+        let rejection = Rejection { file: release.file, version: release.version, configuration, message };
+        self.state.rejected = Some(rejection.clone());
         // A full disk must not prevent the restore. If the state stays as it is, a restart repeats this attempt.
-        drop(self.save(DeploymentState { pending: Some(earlier.clone()), ..self.state.clone() }).await);
-        let outcome = match self.switch_to(&earlier).await? {
-            Ok(()) => {
-                drop(self.save(DeploymentState { pending: None, ..self.state.clone() }).await);
-                format!("restored v{}", earlier.version)
-            }
-            Err(again) => format!("restored v{}, but its reload failed too: {}", earlier.version, again.reason),
-        };
-        Err(DeployError::Restored { failure, outcome })
+        drop(self.save(self.state.with_pending(Some(earlier.clone()))).await);
+        if self.switch_to(&earlier).await?.is_ok() {
+            drop(self.save(self.state.with_pending(None)).await);
+        }
+        Err(DeployError::Rejected(rejection.message))
+    }
+
+    /// Records that the reload of `release` has succeeded. It replaces `earlier`, or else is the live release itself.
+    async fn confirm(&mut self, release: Release, earlier: Option<Release>) -> Result<(), DeployError> {
+        let version = release.version;
+        let rejected = self.state.rejected.clone().filter(|_| earlier.is_none());
+        if earlier.is_some() || self.live().is_none() {
+            self.memory.drift = None;
+        }
+        let previous = earlier.or_else(|| self.state.releases.previous.clone());
+        self.save(State { releases: DeploymentState { live: Some(release), previous, pending: None }, rejected })
+            .await?;
+        let deployment = &self.target.deployment;
+        info!("[Deploy] {} v{version} is live at {}", deployment.name, deployment.path.display());
+        Ok(())
     }
 
     /// Links `release` and returns the result of its reload.
-    async fn switch_to(&self, release: &Release) -> Result<Result<(), HookFailure>, DeployError> {
+    async fn switch_to(&mut self, release: &Release) -> Result<Result<(), HookFailure>, DeployError> {
         let linked = release.clone();
-        on_disk(&self.releases, move |releases| releases.swap(&linked)).await?;
-        Ok(self.run_hook(self.config.reload.as_ref(), release).await)
+        self.on_disk(move |releases, _| releases.swap(&linked)).await?;
+        let program = self.target.deployment.reload.as_ref();
+        let result = self.run_command(Step::Reload, program, release, pending::<()>()).await;
+        let is_live = self.live().is_some_and(|live| live.dir == release.dir);
+        self.memory.outage = result.clone().err().filter(|_| is_live);
+        Ok(result)
     }
 
-    async fn run_hook(&self, program: Option<&Program>, release: &Release) -> Result<(), HookFailure> {
+    async fn run_command(
+        &self,
+        step: Step,
+        program: Option<&Program>,
+        release: &Release,
+        cancel: impl Future,
+    ) -> Result<(), HookFailure> {
         let Some(Program { path, args }) = program else { return Ok(()) };
-        let (config, file, version) = (self.config, release.file.clone(), release.version);
-        let (name, content_path) = (config.name.name.to_string(), self.releases.content_path(release));
-        let details = HookArgs { file, version, name, path: content_path, content: release.content };
-        Hook { path: path.clone(), limit: config.timeout }.run_in(&self.releases.dir(release), args, &details).await
+        let deployment = &self.target.deployment;
+        let details = HookArgs {
+            file: release.file.clone(),
+            version: release.version,
+            name: deployment.name.name.to_string(),
+            path: self.releases.content_path(release),
+            content: release.content,
+        };
+        let hook = Hook { path: path.clone(), limit: deployment.timeout };
+        let dir = self.releases.dir(release);
+        let result = hook.run_step(step, &dir, args, &self.releases.command_marker(), &details, cancel).await;
+        result.map_err(|failure| failure.replacing(&details.path, &deployment.path))
     }
 
-    async fn save(&mut self, state: DeploymentState) -> Result<(), DeployError> {
-        self.state = on_disk(&self.releases, move |releases| releases.save(&state).map(|()| state)).await?;
+    async fn protect_base(&self, staged: &Arc<Staged>) -> Result<(), DeployError> {
+        let staged = Arc::clone(staged);
+        self.on_disk(move |releases, _| releases.protect_base(&staged)).await
+    }
+
+    fn live(&self) -> Option<Release> {
+        self.state.releases.live.clone()
+    }
+
+    async fn save(&mut self, state: State) -> Result<(), DeployError> {
+        self.state = self.on_disk(move |releases, _| releases.save(&state).map(|()| state)).await?;
         Ok(())
     }
-}
 
-/// Records that `release` has the content of the version `goal`.
-fn labelled(release: Release, goal: &Goal) -> Release {
-    let publisher = goal.publisher.as_ref().map(|certificate| BASE64_STANDARD.encode(certificate));
-    Release { file: goal.update.file.clone(), version: goal.update.version, publisher, ..release }
-}
-
-async fn on_disk<T: Send + 'static>(
-    releases: &Arc<Releases>,
-    work: impl FnOnce(&Releases) -> Result<T, DeployError> + Send + 'static,
-) -> Result<T, DeployError> {
-    let releases = Arc::clone(releases);
-    blocking(move || work(&releases)).await
-}
-
-pub(super) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, DeployError> + Send + 'static,
-) -> Result<T, DeployError> {
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Releases, &Target) -> Result<T, DeployError> + Send + 'static,
+    ) -> Result<T, DeployError> {
+        let releases = Arc::clone(&self.releases);
+        let target = Arc::clone(&self.target);
+        self.deployer.blocking(move || work(&releases, &target)).await
+    }
 }

@@ -1,24 +1,40 @@
 //! Selects the version to deploy for each name: the latest version of the oldest file that has the name.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use grapevine_base::names::QualifiedName;
 use shared::gossip::trust::{Publisher, Trust};
 use shared::ids::{ContentHash, FileId};
+use shared::wire::deployment::Release;
 use shared::wire::signed::SignedUpdate;
+use shared::wire::status::Revision;
 use shared::wire::update::FileUpdate;
+use tokio::sync::watch;
 
 #[derive(Debug)]
 pub(super) struct Candidates {
     pub(super) trust: Trust,
     /// The name of each deployment. Several may have the same one.
-    names: Vec<QualifiedName>,
-    /// The latest result of each deployment.
-    outcomes: Vec<Option<Outcome>>,
-    /// The live files that have one of the names. IDs sort by age.
+    deployments: Vec<QualifiedName>,
+    names: BTreeMap<QualifiedName, Named>,
+    /// The name under which each candidate is listed.
+    files: HashMap<FileId, QualifiedName>,
+}
+
+#[derive(Debug, Default)]
+struct Named {
+    /// The live files that have the name. IDs sort by age.
     files: BTreeMap<FileId, Candidate>,
+    /// The latest result of each deployment of the name.
+    outcomes: BTreeMap<usize, Option<Outcome>>,
+    /// How often the name was pushed again without a change.
+    pushes: u64,
+    /// Wakes the workers of the name.
+    changed: watch::Sender<()>,
 }
 
 type Outcome = (Arc<FileUpdate>, Result<(), String>);
@@ -40,48 +56,105 @@ pub(super) struct Goal {
     pub(super) blob_dir: Arc<Path>,
 }
 
-/// The methods that apply an event return whether it concerned a deployed name.
+impl Goal {
+    /// Records that `release` has the content of this version.
+    pub(super) fn label(&self, release: Release) -> Release {
+        let publisher = self.publisher.as_ref().map(|certificate| BASE64_STANDARD.encode(certificate));
+        Release { file: self.update.file.clone(), version: self.update.version, publisher, ..release }
+    }
+}
+
+/// The methods that apply an event wake the workers that it concerns, and return whether there are any.
 impl Candidates {
-    pub(super) fn new(names: Vec<QualifiedName>) -> Self {
-        Self { trust: Trust::default(), outcomes: vec![None; names.len()], names, files: BTreeMap::new() }
+    pub(super) fn new(deployments: Vec<QualifiedName>) -> Self {
+        let mut names: BTreeMap<_, Named> = BTreeMap::new();
+        for (index, name) in deployments.iter().enumerate() {
+            names.entry(name.clone()).or_default().outcomes.insert(index, None);
+        }
+        Self { trust: Trust::default(), deployments, names, files: HashMap::new() }
     }
 
     pub(super) fn apply(&mut self, update: &Arc<FileUpdate>) -> bool {
-        if update.deleted || !self.names.iter().any(|name| name.matches(update)) {
-            return self.files.remove(&update.file).is_some();
+        let former = self.files.remove(&update.file).and_then(|name| self.names.get_mut(&name));
+        let was_listed = former.is_some();
+        if let Some(named) = former {
+            named.files.remove(&update.file);
+            named.changed.send_replace(());
         }
-        self.files
-            .insert(update.file.clone(), Candidate { update: Arc::clone(update), publisher: None, blob_dir: None });
+        let name = update.owner.clone().zip(update.name.parse().ok()).filter(|_| !update.deleted);
+        let Some(name) = name.map(|(owner, name)| QualifiedName { owner, name }) else { return was_listed };
+        let Some(named) = self.names.get_mut(&name) else { return was_listed };
+        let candidate = Candidate { update: Arc::clone(update), publisher: None, blob_dir: None };
+        named.files.insert(update.file.clone(), candidate);
+        named.changed.send_replace(());
+        self.files.insert(update.file.clone(), name);
         true
     }
 
     pub(super) fn signed(&mut self, SignedUpdate { update, signature }: &SignedUpdate) -> bool {
-        self.current(update).map(|candidate| candidate.publisher = Some(Arc::clone(&signature.certificate))).is_some()
+        self.modify(update, |candidate| candidate.publisher = Some(Arc::clone(&signature.certificate)))
     }
 
     pub(super) fn stored(&mut self, update: &FileUpdate, blob_dir: &Arc<Path>) -> bool {
-        self.current(update).map(|candidate| candidate.blob_dir = Some(Arc::clone(blob_dir))).is_some()
+        self.modify(update, |candidate| candidate.blob_dir = Some(Arc::clone(blob_dir)))
+    }
+
+    pub(super) fn set_trust(&mut self, trust: Trust) -> bool {
+        self.trust = trust;
+        self.names.values().for_each(|named| named.changed.send_replace(()));
+        true
+    }
+
+    /// Makes the deployments of a version try again, if it is their goal. Returns the version in that case.
+    pub(super) fn retry(&mut self, file: &FileId, revision: Revision) -> Option<Arc<FileUpdate>> {
+        let update = self.goal(self.deployments_of(file).next()?)?.update;
+        let is_goal = update.file == *file && Revision::of(&update) == revision;
+        let named = self.names.get_mut(self.files.get(file).filter(|_| is_goal)?)?;
+        named.pushes += 1;
+        named.outcomes.values_mut().for_each(|outcome| *outcome = None);
+        named.changed.send_replace(());
+        Some(update)
+    }
+
+    pub(super) fn subscribe(&self, index: usize) -> watch::Receiver<()> {
+        self.named(index).map_or_else(|| watch::channel(()).1, |named| named.changed.subscribe())
+    }
+
+    pub(super) fn wake(&self, index: usize) {
+        self.named(index).inspect(|named| named.changed.send_replace(()));
+    }
+
+    pub(super) fn pushes(&self, index: usize) -> u64 {
+        self.named(index).map_or(0, |named| named.pushes)
     }
 
     /// Returns `None` if the deployment must stay as it is.
     pub(super) fn goal(&self, index: usize) -> Option<Goal> {
-        let Candidate { update, publisher, blob_dir } = self.with_name(self.names.get(index)?).next()?;
-        let (content, blob_dir) = (update.content?, blob_dir.clone()?);
-        let goal = Goal { update: Arc::clone(update), content, publisher: publisher.clone(), blob_dir };
+        let Candidate { update, publisher, blob_dir } = self.counting(self.named(index)?).next()?;
+        let goal = Goal {
+            update: Arc::clone(update),
+            content: update.content?,
+            publisher: publisher.clone(),
+            blob_dir: blob_dir.clone()?,
+        };
         self.trust.accepts(publisher).then_some(goal)
     }
 
-    /// Returns the files that lost their name to an older file, each with that file.
-    pub(super) fn shadowed(&self) -> impl Iterator<Item = (&Arc<FileUpdate>, &FileId)> {
-        self.names.iter().flat_map(|name| {
-            let mut files = self.with_name(name).map(|candidate| &candidate.update);
-            let oldest = files.next().map(|update| &update.file);
-            files.filter_map(move |update| Some((update, oldest?)))
-        })
+    /// Returns the files that lost a deployment's name to an older file, each with that file.
+    pub(super) fn shadowed(&self, index: usize) -> impl Iterator<Item = (&Arc<FileUpdate>, &FileId)> {
+        let candidates = self.named(index).into_iter().flat_map(|named| self.counting(named));
+        let mut files = candidates.map(|candidate| &candidate.update);
+        let oldest = files.next().map(|update| &update.file);
+        files.filter_map(move |update| Some((update, oldest?)))
     }
 
-    pub(super) fn unknown_names(&self) -> Vec<QualifiedName> {
-        self.names.iter().filter(|name| self.with_name(name).next().is_none()).cloned().collect()
+    pub(super) fn deployments_of(&self, file: &FileId) -> impl Iterator<Item = usize> {
+        let named = self.files.get(file).and_then(|name| self.names.get(name));
+        named.into_iter().flat_map(|named| named.outcomes.keys().copied())
+    }
+
+    pub(super) fn unknown_names(&self) -> impl Iterator<Item = QualifiedName> {
+        self.names.iter().filter(|(_, named)| self.counting(named).next().is_none()).map(|(name, _)| name.clone())
     }
 
     /// Records a deployment's result. Returns the result of all deployments of that name, once it is known.
@@ -91,24 +164,33 @@ impl Candidates {
         update: &Arc<FileUpdate>,
         result: Result<(), String>,
     ) -> Option<Result<(), String>> {
-        *self.outcomes.get_mut(index)? = Some((Arc::clone(update), result));
-        let outcomes = self.names.iter().zip(&self.outcomes).filter(|(name, _)| name.matches(update));
+        let outcomes = &mut self.names.get_mut(self.deployments.get(index)?)?.outcomes;
+        outcomes.insert(index, Some((Arc::clone(update), result)));
         let results: Vec<_> = outcomes
-            .map(|(_, outcome)| outcome.as_ref().filter(|(finished, _)| finished == update).map(|(_, result)| result))
+            .values()
+            .map(|outcome| outcome.as_ref().filter(|(finished, _)| finished == update).map(|(_, result)| result))
             .collect();
         let failure = results.iter().flatten().find(|result| result.is_err()).map(|result| (*result).clone());
         failure.or_else(|| results.iter().all(Option::is_some).then_some(Ok(())))
     }
 
-    /// Omits unsigned files where signatures are required, so that a forged record cannot block a name. A file that
-    /// is waiting to be signed again keeps its place.
-    fn with_name<'a>(&'a self, name: &'a QualifiedName) -> impl Iterator<Item = &'a Candidate> {
-        let counts = |candidate: &Candidate| candidate.publisher.is_some() || self.trust.accepts(&None);
-        self.files.values().filter(move |candidate| name.matches(&candidate.update) && counts(candidate))
+    fn named(&self, index: usize) -> Option<&Named> {
+        self.names.get(self.deployments.get(index)?)
     }
 
-    fn current(&mut self, update: &FileUpdate) -> Option<&mut Candidate> {
-        self.files.get_mut(&update.file).filter(|candidate| *candidate.update == *update)
+    /// Omits unsigned files where signatures are required, so that a forged record cannot block a name. A file that
+    /// is waiting to be signed again keeps its place.
+    fn counting<'a>(&'a self, named: &'a Named) -> impl Iterator<Item = &'a Candidate> {
+        named.files.values().filter(|candidate| candidate.publisher.is_some() || self.trust.accepts(&None))
+    }
+
+    fn modify(&mut self, update: &FileUpdate, change: impl FnOnce(&mut Candidate)) -> bool {
+        let Some(named) = self.files.get(&update.file).and_then(|name| self.names.get_mut(name)) else { return false };
+        let current = named.files.get_mut(&update.file).filter(|candidate| *candidate.update == *update);
+        let Some(candidate) = current else { return false };
+        change(candidate);
+        named.changed.send_replace(());
+        true
     }
 }
 
@@ -128,7 +210,8 @@ mod tests {
 
     fn store(candidates: &mut Candidates, file: &str, name: &str) -> Arc<FileUpdate> {
         let bare = FileUpdate::injected(file.parse().unwrap(), Version(1), Stamp(1), PeerId([1; 32]));
-        let (owner, content) = ("ci".parse().ok(), Some(ContentHash([1; 32])));
+        let owner = "ci".parse().ok();
+        let content = Some(ContentHash([1; 32]));
         let update = Arc::new(FileUpdate { name: name.to_owned(), owner, content, ..bare });
         candidates.apply(&update);
         candidates.stored(&update, &Path::new("blobs").into());
@@ -145,9 +228,9 @@ mod tests {
         for file in ["b", "a", "c"] {
             store(&mut candidates, file, "app");
         }
-        assert_eq!((goal(&candidates).as_deref(), candidates.shadowed().count()), (Some("a"), 2));
+        assert_eq!((goal(&candidates).as_deref(), candidates.shadowed(0).count()), (Some("a"), 2));
         store(&mut candidates, "a", "other");
-        assert_eq!((goal(&candidates).as_deref(), candidates.shadowed().count()), (Some("b"), 1));
+        assert_eq!((goal(&candidates).as_deref(), candidates.shadowed(0).count()), (Some("b"), 1));
     }
 
     /// Trusts only the certificate `[1]`.
@@ -180,7 +263,8 @@ mod tests {
     #[test]
     fn name_is_done_when_all_its_deployments_are() {
         let mut candidates = candidates(2);
-        let (update, failure) = (store(&mut candidates, "a", "app"), || Err("check".to_owned()));
+        let update = store(&mut candidates, "a", "app");
+        let failure = || Err("check".to_owned());
         assert_eq!(candidates.finish(0, &update, Ok(())), None);
         assert_eq!(candidates.finish(1, &update, failure()), Some(failure()));
         assert_eq!(candidates.finish(0, &update, Ok(())), Some(failure()));

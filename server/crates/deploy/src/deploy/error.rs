@@ -7,7 +7,8 @@ use grapevine_base::error_chain::explain;
 use grapevine_tree::TreeError;
 use shared::ids::Version;
 
-use crate::hook::HookFailure;
+use crate::hook::Step;
+use crate::hook::failure::HookFailure;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DeployError {
@@ -17,13 +18,13 @@ pub(super) enum DeployError {
     Outdated(Version),
     #[error("the version was superseded or deleted during its check")]
     Superseded,
-    #[error("{}", hook_message("check", .0, None))]
+    #[error("{}", command_message(Step::Check, .0))]
     Check(HookFailure),
-    #[error("{}", hook_message("reload", .0, None))]
+    #[error("{}", command_message(Step::Reload, .0))]
     Reload(HookFailure),
-    /// The reload failed, and the earlier release is live again.
-    #[error("{}", hook_message("reload", failure, Some(outcome)))]
-    Restored { failure: HookFailure, outcome: String },
+    /// The reload failed, and the earlier release was restored. Only a push leads to another attempt.
+    #[error("{0}")]
+    Rejected(String),
     #[error(transparent)]
     Tree(#[from] TreeError),
     #[error(transparent)]
@@ -33,7 +34,7 @@ pub(super) enum DeployError {
 impl DeployError {
     pub(super) fn message(&self) -> String {
         match self {
-            Self::Check(_) | Self::Reload(_) | Self::Restored { .. } => self.to_string(),
+            Self::Check(_) | Self::Reload(_) | Self::Rejected(_) => self.to_string(),
             Self::Unmanaged { .. } | Self::Outdated(_) | Self::Superseded | Self::Tree(_) | Self::Io(_) => {
                 explain(self)
             }
@@ -42,8 +43,9 @@ impl DeployError {
 }
 
 /// Begins with the program's own explanation, if it printed one.
-fn hook_message(step: &str, HookFailure { reason, output }: &HookFailure, outcome: Option<&String>) -> String {
-    let lines = output.lines().filter(|line| !line.trim().is_empty());
-    let lines: Vec<_> = lines.chain([reason.as_str()]).chain(outcome.map(String::as_str)).collect();
-    format!("{step}: {}", lines.join("\n"))
+pub(super) fn command_message(step: Step, failure: &HookFailure) -> String {
+    let headline = failure.headline();
+    let mut details = failure.output().chain([failure.reason.as_str()]).peekable();
+    details.next_if_eq(&headline);
+    format!("{}: {}", step.name(), std::iter::once(headline).chain(details).collect::<Vec<_>>().join("\n"))
 }

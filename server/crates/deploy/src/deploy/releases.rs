@@ -5,29 +5,62 @@
 //! .live.releases/state.json
 //! .live.releases/v7-9a8b7c6d/
 //! .live.releases/v8-1f2e3d4c/
+//! .live.releases/v8-1f2e3d4c.inventory
+//! .live.shared/
 //! ```
 
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, DirBuilder, File, Permissions};
+use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, symlink};
+use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 
-use grapevine_base::free_space::check_free_space;
 use grapevine_tree::TreeError;
-use grapevine_tree::remove::remove_tree;
-use grapevine_tree::unpack::Plan;
-use shared::wire::deployment::{Attributes, DeploymentState, Release};
+use grapevine_tree::unpack::inventory::Inventory;
+use rustix::process::{Gid, geteuid, getgroups};
+use serde::{Deserialize, Serialize};
+use shared::ids::{FileId, Version};
+use shared::wire::deploy_status::LiveRelease;
+use shared::wire::deployment::{DeploymentState, Release};
 use tracing::warn;
 
-use crate::deploy::candidates::Goal;
 use crate::deploy::error::DeployError;
-use crate::export::directory::verified_blob;
-use crate::root::Root;
+use crate::root::{Root, SETGID, make_reachable};
 
 const STATE_FILE: &str = "state.json";
 /// A file or symlink that is about to be renamed.
 const TEMP_NAME: &str = "new";
+/// Names the running check or reload.
+const COMMAND_FILE: &str = "command";
+
+/// The content of the state file.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(super) struct State {
+    #[serde(flatten)]
+    pub(super) releases: DeploymentState,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) rejected: Option<Rejection>,
+}
+
+/// A version whose reload failed. Stored so that a restart does not disturb the service with it again.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Rejection {
+    pub(super) file: FileId,
+    pub(super) version: Version,
+    /// A fingerprint of the deployment's settings. With other settings, the version is tried again.
+    pub(super) configuration: String,
+    pub(super) message: String,
+}
+
+impl State {
+    pub(super) fn with_pending(&self, pending: Option<Release>) -> Self {
+        Self { releases: DeploymentState { pending, ..self.releases.clone() }, rejected: self.rejected.clone() }
+    }
+
+    pub(super) fn live_release(&self) -> Option<LiveRelease> {
+        self.releases.live.as_ref().map(|live| LiveRelease { file: live.file.clone(), version: live.version })
+    }
+}
 
 /// The locked directory that holds a deployment's releases.
 #[derive(Debug)]
@@ -53,17 +86,33 @@ pub(super) fn linked_release(link: &Path) -> Result<Option<OsString>, DeployErro
 }
 
 fn dir_name(link: &Path) -> OsString {
-    [".".as_ref(), link.file_name().unwrap_or_default(), ".releases".as_ref()].into_iter().collect()
+    sibling_name(link, ".releases")
+}
+
+fn sibling_name(link: &Path, suffix: &str) -> OsString {
+    [".".as_ref(), link.file_name().unwrap_or_default(), suffix.as_ref()].into_iter().collect()
+}
+
+/// Returns the directory that holds the releases of the symlink at `link`.
+pub(super) fn releases_path(link: &Path) -> PathBuf {
+    link.with_file_name(dir_name(link))
+}
+
+pub(super) fn inventory_path(release: &Path) -> PathBuf {
+    release.with_extension("inventory")
+}
+
+pub(super) fn load_inventory(release: &Path) -> Option<Inventory> {
+    fs::read(inventory_path(release)).ok().filter(|bytes| !bytes.is_empty()).map(|bytes| Inventory::from_bytes(&bytes))
 }
 
 impl Releases {
     pub(super) fn open(link: &Path) -> Result<Self, DeployError> {
-        let path = link.with_file_name(dir_name(link));
+        let path = releases_path(link);
         let created: Vec<_> = path.ancestors().take_while(|dir| !dir.exists() && dir.file_name().is_some()).collect();
         let root = Root::open(&path).map_err(TreeError::io("open", &path))?;
         for dir in created {
-            // Services must reach the releases whatever the peer's umask is.
-            fs::set_permissions(dir, Permissions::from_mode(0o755)).map_err(TreeError::io("set the mode of", dir))?;
+            make_reachable(dir).map_err(TreeError::io("set the mode of", dir))?;
         }
         Ok(Self { link: link.to_owned(), root })
     }
@@ -73,57 +122,30 @@ impl Releases {
     }
 
     /// Loads the state, without the releases that have been deleted.
-    pub(super) fn load(&self) -> Result<DeploymentState, DeployError> {
+    pub(super) fn load(&self) -> Result<State, DeployError> {
         let path = self.root.path.join(STATE_FILE);
         let mut state = match fs::read(&path) {
             Ok(json) => serde_json::from_slice(&json).unwrap_or_else(|error| {
                 warn!("[Deploy] {} is damaged ({error}); deploying again", path.display());
-                DeploymentState::default()
+                State::default()
             }),
-            Err(error) if error.kind() == ErrorKind::NotFound => DeploymentState::default(),
+            Err(error) if error.kind() == ErrorKind::NotFound => State::default(),
             Err(error) => return Err(TreeError::io("read", &path)(error).into()),
         };
-        for slot in [&mut state.live, &mut state.previous, &mut state.pending] {
+        let DeploymentState { live, previous, pending } = &mut state.releases;
+        for slot in [live, previous, pending] {
             slot.take_if(|release| !self.content_path(release).exists());
         }
         Ok(state)
     }
 
-    pub(super) fn save(&self, state: &DeploymentState) -> Result<(), DeployError> {
+    pub(super) fn save(&self, state: &State) -> Result<(), DeployError> {
         let path = self.root.path.join(STATE_FILE);
         let write = |temp: &Path| {
             let mut file = File::create_new(temp)?;
             file.write_all(&serde_json::to_vec_pretty(state)?).and_then(|()| file.sync_all())
         };
         Ok(self.replace(&path, write).map_err(TreeError::io("write", &path))?)
-    }
-
-    /// Unpacks `goal` into a new release and syncs it. `base` supplies the unchanged files.
-    pub(super) fn stage(
-        &self,
-        goal: &Goal,
-        base: Option<&Release>,
-        attributes: Attributes,
-        keep_free_bytes: Option<u64>,
-    ) -> Result<Release, DeployError> {
-        let blob = open_blob(goal)?;
-        let base = base.map(|base| self.dir(base));
-        let plan = Plan::new(&blob, self.file_name(), base.as_deref(), attributes)?;
-        check_free_space(&self.root.path, plan.needed_bytes(), keep_free_bytes)
-            .map_err(TreeError::io("unpack into", &self.root.path))?;
-        let (file, version) = (goal.update.file.clone(), goal.update.version);
-        let dir = format!("v{version}-{:08x}", getrandom::u32().unwrap_or_default());
-        let (is_directory, content) = (plan.is_directory(), goal.content);
-        let release = Release { dir, is_directory, file, version, content, publisher: None, attributes };
-        let path = self.dir(&release);
-        DirBuilder::new().mode(0o700).create(&path).map_err(TreeError::io("create", &path))?;
-        plan.unpack(&path)?;
-        Ok(release)
-    }
-
-    /// Whether `release`, which was unpacked from the content of `goal`, still has all of it.
-    pub(super) fn is_intact(&self, release: &Release, goal: &Goal) -> Result<bool, DeployError> {
-        Ok(Plan::new(&open_blob(goal)?, self.file_name(), Some(&self.dir(release)), release.attributes)?.is_in_base())
     }
 
     /// Points the symlink at `release`, atomically and durably.
@@ -135,22 +157,30 @@ impl Releases {
         Ok(self.replace(&self.link, |temp| symlink(&target, temp)).map_err(TreeError::io("replace", &self.link))?)
     }
 
-    /// Deletes the releases that neither the state nor the symlink refers to.
-    pub(super) fn prune(&self) -> Result<(), DeployError> {
-        let state = self.load()?;
-        let linked = linked_release(&self.link).ok().flatten();
-        let kept = [&state.live, &state.previous, &state.pending].into_iter().flatten();
-        let kept: Vec<&OsStr> = kept.map(|release| release.dir.as_ref()).chain(linked.as_deref()).collect();
-        for entry in fs::read_dir(&self.root.path).into_iter().flatten().flatten() {
-            let name = entry.file_name();
-            if is_release_name(&name)
-                && !kept.contains(&&*name)
-                && let Err(error) = remove_tree(&entry.path())
-            {
-                warn!("[Deploy] failed to delete the old release {}: {error}", entry.path().display());
-            }
-        }
-        Ok(())
+    /// Returns the group that a setgid directory passes on. Release 0.2.0 cleared the bit on the releases' directory.
+    pub(super) fn inherited_group(&self) -> Option<u32> {
+        let own = fs::metadata(self.path()).ok()?;
+        let parent = fs::metadata(self.link.parent()?).ok().filter(|parent| parent.gid() == own.gid());
+        let may_assign = geteuid().is_root() || getgroups().is_ok_and(|all| all.contains(&Gid::from_raw(own.gid())));
+        let is_inherited =
+            own.mode() & SETGID != 0 || (may_assign && parent.is_some_and(|dir| dir.mode() & SETGID != 0));
+        is_inherited.then(|| own.gid())
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.root.path
+    }
+
+    pub(super) fn link(&self) -> &Path {
+        &self.link
+    }
+
+    pub(super) fn command_marker(&self) -> PathBuf {
+        self.root.path.join(COMMAND_FILE)
+    }
+
+    pub(super) fn shared_name(&self) -> OsString {
+        sibling_name(&self.link, ".shared")
     }
 
     pub(super) fn dir(&self, release: &Release) -> PathBuf {
@@ -162,7 +192,7 @@ impl Releases {
         if release.is_directory { self.dir(release) } else { self.dir(release).join(self.file_name()) }
     }
 
-    fn file_name(&self) -> &OsStr {
+    pub(super) fn file_name(&self) -> &OsStr {
         self.link.file_name().unwrap_or_default()
     }
 
@@ -179,15 +209,4 @@ impl Releases {
             synced => synced,
         }
     }
-}
-
-fn open_blob(goal: &Goal) -> io::Result<File> {
-    File::open(verified_blob(std::slice::from_ref(&goal.blob_dir), &goal.content.to_string())?)
-}
-
-fn is_release_name(name: &OsStr) -> bool {
-    let parts = name.to_str().and_then(|name| name.strip_prefix('v')?.split_once('-'));
-    parts.is_some_and(|(version, id)| {
-        version.parse::<u64>().is_ok() && id.len() == 8 && u32::from_str_radix(id, 16).is_ok()
-    })
 }

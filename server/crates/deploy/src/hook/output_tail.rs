@@ -1,14 +1,17 @@
-//! Copies a hook's standard error to the peer's, and keeps its end for status reports.
+//! Copies a hook's standard output or error to the peer's, and keeps its end for status reports.
 
 use std::fs::File;
 use std::future::pending;
 use std::io::{self, Write as _};
+use std::os::fd::{AsFd, OwnedFd};
+use std::process::Stdio;
 
 use anstream::adapter::StripBytes;
 use grapevine_base::secret;
 use rustix::io::Errno;
 use tokio::io::AsyncReadExt as _;
-use tokio::process::{ChildStderr, Command};
+use tokio::net::unix::pipe::Receiver;
+use tokio::process::Command;
 use tracing::warn;
 
 const TAIL_BYTES: usize = 1024;
@@ -18,17 +21,25 @@ const RETAINED_BYTES: usize = 8 * TAIL_BYTES;
 const PIPE_BYTES: usize = 64 * 1024;
 
 #[derive(Debug)]
-pub(super) struct StderrTail {
-    pipe: ChildStderr,
+pub(super) struct OutputTail {
+    pipe: Receiver,
+    /// The same stream of the peer, unless it is closed.
+    log: Option<File>,
     buffer: Vec<u8>,
     tail: Vec<u8>,
     /// Removes ANSI escape sequences, which may span reads.
     escapes: StripBytes,
 }
 
-impl StderrTail {
-    pub(super) fn new(pipe: ChildStderr) -> Self {
-        Self { pipe, buffer: vec![0; PIPE_BYTES], tail: Vec::new(), escapes: StripBytes::new() }
+impl OutputTail {
+    pub(super) fn new(pipe: OwnedFd, log: impl AsFd) -> io::Result<Self> {
+        Ok(Self {
+            pipe: Receiver::from_owned_fd(pipe)?,
+            log: log.as_fd().try_clone_to_owned().ok().map(File::from),
+            buffer: vec![0; PIPE_BYTES],
+            tail: Vec::new(),
+            escapes: StripBytes::new(),
+        })
     }
 
     /// Copies output until `exit` completes.
@@ -56,7 +67,7 @@ impl StderrTail {
             }
             Err(error) => error != Errno::AGAIN,
         });
-        if !is_closed && let Err(error) = hand_over(self.pipe) {
+        if !is_closed && let Err(error) = hand_over(self.pipe, self.log) {
             warn!("[Export] failed to forward the output of a hook's background process: {error}");
         }
         // Replacing invalid UTF-8 can lengthen the text.
@@ -69,16 +80,18 @@ impl StderrTail {
         self.escapes.strip_next(bytes).for_each(|plain| self.tail.extend_from_slice(plain));
         self.tail.drain(..self.tail.len().saturating_sub(RETAINED_BYTES));
         // A closed log must not fail the hook.
-        drop(io::stderr().write_all(bytes));
+        drop(self.log.as_mut().map(|log| log.write_all(bytes)));
     }
 }
 
 /// Lets `cat` forward a pipe that a background process of the hook still holds. That process would otherwise receive
 /// SIGPIPE after the peer exits. Falls back to a thread where there is no `cat`.
-fn hand_over(pipe: ChildStderr) -> io::Result<()> {
-    let mut pipe = File::from(pipe.into_owned_fd()?);
-    if Command::new("cat").stdin(pipe.try_clone()?).stdout(io::stderr()).process_group(0).spawn().is_err() {
-        let mut log = File::from(rustix::io::fcntl_dupfd_cloexec(io::stderr(), 0)?);
+fn hand_over(pipe: Receiver, log: Option<File>) -> io::Result<()> {
+    let mut pipe = File::from(pipe.into_blocking_fd()?);
+    let mut log = log.map_or_else(|| File::create("/dev/null"), Ok)?;
+    let mut cat = Command::new("cat");
+    cat.stdin(pipe.try_clone()?).stdout(log.try_clone()?).stderr(Stdio::null()).current_dir("/").process_group(0);
+    if cat.spawn().is_err() {
         std::thread::Builder::new().spawn(move || io::copy(&mut pipe, &mut log))?;
     }
     Ok(())
@@ -86,8 +99,6 @@ fn hand_over(pipe: ChildStderr) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::process::Stdio;
-
     use super::*;
 
     #[tokio::test]
@@ -96,7 +107,8 @@ mod tests {
         let mut command = Command::new("sh");
         command.args(["-c", script]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
-        let (stdin, mut tail) = (child.stdin.take(), StderrTail::new(child.stderr.take().unwrap()));
+        let stdin = child.stdin.take();
+        let mut tail = OutputTail::new(child.stderr.take().unwrap().into_owned_fd().unwrap(), io::stderr()).unwrap();
         tail.copy_until(child.wait()).await.unwrap();
         let text = tail.finish();
         assert_eq!((text.len(), text.trim()), (TAIL_BYTES, "end"));

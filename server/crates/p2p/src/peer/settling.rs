@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use shared::ids::FileId;
 use shared::wire::condition::Condition;
+use shared::wire::deploy_status::{DeployCondition, Disk};
 use tokio::time::sleep;
 
 use crate::peer::PeerHandle;
@@ -71,5 +72,16 @@ impl PeerStatus {
 
     pub fn conditions(&self) -> Vec<Condition> {
         self.0.as_ref().map(|tracker| tracker.conditions()).unwrap_or_default()
+    }
+
+    #[doc(hidden)]
+    pub fn deploy_conditions(&self) -> Vec<DeployCondition> {
+        self.0.as_ref().map(|tracker| tracker.deploy_conditions()).unwrap_or_default()
+    }
+
+    /// Measures the file systems that hold releases. Blocking.
+    #[doc(hidden)]
+    pub fn deployment_disks(&self) -> Vec<Disk> {
+        self.0.as_ref().map(|tracker| tracker.deployment_disks()).unwrap_or_default()
     }
 }

@@ -1,6 +1,7 @@
 //! Reports a peer's status to every server it knows. Delivery never waits for reporting: the peer only updates a
 //! tracker, from which one task per server sends what has changed.
 
+mod disks;
 mod file_status;
 mod sender;
 mod servers;

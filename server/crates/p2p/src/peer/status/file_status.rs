@@ -107,6 +107,14 @@ impl FileStatus {
         self.record_times(false);
     }
 
+    pub(super) fn has_failed_deployment(&self) -> bool {
+        matches!(self.deployment, Some(Err(_)))
+    }
+
+    pub(super) fn restart_deployment(&mut self) {
+        self.deployment = None;
+    }
+
     fn record_times(&mut self, is_stored: bool) {
         let is_done = self.phase() == Phase::Done;
         let Some((at, arrival)) = self.arrival.as_deref_mut() else { return };

@@ -1,7 +1,6 @@
 //! Sends a peer's status to one server: first the difference from the server's state, then changes and heartbeats.
 
 use std::future::pending;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,20 +11,17 @@ use grapevine_net::connection::HELLO_TIMEOUT;
 use grapevine_net::dial::wildcard_to_loopback;
 use grapevine_net::pki::credentials::Credentials;
 use shared::rng::Rng;
+use shared::wire::deploy_status::{DeployReport, Details, Extended, FromMachine, FromServer};
 use shared::wire::status::{Digests, HEARTBEAT, Hello, MachineInfo, OFFLINE_AFTER, Report, ServerMessage, pages};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::fault_injection::InjectedFaults;
+use crate::peer::status::disks::DiskMonitor;
 use crate::peer::status::tracker::{Lifecycle, Tracker};
 
 /// Pause after each batch of changes. The first change after an idle period is sent immediately.
 const BATCH_PAUSE: Duration = Duration::from_millis(10);
 const HEARTBEAT_JITTER: Duration = Duration::from_millis(300);
-/// Free disk space is reported again once it has changed by one part in this many.
-const FREE_SPACE_PRECISION: u64 = 100;
-/// Time to wait for the file system, so that a hung disk does not stop heartbeats.
-const DISK_TIMEOUT: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Clone)]
 pub(super) struct Sender {
@@ -56,13 +52,26 @@ impl Channel {
         }
     }
 
-    /// Waits for the server's next request to synchronise. Cancel safe.
-    async fn sync_request(&mut self) -> Result<Digests, LinkError> {
+    async fn send_details(&mut self, details: Details) -> Result<(), LinkError> {
         match self {
-            Self::Remote(link) => match link.receive().await? {
-                ServerMessage::Sync(digests) => Ok(digests),
-                ServerMessage::Refused { reason } => Err(LinkError::Refused(reason)),
-                ServerMessage::Welcome { .. } => Err(LinkError::NotAServer),
+            Self::Remote(link) => link.send(&FromMachine::Added(DeployReport::Details(details))).await,
+            Self::Local(session, _) => {
+                session.set_details(details).map_err(|refusal| LinkError::Refused(refusal.to_string()))
+            }
+        }
+    }
+
+    /// Waits for the server's next request to synchronise, and passes other requests to `tracker`. Cancel safe.
+    async fn sync_request(&mut self, tracker: &Tracker) -> Result<Digests, LinkError> {
+        match self {
+            Self::Remote(link) => loop {
+                let message: FromServer = link.receive().await?;
+                match message {
+                    Extended::Added(request) => tracker.handle(request),
+                    Extended::Released(ServerMessage::Sync(digests)) => break Ok(digests),
+                    Extended::Released(ServerMessage::Refused { reason }) => break Err(LinkError::Refused(reason)),
+                    Extended::Released(ServerMessage::Welcome { .. }) => break Err(LinkError::NotAServer),
+                }
             },
             Self::Local(_, request) => match request.take() {
                 Some(digests) => Ok(digests),
@@ -96,11 +105,12 @@ impl Sender {
         mut link: Link,
         on_accepted: impl FnOnce(),
     ) -> Result<(), LinkError> {
-        let hello = self.hello(FreeSpace::new(&self.tracker).measure().await);
+        let hello = self.hello(self.measure_disks().await.least_free_bytes());
         let info = hello.info.clone();
         link.send(&Report::Hello(hello)).await?;
         let mut channel = Channel::Remote(link);
-        let digests = timeout(HELLO_TIMEOUT, channel.sync_request()).await.map_err(std::io::Error::from)??;
+        let digests =
+            timeout(HELLO_TIMEOUT, channel.sync_request(&self.tracker)).await.map_err(std::io::Error::from)??;
         on_accepted();
         self.stream(channel, digests, Some(info)).await
     }
@@ -112,10 +122,16 @@ impl Sender {
         lifecycle.wait_for(|now| *now != Lifecycle::Standby).await.is_ok_and(|now| *now == Lifecycle::Running)
     }
 
+    async fn measure_disks(&self) -> DiskMonitor {
+        let mut monitor = DiskMonitor::new(Arc::clone(&self.tracker.directories));
+        monitor.measure().await;
+        monitor
+    }
+
     fn hello(&self, free_bytes: Option<u64>) -> Hello {
-        let (cluster, incarnation) = (self.tracker.cluster.name().clone(), self.tracker.incarnation);
+        let cluster = self.tracker.cluster.name().clone();
         let info = self.tracker.info(free_bytes, self.tracker.rejections());
-        Hello { cluster, peer: self.credentials.peer(), incarnation, info }
+        Hello { cluster, peer: self.credentials.peer(), incarnation: self.tracker.incarnation, info }
     }
 
     async fn stream(
@@ -126,9 +142,11 @@ impl Sender {
     ) -> Result<(), LinkError> {
         let mut changed = self.tracker.changed.subscribe();
         let mut cursor = self.synchronise(&mut channel, &digests).await?;
-        let mut free_space = FreeSpace::new(&self.tracker);
-        let (mut free_bytes, mut rejections) = (free_space.measure().await, self.tracker.rejections());
-        let (mut rng, mut heartbeat_at) = (Rng::from_seed(self.tracker.incarnation), Instant::now());
+        let mut monitor = self.measure_disks().await;
+        let mut rejections = self.tracker.rejections();
+        let mut sent_details = None;
+        let mut rng = Rng::from_seed(self.tracker.incarnation);
+        let mut heartbeat_at = Instant::now();
         // A peer paused by an injected fault goes offline like a suspended process.
         while timeout(OFFLINE_AFTER, self.faults.thawed(&self.credentials.peer())).await.is_ok() {
             changed.mark_unchanged();
@@ -143,9 +161,15 @@ impl Sender {
                 channel.send(Report::Heartbeat).await?;
                 let jitter = rng.duration(Duration::ZERO, 2 * HEARTBEAT_JITTER);
                 heartbeat_at = Instant::now() + HEARTBEAT.saturating_sub(HEARTBEAT_JITTER) + jitter;
-                (free_bytes, rejections) = (free_space.measure().await, self.tracker.rejections());
+                monitor.measure().await;
+                rejections = self.tracker.rejections();
             }
-            let info = self.tracker.info(free_bytes, rejections.clone());
+            // Read after the changes, so that the live releases are never older than a result that was sent.
+            let details = self.tracker.live_releases().map(|live| Details { live, disks: monitor.disks.clone() });
+            if let Some(details) = details.filter(|details| sent_details.as_ref() != Some(details)) {
+                channel.send_details(sent_details.insert(details).clone()).await?;
+            }
+            let info = self.tracker.info(monitor.least_free_bytes(), rejections.clone());
             if sent_info.as_ref() != Some(&info) {
                 channel.send(Report::Info(sent_info.insert(info).clone())).await?;
             }
@@ -153,7 +177,7 @@ impl Sender {
                 sleep(BATCH_PAUSE).await;
             }
             tokio::select! {
-                digests = channel.sync_request() => cursor = self.synchronise(&mut channel, &digests?).await?,
+                digests = channel.sync_request(&self.tracker) => cursor = self.synchronise(&mut channel, &digests?).await?,
                 _ = changed.changed() => {}
                 () = sleep_until(heartbeat_at) => {}
             }
@@ -181,32 +205,5 @@ impl Sender {
             }
         }
         Ok(())
-    }
-}
-
-/// Measures the free space of the data directory, with at most one system call in flight.
-struct FreeSpace {
-    dir: Option<PathBuf>,
-    in_flight: Option<tokio::task::JoinHandle<Option<u64>>>,
-    bytes: Option<u64>,
-}
-
-impl FreeSpace {
-    fn new(tracker: &Tracker) -> Self {
-        Self { dir: tracker.data_dir.clone(), in_flight: None, bytes: None }
-    }
-
-    /// Returns the previous value if the disk is slow or the change is insignificant.
-    async fn measure(&mut self) -> Option<u64> {
-        let dir = self.dir.clone()?;
-        let stat = move || rustix::fs::statvfs(dir).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
-        if let Ok(measured) = timeout(DISK_TIMEOUT, self.in_flight.get_or_insert_with(|| spawn_blocking(stat))).await {
-            self.in_flight = None;
-            let measured = measured.ok().flatten();
-            if self.bytes.zip(measured).is_none_or(|(old, new)| old.abs_diff(new) > old / FREE_SPACE_PRECISION) {
-                self.bytes = measured;
-            }
-        }
-        self.bytes
     }
 }

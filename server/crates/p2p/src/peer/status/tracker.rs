@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use grapevine_base::names::QualifiedName;
-use grapevine_deploy::results::Subscriber;
+use grapevine_deploy::results::{ExportResults, Subscriber, Summary};
 use grapevine_net::pki::Cluster;
 use parking_lot::Mutex;
 use shared::format::truncated;
@@ -15,6 +15,7 @@ use shared::gossip::io::NodeEvent;
 use shared::gossip::stats::Stats;
 use shared::ids::{FileId, PeerId, Version};
 use shared::wire::condition::Condition;
+use shared::wire::deploy_status::{DeployCondition, DeployRequest, Disk, LiveRelease};
 use shared::wire::event::PeerState;
 use shared::wire::fleet::MachineCondition;
 use shared::wire::status::{
@@ -27,6 +28,7 @@ use tokio::sync::watch;
 use crate::peer::conditions::{self, ConditionChange};
 use crate::peer::observer::{Observer, PeerEndpoint};
 use crate::peer::status::StatusConfig;
+use crate::peer::status::disks::Directories;
 use crate::peer::status::file_status::{Download, FileStatus};
 use crate::peer::{PeerConfig, PeerError};
 use crate::transfer::Follow;
@@ -41,7 +43,8 @@ const READ_BATCH: usize = 1024;
 pub(crate) struct Tracker {
     pub(super) cluster: Cluster,
     pub(super) incarnation: u64,
-    pub(super) data_dir: Option<PathBuf>,
+    pub(super) directories: Arc<Directories>,
+    deployments: Option<ExportResults>,
     /// The part of the description that never changes.
     description: MachineInfo,
     /// The download filter. `None` if the peer stores no content.
@@ -78,6 +81,7 @@ struct State {
     neighbours: BTreeMap<PeerId, SocketAddr>,
     conditions: BTreeMap<Condition, String>,
     rejections: Option<Rejections>,
+    deployments: Arc<Summary>,
 }
 
 impl Tracker {
@@ -107,10 +111,16 @@ impl Tracker {
                 .map(QualifiedName::key)
                 .collect(),
         };
+        let directories = Directories {
+            data: peer.data_dir.clone(),
+            export: status.exports.as_ref().and_then(|exports| exports.directories().pop()),
+            deployments: status.deployments.as_ref().map(ExportResults::directories).unwrap_or_default(),
+        };
         let tracker = Arc::new(Self {
             cluster: peer.cluster.clone(),
             incarnation: getrandom::u64()?,
-            data_dir: peer.data_dir.clone(),
+            directories: Arc::new(directories),
+            deployments: status.deployments.clone(),
             description,
             follow: policy.map(|policy| policy.follow.clone()),
             exports: policy.is_some() && status.exports.is_some(),
@@ -132,14 +142,29 @@ impl Tracker {
 
     /// Describes the machine. The arguments can change constantly, so senders sample them once per heartbeat.
     pub(super) fn info(&self, free_bytes: Option<u64>, rejections: Option<Rejections>) -> MachineInfo {
-        let condition = |(condition, detail): (&Condition, &String)| MachineCondition {
-            name: condition.code().to_owned(),
-            detail: truncated(detail, MAX_TEXT_BYTES).to_owned(),
-        };
         let state = self.state.lock();
         let neighbours = state.neighbours.keys().take(MAX_ITEMS).copied().collect();
-        let conditions = state.conditions.iter().map(condition).collect();
+        let own = state.conditions.iter().map(|(condition, detail)| (condition.code(), detail));
+        let of_deployments = state.deployments.conditions.iter().map(|(condition, detail)| (condition.code(), detail));
+        let condition = |(code, detail): (&str, &String)| MachineCondition {
+            name: code.to_owned(),
+            detail: truncated(detail, MAX_TEXT_BYTES).to_owned(),
+        };
+        let conditions = own.chain(of_deployments).map(condition).collect();
         MachineInfo { free_bytes, neighbours, conditions, rejections, ..self.description.clone() }
+    }
+
+    /// Returns `None` while they are unknown.
+    pub(super) fn live_releases(&self) -> Option<Vec<LiveRelease>> {
+        if self.deployments.is_some() { self.state.lock().deployments.live.clone() } else { Some(Vec::new()) }
+    }
+
+    /// Acts on a server's request, and makes sure that a report on the file follows.
+    pub(super) fn handle(&self, DeployRequest::Retry { file, revision }: DeployRequest) {
+        if !self.deployments.as_ref().is_some_and(|deployments| deployments.retry(&file, revision)) {
+            self.state.lock().renumber(&file);
+            self.changed.send_replace(());
+        }
     }
 
     /// Returns the next batch of files that changed after `cursor`, and advances it.
@@ -199,6 +224,15 @@ impl Tracker {
 
     pub(crate) fn conditions(&self) -> Vec<Condition> {
         self.state.lock().conditions.keys().copied().collect()
+    }
+
+    pub(crate) fn deploy_conditions(&self) -> Vec<DeployCondition> {
+        self.state.lock().deployments.conditions.iter().map(|(condition, _)| *condition).collect()
+    }
+
+    /// Blocking.
+    pub(crate) fn deployment_disks(&self) -> Vec<Disk> {
+        self.directories.deployment_disks().collect()
     }
 
     fn initial_status(&self, update: &FileUpdate) -> FileStatus {
@@ -310,6 +344,19 @@ impl Subscriber for Tracker {
         if result.is_ok() {
             self.finish_backlog(update);
         }
+    }
+
+    fn retrying(&self, update: &FileUpdate) {
+        // A working release stays done, so that other servers and readiness probes see no change.
+        let has_failed = self.state.lock().files.get(&update.file).is_some_and(FileStatus::has_failed_deployment);
+        if has_failed {
+            self.modify(update, FileStatus::restart_deployment);
+        }
+    }
+
+    fn set_summary(&self, summary: Arc<Summary>) {
+        self.state.lock().deployments = summary;
+        self.notify(None);
     }
 
     fn set_drift(&self, detail: Option<String>) {

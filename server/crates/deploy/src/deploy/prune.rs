@@ -1,0 +1,92 @@
+//! Deletes old releases, and logs the files in them that were not published. All functions block.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use grapevine_tree::remove::remove_tree_with;
+use shared::format::{counted, printable};
+use tracing::warn;
+
+use crate::deploy::error::DeployError;
+use crate::deploy::releases::{Releases, inventory_path, linked_release, load_inventory};
+
+/// Number of paths that the log lists for one release.
+const MAX_LISTED: usize = 100;
+
+impl Releases {
+    /// Deletes the releases that neither the state nor the symlink refers to.
+    pub(super) fn prune(&self) -> Result<(), DeployError> {
+        let state = self.load()?.releases;
+        let linked = linked_release(self.link()).ok().flatten();
+        let kept = [&state.live, &state.previous, &state.pending].into_iter().flatten();
+        let kept: Vec<&OsStr> = kept.map(|release| release.dir.as_ref()).chain(linked.as_deref()).collect();
+        for entry in fs::read_dir(self.path()).into_iter().flatten().flatten() {
+            let name = entry.file_name();
+            if is_release_name(&name) && !kept.contains(&&*name) {
+                delete(&entry.path());
+            }
+        }
+        Ok(())
+    }
+}
+
+fn delete(release: &Path) {
+    // Only a release that passed its check has an inventory.
+    let published = load_inventory(release).map(|inventory| inventory.into_lookup());
+    let mut local: BTreeMap<PathBuf, u64> = BTreeMap::new();
+    let mut total = 0;
+    let result = remove_tree_with(release, |path, stat| {
+        let Some(part) = published.as_ref().and_then(|published| published.local_part(path, stat)) else { return };
+        total += 1;
+        if local.len() < MAX_LISTED || local.contains_key(part) {
+            *local.entry(part.to_owned()).or_default() += 1;
+        }
+    });
+    if total > 0 {
+        let describe = |(path, count): (&PathBuf, &u64)| match count {
+            1 => path.display().to_string(),
+            _ => format!("{} ({count} files)", path.display()),
+        };
+        let listed = printable(&local.iter().map(describe).collect::<Vec<_>>().join(", "));
+        let more = if local.values().sum::<u64>() < total { ", …" } else { "" };
+        warn!(
+            "[Deploy] deleted the old release {} with {} that the machine had added or modified: {listed}{more}; list \
+             paths to keep in `shared`",
+            release.display(),
+            counted(total, "file")
+        );
+    }
+    match result {
+        Ok(()) => drop(fs::remove_file(inventory_path(release))),
+        Err(error) => warn!("[Deploy] failed to delete all of the old release {}: {error}", release.display()),
+    }
+}
+
+/// Estimates the space that deleting `release` frees: that of its files without other links.
+pub(super) fn exclusive_bytes(release: &Path) -> u64 {
+    let Ok(root) = release.symlink_metadata() else { return 0 };
+    let mut pending = vec![release.to_owned()];
+    let mut bytes = 0;
+    while let Some(dir) = pending.pop() {
+        for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+            let Some(found) = entry.metadata().ok().filter(|found| found.dev() == root.dev()) else { continue };
+            if found.is_dir() {
+                pending.push(entry.path());
+            }
+            if found.is_dir() || found.nlink() == 1 {
+                bytes += found.blocks() * 512;
+            }
+        }
+    }
+    bytes
+}
+
+fn is_release_name(name: &OsStr) -> bool {
+    let parts = name.to_str().and_then(|name| name.strip_prefix('v')?.split_once('-'));
+    parts.is_some_and(|(version, id)| {
+        version.parse::<u64>().is_ok() && id.len() == 8 && u32::from_str_radix(id, 16).is_ok()
+    })
+}

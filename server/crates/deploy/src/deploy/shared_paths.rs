@@ -1,0 +1,218 @@
+//! Links paths in each release to a directory that outlives the releases. All functions block.
+
+use std::ffi::OsStr;
+use std::fs::{self, File, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown, symlink};
+use std::path::{Component, Path, PathBuf};
+use std::str::FromStr;
+
+use grapevine_tree::remove::remove_tree;
+use grapevine_tree::writable::with_writable;
+use rustix::fs::{CWD, Mode, OFlags, RenameFlags, mkdirat, openat, renameat, renameat_with, symlinkat};
+use rustix::io::Errno;
+use shared::wire::deployment::Attributes;
+use tracing::info;
+
+use crate::root::make_reachable;
+
+const SETGID_AND_GROUP_ACCESS: u32 = 0o2070;
+
+/// A path inside a release.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SharedPath {
+    path: PathBuf,
+    /// Whether to create a directory if nothing exists yet. A file's link dangles until the service creates it.
+    is_directory: bool,
+}
+
+impl FromStr for SharedPath {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let text = text.trim();
+        let path: PathBuf = Path::new(text).components().filter(|part| *part != Component::CurDir).collect();
+        let is_inside = path.components().all(|part| matches!(part, Component::Normal(_)));
+        let Some(name) = path.file_name().filter(|_| is_inside && !text.contains(['*', '\0'])) else {
+            return Err(format!("{text:?} must be a path inside the release, such as \"uploads\", without wildcards"));
+        };
+        Ok(Self { is_directory: text.ends_with('/') || !name.as_bytes().contains(&b'.'), path })
+    }
+}
+
+impl AsRef<Path> for SharedPath {
+    fn as_ref(&self) -> &Path {
+        &self.path
+    }
+}
+
+/// A release whose shared paths are to be linked.
+pub(super) struct Linker<'a> {
+    pub(super) release: &'a Path,
+    /// The name of the shared directory, which is beside the directory of releases.
+    pub(super) store: &'a OsStr,
+    pub(super) attributes: Attributes,
+    /// A live release may hold the service's data, whereas a new one holds only published files.
+    pub(super) is_live: bool,
+}
+
+impl Linker<'_> {
+    /// Replaces the path with a link. What it holds moves to the shared directory if that has nothing there yet.
+    pub(super) fn link(&self, shared: &SharedPath) -> io::Result<()> {
+        let up = |levels| std::iter::repeat_n("..", levels).collect::<PathBuf>();
+        let target = up(shared.path.iter().count() + 1).join(self.store).join(&shared.path);
+        let store = fs::canonicalize(self.release.join(up(2)))?.join(self.store);
+        let stored = store.join(&shared.path);
+        let inside = self.release.join(&shared.path);
+        let name = shared.path.file_name().unwrap_or_default();
+        let parent = self.open_parent(&shared.path)?;
+        create_parents(&stored)?;
+        if fs::read_link(&stored).is_ok_and(|found| found == target) {
+            // A crash interrupted `move_out`.
+            fs::remove_file(&stored)?;
+        }
+        match inside.symlink_metadata() {
+            Ok(found) if found.is_symlink() && (self.is_live || fs::read_link(&inside)? == target) => {}
+            Ok(found) if !found.is_symlink() && self.is_vacant(&stored) => {
+                with_writable(&parent, || move_out(&parent, name, &stored, &target))?;
+                info!("[Deploy] moved {} to {}", inside.display(), stored.display());
+                if found.is_dir() && !self.is_live {
+                    self.hand_over(&stored)?;
+                }
+            }
+            Ok(_) if self.is_live && fs::remove_dir(&inside).is_err() => {
+                let message = format!("{} exists too; merge the data into it, and delete this path", stored.display());
+                return Err(io::Error::new(ErrorKind::AlreadyExists, message));
+            }
+            _ => with_writable(&parent, || {
+                if !self.is_live {
+                    remove_tree(&inside)?;
+                }
+                Ok(symlinkat(&target, &parent, name)?)
+            })?,
+        }
+        if shared.is_directory && stored.symlink_metadata().is_err() {
+            fs::create_dir(&stored).and_then(|()| make_reachable(&stored)).and_then(|()| self.hand_over(&stored))?;
+        }
+        Ok(())
+    }
+
+    /// An empty directory gives way to a service's data, but not to published files.
+    fn is_vacant(&self, stored: &Path) -> bool {
+        stored.symlink_metadata().is_err() || (self.is_live && fs::remove_dir(stored).is_ok())
+    }
+
+    /// Lets the configured owner and group write to a new shared directory.
+    fn hand_over(&self, dir: &Path) -> io::Result<()> {
+        let dir = File::open(dir)?;
+        fchown(&dir, self.attributes.uid, self.attributes.gid)?;
+        if self.attributes.gid.is_some() {
+            dir.set_permissions(Permissions::from_mode(dir.metadata()?.mode() | SETGID_AND_GROUP_ACCESS))?;
+        }
+        Ok(())
+    }
+
+    /// Opens or creates the directories above `path`. Follows no symlinks, because the publisher controls them.
+    fn open_parent(&self, path: &Path) -> io::Result<File> {
+        let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        path.parent().into_iter().flatten().try_fold(File::open(self.release)?, |dir, name| {
+            match openat(&dir, name, flags, Mode::empty()) {
+                Err(Errno::NOENT) => {
+                    with_writable(&dir, || Ok(mkdirat(&dir, name, Mode::RWXU)?))?;
+                    let created = File::from(openat(&dir, name, flags, Mode::empty())?);
+                    fchown(&created, self.attributes.uid, self.attributes.gid)?;
+                    created.set_permissions(dir.metadata()?.permissions()).map(|()| created)
+                }
+                opened => Ok(opened?.into()),
+            }
+        })
+    }
+}
+
+fn create_parents(path: &Path) -> io::Result<()> {
+    let missing: Vec<_> = path.ancestors().skip(1).take_while(|dir| !dir.exists()).collect();
+    missing.into_iter().rev().try_for_each(|dir| fs::create_dir(dir).and_then(|()| make_reachable(dir)))
+}
+
+/// Moves an entry to `stored` and leaves a link to `target`, in one step where the file system allows that.
+fn move_out(parent: &File, name: &OsStr, stored: &Path, target: &Path) -> io::Result<()> {
+    symlink(target, stored)?;
+    if let Err(error) = renameat_with(parent, name, CWD, stored, RenameFlags::EXCHANGE) {
+        fs::remove_file(stored)?;
+        if !matches!(error, Errno::INVAL | Errno::NOSYS) {
+            return Err(error.into());
+        }
+        renameat(parent, name, CWD, stored)?;
+        symlinkat(target, parent, name)?;
+    }
+    with_writable(&File::open(stored.parent().unwrap_or(stored))?, || Ok(()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Deployment(tempfile::TempDir);
+
+    impl Deployment {
+        fn with(files: &[&str]) -> Self {
+            let dir = tempfile::tempdir().unwrap();
+            fs::create_dir_all(dir.path().join("releases/v1")).unwrap();
+            for file in files {
+                fs::create_dir_all(dir.path().join(file).parent().unwrap()).unwrap();
+                fs::write(dir.path().join(file), file).unwrap();
+            }
+            Self(dir)
+        }
+
+        fn link(&self, path: &str, is_live: bool) -> io::Result<()> {
+            let release = &self.0.path().join("releases/v1");
+            let linker = Linker { release, store: "shared".as_ref(), attributes: Attributes::default(), is_live };
+            linker.link(&path.parse().unwrap())
+        }
+
+        fn read(&self, path: &str) -> Option<String> {
+            fs::read_to_string(self.0.path().join(path)).ok()
+        }
+    }
+
+    #[test]
+    fn missing_path_becomes_a_directory_unless_it_looks_like_a_file() {
+        let deployment = Deployment::with(&[]);
+        for (path, written) in [("var/uploads", "var/uploads/a"), ("./conf.d/", "conf.d/a"), ("app.db", "app.db")] {
+            deployment.link(path, false).unwrap();
+            deployment.link(path, true).unwrap();
+            fs::write(deployment.0.path().join("releases/v1").join(written), "data").unwrap();
+            assert_eq!(deployment.read(&format!("shared/{written}")).as_deref(), Some("data"));
+        }
+    }
+
+    #[test]
+    fn published_files_only_seed_the_shared_directory() {
+        let deployment = Deployment::with(&["releases/v1/new/a", "releases/v1/old/a", "shared/old/a"]);
+        for (path, expected) in [("new", "releases/v1/new/a"), ("old", "shared/old/a")] {
+            deployment.link(path, false).unwrap();
+            assert_eq!(deployment.read(&format!("releases/v1/{path}/a")).as_deref(), Some(expected));
+            assert_eq!(deployment.read(&format!("shared/{path}/a")).as_deref(), Some(expected));
+        }
+    }
+
+    #[test]
+    fn data_in_a_live_release_is_never_discarded() {
+        let deployment = Deployment::with(&["releases/v1/data/a", "shared/data/b"]);
+        assert_eq!(deployment.link("data", true).unwrap_err().kind(), ErrorKind::AlreadyExists);
+        fs::remove_file(deployment.0.path().join("shared/data/b")).unwrap();
+        deployment.link("data", true).unwrap();
+        assert_eq!(deployment.read("shared/data/a").as_deref(), Some("releases/v1/data/a"));
+    }
+
+    #[test]
+    fn neither_the_configuration_nor_a_published_symlink_leaves_the_release() {
+        assert!(["", ".", "/a", "../a", "a/../b", "*.log"].iter().all(|path| path.parse::<SharedPath>().is_err()));
+        let deployment = Deployment::with(&["outside/data/a"]);
+        symlink("../../outside", deployment.0.path().join("releases/v1/var")).unwrap();
+        assert!(deployment.link("var/data", false).is_err());
+        assert!(deployment.read("outside/data/a").is_some());
+    }
+}

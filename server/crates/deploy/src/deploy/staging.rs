@@ -1,0 +1,152 @@
+//! Unpacks a version into a new release, and compares releases with their content. All functions block.
+
+use std::fs::{self, DirBuilder, File};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+
+use grapevine_base::free_space::check_free_space;
+use grapevine_tree::TreeError;
+use grapevine_tree::unpack::Plan;
+use grapevine_tree::unpack::content::Content;
+use grapevine_tree::unpack::inventory::{Drift, Inventory};
+use grapevine_tree::unpack::links::Links;
+use shared::format::{counted, printable};
+use shared::wire::deployment::{Attributes, Release};
+use tracing::{info, warn};
+
+use crate::deploy::Target;
+use crate::deploy::candidates::Goal;
+use crate::deploy::error::DeployError;
+use crate::deploy::prune::exclusive_bytes;
+use crate::deploy::releases::{Releases, inventory_path, load_inventory};
+use crate::deploy::shared_paths::Linker;
+use crate::export::directory::verified_blob;
+
+/// A release that has been unpacked, and is not live yet.
+#[derive(Debug)]
+pub(super) struct Staged {
+    pub(super) release: Release,
+    /// Stays readable if a newer version replaces it.
+    blob: File,
+    /// The release that supplied the unchanged files, and those of them that are hard links.
+    base: Option<(PathBuf, Links)>,
+}
+
+impl Releases {
+    /// Unpacks `goal` into a new release and syncs it. `base` supplies the unchanged files.
+    pub(super) fn stage(
+        &self,
+        goal: &Goal,
+        base: Option<&Release>,
+        target: &Target,
+        keep_free_bytes: Option<u64>,
+    ) -> Result<Staged, DeployError> {
+        let blob = File::open(verified_blob(std::slice::from_ref(&goal.blob_dir), &goal.content.to_string())?)?;
+        let base = base.map(|base| self.dir(base));
+        let attributes = target.deployment.attributes;
+        let effective = Attributes { gid: attributes.gid.or_else(|| self.inherited_group()), ..attributes };
+        let plan = Plan::new(&blob, self.file_name(), base.as_deref(), effective)?;
+        self.make_room(plan.needed_bytes(), keep_free_bytes)?;
+        let version = goal.update.version;
+        let release = Release {
+            dir: format!("v{version}-{:08x}", getrandom::u32().unwrap_or_default()),
+            is_directory: plan.is_directory(),
+            file: goal.update.file.clone(),
+            version,
+            content: goal.content,
+            publisher: None,
+            attributes,
+        };
+        let path = self.dir(&release);
+        DirBuilder::new().mode(0o700).create(&path).map_err(TreeError::io("create", &path))?;
+        let links = plan.unpack_cloning(&path)?;
+        self.link_shared(&release, target, false)?;
+        warn_about_access(&self.content_path(&release), effective, target);
+        Ok(Staged { release: goal.label(release), blob, base: base.map(|base| (base, links)) })
+    }
+
+    /// Deletes the previous release if the new one fits only without it.
+    fn make_room(&self, needed_bytes: u64, keep_free_bytes: Option<u64>) -> Result<(), DeployError> {
+        let fits = |bytes| check_free_space(self.path(), bytes, keep_free_bytes);
+        if fits(needed_bytes).is_err() {
+            let mut state = self.load()?;
+            let frees_enough = |old: &mut Release| {
+                let freed_bytes = exclusive_bytes(&self.dir(old));
+                fits(needed_bytes.saturating_sub(freed_bytes)).is_ok()
+            };
+            if let Some(old) = state.releases.previous.take_if(frees_enough) {
+                info!("[Deploy] deleting {} to make room for a new release", self.dir(&old).display());
+                self.save(&state)?;
+                self.prune()?;
+            }
+        }
+        Ok(fits(needed_bytes).map_err(TreeError::io("unpack into", self.path()))?)
+    }
+
+    pub(super) fn link_shared(&self, release: &Release, target: &Target, is_live: bool) -> Result<(), DeployError> {
+        let dir = self.dir(release);
+        let attributes = target.deployment.attributes;
+        let linker = Linker { release: &dir, store: &self.shared_name(), attributes, is_live };
+        for shared in target.shared.iter().filter(|_| release.is_directory) {
+            linker.link(shared).map_err(TreeError::io("share", &self.link().join(shared)))?;
+        }
+        Ok(())
+    }
+
+    /// Undoes what a command of the new release has written to its base through hard links.
+    pub(super) fn protect_base(&self, staged: &Staged) -> Result<(), DeployError> {
+        let Some((base, links)) = &staged.base else { return Ok(()) };
+        let restored = links.restore(&self.content(&staged.blob, &staged.release)?, base)?;
+        if let Some(first) = restored.first() {
+            warn!(
+                "[Deploy] restored {} in {} that changed through a hard link from v{}, such as {}",
+                counted(restored.len() as u64, "file"),
+                base.display(),
+                staged.release.version,
+                printable(&first.to_string_lossy())
+            );
+        }
+        Ok(())
+    }
+
+    /// Accepts a release as its check has left it. Later changes are drift.
+    pub(super) fn seal(&self, Staged { release, blob, .. }: &Staged) -> Result<(), DeployError> {
+        let inventory = Inventory::take(&self.content(blob, release)?, &self.dir(release))?;
+        let path = inventory_path(&self.dir(release));
+        Ok(fs::write(&path, inventory.as_bytes()).map_err(TreeError::io("write", &path))?)
+    }
+
+    /// Finds local changes to the published entries of `release`, which has the content of `goal`.
+    pub(super) fn drift(&self, release: &Release, goal: &Goal, target: &Target) -> Result<Option<Drift>, DeployError> {
+        let blob = File::open(goal.blob_dir.join(goal.content.to_string()))?;
+        let dir = self.dir(release);
+        let before = load_inventory(&dir).unwrap_or_default();
+        let mut inventory = before.clone();
+        let drift = inventory.compare(&self.content(&blob, release)?, &dir, &target.shared)?;
+        if inventory != before {
+            // Without it, the next comparison only reads more.
+            drop(fs::write(inventory_path(&dir), inventory.as_bytes()));
+        }
+        Ok(drift)
+    }
+
+    fn content<'a>(&self, blob: &'a File, release: &Release) -> Result<Content<'a>, TreeError> {
+        Content::new(blob, self.file_name(), release.attributes)
+    }
+}
+
+/// Warns if a release has a group, presumably that of its service, which cannot read it.
+fn warn_about_access(path: &Path, attributes: Attributes, target: &Target) {
+    let Some(found) = path.metadata().ok().filter(|_| attributes.gid.is_some() && attributes.uid.is_none()) else {
+        return;
+    };
+    let needed = if found.is_dir() { 0o050 } else { 0o040 };
+    if found.mode() & needed != needed {
+        let remedy = if found.is_dir() { "run `chmod g+rX` on the source and push again" } else { "change `mode`" };
+        warn!(
+            "[Deploy] {} has mode {:04o}, so its group cannot read it; {remedy}",
+            target.deployment.name,
+            found.mode() & 0o777
+        );
+    }
+}
