@@ -3,6 +3,7 @@
 use leptos::prelude::*;
 use shared::format::{age, counted, printable};
 use shared::ids::PeerId;
+use shared::wire::deploy_status::DeployCondition;
 use shared::wire::fleet::{MachineOut, MachineState};
 
 use super::list;
@@ -141,8 +142,11 @@ fn version(machine: &MachineOut) -> Option<String> {
 
 /// Returns the tone and text that describe how far behind a machine is.
 fn files(machine: &MachineOut) -> (&'static str, String) {
+    let has = |wanted: DeployCondition| machine.conditions.iter().any(|condition| condition.name == wanted.code());
     match (machine.files_behind, machine.files_failed) {
         (None, _) => ("idle", "unknown".to_owned()),
+        (Some(0), 0) if has(DeployCondition::UnknownName) => ("wait", "name not published".to_owned()),
+        (Some(0), 0) if has(DeployCondition::Drift) => ("wait", "modified locally".to_owned()),
         (Some(0), 0) => ("idle", "up to date".to_owned()),
         (Some(behind), 0) => ("wait", format!("{behind} behind")),
         (Some(behind), failed) => ("bad", format!("{behind} behind, {failed} failed")),

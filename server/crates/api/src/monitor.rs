@@ -10,7 +10,8 @@ use grapevine_p2p::peer::settling::PeerStatus;
 use grapevine_p2p::peer::totals::PeerTotals;
 use grapevine_p2p::transfer::TransferPolicy;
 use parking_lot::Mutex;
-use shared::wire::condition::Condition;
+use shared::wire::condition::{Condition, Severity};
+use shared::wire::deploy_status::DeployCondition;
 use shared::wire::event::PartState;
 use shared::wire::rest::ReadyOut;
 use tokio::task::spawn_blocking;
@@ -102,13 +103,21 @@ impl Monitor {
 
     /// Returns all metrics in the Prometheus text format.
     pub(crate) async fn scrape(&self) -> io::Result<String> {
-        let (health, mut out) = (self.health().await, Snapshot::default());
+        let health = self.health().await;
+        let mut out = Snapshot::default();
         out.add(&families::BUILD_INFO, &[env!("CARGO_PKG_VERSION"), self.0.command], 1_u32);
         out.add(&families::START_TIME, &[], self.0.started_ms / 1000);
         out.add(&families::READY, &[], health.reason.is_none());
         for condition in Condition::ALL.into_iter().filter(|_| self.0.components.get().is_some()) {
             let labels = [condition.code(), condition.severity().code()];
             out.add(&families::CONDITION_ACTIVE, &labels, health.conditions.contains(&condition));
+        }
+        if let Some(Components::Peer { status, .. }) = self.0.components.get() {
+            let active = status.deploy_conditions();
+            for condition in DeployCondition::ALL {
+                let labels = [condition.code(), Severity::Warning.code()];
+                out.add(&families::CONDITION_ACTIVE, &labels, active.contains(&condition));
+            }
         }
         if let (Some(Components::Server(state)), Some(report)) = (self.0.components.get(), &health.server) {
             metrics::server::collect_pipeline(report, &state.store, &mut out).await;
@@ -133,6 +142,10 @@ impl Monitor {
                 let files = status.unfinished();
                 out.add(&families::PEER_FILES, &["in_progress"], files.in_progress as u64);
                 out.add(&families::PEER_FILES, &["failed"], files.failed.len() as u64);
+                for disk in status.deployment_disks() {
+                    out.add(&families::DISK_FREE, &[&disk.directory], disk.free_bytes);
+                    out.add(&families::DISK_SIZE, &[&disk.directory], disk.size_bytes);
+                }
                 metrics::peers::collect(totals, policy, &mut out);
             }
             Some(Components::Bridge(hub)) => metrics::server::collect_bridge(hub, &mut out),

@@ -48,9 +48,9 @@ families! {
     CERTIFICATE_EXPIRY: Gauge "grapevine_certificate_expiry_timestamp_seconds" ["certificate"] ALL
         "Expiry time of the member or https certificate.";
     DISK_FREE: Gauge "grapevine_disk_free_bytes" ["directory"] ALL
-        "Available space on the file system of the data or export directory.";
+        "Available space on the file system of the data or export directory, or of a deployment.";
     DISK_SIZE: Gauge "grapevine_disk_size_bytes" ["directory"] ALL
-        "Size of the file system of the data or export directory.";
+        "Size of the file system of the data or export directory, or of a deployment.";
     START_TIME: Gauge "process_start_time_seconds" [] ALL
         "Start time of the process.";
     CPU: Counter "process_cpu_seconds_total" [] ALL

@@ -183,6 +183,8 @@ pub(crate) async fn replace(
         preconditions::for_retried_write(&headers, &file).filter(|_| may_be_retry).ok_or(refused)
     })?;
     let new = multipart::receive(&state, &headers, body).await?;
+    // A version that has just gone live must not be pruned.
+    state.swarm.fleet().record_deployments().await;
     let store = state.store.clone();
     let file = run_to_completion(&state, async move { store.replace(file.id, user, precondition, new).await }).await?;
     Ok((

@@ -1,5 +1,7 @@
 //! Routes for a file's metadata, propagation trace, version history and rollback.
 
+use std::collections::BTreeMap;
+
 use axum::Json;
 use axum::body::Body;
 use axum::extract::rejection::QueryRejection;
@@ -7,9 +9,11 @@ use axum::extract::{Extension, Query, State};
 use axum::http::{HeaderMap, Response};
 use axum::response::IntoResponse;
 use dashboard::terminal;
+use grapevine_storage::store::deployments::VersionResults;
 use grapevine_storage::store::metadata::FileRecord;
 use serde::Deserialize;
 use shared::ids::Version;
+use shared::wire::deploy_status::VersionOut;
 use shared::wire::names::{PublishOut, RollbackIn};
 use shared::wire::rest::FileOut;
 use utoipa::IntoParams;
@@ -99,11 +103,12 @@ pub(crate) async fn way(
 
 /// List a file's versions
 ///
-/// Sorted newest first. Download a version with `?version=`. The `Link` header points to the next page.
+/// Sorted newest first, with the results of their deployments. Download a version with `?version=`. The `Link` header
+/// points to the next page.
 #[utoipa::path(get, path = "/files/{id}/history", tag = "files", security(("user" = [])),
     params(("id" = String, Path, description = "File ID"), HistoryQuery),
     responses(
-        (status = 200, description = "A page of versions", body = Vec<FileOut>,
+        (status = 200, description = "A page of versions", body = Vec<VersionOut>,
             headers(("link" = String, description = "URL of the next page, if any"))),
         (status = 304, description = "Not modified (If-None-Match)"),
         (status = 401, description = "Authentication required"),
@@ -123,10 +128,18 @@ pub(crate) async fn history(
     let link = pagination::paginate(&mut versions, limit, |last| {
         format!("/files/{}/history?limit={limit}&before={}", last.id, last.version)
     });
-    let describe = |file: &FileRecord| {
-        if file.version == newest { describe_latest(state.swarm.fleet(), file) } else { describe(file) }
+    let fleet = state.swarm.fleet();
+    fleet.record_deployments().await;
+    let results = match versions.last().zip(versions.first()) {
+        Some((first, last)) => state.store.version_results(first.id.clone(), first.version..=last.version).await?,
+        None => BTreeMap::new(),
     };
-    let versions: Vec<FileOut> = versions.iter().map(describe).collect();
+    let describe = |record: &FileRecord| {
+        let file = if record.version == newest { describe_latest(fleet, record) } else { describe(record) };
+        let VersionResults { outcome, running } = results.get(&record.version).copied().unwrap_or_default();
+        VersionOut { file, outcome, running }
+    };
+    let versions: Vec<VersionOut> = versions.iter().map(describe).collect();
     Ok((link, Json(versions)).into_response())
 }
 
@@ -163,7 +176,7 @@ pub(crate) async fn rollback(
 ) -> Result<Response<Body>, ApiError> {
     let (id, version) = (file_id(&id)?, Version::try_from(body?.0.version)?);
     let (store, precondition) = (state.store.clone(), preconditions::optional(&headers));
-    state.swarm.fleet().wait_for_reconnection(names::STARTUP_WINDOW).await;
+    names::prepare_change(&state).await;
     let published = run_to_completion(&state, async move { store.roll_back(id, user, precondition, version).await });
     Ok(names::respond(&state, &published.await?))
 }

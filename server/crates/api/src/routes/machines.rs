@@ -10,6 +10,7 @@ use grapevine_base::names::QualifiedName;
 use grapevine_base::unicode::fold;
 use grapevine_storage::accounts::SignedIn;
 use serde::Deserialize;
+use shared::wire::deploy_status::MachineDetailsOut;
 use shared::wire::fleet::{MachineOut, MachineState};
 use utoipa::IntoParams;
 
@@ -48,7 +49,7 @@ const MIN_ID_PREFIX: usize = 8;
 /// Returns the roster, including stopped and offline machines, sorted by name. The `Link` header points to the next page.
 #[utoipa::path(get, path = "/machines", tag = "machines", params(MachinesQuery),
     responses(
-        (status = 200, description = "A page of machines", body = Vec<MachineOut>,
+        (status = 200, description = "A page of machines", body = Vec<MachineDetailsOut>,
             headers(("link" = String, description = "URL of the next page, if any"))),
         (status = 304, description = "Not modified (If-None-Match)"),
         (status = 422, description = "A parameter is invalid"),
@@ -83,7 +84,7 @@ pub(crate) async fn list(
         ];
         format!("/machines?limit={limit}{}", rest.map(|(name, value)| pagination::parameter(name, value)).concat())
     });
-    let machines: Vec<_> = machines.into_iter().map(|machine| redact(machine, identity.as_deref())).collect();
+    let machines: Vec<_> = machines.into_iter().map(|machine| describe(&state, machine, identity.as_deref())).collect();
     Ok((link, Json(machines)).into_response())
 }
 
@@ -91,7 +92,7 @@ pub(crate) async fn list(
 #[utoipa::path(get, path = "/machines/{id}", tag = "machines",
     params(("id" = String, Path, description = "Peer ID")),
     responses(
-        (status = 200, description = "The machine", body = MachineOut),
+        (status = 200, description = "The machine", body = MachineDetailsOut),
         (status = 304, description = "Not modified (If-None-Match)"),
         (status = 404, description = "Machine not found"),
     ))]
@@ -99,10 +100,10 @@ pub(crate) async fn detail(
     State(state): State<AppState>,
     identity: Option<Extension<SignedIn>>,
     Path(id): Path<String>,
-) -> Result<Json<MachineOut>, ApiError> {
+) -> Result<Json<MachineDetailsOut>, ApiError> {
     let id = peer_id(&id)?;
     let machine = state.swarm.fleet().machines().into_iter().find(|machine| machine.id == id);
-    Ok(Json(redact(machine.ok_or(ApiError::NotFound)?, identity.as_deref())))
+    Ok(Json(describe(&state, machine.ok_or(ApiError::NotFound)?, identity.as_deref())))
 }
 
 /// Forget a machine
@@ -131,10 +132,10 @@ fn matches(machine: &MachineOut, search: &str) -> bool {
         || (search.len() >= MIN_ID_PREFIX && machine.id.to_string().starts_with(search))
 }
 
-/// Removes condition details, which can name any file, unless the caller may see all files.
-fn redact(mut machine: MachineOut, identity: Option<&SignedIn>) -> MachineOut {
+/// Adds the disks. Removes condition details, which can name any file, unless the caller may see all files.
+fn describe(state: &AppState, mut machine: MachineOut, identity: Option<&SignedIn>) -> MachineDetailsOut {
     if !sees_all_files(identity) {
         machine.conditions.iter_mut().for_each(|condition| condition.detail.clear());
     }
-    machine
+    MachineDetailsOut { disks: state.swarm.fleet().disks(machine.id), machine }
 }

@@ -39,7 +39,7 @@ use crate::{AppState, etag};
 
 /// For this long after the server starts, publishing waits for the machines to reconnect. They may know names and
 /// versions that a restored catalogue lacks.
-pub(crate) const STARTUP_WINDOW: Duration = Duration::from_secs(10);
+const STARTUP_WINDOW: Duration = Duration::from_secs(10);
 
 /// Query parameters for publishing.
 #[derive(Debug, Deserialize, IntoParams)]
@@ -54,8 +54,9 @@ pub(crate) struct PublishQuery {
 /// Publish a file or directory under a name
 ///
 /// Creates the name or adds a version. The body is the raw content, as sent by `curl -T`. Content identical to the
-/// latest version creates no version. A directory archive is validated. With the media type
-/// `application/vnd.grapevine.delta`, the body refers to chunks that `GET /chunks/{name}` lists.
+/// latest version creates no version, and makes machines retry it or repair their release. A directory archive is
+/// validated. With the media type `application/vnd.grapevine.delta`, the body refers to chunks that
+/// `GET /chunks/{name}` lists.
 #[utoipa::path(put, path = "/names/{*name}", tag = "names", security(("user" = [])),
     params(("name" = String, Path, description = "The name, which may contain slashes"), PublishQuery,
         ("if-match" = Option<String>, Header, description = "The expected `ETag`, a list of them, or `*`"),
@@ -118,13 +119,19 @@ async fn receive_and_publish(
         }
         None => declared,
     };
-    state.swarm.fleet().wait_for_reconnection(STARTUP_WINDOW).await;
+    prepare_change(&state).await;
     let new = NewContent { name: name.name.to_string(), content_type, received };
     match state.store.publish(name, precondition, may_create, new).await.map_err(ApiError::from) {
         Ok(published) => Ok(respond(&state, &published)),
         Err(ApiError::NotFound) => Err(ApiError::PreconditionFailed),
         Err(error) => Err(error),
     }
+}
+
+/// Waits until the catalogue has what the machines have reported: newer versions, and live ones that must not be pruned.
+pub(crate) async fn prepare_change(state: &AppState) {
+    state.swarm.fleet().wait_for_reconnection(STARTUP_WINDOW).await;
+    state.swarm.fleet().record_deployments().await;
 }
 
 /// Validates a directory archive and counts its entries. Returns `None` for other content.
@@ -139,6 +146,7 @@ async fn inspect(blob: StagedBlob) -> Result<(StagedBlob, Option<u64>), ApiError
     Ok(spawn_blocking(count).await??)
 }
 
+/// Describes a publication. If it changed nothing, also asks the machines to retry the version.
 pub(crate) fn respond(state: &AppState, Published { file, change }: &Published) -> Response<Body> {
     let mut headers = HeaderMap::new();
     let is_new = *change == Some(ChangeKind::Uploaded);
@@ -147,6 +155,9 @@ pub(crate) fn respond(state: &AppState, Published { file, change }: &Published) 
         insert_header(&mut headers, header::LOCATION, format!("/files/{}", file.id));
     }
     let body = PublishOut { file: describe_latest(state.swarm.fleet(), file), changed: change.is_some() };
+    if change.is_none() {
+        state.swarm.fleet().request_retry(file);
+    }
     (if is_new { StatusCode::CREATED } else { StatusCode::OK }, headers, Subject::of(file), Json(body)).into_response()
 }
 
