@@ -38,7 +38,7 @@ pub(super) async fn run_machines(flags: Machines) -> anyhow::Result<()> {
     let mut out = Output::default();
     match flags.action {
         None => {
-            machines::print(client.machines().await?, flags.json, &mut out)?;
+            machines::print_details(client.machine_details().await?, flags.json, &mut out)?;
             if !flags.json {
                 machines::print_server_rejections(&client, &mut out).await?;
             }

@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use grapevine_base::unicode::{fold, nfc};
 use jiff::Timestamp;
 use shared::format::{self, counted, printable};
+use shared::wire::deploy_status::{Disk, MachineDetailsOut};
 use shared::wire::fleet::{MachineCounts, MachineOut};
 
 use crate::client::Client;
@@ -14,29 +15,47 @@ use crate::terminal::{align, print_json};
 /// A mistyped name such as `db` would match a shorter ID prefix too easily.
 const MIN_ID_PREFIX: usize = 4;
 const MAX_SUGGESTIONS: usize = 5;
+/// Number of conditions that are described below the table.
+const MAX_CONDITIONS: usize = 20;
 
 /// Prints the roster: a JSON array in the given order, or a table with problems first.
 ///
 /// # Errors
 /// Fails if `out` cannot be written.
-pub fn print(mut machines: Vec<MachineOut>, json: bool, out: &mut impl Write) -> io::Result<()> {
+pub fn print(machines: Vec<MachineOut>, json: bool, out: &mut impl Write) -> io::Result<()> {
+    let without_disks = |machine| MachineDetailsOut { machine, disks: Vec::new() };
+    print_details(machines.into_iter().map(without_disks).collect(), json, out)
+}
+
+/// Like [`print`], with the machines' disks. Internal.
+///
+/// # Errors
+/// Fails if `out` cannot be written.
+#[doc(hidden)]
+pub fn print_details(mut machines: Vec<MachineDetailsOut>, json: bool, out: &mut impl Write) -> io::Result<()> {
     if json {
         return print_json(&machines, out);
     }
-    writeln!(out, "{}", summary(machines.iter().map(|machine| machine.state).collect()))?;
+    writeln!(out, "{}", summary(machines.iter().map(|details| details.machine.state).collect()))?;
     if machines.is_empty() {
         return Ok(());
     }
-    machines.sort_by_key(|machine| {
+    machines.sort_by_key(|MachineDetailsOut { machine, .. }| {
         (machine.state, machine.files_failed == 0 && machine.conditions.is_empty(), machine.rejected_updates == 0)
     });
     let header = ["NAME", "STATE", "LAST SEEN", "ID", "ADDRESS", "VERSION", "FREE", "BEHIND", "NOTES"];
     let now = Timestamp::now();
     let rows = [header.map(str::to_owned)].into_iter().chain(machines.iter().map(|machine| row(machine, now)));
     align(rows).iter().try_for_each(|line| writeln!(out, "{line}"))?;
-    for machine in &machines {
+    let machines = machines.iter().map(|details| &details.machine);
+    let conditions = machines.clone().flat_map(|machine| machine.conditions.iter().map(|one| (&machine.name, one)));
+    for (name, condition) in conditions.filter(|(_, condition)| !condition.detail.is_empty()).take(MAX_CONDITIONS) {
+        writeln!(out, "{}", printable(&format!("{name}: {}", condition.detail)))?;
+    }
+    for machine in machines {
         if let Some(latest) = &machine.last_rejection {
-            let (name, count) = (printable(&machine.name), counted(machine.rejected_updates, "update"));
+            let name = printable(&machine.name);
+            let count = counted(machine.rejected_updates, "update");
             writeln!(out, "{name} rejected {count}, most recently {}", printable(latest))?;
         }
     }
@@ -111,7 +130,7 @@ fn find<'a>(machines: &'a [MachineOut], name: &str) -> Result<&'a MachineOut, St
     Err(format!("{problem}; did you mean {}?", names.join(" or ")))
 }
 
-fn row(machine: &MachineOut, now: Timestamp) -> [String; 9] {
+fn row(MachineDetailsOut { machine, disks }: &MachineDetailsOut, now: Timestamp) -> [String; 9] {
     let or_dash = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
     let ago =
         |time: Timestamp| format!("{} ago", format::age(now.duration_since(time).as_secs().try_into().unwrap_or(0)));
@@ -122,10 +141,20 @@ fn row(machine: &MachineOut, now: Timestamp) -> [String; 9] {
         machine.id.short(),
         or_dash(machine.addr.map(|addr| addr.to_string())),
         or_dash(machine.version.clone()),
-        or_dash(machine.free_bytes.map(format::bytes)),
+        or_dash(describe_disks(disks).or_else(|| machine.free_bytes.map(format::bytes))),
         or_dash(machine.files_behind.map(|count| count.to_string())),
         notes(machine),
     ]
+}
+
+/// Lists the free space of each disk, if there are several.
+fn describe_disks(disks: &[Disk]) -> Option<String> {
+    let mut distinct: Vec<_> = disks.iter().collect();
+    distinct.sort_by_key(|disk| disk.free_bytes);
+    // Directories on one file system.
+    distinct.dedup_by_key(|disk| (disk.size_bytes, format::bytes(disk.free_bytes)));
+    let describe = |disk: &&Disk| format!("{} ({})", format::bytes(disk.free_bytes), disk.directory);
+    (distinct.len() > 1).then(|| distinct.iter().map(describe).collect::<Vec<_>>().join(", "))
 }
 
 fn notes(machine: &MachineOut) -> String {

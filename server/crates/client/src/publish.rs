@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::TryStreamExt as _;
 use grapevine_base::names::Name;
 use shared::format::printable;
+use shared::wire::deploy_status::VersionOut;
 use shared::wire::names::PublishOut;
 use shared::wire::rest::FileOut;
 
@@ -13,6 +14,7 @@ use crate::client::Client;
 use crate::error::ClientError;
 use crate::publish::error::PublishError;
 use crate::publish::retry::Retry;
+use crate::publish::rollback::NoTarget;
 
 mod body;
 mod delta;
@@ -24,7 +26,11 @@ mod progress;
 pub mod pull;
 pub mod push;
 mod retry;
+mod rollback;
 pub mod rollout;
+
+/// Number of versions among which `rollback` looks for its default target.
+const MAX_ROLLBACK_DEPTH: usize = 10_000;
 
 /// A client that retries transient failures.
 #[derive(Debug, Clone)]
@@ -52,6 +58,16 @@ impl Session {
         Ok(self.retry().run(async || self.client.history(&latest.id, |_| true).await).await?)
     }
 
+    /// Like [`Self::history`], with the results of deployments. Internal.
+    ///
+    /// # Errors
+    /// Fails like [`Self::history`].
+    #[doc(hidden)]
+    pub async fn versions(&self, name: &Name) -> Result<Vec<VersionOut>, PublishError> {
+        let latest = self.latest(name).await?;
+        Ok(self.retry().run(async || self.client.versions(&latest.id, usize::MAX).await).await?)
+    }
+
     /// Deletes `name` and returns its last version.
     ///
     /// # Errors
@@ -66,7 +82,7 @@ impl Session {
     }
 
     /// Publishes the content of version `to` again. Returns the result and that version's number. Defaults to the
-    /// newest version whose content differs from the latest.
+    /// newest version that was deployed without failures and whose content differs from the latest.
     ///
     /// # Errors
     /// Fails if a request fails, the version is not retained, or the name gains a version meanwhile.
@@ -109,9 +125,16 @@ impl Session {
     }
 
     async fn predecessor(&self, name: &Name, latest: &FileOut) -> Result<FileOut, PublishError> {
-        let retained = self.retry().run(async || self.client.history(&latest.id, |old| !old.pruned).await).await?;
-        let found = retained.into_iter().find(|old| old.content_hash != latest.content_hash);
-        found.ok_or_else(|| PublishError::Refused(format!("{name} has no earlier version whose content is retained")))
+        let mut history = self.retry().run(async || self.client.versions(&latest.id, MAX_ROLLBACK_DEPTH).await).await?;
+        history.retain(|version| version.file.version <= latest.version);
+        let problem = match rollback::target(&history) {
+            Ok(target) => return Ok(target.file.clone()),
+            Err(NoTarget::Pruned) => "has no earlier version whose content is retained",
+            Err(NoTarget::Unproven) => {
+                "has no earlier version that was deployed without failures; see `grapevine history`, and pass --to"
+            }
+        };
+        Err(PublishError::Refused(format!("{name} {problem}")))
     }
 
     /// Returns a retained version.

@@ -8,7 +8,8 @@ use crate::error::ClientError;
 use crate::status::wait::Wait;
 
 mod lookup;
-pub(crate) mod print;
+mod print;
+pub(crate) mod report;
 pub(crate) mod wait;
 
 #[derive(Debug)]

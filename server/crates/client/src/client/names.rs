@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use futures_util::{Stream, TryStreamExt as _};
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use grapevine_base::names::{Name, QualifiedName};
 use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE, IF_MATCH, RANGE};
 use reqwest::{Body, Method, Response, StatusCode};
 use serde::de::IgnoredAny;
 use shared::ids::UserId;
 use shared::wire::delta_upload;
+use shared::wire::deploy_status::VersionOut;
 use shared::wire::names::{PublishOut, RollbackIn};
 use shared::wire::rest::{FileOut, MeOut};
 use tokio::time::timeout;
@@ -61,6 +62,11 @@ impl Client {
     pub async fn history(&self, id: &str, is_wanted: impl Fn(&FileOut) -> bool) -> Result<Vec<FileOut>, ClientError> {
         let path = format!("/files/{}/history", percent_encode(id));
         self.list(&path, "").try_take_while(|version| std::future::ready(Ok(is_wanted(version)))).try_collect().await
+    }
+
+    /// Returns up to `limit` of a file's versions, newest first, with the results of their deployments.
+    pub(crate) async fn versions(&self, id: &str, limit: usize) -> Result<Vec<VersionOut>, ClientError> {
+        self.list(&format!("/files/{}/history", percent_encode(id)), "").take(limit).try_collect().await
     }
 
     /// Publishes the content of an earlier version, provided that `latest` is still the latest.

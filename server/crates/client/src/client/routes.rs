@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use reqwest::Method;
 use serde::Deserialize;
 use shared::ids::PeerId;
+use shared::wire::deploy_status::MachineDetailsOut;
 use shared::wire::fleet::{MachineCondition, MachineOut, RolloutOut};
 use shared::wire::rest::{FileOut, RepublishOut};
 use url::form_urlencoded::byte_serialize;
@@ -59,6 +60,15 @@ impl Client {
     /// # Errors
     /// Fails if a request fails.
     pub async fn machines(&self) -> Result<Vec<MachineOut>, ClientError> {
+        self.list("/machines", "").try_collect().await
+    }
+
+    /// Like [`Self::machines`], with their disks. Internal.
+    ///
+    /// # Errors
+    /// Fails if a request fails.
+    #[doc(hidden)]
+    pub async fn machine_details(&self) -> Result<Vec<MachineDetailsOut>, ClientError> {
         self.list("/machines", "").try_collect().await
     }
 

@@ -4,13 +4,14 @@
 use std::io::{self, Write};
 use std::path::Path;
 
-use shared::format::{bytes, counted, printable};
+use shared::format::{bytes, printable};
+use shared::wire::deploy_status::{Outcome, UNKNOWN_NAME_DETAIL, VersionOut};
 use shared::wire::directory::MEDIA_TYPE;
 use shared::wire::fleet::{RolloutMachine, RolloutOut, RolloutState};
 use shared::wire::names::PublishOut;
 use shared::wire::rest::FileOut;
 
-use crate::status::print::print_machines;
+use crate::status::report;
 use crate::terminal::align;
 pub use crate::terminal::print_json as json;
 
@@ -30,26 +31,14 @@ pub fn published(
     }
 }
 
-/// Prints the counts, and the expected machines that are not done.
+/// Prints the counts, the expected machines that are not done, and those that may have a mistyped name.
 pub fn rollout(rollout: &RolloutOut, out: &mut impl Write) -> io::Result<()> {
-    let RolloutOut { filename, owner_id, version, counts, .. } = rollout;
-    let superseded = if rollout.superseded { " (superseded)" } else { "" };
-    let summary = match counts.expected {
-        0 if rollout.superseded => "no results".to_owned(),
-        0 => format!("no machine selects {owner_id}/{filename}"),
-        expected => format!("{} of {} done", counts.done, counted(expected.into(), "machine")),
+    let is_open = |machine: &RolloutMachine| match machine.state {
+        RolloutState::Done => false,
+        RolloutState::Skipped => machine.detail == UNKNOWN_NAME_DETAIL,
+        _ => true,
     };
-    let skipped = if counts.skipped > 0 { format!(", {} skipped", counts.skipped) } else { String::new() };
-    writeln!(out, "{}", printable(&format!("{filename} v{version}{superseded}: {summary}{skipped}")))?;
-    let is_open = |machine: &&RolloutMachine| !matches!(machine.state, RolloutState::Done | RolloutState::Skipped);
-    let detail = |machine: &RolloutMachine| match (machine.current_version, machine.state) {
-        (Some(current), RolloutState::Failed) if current < *version => {
-            format!("{} (still on v{current})", machine.detail)
-        }
-        (Some(current), _) => format!("{} (on v{current})", machine.detail),
-        (None, _) => machine.detail.clone(),
-    };
-    print_machines(&rollout.machines.iter().filter(is_open).collect::<Vec<_>>(), detail, out)
+    report::print(rollout, is_open, out)
 }
 
 pub fn pulled(file: &FileOut, path: &Path, out: &mut impl Write) -> io::Result<()> {
@@ -70,12 +59,28 @@ pub fn names(files: &[FileOut], out: &mut impl Write) -> io::Result<()> {
 }
 
 pub fn history(versions: &[FileOut], out: &mut impl Write) -> io::Result<()> {
-    let row = |file: &FileOut| {
-        let content =
-            if file.pruned { "pruned".to_owned() } else { file.content_hash.chars().take(HASH_DIGITS).collect() };
-        [format!("v{}", file.version), time(file), bytes(file.size_bytes), content]
+    table(["VERSION", "PUBLISHED", "SIZE", "CONTENT"], versions.iter().map(history_row), out)
+}
+
+/// Like [`history`], with the results of deployments if there are any. Internal.
+#[doc(hidden)]
+pub fn versions(versions: &[VersionOut], out: &mut impl Write) -> io::Result<()> {
+    if versions.iter().all(|version| version.outcome.is_none() && version.running == 0) {
+        return history(&versions.iter().map(|version| version.file.clone()).collect::<Vec<_>>(), out);
+    }
+    let row = |VersionOut { file, outcome, running }: &VersionOut| {
+        let [version, published, size, content] = history_row(file);
+        let Outcome { live, failed, offline } = outcome.unwrap_or_default();
+        let counts = [(live, "went live"), (failed, "failed"), (offline, "offline")];
+        let counts = counts.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}"));
+        [version, published, size, content, running.to_string(), counts.collect::<Vec<_>>().join(", ")]
     };
-    table(["VERSION", "PUBLISHED", "SIZE", "CONTENT"], versions.iter().map(row), out)
+    table(["VERSION", "PUBLISHED", "SIZE", "CONTENT", "RUNNING", "OUTCOME"], versions.iter().map(row), out)
+}
+
+fn history_row(file: &FileOut) -> [String; 4] {
+    let content = if file.pruned { "pruned".to_owned() } else { file.content_hash.chars().take(HASH_DIGITS).collect() };
+    [format!("v{}", file.version), time(file), bytes(file.size_bytes), content]
 }
 
 fn table<const N: usize>(

@@ -3,9 +3,11 @@
 use std::str::FromStr;
 use std::time::Duration;
 
+use shared::format::counted;
 use shared::wire::fleet::{RolloutCounts, RolloutOut};
 use shared::wire::rest::FileOut;
 use tokio::time::Instant;
+use tracing::warn;
 
 use crate::client::routes::RolloutQuery;
 use crate::error::ClientError;
@@ -27,6 +29,15 @@ pub enum Quorum {
     Machines(u32),
 }
 
+/// `--min` cannot be met unless more machines join. Internal.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, thiserror::Error)]
+#[error("--min {required} cannot be met with {} expected", counted((*expected).into(), "machine"))]
+pub struct TooFewMachines {
+    required: u32,
+    expected: u32,
+}
+
 impl Quorum {
     pub const ALL: Self = Self::Share(10_000);
 
@@ -45,6 +56,13 @@ impl Quorum {
     /// Returns whether the quorum cannot be met unless a failed machine recovers.
     fn is_blocked(self, counts: &RolloutCounts) -> bool {
         counts.failed > 0 && u64::from(counts.expected.saturating_sub(counts.failed)) < self.required(counts.expected)
+    }
+
+    /// Returns an error if the quorum needs more machines than are expected. Internal.
+    #[doc(hidden)]
+    pub fn shortfall(self, counts: &RolloutCounts) -> Option<TooFewMachines> {
+        let Self::Machines(required) = self else { return None };
+        (required > counts.expected).then_some(TooFewMachines { required, expected: counts.expected })
     }
 
     /// Returns why a finished wait is not a success.
@@ -81,7 +99,13 @@ impl Session {
     /// Fails if a request is rejected, the file is deleted, or the server is unavailable when the wait ends.
     pub async fn wait(&self, file: &FileOut, query: RolloutQuery, quorum: Quorum) -> Result<RolloutOut, ClientError> {
         let wait = Wait::start(&self.client, query).polling(POLL);
-        let (mut progress, mut blocked_since) = (Progress::new("waiting"), None);
+        let unknown = unknown_rollout(file);
+        let first = wait.retry(|| wait.poll(&unknown)).await?;
+        if let Some(shortfall) = quorum.shortfall(&first.counts).filter(|_| !first.superseded) {
+            warn!("{shortfall}; waiting for more to join");
+        }
+        let mut progress = Progress::new("waiting");
+        let mut blocked_since = None;
         let is_decided = |RolloutOut { counts, .. }: &RolloutOut| {
             progress.set(counts.done.into(), counts.expected.into(), counts.to_string());
             // Machines in progress still get their result into the report.
@@ -89,8 +113,6 @@ impl Session {
             blocked_since = is_blocked.then(|| blocked_since.unwrap_or_else(Instant::now));
             quorum.is_met(counts) || blocked_since.is_some_and(|since| since.elapsed() >= FAILURE_GRACE)
         };
-        let unknown = unknown_rollout(file);
-        let first = wait.retry(|| wait.poll(&unknown)).await?;
         wait.follow_until(first, is_decided).await
     }
 }
