@@ -78,6 +78,7 @@ if [ "${1:-}" = --compiler ]; then
     exit
 fi
 have_axe || install_axe
+have python3 || { have apt-get && apt_install python3; } || die "the deployment tests need python3 in PATH"
 have sqlite3 || { have apt-get && apt_install sqlite3; } || die "the tests need sqlite3 in PATH"
 have_network_tools || { have apt-get && apt_install iproute2 nftables; } || die "the tests need ip (iproute2) and nft (nftables)"
 have prometheus && have promtool || { have apt-get && install_quietly prometheus; } || die "the tests need prometheus and promtool"

@@ -11,14 +11,20 @@ use shared::wire::fleet::MachineState;
 mod bad_input;
 mod crashes;
 mod lifecycle;
+pub(crate) mod live_versions;
 mod once;
+mod python_service;
+mod service_data;
 
 /// Logs `STEP RELEASE LIVE`, with the text of `page` in the release and at the live path. Then fails if the release has
-/// a file `fail-STEP`, or waits while the workspace has a file `hold-STEP`.
+/// a file `fail-STEP`, or waits while the workspace has a file `hold-STEP`. A reload also fails while the workspace has a
+/// file `outage` or `reject-PAGE`.
 const HOOK: &str = r#"#!/bin/sh
 root=$(dirname "$0")
 echo "$1 $(cat page) $(cat "$root/srv/live/page" 2>/dev/null || echo -)" >>"$root/hooks.log"
 if [ -e "fail-$1" ]; then echo "$1 does not like $GRAPEVINE_NAME v$GRAPEVINE_VERSION" >&2; exit 1; fi
+if [ "$1" = reload ] && [ -e "$root/outage" ]; then echo "the database is down" >&2; exit 1; fi
+if [ "$1" = reload ] && [ -e "$root/reject-$(cat page)" ]; then exit 1; fi
 while [ -e "$root/hold-$1" ]; do sleep 0.05; done
 "#;
 

@@ -25,6 +25,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
 use crate::content::random_bytes;
+use crate::deployments::live_versions::live_versions_outlast_retention_and_restarts;
 use crate::support::app::assert_problem;
 
 /// An empty database and bucket, which servers reach through proxies.
@@ -191,4 +192,11 @@ async fn new_host_expects_absent_machines_and_forgetting_reaches_every_host() {
     for host in [&a, &b] {
         host.wait_for_rollout(&file, |rollout| (rollout.expected, rollout.done) == (3, 2)).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hosts_share_the_live_versions_and_outcomes() {
+    let storage = Storage::new();
+    let [mut a, b] = storage.two_hosts(&["--keep-versions", "2"]);
+    live_versions_outlast_retention_and_restarts(&mut a, Some(&b)).await;
 }

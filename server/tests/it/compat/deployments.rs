@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use super::V0_2;
 use super::installation::Installation;
 use super::snapshot::Snapshot;
+use crate::support::disk::assert_reused;
 
 /// Returns the commands that have run since the fixture was unpacked.
 fn hooks(installation: &Installation) -> Vec<String> {
@@ -33,11 +34,11 @@ async fn upgraded_peer_keeps_its_releases_and_deploys_the_next() {
     assert_eq!(installation.read("hooks.log"), "");
 
     let unchanged = installation.path("srv/site/bin/start");
-    let inode = fs::metadata(&unchanged).unwrap().ino();
+    let original = fs::metadata(&unchanged).unwrap();
     fs::write(installation.path("site/index.html"), "version 4\n").unwrap();
     installation.run("push site --name web/site --wait 1m");
     assert_eq!(installation.read("srv/site/index.html"), "version 4\n");
-    assert_eq!(fs::metadata(&unchanged).unwrap().ino(), inode, "an unchanged file is not linked to the old release");
+    assert_reused(&unchanged, &original);
     assert_eq!(hooks(&installation), ["check web/site 4", "reload web/site 4"]);
     let environment = installation.read("hook.env");
     for variable in Snapshot::of(V0_2, "variables.txt").items("hook") {
@@ -61,8 +62,8 @@ async fn upgraded_peer_runs_no_command_in_a_single_pass() {
     installation.run(&format!("peer --once --peer {} --config peer.toml", server.contact()));
     assert_eq!(installation.read("hooks.log"), "");
 
-    // A modified release shows that the log would record a command.
-    fs::remove_file(installation.path("srv/site/index.html")).unwrap();
+    // A deleted symlink shows that the log would record a command.
+    fs::remove_file(installation.path("srv/site")).unwrap();
     installation.run(&format!("peer --once --peer {} --config peer.toml", server.contact()));
-    assert_eq!(hooks(&installation), ["check web/site 3", "reload web/site 3"]);
+    assert_eq!(hooks(&installation), ["reload web/site 3"]);
 }

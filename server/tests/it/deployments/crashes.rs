@@ -40,6 +40,25 @@ async fn interrupted_check_and_reload_are_repeated() {
 }
 
 #[tokio::test]
+async fn reload_that_outlives_the_peer_finishes_before_the_next() {
+    let mut site = Site::start("", &[]).await;
+    site.workspace.write("hold-reload", "");
+    site.workspace.write("site/page", "a");
+    site.workspace.run("push site");
+    let is_running = async || !site.workspace.read("srv/.live.releases/command").is_empty();
+    eventually("the reload starts", async || site.workspace.read("hooks.log").contains("reload")).await;
+    eventually("the reload is recorded", is_running).await;
+    site.web.kill();
+    site.take_hook_runs();
+    site.web.restart();
+    site.web.process().wait_for_log("a command from before the restart");
+    assert_eq!(site.take_hook_runs(), [""; 0]);
+    fs::remove_file(site.workspace.path("hold-reload")).unwrap();
+    site.workspace.run("status site --wait 1m");
+    assert_eq!(site.take_hook_runs(), ["reload a a"]);
+}
+
+#[tokio::test]
 async fn interrupted_restore_is_completed() {
     let mut site = Site::start("", &[]).await;
     site.push("good", 0);

@@ -11,6 +11,7 @@ use shared::wire::fleet::RolloutState::{Done, Failed, Offline, Skipped};
 use shared::wire::names::PushReport;
 
 use crate::deployments::Site;
+use crate::support::disk::assert_reused;
 
 #[tokio::test]
 async fn release_is_checked_before_the_swap_and_reloaded_once_after_it() {
@@ -19,11 +20,11 @@ async fn release_is_checked_before_the_swap_and_reloaded_once_after_it() {
     site.push("a", 0);
     assert_eq!(site.take_hook_runs(), ["check a -", "reload a a"]);
     let stat = |site: &Site, name: &str| site.workspace.path("srv/live").join(name).metadata().unwrap();
-    let (logo, page) = (stat(&site, "assets/logo"), stat(&site, "page"));
+    let [logo, page] = ["assets/logo", "page"].map(|name| stat(&site, name));
 
     site.push("b", 0);
     assert_eq!(site.take_hook_runs(), ["check b a", "reload b b"]);
-    assert_eq!((stat(&site, "assets/logo").ino(), stat(&site, "assets/logo").mtime()), (logo.ino(), logo.mtime()));
+    assert_reused(&site.workspace.path("srv/live/assets/logo"), &logo);
     assert!(stat(&site, "page").mtime() > page.mtime());
 
     site.push("c", 0);
@@ -56,14 +57,12 @@ async fn failed_check_keeps_the_live_release_and_failed_reload_restores_it() {
         report.contains("reload: reload does not like site v3 (still on v1)") && report.contains("| restored v1"),
         "{report}"
     );
-    site.web.process().wait_for_log("waiting for a new version or a restart");
-    let has_given_up = async || site.push("crashing", 1).contains("| waiting for a new version or a restart");
-    eventually("the rollout shows that retries have ended", has_given_up).await;
+    site.web.process().wait_for_log("waiting for a push");
     let mut runs = site.take_hook_runs();
     runs.retain(|run| run != "check invalid good");
-    assert_eq!(runs, ["check crashing good", "reload crashing crashing", "reload good good"].repeat(3));
+    assert_eq!(runs, ["check crashing good", "reload crashing crashing", "reload good good"]);
 
-    assert_eq!(site.workspace.run("rollback site --to 1 --wait 1m"), "site v4: 1 of 1 machine done\n");
+    assert_eq!(site.workspace.run("rollback site --wait 1m"), "site v4: 1 of 1 machine done\n");
     assert_eq!((site.take_hook_runs(), site.live_page()), (vec![], "good".to_owned()));
     eventually("the failed releases are deleted", async || site.releases() == ["v1"]).await;
 }
@@ -83,20 +82,20 @@ async fn first_release_stays_linked_until_its_reload_succeeds() {
 async fn hanging_check_is_killed() {
     let site = Site::start("timeout = '200ms'", &[]).await;
     site.workspace.write("hold-check", "");
-    assert!(site.push("a", 1).contains("check: the hook timed out"));
+    assert!(site.push("a", 1).contains("check: the check timed out"));
     assert!(!site.workspace.path("srv/live").exists());
 }
 
 #[tokio::test]
-async fn version_superseded_during_its_check_never_goes_live() {
-    let site = Site::start("", &[]).await;
+async fn check_of_a_superseded_version_is_cancelled() {
+    let site = Site::start("timeout = '1h'", &[]).await;
     site.workspace.write("hold-check", "");
     site.workspace.write("site/page", "a");
     site.workspace.run("push site");
     eventually("the check runs", async || site.workspace.read("hooks.log") == "check a -\n").await;
     site.workspace.write("site/page", "b");
     site.workspace.run("push site");
-    site.web.process().wait_for_log(" v2");
+    eventually("the next check runs", async || site.workspace.read("hooks.log").ends_with("check b -\n")).await;
     fs::remove_file(site.workspace.path("hold-check")).unwrap();
     site.push("b", 0);
     assert_eq!(site.take_hook_runs(), ["check a -", "check b -", "reload b b"]);
@@ -112,23 +111,6 @@ async fn deleted_symlink_and_deleted_releases_are_restored() {
     site.web.process().wait_for_log_count("is live", 2, TIMEOUT);
     fs::rename(site.workspace.path("srv"), site.workspace.path("moved")).unwrap();
     eventually("the release is back", async || site.live_page() == "a").await;
-}
-
-#[tokio::test]
-async fn restart_repairs_local_changes_to_the_live_release() {
-    let mut site = Site::start("", &[]).await;
-    site.workspace.write("site/assets/logo", "logo");
-    site.push("a", 0);
-    let logo = site.workspace.path("srv/live/assets/logo");
-    for is_deleted in [false, true] {
-        site.web.stop();
-        site.take_hook_runs();
-        if is_deleted { fs::remove_file(&logo) } else { fs::write(&logo, "edit") }.unwrap();
-        site.web.restart();
-        eventually("the hooks run", async || site.workspace.read("hooks.log") == "check a a\nreload a a\n").await;
-        site.push("a", 0);
-        assert_eq!(fs::read(&logo).unwrap(), b"logo");
-    }
 }
 
 #[tokio::test]

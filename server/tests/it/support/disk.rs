@@ -1,7 +1,8 @@
-//! A small tmpfs in a private mount namespace, which disappears when the test process exits.
+//! A small tmpfs in a private mount namespace, which disappears when the test process exits, and other disk fixtures.
 
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::Write as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::support::rerun::rerun_current_test;
@@ -48,4 +49,13 @@ impl Drop for DiskFiller {
     fn drop(&mut self) {
         std::fs::remove_file(&self.0).unwrap();
     }
+}
+
+/// Asserts that a file in a new release is a clone of `original` or, where the file system has none, a hard link to it.
+#[track_caller]
+pub(crate) fn assert_reused(path: &Path, original: &Metadata) {
+    let probe = tempfile::tempfile_in(path.parent().unwrap()).unwrap();
+    let has_clones = rustix::fs::ioctl_ficlone(probe, File::open(path).unwrap()).is_ok();
+    let found = path.metadata().unwrap();
+    assert_eq!((found.ino() != original.ino(), found.modified().unwrap()), (has_clones, original.modified().unwrap()));
 }
