@@ -27,7 +27,6 @@ use crate::hook::Hook;
 use crate::results::ExportResults;
 
 mod atomic_replace;
-mod attributes;
 mod desired;
 pub(crate) mod directory;
 mod drift;

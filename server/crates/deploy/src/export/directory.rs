@@ -9,13 +9,13 @@ use std::sync::Arc;
 use cap_std::fs::{Dir, Metadata, MetadataExt as _, OpenOptions, OpenOptionsExt as _};
 use grapevine_base::free_space::check_free_space;
 use grapevine_storage::blobs::{BlobStore, DAMAGED_DIR};
+use grapevine_tree::attributes;
 use grapevine_tree::{direct, sparse};
 use rustix::fs::{AtFlags, CWD, Mode, StatxFlags, fchmod, fstat, linkat, statx};
 use rustix::process::geteuid;
 use tracing::warn;
 
 use crate::export::atomic_replace::{self, MINE, TEMP_NAME, clean_up_displaced, hash_at, hash_of};
-use crate::export::attributes;
 use crate::export::names::ExportPath;
 use crate::export::plan::{Action, Found, Observed};
 use crate::export::state::{FileCopy, Recorded};
@@ -136,7 +136,8 @@ impl ExportDir {
             dir.open_with(TEMP_NAME, OpenOptions::new().read(true).write(true).create_new(true).mode(mode))?.into_std();
         copy_verified(&blob, &file, &copy.content, blobs)?;
         if has_model {
-            attributes::copy(&self.root.dir.open(like.to_string())?.into_std(), &file)?;
+            let remedy = "run the peer as a user who may set it, or delete the exported file";
+            attributes::copy(&self.root.dir.open(like.to_string())?.into_std(), &file, remedy)?;
         }
         file.sync_all()?;
         Ok(fingerprint(&dir.symlink_metadata(TEMP_NAME)?))
