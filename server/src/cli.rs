@@ -143,7 +143,7 @@ pub enum Command {
     /// Delete a name and all its versions. Machines that deploy it keep their live release.
     #[command(after_help = "Examples:\n  grapevine rm web/nginx")]
     Rm(Remove),
-    /// List the versions of a name, and mark those whose content was pruned.
+    /// List the versions of a name, with the results of their deployments.
     #[command(after_help = "Examples:\n  grapevine history web/nginx")]
     History(History),
     /// Publish the content of an earlier version as a new version. Exit statuses are those of `push`.

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use grapevine_base::error_chain::explain;
 use grapevine_base::secret;
+use grapevine_client::publish::rollout::TooFewMachines;
 use grapevine_client::status::Incomplete;
 use server::commands::once::OnceError;
 use server::config::{self, ConfigError, Settings};
@@ -40,6 +41,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if output::is_stdout_closed(&error) => ExitCode::SUCCESS,
         Err(error) if error.is::<commands::BadInput>() => fail(&error, BAD_INPUT),
+        Err(error) if error.is::<TooFewMachines>() => fail(&error, Incomplete::TimedOut.exit_status()),
         Err(error) => {
             let of_rollout = error.downcast_ref().copied().map(Incomplete::exit_status);
             fail(&error, of_rollout.or(error.downcast_ref().map(OnceError::exit_status)).unwrap_or(1))

@@ -148,7 +148,8 @@ pub struct Rollback {
     /// Name to roll back or, for an admin, `OWNER/NAME`.
     #[arg(value_name = "NAME", env = "GRAPEVINE_ROLLBACK_NAME")]
     pub name: Name,
-    /// Version whose content to publish. Defaults to the newest one that differs from the latest.
+    /// Version whose content to publish. Defaults to the newest one that was deployed without failures and differs
+    /// from the latest.
     #[arg(long, value_name = "N", value_parser = version, env = "GRAPEVINE_ROLLBACK_TO")]
     pub to: Option<Version>,
     #[command(flatten)]

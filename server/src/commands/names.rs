@@ -10,6 +10,7 @@ use grapevine_client::publish::pull::Pulled;
 use grapevine_client::publish::push::PushOptions;
 use grapevine_client::publish::rollout::Quorum;
 use grapevine_client::publish::{Session, print};
+use grapevine_client::status::Incomplete;
 use grapevine_tree::pack::ScanOptions;
 use shared::wire::names::{PublishOut, PushReport};
 
@@ -63,18 +64,21 @@ async fn report(
             return Err(error.into());
         }
     };
-    let verdict = quorum.verdict(&rollout);
+    let verdict = quorum.verdict(&rollout).map(|incomplete| match quorum.shortfall(&rollout.counts) {
+        Some(shortfall) if incomplete == Incomplete::TimedOut => anyhow::Error::from(shortfall),
+        _ => incomplete.into(),
+    });
     let printed = if json {
         let mut published = published;
         published.file.rollout = Some(rollout.counts);
-        (published.file.peers_reached, published.file.peers_holding) =
-            (Some(rollout.counts.reached), Some(rollout.counts.holding));
+        published.file.peers_reached = Some(rollout.counts.reached);
+        published.file.peers_holding = Some(rollout.counts.holding);
         print::json(&PushReport { published, wait: Some(rollout) }, &mut out)
     } else {
         print::rollout(&rollout, &mut out)
     };
     // A closed pipe normally means status 0, which must not hide an incomplete rollout.
-    verdict.map_or_else(|| Ok(printed?), |incomplete| Err(incomplete.into()))
+    verdict.map_or_else(|| Ok(printed?), Err)
 }
 
 pub(super) async fn pull(Pull { name, dest, version, common }: Pull) -> anyhow::Result<()> {
@@ -103,9 +107,9 @@ pub(super) async fn remove(Remove { name, common }: Remove) -> anyhow::Result<()
 
 pub(super) async fn history(History { name, common }: History) -> anyhow::Result<()> {
     let (session, name) = address(&common, name, Access::Existing).await?;
-    let versions = session.history(&name).await.map_err(classify)?;
+    let versions = session.versions(&name).await.map_err(classify)?;
     let mut out = Output::default();
-    Ok(if common.json { print::json(&versions, &mut out) } else { print::history(&versions, &mut out) }?)
+    Ok(if common.json { print::json(&versions, &mut out) } else { print::versions(&versions, &mut out) }?)
 }
 
 fn session(flags: &NameFlags) -> anyhow::Result<Session> {
