@@ -98,13 +98,14 @@ async fn tutorial_deploys_rejects_and_rolls_back_without_a_failed_request() {
 
     let report = server.run(&broken);
     assert!(
-        report.starts_with("web/nginx v3: 0 of 3 machines done\n") && report.ends_with("exit status 1\n"),
+        report.starts_with("web/nginx v3: 0 of 3 machines done, 3 failed\n") && report.ends_with("exit status 1\n"),
         "{report}"
     );
     let is_rejection = |line: &&str| {
-        line.contains("failed  check: nginx: [emerg] unknown directive \"lisen\"") && line.ends_with("(still on v2)")
+        line.contains("web1, web2, web3  failed  check: nginx: [emerg] unknown directive \"lisen\"")
+            && line.ends_with("(still on v2)")
     };
-    assert_eq!(report.lines().filter(is_rejection).count(), 3, "{report}");
+    assert_eq!(report.lines().filter(is_rejection).count(), 1, "{report}");
     assert!(machines.iter().all(|web| !web.machine.read("live/site.conf").contains("lisen")));
 
     assert!(server.run(&roll_back).ends_with("web/nginx v4: 3 of 3 machines done\n"));
