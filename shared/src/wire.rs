@@ -11,6 +11,8 @@ pub mod condition;
 pub mod content;
 pub mod delta_upload;
 #[doc(hidden)]
+pub mod deploy_state;
+#[doc(hidden)]
 pub mod deploy_status;
 pub mod deployment;
 pub mod directory;

@@ -28,7 +28,7 @@ use crate::deploy::releases::releases_path;
 use crate::deploy::shared_paths::SharedPath;
 use crate::deploy::status::{Status, Statuses};
 use crate::deploy::worker::Worker;
-use crate::results::ExportResults;
+use crate::results::{ExportResults, Requests};
 
 mod attempt;
 mod candidates;
@@ -175,13 +175,6 @@ impl Deployer {
         self.change(|_| true);
     }
 
-    /// Retries a version and repairs its drift. Returns whether it is the goal, so that a result will follow.
-    pub(crate) fn retry(&self, file: &FileId, revision: Revision) -> bool {
-        let mut candidates = self.candidates.lock();
-        // Under the lock, so that the result cannot come first.
-        candidates.retry(file, revision).inspect(|update| self.results.publish_retry(update)).is_some()
-    }
-
     /// Applies a change, which returns whether it concerns a deployed name.
     fn change(&self, change: impl FnOnce(&mut Candidates) -> bool) {
         let mut candidates = self.candidates.lock();
@@ -228,5 +221,13 @@ impl Deployer {
     #[doc(hidden)]
     pub fn set_trust(&self, trust: Trust) {
         self.change(|candidates| candidates.set_trust(trust));
+    }
+}
+
+impl Requests for Deployer {
+    fn retry(&self, file: &FileId, revision: Revision) -> bool {
+        let mut candidates = self.candidates.lock();
+        // Under the lock, so that the result cannot come first.
+        candidates.retry(file, revision).inspect(|update| self.results.publish_retry(update)).is_some()
     }
 }

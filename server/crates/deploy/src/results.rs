@@ -10,8 +10,6 @@ use shared::wire::deploy_status::{DeployCondition, LiveRelease};
 use shared::wire::status::Revision;
 use shared::wire::update::FileUpdate;
 
-use crate::deploy::Deployer;
-
 /// Passes an exporter's or a deployer's results to the peers that share it. Clones share state.
 #[derive(Debug, Clone, Default)]
 pub struct ExportResults(Arc<Mutex<State>>);
@@ -25,6 +23,12 @@ pub trait Subscriber: Debug + Send + Sync {
     fn set_summary(&self, summary: Arc<Summary>);
     /// Raises the `ExportDrift` condition, or clears it if `detail` is `None`.
     fn set_drift(&self, detail: Option<String>);
+}
+
+/// Acts on the requests of servers.
+pub(crate) trait Requests: Debug + Send + Sync {
+    /// Retries a version and repairs its drift. Returns whether a result will follow.
+    fn retry(&self, file: &FileId, revision: Revision) -> bool;
 }
 
 /// The state of all deployments.
@@ -43,7 +47,7 @@ struct State {
     summary: Option<Arc<Summary>>,
     /// The export directory, or the releases' directory of each deployment.
     directories: Vec<PathBuf>,
-    deployer: Weak<Deployer>,
+    deployer: Option<Weak<dyn Requests>>,
 }
 
 impl ExportResults {
@@ -69,12 +73,16 @@ impl ExportResults {
     /// Asks the deployer to retry a version and to repair its drift. Returns whether a result will follow.
     #[doc(hidden)]
     pub fn retry(&self, file: &FileId, revision: Revision) -> bool {
-        let deployer = self.0.lock().deployer.upgrade();
-        deployer.is_some_and(|deployer| deployer.retry(file, revision))
+        self.deployer().is_some_and(|deployer| deployer.retry(file, revision))
     }
 
-    pub(crate) fn set_deployer(&self, deployer: &Arc<Deployer>) {
-        self.0.lock().deployer = Arc::downgrade(deployer);
+    fn deployer(&self) -> Option<Arc<dyn Requests>> {
+        self.0.lock().deployer.as_ref()?.upgrade()
+    }
+
+    pub(crate) fn set_deployer(&self, deployer: &Arc<impl Requests + 'static>) {
+        let deployer = Arc::downgrade(deployer);
+        self.0.lock().deployer = Some(deployer);
     }
 
     pub(crate) fn set_directories(&self, directories: Vec<PathBuf>) {

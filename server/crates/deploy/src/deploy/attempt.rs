@@ -10,13 +10,14 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use grapevine_tree::unpack::inventory::Drift;
+use shared::wire::deploy_state::{Rejection, State};
 use shared::wire::deployment::{DeploymentState, Release};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::deploy::candidates::Goal;
 use crate::deploy::error::{DeployError, command_message};
-use crate::deploy::releases::{Rejection, Releases, State};
+use crate::deploy::releases::Releases;
 use crate::deploy::staging::Staged;
 use crate::deploy::{Deployer, Program, Target};
 use crate::hook::failure::HookFailure;

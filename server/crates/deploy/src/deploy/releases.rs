@@ -18,9 +18,7 @@ use std::path::{Path, PathBuf};
 use grapevine_tree::TreeError;
 use grapevine_tree::unpack::inventory::Inventory;
 use rustix::process::{Gid, geteuid, getgroups};
-use serde::{Deserialize, Serialize};
-use shared::ids::{FileId, Version};
-use shared::wire::deploy_status::LiveRelease;
+use shared::wire::deploy_state::State;
 use shared::wire::deployment::{DeploymentState, Release};
 use tracing::warn;
 
@@ -32,35 +30,6 @@ const STATE_FILE: &str = "state.json";
 const TEMP_NAME: &str = "new";
 /// Names the running check or reload.
 const COMMAND_FILE: &str = "command";
-
-/// The content of the state file.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(super) struct State {
-    #[serde(flatten)]
-    pub(super) releases: DeploymentState,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) rejected: Option<Rejection>,
-}
-
-/// A version whose reload failed. Stored so that a restart does not disturb the service with it again.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Rejection {
-    pub(super) file: FileId,
-    pub(super) version: Version,
-    /// A fingerprint of the deployment's settings. With other settings, the version is tried again.
-    pub(super) configuration: String,
-    pub(super) message: String,
-}
-
-impl State {
-    pub(super) fn with_pending(&self, pending: Option<Release>) -> Self {
-        Self { releases: DeploymentState { pending, ..self.releases.clone() }, rejected: self.rejected.clone() }
-    }
-
-    pub(super) fn live_release(&self) -> Option<LiveRelease> {
-        self.releases.live.as_ref().map(|live| LiveRelease { file: live.file.clone(), version: live.version })
-    }
-}
 
 /// The locked directory that holds a deployment's releases.
 #[derive(Debug)]

@@ -1,0 +1,36 @@
+//! The whole state file of a deployment. Release 0.2.0 reads the part that it knows. Internal.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{FileId, Version};
+use crate::wire::deploy_status::LiveRelease;
+use crate::wire::deployment::{DeploymentState, Release};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct State {
+    #[serde(flatten)]
+    pub releases: DeploymentState,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rejected: Option<Rejection>,
+}
+
+/// A version whose reload failed. Stored so that a restart does not disturb the service with it again.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rejection {
+    pub file: FileId,
+    pub version: Version,
+    /// A fingerprint of the deployment's settings. With other settings, the version is tried again.
+    pub configuration: String,
+    pub message: String,
+}
+
+impl State {
+    #[must_use]
+    pub fn with_pending(&self, pending: Option<Release>) -> Self {
+        Self { releases: DeploymentState { pending, ..self.releases.clone() }, ..self.clone() }
+    }
+
+    pub fn live_release(&self) -> Option<LiveRelease> {
+        self.releases.live.as_ref().map(|live| LiveRelease { file: live.file.clone(), version: live.version })
+    }
+}
