@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 
+use glob::Pattern;
 use grapevine_base::text;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 
@@ -32,7 +33,30 @@ fn readings(line: &str, base: &Path, root: &Path) -> Vec<String> {
     }
     let (sign, path) = line.split_at(usize::from(line.starts_with('!')));
     let path = path.strip_prefix('.').filter(|rest| rest.starts_with('/')).unwrap_or(path);
-    let is_outside = base.canonicalize().is_ok_and(|base| !base.starts_with(root));
-    let from_base = typed_path::from_root(path.trim_start_matches('/'), base, root).filter(|_| is_outside);
+    let relative = path.trim_start_matches('/');
+    let from_base = match base.canonicalize().ok().as_deref().and_then(|base| base.strip_prefix(root).ok()?.to_str()) {
+        Some("") => None,
+        // A rule without an inner slash applies at any depth already.
+        Some(inside) => {
+            path.trim_end_matches('/').contains('/').then(|| format!("/{}/{relative}", Pattern::escape(inside)))
+        }
+        None => typed_path::from_root(relative, base, root),
+    };
     from_base.as_deref().into_iter().chain([path]).map(|path| format!("{sign}{path}")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn anchored_rules_of_a_nested_file_also_apply_from_its_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().canonicalize().unwrap();
+        std::fs::create_dir(root.join("backend")).unwrap();
+        std::fs::write(root.join("backend/.gitignore"), "/.env\n").unwrap();
+        let rules = read(&root.join("backend/.gitignore"), &root).unwrap();
+        let ignored = [".env", "backend/.env", "backend/docs/.env"].map(|path| rules.matched(path, false).is_ignore());
+        assert_eq!(ignored, [true, true, false]);
+    }
 }
