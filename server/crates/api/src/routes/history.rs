@@ -108,7 +108,7 @@ pub(crate) async fn way(
 #[utoipa::path(get, path = "/files/{id}/history", tag = "files", security(("user" = [])),
     params(("id" = String, Path, description = "File ID"), HistoryQuery),
     responses(
-        (status = 200, description = "A page of versions", body = Vec<VersionOut>,
+        (status = 200, description = "A page of versions", body = inline(Vec<VersionOut>),
             headers(("link" = String, description = "URL of the next page, if any"))),
         (status = 304, description = "Not modified (If-None-Match)"),
         (status = 401, description = "Authentication required"),

@@ -49,7 +49,7 @@ const MIN_ID_PREFIX: usize = 8;
 /// Returns the roster, including stopped and offline machines, sorted by name. The `Link` header points to the next page.
 #[utoipa::path(get, path = "/machines", tag = "machines", params(MachinesQuery),
     responses(
-        (status = 200, description = "A page of machines", body = Vec<MachineDetailsOut>,
+        (status = 200, description = "A page of machines", body = inline(Vec<MachineDetailsOut>),
             headers(("link" = String, description = "URL of the next page, if any"))),
         (status = 304, description = "Not modified (If-None-Match)"),
         (status = 422, description = "A parameter is invalid"),
@@ -92,7 +92,7 @@ pub(crate) async fn list(
 #[utoipa::path(get, path = "/machines/{id}", tag = "machines",
     params(("id" = String, Path, description = "Peer ID")),
     responses(
-        (status = 200, description = "The machine", body = MachineDetailsOut),
+        (status = 200, description = "The machine", body = inline(MachineDetailsOut)),
         (status = 304, description = "Not modified (If-None-Match)"),
         (status = 404, description = "Machine not found"),
     ))]
