@@ -72,6 +72,7 @@ impl Site {
     /// Returns the versions that have a release directory, such as `v1`.
     fn releases(&self) -> Vec<String> {
         let entries = fs::read_dir(self.workspace.path("srv/.live.releases")).unwrap();
+        let entries = entries.filter(|entry| entry.as_ref().is_ok_and(|entry| entry.path().extension().is_none()));
         let names = entries.filter_map(|entry| Some(entry.ok()?.file_name().to_str()?.split_once('-')?.0.to_owned()));
         let mut versions: Vec<_> = names.collect();
         versions.sort();

@@ -180,7 +180,7 @@ async fn publishing_and_deployment_examples_run() {
     let machine = Machine::new();
     let [api, local, _origin] = free_ports();
     let [commands, canary, model] = examples("docs/PUBLISHING.md", &[]);
-    let [peer, config, once] = examples("docs/DEPLOYMENTS.md", &[(9001, local), (9201, 0)]);
+    let [peer, config, stateful, push_stateful, once] = examples("docs/DEPLOYMENTS.md", &[(9001, local), (9201, 0)]);
     let _server = machine.serve(api, local);
     machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api}\n{commands}"));
     assert_eq!(machine.read("copy/index.html"), "one\n");
@@ -197,6 +197,18 @@ async fn publishing_and_deployment_examples_run() {
     assert_eq!(machine.read("site-live/index.html"), "two\n");
     let _peer = machine.start(&peer, LISTENING);
     machine.wait_for_file("live/index.html", "two\n").await;
+
+    machine.run("mkdir -p shop/data && cd shop && touch shop.py data/local.db && python3 -m venv --without-pip .venv");
+    let stateful = stateful.replace("/srv/", "srv/").replace("systemctl", "true").replace("group =", "# group =");
+    fs::write(machine.path("shop.toml"), stateful).unwrap();
+    let command = format!("grapevine peer --port 0 --peer 127.0.0.1:{local} --data-dir shop-peer --config shop.toml");
+    let shop = machine.start(&command, LISTENING);
+    shop.wait_for_log("[Status] reporting");
+    machine.run(&push_stateful);
+    assert_eq!(
+        machine.run("ls -A srv/shop/.live.shared/data && readlink srv/shop/live/data"),
+        "../../.live.shared/data\n"
+    );
 
     let config = config.replace("/usr/local/bin/check-nginx", "true").replace("systemctl", "true");
     fs::write(machine.path("grapevine.toml"), config.replace("www-data", "root")).unwrap();

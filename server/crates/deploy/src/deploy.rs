@@ -228,6 +228,6 @@ impl Requests for Deployer {
     fn retry(&self, file: &FileId, revision: Revision) -> bool {
         let mut candidates = self.candidates.lock();
         // Under the lock, so that the result cannot come first.
-        candidates.retry(file, revision).inspect(|update| self.results.publish_retry(update)).is_some()
+        candidates.retry(file, revision).inspect(|update| self.results.publish_retry(update, false)).is_some()
     }
 }

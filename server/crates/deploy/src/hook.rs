@@ -158,7 +158,13 @@ impl Hook {
         let group = ProcessGroupGuard(pid(&child));
         let (mut stdout, mut stderr) =
             capture(&mut child).map_err(|error| format!("failed to capture the {noun}'s output: {error}"))?;
+        // Without a guard, the reload still works unless the peer is killed.
+        let guards = (noun == Step::Reload.name()).then(|| [stdout.guard(), stderr.guard()]);
         let ended = stdout.copy_until(stderr.copy_until(self.wait(&mut child, group, cancel))).await;
+        for mut guard in guards.into_iter().flatten().flatten() {
+            // Closing its input first would make it read the pipe.
+            drop(guard.start_kill());
+        }
         let stdout = stdout.finish();
         let stderr = stderr.finish();
         let reason = match ended {

@@ -18,8 +18,8 @@ pub struct ExportResults(Arc<Mutex<State>>);
 pub trait Subscriber: Debug + Send + Sync {
     fn exported(&self, update: &FileUpdate, result: Result<(), &str>);
     fn deployed(&self, update: &FileUpdate, result: Result<(), &str>);
-    /// The deployment of a version has started again.
-    fn retrying(&self, update: &FileUpdate);
+    /// The deployment of a version has started again if it had failed, or in any case if it `is_repair`.
+    fn retrying(&self, update: &FileUpdate, is_repair: bool);
     fn set_summary(&self, summary: Arc<Summary>);
     /// Raises the `ExportDrift` condition, or clears it if `detail` is `None`.
     fn set_drift(&self, detail: Option<String>);
@@ -96,8 +96,8 @@ impl ExportResults {
         state.summary = Some(summary);
     }
 
-    pub(crate) fn publish_retry(&self, update: &FileUpdate) {
-        self.0.lock().subscribers().for_each(|subscriber| subscriber.retrying(update));
+    pub(crate) fn publish_retry(&self, update: &FileUpdate, is_repair: bool) {
+        self.0.lock().subscribers().for_each(|subscriber| subscriber.retrying(update, is_repair));
     }
 
     pub(crate) fn publish(&self, update: &FileUpdate, result: Result<(), &str>) {

@@ -269,8 +269,16 @@ fn writes_to_a_new_tree_do_not_last_in_the_earlier_one() {
     assert_eq!(snapshot(new.path()), snapshot(source.path()));
     write(new.path(), "bin/run.sh", b"edited", 0o755);
     fs::set_permissions(new.path().join("bin.txt"), Permissions::from_mode(0o666)).unwrap();
-    fs::remove_file(new.path().join(".hidden")).unwrap();
-    links.restore(&Content::new(&blob, "".as_ref(), Attributes::default()).unwrap(), earlier.path()).unwrap();
+    write(new.path(), ".hidden", b"was empty", 0o644);
+    fs::remove_file(new.path().join("x".repeat(100))).unwrap();
+    let inode = || earlier.path().join("bin/run.sh").metadata().unwrap().ino();
+    let before = inode();
+    let displaced = tempdir().unwrap();
+    let content = Content::new(&blob, "".as_ref(), Attributes::default()).unwrap();
+    for path in links.restore(&content, [earlier.path(), new.path(), displaced.path()]).unwrap() {
+        assert_eq!(fs::read(displaced.path().join(&path)).unwrap(), fs::read(new.path().join(path)).unwrap());
+    }
+    assert_eq!(inode(), before, "an open file must stay in use");
     assert_eq!(snapshot(earlier.path()), snapshot(source.path()));
     assert_eq!(fs::read(new.path().join("bin/run.sh")).unwrap(), b"edited");
 }

@@ -111,7 +111,8 @@ impl<'a> Plan<'a> {
         self.write(destination, true)
     }
 
-    fn write(&self, destination: &Path, mut may_clone: bool) -> Result<Links, TreeError> {
+    fn write(&self, destination: &Path, is_isolated: bool) -> Result<Links, TreeError> {
+        let mut may_clone = is_isolated;
         let written = self.unchanged.iter().filter(|is_unchanged| !**is_unchanged).count();
         let mut writer = Writer::open(destination, self.content.attributes, written)?;
         let mut earlier = Base::open(self.base);
@@ -127,6 +128,10 @@ impl<'a> Plan<'a> {
                 may_clone = may_clone && writer.clone_file(entry, &original)?;
                 if may_clone {
                     return Ok(());
+                }
+                // An empty file is often a log or a database, and sharing it saves nothing.
+                if is_isolated && entry.size_bytes() == 0 {
+                    return writer.empty_file(entry, &original);
                 }
                 if earlier.parent(entry).is_some_and(|dir| writer.hard_link(entry, dir)) {
                     links.record(position, &original.metadata().map_err(TreeError::io("inspect", destination))?);

@@ -3,6 +3,7 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
+use grapevine_testbed::process::write_script;
 use grapevine_testbed::wait::{TIMEOUT, eventually};
 use shared::rng::Rng;
 
@@ -56,6 +57,24 @@ async fn reload_that_outlives_the_peer_finishes_before_the_next() {
     fs::remove_file(site.workspace.path("hold-reload")).unwrap();
     site.workspace.run("status site --wait 1m");
     assert_eq!(site.take_hook_runs(), ["reload a a"]);
+}
+
+#[tokio::test]
+async fn reload_can_still_print_after_the_peer_is_killed() {
+    let mut site = Site::start("", &[]).await;
+    let root = site.workspace.path("").display().to_string();
+    // More output than a pipe holds, so the peer is reading by the time that `started` exists.
+    let script = format!(
+        "#!/bin/sh -e\n[ $1 = reload ] || exit 0\nyes ' ' | head -c 70000\ncd {root}\ntouch started\n\
+         while [ -e started ]; do sleep 0.05; done\necho starting\ntouch finished\n"
+    );
+    write_script(site.workspace.path("hook"), script);
+    site.workspace.write("site/page", "a");
+    site.workspace.run("push site");
+    eventually("the reload runs", async || site.workspace.path("started").exists()).await;
+    site.web.kill();
+    fs::remove_file(site.workspace.path("started")).unwrap();
+    eventually("the reload finishes", async || site.workspace.path("finished").exists()).await;
 }
 
 #[tokio::test]

@@ -189,3 +189,47 @@ async fn releases_inherit_the_group_of_a_setgid_parent() {
     workspace.run("push site --wait 1m");
     web.process().wait_for_log("alice/site has mode 0700, so its group cannot read it");
 }
+
+#[tokio::test]
+async fn first_accepted_release_seeds_shared_paths_that_the_group_may_write() {
+    let gid = if rustix::process::geteuid().is_root() { 12 } else { rustix::process::getegid().as_raw() };
+    let site = Site::start(&format!("shared = ['data', 'app.db']\ngroup = {gid}"), &[]).await;
+    site.workspace.write("site/fail-check", "");
+    site.workspace.write("site/data/seed", "bad");
+    site.workspace.write("site/page", "a");
+    site.workspace.run("push site");
+    site.web.process().wait_for_log("v1 failed");
+    fs::remove_file(site.workspace.path("site/fail-check")).unwrap();
+    site.workspace.write("site/data/seed", "good");
+    site.push("b", 0);
+    assert_eq!(site.workspace.read("srv/live/data/seed"), "good");
+    for path in ["", "data", "data/seed"] {
+        let found = site.workspace.path("srv/.live.shared").join(path).metadata().unwrap();
+        assert_eq!((found.gid(), found.mode() & 0o060), (gid, 0o060), "{path}");
+    }
+}
+
+#[tokio::test]
+async fn shared_directory_may_be_on_another_disk() {
+    let Some(disk) = small_disk(1) else { return };
+    let site = Site::start("shared = 'data'", &[]).await;
+    fs::create_dir_all(site.workspace.path("srv")).unwrap();
+    std::os::unix::fs::symlink(&disk, site.workspace.path("srv/.live.shared")).unwrap();
+    site.workspace.write("site/data/nested/seed", "seed");
+    site.push("a", 0);
+    site.workspace.write("srv/live/data/upload", "upload");
+    assert_eq!(
+        ["data/nested/seed", "data/upload"].map(|path| fs::read(disk.join(path)).unwrap()),
+        [&b"seed"[..], b"upload"]
+    );
+}
+
+#[tokio::test]
+async fn drift_is_reported_while_a_newer_version_fails() {
+    let site = Site::start("", &[]).await;
+    site.push("good", 0);
+    site.workspace.write("srv/live/page", "edited");
+    site.workspace.write("site/fail-check", "");
+    site.workspace.run("push site");
+    site.web.process().wait_for_log("alice/site has 1 file modified or deleted locally (page)");
+}

@@ -30,6 +30,8 @@ pub(super) struct Memory {
     pub(super) is_pushed: bool,
     /// Whether drift is to be repaired. Stays set through retries.
     pub(super) must_repair: bool,
+    /// Whether the previous attempt with these inputs failed.
+    pub(super) is_failing: bool,
     pub(super) drift: Option<Drift>,
     /// The failure of the latest reload, if that was for the live release.
     pub(super) outage: Option<HookFailure>,
@@ -66,7 +68,9 @@ impl Attempt<'_> {
         if let Some(live) = self.live() {
             let linked = live.clone();
             self.on_disk(move |releases, target| releases.link_shared(&linked, target, true)).await?;
-            if is_wanted(&live) && self.state.releases.pending.is_none() && self.keep(live, goal).await? {
+            if !is_wanted(&live) && self.memory.is_failing {
+                self.memory.drift = self.on_disk(move |releases, _| Ok(releases.drift_by_metadata(&live))).await?;
+            } else if is_wanted(&live) && self.state.releases.pending.is_none() && self.keep(live, goal).await? {
                 return Ok(());
             }
         }
@@ -96,6 +100,7 @@ impl Attempt<'_> {
         }
         if must_repair && self.memory.drift.is_some() {
             warn!("[Deploy] {} was modified locally; deploying it again", self.target.deployment.path.display());
+            self.deployer.results.publish_retry(&goal.update, true);
             return Ok(false);
         }
         let live = Some(goal.label(live));
@@ -143,12 +148,14 @@ impl Attempt<'_> {
         if program.is_some() {
             self.protect_base(staged).await?;
         }
-        if is_superseded() || self.shutdown.is_cancelled() {
-            return Err(DeployError::Superseded);
-        }
-        result.map_err(DeployError::Check)?;
+        let is_cancelled = is_superseded() || self.shutdown.is_cancelled();
+        let result = if is_cancelled { Err(DeployError::Superseded) } else { result.map_err(DeployError::Check) };
         let staged = Arc::clone(staged);
-        self.on_disk(move |releases, _| releases.seal(&staged)).await
+        let finish = move |releases: &Releases, _: &Target| match result {
+            Ok(()) => releases.seal(&staged),
+            Err(error) => releases.unseed(&staged).and(Err(error)),
+        };
+        self.on_disk(finish).await
     }
 
     /// Makes `release` live, or restores the live one if the reload fails. A release with no predecessor stays linked,
@@ -223,7 +230,7 @@ impl Attempt<'_> {
         let hook = Hook { path: path.clone(), limit: deployment.timeout };
         let dir = self.releases.dir(release);
         let result = hook.run_step(step, &dir, args, &self.releases.command_marker(), &details, cancel).await;
-        result.map_err(|failure| failure.replacing(&details.path, &deployment.path))
+        result.map_err(|failure| failure.relative_to(&dir))
     }
 
     async fn protect_base(&self, staged: &Arc<Staged>) -> Result<(), DeployError> {

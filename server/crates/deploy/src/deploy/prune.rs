@@ -6,12 +6,12 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use grapevine_tree::remove::remove_tree_with;
+use grapevine_tree::remove::{remove_tree, remove_tree_with};
 use shared::format::{counted, printable};
 use tracing::warn;
 
 use crate::deploy::error::DeployError;
-use crate::deploy::releases::{Releases, inventory_path, linked_release, load_inventory};
+use crate::deploy::releases::{Releases, displaced_path, inventory_path, linked_release, load_inventory};
 
 /// Number of paths that the log lists for one release.
 const MAX_LISTED: usize = 100;
@@ -59,7 +59,7 @@ fn delete(release: &Path) {
             counted(total, "file")
         );
     }
-    match result {
+    match result.and_then(|()| remove_tree(&displaced_path(release))) {
         Ok(()) => drop(fs::remove_file(inventory_path(release))),
         Err(error) => warn!("[Deploy] failed to delete all of the old release {}: {error}", release.display()),
     }

@@ -71,6 +71,11 @@ pub(super) fn inventory_path(release: &Path) -> PathBuf {
     release.with_extension("inventory")
 }
 
+/// Returns the directory for changes that were undone in a release.
+pub(super) fn displaced_path(release: &Path) -> PathBuf {
+    release.with_extension("displaced")
+}
+
 pub(super) fn load_inventory(release: &Path) -> Option<Inventory> {
     fs::read(inventory_path(release)).ok().filter(|bytes| !bytes.is_empty()).map(|bytes| Inventory::from_bytes(&bytes))
 }

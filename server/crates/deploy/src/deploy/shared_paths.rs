@@ -15,9 +15,10 @@ use rustix::io::Errno;
 use shared::wire::deployment::Attributes;
 use tracing::info;
 
-use crate::root::make_reachable;
+use crate::root::{SETGID, make_reachable};
 
-const SETGID_AND_GROUP_ACCESS: u32 = 0o2070;
+/// Files beside an open SQLite database, which hold transactions and would stay behind.
+const SQLITE_SIDECARS: [&str; 2] = ["-wal", "-journal"];
 
 /// A path inside a release.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,7 +60,8 @@ pub(super) struct Linker<'a> {
 
 impl Linker<'_> {
     /// Replaces the path with a link. What it holds moves to the shared directory if that has nothing there yet.
-    pub(super) fn link(&self, shared: &SharedPath) -> io::Result<()> {
+    /// Returns that entry of the shared directory if it is new.
+    pub(super) fn link(&self, shared: &SharedPath) -> io::Result<Option<PathBuf>> {
         let up = |levels| std::iter::repeat_n("..", levels).collect::<PathBuf>();
         let target = up(shared.path.iter().count() + 1).join(self.store).join(&shared.path);
         let store = fs::canonicalize(self.release.join(up(2)))?.join(self.store);
@@ -69,17 +71,14 @@ impl Linker<'_> {
         let parent = self.open_parent(&shared.path)?;
         create_parents(&stored)?;
         if fs::read_link(&stored).is_ok_and(|found| found == target) {
-            // A crash interrupted `move_out`.
+            // A crash interrupted `exchange`.
             fs::remove_file(&stored)?;
         }
+        let is_new = stored.symlink_metadata().is_err();
         match inside.symlink_metadata() {
             Ok(found) if found.is_symlink() && (self.is_live || fs::read_link(&inside)? == target) => {}
             Ok(found) if !found.is_symlink() && self.is_vacant(&stored) => {
-                with_writable(&parent, || move_out(&parent, name, &stored, &target))?;
-                info!("[Deploy] moved {} to {}", inside.display(), stored.display());
-                if found.is_dir() && !self.is_live {
-                    self.hand_over(&stored)?;
-                }
+                self.move_out(&parent, &inside, &stored, &target)?;
             }
             Ok(_) if self.is_live && fs::remove_dir(&inside).is_err() => {
                 let message = format!("{} exists too; merge the data into it, and delete this path", stored.display());
@@ -94,8 +93,38 @@ impl Linker<'_> {
         }
         if shared.is_directory && stored.symlink_metadata().is_err() {
             fs::create_dir(&stored).and_then(|()| make_reachable(&stored)).and_then(|()| self.hand_over(&stored))?;
+        } else if is_new && !stored.is_dir() {
+            // A service may need to create the file, or a journal beside it.
+            self.hand_over(stored.parent().unwrap_or(&store))?;
         }
-        Ok(())
+        Ok(is_new.then_some(stored))
+    }
+
+    fn move_out(&self, parent: &File, inside: &Path, stored: &Path, target: &Path) -> io::Result<()> {
+        let sidecar =
+            SQLITE_SIDECARS.map(|suffix| PathBuf::from([inside.as_os_str(), suffix.as_ref()].join(OsStr::new(""))));
+        if let Some(open) = sidecar.iter().find(|path| self.is_live && path.exists()) {
+            return Err(io::Error::other(format!(
+                "{} shows that the database is in use; stop the service first",
+                open.display()
+            )));
+        }
+        let name = inside.file_name().unwrap_or_default();
+        match with_writable(parent, || exchange(parent, name, stored, target)) {
+            Ok(()) => info!("[Deploy] moved {} to {}", inside.display(), stored.display()),
+            Err(error) if !matches!(error.kind(), ErrorKind::CrossesDevices | ErrorKind::ResourceBusy) => {
+                return Err(error);
+            }
+            Err(_) if self.is_live => {
+                let remedy = format!("stop the service, and move or mount its data at {}", stored.display());
+                return Err(io::Error::other(format!("it is not on the shared directory's file system; {remedy}")));
+            }
+            Err(_) => {
+                copy_tree(inside, stored)?;
+                with_writable(parent, || remove_tree(inside).and_then(|()| Ok(symlinkat(target, parent, name)?)))?;
+            }
+        }
+        if self.is_live { Ok(()) } else { self.hand_over_tree(stored) }
     }
 
     /// An empty directory gives way to a service's data, but not to published files.
@@ -103,14 +132,25 @@ impl Linker<'_> {
         stored.symlink_metadata().is_err() || (self.is_live && fs::remove_dir(stored).is_ok())
     }
 
-    /// Lets the configured owner and group write to a new shared directory.
-    fn hand_over(&self, dir: &Path) -> io::Result<()> {
-        let dir = File::open(dir)?;
-        fchown(&dir, self.attributes.uid, self.attributes.gid)?;
+    /// Lets the configured owner and group write to a new entry of the shared directory.
+    fn hand_over(&self, path: &Path) -> io::Result<()> {
+        let entry = File::from(openat(CWD, path, OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?);
+        fchown(&entry, self.attributes.uid, self.attributes.gid)?;
+        let found = entry.metadata()?;
         if self.attributes.gid.is_some() {
-            dir.set_permissions(Permissions::from_mode(dir.metadata()?.mode() | SETGID_AND_GROUP_ACCESS))?;
+            let added = if found.is_dir() { SETGID | 0o070 } else { 0o060 };
+            entry.set_permissions(Permissions::from_mode(found.mode() | added))?;
         }
         Ok(())
+    }
+
+    /// Works upwards, so that the service cannot replace an entry with a symlink meanwhile.
+    fn hand_over_tree(&self, path: &Path) -> io::Result<()> {
+        let found = path.symlink_metadata()?;
+        if found.is_dir() {
+            fs::read_dir(path)?.try_for_each(|child| self.hand_over_tree(&child?.path()))?;
+        }
+        if found.is_symlink() { Ok(()) } else { self.hand_over(path) }
     }
 
     /// Opens or creates the directories above `path`. Follows no symlinks, because the publisher controls them.
@@ -135,8 +175,24 @@ fn create_parents(path: &Path) -> io::Result<()> {
     missing.into_iter().rev().try_for_each(|dir| fs::create_dir(dir).and_then(|()| make_reachable(dir)))
 }
 
+fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
+    let found = from.symlink_metadata()?;
+    if found.is_symlink() {
+        return symlink(fs::read_link(from)?, to);
+    }
+    if !found.is_dir() {
+        return fs::copy(from, to).map(drop);
+    }
+    fs::create_dir(to)?;
+    for child in fs::read_dir(from)? {
+        let name = child?.file_name();
+        copy_tree(&from.join(&name), &to.join(&name))?;
+    }
+    fs::set_permissions(to, found.permissions())
+}
+
 /// Moves an entry to `stored` and leaves a link to `target`, in one step where the file system allows that.
-fn move_out(parent: &File, name: &OsStr, stored: &Path, target: &Path) -> io::Result<()> {
+fn exchange(parent: &File, name: &OsStr, stored: &Path, target: &Path) -> io::Result<()> {
     symlink(target, stored)?;
     if let Err(error) = renameat_with(parent, name, CWD, stored, RenameFlags::EXCHANGE) {
         fs::remove_file(stored)?;
@@ -169,7 +225,7 @@ mod tests {
         fn link(&self, path: &str, is_live: bool) -> io::Result<()> {
             let release = &self.0.path().join("releases/v1");
             let linker = Linker { release, store: "shared".as_ref(), attributes: Attributes::default(), is_live };
-            linker.link(&path.parse().unwrap())
+            linker.link(&path.parse().unwrap()).map(drop)
         }
 
         fn read(&self, path: &str) -> Option<String> {
@@ -205,6 +261,13 @@ mod tests {
         fs::remove_file(deployment.0.path().join("shared/data/b")).unwrap();
         deployment.link("data", true).unwrap();
         assert_eq!(deployment.read("shared/data/a").as_deref(), Some("releases/v1/data/a"));
+    }
+
+    #[test]
+    fn open_database_stays_where_it_is() {
+        let deployment = Deployment::with(&["releases/v1/app.db", "releases/v1/app.db-wal"]);
+        assert!(deployment.link("app.db", true).unwrap_err().to_string().ends_with("stop the service first"));
+        assert_eq!(deployment.read("shared/app.db"), None);
     }
 
     #[test]

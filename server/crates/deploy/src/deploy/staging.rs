@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use grapevine_base::free_space::check_free_space;
 use grapevine_tree::TreeError;
+use grapevine_tree::remove::remove_tree;
 use grapevine_tree::unpack::Plan;
 use grapevine_tree::unpack::content::Content;
 use grapevine_tree::unpack::inventory::{Drift, Inventory};
@@ -18,7 +19,7 @@ use crate::deploy::Target;
 use crate::deploy::candidates::Goal;
 use crate::deploy::error::DeployError;
 use crate::deploy::prune::exclusive_bytes;
-use crate::deploy::releases::{Releases, inventory_path, load_inventory};
+use crate::deploy::releases::{Releases, displaced_path, inventory_path, load_inventory};
 use crate::deploy::shared_paths::Linker;
 use crate::export::directory::verified_blob;
 
@@ -30,6 +31,8 @@ pub(super) struct Staged {
     blob: File,
     /// The release that supplied the unchanged files, and those of them that are hard links.
     base: Option<(PathBuf, Links)>,
+    /// The entries of the shared directory that did not exist before.
+    seeded: Vec<PathBuf>,
 }
 
 impl Releases {
@@ -60,9 +63,9 @@ impl Releases {
         let path = self.dir(&release);
         DirBuilder::new().mode(0o700).create(&path).map_err(TreeError::io("create", &path))?;
         let links = plan.unpack_cloning(&path)?;
-        self.link_shared(&release, target, false)?;
+        let seeded = self.link_shared(&release, target, false)?;
         warn_about_access(&self.content_path(&release), effective, target);
-        Ok(Staged { release: goal.label(release), blob, base: base.map(|base| (base, links)) })
+        Ok(Staged { release: goal.label(release), blob, base: base.map(|base| (base, links)), seeded })
     }
 
     /// Deletes the previous release if the new one fits only without it.
@@ -83,12 +86,27 @@ impl Releases {
         Ok(fits(needed_bytes).map_err(TreeError::io("unpack into", self.path()))?)
     }
 
-    pub(super) fn link_shared(&self, release: &Release, target: &Target, is_live: bool) -> Result<(), DeployError> {
+    /// Returns the entries that this created in the shared directory.
+    pub(super) fn link_shared(
+        &self,
+        release: &Release,
+        target: &Target,
+        is_live: bool,
+    ) -> Result<Vec<PathBuf>, DeployError> {
         let dir = self.dir(release);
         let attributes = target.deployment.attributes;
         let linker = Linker { release: &dir, store: &self.shared_name(), attributes, is_live };
+        let mut created = Vec::new();
         for shared in target.shared.iter().filter(|_| release.is_directory) {
-            linker.link(shared).map_err(TreeError::io("share", &self.link().join(shared)))?;
+            created.extend(linker.link(shared).map_err(TreeError::io("share", &self.link().join(shared)))?);
+        }
+        Ok(created)
+    }
+
+    /// Removes what a rejected first release has put in the shared directory, so that the next one supplies it.
+    pub(super) fn unseed(&self, staged: &Staged) -> Result<(), DeployError> {
+        for path in staged.seeded.iter().filter(|_| staged.base.is_none()) {
+            remove_tree(path).map_err(TreeError::io("delete", path))?;
         }
         Ok(())
     }
@@ -96,14 +114,17 @@ impl Releases {
     /// Undoes what a command of the new release has written to its base through hard links.
     pub(super) fn protect_base(&self, staged: &Staged) -> Result<(), DeployError> {
         let Some((base, links)) = &staged.base else { return Ok(()) };
-        let restored = links.restore(&self.content(&staged.blob, &staged.release)?, base)?;
+        let displaced = displaced_path(base);
+        let content = self.content(&staged.blob, &staged.release)?;
+        let restored = links.restore(&content, [base, &self.dir(&staged.release), &displaced])?;
         if let Some(first) = restored.first() {
             warn!(
-                "[Deploy] restored {} in {} that changed through a hard link from v{}, such as {}",
+                "[Deploy] restored {} in {} that changed through a hard link from v{}, such as {}; the changes are in {}",
                 counted(restored.len() as u64, "file"),
                 base.display(),
                 staged.release.version,
-                printable(&first.to_string_lossy())
+                printable(&first.to_string_lossy()),
+                displaced.display()
             );
         }
         Ok(())
@@ -128,6 +149,12 @@ impl Releases {
             drop(fs::write(inventory_path(&dir), inventory.as_bytes()));
         }
         Ok(drift)
+    }
+
+    /// Like [`Self::drift`], for a release whose blob is gone. Finds no deletions, and counts a new time as a change.
+    pub(super) fn drift_by_metadata(&self, release: &Release) -> Option<Drift> {
+        let dir = self.dir(release);
+        load_inventory(&dir)?.into_lookup().touched(&dir)
     }
 
     fn content<'a>(&self, blob: &'a File, release: &Release) -> Result<Content<'a>, TreeError> {

@@ -106,6 +106,7 @@ impl Worker {
     /// Makes one attempt and reports it. Returns the inputs as the attempt has left them.
     async fn attempt(&mut self, inputs: Inputs, is_new: bool) -> Inputs {
         let is_search = !is_new && self.failures == 0;
+        self.memory.is_failing = self.failures > 0;
         let started = Instant::now();
         let result = self.reconcile(inputs.goal.as_ref()).await;
         let link = self.observe().await;
@@ -113,20 +114,20 @@ impl Worker {
         if let Some(goal) = inputs.goal.as_ref().filter(|_| !(is_search && result.is_ok())) {
             self.report(goal, inputs.pushes, &result);
         }
-        self.due = match &result {
+        self.due = Some(match &result {
             // The symlink may have been removed during the attempt.
             Ok(()) if inputs.goal.is_some() && !link.as_ref().is_some_and(Observation::leads_somewhere) => {
                 self.failures = 1;
-                Some(Instant::now() + BACKOFF.first)
+                Instant::now() + BACKOFF.first
             }
             Ok(()) => {
                 self.failures = 0;
                 self.memory.must_repair &= inputs.goal.is_none();
                 let searched_for = if is_search { started.elapsed() } else { Duration::ZERO };
-                Some(Instant::now() + DRIFT_INTERVAL.max(searched_for * DRIFT_IDLE_FACTOR))
+                Instant::now() + DRIFT_INTERVAL.max(searched_for * DRIFT_IDLE_FACTOR)
             }
             Err(error) => self.schedule_retry(inputs.goal.as_ref(), error),
-        };
+        });
         if !is_search {
             self.prune().await;
         }
@@ -187,14 +188,15 @@ impl Worker {
     }
 
     /// Logs a failure, and returns when to try again.
-    fn schedule_retry(&mut self, goal: Option<&Goal>, error: &DeployError) -> Option<Instant> {
+    fn schedule_retry(&mut self, goal: Option<&Goal>, error: &DeployError) -> Instant {
         let failures = self.failures;
         self.failures = failures.saturating_add(1);
         let delay = match error {
             // The version may still return, for example with a new signature.
-            DeployError::Superseded => return Some(Instant::now()),
+            DeployError::Superseded => return Instant::now(),
             _ if self.memory.outage.is_some() => Some(OUTAGE_BACKOFF.delay(failures, &mut self.rng)),
-            // Each failed reload disturbs a working service.
+            // Each failed reload disturbs a working service, so further attempts only search for drift.
+            DeployError::Rejected(_) if failures > 0 => return Instant::now() + DRIFT_INTERVAL,
             DeployError::Rejected(_) => None,
             _ => Some(BACKOFF.delay(failures, &mut self.rng)),
         };
@@ -204,7 +206,7 @@ impl Worker {
         let message = self.message(error);
         let headline = message.lines().next().unwrap_or_default();
         warn!("[Deploy] {}{version} failed: {headline}; {next}", self.target.deployment.name);
-        delay.map(|delay| Instant::now() + delay)
+        Instant::now() + delay.unwrap_or(DRIFT_INTERVAL)
     }
 
     async fn reconcile(&mut self, goal: Option<&Goal>) -> Result<(), DeployError> {

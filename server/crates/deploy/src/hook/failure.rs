@@ -41,9 +41,9 @@ impl HookFailure {
         truncated(of_stderr.or_else(of_stdout).unwrap_or(&self.reason), MAX_HEADLINE_BYTES)
     }
 
-    /// Replaces a path that differs between machines, so that their reports can be grouped.
-    pub(crate) fn replacing(self, path: &Path, with: &Path) -> Self {
-        let replace = |text: String| text.replace(&*path.to_string_lossy(), &with.to_string_lossy());
+    /// Shortens paths in the release `dir`, whose name differs between machines, so that their reports can be grouped.
+    pub(crate) fn relative_to(self, dir: &Path) -> Self {
+        let replace = |text: String| text.replace(&*dir.to_string_lossy(), ".");
         Self { stdout: replace(self.stdout), stderr: replace(self.stderr), ..self }
     }
 }

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::future::pending;
 use std::io::{self, Write as _};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
 use std::process::Stdio;
 
 use anstream::adapter::StripBytes;
@@ -11,7 +11,7 @@ use grapevine_base::secret;
 use rustix::io::Errno;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe::Receiver;
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 use tracing::warn;
 
 const TAIL_BYTES: usize = 1024;
@@ -40,6 +40,19 @@ impl OutputTail {
             tail: Vec::new(),
             escapes: StripBytes::new(),
         })
+    }
+
+    /// Starts a process that takes over the pipe if the peer is killed, so that the hook does not receive SIGPIPE. It is
+    /// killed on drop.
+    pub(super) fn guard(&self) -> io::Result<Child> {
+        // Opened again, because this pipe does not block.
+        let pipe = File::open(format!("/proc/self/fd/{}", self.pipe.as_raw_fd()))?;
+        let log = self.log.as_ref().map_or_else(|| Ok(Stdio::null()), |log| log.try_clone().map(Stdio::from))?;
+        let mut command = Command::new("sh");
+        // Standard input ends with the peer.
+        command.args(["-c", "read _; exec cat <&2 2>/dev/null"]).stdin(Stdio::piped()).stdout(log).stderr(pipe);
+        command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+        command.current_dir("/").process_group(0).kill_on_drop(true).spawn()
     }
 
     /// Copies output until `exit` completes.

@@ -2,10 +2,11 @@
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
+use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use rustix::fs::{FileType, Stat};
+use rustix::fs::{FileType, Stat, lstat};
 
 use crate::error::TreeError;
 use crate::unpack::base::Base;
@@ -94,6 +95,31 @@ impl Inventory {
 }
 
 impl Lookup {
+    /// Finds the published files of `tree` whose metadata has changed, for when their content is not at hand.
+    pub fn touched(&self, tree: &Path) -> Option<Drift> {
+        let mut drift: Option<Drift> = None;
+        let mut pending = vec![PathBuf::new()];
+        while let Some(dir) = pending.pop() {
+            for entry in fs::read_dir(tree.join(&dir)).into_iter().flatten().flatten() {
+                let path = dir.join(entry.file_name());
+                let Some((recorded, found)) =
+                    self.0.get(&digest(path.as_os_str().as_bytes())).zip(lstat(entry.path()).ok())
+                else {
+                    continue;
+                };
+                let kind = FileType::from_raw_mode(found.st_mode);
+                if kind.is_dir() {
+                    pending.push(path);
+                } else if kind.is_file() && *recorded != stamp(Some(&found)) {
+                    drift
+                        .get_or_insert_with(|| Drift { count: 0, first: path.to_string_lossy().into_owned() })
+                        .count += 1;
+                }
+            }
+        }
+        drift
+    }
+
     /// Returns the outermost part of a file's `path` that was not published, or all of it if the file was modified.
     pub fn local_part<'a>(&self, path: &'a Path, stat: &Stat) -> Option<&'a Path> {
         let recorded = |path: &Path| self.0.get(&digest(path.as_os_str().as_bytes()));

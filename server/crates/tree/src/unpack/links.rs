@@ -1,14 +1,14 @@
 //! Undoes writes that reach an earlier tree through the hard links of a new one.
 
 use std::ffi::OsStr;
-use std::fs::{File, FileTimes, Metadata, Permissions};
-use std::io;
+use std::fs::{DirBuilder, File, FileTimes, Metadata, Permissions};
+use std::io::{self, Seek as _};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use rustix::fs::{AtFlags, Mode, OFlags, openat, renameat, unlinkat};
+use rustix::fs::{Mode, OFlags, openat, renameat};
 use shared::wire::directory::Entry;
 
 use crate::error::TreeError;
@@ -48,21 +48,28 @@ impl Links {
         self.0.push((position, Stamp::of(linked)));
     }
 
-    /// Replaces each shared file that has changed with a copy of its original content, in the `earlier` tree only.
-    /// `content` is that of the new tree. Returns the paths of those files.
+    /// Gives each shared file that has changed its original content in the `earlier` tree, and a separate copy of the
+    /// changed content in the `new` tree, whose `content` is given. The earlier tree's own user may have made the change,
+    /// so the file keeps its inode, and the first change is also saved under `displaced`. Returns the files' paths.
     ///
     /// # Errors
     /// Fails on an I/O error.
-    pub fn restore(&self, content: &Content<'_>, earlier: &Path) -> Result<Vec<PathBuf>, TreeError> {
+    pub fn restore(
+        &self,
+        content: &Content<'_>,
+        [earlier, new, displaced]: [&Path; 3],
+    ) -> Result<Vec<PathBuf>, TreeError> {
         let mut restored = Vec::new();
         if self.0.is_empty() {
             return Ok(restored);
         }
         let mut base = Base::open(Some(earlier));
+        let mut sharer = Base::open(Some(new));
         let mut links = self.0.iter().peekable();
         let mut positions = 0..;
         content.visit(|entry, offset| {
             base.advance(entry);
+            sharer.advance(entry);
             let position = positions.next();
             let Some((_, linked)) = links.next_if(|(at, _)| Some(*at) == position) else { return Ok(()) };
             // Another inode was put there by the earlier tree's own user.
@@ -72,8 +79,17 @@ impl Links {
                 && let Some(dir) = base.parent(entry)
             {
                 let path = Path::new(OsStr::from_bytes(&entry.path));
-                with_writable(dir, || replace(dir, entry, *linked, content.blob, offset))
-                    .map_err(TreeError::io("restore", &earlier.join(path)))?;
+                let is_linked = sharer.metadata(entry).is_some_and(|found| found.ino() == linked.inode);
+                let restore = || {
+                    let changed = base.open_file(entry).ok_or(io::ErrorKind::PermissionDenied)?;
+                    // A full disk must not prevent the rest.
+                    drop(save(&changed, &displaced.join(path)));
+                    if let Some(new_dir) = sharer.parent(entry).filter(|_| is_linked) {
+                        with_writable(new_dir, || separate(new_dir, entry, &changed))?;
+                    }
+                    rewrite(dir, entry, &changed, *linked, content.blob, offset)
+                };
+                restore().map_err(TreeError::io("restore", &earlier.join(path)))?;
                 restored.push(path.to_owned());
             }
             Ok(())
@@ -82,17 +98,35 @@ impl Links {
     }
 }
 
-fn replace(dir: &File, entry: &Entry, original: Stamp, blob: &File, offset: u64) -> io::Result<()> {
-    // A crash may have left one.
-    let _absent = unlinkat(dir, TEMP_NAME, AtFlags::empty());
+fn save(mut changed: &File, path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(path))?;
+    io::copy(&mut changed, &mut File::create_new(path)?).map(drop)
+}
+
+/// Replaces a hard link to `changed` with a copy.
+fn separate(dir: &File, entry: &Entry, mut changed: &File) -> io::Result<()> {
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-    let file = File::from(openat(dir, TEMP_NAME, flags, Mode::RUSR | Mode::WUSR)?);
+    let mut file = File::from(openat(dir, TEMP_NAME, flags, Mode::RUSR | Mode::WUSR)?);
+    let found = changed.metadata()?;
+    changed.rewind()?;
+    io::copy(&mut changed, &mut file)?;
+    finish(&file, Stamp::of(&found), found.permissions())?;
+    Ok(renameat(dir, TEMP_NAME, dir, entry.name())?)
+}
+
+fn rewrite(dir: &File, entry: &Entry, changed: &File, original: Stamp, blob: &File, offset: u64) -> io::Result<()> {
+    changed.set_permissions(Permissions::from_mode(entry.mode | 0o200))?;
+    let flags = OFlags::WRONLY | OFlags::TRUNC | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let file = File::from(openat(dir, entry.name(), flags, Mode::empty())?);
     copy(blob, offset, entry.size_bytes(), &file)?;
-    fchown(&file, Some(original.owner.0), Some(original.owner.1))?;
-    file.set_permissions(Permissions::from_mode(entry.mode))?;
-    if let Some(modified) = original.modified {
+    finish(&file, original, Permissions::from_mode(entry.mode))
+}
+
+fn finish(file: &File, stamp: Stamp, permissions: Permissions) -> io::Result<()> {
+    fchown(file, Some(stamp.owner.0), Some(stamp.owner.1))?;
+    file.set_permissions(permissions)?;
+    if let Some(modified) = stamp.modified {
         file.set_times(FileTimes::new().set_modified(modified))?;
     }
-    file.sync_all()?;
-    Ok(renameat(dir, TEMP_NAME, dir, entry.name())?)
+    file.sync_all()
 }

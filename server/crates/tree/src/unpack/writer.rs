@@ -101,13 +101,23 @@ impl<'a> Writer<'a> {
             unlinkat(self.parent(), entry.name(), AtFlags::empty()).map_err(TreeError::io("delete", &location))?;
             return Ok(false);
         }
+        self.complete_like(entry, &file, original).map(|()| true)
+    }
+
+    pub(super) fn empty_file(&mut self, entry: &Entry, original: &File) -> Result<(), TreeError> {
+        let file = self.create(entry, &self.locate(entry))?;
+        self.complete_like(entry, &file, original)
+    }
+
+    fn complete_like(&mut self, entry: &Entry, file: &File, original: &File) -> Result<(), TreeError> {
+        let location = self.locate(entry);
         let modified = original.metadata().and_then(|found| found.modified());
         modified.and_then(|time| file.set_modified(time)).map_err(TreeError::io("set the time of", &location))?;
         self.written += 1;
         if self.written == MAX_SINGLE_SYNCS + 1 {
             self.syncs_singly = !bulk_sync::is_supported(&self.root.handle);
         }
-        self.complete(&file, entry.mode, &location).map(|()| true)
+        self.complete(file, entry.mode, &location)
     }
 
     /// Copies a file's data from `blob`. `replaced` is the modification time of its predecessor, in Unix seconds.

@@ -346,10 +346,10 @@ impl Subscriber for Tracker {
         }
     }
 
-    fn retrying(&self, update: &FileUpdate) {
-        // A working release stays done, so that other servers and readiness probes see no change.
+    fn retrying(&self, update: &FileUpdate, is_repair: bool) {
+        // An intact release stays done, so that other servers and readiness probes see no change.
         let has_failed = self.state.lock().files.get(&update.file).is_some_and(FileStatus::has_failed_deployment);
-        if has_failed {
+        if has_failed || is_repair {
             self.modify(update, FileStatus::restart_deployment);
         }
     }
