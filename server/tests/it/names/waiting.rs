@@ -21,7 +21,7 @@ async fn exit_status_tells_success_timeout_failure_and_supersession_apart() {
     let report: PushReport = workspace.json("push app --wait --min 50%");
     assert_eq!(report.wait.map(|rollout| (rollout.version, rollout.done, rollout.complete)), Some((2, 1, false)));
     let report = workspace.expect(3, "push app --wait 0.2 --min 51%").stdout;
-    assert!(report.starts_with("app v2: 1 of 2 machines done\n  web-02  offline  last seen "), "{report}");
+    assert!(report.starts_with("app v2: 1 of 2 machines done, 1 offline\n  web-02  offline  last seen "), "{report}");
     assert!(report.ends_with("ago (on v1)\n"), "{report}");
 
     workspace.write("app", "3");
