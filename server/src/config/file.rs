@@ -48,7 +48,7 @@ impl<'a> ConfigFile<'a> {
             let key = dotted(spelling, &key);
             match (value, command.find_subcommand(&flag)) {
                 (Value::Table(table), Some(child)) => {
-                    self.add_table(&dotted(name, child.get_name()), &key, table, child)?
+                    self.add_table(&dotted(name, child.get_name()), &key, table, child)?;
                 }
                 (value, _) if find_arg(command, &flag).is_some() || (name.is_empty() && flag == DATA_DIR) => {
                     if values.insert(flag, Setting { key: key.clone(), value }).is_some() {

@@ -123,6 +123,7 @@ fn interrupted_unpacking_is_undone_and_does_not_block_the_next_pull() {
             while !entries(&parent).first().is_some_and(|staging| parent.join(staging).join("0").exists()) {
                 assert!(polling.has_time(), "the pull did not unpack");
                 signal(&pull, Signal::CONT);
+                #[expect(clippy::disallowed_methods, reason = "the step must be shorter than a poll")]
                 std::thread::sleep(Duration::from_millis(2));
                 signal(&pull, Signal::STOP);
             }

@@ -7,7 +7,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use grapevine_tree::remove::{remove_tree, remove_tree_with};
+use grapevine_tree::unpack::inventory::Inventory;
 use shared::format::{counted, printable};
+use shared::wire::deploy_state::State;
 use tracing::warn;
 
 use crate::deploy::error::DeployError;
@@ -19,9 +21,10 @@ const MAX_LISTED: usize = 100;
 impl Releases {
     /// Deletes the releases that neither the state nor the symlink refers to.
     pub(super) fn prune(&self) -> Result<(), DeployError> {
-        let state = self.load()?.releases;
+        let State { releases: state, trial, .. } = self.load()?;
         let linked = linked_release(self.link()).ok().flatten();
         let kept = [&state.live, &state.previous, &state.pending].into_iter().flatten();
+        let kept = kept.chain(trial.iter().map(|trial| &trial.release));
         let kept: Vec<&OsStr> = kept.map(|release| release.dir.as_ref()).chain(linked.as_deref()).collect();
         for entry in fs::read_dir(self.path()).into_iter().flatten().flatten() {
             let name = entry.file_name();
@@ -35,7 +38,7 @@ impl Releases {
 
 fn delete(release: &Path) {
     // Only a release that passed its check has an inventory.
-    let published = load_inventory(release).map(|inventory| inventory.into_lookup());
+    let published = load_inventory(release).map(Inventory::into_lookup);
     let mut local: BTreeMap<PathBuf, u64> = BTreeMap::new();
     let mut total = 0;
     let result = remove_tree_with(release, |path, stat| {

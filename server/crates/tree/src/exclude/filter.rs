@@ -46,13 +46,13 @@ impl Filter {
     /// Returns whether the entry at `path` is excluded, and adds every rule that matches it to `hits`.
     pub(crate) fn excludes(&self, path: &[u8], is_directory: bool, hits: &mut Hits) -> bool {
         let path = String::from_utf8_lossy(path);
-        let matches = |glob: &Glob| glob.matches(&path, is_directory);
+        let fits = |glob: &Glob| glob.matches(&path, is_directory);
         let mut matched = Vec::new();
         for (pattern, Readings { literal, items, .. }) in self.patterns.iter().enumerate() {
-            if literal.as_ref().is_some_and(matches) {
+            if literal.as_ref().is_some_and(fits) {
                 matched.push(Rule::Literal { pattern });
             } else {
-                let items = items.iter().enumerate().filter(|(_, (_, globs))| globs.iter().any(matches));
+                let items = items.iter().enumerate().filter(|(_, (_, globs))| globs.iter().any(fits));
                 matched.extend(items.map(|(item, _)| Rule::Item { pattern, item }));
             }
         }
