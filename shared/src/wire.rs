@@ -31,6 +31,8 @@ pub mod ops;
 pub mod overview;
 pub mod peer;
 pub mod peer_view;
+#[doc(hidden)]
+pub mod policy;
 pub mod queue;
 pub mod receipts;
 pub mod replica_view;
@@ -38,8 +40,12 @@ pub mod rest;
 pub mod revocations;
 pub mod roster;
 pub mod signed;
+#[doc(hidden)]
+pub mod staged;
 pub mod status;
 pub mod stream;
+#[doc(hidden)]
+pub mod trial;
 pub mod update;
 
 // Names from release 0.1.0.

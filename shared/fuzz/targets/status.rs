@@ -4,8 +4,8 @@
 use std::fmt::Debug;
 
 use libfuzzer_sys::fuzz_target;
-use shared::wire::deploy_status::{FromMachine, FromServer};
 use shared::wire::status::Message;
+use shared::wire::trial::{FromMachine, FromServer};
 
 fuzz_target!(|frame: &[u8]| {
     check::<FromMachine>(frame);

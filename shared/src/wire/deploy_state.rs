@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{FileId, Version};
 use crate::wire::deploy_status::LiveRelease;
 use crate::wire::deployment::{DeploymentState, Release};
+use crate::wire::trial::RolloutId;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
@@ -12,9 +13,31 @@ pub struct State {
     pub releases: DeploymentState,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rejected: Option<Rejection>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub trial: Option<TrialRelease>,
 }
 
-/// A version whose reload failed. Stored so that a restart does not disturb the service with it again.
+/// The candidate of a staged rollout. The live release remains the one to return to.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrialRelease {
+    pub rollout: RolloutId,
+    pub base: Version,
+    pub release: Release,
+    pub step: TrialStep,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TrialStep {
+    Unpacked,
+    /// The symlink may lead to the candidate. A restart reverts it.
+    Trying,
+    Confirmed {
+        attempt: u32,
+    },
+}
+
+/// A version whose reload or health check failed. Stored so that a restart does not disturb the service with it again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rejection {
     pub file: FileId,

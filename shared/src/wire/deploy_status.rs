@@ -96,16 +96,19 @@ pub enum DeployCondition {
     UnknownName,
     /// Published files in a live release were modified locally.
     Drift,
+    /// The `health` command of a live release fails.
+    Unhealthy,
 }
 
 impl DeployCondition {
-    pub const ALL: [Self; 2] = [Self::UnknownName, Self::Drift];
+    pub const ALL: [Self; 3] = [Self::UnknownName, Self::Drift, Self::Unhealthy];
 
     /// Returns the name used in JSON, metrics and the troubleshooting page.
     pub fn code(self) -> &'static str {
         match self {
             Self::UnknownName => "deployment_unknown_name",
             Self::Drift => "deployment_drift",
+            Self::Unhealthy => "deployment_unhealthy",
         }
     }
 }

@@ -1,0 +1,160 @@
+//! A staged rollout as it is stored, in JSON, and as the REST API shows it. [`crate::rollout`] has its rules. Internal.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::ids::{PeerId, Version};
+use crate::wire::names::{PublishOut, PushReport};
+use crate::wire::policy::Policy;
+use crate::wire::trial::Candidate;
+
+/// Times are Unix milliseconds on the database's clock.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rollout {
+    pub candidate: Candidate,
+    pub policy: Policy,
+    pub state: State,
+    /// Index of the current stage.
+    pub stage: usize,
+    /// The machines that have been online during the rollout and can take part.
+    pub trials: BTreeMap<PeerId, Trial>,
+    /// When a host last recorded which machines are online.
+    pub stepped_ms: u64,
+    /// When a trial or a stage last began or ended.
+    pub progressed_ms: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum State {
+    Running,
+    Paused(Pause),
+    /// Every stage has passed. The store publishes the candidate in the same transaction.
+    Passed,
+    Promoted(Version),
+    Aborted(String),
+    /// The name has a new version, or was deleted.
+    Superseded,
+    /// The base was published again, so machines revert as after an abort.
+    Withdrawn,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Pause {
+    Stage,
+    Operator,
+    Outage,
+}
+
+/// One machine in a rollout.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Trial {
+    pub name: String,
+    pub is_canary: bool,
+    pub state: TrialState,
+    /// Number of grants so far.
+    pub attempt: u32,
+    /// When a host last had it online.
+    pub heard_ms: u64,
+    /// The longest time that its commands may take.
+    pub budget_ms: u64,
+    /// Whether the servers were down during the latest attempt, so that its expiry is not a failure.
+    pub is_excused: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TrialState {
+    Preparing,
+    Ready,
+    Trying(Lease),
+    Confirmed,
+    /// The machine occupies a slot until it has reverted or its `lease` has ended.
+    Failed {
+        reason: String,
+        is_reverted: bool,
+        lease: Option<Lease>,
+    },
+    /// It ran the candidate until the rollout was aborted.
+    Reverted,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lease {
+    /// When the machine must begin to revert.
+    pub deadline_ms: u64,
+    /// When it has certainly finished reverting, if it is running.
+    pub end_ms: u64,
+}
+
+/// A file's latest staged rollout.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StagesOut {
+    /// When it began (RFC 3339).
+    pub started_at: String,
+    pub state: StagesState,
+    /// Why it is paused or was aborted.
+    pub reason: Option<String>,
+    /// The current stage, counted from 1.
+    pub stage: usize,
+    pub policy: Policy,
+    /// The last good version, which machines outside the rollout run.
+    pub base_version: u64,
+    /// The version that the candidate becomes if it is promoted.
+    pub version: u64,
+    pub content_hash: String,
+    /// Number of machines that deploy the name.
+    pub machines: usize,
+    /// Number of machines that have passed their trial.
+    pub healthy: usize,
+    pub failed: usize,
+    /// Names of the machines that are in their trial.
+    pub trying: Vec<String>,
+    /// Names of the online machines that are still downloading or unpacking the candidate.
+    pub preparing: Vec<String>,
+    /// After an abort, names of the machines that have not reported leaving the candidate.
+    pub reverting: Vec<String>,
+    /// Whether the rollout has ended, and no online machine is still reverting.
+    pub settled: bool,
+    /// Names of the online machines that take the file but not part in stages. They switch at promotion.
+    pub unstaged: Vec<String>,
+}
+
+impl StagesOut {
+    /// Returns whether this is an open or aborted rollout on top of the version `latest`.
+    pub fn would_replace(&self, latest: u64) -> bool {
+        self.base_version == latest
+            && matches!(self.state, StagesState::Running | StagesState::Paused | StagesState::Aborted)
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum StagesState {
+    Running,
+    Paused,
+    Promoted,
+    Aborted,
+    /// The name was published again.
+    Superseded,
+}
+
+/// Response to an upload that began a staged rollout. It describes the version that the candidate would become.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CandidateOut {
+    #[serde(flatten)]
+    pub published: PublishOut,
+    pub stages: StagesOut,
+}
+
+/// Adds a staged rollout, if there is one, to the `--json` output of a command.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WithStages<T = PushReport> {
+    #[serde(flatten)]
+    pub report: T,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stages: Option<StagesOut>,
+}
