@@ -12,6 +12,8 @@ pub mod gossip;
 pub mod hybrid_clock;
 pub mod ids;
 pub mod rng;
+#[doc(hidden)]
+pub mod rollout;
 pub mod sim;
 pub mod time;
 pub mod wire;

@@ -16,5 +16,6 @@ mod json_lines;
 mod overlay;
 mod replay;
 mod seeds;
+mod staged;
 mod status;
 mod wire;

@@ -1,0 +1,212 @@
+//! The server's side of a rollout. Any host may step it, so all its state is stored and times are the database's.
+
+use std::collections::BTreeMap;
+
+use crate::format::truncated;
+use crate::ids::PeerId;
+use crate::wire::policy::Policy;
+use crate::wire::staged::{Pause, Rollout, State, Trial, TrialState};
+use crate::wire::trial::{Candidate, Order, Progress, TrialRequest};
+
+/// How often an idle rollout records that it is being stepped, and which machines are online.
+pub const HEARTBEAT_MS: u64 = 2000;
+/// A longer time between steps means that no server was running.
+const OUTAGE_MS: u64 = 6000;
+const MAX_REASON_BYTES: usize = 2048;
+
+/// What one host knows about the machines that deploy the name.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Observations {
+    /// Number of them in the roster, including those that are offline or too old to take part.
+    pub deploying: usize,
+    /// Those that are connected and can take part.
+    pub online: BTreeMap<PeerId, Observation>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Observation {
+    pub name: String,
+    pub is_canary: bool,
+    /// Its latest report about this rollout.
+    pub progress: Option<Progress>,
+}
+
+impl Rollout {
+    pub fn new(candidate: Candidate, policy: Policy, now_ms: u64) -> Self {
+        let trials = BTreeMap::new();
+        Self { candidate, policy, state: State::Running, stage: 0, trials, stepped_ms: now_ms, progressed_ms: now_ms }
+    }
+
+    /// Returns whether the candidate can still be promoted.
+    pub fn is_open(&self) -> bool {
+        matches!(self.state, State::Running | State::Paused(_))
+    }
+
+    /// Returns whether the rollout has ended with the base as the latest version.
+    pub fn is_undone(&self) -> bool {
+        matches!(self.state, State::Aborted(_) | State::Withdrawn)
+    }
+
+    /// Makes the rollout wait for those `machines` that have yet to revert, because they are online again.
+    pub fn hear(&mut self, machines: &[PeerId], now_ms: u64) {
+        for (_, trial) in self.trials.iter_mut().filter(|(id, _)| machines.contains(id)) {
+            trial.heard_ms = now_ms;
+        }
+    }
+
+    /// Returns whether further steps can change anything: the rollout is open, or machines are still reverting.
+    pub fn is_active(&self) -> bool {
+        let is_reverting = |trial: &Trial| trial.may_run_candidate() && trial.is_present(self.stepped_ms);
+        self.is_open() || (self.is_undone() && self.trials.values().any(is_reverting))
+    }
+
+    /// Applies the observations and hands out grants. Returns whether the rollout has changed.
+    pub fn step(&mut self, observations: &Observations, now_ms: u64) -> bool {
+        let now_ms = now_ms.max(self.stepped_ms);
+        let before = self.clone();
+        if !self.is_active() {
+            return false;
+        }
+        if now_ms - self.stepped_ms > OUTAGE_MS {
+            self.recover(now_ms);
+        }
+        let is_heartbeat = now_ms - self.stepped_ms >= HEARTBEAT_MS;
+        for (id, observation) in &observations.online {
+            if self.is_open() {
+                self.trials.entry(*id).or_insert_with(|| Trial::new(&observation.name, observation.is_canary, now_ms));
+            }
+            let Some(trial) = self.trials.get_mut(id) else { continue };
+            // The second case covers a machine that only this host hears.
+            if is_heartbeat || now_ms.saturating_sub(trial.heard_ms) >= 2 * HEARTBEAT_MS {
+                trial.heard_ms = now_ms;
+            }
+            if let Some(progress) = &observation.progress {
+                trial.observe(progress, before.is_open());
+            }
+        }
+        if self.is_open() {
+            self.trials.values_mut().for_each(|trial| trial.expire(now_ms));
+            self.abort_on_failures();
+            self.advance(observations, now_ms);
+        }
+        let states = |rollout: &Self| rollout.trials.values().map(|trial| trial.state.clone()).collect::<Vec<_>>();
+        if (self.stage, &self.state, states(self)) != (before.stage, &before.state, states(&before)) {
+            self.progressed_ms = now_ms;
+        }
+        if is_heartbeat {
+            self.stepped_ms = now_ms;
+        }
+        *self != before
+    }
+
+    /// The machines could not be heard or confirmed, which is not the candidate's fault.
+    fn recover(&mut self, now_ms: u64) {
+        self.trials.values_mut().for_each(|trial| trial.excuse(self.stepped_ms, now_ms));
+        if self.state == State::Running {
+            self.state = State::Paused(Pause::Outage);
+        }
+    }
+
+    fn abort_on_failures(&mut self) {
+        let mut failures = self.trials.values().filter_map(|trial| Some((&trial.name, trial.failure()?)));
+        let count = failures.clone().count();
+        let is_gone = |trial: &Trial| trial.failure().is_some() || !trial.is_present(self.stepped_ms);
+        let have_all_failed = self.trials.values().all(is_gone);
+        if let Some((name, reason)) = failures.next()
+            && (count > self.policy.max_failures as usize || have_all_failed)
+        {
+            let reason = format!("{name} failed: {}", reason.lines().next().unwrap_or_default());
+            self.abort(&reason);
+        }
+    }
+
+    fn advance(&mut self, observations: &Observations, now_ms: u64) {
+        while self.state == State::Running {
+            let Some(stage) = self.policy.stages.get(self.stage) else { return self.state = State::Passed };
+            let Some(target) = stage.covers(observations.deploying.max(self.trials.len())) else {
+                return self.state = State::Paused(Pause::Stage);
+            };
+            self.grant(target, observations, now_ms);
+            let confirmed = self.count(|trial| trial.state == TrialState::Confirmed);
+            let is_awaited = |trial: &Trial| trial.is_waiting() && trial.is_present(now_ms);
+            let is_complete = confirmed >= target || self.count(is_awaited) == 0;
+            if confirmed == 0 || !is_complete || self.count(Trial::holds_slot) > 0 {
+                return;
+            }
+            self.stage += 1;
+        }
+    }
+
+    /// Starts trials until `target` machines have one: canaries first, and the others in an order of this rollout's own.
+    fn grant(&mut self, target: usize, observations: &Observations, now_ms: u64) {
+        let started = self.count(|trial| matches!(trial.state, TrialState::Trying(_) | TrialState::Confirmed));
+        let slots = (self.policy.max_parallel as usize).saturating_sub(self.count(Trial::holds_slot));
+        let wanted = slots.min(target.saturating_sub(started));
+        if wanted == 0 {
+            return;
+        }
+        let seed = self.candidate.rollout.to_be_bytes();
+        let waiting = self.trials.iter_mut().filter(|(_, trial)| trial.is_waiting() && trial.is_present(now_ms));
+        let mut waiting: Vec<_> = waiting.collect();
+        waiting.sort_by_cached_key(|(id, trial)| {
+            (!trial.is_canary, *blake3::Hasher::new().update(&seed).update(&id.0).finalize().as_bytes())
+        });
+        let is_ready = |id: &PeerId, trial: &Trial| {
+            // A machine that has restarted prepares again.
+            let progress = observations.online.get(id).and_then(|observation| observation.progress.as_ref());
+            trial.state == TrialState::Ready && matches!(progress, Some(Progress::Ready { .. } | Progress::Failed(_)))
+        };
+        let is_canary_late = waiting.iter().any(|(id, trial)| trial.is_canary && !is_ready(id, trial));
+        let ready =
+            waiting.into_iter().filter(|(id, trial)| is_ready(id, trial) && (trial.is_canary || !is_canary_late));
+        ready.take(wanted).for_each(|(_, trial)| trial.grant(self.policy.soak_ms, now_ms));
+    }
+
+    fn count(&self, matches: impl Fn(&Trial) -> bool) -> usize {
+        self.trials.values().filter(|trial| matches(trial)).count()
+    }
+
+    /// Lets running trials finish, and starts no others.
+    pub fn pause(&mut self) {
+        if self.state == State::Running {
+            self.state = State::Paused(Pause::Operator);
+        }
+    }
+
+    pub fn resume(&mut self, now_ms: u64) {
+        if let State::Paused(pause) = self.state {
+            self.stage += usize::from(pause == Pause::Stage);
+            self.state = State::Running;
+            self.progressed_ms = now_ms;
+        }
+    }
+
+    pub fn abort(&mut self, reason: &str) {
+        if self.is_open() {
+            self.state = State::Aborted(truncated(reason, MAX_REASON_BYTES).to_owned());
+        }
+    }
+
+    /// Returns what to tell a machine, even if it has reported nothing, as after a restart.
+    pub fn offer(&self, machine: &PeerId, now_ms: u64) -> Option<TrialRequest> {
+        let trial = self.trials.get(machine)?;
+        let end = || {
+            let file = self.candidate.update.file.clone();
+            TrialRequest::End { file, rollout: self.candidate.rollout, has_moved_on: false }
+        };
+        if !self.is_open() {
+            return (self.is_undone() && trial.may_run_candidate()).then(end);
+        }
+        let attempt = trial.attempt;
+        let (order, remaining_ms) = match &trial.state {
+            TrialState::Preparing | TrialState::Ready => (Order::Prepare, 0),
+            TrialState::Trying(lease) => {
+                (Order::Try { attempt, is_confirmed: false }, lease.deadline_ms.saturating_sub(now_ms))
+            }
+            TrialState::Confirmed => (Order::Try { attempt, is_confirmed: true }, 0),
+            TrialState::Failed { .. } | TrialState::Reverted => return Some(end()),
+        };
+        let candidate = Box::new(self.candidate.clone());
+        Some(TrialRequest::Offer { candidate, order, remaining_ms, soak_ms: self.policy.soak_ms })
+    }
+}

@@ -1,0 +1,118 @@
+//! A machine's side of a rollout: what its servers allow. Requests may be repeated, and arrive in any order.
+
+use crate::wire::trial::{Candidate, Order, RolloutId, TrialRequest};
+
+/// The newest rollout of one name. Times are milliseconds on the machine's monotonic clock.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Participant {
+    rollout: RolloutId,
+    candidate: Option<Candidate>,
+    grant: Option<Grant>,
+    end: Option<End>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Grant {
+    pub attempt: u32,
+    /// `None` once the server has confirmed the trial.
+    pub deadline_ms: Option<u64>,
+    pub soak_ms: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum End {
+    MovedOn,
+    Aborted,
+}
+
+/// Whether a machine that runs a candidate may continue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    /// Until the deadline, unless the server confirms first.
+    Until(u64),
+    Confirmed,
+    Expired,
+    /// The file has a version after the base, and the trial was not confirmed.
+    MovedOn,
+    Aborted,
+}
+
+impl Participant {
+    /// Notes a rollout that the machine remembers from before a restart.
+    pub fn recall(&mut self, rollout: RolloutId) {
+        if rollout > self.rollout {
+            *self = Self { rollout, ..Self::default() };
+        }
+    }
+
+    /// Continues a trial that the machine has recorded as confirmed.
+    pub fn resume(&mut self, rollout: RolloutId, attempt: u32) {
+        self.recall(rollout);
+        if rollout == self.rollout {
+            self.grant = Some(Grant { attempt, deadline_ms: None, soak_ms: 0 });
+        }
+    }
+
+    pub fn receive(&mut self, request: TrialRequest, now_ms: u64) {
+        let rollout = match &request {
+            TrialRequest::Offer { candidate, .. } => candidate.rollout,
+            TrialRequest::End { rollout, .. } => *rollout,
+        };
+        self.recall(rollout);
+        if rollout < self.rollout {
+            return;
+        }
+        match request {
+            TrialRequest::End { has_moved_on, .. } => {
+                self.end = self.end.max(Some(if has_moved_on { End::MovedOn } else { End::Aborted }));
+            }
+            TrialRequest::Offer { candidate, order, remaining_ms, soak_ms } => {
+                self.candidate = Some(*candidate);
+                // A repeated grant must not extend the deadline.
+                if let Order::Try { attempt, is_confirmed } = order
+                    && self.grant.is_none_or(|known| known.order() < order)
+                {
+                    let deadline_ms = (!is_confirmed).then(|| now_ms.saturating_add(remaining_ms));
+                    self.grant = Some(Grant { attempt, deadline_ms, soak_ms });
+                }
+            }
+        }
+    }
+
+    /// Returns the candidate whose content is still of use.
+    pub fn candidate(&self) -> Option<&Candidate> {
+        self.candidate.as_ref().filter(|_| self.end != Some(End::Aborted))
+    }
+
+    pub fn rollout(&self) -> RolloutId {
+        self.rollout
+    }
+
+    pub fn is_open(&self, rollout: RolloutId) -> bool {
+        self.rollout == rollout && self.end.is_none()
+    }
+
+    /// Returns the grant that allows an attempt after `last_attempt` to begin now.
+    pub fn grant(&self, rollout: RolloutId, last_attempt: u32, now_ms: u64) -> Option<Grant> {
+        let is_live = |grant: &Grant| grant.attempt > last_attempt && grant.deadline_ms.is_some_and(|at| now_ms < at);
+        self.grant.filter(|grant| self.is_open(rollout) && is_live(grant))
+    }
+
+    pub fn verdict(&self, rollout: RolloutId, attempt: u32, now_ms: u64) -> Verdict {
+        if self.rollout != rollout || self.end == Some(End::Aborted) {
+            return Verdict::Aborted;
+        }
+        match self.grant.filter(|grant| grant.attempt == attempt).map(|grant| grant.deadline_ms) {
+            Some(None) => Verdict::Confirmed,
+            _ if self.end == Some(End::MovedOn) => Verdict::MovedOn,
+            Some(Some(deadline_ms)) if now_ms < deadline_ms => Verdict::Until(deadline_ms),
+            Some(Some(_)) | None => Verdict::Expired,
+        }
+    }
+}
+
+impl Grant {
+    fn order(self) -> Order {
+        Order::Try { attempt: self.attempt, is_confirmed: self.deadline_ms.is_none() }
+    }
+}

@@ -1,0 +1,133 @@
+//! What the server knows about one machine in a rollout.
+
+use crate::wire::staged::{Lease, Trial, TrialState};
+use crate::wire::trial::{Failure, Progress};
+
+/// Time after which a machine that no server hears is gone. Covers a heartbeat, a short restart and a reconnection.
+const SILENCE_MS: u64 = 12_000;
+/// Allowance for a grant or a report to travel. A status connection that is slower is closed.
+const TRANSIT_MS: u64 = 10_000;
+
+impl Trial {
+    pub(super) fn new(name: &str, is_canary: bool, now_ms: u64) -> Self {
+        Self {
+            name: name.to_owned(),
+            is_canary,
+            state: TrialState::Preparing,
+            attempt: 0,
+            heard_ms: now_ms,
+            budget_ms: 0,
+            is_excused: false,
+        }
+    }
+
+    pub fn is_present(&self, now_ms: u64) -> bool {
+        now_ms.saturating_sub(self.heard_ms) <= SILENCE_MS
+    }
+
+    pub fn is_waiting(&self) -> bool {
+        matches!(self.state, TrialState::Preparing | TrialState::Ready)
+    }
+
+    pub fn may_run_candidate(&self) -> bool {
+        matches!(
+            self.state,
+            TrialState::Trying(_) | TrialState::Confirmed | TrialState::Failed { is_reverted: false, .. }
+        )
+    }
+
+    pub fn failure(&self) -> Option<&str> {
+        if let TrialState::Failed { reason, .. } = &self.state { Some(reason) } else { None }
+    }
+
+    pub(super) fn holds_slot(&self) -> bool {
+        self.lease().is_some()
+    }
+
+    fn lease(&self) -> Option<Lease> {
+        match self.state {
+            TrialState::Trying(lease) => Some(lease),
+            TrialState::Failed { lease, .. } => lease,
+            TrialState::Preparing | TrialState::Ready | TrialState::Confirmed | TrialState::Reverted => None,
+        }
+    }
+
+    pub(super) fn grant(&mut self, soak_ms: u64, now_ms: u64) {
+        let deadline_ms = now_ms.saturating_add(self.budget_ms).saturating_add(soak_ms + TRANSIT_MS);
+        let end_ms = deadline_ms.saturating_add(self.budget_ms).saturating_add(TRANSIT_MS);
+        self.state = TrialState::Trying(Lease { deadline_ms, end_ms });
+        self.attempt += 1;
+        self.is_excused = false;
+    }
+
+    /// Applies a report. Hosts may hold reports of different ages, so a report never moves a trial backwards.
+    pub(super) fn observe(&mut self, progress: &Progress, is_open: bool) {
+        match (progress, &mut self.state) {
+            (Progress::Failed(failure), _) => self.observe_failure(failure, is_open),
+            (Progress::Ready { budget_ms }, TrialState::Preparing) => {
+                self.budget_ms = *budget_ms;
+                self.state = TrialState::Ready;
+            }
+            (Progress::Healthy { attempt }, TrialState::Trying(_)) if *attempt == self.attempt && is_open => {
+                self.state = TrialState::Confirmed;
+            }
+            (Progress::Ended, TrialState::Failed { is_reverted, lease, .. }) => {
+                *is_reverted = true;
+                *lease = None;
+            }
+            // For example, the server was restored from a backup, and the machine remembers an abort.
+            (Progress::Ended, _) if is_open => {
+                self.state =
+                    TrialState::Failed { reason: "it left the rollout".to_owned(), is_reverted: true, lease: None };
+            }
+            (Progress::Ended, TrialState::Trying(_) | TrialState::Confirmed) => self.state = TrialState::Reverted,
+            _ => {}
+        }
+    }
+
+    fn observe_failure(&mut self, Failure { is_reverted, expired, reason }: &Failure, is_open: bool) {
+        let lease = self.lease().filter(|_| !is_reverted);
+        match (&self.state, expired) {
+            (_, Some(attempt)) if *attempt != self.attempt || self.is_waiting() => {}
+            (TrialState::Failed { is_reverted: true, .. }, _) if !is_reverted => {}
+            (TrialState::Trying(_) | TrialState::Confirmed, Some(_)) if self.is_excused && is_open => {
+                if *is_reverted {
+                    self.state = TrialState::Ready;
+                }
+            }
+            _ => self.state = TrialState::Failed { reason: reason.clone(), is_reverted: *is_reverted, lease },
+        }
+    }
+
+    /// Counts silence as failure, and frees the slot of a machine that must have reverted.
+    pub(super) fn expire(&mut self, now_ms: u64) {
+        let reason = match self.state {
+            TrialState::Failed { ref mut lease, .. } => {
+                *lease = lease.filter(|lease| now_ms < lease.end_ms);
+                return;
+            }
+            TrialState::Trying(_) | TrialState::Confirmed if !self.is_present(now_ms) => {
+                "it stopped reporting while it ran the candidate"
+            }
+            // The grant may never have arrived.
+            TrialState::Trying(lease) if now_ms >= lease.end_ms && self.is_excused => {
+                return self.state = TrialState::Ready;
+            }
+            TrialState::Trying(lease) if now_ms >= lease.end_ms => "it did not finish its trial in time",
+            TrialState::Preparing
+            | TrialState::Ready
+            | TrialState::Trying(_)
+            | TrialState::Confirmed
+            | TrialState::Reverted => return,
+        };
+        self.state = TrialState::Failed { reason: reason.to_owned(), is_reverted: false, lease: self.lease() };
+    }
+
+    /// Discounts the time since `stopped_ms`, in which no server ran.
+    pub(super) fn excuse(&mut self, stopped_ms: u64, now_ms: u64) {
+        if self.is_present(stopped_ms) {
+            self.heard_ms = now_ms;
+        }
+        self.is_excused = true;
+    }
+}
