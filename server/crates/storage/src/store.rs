@@ -9,6 +9,7 @@
 //! unreferenced blob is quarantined, never deleted.
 
 pub mod bad_blobs;
+mod candidate_blob;
 mod catalogue;
 mod changes;
 mod content;
@@ -30,9 +31,13 @@ pub mod names;
 pub mod outbox;
 pub mod precondition;
 mod recovery;
+#[doc(hidden)]
+pub mod rollouts;
 pub mod schema;
 mod search;
 mod signing;
+#[doc(hidden)]
+pub mod staging;
 pub mod startup;
 pub mod status;
 
@@ -303,16 +308,7 @@ impl Store {
         let object = self.store_object(&mut new.received).await?;
         self.change(object, move |inner, connection| {
             let previous = lock_if_owner(connection, &file, &user, &Precondition::ANY)?;
-            if let Err(refused) = precondition.check(previous.version) {
-                if !(precondition.was_met_before(previous.version) && new.matches(&previous)) {
-                    return Err(refused);
-                }
-                inner.persist_blob(connection, new.received)?;
-                return Ok(Committed::unchanged(previous));
-            }
-            let (file, pruned) = inner.replace(connection, previous, new)?;
-            let shared_with = metadata::targets(connection, &file.id)?;
-            Ok(Committed::changed(file.clone(), ChangeKind::Updated, &file, shared_with).releasing(pruned))
+            inner.replace_if(connection, previous, &precondition, new)
         })
         .await
     }

@@ -17,3 +17,17 @@ CREATE TABLE IF NOT EXISTS outcomes (
     offline bigint NOT NULL,
     PRIMARY KEY (file, version)
 );
+
+CREATE TABLE IF NOT EXISTS policies (
+    file text COLLATE "C" PRIMARY KEY,
+    policy text NOT NULL
+);
+
+CREATE TABLE IF NOT EXISTS rollouts (
+    file text COLLATE "C" PRIMARY KEY,
+    state text NOT NULL,
+    is_active bigint NOT NULL,
+    due_ms bigint,
+    rollout text NOT NULL
+);
+CREATE INDEX IF NOT EXISTS rollouts_active ON rollouts (is_active);

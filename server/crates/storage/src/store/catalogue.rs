@@ -75,6 +75,15 @@ impl<T> Committed<T> {
         Self { released, ..self }
     }
 
+    pub(super) fn also_releasing(mut self, released: Vec<ContentHash>) -> Self {
+        self.released.extend(released);
+        self
+    }
+
+    pub(super) fn map<U>(self, convert: impl FnOnce(T) -> U) -> Committed<U> {
+        Committed { value: convert(self.value), change: self.change, released: self.released }
+    }
+
     /// Encodes the change for the shared change log.
     pub(super) fn event(&self) -> Result<Option<String>, DbError> {
         self.change.as_ref().map(serde_json::to_string).transpose().map_err(encoding_error)

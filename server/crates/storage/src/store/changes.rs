@@ -18,6 +18,7 @@ use crate::store::catalogue::Committed;
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord, ShareRecord, describe};
 use crate::store::outbox::{self, Change};
+use crate::store::precondition::Precondition;
 use crate::store::{Created, NewContent, StoreInner, idempotency, new_file_id};
 
 impl StoreInner {
@@ -90,6 +91,26 @@ impl StoreInner {
         metadata::insert_file(connection, &file)?;
         self.add_version(connection, &file, ChangeKind::Uploaded)?;
         Ok(file)
+    }
+
+    /// Adds a version, unless the request repeats the one that added `previous`.
+    pub(super) fn replace_if(
+        &self,
+        connection: &dyn Sql,
+        previous: FileRecord,
+        precondition: &Precondition,
+        new: NewContent,
+    ) -> Result<Committed<FileRecord>, StoreError> {
+        if let Err(refused) = precondition.check(previous.version) {
+            if !(precondition.was_met_before(previous.version) && new.matches(&previous)) {
+                return Err(refused);
+            }
+            self.persist_blob(connection, new.received)?;
+            return Ok(Committed::unchanged(previous));
+        }
+        let (file, pruned) = self.replace(connection, previous, new)?;
+        let shared_with = metadata::targets(connection, &file.id)?;
+        Ok(Committed::changed(file.clone(), ChangeKind::Updated, &file, shared_with).releasing(pruned))
     }
 
     /// Adds a version. Returns it together with the blobs of any pruned versions.

@@ -89,16 +89,16 @@ impl Store {
             let old = metadata::version(connection, &file, version)?.ok_or(StoreError::NotFound)?;
             let content = old.content.ok_or(NameConflict::Pruned(version))?;
             if inner.is_repeat(&latest, content, &precondition)? {
-                return Ok(unchanged(latest));
+                return inner.end_rollout(connection, &latest, unchanged(latest.clone()));
             }
             if let Some(fault) = inner.bad_blobs.of(content).or(inner.fault(connection, content, old.size_bytes)?) {
                 return Err(BlobError::Bad(fault).into());
             }
-            let FileRecord { version, name, stored_ms, .. } = inner.next_version(connection, latest, false)?;
+            let FileRecord { version, name, stored_ms, .. } = inner.next_version(connection, latest.clone(), false)?;
             let file = FileRecord { version, name, stored_ms, ..old };
             inner.add_version(connection, &file, ChangeKind::Updated)?;
             let released = inner.prune_versions(connection, &file.id)?;
-            changed(connection, &file, ChangeKind::Updated, released)
+            inner.end_rollout(connection, &latest, changed(connection, &file, ChangeKind::Updated, released)?)
         };
         self.change(None, roll_back).await
     }
@@ -146,7 +146,7 @@ fn changed(
 
 /// Returns up to `limit` files with `name`, oldest first. Other hosts can change neither the name nor the first file
 /// until the transaction ends.
-fn lock_named(connection: &dyn Sql, name: &QualifiedName, limit: u32) -> Result<Vec<FileRecord>, DbError> {
+pub(super) fn lock_named(connection: &dyn Sql, name: &QualifiedName, limit: u32) -> Result<Vec<FileRecord>, DbError> {
     connection.lock(format_args!("name {} {}", name.owner, name.name.as_str()))?;
     let mut locked = None;
     loop {
@@ -160,7 +160,7 @@ fn lock_named(connection: &dyn Sql, name: &QualifiedName, limit: u32) -> Result<
 }
 
 impl StoreInner {
-    fn publish(
+    pub(super) fn publish(
         &self,
         connection: &dyn Sql,
         name: &QualifiedName,

@@ -16,7 +16,7 @@ pub(super) struct Table {
 }
 
 /// In the order of their foreign keys.
-pub(super) const TABLES: [Table; 8] = [
+pub(super) const TABLES: [Table; 10] = [
     Table {
         name: "meta",
         columns: "key, value",
@@ -33,6 +33,8 @@ pub(super) const TABLES: [Table; 8] = [
     Table { name: "outbox", columns: "message_id, event, created_ms, dead_reason", filter: "" },
     Table { name: "live_versions", columns: "file, version, machine", filter: "" },
     Table { name: "outcomes", columns: "file, version, live, failed, offline", filter: "" },
+    Table { name: "policies", columns: "file, policy", filter: "" },
+    Table { name: "rollouts", columns: "file, state, is_active, due_ms, rollout", filter: "" },
 ];
 
 impl Table {

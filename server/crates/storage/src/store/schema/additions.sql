@@ -18,3 +18,20 @@ CREATE TABLE IF NOT EXISTS outcomes (
     offline INTEGER NOT NULL,
     PRIMARY KEY (file, version)
 ) STRICT, WITHOUT ROWID;
+
+-- How new content of a file is rolled out, as JSON.
+CREATE TABLE IF NOT EXISTS policies (
+    file TEXT PRIMARY KEY,
+    policy TEXT NOT NULL
+) STRICT;
+
+-- Each file's latest staged rollout, as JSON. The other columns are derived from it. `due_ms` is when it should have
+-- advanced.
+CREATE TABLE IF NOT EXISTS rollouts (
+    file TEXT PRIMARY KEY,
+    state TEXT NOT NULL,
+    is_active INTEGER NOT NULL,
+    due_ms INTEGER,
+    rollout TEXT NOT NULL
+) STRICT;
+CREATE INDEX IF NOT EXISTS rollouts_active ON rollouts (is_active);

@@ -1,0 +1,209 @@
+//! Stores policies and staged rollouts. A file has at most one of each. Internal.
+
+use rusqlite::params;
+use serde::de::DeserializeOwned;
+use shared::ids::{FileId, UserId, Version};
+use shared::wire::policy::Policy;
+use shared::wire::queue::ChangeKind;
+use shared::wire::staged::{Pause, Rollout, State};
+
+use crate::sql::{Row, Sql, column_error, encoding_error, to_column};
+use crate::sqlite::DbError;
+use crate::store::catalogue::Committed;
+use crate::store::error::StoreError;
+use crate::store::metadata::{self, FileRecord};
+use crate::store::precondition::Precondition;
+use crate::store::{Store, StoreInner, candidate_blob, lock_if_owner};
+
+/// The latest rollouts of all files, for metrics.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct RolloutSummary {
+    pub running: u64,
+    pub paused: u64,
+    pub aborted: u64,
+    /// The longest time beyond its soak for which a rollout has not advanced, unless it waits by intent.
+    pub stalled_ms: u64,
+}
+
+impl Store {
+    /// # Errors
+    /// Fails on a database error. The caller checks access to the file.
+    #[doc(hidden)]
+    pub async fn policy(&self, file: FileId) -> Result<Option<Policy>, StoreError> {
+        Ok(self.db.read(move |sql| policy(sql, &file)).await?)
+    }
+
+    /// Sets or clears the policy for later uploads, and returns the file.
+    ///
+    /// # Errors
+    /// Fails if `user` is not the owner, or on a database error.
+    #[doc(hidden)]
+    pub async fn set_policy(
+        &self,
+        file: FileId,
+        user: UserId,
+        policy: Option<Policy>,
+    ) -> Result<FileRecord, StoreError> {
+        let set = move |sql: &dyn Sql| {
+            let latest = lock_if_owner(sql, &file, &user, &Precondition::ANY)?;
+            sql.submit("DELETE FROM policies WHERE file = ?1", params![file.as_str()])?;
+            if let Some(policy) = &policy {
+                let json = serde_json::to_string(policy).map_err(encoding_error)?;
+                sql.submit("INSERT INTO policies (file, policy) VALUES (?1, ?2)", params![file.as_str(), json])?;
+            }
+            Ok(latest)
+        };
+        self.db.write(set).await
+    }
+
+    /// Returns a file's latest rollout. The caller checks access to the file.
+    ///
+    /// # Errors
+    /// Fails on a database error.
+    #[doc(hidden)]
+    pub async fn staged_rollout(&self, file: FileId) -> Result<Option<Rollout>, StoreError> {
+        Ok(self.db.read(move |sql| load(sql, &file)).await?)
+    }
+
+    /// Returns a file's latest version number, even if it is deleted, or `None` if this catalogue never had the file.
+    ///
+    /// # Errors
+    /// Fails on a database error.
+    #[doc(hidden)]
+    pub async fn known_version(&self, file: FileId) -> Result<Option<Version>, StoreError> {
+        let state = self.db.read(move |sql| metadata::file_state(sql, &file)).await?;
+        Ok(state.map(|state| state.version))
+    }
+
+    /// Returns the rollouts that need steps, and the database's time.
+    ///
+    /// # Errors
+    /// Fails on a database error.
+    #[doc(hidden)]
+    pub async fn active_rollouts(&self) -> Result<(Vec<Rollout>, u64), StoreError> {
+        let read = |sql: &dyn Sql| {
+            let rollouts = sql.all("SELECT rollout FROM rollouts WHERE is_active = 1", &[], json)?;
+            let now_ms = if rollouts.is_empty() { 0 } else { now_ms(sql)? };
+            Ok::<_, DbError>((rollouts, now_ms))
+        };
+        Ok(self.db.read(read).await?)
+    }
+
+    /// Changes a file's rollout, given the database's time, and publishes its candidate if it has passed. Returns the
+    /// rollout and that time.
+    ///
+    /// # Errors
+    /// Returns [`StoreError::NotFound`] if there is no rollout.
+    #[doc(hidden)]
+    pub async fn change_rollout(
+        &self,
+        file: FileId,
+        change: impl FnOnce(&mut Rollout, u64) + Send + 'static,
+    ) -> Result<(Rollout, u64), StoreError> {
+        self.change(None, move |inner, sql| {
+            metadata::lock_file(sql, &file)?;
+            let mut rollout = load(sql, &file)?.ok_or(StoreError::NotFound)?;
+            let was_open = rollout.is_open();
+            let latest = metadata::latest(sql, &file)?;
+            let is_deleted = latest.is_none();
+            let base = latest.filter(|latest| latest.version == rollout.candidate.base);
+            if was_open && base.is_none() {
+                rollout.state = State::Superseded;
+            }
+            let now_ms = now_ms(sql)?;
+            change(&mut rollout, now_ms);
+            let mut released = Vec::new();
+            let mut promoted = None;
+            if let Some(base) = base.filter(|_| rollout.state == State::Passed) {
+                let version = inner.promote(sql, base)?;
+                released = inner.prune_versions(sql, &file)?;
+                rollout.state = State::Promoted(version.version);
+                promoted = Some(version);
+            }
+            if was_open && !rollout.is_open() {
+                released.extend(inner.schedule_deletion(sql, candidate_blob::release(sql, &file)?)?);
+            }
+            if is_deleted {
+                sql.submit("DELETE FROM rollouts WHERE file = ?1", params![file.as_str()])?;
+            } else {
+                save(sql, &rollout)?;
+            }
+            let committed = match promoted {
+                Some(new) => {
+                    Committed::changed((rollout, now_ms), ChangeKind::Updated, &new, metadata::targets(sql, &file)?)
+                }
+                None => Committed::unchanged((rollout, now_ms)),
+            };
+            Ok(committed.releasing(released))
+        })
+        .await
+    }
+
+    /// # Errors
+    /// Fails on a database error.
+    #[doc(hidden)]
+    pub async fn rollout_summary(&self) -> Result<RolloutSummary, StoreError> {
+        let read = |sql: &dyn Sql| {
+            let count = |state: &str| {
+                let count: i64 = sql.scalar("SELECT count(*) FROM rollouts WHERE state = ?1", params![state])?;
+                Ok::<_, DbError>(count.cast_unsigned())
+            };
+            let due_ms: Option<i64> = sql.scalar("SELECT min(due_ms) FROM rollouts WHERE is_active = 1", &[])?;
+            let stalled_ms = now_ms(sql)?.saturating_sub(due_ms.map_or(u64::MAX, i64::cast_unsigned));
+            let summary = RolloutSummary {
+                running: count("running")?,
+                paused: count("paused")?,
+                aborted: count("aborted")?,
+                stalled_ms,
+            };
+            Ok::<_, DbError>(summary)
+        };
+        Ok(self.db.read(read).await?)
+    }
+}
+
+impl StoreInner {
+    fn promote(&self, sql: &dyn Sql, base: FileRecord) -> Result<FileRecord, StoreError> {
+        let candidate = candidate_blob::load(sql, &base.id)?.ok_or(StoreError::NotFound)?;
+        let FileRecord { id, version, name, created_ms, stored_ms, .. } = self.next_version(sql, base, false)?;
+        let file = FileRecord { id, version, name, created_ms, stored_ms, ..candidate };
+        self.add_version(sql, &file, ChangeKind::Updated)?;
+        Ok(file)
+    }
+}
+
+pub(super) fn policy(sql: &dyn Sql, file: &FileId) -> Result<Option<Policy>, DbError> {
+    sql.optional("SELECT policy FROM policies WHERE file = ?1", params![file.as_str()], json)
+}
+
+pub(super) fn load(sql: &dyn Sql, file: &FileId) -> Result<Option<Rollout>, DbError> {
+    sql.optional("SELECT rollout FROM rollouts WHERE file = ?1", params![file.as_str()], json)
+}
+
+pub(super) fn save(sql: &dyn Sql, rollout: &Rollout) -> Result<(), DbError> {
+    let state = match rollout.state {
+        State::Running => "running",
+        State::Paused(_) => "paused",
+        State::Aborted(_) => "aborted",
+        State::Passed | State::Promoted(_) | State::Superseded | State::Withdrawn => "ended",
+    };
+    let is_expected_to_advance = matches!(rollout.state, State::Running | State::Paused(Pause::Outage));
+    let due_ms = is_expected_to_advance.then(|| to_column(rollout.progressed_ms + rollout.policy.soak_ms));
+    let json = serde_json::to_string(rollout).map_err(encoding_error)?;
+    let upsert = "INSERT INTO rollouts (file, state, is_active, due_ms, rollout) VALUES (?1, ?2, ?3, ?4, ?5)
+                  ON CONFLICT (file) DO UPDATE SET state = ?2, is_active = ?3, due_ms = ?4, rollout = ?5";
+    let file = &rollout.candidate.update.file;
+    sql.submit(upsert, params![file.as_str(), state, i64::from(rollout.is_active()), due_ms, json])
+}
+
+/// Hosts that share a database use its clock, so that theirs need not agree.
+pub(super) fn now_ms(sql: &dyn Sql) -> Result<u64, DbError> {
+    if sql.sqlite().is_some() {
+        return Ok(grapevine_base::clock::now_ms());
+    }
+    sql.scalar("SELECT (extract(epoch FROM clock_timestamp()) * 1000)::bigint", &[]).map(i64::cast_unsigned)
+}
+
+fn json<T: DeserializeOwned>(row: &dyn Row) -> Result<T, DbError> {
+    serde_json::from_str(&row.get::<String>(0)?).map_err(|error| column_error(0, error))
+}
