@@ -11,6 +11,7 @@ mod rollout;
 mod roster;
 pub mod session;
 mod shared_roster;
+mod staging;
 pub mod store;
 mod versions;
 
@@ -89,6 +90,9 @@ struct Inner {
     /// Wakes the publishing task.
     changed: Notify,
     changes: watch::Sender<()>,
+    /// Wakes the task that drives staged rollouts.
+    rollouts_changed: Notify,
+    candidates: watch::Sender<Vec<Arc<FileUpdate>>>,
     connections: Semaphore,
     refused_reports: AtomicU64,
     started: Instant,
@@ -120,6 +124,8 @@ impl Fleet {
             recorder: tokio::sync::Mutex::default(),
             changed: Notify::new(),
             changes: watch::Sender::new(()),
+            rollouts_changed: Notify::new(),
+            candidates: watch::Sender::default(),
             connections: Semaphore::new(config.max_connections.min(MAX_MACHINES)),
             refused_reports: AtomicU64::new(0),
             started: Instant::now(),

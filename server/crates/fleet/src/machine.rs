@@ -9,10 +9,11 @@ use grapevine_base::names::name_key;
 use roaring::RoaringBitmap;
 use shared::format::printable;
 use shared::ids::{FileId, PeerId, UserId, Version};
-use shared::wire::deploy_status::{DeployRequest, Disk};
+use shared::wire::deploy_status::Disk;
 use shared::wire::fleet::{MachineOut, MachineState, MachineView};
 use shared::wire::roster::{MachineSource, StoredMachine};
-use shared::wire::status::{MachineInfo, Phase};
+use shared::wire::status::{MachineInfo, NameKey, Phase};
+use shared::wire::trial::{FromServer, Order, Progress, RolloutId};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -58,9 +59,20 @@ pub(crate) struct Connected {
     /// If a report was dropped because its version had no position, the index's next position at that time.
     pub(crate) dropped_at: Option<u32>,
     /// Set once the machine has sent its details, which shows that it understands requests.
-    pub(crate) requests: Option<mpsc::Sender<DeployRequest>>,
+    pub(crate) requests: Option<mpsc::Sender<FromServer>>,
     /// The files that the machine was asked to retry, and has not reported since.
     pub(crate) retrying: BTreeSet<FileId>,
+    /// `None` unless the machine takes part in staged rollouts.
+    pub(crate) trials: Option<Trials>,
+}
+
+/// The state of staged rollouts on one connection.
+#[derive(Debug, Default)]
+pub(crate) struct Trials {
+    pub(crate) canary_for: Vec<NameKey>,
+    pub(crate) reports: BTreeMap<FileId, (RolloutId, Progress)>,
+    /// The latest order that was sent for each file, or `None` for the rollout's end.
+    pub(crate) sent: BTreeMap<FileId, (RolloutId, Option<Order>)>,
 }
 
 impl Machine {
@@ -146,6 +158,10 @@ impl Machine {
 
     pub(crate) fn reports_details(&self) -> bool {
         self.connection.as_ref().is_some_and(|open| open.requests.is_some())
+    }
+
+    pub(crate) fn trials(&self) -> Option<&Trials> {
+        self.connection.as_ref()?.trials.as_ref()
     }
 
     pub(crate) fn is_retrying(&self, file: &FileId) -> bool {

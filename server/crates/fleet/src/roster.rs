@@ -9,6 +9,7 @@ mod sharing;
 pub(crate) mod summary;
 #[cfg(test)]
 mod tests;
+pub(crate) mod trials;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;

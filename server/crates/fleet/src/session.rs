@@ -8,9 +8,10 @@ use grapevine_base::error_chain::explain;
 use grapevine_net::connection::{Connection, HELLO_TIMEOUT};
 use grapevine_net::pki::certificates::{LeafKind, Member};
 use shared::ids::PeerId;
-use shared::wire::deploy_status::{DeployReport, DeployRequest, Details, Extended, FromMachine, FromServer};
+use shared::wire::deploy_status::{DeployReport, Details, Extended};
 use shared::wire::fleet::MachineState;
 use shared::wire::status::{Digests, Hello, MAX_DEPLOYMENTS, OFFLINE_AFTER, Report, ServerMessage};
+use shared::wire::trial::{FromMachine, FromServer};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};
@@ -28,7 +29,7 @@ const RESUME_GRACE: Duration = Duration::from_millis(100);
 pub struct Session {
     fleet: Fleet,
     ticket: Ticket,
-    requests: mpsc::Sender<DeployRequest>,
+    requests: mpsc::Sender<FromServer>,
 }
 
 impl Session {
@@ -46,7 +47,7 @@ impl Session {
         hello: Hello,
         remote: Option<IpAddr>,
         member: Option<PeerId>,
-        requests: mpsc::Sender<DeployRequest>,
+        requests: mpsc::Sender<FromServer>,
     ) -> Result<(Self, Digests), Refusal> {
         let (ticket, digests) = fleet.update(|roster| roster.connect(hello, remote, member))?;
         Ok((Self { fleet: fleet.clone(), ticket, requests }, digests))
@@ -121,7 +122,7 @@ async fn receive_reports(
 ) -> Result<(), SessionError> {
     let _permit = fleet.0.connections.try_acquire().map_err(|_exhausted| SessionError::Busy)?;
     link.send(&ServerMessage::Welcome { server: fleet.server() }).await?;
-    let Extended::Released(Report::Hello(hello)) = receive(link, HELLO_TIMEOUT).await? else {
+    let Extended::Released(Extended::Released(Report::Hello(hello))) = receive(link, HELLO_TIMEOUT).await? else {
         return Err(Refusal::OutOfSequence.into());
     };
     if let Some(mismatch) = member.and_then(|member| member.disagrees(hello.peer, LeafKind::Peer)) {
@@ -139,14 +140,19 @@ async fn receive_reports(
         let message = tokio::select! {
             message = receive(link, OFFLINE_AFTER.saturating_sub(heard_at.elapsed())) => message?,
             Some(request) = requests.recv() => {
-                link.send(&FromServer::Added(request)).await?;
+                link.send(&request).await?;
                 continue;
             }
         };
         heard_at = Instant::now();
         let report = match message {
-            Extended::Released(report) => report,
-            Extended::Added(DeployReport::Details(details)) => {
+            Extended::Released(Extended::Released(report)) => report,
+            Extended::Added(report) => {
+                fleet.0.roster.lock().report_trial(session.ticket, report)?;
+                fleet.wake_rollouts();
+                continue;
+            }
+            Extended::Released(Extended::Added(DeployReport::Details(details))) => {
                 session.set_details(details)?;
                 continue;
             }

@@ -6,8 +6,9 @@ use grapevine_base::names::name_key;
 use grapevine_storage::store::deployments::DeploymentChanges;
 use grapevine_storage::store::metadata::FileRecord;
 use shared::ids::{FileId, PeerId, Version};
-use shared::wire::deploy_status::{DeployRequest, Details, LiveRelease, Outcome};
+use shared::wire::deploy_status::{DeployRequest, Details, Extended, LiveRelease, Outcome};
 use shared::wire::status::{FileReport, NameKey, Phase, Revision};
+use shared::wire::trial::FromServer;
 use tokio::sync::mpsc;
 
 use crate::machine::Machine;
@@ -37,7 +38,7 @@ impl Roster {
         &mut self,
         ticket: Ticket,
         Details { live, disks }: Details,
-        requests: &mpsc::Sender<DeployRequest>,
+        requests: &mpsc::Sender<FromServer>,
     ) -> Result<(), Refusal> {
         let machine = self.machines.get_mut(&ticket.peer).ok_or(Refusal::Replaced)?;
         let open = machine.connection.as_mut().filter(|open| open.number == ticket.number).ok_or(Refusal::Replaced)?;
@@ -146,7 +147,8 @@ impl Roster {
         for machine in self.machines.values_mut().filter(|machine| machine.info.deployments.contains(&key)) {
             let has_result = matches!(machine.files.phase(position), Some(Phase::Done | Phase::ExportFailed));
             let Some(open) = machine.connection.as_mut().filter(|_| has_result) else { continue };
-            let request = DeployRequest::Retry { file: record.id.clone(), revision };
+            let request =
+                Extended::Released(Extended::Added(DeployRequest::Retry { file: record.id.clone(), revision }));
             // If the queue is full, the machine keeps its present result.
             if open.requests.as_ref().is_some_and(|requests| requests.try_send(request).is_ok()) {
                 open.retrying.insert(record.id.clone());

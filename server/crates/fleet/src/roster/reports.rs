@@ -72,6 +72,7 @@ impl Roster {
             dropped_at: None,
             requests: None,
             retrying: BTreeSet::new(),
+            trials: None,
         });
         let digests = machine.files.begin_sync(&self.index);
         self.set_info(ticket, info);

@@ -1,0 +1,120 @@
+//! Holds what connected machines report about staged rollouts, and sends them the server's requests.
+
+use std::collections::BTreeMap;
+
+use grapevine_base::names::name_key;
+use shared::ids::{FileId, PeerId};
+use shared::rollout::coordinator::{Observation, Observations};
+use shared::wire::deploy_status::Extended;
+use shared::wire::roster::MachineSource;
+use shared::wire::staged::Rollout;
+use shared::wire::status::{MAX_DEPLOYMENTS, NameKey};
+use shared::wire::trial::{Progress, RolloutId, TrialReport, TrialRequest};
+use shared::wire::update::FileUpdate;
+
+use crate::machine::{Machine, Trials};
+use crate::roster::Roster;
+use crate::roster::reports::{Refusal, Ticket};
+
+impl Roster {
+    pub(crate) fn report_trial(&mut self, ticket: Ticket, report: TrialReport) -> Result<(), Refusal> {
+        let machine = self.machines.get_mut(&ticket.peer).ok_or(Refusal::Replaced)?;
+        let open = machine.connection.as_mut().filter(|open| open.number == ticket.number).ok_or(Refusal::Replaced)?;
+        match report {
+            TrialReport::Join { canary_for } => open.trials = Some(Trials { canary_for, ..Trials::default() }),
+            TrialReport::Trial { file, rollout, progress } => {
+                let reports = &mut open.trials.as_mut().ok_or(Refusal::OutOfSequence)?.reports;
+                if reports.len() >= MAX_DEPLOYMENTS && !reports.contains_key(&file) {
+                    // Only a name that has moved to another file can cause this, so the oldest rollout is over.
+                    let oldest = reports.iter().min_by_key(|(_, (rollout, _))| *rollout).map(|(file, _)| file.clone());
+                    reports.retain(|file, _| Some(file) != oldest.as_ref());
+                }
+                reports.insert(file, (rollout, progress));
+            }
+        }
+        Ok(())
+    }
+
+    /// Describes the machines that deploy the name `key`, with their reports about `rollout`.
+    pub(crate) fn observations(&mut self, key: NameKey, rollout: Option<(&FileId, RolloutId)>) -> Observations {
+        self.refresh_names();
+        let deploying = || self.machines.iter().filter(|(_, machine)| machine.info.deployments.contains(&key));
+        let observe = |machine: &Machine| {
+            let trials = machine.trials()?;
+            let report = rollout.and_then(|(file, wanted)| trials.reports.get(file).filter(|(id, _)| *id == wanted));
+            let progress = report.map(|(_, progress)| progress.clone());
+            Some(Observation { name: machine.name.clone(), is_canary: trials.canary_for.contains(&key), progress })
+        };
+        let online = deploying().filter_map(|(id, machine)| Some((*id, observe(machine)?))).collect();
+        Observations { deploying: deploying().count(), online }
+    }
+
+    /// Returns the names of the online machines that will take a candidate only when it is promoted. Omits the
+    /// server's own peers, which run no service.
+    pub(crate) fn unstaged(&self, update: &FileUpdate) -> Vec<String> {
+        let owner = update.owner.as_ref();
+        let is_unstaged = |machine: &&Machine| {
+            let takes_part = machine.trials().is_some() && machine.deploys(owner, &update.name);
+            let is_remote = machine.source != MachineSource::Local;
+            is_remote
+                && machine.is_online()
+                && machine.info.stores_content
+                && machine.selects(owner, &update.name)
+                && !takes_part
+        };
+        self.machines.values().filter(is_unstaged).map(|machine| machine.name.clone()).collect()
+    }
+
+    /// Returns the rollouts that machines have not left and have not been told to leave.
+    pub(crate) fn unended_trials(&self) -> BTreeMap<(FileId, RolloutId), Vec<PeerId>> {
+        let mut unended: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (id, trials) in self.machines.iter().filter_map(|(id, machine)| Some((id, machine.trials()?))) {
+            for (file, (rollout, progress)) in &trials.reports {
+                if *progress != Progress::Ended && trials.sent.get(file) != Some(&(*rollout, None)) {
+                    unended.entry((file.clone(), *rollout)).or_default().push(*id);
+                }
+            }
+        }
+        unended
+    }
+
+    /// Stops [`Self::unended_trials`] from returning a rollout for `machines`.
+    pub(crate) fn ignore_trials(&mut self, file: &FileId, rollout: RolloutId, machines: &[PeerId]) {
+        for id in machines {
+            let open = self.machines.get_mut(id).and_then(|machine| machine.connection.as_mut());
+            if let Some(trials) = open.and_then(|open| open.trials.as_mut()) {
+                trials.sent.insert(file.clone(), (rollout, None));
+            }
+        }
+    }
+
+    /// Sends every machine in a rollout its position, if that has changed.
+    pub(crate) fn send_offers(&mut self, rollout: &Rollout, now_ms: u64) {
+        for id in rollout.trials.keys() {
+            if let Some(request) = rollout.offer(id, now_ms) {
+                self.send_trial_request(*id, request);
+            }
+        }
+    }
+
+    pub(crate) fn send_trial_request(&mut self, machine: PeerId, request: TrialRequest) {
+        let Some(open) = self.machines.get_mut(&machine).and_then(|machine| machine.connection.as_mut()) else {
+            return;
+        };
+        let Some((trials, requests)) = open.trials.as_mut().zip(open.requests.as_ref()) else { return };
+        let (file, position) = match &request {
+            TrialRequest::Offer { candidate, order, .. } => {
+                (candidate.update.file.clone(), (candidate.rollout, Some(*order)))
+            }
+            TrialRequest::End { file, rollout, .. } => (file.clone(), (*rollout, None)),
+        };
+        // If the queue is full, the next step sends it.
+        if trials.sent.get(&file) != Some(&position) && requests.try_send(Extended::Added(request)).is_ok() {
+            trials.sent.insert(file, position);
+        }
+    }
+}
+
+pub(crate) fn key_of(update: &FileUpdate) -> Option<NameKey> {
+    Some(name_key(update.owner.as_ref()?, &update.name))
+}
