@@ -48,6 +48,28 @@ impl Links {
         self.0.push((position, Stamp::of(linked)));
     }
 
+    /// Returns whether a shared file has been written to or replaced in the `earlier` tree.
+    ///
+    /// # Errors
+    /// Fails if the archive is unreadable.
+    pub fn have_changed(&self, content: &Content<'_>, earlier: &Path) -> Result<bool, TreeError> {
+        let mut base = Base::open(Some(earlier));
+        let mut links = self.0.iter().peekable();
+        let mut positions = 0..;
+        let mut have_changed = false;
+        content.visit(|entry, _offset| {
+            base.advance(entry);
+            let position = positions.next();
+            if let Some((_, linked)) = links.next_if(|(at, _)| Some(*at) == position) {
+                // Deleting an older release changes only the change time.
+                let now = base.metadata(entry).map(|found| Stamp { changed: linked.changed, ..Stamp::of(&found) });
+                have_changed |= now != Some(*linked);
+            }
+            Ok(())
+        })?;
+        Ok(have_changed)
+    }
+
     /// Gives each shared file that has changed its original content in the `earlier` tree, and a separate copy of the
     /// changed content in the `new` tree, whose `content` is given. The earlier tree's own user may have made the change,
     /// so the file keeps its inode, and the first change is also saved under `displaced`. Returns the files' paths.
