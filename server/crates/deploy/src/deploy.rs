@@ -15,12 +15,15 @@ use grapevine_base::shutdown::Tasks;
 use parking_lot::Mutex;
 use shared::gossip::trust::Trust;
 use shared::ids::FileId;
+use shared::wire::deploy_state::TrialRelease;
 use shared::wire::deployment::Attributes;
 use shared::wire::signed::SignedUpdate;
-use shared::wire::status::Revision;
+use shared::wire::status::{NameKey, Revision};
+use shared::wire::trial::{Progress, RolloutId, TrialReport, TrialRequest};
 use shared::wire::update::FileUpdate;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
+use tokio::time::Instant;
 
 use crate::deploy::candidates::Candidates;
 use crate::deploy::error::DeployError;
@@ -33,6 +36,7 @@ use crate::results::{ExportResults, Requests};
 mod attempt;
 mod candidates;
 mod error;
+mod offer;
 mod prune;
 mod releases;
 #[doc(hidden)]
@@ -73,22 +77,35 @@ pub struct Target {
     pub deployment: Deployment,
     /// Paths whose content outlives the releases.
     pub shared: Vec<SharedPath>,
+    /// Succeeds while the service works.
+    pub health: Option<Program>,
+    /// Whether the machine goes first in staged rollouts.
+    pub is_canary: bool,
 }
 
 impl Target {
     /// Identifies the settings that a reload's success can depend on.
     fn fingerprint(&self) -> String {
         let Deployment { reload, timeout, attributes, .. } = &self.deployment;
-        let reload = reload.as_ref().map(|program| (program.path.to_string_lossy(), &program.args));
+        let programs = [reload, &self.health].map(Option::as_ref);
+        let programs = programs.map(|program| program.map(|program| (program.path.to_string_lossy(), &program.args)));
         let shared: Vec<_> = self.shared.iter().map(|path| path.as_ref().to_string_lossy()).collect();
-        let settings = serde_json::json!([reload, timeout, attributes, shared]);
+        let settings = serde_json::json!([programs, timeout, attributes, shared]);
         blake3::hash(settings.to_string().as_bytes()).to_string()
+    }
+
+    /// Returns the longest time that a trial's commands may take, apart from the soak.
+    fn budget_ms(&self) -> u64 {
+        let Deployment { check, reload, timeout, .. } = &self.deployment;
+        // The last health check may begin just before the start-up deadline.
+        let commands = [check, reload, &self.health, &self.health].into_iter().flatten().count() as u128;
+        u64::try_from(timeout.as_millis() * commands).unwrap_or(u64::MAX)
     }
 }
 
 impl From<Deployment> for Target {
     fn from(deployment: Deployment) -> Self {
-        Self { deployment, shared: Vec::new() }
+        Self { deployment, shared: Vec::new(), health: None, is_canary: false }
     }
 }
 
@@ -97,8 +114,9 @@ impl From<Deployment> for Target {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Options {
     pub keep_free_bytes: Option<u64>,
-    /// Whether to start by trying a version whose reload failed in an earlier run.
-    pub retries_rejected: bool,
+    /// Whether the peer exits once it is up to date. It then retries a version whose reload failed in an earlier run,
+    /// and takes no part in staged rollouts.
+    pub is_one_run: bool,
 }
 
 /// An observer that deploys one peer's files.
@@ -111,6 +129,9 @@ pub struct Deployer {
     /// Whether the catalogue is complete enough to tell that a name does not exist.
     has_caught_up: AtomicBool,
     disk_threads: Semaphore,
+    started: Instant,
+    /// The names for which this machine goes first.
+    canary_for: Vec<NameKey>,
     results: ExportResults,
 }
 
@@ -132,8 +153,15 @@ impl Deployer {
             statuses: Mutex::new(Statuses::new(names)),
             has_caught_up: AtomicBool::new(false),
             disk_threads: Semaphore::new(MAX_DISK_THREADS),
+            started: Instant::now(),
+            canary_for: targets
+                .iter()
+                .filter(|target| target.is_canary)
+                .map(|target| target.deployment.name.key())
+                .collect(),
             results: ExportResults::default(),
         });
+        deployer.change_trials(|_| {});
         deployer.results.set_deployer(&deployer);
         deployer.results.set_directories(links.iter().map(|link| releases_path(link)).collect());
         for (index, target) in targets.into_iter().enumerate() {
@@ -178,12 +206,53 @@ impl Deployer {
     /// Applies a change, which returns whether it concerns a deployed name.
     fn change(&self, change: impl FnOnce(&mut Candidates) -> bool) {
         let mut candidates = self.candidates.lock();
-        if change(&mut candidates) && self.has_caught_up.load(Ordering::Relaxed) {
+        if !change(&mut candidates) {
+            return;
+        }
+        self.publish_trials(&mut candidates);
+        if self.has_caught_up.load(Ordering::Relaxed) {
             let mut statuses = self.statuses.lock();
-            if statuses.set_unknown(candidates.unknown_names().collect()) {
+            if statuses.set_unknown(candidates.unlisted_names().collect()) {
                 self.results.set_summary(statuses.summary());
             }
         }
+    }
+
+    fn change_trials(&self, change: impl FnOnce(&mut Candidates)) {
+        let mut candidates = self.candidates.lock();
+        change(&mut candidates);
+        self.publish_trials(&mut candidates);
+    }
+
+    fn publish_trials(&self, candidates: &mut Candidates) {
+        if self.options.is_one_run {
+            return;
+        }
+        let (reports, entries) = candidates.trials();
+        let join = TrialReport::Join { canary_for: self.canary_for.clone() };
+        self.results.set_trials(std::iter::once(join).chain(reports).collect(), entries);
+    }
+
+    fn set_progress(&self, index: usize, file: &FileId, rollout: RolloutId, progress: Progress) {
+        self.change_trials(|candidates| candidates.set_progress(index, (file, rollout), progress, None));
+    }
+
+    fn resume_trial(&self, index: usize, trial: &TrialRelease, attempt: u32) {
+        let rollout = (&trial.release.file, trial.rollout);
+        self.change_trials(|candidates| {
+            candidates.set_progress(index, rollout, Progress::Healthy { attempt }, Some(attempt));
+        });
+    }
+
+    /// Returns the time on the clock of grants.
+    fn now_ms(&self) -> u64 {
+        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Records the directory that has a candidate's content, or why it cannot be downloaded.
+    #[doc(hidden)]
+    pub fn merge_candidate(&self, entry: &FileUpdate, blob_dir: Result<Arc<Path>, String>) {
+        self.candidates.lock().downloaded(entry, blob_dir);
     }
 
     fn set_status(&self, index: usize, status: Status) {
@@ -229,5 +298,9 @@ impl Requests for Deployer {
         let mut candidates = self.candidates.lock();
         // Under the lock, so that the result cannot come first.
         candidates.retry(file, revision).inspect(|update| self.results.publish_retry(update, false)).is_some()
+    }
+
+    fn request_trial(&self, request: TrialRequest) {
+        self.change_trials(|candidates| candidates.receive(request, self.now_ms()));
     }
 }

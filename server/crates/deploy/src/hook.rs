@@ -63,6 +63,7 @@ pub(crate) struct HookArgs {
 pub(crate) enum Step {
     Check,
     Reload,
+    Health,
 }
 
 impl Step {
@@ -70,6 +71,16 @@ impl Step {
         match self {
             Self::Check => "check",
             Self::Reload => "reload",
+            Self::Health => "health",
+        }
+    }
+
+    /// Returns what messages call a deployment's command, or an export hook.
+    fn noun(step: Option<Self>) -> &'static str {
+        match step {
+            Some(Self::Health) => "health check",
+            Some(step) => step.name(),
+            None => "hook",
         }
     }
 }
@@ -110,8 +121,7 @@ impl Hook {
     pub(crate) async fn run(&self, details: &HookArgs) -> Result<(), String> {
         let mut command = Command::new(&self.path);
         command.args(details.variables().map(|(_, value)| value));
-        let result =
-            async { self.supervise("hook", self.spawn("hook", command, details).await?, pending::<()>()).await };
+        let result = async { self.supervise(None, self.spawn(None, command, details).await?, pending::<()>()).await };
         let describe = |failure: HookFailure| {
             std::iter::once(failure.reason.as_str()).chain(failure.output()).collect::<Vec<_>>().join("\n")
         };
@@ -131,14 +141,14 @@ impl Hook {
     ) -> Result<(), HookFailure> {
         let mut command = Command::new(&self.path);
         command.args(args).current_dir(dir).env("PWD", dir);
-        let child = self.spawn(step.name(), command, details).await?;
+        let child = self.spawn(Some(step), command, details).await?;
         // An interrupted check has no use, whereas killing a reload may leave the service stopped.
         let grace = if step == Step::Reload { self.limit } else { Duration::ZERO };
-        let _marker = pid(&child).map(|pid| Marker::create(marker, pid, grace));
-        self.supervise(step.name(), child, cancel).await
+        let _marker = pid(&child).filter(|_| step != Step::Health).map(|pid| Marker::create(marker, pid, grace));
+        self.supervise(Some(step), child, cancel).await
     }
 
-    async fn spawn(&self, noun: &str, mut command: Command, details: &HookArgs) -> Result<Child, HookFailure> {
+    async fn spawn(&self, step: Option<Step>, mut command: Command, details: &HookArgs) -> Result<Child, HookFailure> {
         for name in PRIVATE_VARIABLES {
             command.env_remove(name);
         }
@@ -151,15 +161,21 @@ impl Hook {
             ErrorKind::NotFound => "its interpreter or dynamic loader is missing".to_owned(),
             _ => error.to_string(),
         });
-        Err(format!("failed to start the {noun} {}: {cause}", self.path.display()).into())
+        Err(format!("failed to start the {} {}: {cause}", Step::noun(step), self.path.display()).into())
     }
 
-    async fn supervise(&self, noun: &str, mut child: Child, cancel: impl Future) -> Result<(), HookFailure> {
+    async fn supervise(&self, step: Option<Step>, mut child: Child, cancel: impl Future) -> Result<(), HookFailure> {
+        let noun = Step::noun(step);
         let group = ProcessGroupGuard(pid(&child));
         let (mut stdout, mut stderr) =
             capture(&mut child).map_err(|error| format!("failed to capture the {noun}'s output: {error}"))?;
+        if step == Some(Step::Health) {
+            // It runs often, and may print a whole response.
+            stdout.mute();
+            stderr.mute();
+        }
         // Without a guard, the reload still works unless the peer is killed.
-        let guards = (noun == Step::Reload.name()).then(|| [stdout.guard(), stderr.guard()]);
+        let guards = (step == Some(Step::Reload)).then(|| [stdout.guard(), stderr.guard()]);
         let ended = stdout.copy_until(stderr.copy_until(self.wait(&mut child, group, cancel))).await;
         for mut guard in guards.into_iter().flatten().flatten() {
             // Closing its input first would make it read the pipe.

@@ -8,7 +8,9 @@ use parking_lot::Mutex;
 use shared::ids::FileId;
 use shared::wire::deploy_status::{DeployCondition, LiveRelease};
 use shared::wire::status::Revision;
+use shared::wire::trial::{TrialReport, TrialRequest};
 use shared::wire::update::FileUpdate;
+use tokio::sync::watch;
 
 /// Passes an exporter's or a deployer's results to the peers that share it. Clones share state.
 #[derive(Debug, Clone, Default)]
@@ -21,6 +23,8 @@ pub trait Subscriber: Debug + Send + Sync {
     /// The deployment of a version has started again if it had failed, or in any case if it `is_repair`.
     fn retrying(&self, update: &FileUpdate, is_repair: bool);
     fn set_summary(&self, summary: Arc<Summary>);
+    /// [`ExportResults::trial_reports`] has a new result.
+    fn trials_changed(&self);
     /// Raises the `ExportDrift` condition, or clears it if `detail` is `None`.
     fn set_drift(&self, detail: Option<String>);
 }
@@ -29,6 +33,7 @@ pub trait Subscriber: Debug + Send + Sync {
 pub(crate) trait Requests: Debug + Send + Sync {
     /// Retries a version and repairs its drift. Returns whether a result will follow.
     fn retry(&self, file: &FileId, revision: Revision) -> bool;
+    fn request_trial(&self, request: TrialRequest);
 }
 
 /// The state of all deployments.
@@ -45,6 +50,8 @@ struct State {
     /// Detail of the `ExportDrift` condition, kept for peers that start later.
     drift: Option<String>,
     summary: Option<Arc<Summary>>,
+    trials: Vec<TrialReport>,
+    candidates: watch::Sender<Vec<Arc<FileUpdate>>>,
     /// The export directory, or the releases' directory of each deployment.
     directories: Vec<PathBuf>,
     deployer: Option<Weak<dyn Requests>>,
@@ -74,6 +81,34 @@ impl ExportResults {
     #[doc(hidden)]
     pub fn retry(&self, file: &FileId, revision: Revision) -> bool {
         self.deployer().is_some_and(|deployer| deployer.retry(file, revision))
+    }
+
+    #[doc(hidden)]
+    pub fn request_trial(&self, request: TrialRequest) {
+        if let Some(deployer) = self.deployer() {
+            deployer.request_trial(request);
+        }
+    }
+
+    /// Returns what servers must know about this machine's part in staged rollouts.
+    #[doc(hidden)]
+    pub fn trial_reports(&self) -> Vec<TrialReport> {
+        self.0.lock().trials.clone()
+    }
+
+    /// Watches the transfer entries of the candidates that the deployer wants.
+    #[doc(hidden)]
+    pub fn candidates(&self) -> watch::Receiver<Vec<Arc<FileUpdate>>> {
+        self.0.lock().candidates.subscribe()
+    }
+
+    pub(crate) fn set_trials(&self, trials: Vec<TrialReport>, entries: Vec<Arc<FileUpdate>>) {
+        let mut state = self.0.lock();
+        state.candidates.send_if_modified(|known| std::mem::replace(known, entries) != *known);
+        if state.trials != trials {
+            state.trials = trials;
+            state.subscribers().for_each(|subscriber| subscriber.trials_changed());
+        }
     }
 
     fn deployer(&self) -> Option<Arc<dyn Requests>> {

@@ -5,23 +5,35 @@
 
 use std::ffi::OsString;
 use std::future::pending;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use futures_util::FutureExt as _;
+use futures_util::future::FusedFuture as _;
 use grapevine_tree::unpack::inventory::Drift;
 use shared::wire::deploy_state::{Rejection, State};
 use shared::wire::deployment::{DeploymentState, Release};
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use crate::deploy::attempt::trial::TrialMemory;
 use crate::deploy::candidates::Goal;
 use crate::deploy::error::{DeployError, command_message};
-use crate::deploy::releases::Releases;
+use crate::deploy::releases::{Releases, linked_release};
 use crate::deploy::staging::Staged;
 use crate::deploy::{Deployer, Program, Target};
 use crate::hook::failure::HookFailure;
 use crate::hook::{Hook, HookArgs, Step};
+
+pub(super) mod trial;
+
+/// The pause between the health checks of a service that is starting is a tenth of the time so far, within these limits.
+const MIN_START_INTERVAL: Duration = Duration::from_millis(10);
+const MAX_START_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a worker knows between attempts.
 #[derive(Debug, Default)]
@@ -35,6 +47,9 @@ pub(super) struct Memory {
     pub(super) drift: Option<Drift>,
     /// The failure of the latest reload, if that was for the live release.
     pub(super) outage: Option<HookFailure>,
+    /// Why the latest health check of the live release failed.
+    pub(super) unhealthy: Option<String>,
+    pub(super) trial: TrialMemory,
 }
 
 /// One pass over a deployment, with its loaded state.
@@ -50,13 +65,24 @@ pub(super) struct Attempt<'a> {
 
 impl Attempt<'_> {
     /// Without a goal, only finishes an interrupted activation and restores the symlink.
-    pub(super) async fn run(&mut self, goal: Option<&Goal>, linked: Option<OsString>) -> Result<(), DeployError> {
+    pub(super) async fn run(&mut self, goal: Option<&Goal>, mut linked: Option<OsString>) -> Result<(), DeployError> {
         let attributes = self.target.deployment.attributes;
         let is_wanted = |release: &Release| {
             goal.is_none_or(|goal| (release.content, release.attributes) == (goal.content, attributes))
         };
         if std::mem::take(&mut self.memory.is_pushed) && self.state.rejected.is_some() {
             self.save(State { rejected: None, ..self.state.clone() }).await?;
+        }
+        if self.state.trial.is_some() {
+            if self.settle_trial(goal).await? {
+                let has_base = self.live().is_some_and(|live| is_wanted(&live));
+                return if has_base {
+                    Ok(())
+                } else {
+                    Err(DeployError::Rejected("a candidate runs instead".to_owned()))
+                };
+            }
+            linked = self.on_disk(|releases, _| linked_release(releases.link())).await?;
         }
         let unlinked = self.live().filter(|live| linked.as_deref() != Some(live.dir.as_ref()));
         if let Some(release) = self.state.releases.pending.clone().or(unlinked) {
@@ -106,7 +132,7 @@ impl Attempt<'_> {
         let live = Some(goal.label(live));
         if live != self.state.releases.live {
             let releases = DeploymentState { live, ..self.state.releases.clone() };
-            self.save(State { releases, rejected: None }).await?;
+            self.save(State { releases, rejected: None, ..self.state.clone() }).await?;
         }
         Ok(true)
     }
@@ -131,8 +157,8 @@ impl Attempt<'_> {
             // Staging may have dropped the previous release.
             Ok((staged, releases.load()?))
         };
-        let (staged, state) = self.on_disk(stage).await?;
-        self.state = state;
+        let (staged, reloaded) = self.on_disk(stage).await?;
+        self.state = reloaded;
         Ok(Arc::new(staged))
     }
 
@@ -149,31 +175,36 @@ impl Attempt<'_> {
             self.protect_base(staged).await?;
         }
         let is_cancelled = is_superseded() || self.shutdown.is_cancelled();
-        let result = if is_cancelled { Err(DeployError::Superseded) } else { result.map_err(DeployError::Check) };
+        let result = if is_cancelled {
+            Err(DeployError::Superseded)
+        } else {
+            result.map_err(|failure| DeployError::Command(Step::Check, failure))
+        };
         let staged = Arc::clone(staged);
         let finish = move |releases: &Releases, _: &Target| match result {
             Ok(()) => releases.seal(&staged),
-            Err(error) => releases.unseed(&staged).and(Err(error)),
+            Err(error) => staged.unseed().and(Err(error)),
         };
         self.on_disk(finish).await
     }
 
-    /// Makes `release` live, or restores the live one if the reload fails. A release with no predecessor stays linked,
+    /// Makes `release` live, or restores the live one if the reload or the health check fails.
+    /// A release with no predecessor stays linked,
     /// because its service may need it in order to start.
     async fn activate(&mut self, release: Release, staged: Option<Arc<Staged>>) -> Result<(), DeployError> {
         let earlier = self.live().filter(|live| live.dir != release.dir);
         if self.state.releases.pending.as_ref() != Some(&release) {
             self.save(self.state.with_pending(Some(release.clone()))).await?;
         }
-        let Err(failure) = self.switch_to(&release).await? else { return self.confirm(release, earlier).await };
-        let Some(earlier) = earlier else { return Err(DeployError::Reload(failure)) };
+        let Err((step, failure)) = self.start(&release).await? else { return self.confirm(release, earlier).await };
+        let Some(earlier) = earlier else { return Err(DeployError::Command(step, failure)) };
         if let Some(staged) = staged
             && let Err(error) = self.protect_base(&staged).await
         {
             warn!("[Deploy] {}", error.message());
         }
         let outcome = format!("restored v{}; push again to retry", earlier.version);
-        let message = format!("{}\n{outcome}", command_message(Step::Reload, &failure));
+        let message = format!("{}\n{outcome}", command_message(step, &failure));
         let configuration = self.target.fingerprint();
         let rejection = Rejection { file: release.file, version: release.version, configuration, message };
         self.state.rejected = Some(rejection.clone());
@@ -185,16 +216,63 @@ impl Attempt<'_> {
         Err(DeployError::Rejected(rejection.message))
     }
 
+    /// Links and reloads `release`, and waits until it is healthy unless it is the live one.
+    async fn start(&mut self, release: &Release) -> Result<Result<(), (Step, HookFailure)>, DeployError> {
+        if let Err(failure) = self.switch_to(release).await? {
+            return Ok(Err((Step::Reload, failure)));
+        }
+        if self.live().is_some_and(|live| live.dir == release.dir) {
+            return Ok(Ok(()));
+        }
+        let is_superseded =
+            || self.deployer.candidates.lock().goal(self.index).is_some_and(|goal| goal.content != release.content);
+        let mut changed = self.deployer.candidates.lock().subscribe(self.index);
+        let superseded = async { while !is_superseded() && changed.changed().await.is_ok() {} };
+        Ok(self.await_health(release, superseded).await.map_err(|failure| (Step::Health, failure)))
+    }
+
+    /// Repeats the health check until it passes, the deployment's timeout is over or `cancel` completes.
+    async fn await_health(&self, release: &Release, cancel: impl Future) -> Result<(), HookFailure> {
+        let started = Instant::now();
+        let mut cancel = pin!(cancel.fuse());
+        loop {
+            let result = self.run_command(Step::Health, self.target.health.as_ref(), release, &mut cancel).await;
+            let is_final =
+                result.is_ok() || cancel.is_terminated() || started.elapsed() >= self.target.deployment.timeout;
+            let pause = (started.elapsed() / 10).clamp(MIN_START_INTERVAL, MAX_START_INTERVAL);
+            if is_final || timeout(pause, &mut cancel).await.is_ok() {
+                return result;
+            }
+        }
+    }
+
+    /// Checks the health of the live release. A failure is only reported, because its cause may be elsewhere.
+    async fn watch_live(&mut self, is_due: bool) -> Result<(), DeployError> {
+        let Some(live) = self.live().filter(|_| is_due) else { return Ok(()) };
+        let result =
+            self.run_command(Step::Health, self.target.health.as_ref(), &live, self.shutdown.cancelled()).await;
+        if !self.shutdown.is_cancelled() {
+            self.memory.unhealthy = result.err().map(|failure| failure.headline().to_owned());
+        }
+        Ok(())
+    }
+
     /// Records that the reload of `release` has succeeded. It replaces `earlier`, or else is the live release itself.
     async fn confirm(&mut self, release: Release, earlier: Option<Release>) -> Result<(), DeployError> {
         let version = release.version;
         let rejected = self.state.rejected.clone().filter(|_| earlier.is_none());
         if earlier.is_some() || self.live().is_none() {
             self.memory.drift = None;
+            self.memory.unhealthy = None;
         }
+        let trial = self.state.trial.clone().filter(|trial| earlier.is_none() && trial.release.dir != release.dir);
         let previous = earlier.or_else(|| self.state.releases.previous.clone());
-        self.save(State { releases: DeploymentState { live: Some(release), previous, pending: None }, rejected })
-            .await?;
+        self.save(State {
+            releases: DeploymentState { live: Some(release), previous, pending: None },
+            rejected,
+            trial,
+        })
+        .await?;
         let deployment = &self.target.deployment;
         info!("[Deploy] {} v{version} is live at {}", deployment.name, deployment.path.display());
         Ok(())

@@ -8,12 +8,15 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use grapevine_base::names::QualifiedName;
 use shared::gossip::trust::{Publisher, Trust};
-use shared::ids::{ContentHash, FileId};
+use shared::ids::{ContentHash, FileId, Version};
 use shared::wire::deployment::Release;
 use shared::wire::signed::SignedUpdate;
 use shared::wire::status::Revision;
+use shared::wire::trial::{Progress, RolloutId, TrialReport, TrialRequest};
 use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
+
+use crate::deploy::offer::{Offer, Progresses};
 
 #[derive(Debug)]
 pub(super) struct Candidates {
@@ -33,6 +36,8 @@ struct Named {
     outcomes: BTreeMap<usize, Option<Outcome>>,
     /// How often the name was pushed again without a change.
     pushes: u64,
+    offer: Offer,
+    progresses: Progresses,
     /// Wakes the workers of the name.
     changed: watch::Sender<()>,
 }
@@ -81,8 +86,7 @@ impl Candidates {
             named.files.remove(&update.file);
             named.changed.send_replace(());
         }
-        let name = update.owner.clone().zip(update.name.parse().ok()).filter(|_| !update.deleted);
-        let Some(name) = name.map(|(owner, name)| QualifiedName { owner, name }) else { return was_listed };
+        let Some(name) = name_of(update).filter(|_| !update.deleted) else { return was_listed };
         let Some(named) = self.names.get_mut(&name) else { return was_listed };
         let candidate = Candidate { update: Arc::clone(update), publisher: None, blob_dir: None };
         named.files.insert(update.file.clone(), candidate);
@@ -114,6 +118,78 @@ impl Candidates {
         named.outcomes.values_mut().for_each(|outcome| *outcome = None);
         named.changed.send_replace(());
         Some(update)
+    }
+
+    pub(super) fn receive(&mut self, request: TrialRequest, now_ms: u64) {
+        let (named, file) = match &request {
+            TrialRequest::Offer { candidate, .. } => {
+                (name_of(&candidate.update).and_then(|name| self.names.get_mut(&name)), candidate.update.file.clone())
+            }
+            TrialRequest::End { file, .. } => {
+                // The catalogue no longer has a deleted file, and after a restart there may be no offer.
+                let name = self.files.get(file);
+                let is_meant =
+                    |(key, named): &(&_, &mut Named)| named.offer.file.as_ref() == Some(file) || name == Some(*key);
+                (self.names.iter_mut().find(is_meant).map(|(_, named)| named), file.clone())
+            }
+        };
+        let Some(Named { offer, changed, .. }) = named else { return };
+        let before = offer.participant.rollout();
+        offer.participant.receive(request, now_ms);
+        if offer.participant.rollout() != before {
+            offer.file = Some(file);
+        }
+        changed.send_replace(());
+    }
+
+    /// Records the download of a candidate's content.
+    pub(super) fn downloaded(&mut self, entry: &FileUpdate, blob_dir: Result<Arc<Path>, String>) {
+        let named = name_of(entry).and_then(|name| self.names.get_mut(&name));
+        if let Some(named) = named.filter(|named| named.offer.entry.as_deref() == Some(entry)) {
+            named.offer.blob_dir = Some(blob_dir);
+            named.changed.send_replace(());
+        }
+    }
+
+    /// Records a deployment's progress, or with `confirmed_attempt`, that it is past its deadline for good.
+    pub(super) fn set_progress(
+        &mut self,
+        index: usize,
+        (file, rollout): (&FileId, RolloutId),
+        progress: Progress,
+        confirmed_attempt: Option<u32>,
+    ) {
+        let Some(named) = self.deployments.get(index).and_then(|name| self.names.get_mut(name)) else { return };
+        named.offer.participant.recall(rollout);
+        if let Some(attempt) = confirmed_attempt {
+            named.offer.participant.resume(rollout, attempt);
+        }
+        if named.offer.participant.rollout() == rollout {
+            named.offer.file = Some(file.clone());
+        }
+        named.progresses.0.insert(index, (rollout, progress));
+    }
+
+    /// Returns the reports about all rollouts, and the transfer entries of the candidates that are wanted.
+    pub(super) fn trials(&mut self) -> (Vec<TrialReport>, Vec<Arc<FileUpdate>>) {
+        let mut reports = Vec::new();
+        let mut entries = Vec::new();
+        for Named { files, outcomes, offer, progresses, .. } in self.names.values_mut() {
+            let Some(file) = &offer.file else { continue };
+            offer.refresh_entry(files.get(file).map(|known| (&*known.update, known.blob_dir.is_some())));
+            entries.extend(offer.entry.clone());
+            reports.extend(offer.report(progresses, outcomes.keys().copied()));
+        }
+        (reports, entries)
+    }
+
+    pub(super) fn offer(&self, index: usize) -> Offer {
+        self.named(index).map(|named| named.offer.clone()).unwrap_or_default()
+    }
+
+    /// Returns the version in the catalogue, whether or not it is stored.
+    pub(super) fn version_of(&self, file: &FileId) -> Option<Version> {
+        Some(self.names.get(self.files.get(file)?)?.files.get(file)?.update.version)
     }
 
     pub(super) fn subscribe(&self, index: usize) -> watch::Receiver<()> {
@@ -157,6 +233,11 @@ impl Candidates {
         self.names.iter().filter(|(_, named)| self.counting(named).next().is_none()).map(|(name, _)| name.clone())
     }
 
+    /// Unlike [`Self::unknown_names`], omits a name whose new version still awaits its signature.
+    pub(super) fn unlisted_names(&self) -> impl Iterator<Item = QualifiedName> {
+        self.names.iter().filter(|(_, named)| named.files.is_empty()).map(|(name, _)| name.clone())
+    }
+
     /// Records a deployment's result. Returns the result of all deployments of that name, once it is known.
     pub(super) fn finish(
         &mut self,
@@ -192,6 +273,10 @@ impl Candidates {
         named.changed.send_replace(());
         true
     }
+}
+
+fn name_of(update: &FileUpdate) -> Option<QualifiedName> {
+    Some(QualifiedName { owner: update.owner.clone()?, name: update.name.parse().ok()? })
 }
 
 #[cfg(test)]

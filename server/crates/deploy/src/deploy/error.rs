@@ -18,11 +18,11 @@ pub(super) enum DeployError {
     Outdated(Version),
     #[error("the version was superseded or deleted during its check")]
     Superseded,
-    #[error("{}", command_message(Step::Check, .0))]
-    Check(HookFailure),
-    #[error("{}", command_message(Step::Reload, .0))]
-    Reload(HookFailure),
-    /// The reload failed, and the earlier release was restored. Only a push leads to another attempt.
+    #[error("{}", command_message(*.0, .1))]
+    Command(Step, HookFailure),
+    #[error("failed to download the candidate: {0}")]
+    Download(String),
+    /// The reload or the health check failed, and the earlier release was restored. Only a push leads to another attempt.
     #[error("{0}")]
     Rejected(String),
     #[error(transparent)]
@@ -34,7 +34,7 @@ pub(super) enum DeployError {
 impl DeployError {
     pub(super) fn message(&self) -> String {
         match self {
-            Self::Check(_) | Self::Reload(_) | Self::Rejected(_) => self.to_string(),
+            Self::Command(..) | Self::Download(_) | Self::Rejected(_) => self.to_string(),
             Self::Unmanaged { .. } | Self::Outdated(_) | Self::Superseded | Self::Tree(_) | Self::Io(_) => {
                 explain(self)
             }

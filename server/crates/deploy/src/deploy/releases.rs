@@ -110,6 +110,7 @@ impl Releases {
         for slot in [live, previous, pending] {
             slot.take_if(|release| !self.content_path(release).exists());
         }
+        state.trial.take_if(|trial| !self.content_path(&trial.release).exists());
         Ok(state)
     }
 
@@ -129,6 +130,14 @@ impl Releases {
         let mut target = Path::new(&dir_name(&self.link)).join(&release.dir);
         target.extend((!release.is_directory).then(|| self.file_name()));
         Ok(self.replace(&self.link, |temp| symlink(&target, temp)).map_err(TreeError::io("replace", &self.link))?)
+    }
+
+    /// Removes the symlink, for lack of a release to return to.
+    pub(super) fn unlink(&self) -> Result<(), DeployError> {
+        if linked_release(&self.link)?.is_some() {
+            fs::remove_file(&self.link).map_err(TreeError::io("delete", &self.link))?;
+        }
+        Ok(())
     }
 
     /// Returns the group that a setgid directory passes on. Release 0.2.0 cleared the bit on the releases' directory.

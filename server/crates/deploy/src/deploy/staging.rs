@@ -35,6 +35,16 @@ pub(super) struct Staged {
     seeded: Vec<PathBuf>,
 }
 
+impl Staged {
+    /// Removes what a rejected first release has put in the shared directory, so that the next one supplies it.
+    pub(super) fn unseed(&self) -> Result<(), DeployError> {
+        for path in self.seeded.iter().filter(|_| self.base.is_none()) {
+            remove_tree(path).map_err(TreeError::io("delete", path))?;
+        }
+        Ok(())
+    }
+}
+
 impl Releases {
     /// Unpacks `goal` into a new release and syncs it. `base` supplies the unchanged files.
     pub(super) fn stage(
@@ -103,12 +113,9 @@ impl Releases {
         Ok(created)
     }
 
-    /// Removes what a rejected first release has put in the shared directory, so that the next one supplies it.
-    pub(super) fn unseed(&self, staged: &Staged) -> Result<(), DeployError> {
-        for path in staged.seeded.iter().filter(|_| staged.base.is_none()) {
-            remove_tree(path).map_err(TreeError::io("delete", path))?;
-        }
-        Ok(())
+    pub(super) fn has_base_changed(&self, staged: &Staged) -> Result<bool, DeployError> {
+        let Some((base, links)) = &staged.base else { return Ok(false) };
+        Ok(links.have_changed(&self.content(&staged.blob, &staged.release)?, base)?)
     }
 
     /// Undoes what a command of the new release has written to its base through hard links.

@@ -6,7 +6,7 @@ use grapevine_base::names::QualifiedName;
 use grapevine_tree::unpack::inventory::Drift;
 use shared::format::{counted, printable};
 use shared::wire::deploy_status::{DeployCondition, LiveRelease};
-use tracing::warn;
+use tracing::{info, warn};
 
 use crate::deploy::symlinks::Observation;
 use crate::results::Summary;
@@ -21,6 +21,8 @@ pub(super) struct Status {
     /// Whether a release is live, and no reload of it has failed since.
     pub(super) is_serving: bool,
     pub(super) drift: Option<Drift>,
+    /// Why the health check fails.
+    pub(super) unhealthy: Option<String>,
     pub(super) link: Option<Observation>,
 }
 
@@ -44,8 +46,15 @@ impl Statuses {
         {
             warn!("[Deploy] {}; push it again to repair it, or list the path in `shared`", describe(name, drift));
         }
+        match (known.as_ref().and_then(|known| known.unhealthy.as_ref()), &status.unhealthy) {
+            (None, Some(reason)) => warn!("[Deploy] {name} is unhealthy: {}", printable(reason)),
+            (Some(_), None) => info!("[Deploy] {name} is healthy again"),
+            _ => {}
+        }
         let before = known.replace(status.clone());
-        before.is_none_or(|before| (before.live, before.drift) != (status.live, status.drift))
+        before.is_none_or(|before| {
+            (before.live, before.drift, before.unhealthy) != (status.live, status.drift, status.unhealthy)
+        })
     }
 
     /// Returns whether the summary has changed.
@@ -74,7 +83,13 @@ impl Statuses {
         let live = is_complete.then(|| known().filter_map(|(_, status)| status.live.clone()).collect());
         let drifted = known().filter_map(|(name, status)| Some(describe(name, status.drift.as_ref()?)));
         let unknown = self.unknown.iter().map(|name| format!("{name} has not been published"));
-        let conditions = [(DeployCondition::UnknownName, join(unknown)), (DeployCondition::Drift, join(drifted))];
+        let unhealthy =
+            known().filter_map(|(name, status)| Some(format!("{name} is unhealthy: {}", status.unhealthy.as_ref()?)));
+        let conditions = [
+            (DeployCondition::UnknownName, join(unknown)),
+            (DeployCondition::Drift, join(drifted)),
+            (DeployCondition::Unhealthy, join(unhealthy)),
+        ];
         Summary { live, conditions: conditions.into_iter().filter(|(_, detail)| !detail.is_empty()).collect() }
     }
 }

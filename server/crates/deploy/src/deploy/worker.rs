@@ -5,19 +5,21 @@ use std::time::Duration;
 
 use shared::backoff::Backoff;
 use shared::rng::Rng;
+use shared::wire::deploy_state::TrialStep;
 use shared::wire::deploy_status::LiveRelease;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use crate::deploy::attempt::{Attempt, Memory};
+use crate::deploy::attempt::{Attempt, Memory, trial};
 use crate::deploy::candidates::Goal;
-use crate::deploy::error::{DeployError, command_message};
+use crate::deploy::error::DeployError;
+use crate::deploy::offer::Offer;
 use crate::deploy::releases::{Releases, linked_release};
 use crate::deploy::status::Status;
 use crate::deploy::symlinks::Observation;
 use crate::deploy::{Deployer, Target};
-use crate::hook::{Step, orphan};
+use crate::hook::orphan;
 
 const BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), longest: Duration::from_mins(5) };
 /// For a service that may be down.
@@ -26,6 +28,8 @@ const OUTAGE_BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), longest
 const DRIFT_INTERVAL: Duration = Duration::from_secs(30);
 /// The pause is also at least this multiple of the time that the last search took.
 const DRIFT_IDLE_FACTOR: u32 = 100;
+/// Pause between the health checks of a live release.
+const HEALTH_INTERVAL: Duration = Duration::from_secs(10);
 /// Time for a running reload to finish when the peer shuts down.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
@@ -38,11 +42,24 @@ pub(super) struct Worker {
     releases: Option<Arc<Releases>>,
     live: Option<LiveRelease>,
     memory: Memory,
+    /// The count of repeated pushes that the last attempt saw.
+    pushes: u64,
     /// Consecutive failures with the present inputs.
     failures: u32,
     /// When to retry, or else to search for drift.
     due: Option<Instant>,
+    health_due: Option<Instant>,
+    /// Whether the symlink leads to a confirmed candidate.
+    runs_candidate: bool,
     rng: Rng,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Task {
+    /// Deploy the goal.
+    Goal,
+    /// Follow the staged rollout, and check the health.
+    Offer { is_health_due: bool },
 }
 
 /// What an attempt depends on.
@@ -57,13 +74,16 @@ struct Inputs {
 impl Worker {
     pub(super) fn new(deployer: Arc<Deployer>, index: usize, target: Target, shutdown: CancellationToken) -> Self {
         Self {
-            memory: Memory { is_pushed: deployer.options.retries_rejected, ..Memory::default() },
+            memory: Memory { is_pushed: deployer.options.is_one_run, ..Memory::default() },
             deployer,
             index,
+            health_due: target.health.as_ref().map(|_| Instant::now()),
+            runs_candidate: false,
             target: Arc::new(target),
             shutdown,
             releases: None,
             live: None,
+            pushes: 0,
             failures: 0,
             due: None,
             rng: Rng::from_seed(getrandom::u64().unwrap_or_default()),
@@ -73,31 +93,64 @@ impl Worker {
     pub(super) async fn run(mut self) {
         let mut changed = self.deployer.candidates.lock().subscribe(self.index);
         let mut handled: Option<Inputs> = None;
+        let mut handled_offer = Offer::default();
         let shutdown = self.shutdown.clone();
         while !shutdown.is_cancelled() {
             changed.mark_unchanged();
-            self.report_duplicates();
-            let inputs = self.inputs().await;
-            let is_new = handled.as_ref() != Some(&inputs);
-            if is_new || self.due.is_some_and(|due| due <= Instant::now()) {
-                if is_new {
-                    self.begin(handled.as_ref(), &inputs);
-                }
-                handled = tokio::select! {
-                    inputs = self.attempt(inputs, is_new) => Some(inputs),
-                    () = async { shutdown.cancelled().await; sleep(SHUTDOWN_GRACE).await } => return,
-                };
+            tokio::select! {
+                () = self.work(&mut handled, &mut handled_offer) => {}
+                () = async { shutdown.cancelled().await; sleep(SHUTDOWN_GRACE).await } => return,
             }
-            match self.due {
-                Some(due) => drop(shutdown.run_until_cancelled(timeout_at(due, changed.changed())).await),
-                None => drop(shutdown.run_until_cancelled(changed.changed()).await),
-            }
+            let due = self.due.into_iter().chain(self.health_due).min().filter(|_| handled.is_some());
+            shutdown.run_until_cancelled(timeout_at(due.unwrap_or_else(Instant::now), changed.changed())).await;
         }
     }
 
-    fn begin(&mut self, before: Option<&Inputs>, now: &Inputs) {
+    /// Does what is new or due. Clears `handled` if the goal needs another attempt at once.
+    async fn work(&mut self, handled: &mut Option<Inputs>, handled_offer: &mut Offer) {
+        self.report_duplicates();
+        let inputs = self.inputs().await;
+        let goal = inputs.goal.clone();
+        let is_new = handled.as_ref() != Some(&inputs);
+        if is_new {
+            self.begin(&inputs);
+        }
+        if is_new || self.due.is_some_and(|due| due <= Instant::now()) {
+            *handled = Some(self.attempt(inputs, is_new).await);
+        }
+        let offer = self.deployer.candidates.lock().offer(self.index);
+        let is_health_due = self.health_due.is_some_and(|due| due <= Instant::now());
+        let is_open = offer.participant.is_open(offer.participant.rollout()) && offer.file.is_some();
+        if offer != *handled_offer || (is_new && is_open) || is_health_due {
+            *handled_offer = offer;
+            let result = self.reconcile(goal.as_ref(), Task::Offer { is_health_due }).await;
+            // A trial reports its own failures, but cannot begin without the releases directory.
+            if let (Err(error), None, Some(file)) = (result, &self.releases, &handled_offer.file)
+                && is_open
+            {
+                let failure = trial::failure(&error.message(), None, !self.runs_candidate);
+                self.deployer.set_progress(self.index, file, handled_offer.participant.rollout(), failure);
+            }
+            let link = self.observe().await;
+            self.publish_status(link.clone());
+            if is_health_due || self.runs_candidate {
+                let interval = if self.runs_candidate { trial::MAX_INTERVAL } else { HEALTH_INTERVAL };
+                self.health_due = self.health_due.map(|_| Instant::now() + interval);
+            }
+            if let Some(handled) = handled.as_mut().filter(|_| self.runs_candidate) {
+                handled.link = link;
+            }
+        }
+        if std::mem::take(&mut self.memory.trial.has_reverted) {
+            *handled = None;
+            // The restored service may still be starting.
+            self.health_due = self.health_due.map(|_| Instant::now() + HEALTH_INTERVAL);
+        }
+    }
+
+    fn begin(&mut self, now: &Inputs) {
         self.failures = 0;
-        if before.map_or(0, |before| before.pushes) != now.pushes {
+        if std::mem::replace(&mut self.pushes, now.pushes) != now.pushes {
             self.memory.is_pushed = true;
             self.memory.must_repair = true;
         }
@@ -108,7 +161,7 @@ impl Worker {
         let is_search = !is_new && self.failures == 0;
         self.memory.is_failing = self.failures > 0;
         let started = Instant::now();
-        let result = self.reconcile(inputs.goal.as_ref()).await;
+        let result = self.reconcile(inputs.goal.as_ref(), Task::Goal).await;
         let link = self.observe().await;
         self.publish_status(link.clone());
         if let Some(goal) = inputs.goal.as_ref().filter(|_| !(is_search && result.is_ok())) {
@@ -160,6 +213,7 @@ impl Worker {
             is_serving: self.live.is_some() && is_linked && self.memory.outage.is_none(),
             live: self.live.clone(),
             drift: self.memory.drift.clone(),
+            unhealthy: self.memory.unhealthy.clone(),
             link,
         };
         self.deployer.set_status(self.index, status);
@@ -180,11 +234,7 @@ impl Worker {
     fn message(&self, error: &DeployError) -> String {
         let Some((failure, live)) = self.memory.outage.as_ref().zip(self.live.as_ref()) else { return error.message() };
         let headline = format!("the service may be down: reloading v{} fails: {}", live.version, failure.headline());
-        let details = match error {
-            DeployError::Reload(failure) => command_message(Step::Reload, failure),
-            error => error.message(),
-        };
-        format!("{headline}\n{details}")
+        format!("{headline}\n{}", error.message())
     }
 
     /// Logs a failure, and returns when to try again.
@@ -209,7 +259,7 @@ impl Worker {
         Instant::now() + delay.unwrap_or(DRIFT_INTERVAL)
     }
 
-    async fn reconcile(&mut self, goal: Option<&Goal>) -> Result<(), DeployError> {
+    async fn reconcile(&mut self, goal: Option<&Goal>, task: Task) -> Result<(), DeployError> {
         let link = self.target.deployment.path.clone();
         let known = self.releases.take();
         let open = move || {
@@ -236,7 +286,11 @@ impl Worker {
             memory: &mut self.memory,
             shutdown: &self.shutdown,
         };
-        let result = attempt.run(goal, linked).await;
+        let result = match task {
+            Task::Goal => Box::pin(attempt.run(goal, linked)).await,
+            Task::Offer { is_health_due } => Box::pin(attempt.follow_offer(goal, is_health_due)).await,
+        };
+        self.runs_candidate = attempt.state.trial.as_ref().is_some_and(|trial| trial.step != TrialStep::Unpacked);
         self.live = attempt.state.live_release();
         result
     }

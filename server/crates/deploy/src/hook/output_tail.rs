@@ -42,6 +42,10 @@ impl OutputTail {
         })
     }
 
+    pub(super) fn mute(&mut self) {
+        self.log = None;
+    }
+
     /// Starts a process that takes over the pipe if the peer is killed, so that the hook does not receive SIGPIPE. It is
     /// killed on drop.
     pub(super) fn guard(&self) -> io::Result<Child> {
