@@ -15,7 +15,7 @@ use shared::wire::signed::SignedUpdate;
 
 use crate::peer::PeerError;
 use crate::peer::observer::{Observer, PeerEndpoint};
-use crate::transfer::events::ContentEvent;
+use crate::transfer::events::{ContentEvent, is_disk_problem};
 
 impl Observer for Exporter {
     fn started(&self, _at: PeerEndpoint, catalogue: &Catalogue) {
@@ -75,6 +75,21 @@ impl Observer for Deployer {
             for update in updates {
                 self.merge_stored(update, dir);
             }
+        }
+    }
+
+    fn candidate_content(&self, event: &ContentEvent) {
+        match event {
+            ContentEvent::Stored(entries, dir) | ContentEvent::Kept(entries, dir) => {
+                for entry in entries.iter() {
+                    self.merge_candidate(entry, Ok(Arc::clone(dir)));
+                }
+            }
+            ContentEvent::Failed { update, reason } => self.merge_candidate(update, Err(reason.clone())),
+            ContentEvent::Waits { update, reason } if is_disk_problem(reason) => {
+                self.merge_candidate(update, Err(reason.clone()));
+            }
+            _ => {}
         }
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use grapevine_base::identity::{Key, KeyError};
 use grapevine_base::shutdown::Tasks;
+use grapevine_fleet::Fleet;
 use grapevine_net::dial::{HostPort, Resolver};
 use grapevine_net::pki::Cluster;
 use grapevine_net::pki::credentials::CredentialsError;
@@ -28,8 +29,9 @@ use crate::peer::conn::Traffic;
 use crate::peer::interner::Interner;
 use crate::peer::observer::{Observer as _, Observers, PeerEndpoint};
 use crate::peer::state::{Identity, PersistedState};
-use crate::peer::status::StatusConfig;
 use crate::peer::status::tracker::Tracker;
+use crate::peer::status::{ExportResults, StatusConfig};
+use crate::transfer::Follow;
 use crate::transfer::TransferConfig;
 
 pub mod actor;
@@ -252,10 +254,13 @@ pub async fn spawn_reporting(
         observers.state_was_damaged(quarantined, error);
     }
     let faults = config.faults.clone();
+    let is_origin = config.transfer.as_ref().is_some_and(|transfer| transfer.rules.follow == Follow::Origin);
+    let served = status.fleet.as_ref().filter(|_| is_origin).map(Fleet::candidates);
+    let candidates = served.or_else(|| status.deployments.as_ref().map(ExportResults::candidates));
     let actor =
         Actor::with_fleet(listener, config, persisted, signatures, observers, tasks.clone(), status.fleet.clone())?;
     let credentials = actor.credentials();
-    let handle = run(Box::new(actor), tasks.clone())?;
+    let handle = run(Box::new(actor), candidates, tasks.clone())?;
     let reporter = tracker.clone().map(|tracker| status::start(tracker, status, credentials, faults, &tasks));
     Ok(PeerHandle { reporter, tracker, ..handle })
 }
@@ -271,14 +276,21 @@ pub fn start(
     observers: Observers,
     tasks: Tasks,
 ) -> Result<PeerHandle, PeerError> {
-    run(Box::new(Actor::new(listener, config, persisted, observers, tasks.clone())?), tasks)
+    run(Box::new(Actor::new(listener, config, persisted, observers, tasks.clone())?), None, tasks)
 }
 
 /// Takes a box because a future reserves space for every move of the actor: four times 4 KiB.
-fn run(mut actor: Box<Actor>, tasks: Tasks) -> Result<PeerHandle, PeerError> {
+fn run(
+    mut actor: Box<Actor>,
+    candidates: Option<watch::Receiver<Vec<Arc<FileUpdate>>>>,
+    tasks: Tasks,
+) -> Result<PeerHandle, PeerError> {
     let (commands, inbox) = mpsc::channel(COMMAND_QUEUE);
     let stored = actor.watch_journal();
     let transfer = actor.begin_transfers()?;
+    if let Some((transfer, entries)) = actor.transfer().zip(candidates) {
+        transfer.follow_candidates(entries, &tasks);
+    }
     let PeerEndpoint { peer: id, addr, bound: _ } = actor.place();
     let actor = tasks.spawn(actor.run(inbox));
     Ok(PeerHandle { id, addr, commands, tasks, actor, transfer, reporter: None, tracker: None, stored })

@@ -16,6 +16,7 @@ use shared::wire::content::ContentMessage;
 use shared::wire::content::frame::encode;
 use shared::wire::update::FileUpdate;
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
@@ -35,6 +36,7 @@ pub mod blob_client;
 mod blob_dir;
 mod blob_file;
 mod blob_refs;
+pub(crate) mod candidates;
 mod compression;
 mod connecting;
 mod contacts;
@@ -115,6 +117,13 @@ impl Transfer {
         if let Ok(connection) = connection.detach() {
             self.mailbox.connected(connection);
         }
+    }
+
+    /// Fetches and serves the `entries` of candidates too, until `tasks` is cancelled.
+    pub(crate) fn follow_candidates(&self, entries: watch::Receiver<Vec<Arc<FileUpdate>>>, tasks: &Tasks) {
+        tasks.spawn(
+            tasks.token().clone().run_until_cancelled_owned(candidates::forward(entries, Arc::clone(&self.mailbox))),
+        );
     }
 
     /// Returns the mailbox for notifying the transfer task of file and peer changes.

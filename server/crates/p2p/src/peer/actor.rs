@@ -41,8 +41,8 @@ use crate::peer::observer::{Observer as _, Observers, PeerEndpoint};
 use crate::peer::send_buffers::SendBuffers;
 use crate::peer::state::{Change, Journal, PersistedState, Record};
 use crate::peer::{PeerConfig, PeerError, dialling};
-use crate::transfer::Transfer;
 use crate::transfer::events::Reporter;
+use crate::transfer::{Transfer, candidates};
 
 mod commands;
 mod trust;
@@ -203,14 +203,23 @@ impl Actor {
     /// Fails if system randomness is unavailable.
     pub fn begin_transfers(&mut self) -> Result<Option<JoinHandle<()>>, PeerError> {
         let Some(config) = self.config.transfer.take() else { return Ok(None) };
-        let (observers, endpoint) = (self.observers.clone(), self.endpoint);
+        let observers = self.observers.clone();
+        let endpoint = self.endpoint;
         let faults = self.config.faults.clone();
-        let reporter = Reporter(Arc::new(move |event| observers.content(endpoint, &event)));
+        let reporter = Reporter(Arc::new(move |event| {
+            let [of_files, of_candidates] = candidates::split(event);
+            of_files.inspect(|event| observers.content(endpoint, event));
+            of_candidates.inspect(|event| observers.candidate_content(event));
+        }));
         let (me, cluster) = (self.context.me.clone(), self.config.cluster.name());
         let known: Vec<_> = self.node.catalogue().iter().filter(|update| has_content(update)).cloned().collect();
         let (transfer, end) = Transfer::start((me, cluster, faults), config, known, reporter, &self.tasks)?;
         self.context.transfer = Some(transfer);
         Ok(Some(end))
+    }
+
+    pub(super) fn transfer(&self) -> Option<Transfer> {
+        self.context.transfer.clone()
     }
 
     /// Watches the last persisted sequence number. `None` without a journal.

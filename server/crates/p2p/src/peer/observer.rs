@@ -38,6 +38,9 @@ pub trait Observer: Debug + Send + Sync {
     fn state_was_damaged(&self, aside: &Path, why: &PeerError);
     /// Called for each blob transfer event, from the transfer threads.
     fn content(&self, _at: PeerEndpoint, _event: &ContentEvent) {}
+    /// Like [`Self::content`], for the candidates of staged rollouts. Internal.
+    #[doc(hidden)]
+    fn candidate_content(&self, _event: &ContentEvent) {}
     /// Called while signatures are required: before [`Self::started`], and after each revocation or CA key rotation.
     fn trust_changed(&self, _verifier: &Arc<dyn Verifier>) {}
     /// Called with the signature of a catalogue entry, after the entry itself was reported. A signature loaded at
@@ -76,6 +79,10 @@ impl Observer for Observers {
 
     fn content(&self, at: PeerEndpoint, event: &ContentEvent) {
         self.0.iter().for_each(|observer| observer.content(at, event));
+    }
+
+    fn candidate_content(&self, event: &ContentEvent) {
+        self.0.iter().for_each(|observer| observer.candidate_content(event));
     }
 
     fn trust_changed(&self, verifier: &Arc<dyn Verifier>) {

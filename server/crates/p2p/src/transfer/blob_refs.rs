@@ -52,6 +52,10 @@ impl BlobRefs {
         change
     }
 
+    pub(super) fn blob_of(&self, file: &FileId) -> Option<ManifestHash> {
+        self.newest.get(file)?.manifest
+    }
+
     pub(super) fn referring_to(&self, name: ManifestHash) -> impl Iterator<Item = &Arc<FileUpdate>> {
         self.refs.get(&name).into_iter().flatten().filter_map(|file| self.newest.get(file))
     }

@@ -11,8 +11,9 @@ use grapevine_net::connection::HELLO_TIMEOUT;
 use grapevine_net::dial::wildcard_to_loopback;
 use grapevine_net::pki::credentials::Credentials;
 use shared::rng::Rng;
-use shared::wire::deploy_status::{DeployReport, Details, Extended, FromMachine, FromServer};
+use shared::wire::deploy_status::{DeployReport, Details, Extended, FromMachine};
 use shared::wire::status::{Digests, HEARTBEAT, Hello, MachineInfo, OFFLINE_AFTER, Report, ServerMessage, pages};
+use shared::wire::trial::{self, FromServer, TrialReport};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::fault_injection::InjectedFaults;
@@ -61,11 +62,28 @@ impl Channel {
         }
     }
 
+    /// Sends those of `reports` that are not in `sent`. A server's own peers have no deployments.
+    async fn send_trials(&mut self, reports: Vec<TrialReport>, sent: &mut Vec<TrialReport>) -> Result<(), LinkError> {
+        let Self::Remote(link) = self else { return Ok(()) };
+        for report in reports.iter().filter(|report| !sent.contains(report)) {
+            link.send(&trial::FromMachine::Added(report.clone())).await?;
+        }
+        *sent = reports;
+        Ok(())
+    }
+
     /// Waits for the server's next request to synchronise, and passes other requests to `tracker`. Cancel safe.
     async fn sync_request(&mut self, tracker: &Tracker) -> Result<Digests, LinkError> {
         match self {
             Self::Remote(link) => loop {
                 let message: FromServer = link.receive().await?;
+                let message = match message {
+                    Extended::Added(request) => {
+                        tracker.handle_trial(request);
+                        continue;
+                    }
+                    Extended::Released(message) => message,
+                };
                 match message {
                     Extended::Added(request) => tracker.handle(request),
                     Extended::Released(ServerMessage::Sync(digests)) => break Ok(digests),
@@ -145,6 +163,7 @@ impl Sender {
         let mut monitor = self.measure_disks().await;
         let mut rejections = self.tracker.rejections();
         let mut sent_details = None;
+        let mut sent_trials = Vec::new();
         let mut rng = Rng::from_seed(self.tracker.incarnation);
         let mut heartbeat_at = Instant::now();
         // A peer paused by an injected fault goes offline like a suspended process.
@@ -168,6 +187,10 @@ impl Sender {
             let details = self.tracker.live_releases().map(|live| Details { live, disks: monitor.disks.clone() });
             if let Some(details) = details.filter(|details| sent_details.as_ref() != Some(details)) {
                 channel.send_details(sent_details.insert(details).clone()).await?;
+            }
+            // A server sends requests only to a machine whose details it has.
+            if sent_details.is_some() {
+                channel.send_trials(self.tracker.trial_reports(), &mut sent_trials).await?;
             }
             let info = self.tracker.info(monitor.least_free_bytes(), rejections.clone());
             if sent_info.as_ref() != Some(&info) {

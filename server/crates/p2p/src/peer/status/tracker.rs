@@ -22,6 +22,7 @@ use shared::wire::status::{
     DigestKey, Digests, FileReport, MAX_ITEMS, MAX_NAME_BYTES, MAX_TEXT_BYTES, MachineInfo, Phase, Progress,
     Rejections, Revision, SERVER_SUFFIX,
 };
+use shared::wire::trial::{TrialReport, TrialRequest};
 use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
 
@@ -157,6 +158,15 @@ impl Tracker {
     /// Returns `None` while they are unknown.
     pub(super) fn live_releases(&self) -> Option<Vec<LiveRelease>> {
         if self.deployments.is_some() { self.state.lock().deployments.live.clone() } else { Some(Vec::new()) }
+    }
+
+    /// Returns the machine's part in staged rollouts, beginning with [`TrialReport::Join`] if it has deployments.
+    pub(super) fn trial_reports(&self) -> Vec<TrialReport> {
+        self.deployments.as_ref().map(ExportResults::trial_reports).unwrap_or_default()
+    }
+
+    pub(super) fn handle_trial(&self, request: TrialRequest) {
+        self.deployments.as_ref().inspect(|deployments| deployments.request_trial(request));
     }
 
     /// Acts on a server's request, and makes sure that a report on the file follows.
@@ -352,6 +362,10 @@ impl Subscriber for Tracker {
         if has_failed || is_repair {
             self.modify(update, FileStatus::restart_deployment);
         }
+    }
+
+    fn trials_changed(&self) {
+        self.notify(None);
     }
 
     fn set_summary(&self, summary: Arc<Summary>) {

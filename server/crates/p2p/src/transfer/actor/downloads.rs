@@ -8,6 +8,7 @@ use grapevine_storage::blobs::error::BlobError;
 use shared::content::io::Input;
 use shared::ids::ManifestHash;
 use shared::wire::content::{ContentMessage, Held, Run};
+use shared::wire::trial::candidate_of;
 use shared::wire::update::FileUpdate;
 use tokio::task;
 use tokio::time::Instant;
@@ -132,7 +133,9 @@ impl Actor {
         let name = update.manifest;
         match self.files.apply(Arc::clone(&update)) {
             RefChange { added: Some(new), released } => {
-                let previous = released.map(|previous| self.supersede(previous)).unwrap_or_default();
+                let mut previous = released.map(|previous| self.supersede(previous)).unwrap_or_default();
+                // A candidate reuses the chunks of the version that it would replace.
+                previous.extend(candidate_of(&update).and_then(|file| self.files.blob_of(&file)));
                 self.start_download(new, previous);
             }
             RefChange { added: None, released } => {
