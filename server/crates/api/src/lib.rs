@@ -16,6 +16,7 @@ mod probe;
 pub mod public_url;
 mod readiness;
 pub mod routes;
+mod staging;
 mod visibility;
 
 use std::net::IpAddr;
@@ -58,7 +59,7 @@ use crate::public_url::{AllowedHost, BasePath};
 use crate::routes::ui::{self, Asset};
 use crate::routes::{
     accounts, download, entries, events, faults, files, health, history, lab, machines, names, openapi, peers, recover,
-    replicas, republish, rollouts, shares, signin, stream, troubleshooting,
+    replicas, republish, rollouts, shares, signin, stages, stream, troubleshooting,
 };
 
 /// Minimum size at which JSON is compressed. Smaller bodies fit in one packet anyway.
@@ -244,6 +245,9 @@ fn api() -> OpenApiRouter<AppState> {
         .routes(routes!(history::way))
         .routes(routes!(rollouts::rollout))
         .routes(routes!(rollouts::rollouts))
+        .routes(routes!(stages::get_policy, stages::set_policy, stages::clear_policy))
+        .routes(routes!(stages::get_stages))
+        .routes(routes!(stages::control))
         .routes(routes!(machines::list))
         .routes(routes!(machines::detail, machines::forget))
         .routes(routes!(recover::recover))

@@ -19,6 +19,7 @@ pub mod republish;
 pub(crate) mod rollouts;
 pub mod shares;
 pub mod signin;
+pub(crate) mod stages;
 pub mod stream;
 pub(crate) mod troubleshooting;
 pub mod ui;

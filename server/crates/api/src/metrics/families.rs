@@ -87,6 +87,10 @@ families! {
         "Files whose latest version failed on an online machine.";
     ROLLOUT_AGE: Gauge "grapevine_rollout_oldest_incomplete_age_seconds" [] SERVERS
         "Age of the incomplete rollout that the server has known longest, or 0.";
+    STAGED_ROLLOUTS: Gauge "grapevine_staged_rollouts" ["state"] SERVERS
+        "Names whose latest staged rollout is running, paused or aborted.";
+    STAGED_STALL: Gauge "grapevine_staged_rollout_stalled_seconds" [] SERVERS
+        "Longest time beyond its soak for which a staged rollout has not advanced, unless paused by its policy or an operator.";
     ROLLOUT_DONE: Histogram "grapevine_rollout_done_seconds" [] SERVERS
         "Time from a commit on this server until one machine reports done, for machines that were online throughout.";
     REPORTS_REFUSED: Counter "grapevine_status_reports_refused_total" [] SERVERS

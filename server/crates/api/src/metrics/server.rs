@@ -6,6 +6,7 @@ use grapevine_base::clock;
 use grapevine_base::events::Hub;
 use grapevine_fleet::{Fleet, FleetSummary};
 use grapevine_storage::store::Store;
+use grapevine_storage::store::rollouts::RolloutSummary;
 use shared::wire::event::PartState;
 use shared::wire::rest::ReadyOut;
 
@@ -18,6 +19,12 @@ pub(crate) async fn collect_pipeline(report: &ReadyOut, store: &Store, out: &mut
     out.add_known(&families::OUTBOX_AGE, &[], store.oldest_pending_ms().await.ok().map(age));
     out.add_known(&families::QUEUE, &[], report.queue);
     out.add_known(&families::DEAD_LETTERS, &[], report.dead_letters);
+    if let Ok(RolloutSummary { running, paused, aborted, stalled_ms }) = store.rollout_summary().await {
+        for (state, count) in [("running", running), ("paused", paused), ("aborted", aborted)] {
+            out.add(&families::STAGED_ROLLOUTS, &[state], count);
+        }
+        out.add(&families::STAGED_STALL, &[], Value::Seconds(Duration::from_millis(stalled_ms).as_secs_f64()));
+    }
 }
 
 /// Adds nothing unless a bridge runs in this process.

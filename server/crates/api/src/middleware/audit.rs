@@ -50,11 +50,17 @@ pub(crate) struct AuditEntry {
 pub(crate) struct Subject {
     name: String,
     version: Version,
+    /// `staged` or `bypassed`, if the file has a policy.
+    stages: Option<&'static str>,
 }
 
 impl Subject {
     pub(crate) fn of(file: &FileRecord) -> Extension<Self> {
-        Extension(Self { name: file.name.clone(), version: file.version })
+        Self::with_stages(file, None)
+    }
+
+    pub(crate) fn with_stages(file: &FileRecord, stages: Option<&'static str>) -> Extension<Self> {
+        Extension(Self { name: file.name.clone(), version: file.version, stages })
     }
 }
 
@@ -82,6 +88,7 @@ impl AuditEntry {
             "status": status.as_u16(),
             "name": subject.as_ref().map(|subject| &subject.name),
             "version": subject.as_ref().map(|subject| subject.version),
+            "stages": subject.as_ref().and_then(|subject| subject.stages),
         });
         format!("{line}\n")
     }

@@ -49,7 +49,7 @@ enum Permission {
 }
 
 /// Each route with its read and write permissions. Unlisted routes require [`Permission::Admin`].
-const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 42] = [
+const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 45] = [
     ("/chunks/{*name}", Permission::Read, Permission::WriteFiles),
     ("/events", Permission::Read, Permission::Admin),
     ("/faults", Permission::Read, Permission::Admin),
@@ -60,9 +60,12 @@ const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 42] = [
     ("/files/{id}/history", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/holders", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/meta", Permission::Read, Permission::WriteFiles),
+    ("/files/{id}/policy", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/receipts", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/rollback", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/rollout", Permission::Read, Permission::WriteFiles),
+    ("/files/{id}/stages", Permission::Read, Permission::WriteFiles),
+    ("/files/{id}/stages/{action}", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/trace", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/way", Permission::Read, Permission::WriteFiles),
     ("/health", Permission::Public, Permission::Public),

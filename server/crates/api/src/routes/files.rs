@@ -1,19 +1,23 @@
 //! Routes to upload, list, replace and delete files.
 
-use axum::Json;
 use axum::body::Body;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use axum::response::IntoResponse;
+use axum::{Extension, Json};
 use grapevine_base::clock;
+use grapevine_base::names::name_key;
 use grapevine_fleet::Fleet;
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::metadata::FileRecord;
+use grapevine_storage::store::staging::Publication;
 use grapevine_storage::store::{Created, NewContent};
 use serde::Deserialize;
 use shared::ids::UserId;
+use shared::wire::names::PublishOut;
 use shared::wire::rest::{FileOrder, FileOut};
+use shared::wire::staged::{CandidateOut, Rollout};
 use utoipa::{IntoParams, ToSchema};
 
 use crate::error::ApiError;
@@ -23,7 +27,7 @@ use crate::headers::idempotency::{self, KeyGuard};
 use crate::headers::{pagination, preconditions};
 use crate::middleware::audit::Subject;
 use crate::middleware::auth::Caller;
-use crate::{AppState, etag, file_cursor, file_id};
+use crate::{AppState, etag, file_cursor, file_id, staging};
 
 /// The multipart body of an upload.
 #[derive(Debug, ToSchema)]
@@ -142,12 +146,22 @@ pub(crate) async fn list(
     Ok((link, Json(files)).into_response())
 }
 
+/// Query parameters for replacing a file.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct ReplaceQuery {
+    /// Bypass the stages of the file's policy.
+    #[serde(default)]
+    now: bool,
+}
+
 /// Replace a file's content
 ///
 /// `If-Match` must identify the version to replace, which prevents lost updates. The file takes the name and media type
-/// of the upload. Retrying after a lost response does not create another version.
+/// of the upload. Retrying after a lost response does not create another version. If the file has a policy, the content
+/// is rolled out in stages and the file keeps its name.
 #[utoipa::path(put, path = "/files/{id}", tag = "files", security(("user" = [])),
-    params(("id" = String, Path, description = "File ID"),
+    params(("id" = String, Path, description = "File ID"), ReplaceQuery,
         ("if-match" = String, Header, description = "The expected `ETag`, a list of them, or `*`"),
         ("if-none-match" = Option<String>, Header, description = "Return 412 if this `ETag` matches"),
         ("repr-digest" = Option<String>, Header, description = "Digest of the file to verify, as `sha-256=:BASE64:`")),
@@ -155,11 +169,14 @@ pub(crate) async fn list(
     responses(
         (status = 200, description = "File stored", body = FileOut,
             headers(("etag" = String, description = "The new version in quotes"))),
+        (status = 202, description = "Staged rollout started", body = CandidateOut,
+            headers(("location" = String, description = "The rollout's path"))),
         (status = 400, description = "Malformed or partial body, or digest mismatch"),
         (status = 401, description = "Authentication required"),
         (status = 403, description = "Only the owner may replace the file"),
         (status = 404, description = "The file does not exist, or you do not have access"),
         (status = 408, description = "Timed out reading the request body"),
+        (status = 409, description = "The file has a policy, and no online machine could try the content"),
         (status = 412, description = "Version mismatch; `ETag` holds the current version"),
         (status = 413, description = "The file is larger than allowed"),
         (status = 415, description = "The body must be uncompressed multipart/form-data"),
@@ -172,9 +189,11 @@ pub(crate) async fn replace(
     State(state): State<AppState>,
     Caller(user): Caller,
     Path(id): Path<String>,
+    query: Result<Query<ReplaceQuery>, QueryRejection>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response<Body>, ApiError> {
+    let is_immediate = query?.now;
     // Reject the request before reading the body if possible.
     let file = owned_file(&state, &id, &user).await?;
     let precondition = preconditions::for_write(&headers, &file).or_else(|refused| {
@@ -186,13 +205,35 @@ pub(crate) async fn replace(
     // A version that has just gone live must not be pruned.
     state.swarm.fleet().record_deployments().await;
     let store = state.store.clone();
-    let file = run_to_completion(&state, async move { store.replace(file.id, user, precondition, new).await }).await?;
-    Ok((
-        [(header::ETAG, etag::of(file.version))],
-        Subject::of(&file),
-        Json(describe_latest(state.swarm.fleet(), &file)),
-    )
-        .into_response())
+    let mode = staging::mode(&state, name_key(&file.owner, &file.name), is_immediate);
+    let replace = async move { store.replace_staged(file.id, user, precondition, new, mode).await };
+    let file = match run_to_completion(&state, replace).await? {
+        Publication::Version(published) => published.file,
+        Publication::Candidate(rollout, file) => return Ok(respond_staged(&state, &rollout, &file)),
+        Publication::Refused => return Err(staging::refusal()),
+    };
+    let subject = subject(&state, &file, is_immediate).await;
+    let body = Json(describe_latest(state.swarm.fleet(), &file));
+    Ok(([(header::ETAG, etag::of(file.version))], subject, body).into_response())
+}
+
+/// Responds to an upload that became the candidate of `rollout`.
+pub(crate) fn respond_staged(state: &AppState, rollout: &Rollout, file: &FileRecord) -> Response<Body> {
+    state.swarm.fleet().wake_rollouts();
+    let published = PublishOut { file: describe(file), changed: true };
+    let body = CandidateOut { published, stages: staging::describe(state, rollout) };
+    let location = [(header::LOCATION, format!("/files/{}/stages", file.id))];
+    (StatusCode::ACCEPTED, location, Subject::with_stages(file, Some("staged")), Json(body)).into_response()
+}
+
+/// Describes a new version for the audit log, and lets machines learn that it has ended any rollout.
+pub(crate) async fn subject(state: &AppState, file: &FileRecord, is_immediate: bool) -> Extension<Subject> {
+    // The version is committed, so a failed read must not fail the request.
+    let is_bypass = is_immediate && state.store.policy(file.id.clone()).await.map_or(true, |policy| policy.is_some());
+    if is_immediate {
+        state.swarm.fleet().wake_rollouts();
+    }
+    Subject::with_stages(file, is_bypass.then_some("bypassed"))
 }
 
 /// Delete a file

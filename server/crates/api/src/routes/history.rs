@@ -146,7 +146,7 @@ pub(crate) async fn history(
 /// Roll back to an earlier version
 ///
 /// Publishes the content of a retained version as a new version. Creates none if the latest version has that content,
-/// so the request is safe to repeat.
+/// so the request is safe to repeat. It bypasses any policy, and ends an open staged rollout.
 #[utoipa::path(post, path = "/files/{id}/rollback", tag = "files", security(("user" = [])),
     params(("id" = String, Path, description = "File ID"),
         ("if-match" = Option<String>, Header, description = "The expected `ETag` of the latest version")),
@@ -174,9 +174,12 @@ pub(crate) async fn rollback(
     headers: HeaderMap,
     body: Result<JsonBody<RollbackIn>, ApiError>,
 ) -> Result<Response<Body>, ApiError> {
-    let (id, version) = (file_id(&id)?, Version::try_from(body?.0.version)?);
-    let (store, precondition) = (state.store.clone(), preconditions::optional(&headers));
+    let id = file_id(&id)?;
+    let version = Version::try_from(body?.0.version)?;
+    let store = state.store.clone();
+    let precondition = preconditions::optional(&headers);
     names::prepare_change(&state).await;
-    let published = run_to_completion(&state, async move { store.roll_back(id, user, precondition, version).await });
-    Ok(names::respond(&state, &published.await?))
+    let roll_back = async move { store.roll_back(id, user, precondition, version).await };
+    let published = run_to_completion(&state, roll_back).await?;
+    Ok(names::respond(&state, &published, true).await)
 }

@@ -17,6 +17,7 @@ use grapevine_storage::store::NewContent;
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::metadata::{DEFAULT_MEDIA_TYPE, FileRecord};
 use grapevine_storage::store::names::Published;
+use grapevine_storage::store::staging::Publication;
 use serde::Deserialize;
 use shared::ids::UserId;
 use shared::wire::delta_upload;
@@ -24,6 +25,7 @@ use shared::wire::directory::{self, DirectoryError};
 use shared::wire::names::PublishOut;
 use shared::wire::queue::ChangeKind;
 use shared::wire::rest::FileOut;
+use shared::wire::staged::CandidateOut;
 use tokio::task::spawn_blocking;
 use utoipa::IntoParams;
 
@@ -34,8 +36,8 @@ use crate::headers::{pagination, preconditions};
 use crate::middleware::audit::Subject;
 use crate::middleware::auth::Caller;
 use crate::routes::download::{VersionQuery, download_file};
-use crate::routes::files::{describe_latest, insert_header, run_to_completion};
-use crate::{AppState, etag};
+use crate::routes::files::{describe_latest, insert_header, respond_staged, run_to_completion, subject};
+use crate::{AppState, etag, staging};
 
 /// For this long after the server starts, publishing waits for the machines to reconnect. They may know names and
 /// versions that a restored catalogue lacks.
@@ -49,6 +51,9 @@ pub(crate) struct PublishQuery {
     /// Accept an empty file or directory.
     #[serde(default)]
     allow_empty: bool,
+    /// Bypass the stages of the name's policy.
+    #[serde(default)]
+    now: bool,
 }
 
 /// Publish a file or directory under a name
@@ -69,11 +74,14 @@ pub(crate) struct PublishQuery {
         (status = 201, description = "Name created", body = PublishOut,
             headers(("location" = String, description = "The file's path"),
                 ("etag" = String, description = "The version in quotes"))),
+        (status = 202, description = "The name has a policy, and a staged rollout has started", body = CandidateOut,
+            headers(("location" = String, description = "The rollout's path"))),
         (status = 400, description = "Partial body, or digest mismatch"),
         (status = 401, description = "Authentication required"),
         (status = 403, description = "Cross-origin request rejected"),
         (status = 408, description = "Timed out reading the request body"),
-        (status = 409, description = "The peers have this name from another server, or a delta refers to an unknown chunk"),
+        (status = 409, description = "The peers have this name from another server, a delta refers to an unknown chunk, or no \
+            online machine could try a candidate"),
         (status = 412, description = "Precondition failed"),
         (status = 413, description = "The content is larger than allowed"),
         (status = 415, description = "The body is compressed or multipart"),
@@ -89,15 +97,16 @@ pub(crate) async fn publish(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response<Body>, ApiError> {
-    let (name, allow_empty, tasks) = (qualify(user, &name)?, query?.allow_empty, state.tasks.clone());
+    let name = qualify(user, &name)?;
+    let tasks = state.tasks.clone();
     // A disconnect drops the handler. The task then keeps a partial delta, or publishes content that is complete.
-    tasks.spawn(receive_and_publish(state, name, allow_empty, headers, body)).await?
+    tasks.spawn(receive_and_publish(state, name, query?.0, headers, body)).await?
 }
 
 async fn receive_and_publish(
     state: AppState,
     name: QualifiedName,
-    allow_empty: bool,
+    PublishQuery { allow_empty, now }: PublishQuery,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response<Body>, ApiError> {
@@ -121,8 +130,11 @@ async fn receive_and_publish(
     };
     prepare_change(&state).await;
     let new = NewContent { name: name.name.to_string(), content_type, received };
-    match state.store.publish(name, precondition, may_create, new).await.map_err(ApiError::from) {
-        Ok(published) => Ok(respond(&state, &published)),
+    let mode = staging::mode(&state, name.key(), now);
+    match state.store.publish_staged(name, precondition, may_create, new, mode).await.map_err(ApiError::from) {
+        Ok(Publication::Version(published)) => Ok(respond(&state, &published, now).await),
+        Ok(Publication::Candidate(rollout, file)) => Ok(respond_staged(&state, &rollout, &file)),
+        Ok(Publication::Refused) => Err(staging::refusal()),
         Err(ApiError::NotFound) => Err(ApiError::PreconditionFailed),
         Err(error) => Err(error),
     }
@@ -147,7 +159,11 @@ async fn inspect(blob: StagedBlob) -> Result<(StagedBlob, Option<u64>), ApiError
 }
 
 /// Describes a publication. If it changed nothing, also asks the machines to retry the version.
-pub(crate) fn respond(state: &AppState, Published { file, change }: &Published) -> Response<Body> {
+pub(crate) async fn respond(
+    state: &AppState,
+    Published { file, change }: &Published,
+    is_immediate: bool,
+) -> Response<Body> {
     let mut headers = HeaderMap::new();
     let is_new = *change == Some(ChangeKind::Uploaded);
     insert_header(&mut headers, header::ETAG, etag::of(file.version));
@@ -158,7 +174,8 @@ pub(crate) fn respond(state: &AppState, Published { file, change }: &Published) 
     if change.is_none() {
         state.swarm.fleet().request_retry(file);
     }
-    (if is_new { StatusCode::CREATED } else { StatusCode::OK }, headers, Subject::of(file), Json(body)).into_response()
+    let subject = subject(state, file, is_immediate).await;
+    (if is_new { StatusCode::CREATED } else { StatusCode::OK }, headers, subject, Json(body)).into_response()
 }
 
 /// List the chunks that a delta upload may refer to

@@ -9,11 +9,13 @@ use axum::extract::{Extension, Query, State};
 use axum::http::Response;
 use axum::response::IntoResponse as _;
 use grapevine_base::flag_values;
-use grapevine_fleet::Fleet;
+use grapevine_fleet::{Fleet, LegacyProbes};
 use grapevine_storage::accounts::SignedIn;
+use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::metadata::FileRecord;
+use grapevine_storage::store::status::FileScope;
 use serde::Deserialize;
-use shared::ids::Version;
+use shared::ids::{FileId, Version};
 use shared::wire::fleet::RolloutOut;
 use tokio::select;
 use tokio::time::{Instant, sleep_until};
@@ -23,7 +25,7 @@ use crate::error::ApiError;
 use crate::extract::path::Path;
 use crate::headers::pagination;
 use crate::middleware::auth::StatusScope;
-use crate::{AppState, file_cursor, file_id, probe};
+use crate::{AppState, file_cursor, file_id, probe, staging};
 
 /// Bounds how long one request occupies a connection.
 const MAX_WAIT_MINUTES: u64 = 5;
@@ -37,7 +39,7 @@ const SCAN_BATCH: u32 = 128;
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RolloutQuery {
-    /// Version to report on. Defaults to the latest at the start of the request.
+    /// Version to report on, or that a candidate would become. Defaults to the latest at the start of the request.
     version: Option<u64>,
     /// How long to wait for completion, such as `30s`. At most `5m`.
     wait: Option<String>,
@@ -74,7 +76,10 @@ pub(crate) async fn rollout(
     let (mut changes, mut probe_at) = (fleet.changes(), Instant::now());
     loop {
         changes.mark_unchanged();
-        let (file, latest) = state.store.file_in(scope.clone(), id.clone(), version).await?;
+        let (file, latest) = match state.store.file_in(scope.clone(), id.clone(), version).await {
+            Err(StoreError::NotFound) if version.is_some() => return of_candidate(&state, scope, id, version).await,
+            found => found?,
+        };
         version = Some(file.version);
         let (counts, now) = (fleet.counts(&file), Instant::now());
         let is_over = now >= deadline || latest > file.version || shutdown.is_cancelled();
@@ -96,6 +101,23 @@ pub(crate) async fn rollout(
             return Err(ApiError::WrongToken);
         }
     }
+}
+
+/// Describes the candidate that would become `version`, without waiting.
+async fn of_candidate(
+    state: &AppState,
+    scope: FileScope,
+    id: FileId,
+    version: Option<Version>,
+) -> Result<Json<RolloutOut>, ApiError> {
+    // Read first, so that a promotion in between is seen.
+    let rollout = state.store.staged_rollout(id.clone()).await?;
+    let (latest, _) = state.store.file_in(scope, id, None).await?;
+    if Some(latest.version) == version {
+        return Ok(Json(state.swarm.fleet().rollout(&latest, latest.version, &LegacyProbes::default())));
+    }
+    let rollout = rollout.filter(|rollout| Some(rollout.candidate.update.version) == version);
+    Ok(Json(staging::machines(state, &latest, &rollout.ok_or(ApiError::NotFound)?)))
 }
 
 fn parse_wait(text: &str) -> Result<Duration, ApiError> {
