@@ -18,6 +18,7 @@ use crate::error::ClientError;
 
 pub(crate) mod names;
 pub mod routes;
+mod stages;
 
 /// Timeout of an ordinary request, including connecting.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -10,6 +10,8 @@ pub mod proxy;
 pub mod publish;
 pub mod republish;
 pub mod request;
+#[doc(hidden)]
+pub mod stages;
 pub mod status;
 mod terminal;
 pub mod trace;

@@ -21,6 +21,7 @@ mod delta;
 pub mod error;
 #[doc(hidden)] // internal
 pub mod owner;
+mod policy;
 pub mod print;
 mod progress;
 pub mod pull;
@@ -82,7 +83,8 @@ impl Session {
     }
 
     /// Publishes the content of version `to` again. Returns the result and that version's number. Defaults to the
-    /// newest version that was deployed without failures and whose content differs from the latest.
+    /// newest version that was deployed without failures and whose content differs from the latest. While a
+    /// staged rollout is open or aborted, the latest version is the last good one, and thus the default.
     ///
     /// # Errors
     /// Fails if a request fails, the version is not retained, or the name gains a version meanwhile.
@@ -90,6 +92,7 @@ impl Session {
         let latest = self.latest(name).await?;
         let target = match to {
             Some(version) => self.version(name, &latest, version).await?,
+            None if self.has_candidate(&latest).await? => latest.clone(),
             None => self.predecessor(name, &latest).await?,
         };
         let mut retry = self.retry();

@@ -55,8 +55,25 @@ impl Report {
     /// Fails if `file` does not identify a file, a request is rejected, or the server is unavailable when the wait ends.
     pub async fn of_file(client: &Client, file: &str, query: RolloutQuery) -> Result<Self, ClientError> {
         let wait = Wait::start(client, query);
-        let first = wait.retry(|| lookup::rollout(client, file, RolloutQuery { wait: None, ..query })).await?;
-        Ok(Self::File(wait.follow(first).await?))
+        Ok(Self::File(wait.follow(Self::find(client, file, query).await?).await?))
+    }
+
+    /// The first half of [`Self::of_file`]: fetches the rollout without waiting for it. Internal.
+    ///
+    /// # Errors
+    /// Fails like [`Self::of_file`].
+    #[doc(hidden)]
+    pub async fn find(client: &Client, file: &str, query: RolloutQuery) -> Result<RolloutOut, ClientError> {
+        Wait::start(client, query).retry(|| lookup::rollout(client, file, RolloutQuery { wait: None, ..query })).await
+    }
+
+    /// The second half of [`Self::of_file`]. Internal.
+    ///
+    /// # Errors
+    /// Fails like [`Self::of_file`].
+    #[doc(hidden)]
+    pub async fn follow(client: &Client, rollout: RolloutOut, query: RolloutQuery) -> Result<Self, ClientError> {
+        Ok(Self::File(Wait::start(client, query).follow(rollout).await?))
     }
 
     /// Fetches the rollouts of all visible files. Ignores `query.version`: a wait ends when every latest version is

@@ -95,8 +95,11 @@ impl Client {
         name: &Name,
         body: Body,
         size_bytes: Option<u64>,
+        is_immediate: bool,
     ) -> Result<PublishOut, ClientError> {
-        let request = self.request(Method::PUT, &format!("/names/{}?allow_empty=true", encode(name)));
+        // Release 0.2.0 rejects the parameter.
+        let now = if is_immediate { "&now=true" } else { "" };
+        let request = self.request(Method::PUT, &format!("/names/{}?allow_empty=true{now}", encode(name)));
         let request = match size_bytes {
             Some(size_bytes) => request.header(CONTENT_LENGTH, size_bytes),
             None => request.header(CONTENT_TYPE, delta_upload::MEDIA_TYPE),

@@ -53,15 +53,20 @@ impl Session {
     /// # Errors
     /// Fails if the source is unusable or changes while it is read, or if the server rejects it or stays unavailable.
     pub async fn push(&self, options: PushOptions) -> Result<PublishOut, PublishError> {
-        self.push_with(options, ScanOptions::default()).await
+        self.push_with(options, ScanOptions::default(), false).await
     }
 
-    /// Like [`Self::push`], with further options for a directory.
+    /// Like [`Self::push`], with further options for a directory. `is_immediate` bypasses the name's policy.
     ///
     /// # Errors
     /// Fails as [`Self::push`] does.
     #[doc(hidden)] // internal
-    pub async fn push_with(&self, options: PushOptions, scan: ScanOptions) -> Result<PublishOut, PublishError> {
+    pub async fn push_with(
+        &self,
+        options: PushOptions,
+        scan: ScanOptions,
+        is_immediate: bool,
+    ) -> Result<PublishOut, PublishError> {
         let is_named = options.name.is_some();
         let name = options.name.clone().map_or_else(|| default_name(&options.path), Ok)?;
         let allow_kind_change = options.allow_kind_change;
@@ -92,7 +97,7 @@ impl Session {
                 retry = self.retry();
                 most_known = count;
             }
-            let (response, hash) = self.upload(&name, &source, known).await?;
+            let (response, hash) = self.upload(&name, &source, known, is_immediate).await?;
             match response {
                 // The chunks are gone, for example because of a concurrent push.
                 Err(ClientError::Rejected { status: StatusCode::CONFLICT, .. }) if count > 0 => may_refer = false,
@@ -114,13 +119,14 @@ impl Session {
         name: &Name,
         source: &Arc<Source>,
         known: Option<Vec<[u8; 32]>>,
+        is_immediate: bool,
     ) -> Result<(Result<PublishOut, ClientError>, Option<String>), PublishError> {
         let total = source.size_bytes();
         let length = known.is_none().then_some(total);
         let refers = known.as_ref().is_some_and(|known| !known.is_empty());
         let copy_time = Duration::from_secs(if refers { total / MIN_COPY_BYTES_PER_S } else { 0 });
         let Upload { body, mut sent, reader, guard } = body::start(Arc::clone(source), known);
-        let mut request = pin!(self.client.put(name, body, length));
+        let mut request = pin!(self.client.put(name, body, length, is_immediate));
         let mut progress = Progress::new("uploading");
         let response = loop {
             let done = *sent.borrow_and_update();

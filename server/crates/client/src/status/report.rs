@@ -26,6 +26,14 @@ pub(crate) fn print(
     out: &mut impl Write,
 ) -> io::Result<()> {
     writeln!(out, "{}", printable(&headline(rollout)))?;
+    print_rows(rollout, is_listed, out)
+}
+
+pub(crate) fn print_rows(
+    rollout: &RolloutOut,
+    is_listed: impl Fn(&RolloutMachine) -> bool,
+    out: &mut impl Write,
+) -> io::Result<()> {
     let listed: Vec<_> = rollout.machines.iter().filter(|machine| is_listed(machine)).collect();
     let rows = group(&listed, rollout.version);
     let (shown, omitted) = rows.split_at(rows.len().min(MAX_ROWS));
@@ -120,7 +128,9 @@ mod tests {
         };
         let machines: Vec<_> = errors.enumerate().map(machine).collect();
         let mut counts = shared::wire::fleet::RolloutCounts::default();
-        machines.iter().for_each(|_| counts.add(RolloutState::Failed));
+        for _ in &machines {
+            counts.add(RolloutState::Failed);
+        }
         let rollout = json!({
             "id": "f", "filename": "site", "owner_id": "ci", "version": 2, "size_bytes": 1, "expected": counts.expected,
             "done": 0, "complete": false, "superseded": false, "counts": counts, "machines": machines,

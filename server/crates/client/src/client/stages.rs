@@ -1,0 +1,47 @@
+//! Typed requests for policies and staged rollouts.
+
+use reqwest::{Method, StatusCode};
+use serde::de::DeserializeOwned;
+use shared::wire::policy::Policy;
+use shared::wire::staged::StagesOut;
+
+use crate::client::routes::percent_encode;
+use crate::client::{Client, REQUEST_TIMEOUT};
+use crate::error::ClientError;
+
+impl Client {
+    /// # Errors
+    /// Fails if the request fails.
+    #[doc(hidden)]
+    pub async fn policy(&self, id: &str) -> Result<Option<Policy>, ClientError> {
+        self.optional(&path(id, "policy")).await
+    }
+
+    pub(crate) async fn set_policy(&self, id: &str, policy: &Policy) -> Result<Policy, ClientError> {
+        self.exchange(self.request(Method::PUT, &path(id, "policy")).json(policy), REQUEST_TIMEOUT).await?.json()
+    }
+
+    pub(crate) async fn clear_policy(&self, id: &str) -> Result<(), ClientError> {
+        self.fetch(Method::DELETE, &path(id, "policy"), REQUEST_TIMEOUT).await.map(drop)
+    }
+
+    pub(crate) async fn stages(&self, id: &str) -> Result<Option<StagesOut>, ClientError> {
+        self.optional(&path(id, "stages")).await
+    }
+
+    pub(crate) async fn control_stages(&self, id: &str, action: &str) -> Result<StagesOut, ClientError> {
+        self.fetch(Method::POST, &path(id, &format!("stages/{action}")), REQUEST_TIMEOUT).await?.json()
+    }
+
+    /// Also returns `None` for a server of release 0.2.0, which lacks the route.
+    async fn optional<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, ClientError> {
+        match self.fetch(Method::GET, path, REQUEST_TIMEOUT).await {
+            Err(ClientError::Rejected { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
+            response => response?.json().map(Some),
+        }
+    }
+}
+
+fn path(id: &str, rest: &str) -> String {
+    format!("/files/{}/{rest}", percent_encode(id))
+}
