@@ -51,6 +51,8 @@ pub mod serve;
 pub mod setup;
 pub mod shared_storage;
 pub mod simulate;
+#[doc(hidden)]
+pub mod stages;
 pub mod status;
 pub mod trace;
 mod values;
@@ -68,6 +70,7 @@ pub(crate) const URL_FLAG: &str = "url_flag";
     version,
     max_term_width = 100,
     subcommand_required = true,
+    subcommands = stages::commands(),
     arg_required_else_help = true,
     after_help = "Set `RUST_LOG` to filter logs, e.g. `debug` or `info,server::peer=trace` (default: `info`).\n\n\
         SIGINT (Ctrl+C) and SIGTERM trigger a graceful shutdown. `serve`, `peer` and `bridge` ignore SIGHUP, so they \
@@ -101,7 +104,6 @@ impl fmt::Debug for Cli {
 
 /// Top-level `grapevine` commands.
 #[derive(Debug, Subcommand)]
-#[expect(clippy::large_enum_variant, reason = "parsed once, and boxing a released variant would break callers")]
 pub enum Command {
     /// Run the server: REST API, dashboard, broker, bridge, local peers and concurrency lab.
     #[command(after_help = "Examples:\n  \
@@ -124,7 +126,7 @@ pub enum Command {
     /// Publish a file or directory under a name, and optionally wait until every machine has it.
     #[command(after_help = "Exit status:\n\n\
         - 0: published or unchanged and, with `--wait`, every expected machine (or `--min`) is done\n\
-        - 1: a machine or a request failed\n\
+        - 1: a machine or a request failed, or a staged rollout was aborted\n\
         - 2: invalid arguments or an unusable source; nothing was published\n\
         - 3: the wait timed out and no machine has failed\n\
         - 4: a newer version superseded the incomplete rollout\n\n\
@@ -132,7 +134,7 @@ pub enum Command {
         grapevine push app.conf --user alice\n  \
         grapevine push ./nginx --name web/nginx --exclude .git --wait 2m\n  \
         grapevine push - --name reports/daily --wait --min 95% --json")]
-    #[command(args = added::args::<SourceFlags>())]
+    #[command(args = added::args::<SourceFlags>(), args = added::args::<stages::NowFlag>())]
     Push(Push),
     /// Download a named file or directory.
     #[command(after_help = "Examples:\n  grapevine pull web/nginx\n  grapevine pull web/nginx old --version 7")]
@@ -146,7 +148,8 @@ pub enum Command {
     /// List the versions of a name, with the results of their deployments.
     #[command(after_help = "Examples:\n  grapevine history web/nginx")]
     History(History),
-    /// Publish the content of an earlier version as a new version. Exit statuses are those of `push`.
+    /// Publish the content of an earlier version as a new version. Bypasses any policy. Exit statuses are those of
+    /// `push`.
     #[command(
         after_help = "Examples:\n  grapevine rollback web/nginx --wait 2m\n  grapevine rollback web/nginx --to 7"
     )]
@@ -154,7 +157,7 @@ pub enum Command {
     /// Show which machines have a file, and why the others do not.
     #[command(after_help = "Exit status:\n\n\
         - 0: at least one machine is expected, and all expected machines are done\n\
-        - 1: the rollout is incomplete or failed, there are no files, or a request failed\n\
+        - 1: the rollout is incomplete, failed or was aborted, there are no files, or a request failed\n\
         - 2: invalid arguments, or an unknown or ambiguous file\n\
         - 3: the wait timed out and no machine has failed\n\
         - 4: a newer version superseded the incomplete rollout\n\n\
@@ -366,7 +369,7 @@ pub use {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
+    use clap::{CommandFactory, FromArgMatches as _};
 
     use super::*;
 
@@ -386,8 +389,13 @@ mod tests {
         for example in examples.lines().map(str::trim) {
             assert!(example.starts_with(path), "`{example}` is not an example of `{path}`");
             let line = example.replace("INVITATION", INVITATION);
-            let cli = Cli::try_parse_from(line.split(' ')).unwrap_or_else(|error| panic!("{example}: {error}"));
-            assert_eq!(cli.command.contradiction(), None, "{example}");
+            let matches = Cli::command().try_get_matches_from(line.split(' '));
+            let matches = matches.unwrap_or_else(|error| panic!("{example}: {error}"));
+            let contradiction = match stages::StagesCommand::from_arg_matches(&matches) {
+                Ok(command) => command.contradiction().is_some(),
+                Err(_released) => Command::from_arg_matches(&matches).unwrap().contradiction().is_some(),
+            };
+            assert!(!contradiction, "{example}");
         }
         for child in command.get_subcommands().filter(|child| !child.is_hide_set()) {
             check_examples(child, &format!("{path} {}", child.get_name()));

@@ -57,6 +57,7 @@ mod backup;
 mod bridge;
 mod client;
 mod cluster;
+mod connection;
 mod data_dir;
 mod export_dir;
 mod initial_sync;
@@ -68,6 +69,8 @@ mod serve;
 mod service;
 mod setup;
 mod shared_storage;
+#[doc(hidden)]
+pub mod stages;
 
 /// Maximum number of files whose replicas the event bus tracks. At about 1 KiB per file, this uses up to 100 MiB.
 const MAX_OVERVIEW_FILES: u32 = 100_000;
@@ -248,7 +251,7 @@ fn run_async(command: Command, added: &Added) -> anyhow::Result<()> {
             Command::Watch(flags) => client::run_watch(flags, signals()?).await,
             Command::Bench(flags) => run_bench(flags).await,
             Command::Republish(flags) => client::run_republish(flags).await,
-            Command::Push(flags) => names::push(flags, added.get()?).await,
+            Command::Push(flags) => names::push(flags, added.get()?, added.get()?).await,
             Command::Pull(flags) => names::pull(flags).await,
             Command::Ls(flags) => names::list(flags).await,
             Command::Rm(flags) => names::remove(flags).await,

@@ -11,17 +11,19 @@ use std::path::{Path, PathBuf};
 use clap::builder::{BoolishValueParser, Resettable};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
-use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches};
+use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches, Subcommand as _};
 use grapevine_base::secret::redact;
 use grapevine_base::text::unquote;
 use grapevine_client::endpoint::Endpoint;
 
 use crate::cli::added::Added;
 use crate::cli::setup::Config;
+use crate::cli::stages::StagesCommand;
 use crate::cli::{self, Cli, URL_FLAG};
 use crate::config::file::{ConfigFile, Setting};
 use crate::config::keys::{DATA_DIR, arg_name, dotted};
 use crate::config::lines::Lines;
+use crate::logging::LogFormat;
 
 mod file;
 mod keys;
@@ -39,6 +41,23 @@ pub struct Settings {
     pub cli: Cli,
     /// Messages to log once logging is initialised.
     pub notes: Vec<String>,
+}
+
+/// Everything that the arguments ask for. Internal.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Invocation {
+    config: Option<PathBuf>,
+    pub log_format: LogFormat,
+    pub notes: Vec<String>,
+    pub action: Action,
+}
+
+#[doc(hidden)]
+#[derive(Debug)]
+pub enum Action {
+    Released(Box<cli::Command>, Added),
+    Stages(Box<StagesCommand>),
 }
 
 /// An error loading the configuration. Every variant except [`ConfigError::Help`] displays as one line.
@@ -73,15 +92,21 @@ pub fn read(
     args: impl IntoIterator<Item = OsString>,
     variable: impl Fn(&str) -> Option<OsString>,
 ) -> Result<Settings, ConfigError> {
-    read_all(args, variable).map(|(settings, _added)| settings)
+    let Invocation { config, log_format, notes, action } = read_all(args, variable)?;
+    match action {
+        Action::Released(command, _) => Ok(Settings { cli: Cli { config, log_format, command: *command }, notes }),
+        Action::Stages(_) => {
+            Err(ConfigError::Flags("this command is available only in the grapevine binary".to_owned()))
+        }
+    }
 }
 
-/// Like [`read`], and also returns the flags that [`Settings`] has no field for. Internal.
+/// Like [`read`], and also accepts the commands and flags that [`Settings`] has no place for. Internal.
 #[doc(hidden)]
 pub fn read_all(
     args: impl IntoIterator<Item = OsString>,
     variable: impl Fn(&str) -> Option<OsString>,
-) -> Result<(Settings, Added), ConfigError> {
+) -> Result<Invocation, ConfigError> {
     parse(&args.into_iter().collect::<Vec<_>>(), &variable)?.map_err(ConfigError::Flags)
 }
 
@@ -114,7 +139,7 @@ pub fn check(
 fn parse(
     args: &[OsString],
     variable: &dyn Fn(&str) -> Option<OsString>,
-) -> Result<Result<(Settings, Added), String>, ConfigError> {
+) -> Result<Result<Invocation, String>, ConfigError> {
     let mut layers = Layers { variable, presets: Vec::new(), lines: Lines::default(), service_links: BTreeMap::new() };
     let mut definition = Cli::command();
     // A lenient first pass finds the file and the command, while required flags may still be missing.
@@ -148,25 +173,44 @@ fn parse(
             };
         }
     };
-    let mut cli =
-        Cli::from_arg_matches(&matches).map_err(|error| ConfigError::Flags(layers.format_error(error, &command)))?;
-    apply_url_flag(&mut cli.command, &matches)?;
-    cli::proxy::apply(&mut cli.command, innermost(&matches), variable).map_err(ConfigError::Flags)?;
-    match &mut cli.command {
+    let invalid = |error| ConfigError::Flags(layers.format_error(error, &command));
+    let config = matches.get_one::<PathBuf>("config").cloned();
+    let action = if matches.subcommand_name().is_some_and(StagesCommand::has_subcommand) {
+        let mut stages = StagesCommand::from_arg_matches(&matches).map_err(invalid)?;
+        let server = &mut stages.common().server;
+        cli::proxy::choose(&mut server.url, &server.client, innermost(&matches), variable)
+            .map_err(ConfigError::Flags)?;
+        stages.contradiction().map_or(Ok(()), |message| Err(ConfigError::Flags(message)))?;
+        Action::Stages(Box::new(stages))
+    } else {
+        let mut released = cli::Command::from_arg_matches(&matches).map_err(invalid)?;
+        complete(&mut released, &matches, &layers, config.as_deref())?;
+        Action::Released(Box::new(released), Added::new(innermost(&matches).clone()))
+    };
+    let log_format = matches.get_one("log_format").copied().unwrap_or(LogFormat::Human);
+    Ok(Ok(Invocation { config, log_format, notes: layers.notes(&definition, &matches), action }))
+}
+
+/// Fills the fields that clap cannot, and checks the combination of flags.
+fn complete(
+    command: &mut cli::Command,
+    matches: &ArgMatches,
+    layers: &Layers<'_>,
+    config: Option<&Path>,
+) -> Result<(), ConfigError> {
+    apply_url_flag(command, matches)?;
+    cli::proxy::apply(command, innermost(matches), layers.variable).map_err(ConfigError::Flags)?;
+    match command {
         cli::Command::Serve(serve) => {
-            serve.keep_versions_given = layers.is_given(&matches, "keep-versions");
-            serve.amqp_url = amqp_urls(&matches);
+            serve.keep_versions_given = layers.is_given(matches, "keep-versions");
+            serve.amqp_url = amqp_urls(matches);
         }
-        cli::Command::Bridge(bridge) => bridge.amqp_url = amqp_urls(&matches).unwrap_or_default(),
-        cli::Command::Peer(peer) => peer.content_given = layers.is_given(&matches, "content"),
-        cli::Command::Config(Config::Check(check)) => check.file = check.file.take().or(cli.config.clone()),
+        cli::Command::Bridge(bridge) => bridge.amqp_url = amqp_urls(matches).unwrap_or_default(),
+        cli::Command::Peer(peer) => peer.content_given = layers.is_given(matches, "content"),
+        cli::Command::Config(Config::Check(check)) => check.file = check.file.take().or(config.map(Path::to_owned)),
         _ => {}
     }
-    if let Some(message) = cli.command.contradiction() {
-        return Err(ConfigError::Flags(message));
-    }
-    let settings = Settings { notes: layers.notes(&definition, &matches), cli };
-    Ok(Ok((settings, Added::new(innermost(&matches).clone()))))
+    command.contradiction().map_or(Ok(()), |message| Err(ConfigError::Flags(message)))
 }
 
 fn innermost(matches: &ArgMatches) -> &ArgMatches {

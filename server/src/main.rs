@@ -8,7 +8,8 @@ use grapevine_base::secret;
 use grapevine_client::publish::rollout::TooFewMachines;
 use grapevine_client::status::Incomplete;
 use server::commands::once::OnceError;
-use server::config::{self, ConfigError, Settings};
+use server::commands::stages::StagesError;
+use server::config::{self, Action, ConfigError, Invocation};
 use server::{commands, init, logging, output};
 use tracing::info;
 
@@ -24,26 +25,36 @@ fn main() -> ExitCode {
             }
         }
     }
-    let (Settings { cli, notes }, added) = match config::read_all(std::env::args_os(), |name| std::env::var_os(name)) {
-        Ok(settings) => settings,
-        Err(ConfigError::Help(error)) => {
-            // clap chooses stdout or stderr. Ignore write errors: the terminal may be closed.
-            drop(error.print());
-            return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(BAD_INPUT));
-        }
-        Err(error) => return fail(&error.into(), BAD_INPUT),
+    let Invocation { log_format, notes, action, .. } =
+        match config::read_all(std::env::args_os(), |name| std::env::var_os(name)) {
+            Ok(settings) => settings,
+            Err(ConfigError::Help(error)) => {
+                // clap chooses stdout or stderr. Ignore write errors: the terminal may be closed.
+                drop(error.print());
+                return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(BAD_INPUT));
+            }
+            Err(error) => return fail(&error.into(), BAD_INPUT),
+        };
+    let log_output = match &action {
+        Action::Released(command, _) => commands::log_output(command),
+        Action::Stages(_) => logging::LogOutput::Terminal,
     };
-    logging::start(cli.log_format, std::env::var_os("NO_COLOR").as_deref(), commands::log_output(&cli.command));
+    logging::start(log_format, std::env::var_os("NO_COLOR").as_deref(), log_output);
     for note in notes {
         info!("{note}");
     }
-    match commands::run_with(cli.command, &added) {
+    let result = match action {
+        Action::Released(command, added) => commands::run_with(*command, &added),
+        Action::Stages(command) => commands::stages::run(*command),
+    };
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if output::is_stdout_closed(&error) => ExitCode::SUCCESS,
         Err(error) if error.is::<commands::BadInput>() => fail(&error, BAD_INPUT),
         Err(error) if error.is::<TooFewMachines>() => fail(&error, Incomplete::TimedOut.exit_status()),
         Err(error) => {
             let of_rollout = error.downcast_ref().copied().map(Incomplete::exit_status);
+            let of_rollout = of_rollout.or(error.downcast_ref().map(StagesError::exit_status));
             fail(&error, of_rollout.or(error.downcast_ref().map(OnceError::exit_status)).unwrap_or(1))
         }
     }

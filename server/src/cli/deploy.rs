@@ -16,7 +16,7 @@ use toml::{Table, Value};
 
 use crate::cli::added::Added;
 
-const KEYS: &str = "name, path, check, reload, timeout, shared, owner, group and mode";
+const KEYS: &str = "name, path, check, reload, health, canary, timeout, shared, owner, group and mode";
 const DEFAULT_TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(super) fn deployment(text: &str) -> Result<Deployment, String> {
@@ -45,6 +45,8 @@ fn target(text: &str) -> Result<Target, String> {
     let path = field(&mut table, "path", |value| link_path(string(value)?))?;
     let check = field(&mut table, "check", program)?;
     let reload = field(&mut table, "reload", program)?;
+    let health = field(&mut table, "health", program)?;
+    let is_canary = field(&mut table, "canary", boolean)?.unwrap_or(false);
     let shared = field(&mut table, "shared", shared_paths)?.unwrap_or_default();
     let timeout = field(&mut table, "timeout", timeout)?.unwrap_or(DEFAULT_TIMEOUT);
     let attributes = Attributes {
@@ -56,7 +58,7 @@ fn target(text: &str) -> Result<Target, String> {
         return Err(format!("unknown key {key:?}; the keys are {KEYS}"));
     }
     let (name, path) = name.zip(path).ok_or("a deployment needs a name and a path")?;
-    Ok(Target { deployment: Deployment { name, path, check, reload, timeout, attributes }, shared })
+    Ok(Target { deployment: Deployment { name, path, check, reload, timeout, attributes }, shared, health, is_canary })
 }
 
 /// Returns an error message if the deployments cannot run together.
@@ -102,6 +104,11 @@ fn text_of(value: &Value) -> Result<String, String> {
 /// Keeps spaces, which may matter to the program.
 fn argument(value: &Value) -> Result<String, String> {
     value.as_str().map_or_else(|| text_of(value), |text| Ok(text.to_owned()))
+}
+
+fn boolean(value: &Value) -> Result<bool, String> {
+    let written = || string(value).ok()?.to_ascii_lowercase().parse().ok();
+    value.as_bool().or_else(written).ok_or_else(|| "expected true or false".to_owned())
 }
 
 fn timeout(value: &Value) -> Result<Duration, String> {

@@ -3,15 +3,16 @@
 use std::ffi::OsString;
 
 use clap::{ArgMatches, Args, FromArgMatches as _};
+use grapevine_client::endpoint::Endpoint;
 use grapevine_client::proxy::Proxy;
 
-use crate::cli::Command;
 use crate::cli::machines::Machines;
 use crate::cli::names::{History, List, Pull, Push, Remove, Rollback};
 use crate::cli::republish::Republish;
 use crate::cli::status::Status;
 use crate::cli::trace::Trace;
 use crate::cli::watch::Watch;
+use crate::cli::{ClientFlags, Command};
 
 #[derive(Args)]
 pub(super) struct ProxyFlag {
@@ -43,6 +44,15 @@ pub(crate) fn apply(
         | Command::Republish(Republish { url, calling, .. }) => (url, &*calling),
         _ => return Ok(()),
     };
+    choose(url, client, matches, variable)
+}
+
+pub(crate) fn choose(
+    url: &mut Endpoint,
+    client: &ClientFlags,
+    matches: &ArgMatches,
+    variable: &dyn Fn(&str) -> Option<OsString>,
+) -> Result<(), String> {
     if url.has_password() && client.token.is_some() {
         return Err("a password in the server URL and a token both need the Authorization header; omit one".to_owned());
     }

@@ -1,20 +1,23 @@
 //! The commands that connect to a running server.
 
 use grapevine_base::shutdown::{StopSignals, Tasks};
-use grapevine_client::client::Client;
 use grapevine_client::client::routes::RolloutQuery;
 use grapevine_client::error::ClientError;
+use grapevine_client::publish::print;
+use grapevine_client::stages::Staged;
 use grapevine_client::status::Report;
 use grapevine_client::watch::Style;
 use grapevine_client::{machines, republish, trace, watch};
+use shared::wire::staged::WithStages;
+use tokio::time::Instant;
 
-use crate::cli::ServerFlags;
 use crate::cli::machines::{MachineAction, Machines};
 use crate::cli::republish::Republish;
 use crate::cli::status::Status;
 use crate::cli::trace::Trace;
 use crate::cli::watch::Watch;
-use crate::commands::{BadInput, load_trust_roots};
+use crate::commands::connection::{client, stop_signal};
+use crate::commands::{BadInput, load_trust_roots, stages};
 use crate::output::Output;
 
 pub(super) async fn run_status(flags: Status) -> anyhow::Result<()> {
@@ -22,7 +25,38 @@ pub(super) async fn run_status(flags: Status) -> anyhow::Result<()> {
     let client = client(server)?;
     let query = RolloutQuery { version: version.map(|version| version.0), wait, accept_legacy };
     let report = match file {
-        Some(file) => Report::of_file(&client, &file, query).await.map_err(classify)?,
+        Some(file) => {
+            let started = Instant::now();
+            let remaining = || RolloutQuery { wait: wait.map(|wait| wait.saturating_sub(started.elapsed())), ..query };
+            let mut rollout = Report::find(&client, &file, query).await.map_err(classify)?;
+            let mut was_staged = false;
+            if version.is_none()
+                && let Some(mut staged) = Staged::after(&client, &rollout, remaining()).await?
+            {
+                stages::follow(&mut staged, &client, remaining().wait).await?;
+                let machines = staged.machines(&client).await;
+                if let Some(verdict) = stages::verdict(&staged, wait.is_some()) {
+                    let mut out = Output::default();
+                    // A closed pipe must not hide the verdict.
+                    drop(if json {
+                        print::json(
+                            &WithStages { report: machines.unwrap_or(rollout), stages: Some(staged.stages) },
+                            &mut out,
+                        )
+                    } else {
+                        staged.print(machines.ok().as_ref(), &mut out)
+                    });
+                    return Err(verdict);
+                }
+                rollout = machines?;
+                was_staged = true;
+            }
+            tokio::select! {
+                report = Report::follow(&client, rollout, remaining()) => report?,
+                // The wait for the stages has taken over the signals.
+                () = stop_signal(), if was_staged => return Err(stages::StagesError::Interrupted.into()),
+            }
+        }
         None => Report::of_all(&client, query).await?,
     };
     let printed = report.print(json, &mut Output::default());
@@ -79,19 +113,6 @@ pub(super) async fn run_trace(flags: Trace) -> anyhow::Result<()> {
     let trust = load_trust_roots(flags.url.encrypted, &flags.calling.authorities)?;
     let endpoint = flags.url.with(flags.calling.token);
     Ok(trace::run(&endpoint, trust.as_ref(), &flags.file, flags.user.as_ref(), &mut Output::default()).await?)
-}
-
-pub(super) fn client(flags: ServerFlags) -> anyhow::Result<Client> {
-    let trust = load_trust_roots(flags.url.encrypted, &flags.client.authorities)?;
-    Ok(Client::new(&flags.url.with(flags.client.token), trust.as_ref(), flags.user.as_ref())?)
-}
-
-/// Completes on SIGINT or SIGTERM, which kill the process as usual until this is first polled.
-pub(super) async fn stop_signal() {
-    match StopSignals::take(false) {
-        Ok(mut signals) => signals.asked_to_stop().await,
-        Err(_no_handlers) => std::future::pending().await,
-    }
 }
 
 /// Marks an unknown or ambiguous name as a usage error.

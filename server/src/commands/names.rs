@@ -2,32 +2,80 @@
 
 use std::io::{self, Write as _};
 
-use grapevine_base::names::Name;
 use grapevine_client::client::routes::RolloutQuery;
-use grapevine_client::publish::error::PublishError;
 use grapevine_client::publish::owner::Access;
 use grapevine_client::publish::pull::Pulled;
 use grapevine_client::publish::push::PushOptions;
 use grapevine_client::publish::rollout::Quorum;
 use grapevine_client::publish::{Session, print};
+use grapevine_client::stages::Staged;
 use grapevine_client::status::Incomplete;
 use grapevine_tree::pack::ScanOptions;
 use shared::wire::names::{PublishOut, PushReport};
+use shared::wire::staged::{StagesOut, WithStages};
+use tokio::time::Instant;
+use tracing::warn;
 
-use crate::cli::names::{History, List, NameFlags, Pull, Push, Remove, Rollback, SourceFlags, WaitFlags};
-use crate::commands::BadInput;
-use crate::commands::client::{client, stop_signal};
+use crate::cli::names::{History, List, Pull, Push, Remove, Rollback, SourceFlags, WaitFlags};
+use crate::cli::stages::NowFlag;
+use crate::commands::connection::{address, classify, session, stop_signal};
+use crate::commands::stages;
 use crate::output::Output;
 
-pub(super) async fn push(flags: Push, SourceFlags { exclude_from, follow_links }: SourceFlags) -> anyhow::Result<()> {
+pub(super) async fn push(
+    flags: Push,
+    SourceFlags { exclude_from, follow_links }: SourceFlags,
+    NowFlag { now }: NowFlag,
+) -> anyhow::Result<()> {
     let Push { path, name, exclude, allow_empty, allow_kind_change, waiting, common } = flags;
     let (session, name) = match name {
         Some(name) => address(&common, name, Access::Publish).await.map(|(session, name)| (session, Some(name)))?,
         None => (session(&common)?, None),
     };
     let options = PushOptions { path, name, excludes: exclude, allow_empty, allow_kind_change };
-    let published = session.push_with(options, ScanOptions { exclude_from, follow_links }).await.map_err(classify)?;
-    report(&session, published, None, &waiting, common.json).await
+    let published =
+        session.push_with(options, ScanOptions { exclude_from, follow_links }, now).await.map_err(classify)?;
+    match Staged::of_push(&session.client, &published.file, session.retry_for).await? {
+        Some(staged) => report_staged(&session, published, staged, waiting, common.json).await,
+        None => report(&session, published, None, &waiting, common.json).await,
+    }
+}
+
+/// Prints a staged rollout. With a wait, follows it, and then the version that it becomes.
+async fn report_staged(
+    session: &Session,
+    mut published: PublishOut,
+    mut staged: Staged,
+    waiting: WaitFlags,
+    json: bool,
+) -> anyhow::Result<()> {
+    if let Some(note) = staged.unstaged() {
+        warn!("{note}");
+    }
+    if waiting.wait.is_none() && !json {
+        let name = shared::format::printable(&published.file.filename);
+        // Standard error may be closed.
+        drop(writeln!(io::stderr(), "started a staged rollout; follow it with `grapevine status {name} --wait 1h`"));
+    }
+    let started = Instant::now();
+    let followed = stages::follow(&mut staged, &session.client, waiting.wait).await;
+    let verdict = followed.err().or_else(|| stages::verdict(&staged, true).filter(|_| waiting.wait.is_some()));
+    if let Some(wait) = waiting.wait.filter(|_| verdict.is_none()) {
+        published.file.version = staged.stages.version;
+        let waiting = WaitFlags { wait: Some(wait.saturating_sub(started.elapsed())), ..waiting };
+        return wait_and_report(session, published, Some(staged.stages), &waiting, json).await;
+    }
+    let machines = if waiting.wait.is_some() { staged.machines(&session.client).await.ok() } else { None };
+    let mut out = Output::default();
+    let printed = if json {
+        print::json(
+            &WithStages { report: PushReport { published, wait: machines }, stages: Some(staged.stages) },
+            &mut out,
+        )
+    } else {
+        staged.print(machines.as_ref(), &mut out)
+    };
+    verdict.map_or_else(|| Ok(printed?), Err)
 }
 
 pub(super) async fn roll_back(Rollback { name, to, waiting, common }: Rollback) -> anyhow::Result<()> {
@@ -45,35 +93,77 @@ async fn report(
     json: bool,
 ) -> anyhow::Result<()> {
     let mut out = Output::default();
-    if waiting.wait.is_none() {
+    let Some(limit) = waiting.wait else {
         return Ok(if json {
             print::json(&PushReport { published, wait: None }, &mut out)
         } else {
             print::published(&published, restored, &mut out)
         }?);
-    }
+    };
     // Standard error may be closed.
     drop(print::published(&published, restored, &mut io::stderr()));
+    let started = Instant::now();
+    if !published.changed
+        && let Some(mut staged) = Staged::withdrawn_by(&session.client, &published.file, limit).await?
+    {
+        warn!("ended the staged rollout; waiting for its machines to return to v{}", published.file.version);
+        staged.follow(&session.client, limit, |_line| ()).await?;
+        anyhow::ensure!(staged.stages.settled, Incomplete::TimedOut);
+    }
+    let waiting = WaitFlags { wait: Some(limit.saturating_sub(started.elapsed())), ..*waiting };
+    wait_and_report(session, published, None, &waiting, json).await
+}
+
+/// Waits for the machines to have a version. `stages` is the rollout that promoted it.
+async fn wait_and_report(
+    session: &Session,
+    published: PublishOut,
+    stages: Option<StagesOut>,
+    waiting: &WaitFlags,
+    json: bool,
+) -> anyhow::Result<()> {
+    let mut out = Output::default();
     let query = RolloutQuery { version: None, wait: waiting.wait, accept_legacy: waiting.accept_legacy };
     let quorum = waiting.min.unwrap_or(Quorum::ALL);
-    let rollout = match session.wait(&published.file, query, quorum).await {
-        Ok(rollout) => rollout,
-        Err(error) => {
-            // A script still needs the version that was published.
-            drop(json.then(|| print::json(&PushReport { published, wait: None }, &mut out)));
-            return Err(error.into());
-        }
+    let waited = tokio::select! {
+        waited = session.wait(&published.file, query, quorum) => waited.map_err(anyhow::Error::from),
+        // The wait for the stages has taken over the signals.
+        () = stop_signal(), if stages.is_some() => Err(stages::StagesError::Interrupted.into()),
     };
+    let rollout =
+        match waited {
+            Ok(rollout) => rollout,
+            Err(error) => {
+                // A script still needs the version that was published.
+                drop(json.then(|| {
+                    print::json(&WithStages { report: PushReport { published, wait: None }, stages }, &mut out)
+                }));
+                return Err(error);
+            }
+        };
     let verdict = quorum.verdict(&rollout).map(|incomplete| match quorum.shortfall(&rollout.counts) {
         Some(shortfall) if incomplete == Incomplete::TimedOut => anyhow::Error::from(shortfall),
         _ => incomplete.into(),
     });
+    if rollout.counts.failed > 0 && rollout.counts.done == 0 && rollout.version > 1 && !rollout.superseded {
+        let name = shared::format::printable(&rollout.filename);
+        let prevention = match session.client.policy(&rollout.id).await {
+            Ok(None) => {
+                format!(". With `grapevine policy {name} --stages 1`, a push whose deployment fails is not published")
+            }
+            Ok(Some(_)) | Err(_) => String::new(),
+        };
+        let version = rollout.version;
+        warn!(
+            "v{version} is still the latest version, so new machines will get it: run `grapevine rollback {name}`{prevention}"
+        );
+    }
     let printed = if json {
         let mut published = published;
         published.file.rollout = Some(rollout.counts);
         published.file.peers_reached = Some(rollout.counts.reached);
         published.file.peers_holding = Some(rollout.counts.holding);
-        print::json(&PushReport { published, wait: Some(rollout) }, &mut out)
+        print::json(&WithStages { report: PushReport { published, wait: Some(rollout) }, stages }, &mut out)
     } else {
         print::rollout(&rollout, &mut out)
     };
@@ -110,16 +200,4 @@ pub(super) async fn history(History { name, common }: History) -> anyhow::Result
     let versions = session.versions(&name).await.map_err(classify)?;
     let mut out = Output::default();
     Ok(if common.json { print::json(&versions, &mut out) } else { print::versions(&versions, &mut out) }?)
-}
-
-fn session(flags: &NameFlags) -> anyhow::Result<Session> {
-    Ok(Session { client: client(flags.server.clone())?, retry_for: flags.retry_for })
-}
-
-async fn address(flags: &NameFlags, name: Name, access: Access) -> anyhow::Result<(Session, Name)> {
-    session(flags)?.address(name, access).await.map_err(classify)
-}
-
-fn classify(error: PublishError) -> anyhow::Error {
-    if error.is_bad_input() { BadInput::Publish(error).into() } else { error.into() }
 }

@@ -115,7 +115,7 @@ pub(super) async fn run(flags: Peer, added: &Added, mut signals: StopSignals, ru
 fn start_deployer(flags: &Peer, added: &Added, tasks: &Tasks) -> anyhow::Result<Option<Arc<Deployer>>> {
     let targets = deploy::targets(&flags.deploy, added).map_err(anyhow::Error::msg)?;
     // A single run is gone before a repeated push could reach it.
-    let options = Options { keep_free_bytes: flags.contents.keep_free, retries_rejected: flags.once };
+    let options = Options { keep_free_bytes: flags.contents.keep_free, is_one_run: flags.once };
     Ok((!targets.is_empty()).then(|| Deployer::start_with(targets, options, tasks)))
 }
 

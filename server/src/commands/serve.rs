@@ -296,6 +296,7 @@ async fn start_supervisor(
         fleet.share(db.clone()).await.context("failed to load the shared roster")?;
     }
     fleet.record_deployments_in(store.clone()).await.context("failed to load the live versions")?;
+    fleet.drive_rollouts_in(store.clone());
     if is_restored {
         config.contacts.extend(recovery::contacts(&fleet));
     }

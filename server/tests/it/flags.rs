@@ -11,7 +11,8 @@ use grapevine_testbed::ports::free_ports;
 use grapevine_testbed::process::grapevine;
 use server::cli::Cli;
 use server::cli::names::SourceFlags;
-use server::config::{self, ConfigError, Settings};
+use server::cli::stages::NowFlag;
+use server::config::{self, Action, ConfigError, Invocation};
 use tempfile::NamedTempFile;
 
 mod value_formats;
@@ -71,6 +72,10 @@ const SAMPLES: &[(&str, &str)] = &[
     ("seed", "7"),
     ("since", "2026-11-28T06:00:00Z"),
     ("size", "9"),
+    ("soak", "2m"),
+    ("stages", "pause"),
+    ("max-parallel", "2"),
+    ("max-failures", "2"),
     ("upload-limit", "9"),
     ("url", "http://other.example"),
     ("tls-cert", "cert.pem"),
@@ -161,9 +166,14 @@ impl Flag {
         let all = ["grapevine".to_owned()].into_iter().chain(self.command.clone()).chain(self.others.clone());
         let all = all.chain(args.iter().cloned()).map(OsString::from);
         let value = |name: &str| variable.filter(|_| name == self.variable()).map(OsString::from);
-        let (Settings { cli, .. }, added) = config::read_all(all, value)?;
-        let source = (self.command == ["push"]).then(|| added.get::<SourceFlags>().unwrap());
-        Ok(format!("{:?} {:?} {source:?}", cli.log_format, cli.command))
+        let Invocation { log_format, action, .. } = config::read_all(all, value)?;
+        let added = match &action {
+            Action::Released(_, added) if self.command == ["push"] => {
+                Some((added.get::<SourceFlags>().unwrap(), added.get::<NowFlag>().unwrap()))
+            }
+            _ => None,
+        };
+        Ok(format!("{log_format:?} {action:?} {added:?}"))
     }
 
     fn read_with_file(&self, value: &str) -> Result<String, ConfigError> {

@@ -1,0 +1,123 @@
+//! The commands and flags of staged rollouts: `policy`, `rollout` and `push --now`. Internal.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use grapevine_base::flag_values::duration;
+use grapevine_base::names::Name;
+use shared::wire::policy::{Policy, Stage};
+
+use crate::cli::names::NameFlags;
+
+/// The commands that [`super::Command`] has no variant for.
+#[derive(Debug, Subcommand)]
+pub enum StagesCommand {
+    /// Show, set or clear the policy that rolls a name's new content out in stages.
+    #[command(
+        after_help = "Without flags, shows the policy. Flags change only what they name. A new policy starts from \
+        `--stages 1,100% --max-parallel 1 --max-failures 0 --soak 10s`.\n\n\
+        Examples:\n  \
+        grapevine policy web/nginx --stages 1,25%,100% --max-parallel 3 --soak 2m\n  \
+        grapevine policy web/nginx --clear"
+    )]
+    Policy(PolicyFlags),
+    /// Pause, resume or abort a name's staged rollout.
+    #[command(
+        subcommand,
+        after_help = "`grapevine status NAME` shows the rollout.\n\nExamples:\n  grapevine rollout resume web/nginx"
+    )]
+    Rollout(Control),
+}
+
+/// Arguments of `grapevine policy`.
+#[derive(Debug, Args)]
+pub struct PolicyFlags {
+    /// Name whose policy to show or change or, for an admin, `OWNER/NAME`.
+    #[arg(value_name = "NAME", env = "GRAPEVINE_POLICY_NAME")]
+    pub name: Name,
+    /// Cumulative numbers or percentages of the machines that deploy the name, such as 1,25%,100%. `pause` waits for
+    /// `grapevine rollout resume`. A final 100% is implied.
+    #[arg(long, value_name = "LIST", value_delimiter = ',', env = "GRAPEVINE_POLICY_STAGES")]
+    pub stages: Vec<Stage>,
+    /// Number of machines that may be in their trial at once.
+    #[arg(long, value_name = "N", env = "GRAPEVINE_POLICY_MAX_PARALLEL")]
+    pub max_parallel: Option<u32>,
+    /// Number of machines that may fail without aborting the rollout.
+    #[arg(long, value_name = "N", env = "GRAPEVINE_POLICY_MAX_FAILURES")]
+    pub max_failures: Option<u32>,
+    /// How long each machine must stay healthy before another one starts.
+    #[arg(long, value_name = "DURATION", value_parser = duration, env = "GRAPEVINE_POLICY_SOAK")]
+    pub soak: Option<Duration>,
+    /// Remove the policy, so that a push reaches all machines at once.
+    #[arg(long, env = "GRAPEVINE_POLICY_CLEAR")]
+    pub clear: bool,
+    #[command(flatten)]
+    pub common: NameFlags,
+}
+
+/// Arguments of `grapevine rollout`.
+#[derive(Debug, Args)]
+pub struct RolloutFlags {
+    /// Name whose rollout to control or, for an admin, `OWNER/NAME`.
+    #[arg(value_name = "NAME", env = "GRAPEVINE_ROLLOUT_NAME")]
+    pub name: Name,
+    #[command(flatten)]
+    pub common: NameFlags,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum Control {
+    /// Let running trials finish, and start no others.
+    #[command(after_help = "Examples:\n  grapevine rollout pause web/nginx")]
+    Pause(RolloutFlags),
+    /// Continue after a pause.
+    #[command(after_help = "Examples:\n  grapevine rollout resume web/nginx")]
+    Resume(RolloutFlags),
+    /// Return every machine to the last good version.
+    #[command(after_help = "Examples:\n  grapevine rollout abort web/nginx")]
+    Abort(RolloutFlags),
+}
+
+/// The flag of `grapevine push` that bypasses a policy.
+#[derive(Debug, Default, Args)]
+pub struct NowFlag {
+    /// Publish to all machines at once, although the name has a policy. Ends an open staged rollout.
+    #[arg(long, env = "GRAPEVINE_PUSH_NOW")]
+    pub now: bool,
+}
+
+impl StagesCommand {
+    pub(crate) fn common(&mut self) -> &mut NameFlags {
+        match self {
+            Self::Policy(flags) => &mut flags.common,
+            Self::Rollout(Control::Pause(flags) | Control::Resume(flags) | Control::Abort(flags)) => &mut flags.common,
+        }
+    }
+
+    pub(crate) fn contradiction(&self) -> Option<String> {
+        let Self::Policy(flags) = self else { return None };
+        if flags.clear && flags.has_changes() {
+            return Some("--clear cannot be combined with flags that set the policy".to_owned());
+        }
+        flags.applied_to(Policy::default()).validated().err().map(|error| error.to_string())
+    }
+}
+
+impl PolicyFlags {
+    pub(crate) fn has_changes(&self) -> bool {
+        !self.stages.is_empty() || self.max_parallel.is_some() || self.max_failures.is_some() || self.soak.is_some()
+    }
+
+    pub(crate) fn applied_to(&self, policy: Policy) -> Policy {
+        Policy {
+            max_parallel: self.max_parallel.unwrap_or(policy.max_parallel),
+            max_failures: self.max_failures.unwrap_or(policy.max_failures),
+            soak_ms: self.soak.map_or(policy.soak_ms, |soak| u64::try_from(soak.as_millis()).unwrap_or(u64::MAX)),
+            stages: if self.stages.is_empty() { policy.stages } else { self.stages.clone() },
+        }
+    }
+}
+
+pub(super) fn commands() -> Vec<clap::Command> {
+    StagesCommand::augment_subcommands(clap::Command::default()).get_subcommands().cloned().collect()
+}

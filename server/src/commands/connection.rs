@@ -1,0 +1,37 @@
+//! What the client commands share: the connection to a server, and their handling of signals and bad input.
+
+use grapevine_base::names::Name;
+use grapevine_base::shutdown::StopSignals;
+use grapevine_client::client::Client;
+use grapevine_client::publish::Session;
+use grapevine_client::publish::error::PublishError;
+use grapevine_client::publish::owner::Access;
+
+use crate::cli::ServerFlags;
+use crate::cli::names::NameFlags;
+use crate::commands::{BadInput, load_trust_roots};
+
+pub(super) fn client(flags: ServerFlags) -> anyhow::Result<Client> {
+    let trust = load_trust_roots(flags.url.encrypted, &flags.client.authorities)?;
+    Ok(Client::new(&flags.url.with(flags.client.token), trust.as_ref(), flags.user.as_ref())?)
+}
+
+/// Completes on SIGINT or SIGTERM, which kill the process as usual until this is first polled.
+pub(super) async fn stop_signal() {
+    match StopSignals::take(false) {
+        Ok(mut signals) => signals.asked_to_stop().await,
+        Err(_no_handlers) => std::future::pending().await,
+    }
+}
+
+pub(super) fn session(flags: &NameFlags) -> anyhow::Result<Session> {
+    Ok(Session { client: client(flags.server.clone())?, retry_for: flags.retry_for })
+}
+
+pub(super) async fn address(flags: &NameFlags, name: Name, access: Access) -> anyhow::Result<(Session, Name)> {
+    session(flags)?.address(name, access).await.map_err(classify)
+}
+
+pub(super) fn classify(error: PublishError) -> anyhow::Error {
+    if error.is_bad_input() { BadInput::Publish(error).into() } else { error.into() }
+}
