@@ -68,6 +68,12 @@ impl UploadPhase {
     }
 }
 
+/// Returns whether an upload has started a staged rollout. `response` then describes a version that does not exist yet.
+#[doc(hidden)]
+pub fn is_candidate(response: &FileOut) -> bool {
+    response.version > 1 && response.rollout.is_none()
+}
+
 /// Numbers of uploads by outcome, for the tray's summary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct UploadTotals {

@@ -3,7 +3,7 @@
 pub mod picker;
 
 use dashboard::model::trace::Trace;
-use dashboard::model::upload::{UploadPhase, remaining_secs};
+use dashboard::model::upload::{UploadPhase, is_candidate, remaining_secs};
 use dashboard::route::Tab;
 use dashboard::{format, views};
 use leptos::callback::{Callable, Callback};
@@ -96,6 +96,10 @@ fn UploadRow(item: UploadItem, actions: UploadActions, counts: Option<CountsLook
     });
     let body = part(move || {
         Some(match body_phase.get() {
+            UploadPhase::Stored(file) if is_candidate(&file) => {
+                let FileOut { version, filename, .. } = *file;
+                format!("Staged rollout started: this becomes v{version} if every stage passes. Follow it with: grapevine status {filename}").into_any()
+            }
             UploadPhase::Stored(file) => {
                 let is_unchanged = base_version == Some(Version(file.version));
                 let note = is_unchanged.then(|| format!("Unchanged: v{} already has this content", file.version));

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use dashboard::api::RestError;
 use dashboard::model::trace::Trace;
-use dashboard::model::upload::{SpeedMeter, UploadPhase};
+use dashboard::model::upload::{SpeedMeter, UploadPhase, is_candidate};
 use dashboard::route::Tab;
 use dashboard::timeline::Timeline;
 use dashboard::views;
@@ -358,7 +358,9 @@ impl Uploads {
                 match result {
                     Ok(file) => {
                         self.jobs.update_value(|jobs| drop(jobs.remove(&id)));
-                        self.on_stored.run((*file).clone());
+                        if !is_candidate(&file) {
+                            self.on_stored.run((*file).clone());
+                        }
                         phase.set(UploadPhase::Stored(file));
                     }
                     Err(error) => self.fail(id, &error),

@@ -1,6 +1,7 @@
 //! The Files view: rollout status, uploads, downloads and roles.
 
 use grapevine_storage::accounts::{add_user, create_token};
+use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::wait::wait_for_content;
 use reqwest::Method;
@@ -157,6 +158,24 @@ async fn replace_keeps_the_name_and_updates_the_date() {
 
     browser.click("[data-testid='file-row'] [popovertarget]").await;
     wait_for_visible(&browser, "main :is(summary, button)", "curl", 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replace_obeys_a_policy() {
+    let fleet = Fleet::open(1, &[]);
+    let workspace = Workspace::new(&fleet);
+    let first = fleet.upload("app.conf", b"one").await;
+    let _web = fleet.peer("web", &["--deploy", &format!("alice/app.conf={}", workspace.path("live").display())]);
+    fleet.wait_for_machine("web", MachineState::Online).await;
+    workspace.run("status app.conf --wait 1m");
+    workspace.run("policy app.conf --stages 1,pause --soak 0");
+    let browser = open_files(&fleet).await;
+    let (candidate, _) = file("candidate", b"two");
+    browser.select_file("[data-testid='file-replace']", candidate.path()).await;
+    browser.wait_for_text("upload-progress", "Staged rollout started: this becomes v2").await;
+    wait_for_content(&workspace.path("live"), "two").await;
+    browser.screenshot("files-staged.png").await;
+    assert_eq!(fleet.download(&first.id).await, b"one");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,6 +1,6 @@
 //! Keeps the rollout status of stored uploads current.
 
-use dashboard::model::upload::UploadPhase;
+use dashboard::model::upload::{UploadPhase, is_candidate};
 use dashboard::route::Tab;
 use dashboard::views::replication::streamed_counts;
 use leptos::prelude::*;
@@ -31,7 +31,7 @@ impl Rollouts {
             let (id, version) = item.phase.with(UploadPhase::stored)?;
             let latest = session.model.with(|model| Some(model.overview()?.files.get(&id)?.version));
             let is_latest = latest.is_none_or(|latest| latest <= version);
-            (is_latest && rollouts.streamed(&file).is_none()).then_some(*file)
+            (is_latest && !is_candidate(&file) && rollouts.streamed(&file).is_none()).then_some(*file)
         };
         let wanted = move || list.with(|list| list.iter().filter_map(unstreamed).collect::<Vec<_>>());
         // A changed input bypasses the throttle, so it must not change with every upload.
@@ -42,6 +42,9 @@ impl Rollouts {
 
     /// Returns the counts for this version of `file`, or `None` if they are unknown or the version is superseded.
     pub(super) fn counts(self, file: &FileOut) -> Option<RolloutCounts> {
+        if is_candidate(file) {
+            return None;
+        }
         let is_same = |other: &&FileOut| other.id == file.id && other.version == file.version;
         self.streamed(file).or_else(|| self.fetched.with(|fetched| fetched.iter().find(is_same)?.rollout))
     }
