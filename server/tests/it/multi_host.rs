@@ -26,6 +26,7 @@ use tokio::net::TcpStream;
 
 use crate::content::random_bytes;
 use crate::deployments::live_versions::live_versions_outlast_retention_and_restarts;
+use crate::staged::faults::other_host_finishes_the_rollout;
 use crate::support::app::assert_problem;
 
 /// An empty database and bucket, which servers reach through proxies.
@@ -199,4 +200,12 @@ async fn hosts_share_the_live_versions_and_outcomes() {
     let storage = Storage::new();
     let [mut a, b] = storage.two_hosts(&["--keep-versions", "2"]);
     live_versions_outlast_retention_and_restarts(&mut a, Some(&b)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn staged_rollout_survives_the_loss_of_a_host() {
+    let storage = Storage::new();
+    let [mut a, b] = storage.two_hosts(&[]);
+    other_host_finishes_the_rollout(&mut a, &b).await;
+    storage.wait_until_tidy(1).await;
 }

@@ -1,0 +1,96 @@
+//! Staged rollouts, on peers that are separate processes in a cluster.
+
+use std::process::Child;
+
+use grapevine_testbed::client::{Outcome, Workspace};
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::node::Node;
+use grapevine_testbed::process::write_script;
+use grapevine_testbed::wait::eventually;
+use shared::wire::fleet::MachineState;
+use shared::wire::rest::FileOut;
+use shared::wire::staged::{StagesOut, StagesState};
+
+mod control;
+pub(crate) mod faults;
+mod health;
+mod load_balancer;
+
+/// Takes a step and a machine. A reload logs the machine and the release's `page`. The health check fails for a page
+/// that begins with `bad` or while the workspace has `sick-MACHINE`, and waits while it has `hold`.
+const COMMAND: &str = r#"#!/bin/sh
+root=$(dirname "$0")
+if [ "$1" = reload ]; then echo "$2 $(cat page)" >>"$root/reloads"; exit; fi
+while [ -e "$root/hold" ] && grep -q new page; do sleep 0.05; done
+if grep -q ^bad page || [ -e "$root/sick-$2" ]; then echo "connection refused" >&2; exit 1; fi
+"#;
+
+/// Machines that deploy `alice/site` at `MACHINE/live` in the workspace. The first is a canary.
+pub(crate) struct Web {
+    machines: Vec<Node>,
+    workspace: Workspace,
+    file: FileOut,
+}
+
+impl Web {
+    /// Publishes the page `good` to `count` machines, and then sets a policy with the flags `policy`, if any.
+    pub(crate) async fn start(fleet: &Fleet, count: usize, timeout: &str, policy: &str) -> Self {
+        let workspace = Workspace::new(fleet);
+        write_script(workspace.path("command"), COMMAND);
+        workspace.write("site/page", "good");
+        let file = workspace.json("push site");
+        let mut web = Self { machines: Vec::new(), workspace, file };
+        for number in 1..=count {
+            let name = format!("web-{number}");
+            web.machines.push(fleet.peer(&name, &["--deploy", &web.table(&name, timeout)]));
+            fleet.wait_for_machine(&name, MachineState::Online).await;
+        }
+        web.workspace.run("status site --wait 1m");
+        web.take_reloads();
+        if !policy.is_empty() {
+            web.workspace.run(&format!("policy site {policy}"));
+        }
+        web
+    }
+
+    fn table(&self, name: &str, timeout: &str) -> String {
+        let root = self.workspace.path("").display().to_string();
+        let [reload, health] =
+            ["reload", "health"].map(|step| format!("{step} = ['{root}command', '{step}', '{name}']"));
+        let canary = name == "web-1";
+        format!(
+            "{{ name = 'alice/site', path = '{root}{name}/live', {reload}, {health}, timeout = '{timeout}', canary = {canary} }}"
+        )
+    }
+
+    #[track_caller]
+    fn push(&self, page: &str, flags: &str, status: i32) -> Outcome {
+        self.workspace.write("site/page", page);
+        self.workspace.expect(status, &format!("push site{flags}"))
+    }
+
+    fn start_push(&self, page: &str) -> Child {
+        self.workspace.write("site/page", page);
+        self.workspace.command("push site --wait 1m").spawn().unwrap()
+    }
+
+    fn pages(&self) -> Vec<String> {
+        (1..=self.machines.len()).map(|number| self.workspace.read(&format!("web-{number}/live/page"))).collect()
+    }
+
+    async fn wait_for_pages(&self, pages: &[&str]) {
+        eventually(&format!("the machines run {pages:?}"), async || self.pages() == pages).await;
+    }
+
+    fn take_reloads(&self) -> Vec<String> {
+        let reloads = self.workspace.read("reloads").lines().map(str::to_owned).collect();
+        self.workspace.write("reloads", "");
+        reloads
+    }
+
+    async fn wait_for_state(&self, fleet: &Fleet, state: StagesState) -> StagesOut {
+        let path = format!("/files/{}/stages", self.file.id);
+        eventually("a rollout exists", async || fleet.get_response(&path).await.status().is_success()).await;
+        fleet.wait_for(&path, |stages: &StagesOut| stages.state == state).await
+    }
+}

@@ -1,0 +1,48 @@
+//! The `health` command, with and without a policy.
+
+use std::fs;
+
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::wait::eventually;
+use shared::wire::staged::StagesState;
+
+use crate::staged::Web;
+
+#[tokio::test]
+async fn without_a_policy_health_must_pass_once_and_is_then_only_reported() {
+    let fleet = Fleet::cluster(0, &[]);
+    let web = Web::start(&fleet, 1, "1s", "").await;
+    let failed = web.push("bad", " --wait 1m", 1);
+    assert!(failed.stdout.contains("web-1  failed  health: connection refused (still on v1)"), "{failed:?}");
+    assert!(failed.stderr.contains("new machines will get it"), "{failed:?}");
+    assert_eq!(web.take_reloads(), ["web-1 bad", "web-1 good"]);
+
+    web.workspace.write("sick-web-1", "");
+    let is_reported =
+        async || web.workspace.run("machines").contains("web-1: alice/site is unhealthy: connection refused");
+    eventually("the machine is unhealthy", is_reported).await;
+    fs::remove_file(web.workspace.path("sick-web-1")).unwrap();
+    web.push("fixed", " --wait 1m", 0);
+    fleet.wait_for_machines(|machines| machines[0].conditions.is_empty()).await;
+    assert_eq!(web.take_reloads(), ["web-1 fixed"]);
+}
+
+#[tokio::test]
+async fn confirmed_machine_survives_a_restart_and_aborts_the_rollout_when_it_falls_ill() {
+    let fleet = Fleet::cluster(0, &[]);
+    let mut web = Web::start(&fleet, 2, "1m", "--stages 1,pause --soak 0").await;
+    web.push("new", "", 0);
+    web.wait_for_state(&fleet, StagesState::Paused).await;
+    let is_confirmed = async || web.workspace.read("web-1/.live.releases/state.json").contains("confirmed");
+    eventually("the machine knows that it is confirmed", is_confirmed).await;
+    web.machines[0].kill();
+    web.machines[0].restart();
+    web.machines[0].process().wait_for_log("reporting to server");
+    web.workspace.run("status site --version 1 --wait 1m");
+    assert_eq!(web.take_reloads(), ["web-1 new"]);
+
+    web.workspace.write("sick-web-1", "");
+    let report = web.workspace.expect(1, "status site --wait 1m").stdout;
+    assert!(report.starts_with("site: stage 2 of 3: web-1 failed: health: connection refused"), "{report}");
+    assert_eq!(web.take_reloads(), ["web-1 good"]);
+}
