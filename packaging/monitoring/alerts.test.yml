@@ -126,6 +126,27 @@ tests:
           - {labels: '{alertname="GrapevineRolloutStuck", instance="rollout", severity="warning"}', value: 1}
           - {labels: '{alertname="GrapevineWarningCondition", instance="offline", severity="warning"}', value: 1}
 
+  - name: staged rollouts
+    interval: 1m
+    input_series:
+      - {series: 'grapevine_staged_rollouts{instance="aborted", state="aborted"}', values: 1x30}
+      - {series: 'grapevine_staged_rollouts{instance="pushed-again", state="aborted"}', values: 1x5 0x25}
+      - {series: 'grapevine_staged_rollouts{instance="paused", state="paused"}', values: 1x30}
+      - {series: 'grapevine_staged_rollouts{instance="paused", state="aborted"}', values: 0x30}
+      - {series: 'grapevine_staged_rollout_stalled_seconds{instance="paused"}', values: 0x30}
+      - {series: 'grapevine_staged_rollout_stalled_seconds{instance="stuck"}', values: 0+60x30}
+      - {series: 'grapevine_staged_rollout_stalled_seconds{instance="slow"}', values: 0+60x18 0+60x11}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 18m
+        exp_samples:
+          - {labels: '{alertname="GrapevineStagedRolloutAborted", instance="aborted", severity="warning"}', value: 1}
+      - expr: *firing
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="GrapevineStagedRolloutAborted", instance="aborted", severity="warning"}', value: 1}
+          - {labels: '{alertname="GrapevineStagedRolloutStuck", instance="stuck", severity="warning"}', value: 1}
+
   # The clock starts at 0. 1728000 is 20 days later, and 31536000 a year.
   - name: certificates
     interval: 1m

@@ -132,6 +132,26 @@ groups:
             Run `grapevine status` to find the file, then `grapevine status FILE` to find the machines.
             Rollouts also wait for stopped machines: start them, or run `grapevine machines forget NAME`.
 
+      - alert: GrapevineStagedRolloutAborted
+        expr: grapevine_staged_rollouts{state="aborted"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: A staged rollout on {{ $labels.instance }} was aborted
+          description: >-
+            Search the server's log for `[Rollout]` to find the name, then run `grapevine status NAME` for the
+            reason. The next push to the name clears the alert. See /docs/troubleshooting#aborted-or-stuck-rollouts.
+
+      # The metric excludes the soak and intended pauses, but not the time to download the candidate.
+      - alert: GrapevineStagedRolloutStuck
+        expr: grapevine_staged_rollout_stalled_seconds > 900
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A staged rollout on {{ $labels.instance }} has not advanced for {{ $value | humanizeDuration }}
+          description: >-
+            Run `grapevine status NAME` to see what it waits for. After a server outage, continue it with
+            `grapevine rollout resume NAME`. See /docs/troubleshooting#aborted-or-stuck-rollouts.
+
       # ACME clients usually renew 30 days before expiry, so HTTPS has a lower threshold.
       - alert: GrapevineCertificateExpiring
         expr: |
