@@ -22,6 +22,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/compat/overlay.sh
 . scripts/compat/legacy.sh
 . scripts/compat/deployments.sh
+. scripts/compat/stages.sh
 
 TARGET=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 NEW=${BINARIES[new]}
@@ -61,6 +62,7 @@ run_scenarios() {
         publish_and_deploy old "$OLD" "$NEW"
         upgrade_with_deployment
     fi
+    staged_rollout
 }
 
 if [ $# = 0 ]; then set -- 0.1.0 0.2.0; fi
