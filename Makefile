@@ -1,5 +1,5 @@
 # Entry points; the logic is in scripts/.
-.PHONY: help setup build run install uninstall package dev lint check test test-package compat fuzz soak bench bench-fleet bench-shared bench-report fix clean
+.PHONY: help setup build run install uninstall package dev lint check test test-package compat fuzz soak bench bench-fleet bench-rollouts bench-shared bench-report fix clean
 
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 RELEASE := $(TARGET)/release/grapevine
@@ -66,6 +66,9 @@ bench: ## benchmark the codec, merging, reconciliation and the simulator
 
 bench-fleet: build ## compare delivery to many machines with other tools (needs root): make bench-fleet ROWS="baseline update" REPEAT=3
 	@scripts/bench-fleet.sh --repeat $(or $(REPEAT),1) $(ROWS)
+
+bench-rollouts: build ## compare staged rollouts with Nomad (needs root, and micromamba or NOMAD=BINARY): make bench-rollouts REPEAT=3
+	@scripts/bench-rollouts.sh --repeat $(or $(REPEAT),3)
 
 bench-shared: build ## benchmark servers on PostgreSQL and S3; with OLDER=BINARY, compare embedded storage with that build instead
 	@scripts/test-setup.sh
