@@ -93,6 +93,7 @@ fn fleet_bench_measures_processes_and_two_simulated_fleets() {
         assert_eq!(figures["simulated"][index]["machines"], machines);
         assert!(figures["simulated"][index]["resident_kib"].as_u64().unwrap() > 0, "{figures:#}");
     }
+    assert!(figures["staged"]["seconds"].as_f64() > figures["staged"]["soak_seconds"].as_f64(), "{figures:#}");
 }
 
 /// Whether the tests run in a private network namespace, where the benchmark would really partition the network.

@@ -150,7 +150,7 @@ pub struct BenchFleet {
     /// Settling time before measuring.
     #[arg(long, default_value = "15", value_name = "DURATION", value_parser = seconds, env = "GRAPEVINE_BENCH_REST")]
     pub rest: Duration,
-    /// Duration of each idle measurement.
+    /// Duration of each idle measurement, and of all soaks of the staged rollout together.
     #[arg(long, default_value = "30", value_name = "DURATION", value_parser = seconds, env = "GRAPEVINE_BENCH_IDLE")]
     pub idle: Duration,
     /// Duration of the CPU load, during which no peer process should appear offline.

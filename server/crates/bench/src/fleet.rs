@@ -9,11 +9,13 @@ use crate::BenchError;
 use crate::args::BenchFleet;
 use crate::fleet::peers::PeersReport;
 use crate::fleet::scale::ScaleReport;
+use crate::fleet::stages::StagesReport;
 
 mod peers;
 mod scale;
 pub(crate) mod server;
 mod simulated;
+mod stages;
 
 /// Results of the fleet benchmark, as printed by `--json`.
 #[derive(Debug, Serialize)]
@@ -21,6 +23,7 @@ struct FleetReport {
     processes: Option<PeersReport>,
     /// One entry for each fleet size.
     simulated: Vec<ScaleReport>,
+    staged: Option<StagesReport>,
 }
 
 /// Runs the fleet benchmark and prints the results as text or as one JSON object.
@@ -34,9 +37,11 @@ pub async fn run(args: &BenchFleet, out: &mut impl Write) -> Result<(), BenchErr
     let processes = if args.nodes > 0 { Some(peers::run(args).await?) } else { None };
     processes.iter().map(PeersReport::summary).try_for_each(&mut print)?;
     let simulated = if args.machines > 0 { scale::run(args).await? } else { Vec::new() };
-    simulated.iter().map(ScaleReport::summary).try_for_each(print)?;
+    simulated.iter().map(ScaleReport::summary).try_for_each(&mut print)?;
+    let staged = if args.machines > 0 { Some(stages::run(args).await?) } else { None };
+    staged.iter().map(StagesReport::summary).try_for_each(print)?;
     if args.json {
-        writeln!(out, "{}", serde_json::to_string(&FleetReport { processes, simulated })?)?;
+        writeln!(out, "{}", serde_json::to_string(&FleetReport { processes, simulated, staged })?)?;
     }
     Ok(())
 }

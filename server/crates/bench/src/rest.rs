@@ -4,12 +4,16 @@ use std::net::SocketAddr;
 
 use reqwest::multipart::{Form, Part};
 use reqwest::{Body, Client, Method, RequestBuilder, Response, header};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use shared::ids::Version;
 use shared::wire::rest::{FileOut, USER_HEADER};
 
 use crate::BenchError;
 use crate::timeouts::REQUEST_TIMEOUT;
+
+/// Owner of the uploads.
+pub(crate) const USER: &str = "bench";
 
 /// Opens a connection for each request, as separate `curl` commands would.
 #[derive(Clone)]
@@ -27,6 +31,10 @@ impl Rest {
 
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, BenchError> {
         Ok(send(self.request(Method::GET, path)).await?.json().await?)
+    }
+
+    pub(crate) async fn put(&self, path: &str, body: &(impl Serialize + Sync)) -> Result<(), BenchError> {
+        send(self.request(Method::PUT, path).json(body)).await.map(drop)
     }
 
     pub(crate) async fn text(&self, path: &str) -> Result<String, BenchError> {
@@ -52,7 +60,7 @@ impl Rest {
     }
 
     fn request(&self, method: Method, path: &str) -> RequestBuilder {
-        self.client.request(method, format!("http://{}{path}", self.addr)).header(USER_HEADER, "bench")
+        self.client.request(method, format!("http://{}{path}", self.addr)).header(USER_HEADER, USER)
     }
 }
 

@@ -65,7 +65,7 @@ pub(super) async fn run(args: &BenchFleet) -> Result<Vec<ScaleReport>, BenchErro
     for size in [args.machines.div_ceil(SIZE_RATIO), args.machines] {
         for name in (ids.len()..size).map(|number| format!("machine-{number}")) {
             let neighbours = ids.iter().rev().take(NEIGHBOURS).copied().collect();
-            let machine = Machine::new(&server.enrol(&name).await?, name, neighbours)?;
+            let machine = Machine::new(&server.enrol(&name).await?, name, neighbours, Vec::new())?;
             ids.push(machine.id());
             running.spawn(machine.run(server.peer_addr.into(), Arc::clone(&catalogue)));
         }

@@ -1,5 +1,5 @@
 //! A load generator: enrolled machines that speak the status protocol and claim to have every file. They do not gossip,
-//! and their descriptions never change.
+//! and their descriptions never change. They pass every trial of a staged rollout once its soak is over.
 
 use std::convert::Infallible;
 use std::io;
@@ -17,12 +17,14 @@ use grapevine_net::pki::credentials::Credentials;
 use shared::backoff::Backoff;
 use shared::ids::{PeerId, Version};
 use shared::rng::Rng;
+use shared::wire::deploy_status::{self, DeployReport, Details, Extended};
 use shared::wire::rest::FileOut;
 use shared::wire::status::{
-    self, Arrival, DigestKey, Digests, FileReport, HEARTBEAT, Hello, MachineInfo, Phase, Report, Revision,
+    self, Arrival, DigestKey, Digests, FileReport, HEARTBEAT, Hello, MachineInfo, NameKey, Phase, Report, Revision,
     ServerMessage,
 };
-use tokio::time::{sleep, timeout};
+use shared::wire::trial::{FromMachine, FromServer, Order, Progress, TrialReport, TrialRequest};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::BenchError;
 
@@ -57,6 +59,7 @@ impl Catalogue {
 pub(super) struct Machine {
     credentials: Credentials,
     hello: Report,
+    is_deploying: bool,
     rng: Rng,
     /// Consecutive failed connections.
     failures: u32,
@@ -64,10 +67,16 @@ pub(super) struct Machine {
 
 impl Machine {
     /// Creates a machine with the cluster credentials in `dir`.
-    pub(super) fn new(dir: &Path, name: String, neighbours: Vec<PeerId>) -> Result<Self, BenchError> {
+    pub(super) fn new(
+        dir: &Path,
+        name: String,
+        neighbours: Vec<PeerId>,
+        deployments: Vec<NameKey>,
+    ) -> Result<Self, BenchError> {
         let cluster = Cluster::of(dir)?.ok_or_else(|| io::Error::other("the machine is not enrolled"))?;
         let key = Key::of(dir, false).map_err(io::Error::other)?;
         let credentials = cluster.credentials(&key, LeafKind::Peer).map_err(io::Error::other)?;
+        let is_deploying = !deployments.is_empty();
         let info = MachineInfo {
             name,
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -80,11 +89,11 @@ impl Machine {
             neighbours,
             conditions: Vec::new(),
             rejections: None,
-            deployments: Vec::new(),
+            deployments,
         };
         let mut rng = Rng::from_seed(key.public().first_chunk().copied().map_or(0, u64::from_le_bytes));
         let hello = Hello { cluster: cluster.name().clone(), peer: key.peer(), incarnation: rng.any(), info };
-        Ok(Self { credentials, hello: Report::Hello(hello), rng, failures: 0 })
+        Ok(Self { credentials, hello: Report::Hello(hello), is_deploying, rng, failures: 0 })
     }
 
     pub(super) fn id(&self) -> PeerId {
@@ -103,19 +112,45 @@ impl Machine {
     async fn report(&mut self, server: &HostPort, catalogue: &Catalogue) -> Result<(), LinkError> {
         let (mut link, _) = Link::dial(server, &self.credentials).await?;
         link.send(&self.hello).await?;
+        if self.is_deploying {
+            link.send(&deploy_status::FromMachine::Added(DeployReport::Details(Details::default()))).await?;
+            link.send(&FromMachine::Added(TrialReport::Join { canary_for: Vec::new() })).await?;
+        }
+        let mut pending: Option<(Instant, TrialReport)> = None;
         loop {
             let interval = self.rng.duration(HEARTBEAT * 9 / 10, HEARTBEAT * 11 / 10);
-            let Ok(message) = timeout(interval, link.receive()).await else {
-                link.send(&Report::Heartbeat).await?;
+            let interval =
+                pending.as_ref().map_or(interval, |(due, _)| interval.min(due.duration_since(Instant::now())));
+            let Ok(message) = timeout(interval, link.receive::<FromServer>()).await else {
+                match pending.take_if(|(due, _)| *due <= Instant::now()) {
+                    Some((_, report)) => link.send(&FromMachine::Added(report)).await?,
+                    None => link.send(&Report::Heartbeat).await?,
+                }
                 continue;
             };
-            if let ServerMessage::Sync(digests) = message? {
-                self.failures = 0;
-                let buckets = catalogue.digests.difference(&digests);
-                for report in catalogue.reports_in(buckets).chain([Report::Synced { buckets }]) {
-                    link.send(&report).await?;
+            match message? {
+                Extended::Released(Extended::Released(ServerMessage::Sync(digests))) => {
+                    self.failures = 0;
+                    let buckets = catalogue.digests.difference(&digests);
+                    for report in catalogue.reports_in(buckets).chain([Report::Synced { buckets }]) {
+                        link.send(&report).await?;
+                    }
                 }
+                Extended::Released(_) => {}
+                Extended::Added(request) => pending = response_to(request),
             }
         }
     }
+}
+
+/// Returns the next report about a rollout, and when it is due.
+fn response_to(request: TrialRequest) -> Option<(Instant, TrialReport)> {
+    let TrialRequest::Offer { candidate, order, soak_ms, .. } = request else { return None };
+    let (delay_ms, progress) = match order {
+        Order::Prepare => (0, Progress::Ready { budget_ms: 0 }),
+        Order::Try { attempt, is_confirmed: false } => (soak_ms, Progress::Healthy { attempt }),
+        Order::Try { is_confirmed: true, .. } => return None,
+    };
+    let report = TrialReport::Trial { file: candidate.update.file, rollout: candidate.rollout, progress };
+    Some((Instant::now() + Duration::from_millis(delay_ms), report))
 }
