@@ -63,9 +63,10 @@ async fn wait_until_serving(machines: &[WebMachine], page: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tutorial_deploys_rejects_and_rolls_back_without_a_failed_request() {
-    let (server, [api, origin, ports @ ..]) = (Machine::new(), free_ports::<8>());
-    let [init, serve, invite, join, nginx, config, peer, first, curl, second, broken, roll_back, stop] =
+async fn tutorial_fails_requests_only_on_the_machine_that_tries_the_bad_release() {
+    let server = Machine::new();
+    let [api, origin, ports @ ..] = free_ports::<8>();
+    let [init, serve, invite, join, nginx, config, peer, first, curl, second, broken, roll_back, abort, stop] =
         examples("docs/TUTORIAL.md", &[(8000, api), (9001, origin)]);
     server.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api}\n{init}"));
     let _serving = server.start(&format!("{} --port {api} --peer-port {origin}", serve.trim_end()), READY);
@@ -74,7 +75,8 @@ async fn tutorial_deploys_rejects_and_rolls_back_without_a_failed_request() {
 
     let mut machines = Vec::new();
     for (number, ports) in (1..).zip(ports.chunks(2)) {
-        let (machine, substitutes) = (Machine::new(), [(8080, ports[0]), (9011, ports[1])]);
+        let machine = Machine::new();
+        let substitutes = [(8080, ports[0]), (9011, ports[1])];
         machine.run(&invitation);
         machine.run(&replace_ports(&nginx, &substitutes));
         let mut web = WebMachine { machine, port: ports[0], stop_nginx: stop.clone(), peer: None };
@@ -116,4 +118,25 @@ async fn tutorial_deploys_rejects_and_rolls_back_without_a_failed_request() {
         assert!(responses.iter().any(|page| page == "version 2\n"), "{responses:?}");
         assert!(responses.iter().all(|page| ["version 1\n", "version 2\n"].contains(&&**page)), "{responses:?}");
     }
+
+    assert_aborts_on_one_machine(&server, &machines, &abort).await;
+}
+
+/// The first failed health check ends the rollout, so the test does not wait for the documented soak.
+async fn assert_aborts_on_one_machine(server: &Machine, machines: &[WebMachine], block: &str) {
+    let is_over = Arc::new(AtomicBool::new(false));
+    let clients: Vec<_> = machines.iter().map(|web| poll(web.port, Arc::clone(&is_over))).collect();
+    let report = server.run(block);
+    assert!(report.ends_with("web/nginx: aborted; all 3 machines are on v4\nexit status 1\n"), "{report}");
+    wait_until_serving(machines, "version 1\n").await;
+    is_over.store(true, Ordering::Relaxed);
+    let mut spared = 0;
+    for (number, client) in (1..).zip(clients) {
+        let responses = client.await.unwrap();
+        if !report.contains(&format!("web/nginx: stage 1 of 2: web{number} failed: health: curl: (22)")) {
+            assert!(responses.iter().all(|page| page.starts_with("version ")), "{responses:?}");
+            spared += 1;
+        }
+    }
+    assert_eq!(spared, 2, "{report}");
 }
