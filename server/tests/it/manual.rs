@@ -20,6 +20,7 @@ use tempfile::TempDir;
 
 use crate::support::app::App;
 
+mod rollouts;
 mod tutorial;
 
 /// Runs before each block. Makes HTTP errors fatal and carries shell variables over from the previous block.
@@ -179,12 +180,11 @@ fn install_commands_are_valid() {
 async fn publishing_and_deployment_examples_run() {
     let machine = Machine::new();
     let [api, local, _origin] = free_ports();
-    let [commands, canary, model] = examples("docs/PUBLISHING.md", &[]);
+    let [commands, model] = examples("docs/PUBLISHING.md", &[]);
     let [peer, config, stateful, push_stateful, once] = examples("docs/DEPLOYMENTS.md", &[(9001, local), (9201, 0)]);
     let _server = machine.serve(api, local);
     machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api}\n{commands}"));
     assert_eq!(machine.read("copy/index.html"), "one\n");
-    machine.run(&canary);
     let cache = ".cache/huggingface/hub/models--org--model";
     machine.run(&format!(
         "mkdir -p {cache} && cd {cache} && mkdir -p blobs refs snapshots/5e && printf 5e >refs/main && \
@@ -194,9 +194,9 @@ async fn publishing_and_deployment_examples_run() {
     machine.run("grapevine pull models/chat");
     assert_eq!(machine.read("chat/model.bin"), "weights\n");
     machine.run(&once);
-    assert_eq!(machine.read("site-live/index.html"), "two\n");
+    assert_eq!(machine.read("site-live/index.html"), "one\n");
     let _peer = machine.start(&peer, LISTENING);
-    machine.wait_for_file("live/index.html", "two\n").await;
+    machine.wait_for_file("live/index.html", "one\n").await;
 
     machine.run("mkdir -p shop/data && cd shop && touch shop.py data/local.db && python3 -m venv --without-pip .venv");
     let stateful = stateful.replace("/srv/", "srv/").replace("systemctl", "true").replace("group =", "# group =");
@@ -255,10 +255,11 @@ async fn configuration_file_starts_a_server_and_a_peer() {
 
 #[test]
 fn api_examples_run_in_order() {
-    let (machine, [api]) = (Machine::new(), free_ports());
+    let machine = Machine::new();
+    let [api] = free_ports();
     let _server = machine.serve(api, 0);
     machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api}"));
-    for block in examples::<8>("docs/API.md", &[(8000, api)]) {
+    for block in examples::<9>("docs/API.md", &[(8000, api)]) {
         machine.run(&block);
     }
     assert_eq!(machine.read("first.txt"), "first draft\n");
