@@ -111,7 +111,7 @@ impl Fleet {
         machines: Vec<PeerId>,
     ) -> Result<(), StoreError> {
         // Machines also report the rollouts of other servers in the overlay.
-        let Some(latest) = store.known_version(file.clone()).await? else {
+        let Some(latest) = store.latest_versions(std::slice::from_ref(&file)).await?.remove(&file) else {
             self.0.roster.lock().ignore_trials(&file, rollout, &machines);
             return Ok(());
         };
@@ -155,7 +155,7 @@ fn log_state(Rollout { candidate, state, .. }: &Rollout) {
         State::Promoted(version) => info!("[Rollout] promoted {name} v{version}"),
         State::Aborted(reason) => warn!("[Rollout] aborted the rollout of {name}: {}", printable(reason)),
         State::Paused(_) => {
-            info!("[Rollout] paused the rollout of {name}; resume it with `grapevine rollout resume {name}`")
+            info!("[Rollout] paused the rollout of {name}; resume it with `grapevine rollout resume {name}`");
         }
         State::Running | State::Passed | State::Superseded | State::Withdrawn => {}
     }

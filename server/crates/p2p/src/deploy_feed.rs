@@ -81,7 +81,7 @@ impl Observer for Deployer {
     fn candidate_content(&self, event: &ContentEvent) {
         match event {
             ContentEvent::Stored(entries, dir) | ContentEvent::Kept(entries, dir) => {
-                for entry in entries.iter() {
+                for entry in entries {
                     self.merge_candidate(entry, Ok(Arc::clone(dir)));
                 }
             }

@@ -123,7 +123,7 @@ fn long_wait_uses_short_polls_of_one_version() {
     let unavailable = response("502 Bad Gateway", "");
     let no_stages = problem(404, "no-such-page", "");
     let (url, requests) =
-        serve(vec![ok(&json!([rollout(false)])), no_stages, open.clone(), open, unavailable, ok(&rollout(true))]);
+        serve(vec![ok(&json!([rollout(false)])), open.clone(), no_stages, open, unavailable, ok(&rollout(true))]);
     run(&url, "status a --wait 1m --accept-legacy", 0);
     let is_poll = |request: &String| request.contains("/rollout?accept_legacy=true&version=8&wait=30000ms ");
     assert_eq!(requests.try_iter().filter(is_poll).count(), 3);

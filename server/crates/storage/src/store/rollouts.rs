@@ -2,7 +2,7 @@
 
 use rusqlite::params;
 use serde::de::DeserializeOwned;
-use shared::ids::{FileId, UserId, Version};
+use shared::ids::{FileId, UserId};
 use shared::wire::policy::Policy;
 use shared::wire::queue::ChangeKind;
 use shared::wire::staged::{Pause, Rollout, State};
@@ -63,16 +63,6 @@ impl Store {
     #[doc(hidden)]
     pub async fn staged_rollout(&self, file: FileId) -> Result<Option<Rollout>, StoreError> {
         Ok(self.db.read(move |sql| load(sql, &file)).await?)
-    }
-
-    /// Returns a file's latest version number, even if it is deleted, or `None` if this catalogue never had the file.
-    ///
-    /// # Errors
-    /// Fails on a database error.
-    #[doc(hidden)]
-    pub async fn known_version(&self, file: FileId) -> Result<Option<Version>, StoreError> {
-        let state = self.db.read(move |sql| metadata::file_state(sql, &file)).await?;
-        Ok(state.map(|state| state.version))
     }
 
     /// Returns the rollouts that need steps, and the database's time.
