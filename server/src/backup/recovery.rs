@@ -116,6 +116,7 @@ impl Recovery {
             // Any member can forge an unsigned version, so the operator must review those.
             if self.supervisor.cluster().requires_signatures() {
                 self.store.recover(&entries, self.store.node()).await?;
+                self.await_content().await;
             } else {
                 self.store.compare(&entries).await;
             }
@@ -123,6 +124,20 @@ impl Recovery {
         }
         // The local peers start empty, and the broker may have lost the events that had left the outbox.
         self.store.republish(0).await.map(drop)
+    }
+
+    /// Peers delete a version's content once it is superseded, so writes must wait until the server has asked for it.
+    async fn await_content(&self) {
+        while let count @ 1.. = self.store.pending_repairs()
+            && self.hub.is_active(Condition::Restoring)
+        {
+            let detail = format!(
+                "writes are refused until the content of {count} recovered version(s) is fetched from the peers. Send \
+                 POST /recover to continue without it"
+            );
+            self.hub.begin(Condition::Restoring, detail);
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     fn reporting(&self) -> Reporting {

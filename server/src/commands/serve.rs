@@ -291,6 +291,10 @@ async fn start_supervisor(
         // Leave descriptors for the API and for transfers.
         max_connections: usize::try_from(open_files / 2).unwrap_or(usize::MAX),
     };
+    if is_restored {
+        let data_dir = flags.data_dir.clone();
+        tokio::task::spawn_blocking(move || grapevine_fleet::store::forget_reports(&data_dir)).await??;
+    }
     let fleet = Fleet::open(fleet, flags.data_dir.clone(), hub.clone(), tasks).await?;
     if let Some(db) = store.shared_db() {
         fleet.share(db.clone()).await.context("failed to load the shared roster")?;

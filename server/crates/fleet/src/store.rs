@@ -192,6 +192,20 @@ fn for_each_row(
     connection.prepare(query)?.query_and_then([], read)?.collect()
 }
 
+/// Forgets which versions the machines in a restored roster have, because they may have moved on since. Blocking.
+///
+/// # Errors
+/// Fails if the database exists but cannot be changed.
+#[doc(hidden)]
+pub fn forget_reports(data_dir: &Path) -> Result<(), StoreError> {
+    let (mut store, loaded) = Store::open(data_dir)?;
+    for (id, mut machine) in loaded.machines {
+        machine.files = FileStates::default();
+        store.pending.set_machine(id, Some(&machine), None);
+    }
+    store.commit()
+}
+
 /// A machine's software version, as last recorded in the roster.
 #[derive(Debug)]
 pub struct MachineVersion {

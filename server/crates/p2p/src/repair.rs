@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::io::Cursor;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ use grapevine_storage::store::error::StoreError;
 use shared::backoff::Backoff;
 use shared::ids::{ContentHash, ManifestHash, PeerId};
 use shared::rng::Rng;
+use shared::wire::directory;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
@@ -60,6 +62,7 @@ impl Repairer {
             for content in bad {
                 if self.failed.get(&content).is_none_or(|(_, at)| *at <= Instant::now()) && !self.repair(content).await
                 {
+                    self.store.repair_failed(content);
                     let (attempts, at) = self.failed.entry(content).or_insert((0, Instant::now()));
                     *at = Instant::now() + BACKOFF.delay(*attempts, &mut self.rng);
                     *attempts = attempts.saturating_add(1);
@@ -98,9 +101,14 @@ impl Repairer {
         let mut incoming = self.store.receive(manifest.size_bytes()).await?;
         let chunks = client.read(manifest);
         pin_mut!(chunks);
+        let mut is_directory = None;
         while let Some(chunk) = chunks.next().await {
-            incoming.write(chunk?).await.map_err(StoreError::from)?;
+            let chunk = chunk?;
+            is_directory.get_or_insert_with(|| directory::is_directory(&mut Cursor::new(&chunk)).unwrap_or_default());
+            incoming.write(chunk).await.map_err(StoreError::from)?;
         }
-        Ok(self.store.bring_back(incoming.finish().await.map_err(StoreError::from)?).await?)
+        let blob = incoming.finish().await.map_err(StoreError::from)?;
+        self.store.set_recovered_kind(blob.hash, is_directory.unwrap_or_default()).await?;
+        Ok(self.store.bring_back(blob).await?)
     }
 }

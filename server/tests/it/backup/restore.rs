@@ -69,7 +69,7 @@ async fn restored_server_recovers_newer_versions_before_accepting_writes() {
     let files: Vec<FileOut> = restored.get("/files?sort=name").await;
     let versions: Vec<_> = files.iter().map(|file| (file.filename.as_str(), file.version)).collect();
     assert_eq!(versions, [("added", 1), ("edited", 2), ("unchanged", 1)]);
-    eventually("the content is fetched", async || content(&restored, &added).await == b"a").await;
+    assert_eq!([content(&restored, &added).await, content(&restored, &edited).await], [b"a", b"2"]);
     let edited = restored.replace(&edited, b"3").await;
     assert_eq!(restored.wait_for_rollout(&edited, |rollout| rollout.complete).await.done, 2);
 
@@ -83,6 +83,68 @@ async fn restored_server_recovers_newer_versions_before_accepting_writes() {
         |machine: &shared::wire::fleet::RolloutMachine| machine.name == "new" && machine.state == RolloutState::Done;
     restored.wait_for_rollout(&unchanged, |rollout| rollout.machines.iter().any(has_file)).await;
     assert_eq!(restored.server.process().count("after a restore"), 0);
+}
+
+#[tokio::test]
+async fn restored_reports_are_unknown_and_a_recovered_directory_stays_one() {
+    let mut fleet = Fleet::open(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    let mut web = fleet.peer("web", &[]);
+    fleet.wait_for_machine("web", MachineState::Online).await;
+    let push = |path: &str, content: &str| {
+        workspace.write(path, content);
+        workspace.run(&format!("push {} --wait 1m", path.trim_end_matches("/index")));
+    };
+    push("app", "one");
+    fleet.server.stop();
+    workspace.run(&backup_of(&fleet));
+    fleet.server.restart();
+    push("app", "two");
+    push("site/index", "one");
+    fleet.server.kill();
+    web.kill();
+    fs::remove_dir_all(fleet.server.dir()).unwrap();
+    workspace.run(&format!("restore b --data-dir {}", fleet.server.dir().display()));
+    fleet.server.restart();
+    assert!(workspace.expect(1, "status app").stdout.starts_with("app v1: 0 of 1 machine done"));
+
+    web.restart();
+    let is_recovered = async || {
+        fleet.post("/recover").await;
+        let files: Vec<FileOut> = fleet.get("/names?name=site").await;
+        files.first().is_some_and(|file| file.content_type == shared::wire::directory::MEDIA_TYPE)
+    };
+    eventually("the directory is recovered", is_recovered).await;
+    push("site/index", "two");
+}
+
+#[tokio::test]
+async fn recovered_version_whose_content_no_peer_has_is_pruned_by_the_next_one() {
+    let mut fleet = Fleet::open(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    let _web = fleet.peer("web", &["--content", "other"]);
+    let first = fleet.upload("app", b"one").await;
+    fleet.server.stop();
+    workspace.run(&backup_of(&fleet));
+    fleet.server.restart();
+    let second = fleet.replace(&first, b"two").await;
+    fleet.wait_for_states(&second, &[("web", RolloutState::Skipped)]).await;
+    eventually("the peer has the update", async || fleet.rollout(&second).await.counts.reached == 1).await;
+    fleet.server.kill();
+    fs::remove_dir_all(fleet.server.dir()).unwrap();
+    workspace.run(&format!("restore b --data-dir {}", fleet.server.dir().display()));
+    fleet.server.restart();
+    let has_bad_content = |ready: &ReadyOut| ready.conditions.iter().any(|found| found.name == Condition::BadContents);
+    let is_recovered = async || {
+        fleet.post("/recover").await;
+        has_bad_content(&fleet.get("/ready").await)
+    };
+    eventually("the version is recovered without its content", is_recovered).await;
+    fleet.replace(&second, b"three").await;
+    fleet.wait_for("/ready", |ready: &ReadyOut| !has_bad_content(ready)).await;
+    workspace.run("rollback app");
+    assert_eq!(content(&fleet, &first).await, b"one");
+    workspace.run(&format!("backup later --data-dir {}", fleet.server.dir().display()));
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! Tracks missing and damaged blobs. Each is logged once, and a condition stays raised while any remain.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use grapevine_base::events::Hub;
 use parking_lot::Mutex;
@@ -30,11 +30,13 @@ pub struct BadBlobs {
     /// Where the operator finds the other bad blobs.
     hint: &'static str,
     known: Mutex<BTreeMap<ContentHash, BadBlob>>,
+    /// The known blobs whose repair has failed. Locked after `known`.
+    tried: Mutex<BTreeSet<ContentHash>>,
 }
 
 impl BadBlobs {
     pub fn new(hub: Hub) -> Self {
-        Self { hub, hint: "Run `grapevine fsck` to list them", known: Mutex::default() }
+        Self { hub, hint: "Run `grapevine fsck` to list them", known: Mutex::default(), tried: Mutex::default() }
     }
 
     pub(crate) fn in_bucket(hub: Hub) -> Self {
@@ -48,6 +50,16 @@ impl BadBlobs {
 
     pub fn all(&self) -> Vec<ContentHash> {
         self.known.lock().keys().copied().collect()
+    }
+
+    pub(crate) fn tried(&self, content: ContentHash) {
+        let known = self.known.lock();
+        self.tried.lock().extend(known.contains_key(&content).then_some(content));
+    }
+
+    pub(crate) fn untried(&self) -> usize {
+        let known = self.known.lock();
+        known.len() - self.tried.lock().len()
     }
 
     /// Records the bad blobs for which `is_still_bad` returns true. The check runs under the lock and repairs call
@@ -74,6 +86,7 @@ impl BadBlobs {
     pub fn gone(&self, content: ContentHash) {
         let mut known = self.known.lock();
         if let Some(BadBlob { files, .. }) = known.remove(&content) {
+            self.tried.lock().remove(&content);
             info!(%content, "the content of {files} is no longer missing or damaged");
             self.update_condition(&known);
         }

@@ -156,10 +156,11 @@ impl StoreInner {
     /// Drops the blob references of versions beyond the retention limit. Returns the blobs, which other versions may
     /// still reference.
     pub(super) fn prune_versions(&self, connection: &dyn Sql, file: &FileId) -> Result<Vec<ContentHash>, StoreError> {
-        let pruned = match self.keep_versions {
+        let mut pruned = self.prune_unfetched(connection, file)?;
+        pruned.extend(match self.keep_versions {
             0 => Vec::new(),
             kept => metadata::prune_versions(connection, file, kept, self.exempt_until_ms(connection)?)?,
-        };
+        });
         self.schedule_deletion(connection, pruned)
     }
 

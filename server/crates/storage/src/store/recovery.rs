@@ -1,15 +1,20 @@
 //! Recovers files from peers after the catalogue was reset or restored from an older backup. Shares and older versions
 //! cannot be recovered, because peers do not store them.
 
+use std::fs::File;
 use std::sync::Arc;
 
+use rusqlite::params;
 use shared::ids::{ContentHash, FileId, PeerId};
+use shared::wire::directory;
 use shared::wire::update::FileUpdate;
 use tokio::task;
 use tracing::info;
 use uuid::Uuid;
 
+use crate::blobs::damage::BlobFault;
 use crate::sql::Sql;
+use crate::sqlite::DbError;
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord, FileState};
 use crate::store::{Store, StoreInner, outbox};
@@ -53,6 +58,27 @@ impl Store {
         }
         self.compare(updates).await;
         Ok(files)
+    }
+
+    /// Records whether recovered content is a directory. Must precede [`Store::bring_back`].
+    ///
+    /// # Errors
+    /// Fails on a database error.
+    #[doc(hidden)]
+    pub async fn set_recovered_kind(&self, content: ContentHash, is_directory: bool) -> Result<(), StoreError> {
+        Ok(self.db.write(move |sql| set_kind(sql, content, is_directory)).await?)
+    }
+
+    /// Records that no peer has supplied a bad blob.
+    #[doc(hidden)]
+    pub fn repair_failed(&self, content: ContentHash) {
+        self.inner.bad_blobs.tried(content);
+    }
+
+    /// Returns the number of bad blobs that no peer has been asked for yet, or that are being fetched.
+    #[doc(hidden)]
+    pub fn pending_repairs(&self) -> usize {
+        self.inner.bad_blobs.untried()
     }
 }
 
@@ -101,8 +127,53 @@ impl StoreInner {
         self.blobs.find_again(content);
         // Do not prune until the new blob arrives: older versions may be all that is left of the file.
         let is_here = self.fault(connection, content, file.size_bytes)?.is_none();
-        Ok(Some(if is_here { self.prune_versions(connection, &file.id)? } else { Vec::new() }))
+        if !is_here {
+            return Ok(Some(Vec::new()));
+        }
+        set_kind(connection, content, self.is_directory(connection, content)?)?;
+        Ok(Some(self.prune_versions(connection, &file.id)?))
     }
+
+    /// Returns whether a stored blob is a directory. A bucket has only blobs that were uploaded with a media type.
+    fn is_directory(&self, sql: &dyn Sql, content: ContentHash) -> Result<bool, StoreError> {
+        if self.host.is_none() {
+            let is_archive =
+                File::open(self.blobs.path(content)).and_then(|mut blob| directory::is_directory(&mut blob));
+            return Ok(is_archive.unwrap_or_default());
+        }
+        let exists =
+            "SELECT EXISTS (SELECT FROM versions WHERE content = ?1 AND content_type = ?2 AND sha256 IS NOT NULL)";
+        Ok(sql.scalar(exists, params![content.to_string(), directory::MEDIA_TYPE])?)
+    }
+
+    /// Prunes the recovered versions of `file` that were superseded before their content arrived, because the peers
+    /// keep only the latest one. Returns their blobs.
+    pub(super) fn prune_unfetched(&self, sql: &dyn Sql, file: &FileId) -> Result<Vec<ContentHash>, StoreError> {
+        let select = "SELECT v.version, v.content, v.size_bytes FROM versions v JOIN files f ON f.id = v.file
+                      WHERE v.file = ?1 AND v.version < f.version AND v.content IS NOT NULL AND v.sha256 IS NULL";
+        let recovered: Vec<(i64, ContentHash, u64)> =
+            sql.all(select, params![file.as_str()], |row| Ok((row.get(0)?, row.parsed(1)?, row.unsigned(2)?)))?;
+        let mut pruned = Vec::new();
+        for (version, content, size_bytes) in recovered {
+            if self.fault(sql, content, size_bytes)? == Some(BlobFault::Missing) {
+                let prune = "UPDATE versions SET content = NULL, manifest = NULL WHERE file = ?1 AND version = ?2";
+                sql.submit(prune, params![file.as_str(), version])?;
+                pruned.push(content);
+            }
+        }
+        Ok(pruned)
+    }
+}
+
+/// Corrects the media type of the recovered versions with `content`, which updates do not carry. They have no SHA-256 yet.
+fn set_kind(sql: &dyn Sql, content: ContentHash, is_directory: bool) -> Result<(), DbError> {
+    let content = content.to_string();
+    if is_directory {
+        let update = "UPDATE versions SET content_type = ?2 WHERE content = ?1 AND sha256 IS NULL";
+        return sql.submit(update, params![content, directory::MEDIA_TYPE]);
+    }
+    let update = "UPDATE versions SET content_type = ?3 WHERE content = ?1 AND sha256 IS NULL AND content_type = ?2";
+    sql.submit(update, params![content, directory::MEDIA_TYPE, metadata::DEFAULT_MEDIA_TYPE])
 }
 
 /// Converts an update to a catalogue record. Returns `None` if the update is not newer, has a different owner, or has
