@@ -19,8 +19,10 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tracing::{info, warn};
 
+use crate::tls::any_name::AnyName;
 use crate::tls::validity::Validity;
 
+mod any_name;
 pub mod self_signed;
 pub(crate) mod validity;
 
@@ -62,6 +64,19 @@ impl Trust {
     /// # Errors
     /// Fails if no CA certificate can be loaded.
     pub fn new(ca_file: Option<&Path>) -> Result<Self, TrustError> {
+        Self::with_options(ca_file, true, None)
+    }
+
+    /// Like [`Self::new`], but may accept any host name, and present the certificate and key in the files `identity`.
+    ///
+    /// # Errors
+    /// Fails if a file is unusable.
+    #[doc(hidden)]
+    pub fn with_options(
+        ca_file: Option<&Path>,
+        verifies_name: bool,
+        identity: Option<[&Path; 2]>,
+    ) -> Result<Self, TrustError> {
         let mut roots = RootCertStore::empty();
         if let Some(path) = ca_file {
             match load(path, pem::certificates) {
@@ -74,10 +89,20 @@ impl Trust {
         if roots.is_empty() {
             return Err(ca_file.map_or(TrustError::NoAuthorities, |path| TrustError::Empty(path.to_owned())));
         }
-        let config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
+        let provider = Arc::new(aws_lc_rs::default_provider());
+        let algorithms = provider.signature_verification_algorithms;
+        let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+        let builder = if verifies_name {
+            builder.with_root_certificates(roots)
+        } else {
+            builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyName { roots, algorithms }))
+        };
+        let config = match identity {
+            None => builder.with_no_client_auth(),
+            Some([certificate, key]) => builder
+                .with_client_auth_cert(load(certificate, pem::certificates)?, load(key, pem::private_key)?)
+                .map_err(|error| identity_error(certificate, key, error))?,
+        };
         Ok(Self { config: Arc::new(config) })
     }
 
@@ -200,6 +225,14 @@ fn load<T>(path: &Path, parse: fn(&[u8]) -> Result<T, PemError>) -> Result<T, Tr
     }
 }
 
+fn identity_error(certificate: &Path, key: &Path, error: rustls::Error) -> TrustError {
+    match error {
+        rustls::Error::InconsistentKeys(_) => TrustError::Mismatch(key.to_owned()),
+        rustls::Error::InvalidCertificate(_) => TrustError::Certificate(certificate.to_owned(), error),
+        _ => TrustError::Key(key.to_owned(), error),
+    }
+}
+
 fn load_server_config(certificate: &Path, key: &Path) -> Result<Loaded, TrustError> {
     let chain = load(certificate, pem::certificates)?;
     let expiry = chain.first().and_then(Validity::of).map(Validity::expiry);
@@ -211,11 +244,7 @@ fn load_server_config(certificate: &Path, key: &Path) -> Result<Loaded, TrustErr
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_single_cert(chain, load(key, pem::private_key)?)
-        .map_err(|error| match error {
-            rustls::Error::InconsistentKeys(_) => TrustError::Mismatch(key.to_owned()),
-            rustls::Error::InvalidCertificate(_) => TrustError::Certificate(certificate.to_owned(), error),
-            _ => TrustError::Key(key.to_owned(), error),
-        })?;
+        .map_err(|error| identity_error(certificate, key, error))?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Loaded { config: Arc::new(config), expiry })
 }
