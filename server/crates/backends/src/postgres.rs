@@ -1,5 +1,6 @@
 //! A pool of PostgreSQL connections.
 
+mod connector;
 mod session;
 mod url;
 mod values;
@@ -8,83 +9,108 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use deadpool_postgres::{Hook, HookError, Manager, PoolError, Runtime};
+use deadpool::managed::{self, PoolError};
+use deadpool_postgres::{ConfigConnectImpl, Connect};
 use futures_util::future::BoxFuture;
-use grapevine_base::error_chain::explain;
+use grapevine_base::error_chain::root_cause;
 use grapevine_net::tls::Trust;
 use grapevine_storage::database::{POOL_SIZE, Pool, Session};
 use grapevine_storage::sqlite::DbError;
-use tokio::time::timeout;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout};
 use tokio_postgres::NoTls;
-use tokio_postgres::config::SslMode;
 use tokio_postgres_rustls::MakeRustlsConnect;
+use tracing::warn;
 
 use crate::ConfigError;
+use crate::postgres::connector::{ConnectError, Connector};
 use crate::postgres::session::PooledSession;
 
-/// Timeout for connecting to one address.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for waiting for a pooled connection, and for opening one, including authentication.
+/// One more connection probes for the primary.
+const POOLED: usize = POOL_SIZE - 1;
+/// Timeout for waiting for a pooled connection.
 const POOL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the pool stays smaller after a pooler has not admitted another connection.
+const SHRINK_TIME: Duration = Duration::from_mins(1);
 
-pub struct Postgres(deadpool_postgres::Pool);
+pub struct Postgres {
+    pool: managed::Pool<Connector>,
+    /// One permit for each connection that a session may use or open.
+    slots: Arc<Semaphore>,
+    /// The slots that are out of use, and since when.
+    withheld: Mutex<Vec<(Instant, OwnedSemaphorePermit)>>,
+}
 
 impl fmt::Debug for Postgres {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Postgres").field(&self.0.status()).finish()
+        f.debug_tuple("Postgres").field(&self.pool.status()).finish()
     }
 }
 
 impl Postgres {
-    /// Configures a pool without connecting. A password in `url` takes precedence over `PGPASSWORD`.
+    /// Configures a pool without connecting. Settings in `url` take precedence over `PGPASSWORD`, `PGSSLROOTCERT`,
+    /// `PGSSLCERT` and `PGSSLKEY`.
     ///
     /// # Errors
-    /// Fails if the URL is invalid or its CA file is unusable.
+    /// Fails if the URL is invalid or its certificate files are unusable.
     pub fn new(url: &str) -> Result<Self, ConfigError> {
-        let (mut config, ca_file) = url::parse(url).map_err(ConfigError::Database)?;
-        if let Some(password) = std::env::var("PGPASSWORD").ok().filter(|_| config.get_password().is_none()) {
-            config.password(password);
-        }
-        if config.get_connect_timeout().is_none() {
-            config.connect_timeout(CONNECT_TIMEOUT);
-        }
-        if config.get_application_name().is_none() {
-            config.application_name("grapevine");
-        }
-        let manager = if config.get_ssl_mode() == SslMode::Disable {
-            Manager::new(config, NoTls)
-        } else {
-            let tls = Arc::unwrap_or_clone(Trust::new(ca_file.as_deref())?.config());
-            Manager::new(config, MakeRustlsConnect::new(tls))
+        let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let settings = url::parse(url, variable).map_err(ConfigError::Database)?;
+        let transport: Box<dyn Connect> = match settings.tls {
+            None => Box::new(ConfigConnectImpl { tls: NoTls }),
+            Some(tls) => {
+                let identity = tls.identity.as_ref().map(|files| files.each_ref().map(AsRef::as_ref));
+                let trust = Trust::with_options(tls.ca_file.as_deref(), tls.verifies_name, identity)?;
+                Box::new(ConfigConnectImpl { tls: MakeRustlsConnect::new(Arc::unwrap_or_clone(trust.config())) })
+            }
         };
-        let pool = deadpool_postgres::Pool::builder(manager).max_size(POOL_SIZE).runtime(Runtime::Tokio1);
-        let pool = pool.post_create(Hook::async_fn(|client, _metrics| {
-            Box::pin(async {
-                let limited = timeout(POOL_TIMEOUT, client.batch_execute(session::SET_LIMITS)).await;
-                limited.map_err(|_elapsed| HookError::message("timed out"))?.map_err(HookError::Backend)
-            })
-        }));
-        let pool = pool.wait_timeout(Some(POOL_TIMEOUT)).create_timeout(Some(POOL_TIMEOUT)).build();
-        pool.map(Self).map_err(|error| ConfigError::Database(error.to_string()))
+        let pool = managed::Pool::builder(Connector::new(settings.servers, transport)).max_size(POOLED).build();
+        let pool = pool.map_err(|error| ConfigError::Database(error.to_string()))?;
+        Ok(Self { pool, slots: Arc::new(Semaphore::new(POOLED)), withheld: Mutex::default() })
+    }
+
+    async fn take(&self) -> Result<PooledSession, DbError> {
+        self.withheld.lock().retain(|(since, _)| since.elapsed() < SHRINK_TIME);
+        loop {
+            let slot = timeout(POOL_TIMEOUT, Arc::clone(&self.slots).acquire_owned()).await;
+            let slot =
+                slot.map_err(|_elapsed| DbError::Unavailable("timed out waiting for a connection".to_owned()))?;
+            let slot = slot.map_err(|_closed| DbError::Closed)?;
+            let started = Instant::now();
+            let ConnectError { error, has_timed_out } = match self.pool.get().await {
+                Ok(connection) => return Ok(PooledSession::new(connection, slot, self.pool.manager().clone())),
+                Err(PoolError::Backend(error)) => error,
+                Err(
+                    PoolError::Closed
+                    | PoolError::Timeout(_)
+                    | PoolError::NoRuntimeSpecified
+                    | PoolError::PostCreateHook(_),
+                ) => {
+                    return Err(DbError::Closed);
+                }
+            };
+            // A full pooler lets a new connection wait while the open ones work. In an outage, none works.
+            let is_pooler_full = has_timed_out && self.pool.manager().has_responded_since(started + POOL_TIMEOUT / 5);
+            let mut withheld = self.withheld.lock();
+            if !is_pooler_full || withheld.len() + 1 >= POOLED {
+                return Err(error);
+            }
+            if withheld.is_empty() {
+                warn!("[Store] using fewer database connections for now: {}", root_cause(&error));
+            }
+            withheld.push((Instant::now(), slot));
+        }
     }
 }
 
 impl Pool for Postgres {
     fn session(&self) -> BoxFuture<'_, Result<Box<dyn Session>, DbError>> {
-        Box::pin(async {
-            match self.0.get().await {
-                Ok(client) => Ok(Box::new(PooledSession::new(client)) as _),
-                Err(PoolError::Backend(error)) => Err(DbError::Unavailable(session::describe(&error))),
-                Err(PoolError::Timeout(_)) => {
-                    Err(DbError::Unavailable("timed out waiting for a connection".to_owned()))
-                }
-                Err(PoolError::Closed) => Err(DbError::Closed),
-                Err(error) => Err(DbError::Unavailable(explain(&error))),
-            }
-        })
+        Box::pin(async { Ok(Box::new(self.take().await?) as _) })
     }
 
     fn close(&self) {
-        self.0.close();
+        self.slots.close();
+        self.pool.close();
     }
 }

@@ -5,21 +5,21 @@ use std::cell::{Cell, RefCell};
 use std::pin::pin;
 use std::time::Duration;
 
-use deadpool_postgres::Object;
+use deadpool::managed::Object;
 use futures_util::{FutureExt as _, TryStreamExt as _};
 use grapevine_base::error_chain::root_cause;
 use grapevine_storage::database::Session;
 use grapevine_storage::sql::{Params, Sql, Visitor};
 use grapevine_storage::sqlite::DbError;
 use tokio::runtime::Handle;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
+use tokio_postgres::error::SqlState;
 use tokio_postgres::{Error, Statement};
 
+use crate::postgres::connector::Connector;
 use crate::postgres::values::{Parameter, ResultRow};
 
-/// Keeps a frozen host from holding its locks, and a query from running after its client has given up.
-pub(super) const SET_LIMITS: &str =
-    "SET idle_in_transaction_session_timeout = '10s'; SET lock_timeout = '12s'; SET statement_timeout = '14s'";
 const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED";
 /// Timeout for one response. Searching a million files takes a few seconds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -32,7 +32,8 @@ const TRANSIENT: [&str; 8] = ["08", "25", "23503", "40", "53", "55", "57", "58"]
 
 pub(super) struct PooledSession {
     /// `None` only while dropping.
-    client: Option<Object>,
+    client: Option<(Object<Connector>, OwnedSemaphorePermit)>,
+    connector: Connector,
     runtime: Handle,
     queue: RefCell<Vec<Queued>>,
     is_in_transaction: Cell<bool>,
@@ -48,13 +49,20 @@ enum Queued {
 }
 
 impl PooledSession {
-    pub(super) fn new(client: Object) -> Self {
-        let (queue, is_in_transaction, has_failed, is_broken) = Default::default();
-        Self { client: Some(client), runtime: Handle::current(), queue, is_in_transaction, has_failed, is_broken }
+    pub(super) fn new(client: Object<Connector>, slot: OwnedSemaphorePermit, connector: Connector) -> Self {
+        Self {
+            client: Some((client, slot)),
+            connector,
+            runtime: Handle::current(),
+            queue: RefCell::default(),
+            is_in_transaction: Cell::new(false),
+            has_failed: Cell::new(false),
+            is_broken: Cell::new(false),
+        }
     }
 
-    fn client(&self) -> Result<&Object, DbError> {
-        let client = self.client.as_ref().filter(|_| !self.is_broken.get());
+    fn client(&self) -> Result<&Object<Connector>, DbError> {
+        let client = self.client.as_ref().map(|(client, _)| client).filter(|_| !self.is_broken.get());
         client.ok_or_else(|| DbError::Unavailable("the connection has failed".to_owned()))
     }
 
@@ -100,14 +108,26 @@ impl PooledSession {
         limit: Duration,
         response: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, DbError> {
-        let error = match timeout(limit, response).await {
-            Ok(Ok(value)) => return Ok(value),
-            Ok(Err(error)) => Some(error),
-            Err(_elapsed) => None,
+        let primary = self.client()?.primary;
+        let response = tokio::select! {
+            biased;
+            response = timeout(limit, response) => response.ok(),
+            () = self.connector.failed_over(primary) => None,
+        };
+        let error = match response {
+            Some(Ok(value)) => {
+                self.connector.record_response();
+                return Ok(value);
+            }
+            Some(Err(error)) => Some(error),
+            None => None,
         };
         self.has_failed.set(true);
         let code = error.as_ref().and_then(Error::code);
         self.is_broken.set(code.is_none());
+        if code == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) {
+            self.connector.demote(primary);
+        }
         let message = error.as_ref().map_or_else(|| "timed out waiting for a response".to_owned(), describe);
         let is_transient = code.is_none_or(|code| TRANSIENT.iter().any(|prefix| code.code().starts_with(prefix)));
         Err(if is_transient { DbError::Unavailable(message) } else { DbError::Rejected(message) })
@@ -187,8 +207,18 @@ impl Session for PooledSession {
 
 impl Drop for PooledSession {
     fn drop(&mut self) {
-        if let Some(client) = self.client.take().filter(|_| self.is_broken.get() || self.is_in_transaction.get()) {
-            drop(Object::take(client));
+        let is_unusable = self.is_broken.get() || self.is_in_transaction.get();
+        let Some((client, slot)) = self.client.take().filter(|_| is_unusable) else { return };
+        let connection = Object::take(client);
+        if connection.is_closed() {
+            return;
         }
+        // A server process whose commit waits for a standby outlives its connection, so it must keep its slot.
+        let connector = self.connector.clone();
+        let primary = connection.primary;
+        self.runtime.spawn(async move {
+            connector.standby_returned(primary).await;
+            drop(slot);
+        });
     }
 }

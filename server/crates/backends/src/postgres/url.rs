@@ -1,4 +1,4 @@
-//! Parses a PostgreSQL URL, adding the TLS parameters that `tokio-postgres` lacks.
+//! Parses a PostgreSQL URL, adding the parameters of libpq that `tokio-postgres` lacks.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -6,13 +6,40 @@ use std::path::PathBuf;
 use grapevine_base::error_chain::root_cause;
 use percent_encoding::percent_decode_str;
 use tokio_postgres::Config;
-use tokio_postgres::config::{Host, SslMode};
+use tokio_postgres::config::{Host, SslMode, TargetSessionAttrs};
 
 const FORM: &str = "expected postgres://USER:PASSWORD@HOST:PORT/DATABASE, with special characters percent-encoded";
+const DEFAULT_PORT: u16 = 5432;
 
-/// Returns the settings and the file in `sslrootcert`. TLS always verifies the host name, and is the default unless every
-/// host is local. Errors do not quote the URL.
-pub(super) fn parse(url: &str) -> Result<(Config, Option<PathBuf>), String> {
+#[derive(Debug)]
+pub(super) struct Settings {
+    /// One entry for each host in the URL.
+    pub(super) servers: Vec<Config>,
+    pub(super) tls: Option<Tls>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Tls {
+    /// `None` for the system's CAs.
+    pub(super) ca_file: Option<PathBuf>,
+    pub(super) verifies_name: bool,
+    /// The client's certificate and key.
+    pub(super) identity: Option<[PathBuf; 2]>,
+}
+
+/// The parameters of a URL, by who interprets them.
+#[derive(Debug, Default)]
+struct Parameters<'a> {
+    sslmode: Option<&'a str>,
+    sslrootcert: Option<String>,
+    sslcert: Option<String>,
+    sslkey: Option<String>,
+    addresses: Vec<String>,
+    others: Vec<String>,
+}
+
+/// TLS is the default unless every host is local. `variable` reads the environment. Errors do not quote the URL.
+pub(super) fn parse(url: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Settings, String> {
     let (scheme, rest) = url.split_once("://").ok_or(FORM)?;
     let (address, query) = rest.split_once('?').unwrap_or((rest, ""));
     // Otherwise, part of a password would be taken for a host, a database or a parameter, which errors may name.
@@ -21,27 +48,109 @@ pub(super) fn parse(url: &str) -> Result<(Config, Option<PathBuf>), String> {
     if is_ambiguous || !["postgres", "postgresql"].contains(&scheme.to_ascii_lowercase().as_str()) {
         return Err(FORM.to_owned());
     }
-    let (mut mode, mut ca_file, mut others) = (None, None, Vec::new());
-    for parameter in query.split('&').filter(|parameter| !parameter.is_empty()) {
-        match parameter.split_once('=') {
-            Some(("sslmode", "disable")) => mode = Some(SslMode::Disable),
-            Some(("sslmode", "require" | "verify-ca" | "verify-full")) => mode = Some(SslMode::Require),
-            Some(("sslmode", _)) => return Err("sslmode must be verify-full or disable".to_owned()),
-            Some(("sslrootcert", path)) => {
-                ca_file = (path != "system").then(|| PathBuf::from(&*percent_decode_str(path).decode_utf8_lossy()));
-                mode = mode.or(Some(SslMode::Require));
-            }
-            _ => others.push(parameter),
-        }
+    let parameters = Parameters::parse(query)?;
+    let (user, location) = address.split_at(address.find('@').map_or(0, |at| at + 1));
+    let (hosts, database) = location.split_at(location.find('/').unwrap_or(location.len()));
+    let addresses = config(hosts, &parameters.addresses)?;
+    let mut common = config(&format!("{user}{database}"), &parameters.others)?;
+    if let Some(password) = variable("PGPASSWORD").filter(|_| common.get_password().is_none()) {
+        common.password(password);
     }
-    let query = if others.is_empty() { String::new() } else { format!("?{}", others.join("&")) };
-    let mut config: Config = format!("postgres://{address}{query}").parse().map_err(|error| root_cause(&error))?;
-    if config.get_hosts().is_empty() {
+    if common.get_application_name().is_none() {
+        common.application_name("grapevine");
+    }
+    let is_local =
+        addresses.get_hosts().iter().all(is_local) && addresses.get_hostaddrs().iter().all(IpAddr::is_loopback);
+    let tls = parameters.tls(is_local, variable)?;
+    common.ssl_mode(if tls.is_some() { SslMode::Require } else { SslMode::Disable });
+    common.target_session_attrs(TargetSessionAttrs::ReadWrite);
+    Ok(Settings { servers: servers(&common, &addresses)?, tls })
+}
+
+impl<'a> Parameters<'a> {
+    fn parse(query: &'a str) -> Result<Self, String> {
+        let decode = |text| Some(percent_decode_str(text).decode_utf8_lossy().into_owned());
+        let mut parsed = Self::default();
+        for parameter in query.split('&').filter(|parameter| !parameter.is_empty()) {
+            match parameter.split_once('=') {
+                Some(("sslmode", mode)) => parsed.sslmode = Some(mode),
+                Some(("sslrootcert", path)) => parsed.sslrootcert = decode(path),
+                Some(("sslcert", path)) => parsed.sslcert = decode(path),
+                Some(("sslkey", path)) => parsed.sslkey = decode(path),
+                Some(("target_session_attrs", "any" | "primary" | "read-write")) => {}
+                Some(("target_session_attrs", _)) => {
+                    return Err("target_session_attrs must select the primary".to_owned());
+                }
+                Some((key @ ("host" | "hostaddr" | "port"), list)) => {
+                    let list = list.replace("%2C", ",").replace("%2c", ",");
+                    parsed.addresses.extend(list.split(',').map(|item| format!("{key}={item}")));
+                }
+                _ => parsed.others.push(parameter.to_owned()),
+            }
+        }
+        Ok(parsed)
+    }
+
+    fn tls(self, is_local: bool, variable: impl Fn(&str) -> Option<String>) -> Result<Option<Tls>, String> {
+        match self.sslmode {
+            None if is_local && self.sslrootcert.is_none() && self.sslcert.is_none() => return Ok(None),
+            Some("disable") => return Ok(None),
+            None | Some("require" | "verify-ca" | "verify-full") => {}
+            Some(_) => return Err("sslmode must be verify-full, verify-ca, require or disable".to_owned()),
+        }
+        let ca_file = self.sslrootcert.or_else(|| variable("PGSSLROOTCERT")).filter(|path| path != "system");
+        let certificate = self.sslcert.or_else(|| variable("PGSSLCERT"));
+        let key = self.sslkey.or_else(|| variable("PGSSLKEY"));
+        if certificate.is_some() != key.is_some() {
+            return Err("a client certificate needs both sslcert and sslkey".to_owned());
+        }
+        Ok(Some(Tls {
+            // Anyone can get a certificate from one of the system's CAs.
+            verifies_name: self.sslmode != Some("verify-ca") || ca_file.is_none(),
+            ca_file: ca_file.map(PathBuf::from),
+            identity: certificate.zip(key).map(|(certificate, key)| [certificate.into(), key.into()]),
+        }))
+    }
+}
+
+fn config(address: &str, parameters: &[String]) -> Result<Config, String> {
+    let query = if parameters.is_empty() { String::new() } else { format!("?{}", parameters.join("&")) };
+    format!("postgres://{address}{query}").parse().map_err(|error| root_cause(&error))
+}
+
+/// Combines the `common` settings with each of the `addresses`.
+fn servers(common: &Config, addresses: &Config) -> Result<Vec<Config>, String> {
+    let count = addresses.get_hosts().len();
+    let ports = addresses.get_ports();
+    if count == 0 {
         return Err(FORM.to_owned());
     }
-    let is_local = config.get_hosts().iter().all(is_local) && config.get_hostaddrs().iter().all(IpAddr::is_loopback);
-    config.ssl_mode(mode.unwrap_or(if is_local { SslMode::Disable } else { SslMode::Require }));
-    Ok((config, ca_file))
+    if ![0, 1, count].contains(&ports.len()) || ![0, count].contains(&addresses.get_hostaddrs().len()) {
+        return Err("the numbers of hosts, host addresses and ports do not match".to_owned());
+    }
+    let server = |(index, host): (usize, &Host)| {
+        let mut config = common.clone();
+        match host {
+            Host::Tcp(name) => config.host(name),
+            Host::Unix(path) => config.host_path(path),
+        };
+        if let Some(ip) = addresses.get_hostaddrs().get(index) {
+            config.hostaddr(*ip);
+        }
+        config.port(ports.get(index).or(ports.first()).copied().unwrap_or(DEFAULT_PORT));
+        config
+    };
+    Ok(addresses.get_hosts().iter().enumerate().map(server).collect())
+}
+
+/// Returns `HOST:PORT` of one of [`Settings::servers`].
+pub(super) fn address(server: &Config) -> String {
+    let port = server.get_ports().first().unwrap_or(&DEFAULT_PORT);
+    match server.get_hosts().first() {
+        Some(Host::Tcp(name)) => format!("{name}:{port}"),
+        Some(Host::Unix(path)) => format!("{}:{port}", path.display()),
+        None => String::new(),
+    }
 }
 
 fn is_local(host: &Host) -> bool {
@@ -55,6 +164,45 @@ fn is_local(host: &Host) -> bool {
 mod tests {
     use super::*;
 
+    fn parse(url: &str) -> Result<Settings, String> {
+        super::parse(url, |_name| None)
+    }
+
+    #[test]
+    fn hosts_are_listed_as_in_libpq() {
+        for (url, expected) in [
+            ("postgres://me:pw@a:1,b/g?target_session_attrs=primary", ["a:1", "b:5432"]),
+            ("postgres://me:pw@/g?host=a,b&port=1,2", ["a:1", "b:2"]),
+            ("postgres://me:pw@/g?host=a%2Cb&port=1", ["a:1", "b:1"]),
+        ] {
+            let servers = parse(url).unwrap().servers;
+            assert_eq!(servers.iter().map(address).collect::<Vec<_>>(), expected);
+            assert!(servers.iter().all(|server| (server.get_user(), server.get_dbname()) == (Some("me"), Some("g"))));
+        }
+        for invalid in ["postgres:///g?host=a,b&port=1,2,3", "postgres://a/g?target_session_attrs=standby"] {
+            assert!(parse(invalid).is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn only_verify_ca_with_its_own_ca_omits_the_name_check() {
+        for (query, verifies_name) in [
+            ("sslmode=verify-ca&sslrootcert=ca.pem", false),
+            ("sslmode=verify-ca&sslrootcert=system", true),
+            ("sslmode=verify-ca", true),
+            ("sslmode=require&sslrootcert=ca.pem", true),
+        ] {
+            let tls = parse(&format!("postgres://db.example/g?{query}")).unwrap().tls.unwrap();
+            assert_eq!(tls.verifies_name, verifies_name, "{query}");
+        }
+        let tls = super::parse("postgres://db.example/g?sslmode=verify-ca&sslkey=key", |name| Some(name.to_owned()));
+        let identity = Some(["PGSSLCERT".into(), "key".into()]);
+        assert_eq!(
+            tls.unwrap().tls,
+            Some(Tls { ca_file: Some("PGSSLROOTCERT".into()), verifies_name: false, identity })
+        );
+    }
+
     #[test]
     fn tls_is_the_default_for_remote_hosts() {
         for (url, uses_tls) in [
@@ -67,9 +215,9 @@ mod tests {
             ("postgres://localhost/g?sslmode=verify-full", true),
             ("postgres://localhost/g?sslrootcert=ca.pem", true),
         ] {
-            assert_eq!(parse(url).unwrap().0.get_ssl_mode() == SslMode::Require, uses_tls, "{url}");
+            assert_eq!(parse(url).unwrap().tls.is_some(), uses_tls, "{url}");
         }
-        assert_eq!(parse("postgres://h/g?sslrootcert=a%20b.pem").unwrap().1, Some("a b.pem".into()));
+        assert_eq!(parse("postgres://h/g?sslrootcert=a%20b.pem").unwrap().tls.unwrap().ca_file, Some("a b.pem".into()));
     }
 
     #[test]

@@ -1,0 +1,228 @@
+//! Opens connections to whichever server in the URL is the primary, and notices when that changes.
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use deadpool::managed::{Manager, Metrics, RecycleError, RecycleResult};
+use deadpool_postgres::{ClientWrapper, Connect};
+use grapevine_storage::database::POOL_SIZE;
+use grapevine_storage::sqlite::DbError;
+use parking_lot::Mutex;
+use tokio::sync::OnceCell;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_postgres::{Config, Error, SimpleQueryMessage};
+use tracing::info;
+
+use crate::postgres::session::describe;
+use crate::postgres::url::address;
+
+/// Keeps a frozen host from holding its locks, and a query from running after its client has given up.
+const SET_LIMITS: &str =
+    "SET idle_in_transaction_session_timeout = '10s'; SET lock_timeout = '12s'; SET statement_timeout = '14s'";
+/// Default timeout for a whole attempt on one server, including TLS and authentication.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same if there are other servers to try.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Pause between probes while a response is overdue.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Clone)]
+pub(super) struct Connector(Arc<Servers>);
+
+struct Servers {
+    /// The settings for each server.
+    configs: Vec<Config>,
+    transport: Box<dyn Connect>,
+    primary: Mutex<Primary>,
+    has_sessions: OnceCell<()>,
+    /// When a session last received a response.
+    responded: Mutex<Option<Instant>>,
+    /// When the latest probe ended, and whether it found commits waiting for a standby. Locked during a probe.
+    probe: tokio::sync::Mutex<Option<(Instant, bool)>>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Primary {
+    /// Index of the server.
+    server: usize,
+    /// Changes when the same address may lead to another server.
+    generation: u64,
+}
+
+pub(super) struct Connection {
+    client: ClientWrapper,
+    pub(super) primary: Primary,
+}
+
+#[derive(Debug)]
+pub(super) struct ConnectError {
+    pub(super) error: DbError,
+    pub(super) has_timed_out: bool,
+}
+
+impl Deref for Connection {
+    type Target = ClientWrapper;
+
+    fn deref(&self) -> &ClientWrapper {
+        &self.client
+    }
+}
+
+impl Connector {
+    pub(super) fn new(configs: Vec<Config>, transport: Box<dyn Connect>) -> Self {
+        let primary = Mutex::default();
+        Self(Arc::new(Servers {
+            configs,
+            transport,
+            primary,
+            has_sessions: OnceCell::new(),
+            responded: Mutex::default(),
+            probe: None.into(),
+        }))
+    }
+
+    /// Tries each server in turn, beginning with the last known primary.
+    async fn connect(&self) -> Result<Connection, ConnectError> {
+        let configs = &self.0.configs;
+        let first = self.0.primary.lock().server;
+        let default_limit = if configs.len() > 1 { FAILOVER_TIMEOUT } else { ATTEMPT_TIMEOUT };
+        let mut reasons = Vec::new();
+        let mut has_timed_out = false;
+        for (server, config) in configs.iter().enumerate().cycle().skip(first).take(configs.len()) {
+            let limit = config.get_connect_timeout().copied().unwrap_or(default_limit);
+            let reason = match timeout(limit, self.open(config)).await {
+                Ok(Ok(client)) => return Ok(Connection { client, primary: self.adopt(server, config) }),
+                Ok(Err(error)) => explain(&error),
+                Err(_elapsed) => {
+                    has_timed_out = true;
+                    format!(
+                        "timed out connecting; a connection pooler must allow {POOL_SIZE} connections for each host"
+                    )
+                }
+            };
+            reasons.push(if configs.len() > 1 { format!("{}: {reason}", address(config)) } else { reason });
+        }
+        Err(ConnectError { error: DbError::Unavailable(reasons.join("; ")), has_timed_out })
+    }
+
+    async fn open(&self, config: &Config) -> Result<ClientWrapper, Error> {
+        let (client, task) = self.0.transport.connect(config).await?;
+        let client = ClientWrapper::new(client, task);
+        client.batch_execute(SET_LIMITS).await?;
+        Ok(client)
+    }
+
+    fn adopt(&self, server: usize, config: &Config) -> Primary {
+        let mut primary = self.0.primary.lock();
+        if primary.server != server {
+            info!("[Store] the database's primary is {}", address(config));
+            *primary = Primary { server, generation: primary.generation + 1 };
+        }
+        *primary
+    }
+
+    /// Discards all connections to `former`, which has become a standby.
+    pub(super) fn demote(&self, former: Primary) {
+        let mut primary = self.0.primary.lock();
+        primary.generation += u64::from(*primary == former);
+    }
+
+    pub(super) fn record_response(&self) {
+        *self.0.responded.lock() = Some(Instant::now());
+    }
+
+    pub(super) fn has_responded_since(&self, time: Instant) -> bool {
+        *self.0.responded.lock() >= Some(time)
+    }
+
+    fn is_current(&self, primary: Primary) -> bool {
+        *self.0.primary.lock() == primary
+    }
+
+    /// Completes once another server has replaced `primary`. A hung server would otherwise hold a request until its timeout.
+    pub(super) async fn failed_over(&self, primary: Primary) {
+        loop {
+            sleep(PROBE_INTERVAL).await;
+            if self.0.configs.len() > 1 && self.is_current(primary) {
+                self.probe().await;
+            }
+            // After a mere demotion, the old server still responds.
+            if self.0.primary.lock().server != primary.server {
+                return;
+            }
+        }
+    }
+
+    /// Completes once no commit on `primary` is known to wait for a synchronous standby.
+    pub(super) async fn standby_returned(&self, primary: Primary) {
+        while self.probe().await && self.is_current(primary) {
+            sleep(PROBE_INTERVAL).await;
+        }
+    }
+
+    /// Looks for the primary over a new connection. Returns whether commits are waiting for a standby there.
+    async fn probe(&self) -> bool {
+        let mut latest = self.0.probe.lock().await;
+        if let Some((_, is_waiting)) = latest.filter(|(at, _)| at.elapsed() < PROBE_INTERVAL) {
+            return is_waiting;
+        }
+        let query = "SELECT true FROM pg_stat_activity WHERE wait_event = 'SyncRep' LIMIT 1";
+        let is_waiting = match self.connect().await {
+            Ok(connection) => value(&connection, query).await.is_ok_and(|found| found.is_some()),
+            Err(_unreachable) => false,
+        };
+        *latest = Some((Instant::now(), is_waiting));
+        is_waiting
+    }
+
+    /// Fails if two connections share their server processes, as behind a pooler in transaction mode.
+    async fn check_sessions(&self, first: &Connection) -> Result<(), ConnectError> {
+        let second = self.connect().await?;
+        let process = async |connection| value(connection, "SELECT pg_backend_pid()").await;
+        let before = process(first).await?;
+        let is_shared = process(&second).await? == before && first.primary == second.primary;
+        if is_shared || process(first).await? != before {
+            let reason = "the connection pooler must run in session mode, because hosts use prepared statements";
+            return Err(ConnectError { error: DbError::Rejected(reason.to_owned()), has_timed_out: false });
+        }
+        Ok(())
+    }
+}
+
+impl Manager for Connector {
+    type Type = Connection;
+    type Error = ConnectError;
+
+    async fn create(&self) -> Result<Connection, ConnectError> {
+        let connection = self.connect().await?;
+        self.0.has_sessions.get_or_try_init(|| self.check_sessions(&connection)).await?;
+        Ok(connection)
+    }
+
+    async fn recycle(&self, connection: &mut Connection, _metrics: &Metrics) -> RecycleResult<ConnectError> {
+        let is_usable = !connection.is_closed() && self.is_current(connection.primary);
+        if is_usable { Ok(()) } else { Err(RecycleError::message("closed, or not to the primary")) }
+    }
+}
+
+/// Returns the first value of a query's result, without preparing a statement.
+async fn value(connection: &Connection, query: &str) -> Result<Option<String>, ConnectError> {
+    let failed = |reason| ConnectError { error: DbError::Unavailable(reason), has_timed_out: false };
+    let response = timeout(ATTEMPT_TIMEOUT, connection.simple_query(query)).await;
+    let response = response.map_err(|_elapsed| failed("timed out waiting for a response".to_owned()))?;
+    let first = |message| if let SimpleQueryMessage::Row(row) = message { row.get(0).map(str::to_owned) } else { None };
+    Ok(response.map_err(|error| failed(describe(&error)))?.into_iter().find_map(first))
+}
+
+/// Adds a remedy to the errors in which Grapevine is stricter than libpq.
+fn explain(error: &Error) -> String {
+    let reason = describe(error);
+    if reason.contains("UnknownIssuer") {
+        format!("{reason}; every TLS mode verifies the certificate, so set sslrootcert to the database's CA file")
+    } else if reason.contains("not valid for name") || reason.contains("NotValidForName") {
+        format!("{reason}; connect with a name in the certificate, or set sslmode=verify-ca and sslrootcert")
+    } else {
+        reason
+    }
+}
