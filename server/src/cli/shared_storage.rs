@@ -65,7 +65,7 @@ pub struct SharedStorageFlags {
         env = "GRAPEVINE_CACHE_BYTES")]
     pub cache_bytes: u64,
     /// Time for which deleted and pruned content stays in S3, e.g. 8d. Set it to the age of the oldest database backup
-    /// that you may restore. By default, such content is deleted at once.
+    /// that you may restore. The default is 15m, which covers a failover to a lagging standby.
     #[arg(long, value_name = "DURATION", value_parser = duration, env = "GRAPEVINE_BLOB_RETENTION")]
     pub blob_retention: Option<Duration>,
 }

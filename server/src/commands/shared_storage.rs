@@ -28,6 +28,8 @@ use crate::output::Output;
 
 /// Interval at which open event streams notice a token that another host has revoked.
 const ACCOUNTS_INTERVAL: Duration = Duration::from_secs(1);
+/// Covers the lag of a standby, whose catalogue still references deleted content after a failover.
+const DEFAULT_RETENTION: Duration = Duration::from_mins(15);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Shared storage that a server may join.
@@ -53,7 +55,7 @@ pub(super) async fn check(
     let config = SharedConfig {
         installation,
         cache_bytes: flags.cache_bytes,
-        retention: flags.blob_retention.unwrap_or_default(),
+        retention: flags.blob_retention.unwrap_or(DEFAULT_RETENTION),
     };
     Ok(Some(Checked { config, database_url, has_accounts: contents.has_accounts }))
 }

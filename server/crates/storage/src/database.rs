@@ -136,11 +136,13 @@ impl SharedDb {
     }
 
     /// Returns `Ok` if the change `id` was committed. The insert waits for a transaction that is still running, and
-    /// stops one that has not reached its own insert yet.
+    /// stops one that has not reached its own insert yet. The second row makes this commit wait for a synchronous
+    /// standby, which may not have the change.
     async fn resolve(&self, id: Arc<str>, cause: String) -> Result<(), DbError> {
         let attempt = |id: Arc<str>| {
             self.write(move |sql| {
-                sql.submit("INSERT INTO changes (id) VALUES (?1) ON CONFLICT DO NOTHING", params![id])?;
+                let insert = "INSERT INTO changes (id) VALUES (?1), (?2) ON CONFLICT DO NOTHING";
+                sql.submit(insert, params![id, Uuid::now_v7().to_string()])?;
                 sql.scalar("SELECT run IS NOT NULL FROM changes WHERE id = ?1", params![id])
             })
         };

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use futures_util::TryStreamExt as _;
 use rusqlite::params;
 use shared::ids::ClusterName;
+use tokio::sync::OnceCell;
 use uuid::Uuid;
 
 use crate::blobs::bucket::Bucket;
@@ -20,7 +21,7 @@ use crate::sqlite::DbError;
 
 /// Key of the object that holds the installation's ID.
 pub(crate) const ID_OBJECT: &str = "installation";
-/// Key of an object that is written and deleted to check permissions.
+/// Prefix of the key of an object that is written and deleted to check permissions.
 const PROBE_OBJECT: &str = "write-test";
 /// Migrations, indexed by the schema version they start from.
 const MIGRATIONS: [&str; 1] = [include_str!("installation/schema.sql")];
@@ -83,6 +84,7 @@ impl SetupError {
 pub struct Installation {
     pub(crate) db: SharedDb,
     pub(crate) bucket: Arc<dyn Bucket>,
+    is_writable: Arc<OnceCell<()>>,
 }
 
 /// What an installation contains. Empty before the first start.
@@ -113,7 +115,7 @@ impl Contents {
 
 impl Installation {
     pub fn new(pool: Arc<dyn Pool>, bucket: Arc<dyn Bucket>) -> Self {
-        Self { db: SharedDb::new(pool), bucket }
+        Self { db: SharedDb::new(pool), bucket, is_writable: Arc::default() }
     }
 
     /// Checks that the database and the bucket are usable and belong together. Changes nothing.
@@ -122,8 +124,13 @@ impl Installation {
     /// Fails if either is unreachable or unsuitable.
     pub async fn inspect(&self) -> Result<Contents, SetupError> {
         let contents = self.check_pairing().await?;
-        self.bucket.put(PROBE_OBJECT, PROBE_OBJECT.into()).await?;
-        self.bucket.delete(PROBE_OBJECT).await?;
+        // Some stores allow one write per second to a key.
+        let probe = async {
+            let key = format!("{PROBE_OBJECT}-{}", Uuid::new_v4().simple());
+            self.bucket.put(&key, PROBE_OBJECT.into()).await?;
+            self.bucket.delete(&key).await
+        };
+        self.is_writable.get_or_try_init(|| probe).await?;
         Ok(contents)
     }
 

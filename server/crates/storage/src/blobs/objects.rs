@@ -91,7 +91,7 @@ impl Objects {
         }
     }
 
-    /// Forgets the unused keys after this process's lease has expired.
+    /// Forgets the unused keys after this process's lease has expired, or the database may have lost them.
     pub(crate) fn discard_spare_keys(&self) {
         self.spare.lock().clear();
     }

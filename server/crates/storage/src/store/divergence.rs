@@ -164,6 +164,17 @@ impl Store {
         Ok(found)
     }
 
+    /// Compares the catalogue again with the versions that it lacked, which another host may have recovered.
+    pub(super) async fn compare_gaps(&self) {
+        let behind: Vec<_> = {
+            let divergence = self.inner.divergence.lock();
+            divergence.files.keys().filter_map(|file| divergence.entries.get(file).cloned()).collect()
+        };
+        if !behind.is_empty() {
+            self.compare(&behind).await;
+        }
+    }
+
     /// Compares the catalogue with the updates queued since the last comparison.
     pub(super) async fn compare_queued(&self) {
         let queued: Vec<_> = self.inner.divergence.lock().queued.values().cloned().collect();

@@ -70,9 +70,13 @@ impl Host {
         let ended = self.ended_claims.lock().clone();
         let (count, objects) = (ended.len(), Arc::clone(&self.objects));
         let beat = move |sql: &dyn Sql| {
-            if sql.execute("UPDATE hosts SET seen_at = DEFAULT, seen_in = DEFAULT WHERE run = ?1", params![run])? == 0 {
+            // After a failover, the database may lack the latest leases.
+            let renew = "UPDATE hosts SET seen_at = DEFAULT WHERE run = ?1 AND seen_in = database_incarnation()";
+            if sql.execute(renew, params![run])? == 0 {
                 objects.discard_spare_keys();
-                sql.submit("INSERT INTO hosts (run) VALUES (?1)", params![run])?;
+                let upsert = "INSERT INTO hosts (run) VALUES (?1)
+                              ON CONFLICT (run) DO UPDATE SET seen_at = DEFAULT, seen_in = DEFAULT";
+                sql.submit(upsert, params![run])?;
             }
             ended.iter().try_for_each(|id| sql.submit(END_CLAIM, params![id]))?;
             if may_expire {

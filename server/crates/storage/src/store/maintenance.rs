@@ -26,6 +26,8 @@ use crate::store::{Store, StoreInner, metadata};
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of free-space checks between recounts of `contents/lost`, which an operator may have cleaned up.
 const CHECKS_PER_RECOUNT: u32 = 60;
+/// Number of free-space checks between looks at whether another host has recovered the versions that peers have.
+const CHECKS_PER_COMPARISON: u32 = 3;
 /// Interval between scans for missing blobs. Not tuned; a scan reads only file metadata.
 const SCAN_INTERVAL: Duration = Duration::from_mins(10);
 const SCAN_BATCH_SIZE: u32 = 500;
@@ -132,6 +134,9 @@ impl Store {
                 warn!(error = &error as &dyn std::error::Error, "failed to delete the blobs released during a backup");
             }
             self.compare_queued().await;
+            if self.is_shared() && tick.is_multiple_of(CHECKS_PER_COMPARISON) {
+                self.compare_gaps().await;
+            }
         }
     }
 
