@@ -85,6 +85,7 @@ have prometheus && have promtool || { have apt-get && install_quietly prometheus
 have systemd-analyze || { have apt-get && install_quietly systemd; } || die "the tests need systemd-analyze"
 have strace || { have apt-get && apt_install strace; } || die "the tests need strace"
 have_postgres || { have apt-get && install_postgres; } || die "the tests need PostgreSQL 13 or later: initdb, postgres and psql"
+have pgbouncer || [ -x /usr/sbin/pgbouncer ] || { have apt-get && install_quietly pgbouncer; } || die "the tests need pgbouncer"
 have_seaweedfs || install_seaweedfs
 have_nextest || install_nextest
 if ! have_all; then

@@ -2,6 +2,7 @@
 
 mod accounts;
 mod content;
+mod failover;
 mod faults;
 mod group_commit;
 mod migration;
@@ -57,6 +58,8 @@ impl Storage {
         let database = Database { port: self.database_proxy.port, ..self.database.clone() };
         let urls = [("GRAPEVINE_DATABASE_URL", database.url()), ("GRAPEVINE_BLOB_URL", self.bucket.url())];
         variables.extend(urls.map(|(name, url)| (name.to_owned(), url)));
+        // Tests observe garbage collection.
+        variables.push(("GRAPEVINE_BLOB_RETENTION".to_owned(), "0".to_owned()));
         variables
     }
 

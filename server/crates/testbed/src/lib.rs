@@ -14,6 +14,7 @@ pub mod client;
 pub mod fleet;
 pub mod nginx;
 pub mod node;
+pub mod pgbouncer;
 pub mod ports;
 pub mod postgres;
 pub mod process;

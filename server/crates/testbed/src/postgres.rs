@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::LazyLock;
 
-use rustix::process::geteuid;
+use rustix::process::{Pid, Signal, geteuid, kill_process};
 use tempfile::TempDir;
 
 use crate::ports::free_ports;
@@ -32,6 +32,18 @@ pub struct Postgres {
 pub struct Database {
     pub port: u16,
     pub name: String,
+}
+
+/// The stopped processes of a server. They continue when this is dropped.
+#[derive(Debug)]
+pub struct Frozen(Vec<Pid>);
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        for pid in &self.0 {
+            let _has_exited = kill_process(*pid, Signal::CONT);
+        }
+    }
 }
 
 impl Postgres {
@@ -78,6 +90,51 @@ impl Postgres {
         let mut server = Self { server: None, port, dir: Some(dir) };
         server.restart();
         server
+    }
+
+    #[must_use]
+    pub fn start_standby(&self) -> Self {
+        let [port] = free_ports();
+        let mut standby = self.copy_as_standby(port);
+        standby.restart();
+        standby
+    }
+
+    /// Returns a stopped standby that has the changes so far.
+    #[must_use]
+    pub fn copy_as_standby(&self, port: u16) -> Self {
+        let dir = tempfile::Builder::new().prefix("grapevine-postgres").tempdir().unwrap();
+        let data = dir.path().join("data");
+        hand_over(dir.path());
+        let command = as_server_user("pg_basebackup");
+        let (program, args) = command.split_first().unwrap();
+        let flags = ["--write-recovery-conf", "--checkpoint=fast", "--no-sync", "-d", &self.maintenance().url(), "-D"];
+        let done = Command::new(program).args(args).args(flags).arg(&data).current_dir(&dir).output().unwrap();
+        assert!(done.status.success(), "{done:?}");
+        let mut settings = fs::File::options().append(true).open(data.join("postgresql.auto.conf")).unwrap();
+        writeln!(settings, "port = {port}").unwrap();
+        Self { server: None, port, dir: Some(dir) }
+    }
+
+    pub fn promote(&self) {
+        assert_eq!(self.maintenance().query("SELECT pg_promote()"), ["t"]);
+    }
+
+    /// Changes a setting for all sessions.
+    pub fn set(&self, name: &str, value: &str) {
+        self.maintenance().query(&format!("ALTER SYSTEM SET {name} = '{value}'"));
+        self.maintenance().query("SELECT pg_reload_conf()");
+    }
+
+    /// Makes the server hang. The kernel still accepts connections.
+    pub fn freeze(&self) -> Frozen {
+        let pid_file = fs::read_to_string(self.dir.as_ref().unwrap().path().join("data/postmaster.pid")).unwrap();
+        // Each of its processes has its own process group.
+        let mut pids = self.maintenance().query("SELECT pid FROM pg_stat_activity WHERE pid <> pg_backend_pid()");
+        pids.extend(pid_file.lines().next().map(str::to_owned));
+        let mut pids: Vec<_> = pids.iter().map(|pid| Pid::from_raw(pid.parse().unwrap()).unwrap()).collect();
+        pids.retain(|pid| kill_process(*pid, Signal::STOP).is_ok());
+        Frozen(pids)
     }
 
     /// Stops the server without a checkpoint, like a crash.
@@ -154,19 +211,19 @@ fn program(name: &str) -> PathBuf {
         .unwrap_or(name.into())
 }
 
-fn as_server_user(name: &str) -> Vec<String> {
+pub(crate) fn as_server_user(name: &str) -> Vec<String> {
     let prefix =
         ["setpriv".to_owned(), format!("--reuid={NOBODY}"), format!("--regid={NOBODY}"), "--clear-groups".to_owned()];
     prefix.into_iter().filter(|_| geteuid().is_root()).chain([program(name).display().to_string()]).collect()
 }
 
-fn write_private(path: &Path, text: &str) {
+pub(crate) fn write_private(path: &Path, text: &str) {
     fs::write(path, text).unwrap();
     fs::set_permissions(path, fs::Permissions::from_mode(0o600)).unwrap();
     hand_over(path);
 }
 
-fn hand_over(path: &Path) {
+pub(crate) fn hand_over(path: &Path) {
     if geteuid().is_root() {
         chown(path, Some(NOBODY), Some(NOBODY)).unwrap();
     }

@@ -3,6 +3,7 @@
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Variables;
 use grapevine_testbed::postgres::{PASSWORD, Postgres};
+use grapevine_testbed::proxy::Proxy;
 use grapevine_testbed::seaweed::SECRET_KEY;
 
 use crate::multi_host::{Storage, run};
@@ -15,7 +16,7 @@ pub(super) fn assert_refused(args: &[&str], variables: &[(String, String)], reas
 }
 
 /// Asserts that a server with a new data directory is refused and does not create it.
-fn assert_new_host_refused(variables: &[(String, String)], reason: &str) {
+pub(super) fn assert_new_host_refused(variables: &[(String, String)], reason: &str) {
     let parent = tempfile::tempdir().unwrap();
     let dir = parent.path().join("data");
     assert_refused(
@@ -26,7 +27,7 @@ fn assert_new_host_refused(variables: &[(String, String)], reason: &str) {
     assert!(!dir.exists(), "{reason}");
 }
 
-fn with(storage: &Storage, name: &str, value: &str) -> Variables {
+pub(super) fn with(storage: &Storage, name: &str, value: &str) -> Variables {
     [storage.variables(), vec![(name.to_owned(), value.to_owned())]].concat()
 }
 
@@ -87,6 +88,15 @@ fn host_outside_the_cluster_is_refused() {
 }
 
 #[test]
+fn each_start_probes_the_bucket_once() {
+    let storage = Storage::new();
+    let storage = Storage { bucket_proxy: Proxy::recording(storage.bucket.s3_port), ..storage };
+    let _host = storage.first_host(&[]);
+    let path = storage.bucket.url().replace("s3:/", "");
+    assert_eq!(storage.bucket_proxy.count(&format!("PUT {path}/write-test-")), 1);
+}
+
+#[test]
 fn hosts_that_start_together_create_one_installation() {
     let storage = Storage::new();
     let start = || Fleet::start_with(tempfile::tempdir().unwrap(), false, 0, &[], storage.variables());
@@ -106,7 +116,15 @@ async fn database_certificate_must_be_trusted_and_name_the_host() {
     };
     let trusted = format!("sslrootcert={}", ca_file.path().display());
     assert_new_host_refused(&variables("localhost", "sslmode=require"), "UnknownIssuer");
-    assert_new_host_refused(&variables("127.0.0.1", &trusted), "not valid for name");
+    assert_new_host_refused(&variables("127.0.0.1", &trusted), "sslmode=verify-ca");
+    let other = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let other_file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&other_file, other.cert.pem()).unwrap();
+    let untrusted = format!("sslmode=verify-ca&sslrootcert={}", other_file.path().display());
+    assert_new_host_refused(&variables("127.0.0.1", &untrusted), "invalid peer certificate");
+    let mut any_name = variables("127.0.0.1", "sslmode=verify-ca");
+    any_name.push(("PGSSLROOTCERT".to_owned(), ca_file.path().display().to_string()));
+    let _other_host = Fleet::start_with(tempfile::tempdir().unwrap(), false, 0, &[], any_name);
     let host = Fleet::start_with(tempfile::tempdir().unwrap(), false, 0, &[], variables("localhost", &trusted));
     host.upload("a", b"one").await;
     assert_eq!(
