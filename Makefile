@@ -60,6 +60,7 @@ soak: ## run longer fault tests: make soak SEEDS=5000..9000 KILLS=500 (default 1
 	@GRAPEVINE_SEEDS=$(or $(SEEDS),1000..6000) cargo test --release -p shared --test it convergence_ -- --nocapture
 	@scripts/test-setup.sh
 	@GRAPEVINE_KILLS=$(or $(KILLS),200) cargo test --workspace --exclude web --test it multi_host::model
+	@cargo test --workspace --exclude web --test it broker_cluster -- --ignored
 
 bench: ## benchmark the codec, merging, reconciliation and the simulator
 	@cargo bench -p shared --bench core

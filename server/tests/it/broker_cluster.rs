@@ -45,3 +45,17 @@ async fn delivery_survives_the_connected_node_and_lost_quorum_is_reported() {
     wait_until_delivered(&fleet, &waiting).await;
     fleet.wait_for("/ready", |ready: &ReadyOut| ready.broker == PartState::Up && ready.outbox == Some(0)).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes a minute; `make soak` runs it"]
+async fn bridge_leaves_a_node_that_is_cut_off_from_the_majority() {
+    let nodes = Box::pin(Rabbit::start_cluster::<3>()).await;
+    let urls = nodes.each_ref().map(Rabbit::url).join(",");
+    let fleet = Fleet::open(0, &["--amqp-url", &urls, "--no-bridge"]);
+    let peer = fleet.peer("web", &[]);
+    let _bridge = Process::start(&["bridge", "--peer", &peer.addr, "--amqp-url", &urls]);
+    fleet.wait_for_machine("web", MachineState::Online).await;
+    wait_until_delivered(&fleet, &fleet.upload("before", b"before").await).await;
+    nodes[0].isolate().await;
+    wait_until_delivered(&fleet, &fleet.upload("after", b"after").await).await;
+}

@@ -96,6 +96,13 @@ impl Rabbit {
         nodes.try_into().unwrap()
     }
 
+    /// Cuts this node off from the other nodes, but not from its clients.
+    pub async fn isolate(&self) {
+        let script = "[begin erlang:set_cookie(N, cut), erlang:disconnect_node(N) end \
+                      || N <- nodes(), lists:prefix(\"grapevine\", atom_to_list(N))].";
+        self.ctl(&["eval", script]).await;
+    }
+
     fn name(&self) -> String {
         format!("grapevine{}@localhost", self.port())
     }

@@ -44,6 +44,7 @@ pub const DEFAULT_QUEUE: &str = "grapevine.bridge";
 pub const LEGACY_UNROUTED: &str = topology::LEGACY_UNROUTED;
 
 const CONNECTING: &str = "connecting to the broker";
+const SUBSCRIBING: &str = "subscribing";
 /// Timeout for connecting, including the handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for one broker response. Confirms were measured at up to 130 ms with a full window.
@@ -169,6 +170,13 @@ impl Amqp {
         Ok((connection, channel))
     }
 
+    /// Makes the next connection go to another node, because this one may be hung, or cut off from the majority of its
+    /// cluster. Returns the cause of `error`.
+    async fn leave_node(&self, node: usize, connection: &Connection, error: BrokerError) -> BrokerError {
+        self.nodes.prefer(node + 1);
+        self.diagnose(connection, error).await
+    }
+
     /// Attributes a timeout to lost quorum if the node still responds to requests that involve no queue.
     async fn diagnose(&self, connection: &Connection, error: BrokerError) -> BrokerError {
         let probe = async || with_timeout(PROBE_TIMEOUT, CONNECTING, connection.create_channel()).await.is_ok();
@@ -194,13 +202,16 @@ impl Broker for Amqp {
     }
 
     async fn subscribe(&self) -> Result<AmqpDeliveries, BrokerError> {
-        let (connection, channel) = self.connect("grapevine bridge").await?;
+        let (node, (connection, channel)) = self.connect_any("grapevine bridge").await?;
         let prefetching = channel.basic_qos(PREFETCH, BasicQosOptions::default());
         request("setting the prefetch limit", prefetching).await?;
         let options = BasicConsumeOptions::default();
         let consuming = channel.basic_consume(self.queue.clone(), "".into(), options, FieldTable::default());
-        let consumer = request("subscribing", consuming).await?;
-        Ok(AmqpDeliveries::new(connection, consumer))
+        let consumer = match request(SUBSCRIBING, consuming).await {
+            Ok(consumer) => consumer,
+            Err(error) => return Err(self.leave_node(node, &connection, error).await),
+        };
+        Ok(AmqpDeliveries::new(self.clone(), node, connection, consumer))
     }
 
     async fn waiting(&self) -> Result<u64, BrokerError> {

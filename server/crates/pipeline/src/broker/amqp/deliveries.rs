@@ -2,19 +2,29 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::future::pending;
+use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::stream::StreamExt as _;
-use lapin::options::{BasicAckOptions, BasicNackOptions};
+use lapin::options::{BasicAckOptions, BasicConsumeOptions, BasicNackOptions, BasicQosOptions};
+use lapin::types::{AMQPValue, FieldTable};
 use lapin::{Acker, Connection, Consumer};
+use parking_lot::Mutex;
+use tokio::time::sleep;
 
-use crate::broker::amqp::{failed, id_of_body, parse_message_id, request};
-use crate::broker::{BrokerError, Deliveries, Delivery};
+use crate::broker::amqp::{Amqp, SUBSCRIBING, failed, id_of_body, parse_message_id, request};
+use crate::broker::{BrokerError, Deliveries, Delivery, PREFETCH};
+
+/// Pause between checks that the node still reaches the queue.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const REPLY_SUCCESS: u16 = 200;
 
 pub struct AmqpDeliveries {
-    /// Dropping the connection requeues unacknowledged messages.
-    _connection: Connection,
+    /// Owns the connection, and dropping that requeues unacknowledged messages. The mutex only provides `Sync`.
+    cut_off: Mutex<BoxFuture<'static, BrokerError>>,
     consumer: Consumer,
-    /// Unacknowledged deliveries by tag, at most [`PREFETCH`](crate::broker::PREFETCH).
+    /// Unacknowledged deliveries by tag, at most [`PREFETCH`].
     unacked: BTreeMap<u64, Acker>,
 }
 
@@ -25,15 +35,48 @@ impl fmt::Debug for AmqpDeliveries {
 }
 
 impl AmqpDeliveries {
-    pub(super) fn new(connection: Connection, consumer: Consumer) -> Self {
-        Self { _connection: connection, consumer, unacked: BTreeMap::new() }
+    pub(super) fn new(broker: Amqp, node: usize, connection: Connection, consumer: Consumer) -> Self {
+        Self { cut_off: Mutex::new(Box::pin(cut_off(broker, node, connection))), consumer, unacked: BTreeMap::new() }
     }
 }
 
+/// Completes if there are other nodes and this one has lost the queue's majority. It would just stop delivering.
+async fn cut_off(broker: Amqp, node: usize, connection: Connection) -> BrokerError {
+    if !broker.nodes.has_several() {
+        return pending().await;
+    }
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        if let Err(error) = subscribe_briefly(&broker, &connection).await {
+            return broker.leave_node(node, &connection, error).await;
+        }
+    }
+}
+
+/// Unlike a query, a subscription needs the majority. Closing its channel requeues any message that it gets.
+async fn subscribe_briefly(broker: &Amqp, connection: &Connection) -> Result<(), BrokerError> {
+    let channel = request(SUBSCRIBING, connection.create_channel()).await?;
+    request(SUBSCRIBING, channel.basic_qos(1, BasicQosOptions::default())).await?;
+    let mut arguments = FieldTable::default();
+    arguments.insert("x-priority".into(), AMQPValue::LongInt(-1));
+    let consuming = channel.basic_consume(broker.queue.clone(), "".into(), BasicConsumeOptions::default(), arguments);
+    let _consumer = request(SUBSCRIBING, consuming).await?;
+    request(SUBSCRIBING, channel.close(REPLY_SUCCESS, "".into())).await
+}
+
 impl Deliveries for AmqpDeliveries {
-    /// Waits for a message with no timeout; heartbeats detect a dead broker. Fails if the queue is deleted.
+    /// Waits for a message with no timeout; heartbeats detect a dead broker. Fails if the queue is deleted, or the
+    /// node is cut off from it.
     async fn next(&mut self) -> Result<Delivery, BrokerError> {
-        let delivery = self.consumer.next().await.ok_or(BrokerError::Cancelled)?;
+        let delivery = tokio::select! {
+            biased;
+            delivery = self.consumer.next() => delivery.ok_or(BrokerError::Cancelled)?,
+            // While the consumer is full, the check would take messages and use up their deliveries.
+            error = self.cut_off.get_mut(), if self.unacked.len() < usize::from(PREFETCH / 2) => {
+                *self.cut_off.get_mut() = Box::pin(std::future::ready(BrokerError::Closed));
+                return Err(error);
+            }
+        };
         let delivery = delivery.map_err(|error| failed("receiving a message", error))?;
         let tag = delivery.delivery_tag;
         let id = parse_message_id(&delivery.properties).unwrap_or_else(|| id_of_body(&delivery.data));

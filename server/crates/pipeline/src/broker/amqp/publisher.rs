@@ -168,10 +168,8 @@ impl Publisher for AmqpPublisher {
                 }
                 event = self.events.next() => self.on_event(event)?,
                 () = at(deadline) => {
-                    // The node may be hung, or cut off from the majority of its cluster.
-                    self.broker.nodes.prefer(self.node + 1);
                     let timeout = BrokerError::TimedOut { doing: PUBLISHING };
-                    return Err(self.broker.diagnose(&self.connection, timeout).await);
+                    return Err(self.broker.leave_node(self.node, &self.connection, timeout).await);
                 }
             }
         }
