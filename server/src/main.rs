@@ -50,6 +50,8 @@ fn main() -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if output::is_stdout_closed(&error) => ExitCode::SUCCESS,
+        // The address may appear later in the boot, and a service manager does not retry after bad input.
+        Err(error) if error.chain().filter_map(|cause| cause.downcast_ref()).any(is_address_missing) => fail(&error, 1),
         Err(error) if error.is::<commands::BadInput>() => fail(&error, BAD_INPUT),
         Err(error) if error.is::<TooFewMachines>() => fail(&error, Incomplete::TimedOut.exit_status()),
         Err(error) => {
@@ -58,6 +60,10 @@ fn main() -> ExitCode {
             fail(&error, of_rollout.or(error.downcast_ref().map(OnceError::exit_status)).unwrap_or(1))
         }
     }
+}
+
+fn is_address_missing(error: &std::io::Error) -> bool {
+    error.kind() == std::io::ErrorKind::AddrNotAvailable
 }
 
 /// Prints a one-line error to standard error, regardless of the log filter.

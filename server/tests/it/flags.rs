@@ -219,6 +219,12 @@ fn collect(command: &clap::Command, args: &[String], flags: &mut Vec<Flag>) {
 }
 
 #[test]
+fn address_that_has_yet_to_appear_is_not_bad_input() {
+    let (status, _, output) = grapevine(&["peer", "--host", "192.0.2.1", "--port", "0", "--allow-unauthenticated"]);
+    assert!(status == 1 && output.contains("failed to listen on 192.0.2.1"), "{output}");
+}
+
+#[test]
 fn peer_rejects_a_server_data_directory() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("grapevine.db"), "").unwrap();
