@@ -25,6 +25,7 @@ stage_prefix() {
     install -D -m 644 -t "$doc/docs" docs/*
     install -m 644 -t "$doc" README.md CHANGELOG.md
     install -m 644 LICENSE "$doc/copyright"
+    install -m 644 -t "$doc" "$WORK/THIRD-PARTY-NOTICES.gz"
 
     mkdir -p "$prefix"/share/{man/man1,bash-completion/completions,zsh/site-functions,fish/vendor_completions.d}
     "$BINARY" man "$prefix/share/man/man1"
@@ -88,6 +89,7 @@ VERSION=$("$BINARY" --version | awk '$1 == "grapevine" { print $2 }') || true
 
 WORK=$(mktemp -d)
 trap 'rm -rf "$WORK"' EXIT
+scripts/notices.sh | gzip -9n >"$WORK/THIRD-PARTY-NOTICES.gz"
 mkdir -p "$OUT"
 rm -f "$OUT"/grapevine_*.deb "$OUT"/grapevine-*.tar.gz
 build_tarball
