@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use grapevine_base::log_lines::{HOLDS, LISTENING, Line, READY};
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::nginx::Nginx;
 use grapevine_testbed::ports::free_ports;
 use grapevine_testbed::process::{Process, applied, forwarded};
 use grapevine_testbed::rabbit::Rabbit;
@@ -159,6 +161,25 @@ fn monitoring_examples_run() {
     let [serve, probes] = examples("docs/MONITORING.md", &[(9750, ops)]);
     let _server = machine.start(&format!("{} --port 0 --peer-port 0", serve.trim()), READY);
     assert!(machine.run(&probes).contains("grapevine_ready 1"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn load_balancer_example_survives_a_rolling_restart() {
+    let page = fs::read_to_string(root().join("docs/MULTI-HOST.md")).unwrap();
+    let upstream = page.split_once("```nginx").unwrap().1.split_once("```").unwrap().0;
+    let mut hosts = [Fleet::open(0, &[]), Fleet::open(0, &[])];
+    let [a, b] = hosts.each_ref().map(|host| host.url.trim_start_matches("http://").to_owned());
+    let upstream = upstream.replace("a.example:8000", &a).replace("b.example:8000", &b);
+    let [port] = free_ports();
+    let location = "location / { proxy_pass http://grapevine; proxy_set_header Host $http_host; }";
+    let _nginx = Nginx::start(&format!("{upstream} server {{ listen 127.0.0.1:{port}; {location} }}"), port).await;
+    for host in &mut hosts {
+        host.server.stop();
+        for _ in 0..4 {
+            assert_eq!(reqwest::get(format!("http://127.0.0.1:{port}/health")).await.unwrap().status(), 200);
+        }
+        host.server.restart();
+    }
 }
 
 #[test]
