@@ -62,7 +62,9 @@ impl Repairer {
             for content in bad {
                 if self.failed.get(&content).is_none_or(|(_, at)| *at <= Instant::now()) && !self.repair(content).await
                 {
-                    self.store.repair_failed(content);
+                    if let Err(error) = self.store.repair_failed(content).await {
+                        debug!(%content, "failed to prune the versions of a missing blob: {}", explain(&error));
+                    }
                     let (attempts, at) = self.failed.entry(content).or_insert((0, Instant::now()));
                     *at = Instant::now() + BACKOFF.delay(*attempts, &mut self.rng);
                     *attempts = attempts.saturating_add(1);

@@ -57,6 +57,11 @@ impl BadBlobs {
         self.tried.lock().extend(known.contains_key(&content).then_some(content));
     }
 
+    pub(crate) fn is_untried(&self, content: ContentHash) -> bool {
+        let known = self.known.lock();
+        known.contains_key(&content) && !self.tried.lock().contains(&content)
+    }
+
     pub(crate) fn untried(&self) -> usize {
         let known = self.known.lock();
         known.len() - self.tried.lock().len()

@@ -69,10 +69,26 @@ impl Store {
         Ok(self.db.write(move |sql| set_kind(sql, content, is_directory)).await?)
     }
 
-    /// Records that no peer has supplied a bad blob.
+    /// Records that no peer has supplied a bad blob, and prunes the superseded versions that never had it.
+    ///
+    /// # Errors
+    /// Fails on a database error.
     #[doc(hidden)]
-    pub fn repair_failed(&self, content: ContentHash) {
+    pub async fn repair_failed(&self, content: ContentHash) -> Result<(), StoreError> {
         self.inner.bad_blobs.tried(content);
+        let select = "SELECT DISTINCT v.file FROM versions v JOIN files f ON f.id = v.file
+                      WHERE v.content = ?1 AND v.version < f.version AND v.sha256 IS NULL";
+        let read = move |sql: &dyn Sql| sql.all(select, params![content.to_string()], |row| row.parsed(0));
+        let files: Vec<FileId> = self.db.read(read).await?;
+        for file in files {
+            let inner = Arc::clone(&self.inner);
+            let prune = move |sql: &dyn Sql| {
+                metadata::lock_file(sql, &file)?;
+                inner.schedule_deletion(sql, inner.prune_unfetched(sql, &file)?)
+            };
+            self.clear_pending_deletions(self.db.write(prune).await?).await;
+        }
+        Ok(())
     }
 
     /// Returns the number of bad blobs that no peer has been asked for yet, or that are being fetched.
@@ -130,24 +146,25 @@ impl StoreInner {
         if !is_here {
             return Ok(Some(Vec::new()));
         }
-        set_kind(connection, content, self.is_directory(connection, content)?)?;
+        if let Some(is_directory) = self.is_directory(connection, content)? {
+            set_kind(connection, content, is_directory)?;
+        }
         Ok(Some(self.prune_versions(connection, &file.id)?))
     }
 
-    /// Returns whether a stored blob is a directory. A bucket has only blobs that were uploaded with a media type.
-    fn is_directory(&self, sql: &dyn Sql, content: ContentHash) -> Result<bool, StoreError> {
+    /// Returns whether a stored blob is a directory, if that is known without a download.
+    fn is_directory(&self, sql: &dyn Sql, content: ContentHash) -> Result<Option<bool>, DbError> {
         if self.host.is_none() {
-            let is_archive =
-                File::open(self.blobs.path(content)).and_then(|mut blob| directory::is_directory(&mut blob));
-            return Ok(is_archive.unwrap_or_default());
+            return Ok(File::open(self.blobs.path(content))
+                .and_then(|mut blob| directory::is_directory(&mut blob))
+                .ok());
         }
-        let exists =
-            "SELECT EXISTS (SELECT FROM versions WHERE content = ?1 AND content_type = ?2 AND sha256 IS NOT NULL)";
-        Ok(sql.scalar(exists, params![content.to_string(), directory::MEDIA_TYPE])?)
+        let select = "SELECT content_type = ?2 FROM versions WHERE content = ?1 AND sha256 IS NOT NULL LIMIT 1";
+        sql.optional(select, params![content.to_string(), directory::MEDIA_TYPE], |row| row.get(0))
     }
 
     /// Prunes the recovered versions of `file` that were superseded before their content arrived, because the peers
-    /// keep only the latest one. Returns their blobs.
+    /// keep only the latest one. Waits for a repair that is under way. Returns their blobs.
     pub(super) fn prune_unfetched(&self, sql: &dyn Sql, file: &FileId) -> Result<Vec<ContentHash>, StoreError> {
         let select = "SELECT v.version, v.content, v.size_bytes FROM versions v JOIN files f ON f.id = v.file
                       WHERE v.file = ?1 AND v.version < f.version AND v.content IS NOT NULL AND v.sha256 IS NULL";
@@ -155,7 +172,8 @@ impl StoreInner {
             sql.all(select, params![file.as_str()], |row| Ok((row.get(0)?, row.parsed(1)?, row.unsigned(2)?)))?;
         let mut pruned = Vec::new();
         for (version, content, size_bytes) in recovered {
-            if self.fault(sql, content, size_bytes)? == Some(BlobFault::Missing) {
+            if !self.bad_blobs.is_untried(content) && self.fault(sql, content, size_bytes)? == Some(BlobFault::Missing)
+            {
                 let prune = "UPDATE versions SET content = NULL, manifest = NULL WHERE file = ?1 AND version = ?2";
                 sql.submit(prune, params![file.as_str(), version])?;
                 pruned.push(content);
