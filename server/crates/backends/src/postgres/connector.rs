@@ -20,10 +20,12 @@ use crate::postgres::url::address;
 /// Keeps a frozen host from holding its locks, and a query from running after its client has given up.
 const SET_LIMITS: &str =
     "SET idle_in_transaction_session_timeout = '10s'; SET lock_timeout = '12s'; SET statement_timeout = '14s'";
-/// Default timeout for a whole attempt on one server, including TLS and authentication.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
+/// What an attempt on one server may take beyond `connect_timeout`, for TLS and authentication.
+const LOGIN_TIME: Duration = Duration::from_secs(3);
 /// The same if there are other servers to try.
-const FAILOVER_TIMEOUT: Duration = Duration::from_secs(3);
+const FAILOVER_LOGIN_TIME: Duration = Duration::from_secs(1);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+const OWN_PROCESS: &str = "SELECT pg_backend_pid()";
 /// Pause between probes while a response is overdue.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -38,8 +40,8 @@ struct Servers {
     has_sessions: OnceCell<()>,
     /// When a session last received a response.
     responded: Mutex<Option<Instant>>,
-    /// When the latest probe ended, and whether it found commits waiting for a standby. Locked during a probe.
-    probe: tokio::sync::Mutex<Option<(Instant, bool)>>,
+    /// When the latest probe ended, and the processes whose commits waited for a standby. Locked during a probe.
+    probe: tokio::sync::Mutex<Option<(Instant, Vec<String>)>>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -53,6 +55,8 @@ pub(super) struct Primary {
 pub(super) struct Connection {
     client: ClientWrapper,
     pub(super) primary: Primary,
+    /// ID of the server's process.
+    pub(super) process: String,
 }
 
 #[derive(Debug)]
@@ -86,13 +90,15 @@ impl Connector {
     async fn connect(&self) -> Result<Connection, ConnectError> {
         let configs = &self.0.configs;
         let first = self.0.primary.lock().server;
-        let default_limit = if configs.len() > 1 { FAILOVER_TIMEOUT } else { ATTEMPT_TIMEOUT };
+        let login_time = if configs.len() > 1 { FAILOVER_LOGIN_TIME } else { LOGIN_TIME };
         let mut reasons = Vec::new();
         let mut has_timed_out = false;
         for (server, config) in configs.iter().enumerate().cycle().skip(first).take(configs.len()) {
-            let limit = config.get_connect_timeout().copied().unwrap_or(default_limit);
+            let limit = config.get_connect_timeout().copied().unwrap_or_default().saturating_add(login_time);
             let reason = match timeout(limit, self.open(config)).await {
-                Ok(Ok(client)) => return Ok(Connection { client, primary: self.adopt(server, config) }),
+                Ok(Ok((client, process))) => {
+                    return Ok(Connection { client, process, primary: self.adopt(server, config) });
+                }
                 Ok(Err(error)) => explain(&error),
                 Err(_elapsed) => {
                     has_timed_out = true;
@@ -106,11 +112,11 @@ impl Connector {
         Err(ConnectError { error: DbError::Unavailable(reasons.join("; ")), has_timed_out })
     }
 
-    async fn open(&self, config: &Config) -> Result<ClientWrapper, Error> {
+    async fn open(&self, config: &Config) -> Result<(ClientWrapper, String), Error> {
         let (client, task) = self.0.transport.connect(config).await?;
         let client = ClientWrapper::new(client, task);
-        client.batch_execute(SET_LIMITS).await?;
-        Ok(client)
+        let response = client.simple_query(&format!("{SET_LIMITS}; {OWN_PROCESS}")).await?;
+        Ok((client, first_column(response).concat()))
     }
 
     fn adopt(&self, server: usize, config: &Config) -> Primary {
@@ -154,32 +160,32 @@ impl Connector {
         }
     }
 
-    /// Completes once no commit on `primary` is known to wait for a synchronous standby.
-    pub(super) async fn standby_returned(&self, primary: Primary) {
-        while self.probe().await && self.is_current(primary) {
+    /// Completes once `process` on `primary` is not known to wait for a synchronous standby.
+    pub(super) async fn standby_returned(&self, primary: Primary, process: String) {
+        while self.probe().await.contains(&process) && self.is_current(primary) {
             sleep(PROBE_INTERVAL).await;
         }
     }
 
-    /// Looks for the primary over a new connection. Returns whether commits are waiting for a standby there.
-    async fn probe(&self) -> bool {
+    /// Looks for the primary over a new connection. Returns the processes whose commits wait for a standby there.
+    async fn probe(&self) -> Vec<String> {
         let mut latest = self.0.probe.lock().await;
-        if let Some((_, is_waiting)) = latest.filter(|(at, _)| at.elapsed() < PROBE_INTERVAL) {
-            return is_waiting;
+        if let Some((_, waiting)) = latest.as_ref().filter(|(at, _)| at.elapsed() < PROBE_INTERVAL) {
+            return waiting.clone();
         }
-        let query = "SELECT true FROM pg_stat_activity WHERE wait_event = 'SyncRep' LIMIT 1";
-        let is_waiting = match self.connect().await {
-            Ok(connection) => value(&connection, query).await.is_ok_and(|found| found.is_some()),
-            Err(_unreachable) => false,
+        let query = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+        let waiting = match self.connect().await {
+            Ok(connection) => values(&connection, query).await.unwrap_or_default(),
+            Err(_unreachable) => Vec::new(),
         };
-        *latest = Some((Instant::now(), is_waiting));
-        is_waiting
+        *latest = Some((Instant::now(), waiting.clone()));
+        waiting
     }
 
     /// Fails if two connections share their server processes, as behind a pooler in transaction mode.
     async fn check_sessions(&self, first: &Connection) -> Result<(), ConnectError> {
         let second = self.connect().await?;
-        let process = async |connection| value(connection, "SELECT pg_backend_pid()").await;
+        let process = async |connection| values(connection, OWN_PROCESS).await;
         let before = process(first).await?;
         let is_shared = process(&second).await? == before && first.primary == second.primary;
         if is_shared || process(first).await? != before {
@@ -206,13 +212,17 @@ impl Manager for Connector {
     }
 }
 
-/// Returns the first value of a query's result, without preparing a statement.
-async fn value(connection: &Connection, query: &str) -> Result<Option<String>, ConnectError> {
+/// Returns the first column of a query's result, without preparing a statement.
+async fn values(connection: &Connection, query: &str) -> Result<Vec<String>, ConnectError> {
     let failed = |reason| ConnectError { error: DbError::Unavailable(reason), has_timed_out: false };
-    let response = timeout(ATTEMPT_TIMEOUT, connection.simple_query(query)).await;
+    let response = timeout(QUERY_TIMEOUT, connection.simple_query(query)).await;
     let response = response.map_err(|_elapsed| failed("timed out waiting for a response".to_owned()))?;
+    response.map(first_column).map_err(|error| failed(describe(&error)))
+}
+
+fn first_column(response: Vec<SimpleQueryMessage>) -> Vec<String> {
     let first = |message| if let SimpleQueryMessage::Row(row) = message { row.get(0).map(str::to_owned) } else { None };
-    Ok(response.map_err(|error| failed(describe(&error)))?.into_iter().find_map(first))
+    response.into_iter().filter_map(first).collect()
 }
 
 /// Adds a remedy to the errors in which Grapevine is stricter than libpq.

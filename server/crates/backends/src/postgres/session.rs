@@ -216,8 +216,9 @@ impl Drop for PooledSession {
         // A server process whose commit waits for a standby outlives its connection, so it must keep its slot.
         let connector = self.connector.clone();
         let primary = connection.primary;
+        let process = connection.process.clone();
         self.runtime.spawn(async move {
-            connector.standby_returned(primary).await;
+            connector.standby_returned(primary, process).await;
             drop(slot);
         });
     }

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use grapevine_base::error_chain::root_cause;
 use percent_encoding::percent_decode_str;
@@ -10,6 +11,8 @@ use tokio_postgres::config::{Host, SslMode, TargetSessionAttrs};
 
 const FORM: &str = "expected postgres://USER:PASSWORD@HOST:PORT/DATABASE, with special characters percent-encoded";
 const DEFAULT_PORT: u16 = 5432;
+/// Default timeout for connecting to one of a host's addresses.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct Settings {
@@ -55,6 +58,9 @@ pub(super) fn parse(url: &str, variable: impl Fn(&str) -> Option<String>) -> Res
     let mut common = config(&format!("{user}{database}"), &parameters.others)?;
     if let Some(password) = variable("PGPASSWORD").filter(|_| common.get_password().is_none()) {
         common.password(password);
+    }
+    if common.get_connect_timeout().is_none() {
+        common.connect_timeout(CONNECT_TIMEOUT);
     }
     if common.get_application_name().is_none() {
         common.application_name("grapevine");
