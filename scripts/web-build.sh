@@ -96,8 +96,9 @@ cat web/ui/styles/{base,shell,controls,tables,graph,status,files,machines,lab}.c
 if [ "$PROFILE" = wasm-release ]; then
     say "optimising and compressing the dashboard"
     for module in "$new"/*.wasm; do
+        # The second pass saves about 1 kB of the first load.
         # It warns of names that it doesn't know, which aren't kept.
-        wasm-opt --quiet -Oz --strip-debug --strip-producers "$module" -o "$new/opt" 2> >(grep -v "unknown name subsection" >&2)
+        wasm-opt --quiet -Oz -Oz --strip-debug --strip-producers "$module" -o "$new/opt" 2> >(grep -v "unknown name subsection" >&2)
         mv "$new/opt" "$module"
     done
     sed -i 's/^ *//; /^\/\*.*\*\/$/d; /^$/d' "$new/style.css"
