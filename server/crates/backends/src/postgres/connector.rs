@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use deadpool::managed::{Manager, Metrics, RecycleError, RecycleResult};
 use deadpool_postgres::{ClientWrapper, Connect};
+use grapevine_base::error_chain::root_cause;
 use grapevine_storage::database::POOL_SIZE;
 use grapevine_storage::sqlite::DbError;
 use parking_lot::Mutex;
@@ -14,7 +15,6 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_postgres::{Config, Error, SimpleQueryMessage};
 use tracing::info;
 
-use crate::postgres::session::describe;
 use crate::postgres::url::address;
 
 /// Keeps a frozen host from holding its locks, and a query from running after its client has given up.
@@ -223,6 +223,11 @@ async fn values(connection: &Connection, query: &str) -> Result<Vec<String>, Con
 fn first_column(response: Vec<SimpleQueryMessage>) -> Vec<String> {
     let first = |message| if let SimpleQueryMessage::Row(row) = message { row.get(0).map(str::to_owned) } else { None };
     response.into_iter().filter_map(first).collect()
+}
+
+/// Describes an error in one line, without the details that may quote stored values.
+pub(super) fn describe(error: &Error) -> String {
+    error.as_db_error().map_or_else(|| root_cause(error), |error| error.message().to_owned())
 }
 
 /// Adds a remedy to the errors in which Grapevine is stricter than libpq.

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use deadpool::managed::Object;
 use futures_util::{FutureExt as _, TryStreamExt as _};
-use grapevine_base::error_chain::root_cause;
 use grapevine_storage::database::Session;
 use grapevine_storage::sql::{Params, Sql, Visitor};
 use grapevine_storage::sqlite::DbError;
@@ -17,7 +16,7 @@ use tokio::time::timeout;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Error, Statement};
 
-use crate::postgres::connector::Connector;
+use crate::postgres::connector::{Connector, describe};
 use crate::postgres::values::{Parameter, ResultRow};
 
 const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED";
@@ -143,11 +142,6 @@ impl PooledSession {
             self.is_in_transaction.set(false);
         }
     }
-}
-
-/// Describes an error in one line, without the details that may quote stored values.
-pub(super) fn describe(error: &Error) -> String {
-    error.as_db_error().map_or_else(|| root_cause(error), |error| error.message().to_owned())
 }
 
 impl Sql for PooledSession {
