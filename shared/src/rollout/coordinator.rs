@@ -14,7 +14,7 @@ pub const HEARTBEAT_MS: u64 = 2000;
 const OUTAGE_MS: u64 = 6000;
 const MAX_REASON_BYTES: usize = 2048;
 
-/// What one host knows about the machines that deploy the name.
+/// One host's view of the machines that deploy the name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Observations {
     /// Number of them in the roster, including those that are offline or too old to take part.

@@ -1,4 +1,4 @@
-//! What the server knows about one machine in a rollout.
+//! The server's state transitions for one machine in a rollout.
 
 use crate::wire::staged::{Lease, Trial, TrialState};
 use crate::wire::trial::{Failure, Progress};

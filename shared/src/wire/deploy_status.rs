@@ -1,4 +1,4 @@
-//! What machines and servers tell each other about deployments, and its forms in the REST API. Internal.
+//! Status messages about deployments, and the corresponding types of the REST API. Internal.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

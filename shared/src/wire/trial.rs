@@ -25,7 +25,7 @@ pub struct Candidate {
     pub update: FileUpdate,
 }
 
-/// What a server wants from a machine. Later orders compare as greater.
+/// A server's instruction to a machine. Later orders compare as greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Order {
     /// Download and unpack the candidate.

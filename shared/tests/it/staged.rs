@@ -44,7 +44,7 @@ struct Link {
     down_until_ms: u64,
     requests: VecDeque<(u64, TrialRequest)>,
     reports: VecDeque<(u64, Progress)>,
-    /// What the host has received.
+    /// The latest report that the host has received.
     reported: Option<Progress>,
 }
 

@@ -67,7 +67,7 @@ async fn bad_candidate_reaches_one_machine_and_no_newcomer() {
     assert_eq!(web.workspace.expect(1, "status site").stdout, report);
     let metrics = fleet.get_response("/metrics").await.text().await.unwrap();
     assert!(metrics.contains("grapevine_staged_rollouts{state=\"aborted\"} 1\n"), "{metrics}");
-    // What a client that knows no stages sees.
+    // A client of release 0.2.0 polls this route, and must see a failure.
     let candidate: RolloutOut = fleet.get(&format!("/files/{}/rollout?version=2", web.file.id)).await;
     assert_eq!((candidate.counts.failed, candidate.complete), (3, false));
     let blobs = |dir: &std::path::Path| {

@@ -20,7 +20,7 @@ use crate::postgres::url::address;
 /// Keeps a frozen host from holding its locks, and a query from running after its client has given up.
 const SET_LIMITS: &str =
     "SET idle_in_transaction_session_timeout = '10s'; SET lock_timeout = '12s'; SET statement_timeout = '14s'";
-/// What an attempt on one server may take beyond `connect_timeout`, for TLS and authentication.
+/// Time for TLS and authentication on one server, in addition to `connect_timeout`.
 const LOGIN_TIME: Duration = Duration::from_secs(3);
 /// The same if there are other servers to try.
 const FAILOVER_LOGIN_TIME: Duration = Duration::from_secs(1);

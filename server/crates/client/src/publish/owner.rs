@@ -7,7 +7,7 @@ use crate::error::ClientError;
 use crate::publish::error::PublishError;
 use crate::publish::{Session, warn};
 
-/// What a command does with a name.
+/// The kind of access that a command needs to a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
     /// Publishes it, and creates it if necessary.

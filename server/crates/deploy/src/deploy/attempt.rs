@@ -35,7 +35,7 @@ pub(super) mod trial;
 const MIN_START_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_START_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a worker knows between attempts.
+/// A worker's in-memory state, kept between attempts.
 #[derive(Debug, Default)]
 pub(super) struct Memory {
     /// Whether the goal was pushed again since the last attempt.

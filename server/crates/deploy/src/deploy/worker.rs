@@ -62,7 +62,7 @@ enum Task {
     Offer { is_health_due: bool },
 }
 
-/// What an attempt depends on.
+/// The inputs of an attempt. A change in any of them starts another attempt.
 #[derive(Debug, PartialEq, Eq)]
 struct Inputs {
     goal: Option<Goal>,

@@ -20,7 +20,7 @@ pub struct DeploymentChanges {
     pub outcomes: BTreeMap<(FileId, Version), Outcome>,
 }
 
-/// What is known about the deployment of a version.
+/// The recorded deployment results of a version.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct VersionResults {
     pub outcome: Option<Outcome>,

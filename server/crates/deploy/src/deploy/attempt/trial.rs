@@ -26,7 +26,7 @@ const CHECKS_PER_SOAK: u32 = 10;
 const MIN_INTERVAL: Duration = Duration::from_millis(200);
 pub(in crate::deploy) const MAX_INTERVAL: Duration = Duration::from_secs(2);
 
-/// What a worker knows about the latest rollout.
+/// A worker's in-memory state for the latest rollout.
 #[derive(Debug, Default)]
 pub(in crate::deploy) struct TrialMemory {
     staged: Option<Arc<Staged>>,
