@@ -11,6 +11,11 @@ last_stage() {
 
 json_words() { sed 's/^[^[]*\[//; s/[]",]//g' <<<"$1"; }
 
+# copy_from_build PATH MODE TARGET: the build stage does not run here, so the tarball's PATH stands in for its output.
+copy_from_build() {
+    tar -xOf "$PACKAGES"/grapevine-*.tar.gz --wildcards "*/$1" | install -D -m "$2" /dev/stdin "$IMAGE$3"
+}
+
 build_image() {
     local instruction arguments words
     say "applying the Containerfile's last stage"
@@ -19,9 +24,9 @@ build_image() {
         read -ra words <<<"$arguments"
         case "$instruction $arguments" in
             "RUN "*) provision "$IMAGE" "$arguments" </dev/null ;;
-            "COPY --from=build "*/release/grapevine" "*)
-                tar -xOf "$PACKAGES"/grapevine-*.tar.gz --wildcards '*/bin/grapevine' >"$IMAGE${words[2]}"
-                chmod 755 "$IMAGE${words[2]}"
+            "COPY --from=build "*/release/grapevine" "*) copy_from_build bin/grapevine 755 "${words[2]}" ;;
+            "COPY --from=build /src/THIRD-PARTY-NOTICES.gz "*)
+                copy_from_build share/doc/grapevine/THIRD-PARTY-NOTICES.gz 644 "${words[2]}"
                 ;;
             "COPY "*) install -D -m 644 "${words[0]}" "$IMAGE${words[1]}" ;;
             "ENV "*) IMAGE_ENV+=("${words[@]}") ;;

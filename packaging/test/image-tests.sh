@@ -4,6 +4,7 @@
 # shellcheck disable=SC2034 # read by run.sh
 IMAGE_TESTS=(
     image_refuses_unauthenticated_listeners
+    image_includes_licence_notices
     image_delivers_a_file
     image_accepts_fs_group_volumes
 )
@@ -39,6 +40,15 @@ image_refuses_unauthenticated_listeners() {
     exits_with 2 run_container hub serve
     exits_with 2 run_container hub peer --port 9001
     exits_with 7 is_healthy hub
+}
+
+image_includes_licence_notices() {
+    local doc=/usr/share/doc/grapevine library
+    in_container hub cat "$doc/copyright" | cmp - LICENSE
+    # One library of the server, and one of the dashboard.
+    for library in tokio leptos; do
+        in_container hub zgrep "^==== $library v" "$doc/THIRD-PARTY-NOTICES.gz"
+    done
 }
 
 image_delivers_a_file() {
