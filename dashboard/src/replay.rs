@@ -35,6 +35,8 @@ pub struct Replay {
     frames: Vec<TimedFrame>,
     /// When the server started its event stream, in Unix milliseconds. 0 if unknown.
     began_ms: u64,
+    /// Number of leading frames that come from earlier runs of the server.
+    earlier: usize,
     /// Sequence number of the last entry.
     seq: u64,
     now: Duration,
@@ -70,7 +72,8 @@ impl Replay {
             match frame {
                 StreamFrame::Batch { entries } => replay.extend(entries)?,
                 other => {
-                    if let StreamFrame::Snapshot { overview, .. } = &other {
+                    if let StreamFrame::Snapshot { began_ms, overview, .. } = &other {
+                        replay.began_ms = *began_ms;
                         replay.seq = overview.seq;
                     }
                     replay.push(None, other);
@@ -123,19 +126,26 @@ impl Replay {
         Ok(())
     }
 
-    /// Tags the recording with the server's start time (Unix milliseconds), and prepends `before` if that recording is
-    /// from a different server run.
+    /// Prepends the frames of `before` that are from other runs of the server. `began_ms` is the server's start time
+    /// (Unix milliseconds), used if the recording does not state it.
     #[must_use]
     pub fn of_run(mut self, began_ms: u64, mut before: Self) -> Self {
-        self.began_ms = began_ms;
-        if before.began_ms == 0 || began_ms == 0 || before.began_ms == began_ms {
+        // The recording's own time is preferred, because the stream may not have reconnected since a restart.
+        if self.began_ms == 0 {
+            self.began_ms = began_ms;
+        }
+        if before.began_ms == self.began_ms {
+            before.frames.truncate(before.earlier);
+        }
+        if before.began_ms == 0 || self.began_ms == 0 || before.frames.is_empty() {
             return self;
         }
+        let earlier = before.frames.len();
         for TimedFrame { at_ms, frame, .. } in self.frames {
             before.push(Some(at_ms).filter(|at_ms| *at_ms > 0), frame);
         }
         before.rewind();
-        Self { began_ms, seq: self.seq, ..before }
+        Self { began_ms: self.began_ms, earlier, seq: self.seq, ..before }
     }
 
     /// Returns the sequence number of the last entry.
@@ -173,7 +183,9 @@ impl Replay {
             let frame = StreamFrame::snapshot(overview.clone());
             self.frames.insert(0, TimedFrame { shown_at: Duration::ZERO, at_ms, frame });
         }
-        (self.now, self.applied) = (self.now.saturating_sub(first), (self.applied + 1).saturating_sub(oldest));
+        self.now = self.now.saturating_sub(first);
+        self.applied = (self.applied + 1).saturating_sub(oldest);
+        self.earlier = if self.earlier > oldest { self.earlier + 1 - oldest } else { 0 };
     }
 
     /// Appends a frame. Without `at_ms`, it takes the previous frame's timestamp.
@@ -378,6 +390,16 @@ mod tests {
         playback.advance(playback.end(), &|| true);
         playback.tell(&mut model, false);
         assert_eq!(model.overview().map(|overview| (overview.seq, overview.peers.len())), Some((3, 3)));
+    }
+
+    #[test]
+    fn history_survives_a_restart_that_the_stream_has_not_seen_and_a_second_download() {
+        let of_second_run = || Replay::read(&recording().replace(r#""began_ms":0"#, r#""began_ms":8"#)).unwrap();
+        let mut playback = Replay::read(&recording()).unwrap().of_run(7, Replay::default());
+        for known_to_stream in [7, 8] {
+            playback = of_second_run().of_run(known_to_stream, playback);
+            assert_eq!((playback.seq(), playback.counts(1, |_| true)), (3, vec![6]));
+        }
     }
 
     #[test]

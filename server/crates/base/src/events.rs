@@ -214,7 +214,8 @@ impl Hub {
             return Ok(json.clone());
         }
         let recording = self.recent_history();
-        let json = Bytes::from(spawn_blocking(move || recording.json(format)).await??);
+        let began_ms = self.inner.began_ms;
+        let json = Bytes::from(spawn_blocking(move || recording.json(began_ms, format)).await??);
         cached.insert(format, (Instant::now(), json.clone()));
         Ok(json)
     }
@@ -270,7 +271,8 @@ mod tests {
         let frames: Vec<StreamFrame> = serde_json::from_slice(&hub.recording().await.unwrap()).unwrap();
         assert!(matches!(
             &frames[..],
-            [StreamFrame::Snapshot { .. }, StreamFrame::Batch { .. }, StreamFrame::Batch { .. }]
+            [StreamFrame::Snapshot { began_ms, .. }, StreamFrame::Batch { .. }, StreamFrame::Batch { .. }]
+                if *began_ms == hub.inner.began_ms
         ));
     }
 

@@ -113,10 +113,10 @@ impl Recording {
         }
     }
 
-    /// Encodes the recording as a JSON array: the initial snapshot, then the frames.
-    pub(super) fn json(&self, format: StreamFormat) -> io::Result<Vec<u8>> {
+    /// Encodes the recording as a JSON array: the initial snapshot, then the frames. `began_ms` identifies the run.
+    pub(super) fn json(&self, began_ms: u64, format: StreamFormat) -> io::Result<Vec<u8>> {
         let overview = Box::new(Overview::clone(&self.before));
-        let snapshot = Frame::new(StreamFrame::Snapshot { format: FLEET_VERSION, began_ms: 0, missed: 0, overview });
+        let snapshot = Frame::new(StreamFrame::Snapshot { format: FLEET_VERSION, began_ms, missed: 0, overview });
         let mut json = serde_json::to_vec(&[Arc::new(snapshot).in_format(format).content()])?;
         json.pop(); // the closing bracket
         for recorded in &self.frames {
@@ -157,7 +157,7 @@ mod tests {
     }
 
     fn frames(recording: &Recording) -> Vec<StreamFrame> {
-        serde_json::from_slice(&recording.json(StreamFormat::Fleet).unwrap()).unwrap()
+        serde_json::from_slice(&recording.json(1, StreamFormat::Fleet).unwrap()).unwrap()
     }
 
     #[test]
