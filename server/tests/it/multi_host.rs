@@ -199,6 +199,26 @@ async fn new_host_expects_absent_machines_and_forgetting_reaches_every_host() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn new_host_learns_what_a_stopped_machine_had() {
+    let storage = Storage::new();
+    let a = storage.first_host(&[]);
+    let mut peers = a.peers(1).await;
+    let delivered = a.upload("delivered", b"one").await;
+    a.wait_for_states(&delivered, &[("web-01", RolloutState::Done)]).await;
+    peers[0].stop();
+    let missed = a.upload("missed", b"two").await;
+    let b = storage.another_host(&a, &[]);
+    for host in [&a, &b] {
+        host.wait_for_states(&delivered, &[("web-01", RolloutState::Done)]).await;
+        host.wait_for_states(&missed, &[("web-01", RolloutState::Offline)]).await;
+    }
+
+    let stopped = b.wait_for_machine("web-01", MachineState::Stopped).await;
+    b.request(Method::DELETE, &format!("/machines/{}", stopped.id)).send().await.unwrap().error_for_status().unwrap();
+    eventually("its reports are deleted", async || storage.count("documents WHERE name LIKE 'reports %'") == 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn hosts_share_the_live_versions_and_outcomes() {
     let storage = Storage::new();
     let [mut a, b] = storage.two_hosts(&["--keep-versions", "2"]);

@@ -6,8 +6,10 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{FileId, PeerId, UserId, Version};
+use crate::wire::deploy_status::LiveRelease;
 use crate::wire::queue::ChangeKind;
 use crate::wire::roster::StoredMachine;
+use crate::wire::status::FileReport;
 
 /// Ties a data directory to a shared database.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,4 +45,16 @@ pub struct RosterEntry {
     pub at_ms: u64,
     /// The machine's configuration without its file states, or `None` if it was forgotten.
     pub machine: Option<StoredMachine>,
+}
+
+/// What a host knew about a machine when it lost contact with it. Internal.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastReports {
+    pub last_seen_ms: u64,
+    /// Whether the machine shut down in an orderly way.
+    pub stopped: bool,
+    /// Oldest version first.
+    pub files: Vec<FileReport>,
+    pub live: Vec<LiveRelease>,
 }

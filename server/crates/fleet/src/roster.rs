@@ -2,6 +2,7 @@
 
 mod deployments;
 mod discovery;
+mod last_reports;
 mod publishing;
 mod rejections;
 pub(crate) mod reports;

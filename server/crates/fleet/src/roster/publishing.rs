@@ -19,7 +19,7 @@ use crate::roster::Roster;
 /// Number of most recently changed files whose rollouts the event stream follows.
 const MAX_FOLLOWED: usize = 32;
 /// Time for a machine to connect after the server starts or first learns of it, before it causes a condition.
-const CONNECT_GRACE: Duration = Duration::from_secs(10);
+pub(super) const CONNECT_GRACE: Duration = Duration::from_secs(10);
 /// Time for a newly discovered machine to report, before the event stream announces it as offline.
 const JOIN_GRACE: Duration = Duration::from_secs(3);
 /// How far an estimated time may be ahead of the server's clock, as it is if a version's first report was delayed.

@@ -1,6 +1,6 @@
 //! Merges the roster with those of the other hosts that share a database, so that all of them expect the same machines.
 //!
-//! Only membership and configuration are shared. Machines report their file states to every host themselves.
+//! This covers membership and configuration. Online machines report their file states to every host themselves.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,8 @@
-//! Small JSON documents that all hosts share and cache: the accounts, the sessions and the roster.
+//! Small JSON documents that all hosts share and cache: the accounts, the sessions, the roster and the last
+//! reports of offline machines.
 
 use rusqlite::params;
+use shared::ids::PeerId;
 use uuid::Uuid;
 
 use crate::database::SharedDb;
@@ -10,6 +12,12 @@ use crate::sqlite::DbError;
 pub const ACCOUNTS: &str = "accounts";
 pub const SESSIONS: &str = "sessions";
 pub const ROSTER: &str = "roster";
+
+/// Returns the name of the document with a machine's last reports.
+#[doc(hidden)]
+pub fn last_reports(machine: PeerId) -> String {
+    format!("reports {machine}")
+}
 
 #[derive(Debug)]
 pub struct Document {
@@ -38,6 +46,37 @@ impl SharedDb {
         self.with_priority().query(query).await
     }
 
+    /// Returns up to `limit` of the documents `names` whose revisions are not `known`.
+    #[doc(hidden)]
+    pub async fn changed_documents(
+        &self,
+        names: Vec<String>,
+        known: &[String],
+        limit: usize,
+    ) -> Result<Vec<Document>, DbError> {
+        let select = "SELECT name, revision, body FROM documents
+                      WHERE name IN (SELECT json_array_elements_text(?1::text::json))
+                        AND revision NOT IN (SELECT json_array_elements_text(?2::text::json)) LIMIT ?3";
+        let names = json_list(&names);
+        let known = json_list(known);
+        let limit = i64::try_from(limit).unwrap_or(i64::MAX);
+        self.query(move |sql: &dyn Sql| {
+            sql.all(select, params![names, known, limit], |row| {
+                Ok(Document { name: row.get(0)?, revision: row.get(1)?, body: row.get(2)? })
+            })
+        })
+        .await
+    }
+
+    #[doc(hidden)]
+    pub async fn delete_documents(&self, names: Vec<String>) -> Result<(), DbError> {
+        if names.is_empty() {
+            return Ok(());
+        }
+        let delete = "DELETE FROM documents WHERE name IN (SELECT json_array_elements_text(?1::text::json))";
+        self.change(move |sql: &dyn Sql| Ok((sql.submit(delete, params![json_list(&names)])?, Vec::new()))).await
+    }
+
     /// Replaces a document with the text that `edit` returns, excluding other writers meanwhile.
     ///
     /// # Errors
@@ -45,6 +84,20 @@ impl SharedDb {
     pub async fn edit_document<T, E>(
         &self,
         name: &'static str,
+        edit: impl FnOnce(Option<String>) -> Result<(T, String), E> + Send + 'static,
+    ) -> Result<T, E>
+    where
+        T: Send + 'static,
+        E: From<DbError> + Send + 'static,
+    {
+        self.edit_named_document(name.to_owned(), edit).await
+    }
+
+    /// Like [`Self::edit_document`], for a computed name.
+    #[doc(hidden)]
+    pub async fn edit_named_document<T, E>(
+        &self,
+        name: String,
         edit: impl FnOnce(Option<String>) -> Result<(T, String), E> + Send + 'static,
     ) -> Result<T, E>
     where
