@@ -126,6 +126,17 @@ impl Postgres {
         self.maintenance().query("SELECT pg_reload_conf()");
     }
 
+    /// Requires of `role` a client certificate that `ca_pem` has issued, in addition to its password.
+    pub fn require_certificate(&self, role: &str, ca_pem: &str) {
+        let data = self.dir.as_ref().unwrap().path().join("data");
+        write_private(&data.join("clients.crt"), ca_pem);
+        let rules = format!(
+            "hostssl all {role} all scram-sha-256 clientcert=verify-ca\nhost all grapevine all scram-sha-256\n"
+        );
+        fs::write(data.join("pg_hba.conf"), rules).unwrap();
+        self.set("ssl_ca_file", "clients.crt");
+    }
+
     /// Makes the server hang. The kernel still accepts connections.
     pub fn freeze(&self) -> Frozen {
         let pid_file = fs::read_to_string(self.dir.as_ref().unwrap().path().join("data/postmaster.pid")).unwrap();

@@ -7,20 +7,26 @@ use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::pgbouncer::PgBouncer;
 use grapevine_testbed::postgres::{Database, Postgres};
 use grapevine_testbed::wait::eventually;
+use reqwest::Method;
 use shared::wire::rest::FileOut;
 
 use crate::multi_host::refusals::{assert_new_host_refused, with};
 use crate::multi_host::{Storage, try_upload};
+use crate::pipeline::catalogue_behind;
 
 const WAITING_COMMITS: &str = "pg_stat_activity WHERE wait_event = 'SyncRep'";
 
 /// Starts a host with the default retention, whose URL lists the database at each of `ports`.
 fn host(storage: &Storage, ports: &[u16]) -> Fleet {
+    host_with(storage, ports, &[])
+}
+
+fn host_with(storage: &Storage, ports: &[u16], flags: &[&str]) -> Fleet {
     let addresses: Vec<_> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
     let url = storage.database.url().replace(&format!("127.0.0.1:{}", storage.database.port), &addresses.join(","));
     let mut variables = with(storage, "GRAPEVINE_DATABASE_URL", &url);
     variables.retain(|(name, _)| name != "GRAPEVINE_BLOB_RETENTION");
-    Fleet::start_with(tempfile::tempdir().unwrap(), false, 0, &[], variables)
+    Fleet::start_with(tempfile::tempdir().unwrap(), false, 0, flags, variables)
 }
 
 fn on(server: &Postgres, storage: &Storage) -> Database {
@@ -96,6 +102,37 @@ async fn failover_to_a_lagging_standby_loses_only_the_lag() {
     }
     let second = host(&storage, &[standby_port]);
     assert_eq!([second.download(&deleted.id).await, second.download(&copied.id).await], [&b"deleted"[..], b"copied"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn recovery_on_one_host_clears_the_condition_on_both() {
+    let mut primary = Postgres::start(None);
+    let storage = Storage::on(&primary);
+    let [standby_port] = grapevine_testbed::ports::free_ports();
+    let ports = [primary.port, standby_port];
+    let mut first = host(&storage, &ports);
+    let contact = format!("127.0.0.1:{}", first.server.port);
+    let mut second = host_with(&storage, &ports, &["--peer", &contact]);
+    let peers = first.peers(1).await;
+    let mut standby = primary.copy_as_standby(standby_port);
+    let lost = first.upload("lost", b"lost").await;
+    peers[0].wait_for_blob(&lost, b"lost");
+
+    first.server.stop();
+    second.server.stop();
+    primary.crash();
+    standby.restart();
+    standby.promote();
+    first.server.restart();
+    second.server.restart();
+    for host in [&first, &second] {
+        eventually("the loss is noticed", async || catalogue_behind(host).await.is_some()).await;
+    }
+    first.request(Method::POST, "/recover").send().await.unwrap().error_for_status().unwrap();
+    for host in [&first, &second] {
+        eventually("the condition is cleared", async || catalogue_behind(host).await.is_none()).await;
+    }
+    assert_eq!(second.get::<FileOut>(&format!("/files/{}/meta", lost.id)).await.version, 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

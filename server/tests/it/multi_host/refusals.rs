@@ -132,3 +132,26 @@ async fn database_certificate_must_be_trusted_and_name_the_host() {
         0
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn host_presents_its_client_certificate() {
+    let [identity, client] =
+        ["localhost", "client"].map(|name| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap());
+    let server = Postgres::start(Some([&identity.cert.pem(), &identity.signing_key.serialize_pem()]));
+    let storage = Storage::on(&server);
+    storage.database.query(&format!("CREATE ROLE certified LOGIN SUPERUSER PASSWORD '{PASSWORD}'"));
+    server.require_certificate("certified", &client.cert.pem());
+    let dir = tempfile::tempdir().unwrap();
+    let parameter = |name: &str, pem: String| {
+        std::fs::write(dir.path().join(name), pem).unwrap();
+        format!("&{name}={}", dir.path().join(name).display())
+    };
+    let mut url = storage.database.url().replace("//grapevine:", "//certified:") + "?sslmode=verify-ca";
+    url += &parameter("sslrootcert", identity.cert.pem());
+    assert_new_host_refused(&with(&storage, "GRAPEVINE_DATABASE_URL", &url), "client certificate");
+
+    url += &parameter("sslcert", client.cert.pem());
+    url += &parameter("sslkey", client.signing_key.serialize_pem());
+    let variables = with(&storage, "GRAPEVINE_DATABASE_URL", &url);
+    Fleet::start_with(tempfile::tempdir().unwrap(), false, 0, &[], variables).upload("a", b"one").await;
+}
