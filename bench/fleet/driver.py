@@ -5,6 +5,7 @@ import re
 import select
 import time
 from abc import ABC, abstractmethod
+from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -45,6 +46,13 @@ class Job:
                 return int(match[1])
         raise self.failure()
 
+    def io_bytes(self, role: str) -> dict[str, int]:
+        """Reads the I/O totals of a process and of the children it has reaped. They last until it is reaped itself."""
+        if self.process.returncode is not None:
+            raise self.failure()
+        counters = dict(line.split(": ") for line in Path(f"/proc/{self.process.pid}/io").read_text().splitlines())
+        return {f"{role}_read_bytes": int(counters["rchar"]), f"{role}_written_bytes": int(counters["wchar"])}
+
 
 class Driver(ABC):
     """Runs one tool. Its methods block without a time limit; the caller sets one."""
@@ -60,6 +68,9 @@ class Driver(ABC):
         # Keyed by role: server, peer or client.
         self.idle_kib: dict[str, int] = {}
         self.peak_kib: dict[str, int] = {}
+        self._command_io: Counter[str] = Counter()
+        # Grapevine's client keeps a cache, which must not outlive the run.
+        self.client_env = {"HOME": str(setup.root / "client"), "XDG_CACHE_HOME": str(setup.root / "client/.cache")}
         for host in self.hosts.all:
             self.out(host).mkdir(parents=True)
 
@@ -70,6 +81,10 @@ class Driver(ABC):
     @abstractmethod
     def deliver(self) -> list[float]:
         """Returns when every receiver has the payload, with each one's monotonic finish time if that is known."""
+
+    def preload(self) -> None:
+        """Gives every receiver the payload before an update. This is not timed."""
+        self.deliver()
 
     def home(self, host: int) -> Path:
         """Returns the directory that holds everything the host stores."""
@@ -91,6 +106,14 @@ class Driver(ABC):
     def record_peak_memory(self) -> None:
         self._record_memory(self.peak_kib, "VmHWM")
 
+    def io_bytes(self) -> dict[str, int]:
+        """Returns the bytes that the client, the server and the first receiver have read and written so far."""
+        totals = dict(self._command_io)
+        for host, role in enumerate(("server", "peer")):
+            if host in self.daemons:
+                totals |= self.daemons[host].io_bytes(role)
+        return totals
+
     def start_daemon(self, host: int, *command: Argument, piped: bool = False) -> None:
         log = self.setup.root / f"daemon-{host}.log"
         self.daemons[host] = Job(self.hosts.start(host, *command, log=log, piped=piped), log)
@@ -104,14 +127,17 @@ class Driver(ABC):
                 log = self.setup.root / f"{role}-{host}.log"
                 # VmHWM disappears when a process exits, and the rusage of our own child would include this interpreter.
                 measured = ["time", "--format=%M", f"--output={log.with_suffix('.kib')}", *command]
-                process = self.hosts.start(host, *measured, log=log)
+                process = self.hosts.start(host, *measured, log=log, env=self.client_env)
                 jobs[os.pidfd_open(process.pid)] = Job(process, log)
+            first = next(iter(jobs.values()))
             while jobs:
                 ready, _, _ = select.select(jobs, [], [])
                 exited += [time.monotonic()] * len(ready)
                 for descriptor in ready:
                     job = jobs.pop(descriptor)
                     os.close(descriptor)
+                    if job is first:
+                        self._command_io.update(job.io_bytes(role))
                     if job.process.wait() != 0:
                         raise job.failure()
                     peak = int(job.log.with_suffix(".kib").read_text())

@@ -18,7 +18,7 @@ from grapevine_drivers import Cluster, Export, LinkedExport, Push
 from hosts import MAX_HOSTS, BenchmarkError, Hosts, isolate
 from measure import Fields, measure
 from other_drivers import CompressedRsync, Libtorrent, Rsync, Syncthing
-from payloads import TREE_FILES, Flat, Payload, Tree
+from payloads import TREE_FILES, Flat, Payload, Release, Tree
 
 DRIVERS: dict[str, type[Driver]] = {
     "grapevine": Export,
@@ -67,9 +67,10 @@ def parse_arguments() -> argparse.Namespace:
     add("--slow", type=float, metavar="MBIT", help="rate of the first receiver's link, if it differs")
     add("--rtt", type=float, default=0, metavar="MS", help="round-trip time to add between hosts")
     add("--files", type=positive, help=f"number of files (default: 1, or {TREE_FILES} with --update)")
-    shape = parser.add_mutually_exclusive_group()
-    shape.add_argument("--kib", type=positive, help=f"size of each file (default: {DEFAULT_KIB})")
-    shape.add_argument("--update", action="store_true", help="deliver a tree, then measure a change to three files")
+    add("--kib", type=positive, help=f"size of each file (default: {DEFAULT_KIB})")
+    add("--update", action="store_true", help="deliver a tree, then measure a change to three files")
+    add("--unchanged", action="store_true", help="with --update, deliver the same tree again instead of a change")
+    add("--release", action="store_true", help="deliver a directory of equal-sized files from a separate build host")
     add("--text", action="store_true", help="generate JSON lines instead of random bytes")
     add("--seed", type=int, default=1, help="seed of the payload (default: 1)")
     add("--rounds", type=positive, default=1, help="deliveries with new content to the same daemons (default: 1)")
@@ -78,27 +79,33 @@ def parse_arguments() -> argparse.Namespace:
     add("--logs", type=absolute, metavar="DIR", help="copy each run's logs to a new directory in DIR")
     args = parser.parse_args()
 
-    args.files = args.files or (TREE_FILES if args.update else 1)
-    if args.n >= MAX_HOSTS:
-        parser.error(f"-n must be less than {MAX_HOSTS}")
+    is_tree = args.update and not args.release
+    args.files = args.files or (TREE_FILES if is_tree else 1)
+    if args.n >= MAX_HOSTS - args.release:
+        parser.error(f"-n must be less than {MAX_HOSTS - args.release}")
     if min(args.local_peers, args.mbit, args.slow or 0, args.rtt) < 0:
         parser.error("--local-peers, --mbit, --slow and --rtt must not be negative")
-    if args.update and args.files < MIN_TREE_FILES:
+    if args.unchanged and not args.update:
+        parser.error("--unchanged requires --update")
+    if is_tree and args.kib:
+        parser.error("--update with --kib requires --release")
+    if is_tree and args.files < MIN_TREE_FILES:
         parser.error(f"--update requires at least {MIN_TREE_FILES} files")
     if not args.scratch.is_dir():
         parser.error(f"--scratch: {args.scratch} is not a directory")
     for tool in args.tools:
-        if (args.update or args.rounds > 1) and not DRIVERS[tool].delivers_revisions:
-            parser.error(f"the {tool} driver does not support --update or --rounds")
+        if (args.update or args.release or args.rounds > 1) and not DRIVERS[tool].delivers_revisions:
+            parser.error(f"the {tool} driver does not support --update, --release or --rounds")
         if issubclass(DRIVERS[tool], Cluster) and not args.binary.is_file():
             parser.error(f"{args.binary} not found; run `make build` or pass --binary")
     return args
 
 
 def generate(directory: Path, args: argparse.Namespace) -> Payload:
-    if args.update:
+    if args.update and not args.release:
         return Tree(directory, args.seed, args.text, files=args.files)
-    return Flat(directory, args.seed, args.text, files=args.files, file_bytes=(args.kib or DEFAULT_KIB) * 1024)
+    shape = Release if args.release else Flat
+    return shape(directory, args.seed, args.text, files=args.files, file_bytes=(args.kib or DEFAULT_KIB) * 1024)
 
 
 def run_tool(tool: str, hosts: Hosts, args: argparse.Namespace) -> Fields:
@@ -106,7 +113,14 @@ def run_tool(tool: str, hosts: Hosts, args: argparse.Namespace) -> Fields:
         root = Path(scratch)
         try:
             driver = DRIVERS[tool](Setup(hosts, generate(root / "source", args), root, args.binary, args.local_peers))
-            return measure(driver, rounds=args.rounds, update=args.update, mbit=args.mbit, timeout_s=args.timeout)
+            return measure(
+                driver,
+                rounds=args.rounds,
+                update=args.update,
+                unchanged=args.unchanged,
+                mbit=args.mbit,
+                timeout_s=args.timeout,
+            )
         finally:
             hosts.stop()
             if args.logs:
@@ -130,9 +144,10 @@ def main() -> int:
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
     first_mbit = args.mbit if args.slow is None else args.slow
+    rates = [args.mbit, first_mbit] + [args.mbit] * (args.n - 1 + args.release)
     try:
         isolate()
-        hosts = Hosts([args.mbit, first_mbit] + [args.mbit] * (args.n - 1), args.rtt)
+        hosts = Hosts(rates, args.rtt, build_host=args.release)
     except BenchmarkError as error:
         for tool in args.tools:
             report(tool, error)

@@ -1,4 +1,4 @@
-"""Drivers for Grapevine: a TLS cluster with the server on the source host and one peer on each receiver."""
+"""Drivers for Grapevine: a TLS cluster with the server on host 0 and one peer on each receiver."""
 
 import json
 import re
@@ -6,7 +6,7 @@ import time
 from abc import abstractmethod
 from pathlib import Path
 
-from driver import SETTLE_S, Driver
+from driver import SETTLE_S, Driver, Setup
 from hosts import Argument, BenchmarkError
 
 API_PORT = 8000
@@ -18,6 +18,10 @@ PARALLEL_UPLOADS = 16
 
 
 class Cluster(Driver):
+    def __init__(self, setup: Setup) -> None:
+        super().__init__(setup)
+        self.client_flags = ["--user", USER]
+
     @abstractmethod
     def peer_flags(self, host: int) -> list[Argument]:
         """Returns the flags that make a peer write the payload to its target."""
@@ -29,14 +33,27 @@ class Cluster(Driver):
     def start(self) -> None:
         binary, data = self.setup.binary, ("--data-dir", self.data(0))
         self.hosts.run(0, binary, "cluster", "init", "bench", *data)
-        self.start_daemon(0, binary, "serve", "--peers", self.setup.local_peers, "--peer-host", "0.0.0.0", *data)
+        if self.hosts.build_host:
+            self._create_account()
+        listen = "--host" if self.hosts.build_host else "--peer-host", "0.0.0.0"
+        self.start_daemon(0, binary, "serve", "--peers", self.setup.local_peers, *listen, *data)
         self.wait_for_port(0, API_PORT)
         for host in self.hosts.receivers:
             self._start_peer(host)
         self.wait_until(self._all_online)
         time.sleep(SETTLE_S)
-        self.run_commands("client", {0: self.idle_client()})
+        self.run_commands("client", {self.hosts.source: self.idle_client()})
         self.idle_kib["client"] = self.peak_kib.pop("client")
+
+    def _create_account(self) -> None:
+        """A server that other hosts can reach authenticates its clients."""
+        binary, data = self.setup.binary, ("--data-dir", self.data(0))
+        self.hosts.run(0, binary, "user", "add", USER, "--role", "admin", *data)
+        output = self.hosts.run(0, binary, "token", "create", USER, *data)
+        token = re.search(r"^\S+$", output, re.MULTILINE)
+        if token is None:
+            raise BenchmarkError(f"`token create` printed no token: {output}")
+        self.client_flags = ["--url", f"http://{self.hosts.ip(0)}:{API_PORT}", "--token", token[0]]
 
     def _start_peer(self, host: int) -> None:
         binary, data = self.setup.binary, ("--data-dir", self.data(host))
@@ -50,7 +67,7 @@ class Cluster(Driver):
         self.start_daemon(host, binary, "peer", *identity, *data, *self.peer_flags(host))
 
     def _all_online(self) -> bool:
-        machines = json.loads(self.hosts.run(0, self.setup.binary, "machines", "--json", "--url", API))
+        machines = json.loads(self.hosts.run(0, self.setup.binary, "machines", "--json", *self.client_flags))
         online = sum(machine["state"] == "online" for machine in machines)
         return online == len(machines) >= len(self.hosts.receivers) + self.setup.local_peers
 
@@ -94,14 +111,14 @@ class Push(Cluster):
         return ["--deploy", f"{USER}/{NAME}={path}"]
 
     def idle_client(self) -> list[Argument]:
-        return [self.setup.binary, "ls", "--user", USER]
+        return [self.setup.binary, "ls", *self.client_flags]
 
     def deliver(self) -> list[float]:
-        flags = ["--name", NAME, "--user", USER, "--wait", "5m"]
-        self.run_commands("client", {0: [self.setup.binary, "push", self._published(), *flags]})
+        flags = ["--name", NAME, *self.client_flags, "--wait", "5m"]
+        self.run_commands("client", {self.hosts.source: [self.setup.binary, "push", self._published(), *flags]})
         return []
 
     def _published(self) -> Path:
-        """A single file is published as a file, without its directory."""
+        """A single file at the top of the payload is published as a file, without its directory."""
         files = self.setup.payload.files
-        return files[0] if len(files) == 1 else self.source
+        return files[0] if len(files) == 1 and files[0].parent == self.source else self.source

@@ -4,7 +4,7 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -76,11 +76,16 @@ class Traffic:
 
 
 class Hosts:
-    """Host 0 is the source. `mbit[i]` limits host i in both directions; 0 means unlimited. Call `isolate` first."""
+    """Host 0 runs the server. It is also the source, unless `build_host` makes the last host the source.
 
-    def __init__(self, mbit: Sequence[float], rtt_ms: float) -> None:
+    `mbit[i]` limits host i in both directions; 0 means unlimited. Call `isolate` first.
+    """
+
+    def __init__(self, mbit: Sequence[float], rtt_ms: float, *, build_host: bool = False) -> None:
         self.all = range(len(mbit))
-        self.receivers = self.all[1:]
+        self.build_host = build_host
+        self.source = self.all[-1] if build_host else 0
+        self.receivers = self.all[1:-1] if build_host else self.all[1:]
         self._processes: list[Process] = []
         run("ip", "link", "add", "br0", "up", "type", "bridge")
         # A round trip leaves the bridge twice.
@@ -99,7 +104,9 @@ class Hosts:
     def run(self, host: int, *command: Argument) -> str:
         return run(*self._enter(host), *command)
 
-    def start(self, host: int, *command: Argument, log: Path, piped: bool = False) -> Process:
+    def start(
+        self, host: int, *command: Argument, log: Path, piped: bool = False, env: Mapping[str, str] | None = None
+    ) -> Process:
         """Starts a process that `stop` ends. Its output goes to `log`, unless `piped` connects stdin and stdout."""
         with log.open("a") as output:
             process = subprocess.Popen(
@@ -107,7 +114,7 @@ class Hosts:
                 stdin=subprocess.PIPE if piped else subprocess.DEVNULL,
                 stdout=subprocess.PIPE if piped else output,
                 stderr=output,
-                env=ENVIRONMENT,
+                env={**ENVIRONMENT, **(env or {})},
                 text=True,
                 start_new_session=True,
             )

@@ -15,18 +15,22 @@ Fields = dict[str, float]
 
 # libtorrent reports completion before its last writes, and a later round should start on idle peers.
 PAUSE_S = 0.5
+# Lets the daemons finish deferred work, such as pruning, and lets timestamps age until a cache can trust them.
+RELEASE_PAUSE_S = 2.5
 
 
-def measure(driver: Driver, *, rounds: int, update: bool, mbit: float, timeout_s: int) -> Fields:
+def measure(driver: Driver, *, rounds: int, update: bool, unchanged: bool, mbit: float, timeout_s: int) -> Fields:
     """Returns the median of each field over the rounds. With `update`, an unmeasured delivery precedes them."""
     with time_limit("startup", timeout_s):
         driver.start()
     driver.record_idle_memory()
     if update:
-        deliver(driver, timeout_s)
-    results = []
+        with time_limit("first delivery", timeout_s):
+            driver.preload()
+        pause(driver)
+    results, server_disk_before = [], disk_bytes(driver.home(0))
     for number in range(rounds):
-        if update or number > 0:
+        if (update or number > 0) and not unchanged:
             driver.setup.payload.revise()
         results.append(deliver_update(driver, timeout_s) if update else deliver(driver, timeout_s))
     driver.record_peak_memory()
@@ -38,7 +42,9 @@ def measure(driver: Driver, *, rounds: int, update: bool, mbit: float, timeout_s
     size_bytes = driver.setup.payload.size_bytes()
     if mbit and not update:
         fields["times_link_limit"] = fields["wall_s"] / (size_bytes * 8 / (mbit * 1e6))
-    fields["disk_copies"] = int(run("du", "--summarize", "--block-size=1", driver.home(1)).split()[0]) / size_bytes
+    fields["disk_copies"] = disk_bytes(driver.home(1)) / size_bytes
+    if update and 0 in driver.daemons:
+        fields["server_growth_percent"] = 100 * (disk_bytes(driver.home(0)) - server_disk_before) / rounds / size_bytes
     for state, memory in (("idle", driver.idle_kib), ("peak", driver.peak_kib)):
         fields |= {f"{role}_{state}_mib": kib / 1024 for role, kib in memory.items()}
     return fields
@@ -51,12 +57,14 @@ def medians(results: list[Fields]) -> Fields:
 def deliver(driver: Driver, timeout_s: int) -> Fields:
     hosts, size_bytes = driver.hosts, driver.setup.payload.size_bytes()
     os.sync()
+    io_before = driver.io_bytes()
     with time_limit("delivery", timeout_s):
         traffic_before, cpu_before, start = hosts.traffic(), cpu_seconds(), time.monotonic()
         finished = driver.deliver()
         wall_s = time.monotonic() - start
         cpu_s, traffic = cpu_seconds() - cpu_before, hosts.traffic().since(traffic_before)
-    time.sleep(PAUSE_S)
+    pause(driver)
+    io = {name: total - io_before.get(name, 0) for name, total in driver.io_bytes().items()}
     for host in hosts.receivers:
         # Payloads have no hidden files, but tools keep their state in some.
         run("diff", "--recursive", "--brief", "--exclude=.*", driver.source, driver.target(host))
@@ -65,10 +73,11 @@ def deliver(driver: Driver, timeout_s: int) -> Fields:
     fields = {
         "wall_s": wall_s,
         "cpu_s": cpu_s,
-        "source_copies": traffic.sent[0] / size_bytes,
+        "source_copies": traffic.sent[hosts.source] / size_bytes,
         "copies_per_receiver": sum(traffic.sent) / size_bytes / len(received),
         "mean_received_bytes": round(statistics.mean(received)),
         "max_received_bytes": max(received),
+        **io,
     }
     if finished:
         fields["median_host_s"] = statistics.median_low(finished) - start
@@ -80,6 +89,14 @@ def deliver_update(driver: Driver, timeout_s: int) -> Fields:
     before = {target: file_identities(target) for target in targets}
     fields = deliver(driver, timeout_s)
     return fields | {"rewritten_files": max(len(file_identities(target) - before[target]) for target in targets)}
+
+
+def pause(driver: Driver) -> None:
+    time.sleep(RELEASE_PAUSE_S if driver.hosts.build_host else PAUSE_S)
+
+
+def disk_bytes(directory: Path) -> int:
+    return int(run("du", "--summarize", "--block-size=1", directory).split()[0])
 
 
 def file_identities(directory: Path) -> set[tuple[Path, int, int]]:

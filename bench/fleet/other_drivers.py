@@ -26,13 +26,20 @@ class Rsync(Driver):
         )
         # Not registered as a daemon: it forks for each client, so its own memory is not informative.
         log = self.setup.root / "rsyncd.log"
-        self.hosts.start(0, "rsync", "--daemon", "--no-detach", "--config", config, log=log)
-        self.wait_for_port(0, self.PORT)
+        self.hosts.start(self.hosts.source, "rsync", "--daemon", "--no-detach", "--config", config, log=log)
+        self.wait_for_port(self.hosts.source, self.PORT)
+
+    def preload(self) -> None:
+        # Much quicker than rsync with an fsync for each file.
+        for host in self.hosts.receivers:
+            run("cp", "--archive", self.source, self.target(host))
 
     def deliver(self) -> list[float]:
-        url = f"rsync://{self.hosts.ip(0)}/source/"
+        url = f"rsync://{self.hosts.ip(self.hosts.source)}/source/"
+        # A release replaces the previous one, so rsync must look for removed files too.
+        flags = (*self.flags, "--delete") if self.hosts.build_host else self.flags
         return self.run_commands(
-            "peer", {host: ["rsync", *self.flags, url, self.target(host)] for host in self.hosts.receivers}
+            "peer", {host: ["rsync", *flags, url, self.target(host)] for host in self.hosts.receivers}
         )
 
 

@@ -17,6 +17,7 @@ TREE_MAX_DEPTH = 6
 # Larger than a tar block, so that growing or shrinking a file shifts the rest of an archive.
 RESIZE_BYTES = 1_000
 EDIT_BYTES = 100
+RELEASE_FILES_PER_DIRECTORY = 20
 
 
 class Payload(ABC):
@@ -74,6 +75,23 @@ class Flat(Payload):
     def _change(self) -> None:
         for file in self.files:
             self._write(file, self._file_bytes)
+
+
+class Release(Payload):
+    """Files of one size in subdirectories. In a revision, three files grow."""
+
+    def __init__(self, directory: Path, seed: int, text: bool, *, files: int, file_bytes: int) -> None:
+        super().__init__(directory, seed, text)
+        self.files = [directory / f"d{number // RELEASE_FILES_PER_DIRECTORY}/f{number}" for number in range(files)]
+        for file in self.files:
+            file.parent.mkdir(exist_ok=True)
+            self._write(file, file_bytes)
+
+    def _change(self) -> None:
+        for file in self._random.sample(self.files, min(3, len(self.files))):
+            with file.open("ab") as output:
+                output.write(self._block(RESIZE_BYTES))
+            self._stamp(file)
 
 
 class Tree(Payload):

@@ -120,7 +120,9 @@ class StagedPush(Deployer, Push):
     def deliver_and_revert(self) -> None:
         log = self.setup.root / "aborted-push.log"
         flags = ["--name", NAME, "--user", USER, "--wait", "5m"]
-        job = Job(self.hosts.start(0, self.setup.binary, "push", self.source, *flags, log=log), log)
+        job = Job(
+            self.hosts.start(0, self.setup.binary, "push", self.source, *flags, log=log, env=self.client_env), log
+        )
         if job.process.wait() != 1 or "aborted" not in log.read_text():
             raise job.failure()
 

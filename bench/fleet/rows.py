@@ -26,6 +26,7 @@ class Row:
     tools: str
 
 
+RELEASE_UPDATE = "-n 3 --mbit 0 --release --update --rounds 3"
 ROWS = {
     "baseline": Row("-n 8", "grapevine,push,libtorrent,syncthing,rsync"),
     "local-peers": Row("-n 8 --local-peers 5", "grapevine,push"),
@@ -38,6 +39,12 @@ ROWS = {
     "long-rtt": Row("-n 8 --rtt 80", "grapevine,push,libtorrent"),
     "directory": Row("-n 3 --mbit 0 --kib 4 --files 2000", "push,rsync"),
     "update": Row("-n 3 --mbit 0 --update", "push,rsync"),
+    "release-8k": Row(f"{RELEASE_UPDATE} --files 8000 --kib 15", "push,rsync"),
+    "release-80k": Row(f"{RELEASE_UPDATE} --files 80000 --kib 15", "push,rsync"),
+    "release-large": Row(f"{RELEASE_UPDATE} --files 16 --kib 65536", "push,rsync"),
+    "release-same": Row(f"{RELEASE_UPDATE} --files 8000 --kib 15 --unchanged", "push,rsync"),
+    "release-text": Row("-n 8 --release --text", "push,rsync_z"),
+    "release-first": Row("-n 3 --mbit 0 --release --kib 524288", "push,rsync"),
     "tiny-file": Row("-n 8 --kib 4 --rounds 21", "push,rsync"),
     "memory-entries": Row("-n 2 --mbit 0 --kib 1 --files 100000", "push"),
     "memory-bytes": Row("-n 2 --mbit 0 --kib 4194304", "push"),
@@ -51,6 +58,10 @@ COLUMNS = {
     "Source copies": "{source_copies:.2f}",
     "Received (bytes)": "{max_received_bytes:,.0f}",
     "Rewritten files": "{rewritten_files:,.0f}",
+    "Server growth (%)": "{server_growth_percent:.2f}",
+    "Client read / written (bytes)": "{client_read_bytes:,.0f} / {client_written_bytes:,.0f}",
+    "Server read / written (bytes)": "{server_read_bytes:,.0f} / {server_written_bytes:,.0f}",
+    "Peer read / written (bytes)": "{peer_read_bytes:,.0f} / {peer_written_bytes:,.0f}",
     "Peer peak (MiB)": "{peer_peak_mib:.1f}",
     "Peer idle (MiB)": "{peer_idle_mib:.1f}",
     "Client peak (MiB)": "{client_peak_mib:.1f}",
