@@ -103,7 +103,8 @@ impl Connector {
                 Err(_elapsed) => {
                     has_timed_out = true;
                     format!(
-                        "timed out connecting; a connection pooler must allow {POOL_SIZE} connections for each host"
+                        "timed out connecting; the server hangs or is unreachable, or a pooler allows fewer than {POOL_SIZE} \
+                         connections for each host"
                     )
                 }
             };
