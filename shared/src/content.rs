@@ -12,8 +12,14 @@ pub mod fetch;
 pub mod io;
 pub mod manifest;
 pub mod manifest_builder;
+#[doc(hidden)] // internal
+pub mod rechunker;
 pub mod scanner;
 pub mod sent_chunks;
+#[doc(hidden)] // internal
+pub mod sharing;
+#[doc(hidden)] // internal
+pub mod tree_index;
 
 // Names from release 0.1.0.
 #[doc(hidden)]

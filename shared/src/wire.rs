@@ -7,6 +7,8 @@ pub mod accounts;
 pub mod backup;
 pub mod broadcast;
 pub mod census;
+#[doc(hidden)]
+pub mod checksummed;
 pub mod condition;
 pub mod content;
 pub mod delta_upload;
@@ -25,6 +27,8 @@ pub mod frame;
 pub mod installation;
 pub mod json_lines;
 pub mod lab;
+#[doc(hidden)]
+pub mod layout;
 pub mod manifest;
 pub mod names;
 pub mod ops;

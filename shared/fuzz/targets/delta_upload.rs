@@ -2,22 +2,24 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use shared::wire::delta_upload::{Decoder, Record, UnknownRecord};
+use shared::wire::delta_upload::{Decoder, Extended, Malformed, Record};
 
 /// The literal data, and every other record with its position in that data.
-type Decoded<'a> = (Vec<u8>, Vec<(usize, Record<'a>)>);
+type Decoded<'a> = (Vec<u8>, Vec<(usize, Extended<'a>)>);
 
 fuzz_target!(|input: &[u8]| {
     let Some((piece, body)) = input.split_first() else { return };
     assert_eq!(decode(body, usize::from(*piece) + 1), decode(body, usize::MAX));
 });
 
-fn decode(body: &[u8], piece: usize) -> Result<Decoded<'_>, UnknownRecord> {
-    let (mut decoder, mut data, mut others) = (Decoder::default(), Vec::new(), Vec::new());
+fn decode(body: &[u8], piece: usize) -> Result<Decoded<'_>, Malformed> {
+    let mut decoder = Decoder::default();
+    let mut data = Vec::new();
+    let mut others = Vec::new();
     for mut piece in body.chunks(piece) {
-        while let Some(record) = decoder.next(&mut piece)? {
+        while let Some(record) = decoder.next_extended(&mut piece)? {
             match record {
-                Record::Literal(part) => data.extend_from_slice(part),
+                Extended::Basic(Record::Literal(part)) => data.extend_from_slice(part),
                 other => others.push((data.len(), other)),
             }
         }

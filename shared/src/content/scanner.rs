@@ -1,7 +1,7 @@
 //! Builds a manifest from a byte stream by chunking and hashing it.
 
 use crate::content::chunker::{ChunkSpan, Chunker};
-use crate::content::manifest_builder::ManifestBuilder;
+use crate::content::manifest_builder::{BuiltManifest, ManifestBuilder};
 use crate::ids::{ChunkHash, ContentHash, ManifestHash};
 use crate::wire::manifest::{Chunk, ManifestError};
 
@@ -22,6 +22,15 @@ pub struct Scanned {
     pub name: ManifestHash,
     /// The manifest in the format of [`Manifest::to_bytes`](super::manifest::Manifest::to_bytes).
     pub bytes: Vec<u8>,
+}
+
+impl Scanned {
+    /// `pages` are those that the builder returned before it finished.
+    pub(super) fn assemble(built: BuiltManifest, pages: &[u8]) -> Self {
+        let root_bytes = u32::try_from(built.root.len()).unwrap_or(u32::MAX).to_be_bytes();
+        let bytes = [&root_bytes[..], &built.root, pages, &built.last_page.unwrap_or_default()].concat();
+        Self { name: built.name, bytes }
+    }
 }
 
 impl Scanner {
@@ -50,10 +59,7 @@ impl Scanner {
         if let Some(span) = std::mem::take(&mut self.chunker).finish() {
             self.end_chunk(span)?;
         }
-        let built = self.builder.finish(content)?;
-        let root_bytes = u32::try_from(built.root.len()).unwrap_or(u32::MAX).to_be_bytes();
-        let bytes = [&root_bytes[..], &built.root, &self.pages, &built.last_page.unwrap_or_default()].concat();
-        Ok(Scanned { name: built.name, bytes })
+        Ok(Scanned::assemble(self.builder.finish(content)?, &self.pages))
     }
 
     fn end_chunk(&mut self, span: ChunkSpan) -> Result<(), ManifestError> {

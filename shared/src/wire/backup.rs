@@ -8,6 +8,9 @@ use crate::ids::{ContentHash, FileId, PeerId, Version};
 
 /// The backup format that this build writes, and the newest that it reads.
 pub const FORMAT: u32 = 1;
+/// The format of a backup in which blobs share packs. Internal.
+#[doc(hidden)]
+pub const LAYERED_FORMAT: u32 = 2;
 
 /// The part of a manifest that every format shares.
 #[derive(Debug, Clone, Copy, Deserialize)]

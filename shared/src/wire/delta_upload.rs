@@ -1,6 +1,6 @@
 //! The body of a delta upload: a series of records that refer to chunks the server already has.
 //!
-//! Each record is a tag byte and one big-endian field. Only a literal is followed by data.
+//! Each record is a tag byte and one big-endian field. Only literals, plain or compressed, are followed by data.
 
 use crate::ids::{ChunkHash, ContentHash};
 
@@ -11,6 +11,47 @@ const END: u8 = 0;
 const SIZE: u8 = 1;
 const LITERAL: u8 = 2;
 const KNOWN: u8 = 3;
+const COMPRESSED: u8 = 4;
+const END_OF_CHUNKS: u8 = 5;
+
+/// The header with which a server's list of chunks says that it accepts [`Extended`] records. Internal.
+#[doc(hidden)]
+pub const EXTENDED_HEADER: &str = "x-delta-extended";
+/// Maximum size of a compressed literal, both before and after decompression. Internal.
+#[doc(hidden)]
+pub const MAX_COMPRESSED_BYTES: usize = 1 << 20;
+
+/// A record, including those that servers up to release 0.2.0 reject. Internal.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Extended<'a> {
+    Basic(Record<'a>),
+    /// The next bytes of the content, as a zstd frame.
+    Compressed(Vec<u8>),
+    /// The content is complete, and its chunks have this [`chunks_digest`]. Unlike the content's hash, that can be
+    /// computed without reading the unchanged chunks.
+    EndOfChunks([u8; 32]),
+}
+
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Malformed {
+    #[error("a delta record begins with the byte {0}, but the tags are 0 to {END_OF_CHUNKS}")]
+    Tag(u8),
+    #[error("a compressed delta record has {0} bytes, but must have 1 to {MAX_COMPRESSED_BYTES}")]
+    Length(u64),
+}
+
+/// Returns the BLAKE3 hash of the concatenated hashes of a blob's chunks. Internal.
+#[doc(hidden)]
+pub fn chunks_digest(chunks: impl IntoIterator<Item = ChunkHash>) -> [u8; 32] {
+    let mut hasher = blake3::Hasher::new();
+    for chunk in chunks {
+        hasher.update(&chunk.0);
+    }
+    hasher.finalize().into()
+}
 
 /// One record of a delta upload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,6 +77,8 @@ pub struct Decoder {
     /// The part of a tag and its field that has arrived.
     head: Vec<u8>,
     literal_left: u64,
+    /// The length of the compressed literal that is arriving, and the part that has.
+    compressed: Option<(usize, Vec<u8>)>,
 }
 
 impl Record<'_> {
@@ -53,30 +96,70 @@ impl Record<'_> {
     }
 }
 
+impl Extended<'_> {
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Basic(record) => record.encode(out),
+            Self::Compressed(frame) => {
+                out.extend([COMPRESSED].into_iter().chain((frame.len() as u64).to_be_bytes()));
+                out.extend_from_slice(frame);
+            }
+            Self::EndOfChunks(digest) => out.extend([END_OF_CHUNKS].into_iter().chain(*digest)),
+        }
+    }
+}
+
 impl Decoder {
     /// Consumes the next record from `input`. Returns `None` once `input` is used up.
     ///
     /// # Errors
     /// Fails on an undefined tag.
     pub fn next<'a>(&mut self, input: &mut &'a [u8]) -> Result<Option<Record<'a>>, UnknownRecord> {
+        match self.next_extended(input) {
+            Ok(None) => Ok(None),
+            Ok(Some(Extended::Basic(record))) => Ok(Some(record)),
+            Ok(Some(Extended::Compressed(_))) | Err(Malformed::Length(_)) => Err(UnknownRecord(COMPRESSED)),
+            Ok(Some(Extended::EndOfChunks(_))) => Err(UnknownRecord(END_OF_CHUNKS)),
+            Err(Malformed::Tag(tag)) => Err(UnknownRecord(tag)),
+        }
+    }
+
+    /// Like [`Self::next`], for all records. Internal.
+    ///
+    /// # Errors
+    /// Fails on an undefined tag, or a compressed literal beyond the limit.
+    #[doc(hidden)]
+    pub fn next_extended<'a>(&mut self, input: &mut &'a [u8]) -> Result<Option<Extended<'a>>, Malformed> {
         while !input.is_empty() {
+            if let Some((len, frame)) = &mut self.compressed {
+                frame.extend_from_slice(input.split_off(..input.len().min(*len - frame.len())).unwrap_or_default());
+                let complete = self.compressed.take_if(|(len, frame)| frame.len() == *len);
+                return Ok(complete.map(|(_, frame)| Extended::Compressed(frame)));
+            }
             if self.literal_left > 0 {
                 let data = input.split_off(..input.len().min(self.literal_left.try_into().unwrap_or(usize::MAX)));
                 self.literal_left -= data.unwrap_or_default().len() as u64;
-                return Ok(data.map(Record::Literal));
+                return Ok(data.map(Record::Literal).map(Extended::Basic));
             }
             self.head.extend(input.split_off_first());
             let Some((&tag, field)) = self.head.split_first() else { continue };
             let record = match (tag, <[u8; 8]>::try_from(field), <[u8; 32]>::try_from(field)) {
-                (SIZE, Ok(number), _) => Some(Record::Size(u64::from_be_bytes(number))),
+                (SIZE, Ok(number), _) => Some(Extended::Basic(Record::Size(u64::from_be_bytes(number)))),
                 (LITERAL, Ok(number), _) => {
                     self.literal_left = u64::from_be_bytes(number);
                     None
                 }
-                (KNOWN, _, Ok(hash)) => Some(Record::Known(ChunkHash(hash))),
-                (END, _, Ok(hash)) => Some(Record::End(ContentHash(hash))),
-                (END | SIZE | LITERAL | KNOWN, ..) => continue,
-                _ => return Err(UnknownRecord(tag)),
+                (COMPRESSED, Ok(number), _) => {
+                    let declared = u64::from_be_bytes(number);
+                    let len = usize::try_from(declared).ok().filter(|len| (1..=MAX_COMPRESSED_BYTES).contains(len));
+                    self.compressed = Some((len.ok_or(Malformed::Length(declared))?, Vec::new()));
+                    None
+                }
+                (KNOWN, _, Ok(hash)) => Some(Extended::Basic(Record::Known(ChunkHash(hash)))),
+                (END, _, Ok(hash)) => Some(Extended::Basic(Record::End(ContentHash(hash)))),
+                (END_OF_CHUNKS, _, Ok(digest)) => Some(Extended::EndOfChunks(digest)),
+                (END..=END_OF_CHUNKS, ..) => continue,
+                _ => return Err(Malformed::Tag(tag)),
             };
             self.head.clear();
             if record.is_some() {

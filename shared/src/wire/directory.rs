@@ -11,6 +11,8 @@ use tar::{EntryType, Header};
 mod reader;
 mod rules;
 
+#[doc(hidden)]
+pub use self::reader::read_entry;
 pub use self::reader::{is_directory, read};
 pub use self::rules::Rules;
 
@@ -86,6 +88,13 @@ impl Entry {
     /// Returns the size of the data that follows the header.
     pub fn size_bytes(&self) -> u64 {
         if let Kind::File { size_bytes } = self.kind { size_bytes } else { 0 }
+    }
+
+    /// Returns the length of [`Self::header`]. Internal.
+    #[doc(hidden)]
+    pub fn header_bytes(&self) -> u64 {
+        let is_short = self.path.len() < FIELD_BYTES && !matches!(self.kind, Kind::Symlink { .. });
+        if is_short { BLOCK_BYTES } else { self.header().len() as u64 }
     }
 
     /// Encodes the header blocks. A file's data and then its [`padding`] must follow.

@@ -42,11 +42,7 @@ pub fn read<E: From<DirectoryError>>(
     let mut rules = Rules::default();
     for (index, raw) in archive.entries_with_seek().map_err(classify)?.enumerate() {
         let raw = raw.map_err(classify)?;
-        let (offset, size_bytes) = (raw.raw_file_position(), raw.size());
-        let end = offset.saturating_add(size_bytes).saturating_add((padding(size_bytes).len() + TRAILER.len()) as u64);
-        if end > len {
-            return Err(DirectoryError::Malformed("it is truncated".to_owned()).into());
-        }
+        let offset = data_offset(&raw, 0, len)?;
         // The first entry is the marker.
         if index > 0 {
             let entry = convert(&raw)?;
@@ -56,6 +52,29 @@ pub fn read<E: From<DirectoryError>>(
         allowance.set(MAX_HEADER_BYTES);
     }
     Ok(rules.entries())
+}
+
+/// Reads the entry whose header is at `start`, and returns it with the offset of its data, or `None` at the end of the
+/// archive. The entry at 0 is the marker, which is returned without a path. The caller applies the [`Rules`]. Internal.
+///
+/// # Errors
+/// Fails if the entry is malformed or cannot be read.
+#[doc(hidden)]
+pub fn read_entry(mut file: impl Read + Seek, start: u64) -> Result<Option<(Entry, u64)>, DirectoryError> {
+    let len = file.seek(SeekFrom::End(0)).map_err(DirectoryError::Io)?;
+    file.seek(SeekFrom::Start(start)).map_err(DirectoryError::Io)?;
+    let allowance = Cell::new(MAX_HEADER_BYTES);
+    let mut archive = Archive::new(Bounded { file, allowance: &allowance });
+    let Some(raw) = archive.entries().map_err(classify)?.next().transpose().map_err(classify)? else { return Ok(None) };
+    let marker = || Ok(Entry { path: Vec::new(), mode: 0, kind: Kind::File { size_bytes: raw.size() } });
+    Ok(Some((if start == 0 { marker() } else { convert(&raw) }?, data_offset(&raw, start, len)?)))
+}
+
+/// Checks that an entry, read from `start` on, fits in an archive of `len` bytes.
+fn data_offset(raw: &tar::Entry<'_, impl Read>, start: u64, len: u64) -> Result<u64, DirectoryError> {
+    let offset = start.saturating_add(raw.raw_file_position());
+    let end = offset.saturating_add(raw.size()).saturating_add((padding(raw.size()).len() + TRAILER.len()) as u64);
+    if end > len { Err(DirectoryError::Malformed("it is truncated".to_owned())) } else { Ok(offset) }
 }
 
 fn convert(raw: &tar::Entry<'_, impl Read>) -> Result<Entry, DirectoryError> {

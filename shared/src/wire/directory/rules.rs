@@ -29,7 +29,9 @@ impl Rules {
         if let Some(reason) = defect(entry).or_else(|| self.misplacement(entry)) {
             return Err(DirectoryError::refused(&entry.path, reason));
         }
-        self.previous = Some((entry.path.clone(), entry.kind == Kind::Directory));
+        let (previous, is_directory) = self.previous.get_or_insert_default();
+        previous.clone_from(&entry.path);
+        *is_directory = entry.kind == Kind::Directory;
         self.entries += u64::from(!entry.path.is_empty());
         self.size_bytes = self.size_bytes.saturating_add(entry.size_bytes());
         match self {
@@ -45,13 +47,14 @@ impl Rules {
             return (!is_root).then_some("the root must be a directory and the first entry");
         }
         let (previous, is_directory) = self.previous.as_ref().map_or((&[][..], true), |(path, is)| (path, *is));
-        let (previous, path): (Vec<_>, Vec<_>) = (components(previous).collect(), components(&entry.path).collect());
-        let parent = path.split_last().map_or(&[][..], |(_, parent)| parent);
+        let parent_len = entry.path.iter().rposition(|byte| *byte == b'/').unwrap_or(0);
+        let parent = entry.path.get(..parent_len).unwrap_or_default();
+        let is_below = |rest: &[u8]| parent.is_empty() || matches!(rest.first(), None | Some(b'/'));
         if parent == previous && !is_directory {
             Some("its parent is a symlink or a file")
-        } else if path <= previous {
+        } else if components(&entry.path).le(components(previous)) {
             Some("it is a duplicate or out of order; entries must be sorted by name")
-        } else if !previous.starts_with(parent) {
+        } else if !previous.strip_prefix(parent).is_some_and(is_below) {
             Some("its parent directory is not in the archive")
         } else {
             None
