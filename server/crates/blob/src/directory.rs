@@ -1,0 +1,200 @@
+//! Finds, opens, adds and removes the blobs of a directory.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _, Write as _};
+use std::os::fd::{AsFd, AsRawFd as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, RenameFlags, linkat, openat, renameat_with};
+use rustix::io::Errno;
+use shared::ids::ContentHash;
+use shared::wire::layout::Layout;
+
+use crate::blob::Blob;
+use crate::sharing::copy_whole;
+
+/// Ends the name of a layered blob's directory.
+pub const LAYERED_SUFFIX: &str = ".layers";
+pub const LAYOUT_FILE: &str = "layout";
+/// Begins the name of a plain copy that is being written. A crash may leave one.
+pub const FLATTENING_PREFIX: &str = "flattening-";
+/// Above the size of a layout with an extent for each chunk of the largest blob.
+const MAX_LAYOUT_BYTES: u64 = 64 << 20;
+
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    #[error("blob not found")]
+    Missing,
+    /// A special file, or a directory without a valid layout.
+    #[error("the entry is not a blob")]
+    NotABlob,
+    /// A pack is missing or too short.
+    #[error("blob has {found} bytes instead of {expected}")]
+    Incomplete { found: u64, expected: u64 },
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+impl From<OpenError> for io::Error {
+    fn from(error: OpenError) -> Self {
+        match error {
+            OpenError::Io(error) => error,
+            OpenError::Missing => Self::new(io::ErrorKind::NotFound, error),
+            OpenError::NotABlob | OpenError::Incomplete { .. } => Self::new(io::ErrorKind::InvalidData, error),
+        }
+    }
+}
+
+pub fn plain_path(dir: &Path, hash: ContentHash) -> PathBuf {
+    dir.join(hash.to_string())
+}
+
+pub fn layered_path(dir: &Path, hash: ContentHash) -> PathBuf {
+    dir.join(format!("{hash}{LAYERED_SUFFIX}"))
+}
+
+/// Returns the path of a blob in the form in which it exists, or else its plain path.
+pub fn path(dir: &Path, hash: ContentHash) -> PathBuf {
+    let plain = plain_path(dir, hash);
+    if exists(&plain) { plain } else { Some(layered_path(dir, hash)).filter(|it| exists(it)).unwrap_or(plain) }
+}
+
+/// Returns the hash of the blob that a directory entry holds.
+pub fn hash_in(name: &str) -> Option<ContentHash> {
+    name.strip_suffix(LAYERED_SUFFIX).unwrap_or(name).parse().ok()
+}
+
+pub fn is_layered(path: &Path) -> bool {
+    path.file_name().and_then(|name| name.to_str()).is_some_and(|name| name.contains(LAYERED_SUFFIX))
+}
+
+fn exists(path: &Path) -> bool {
+    path.symlink_metadata().is_ok()
+}
+
+pub fn open(dir: &Path, hash: ContentHash) -> Result<Blob, OpenError> {
+    let attempt = || match open_file(CWD, &plain_path(dir, hash)) {
+        Ok((file, len)) => Ok(Blob::new(Layout::whole(hash.to_string(), len), Arc::new(file), Vec::new())),
+        Err(OpenError::Missing) => open_layered(&layered_path(dir, hash)),
+        Err(error) => Err(error),
+    };
+    // Another copy may have replaced the blob between two steps.
+    attempt().or_else(|_| attempt())
+}
+
+/// Opens the blob at any path, without following a symlink or hanging on a FIFO.
+pub fn open_path(path: &Path) -> Result<Blob, OpenError> {
+    if is_layered(path) { open_layered(path) } else { Ok(Blob::plain(open_file(CWD, path)?.0)?) }
+}
+
+fn open_entry(dir: impl AsFd, path: &Path, flags: OFlags) -> Result<File, OpenError> {
+    let flags = flags | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    match openat(dir, path, flags, Mode::empty()) {
+        Ok(file) => Ok(file.into()),
+        Err(Errno::NOENT) => Err(OpenError::Missing),
+        // A symlink, a socket, or a file in place of a directory.
+        Err(Errno::LOOP | Errno::NXIO) => Err(OpenError::NotABlob),
+        Err(Errno::NOTDIR) if flags.contains(OFlags::DIRECTORY) => Err(OpenError::NotABlob),
+        Err(error) => Err(io::Error::from(error).into()),
+    }
+}
+
+fn open_file(dir: impl AsFd, path: &Path) -> Result<(File, u64), OpenError> {
+    let file = open_entry(dir, path, OFlags::empty())?;
+    let found = file.metadata()?;
+    if found.is_file() { Ok((file, found.len())) } else { Err(OpenError::NotABlob) }
+}
+
+fn open_layered(path: &Path) -> Result<Blob, OpenError> {
+    let dir = open_entry(CWD, path, OFlags::DIRECTORY)?;
+    let open = |name: &str| match open_file(&dir, Path::new(name)) {
+        Err(OpenError::Missing | OpenError::NotABlob) => Ok(None),
+        opened => opened.map(Some),
+    };
+    let mut bytes = Vec::new();
+    open(LAYOUT_FILE)?.ok_or(OpenError::NotABlob)?.0.take(MAX_LAYOUT_BYTES).read_to_end(&mut bytes)?;
+    let is_local = |layout: &Layout| {
+        layout.packs().iter().all(|pack| !pack.name.is_empty() && pack.name.bytes().all(|it| it.is_ascii_hexdigit()))
+    };
+    let layout = Layout::decode(&bytes).filter(is_local).ok_or(OpenError::NotABlob)?;
+    let packs: Vec<_> = layout.packs().iter().map(|pack| open(&pack.name)).collect::<Result<_, _>>()?;
+    let len = |pack: usize| packs.get(pack).and_then(Option::as_ref).map_or(0, |(_, len)| *len);
+    let found = layout.extents().iter().map(|it| it.len.min(len(it.pack).saturating_sub(it.offset))).sum();
+    let expected = layout.size_bytes();
+    if found < expected {
+        return Err(OpenError::Incomplete { found, expected });
+    }
+    let files: Option<Vec<_>> = packs.into_iter().map(|pack| Some(Arc::new(pack?.0))).collect();
+    let mut files = files.ok_or(OpenError::NotABlob)?.into_iter();
+    let own = files.next().ok_or(OpenError::NotABlob)?;
+    Ok(Blob::new(layout, own, files.collect()))
+}
+
+/// Creates a hard link to an open file. Fails if the file was deleted.
+pub fn link(file: &File, path: &Path) -> io::Result<()> {
+    Ok(linkat(CWD, format!("/proc/self/fd/{}", file.as_raw_fd()), CWD, path, AtFlags::SYMLINK_FOLLOW)?)
+}
+
+/// Makes the empty directory `path` a durable copy of a layered blob, whose packs the caller has synced.
+pub fn link_layers(blob: &Blob, path: &Path) -> io::Result<()> {
+    blob.layout().packs().iter().zip(blob.packs()).try_for_each(|(pack, file)| link(file, &path.join(&pack.name)))?;
+    let mut file = File::create_new(path.join(LAYOUT_FILE))?;
+    file.write_all(&blob.layout().encode())?;
+    file.sync_all()?;
+    File::open(path)?.sync_all()
+}
+
+/// Renames the blob at `from` into `dir`, in place of any other copy. Durable once `dir` is synced. May leave an entry at
+/// `from`, which the caller removes.
+pub fn install(from: &Path, dir: &Path, hash: ContentHash) -> io::Result<()> {
+    let plain = plain_path(dir, hash);
+    let layered = layered_path(dir, hash);
+    let (target, other) = if is_layered(from) { (&layered, &plain) } else { (&plain, &layered) };
+    if !is_layered(from) || !exists(target) {
+        fs::rename(from, target)?;
+    } else if renameat_with(CWD, from, CWD, target, RenameFlags::EXCHANGE).is_err() {
+        // Without an atomic exchange, only a plain copy can replace a directory safely.
+        return flatten_into(&open_layered(from)?, dir, hash);
+    }
+    if exists(other) {
+        File::open(dir)?.sync_all()?;
+        remove(other)?;
+    }
+    Ok(())
+}
+
+/// Stores a plain copy of `blob` in `dir`, in place of a layered one.
+pub fn flatten_into(blob: &Blob, dir: &Path, hash: ContentHash) -> io::Result<()> {
+    let copy = tempfile::Builder::new().prefix(FLATTENING_PREFIX).tempfile_in(dir)?;
+    copy.as_file().set_permissions(blob.metadata()?.permissions())?;
+    copy_whole(blob, copy.as_file())?;
+    copy.as_file().sync_all()?;
+    // A blob that was deleted during the copy must not return.
+    if exists(&path(dir, hash)) { install(copy.path(), dir, hash) } else { Err(OpenError::Missing.into()) }
+}
+
+/// Removes a file or a layered blob, if it exists.
+pub fn remove(path: &Path) -> io::Result<()> {
+    let is_dir = is_layered(path) && path.symlink_metadata().is_ok_and(|found| found.is_dir());
+    match if is_dir { fs::remove_dir_all(path) } else { fs::remove_file(path) } {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+/// Removes a blob in both forms.
+pub fn remove_blob(dir: &Path, hash: ContentHash) -> io::Result<()> {
+    remove(&layered_path(dir, hash))?;
+    remove(&plain_path(dir, hash))
+}
+
+/// Removes what a crash during [`flatten_into`] has left. No such call may be running.
+pub fn remove_unfinished(dir: &Path) {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        if entry.file_name().to_str().is_some_and(|name| name.starts_with(FLATTENING_PREFIX)) {
+            // The next start tries again.
+            drop(fs::remove_file(entry.path()));
+        }
+    }
+}
