@@ -1,5 +1,5 @@
-//! Content-addressed blob storage: one file per blob, named by its BLAKE3 hash. Blobs are written to a temporary file,
-//! synced and renamed, so a partial blob is never visible. The caller tracks references.
+//! Content-addressed blob storage: one entry per blob, named by its BLAKE3 hash. Blobs are written under a temporary
+//! name, synced and renamed, so a partial blob is never visible. The caller tracks references.
 //!
 //! Blobs are deleted only on request. Unreferenced blobs move to `lost` and are restored if they are referenced again.
 
@@ -11,7 +11,10 @@ pub mod disk_space;
 pub mod error;
 pub mod manifests;
 pub(crate) mod objects;
+pub(crate) mod packs;
 pub mod reader;
+mod sharing;
+mod staged;
 pub(crate) mod upload;
 pub mod writer;
 
@@ -22,6 +25,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use grapevine_base::paths::with_suffix;
+use grapevine_blob::{Blob, directory};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use shared::ids::ContentHash;
@@ -89,7 +93,16 @@ impl BlobStore {
 
     /// Returns the path of a blob, whether or not it exists.
     pub fn path(&self, hash: ContentHash) -> PathBuf {
-        self.dir.join(hash.to_string())
+        directory::path(&self.dir, hash)
+    }
+
+    /// Opens a blob without verifying it. Performs blocking I/O. Internal.
+    ///
+    /// # Errors
+    /// Returns [`BlobError::Bad`] if the blob is missing or incomplete, or an I/O error.
+    #[doc(hidden)]
+    pub fn open_blob(&self, hash: ContentHash) -> Result<Blob, BlobError> {
+        Ok(directory::open(&self.dir, hash)?)
     }
 
     /// Starts receiving a blob of at most `bytes_max` bytes. Writes are checked against `space`.
@@ -124,7 +137,6 @@ impl BlobStore {
 
     /// Like [`Self::keep`], but durable only after [`Self::sync`].
     pub(crate) fn rename_into_place(&self, staged: StagedBlob) -> Result<(), BlobError> {
-        let path = self.path(staged.hash);
         if let Some(fault) = self.fault(staged.hash, staged.size_bytes).filter(|fault| *fault != BlobFault::Missing) {
             warn!(content = %staged.hash, "replacing a damaged blob with a fresh copy: {fault}");
             if fault == BlobFault::NotAFile {
@@ -136,8 +148,7 @@ impl BlobStore {
         if let Err(error) = manifests::save(&self.dir, staged.hash, staged.size_bytes, &staged.manifest) {
             warn!(%error, content = %staged.hash, "failed to save a blob's manifest");
         }
-        staged.temporary.persist(path).map_err(|error| BlobError::io("rename a blob into place")(error.error))?;
-        Ok(())
+        directory::install(staged.path(), &self.dir, staged.hash).map_err(BlobError::io("rename a blob into place"))
     }
 
     /// Deletes a blob if it exists. Anything other than a regular file moves to `lost` instead. Performs blocking I/O.
@@ -147,8 +158,8 @@ impl BlobStore {
     pub fn forget(&self, hash: ContentHash) -> Result<(), BlobError> {
         let path = self.path(hash);
         manifests::remove(&self.dir, hash);
-        let is_file = fs::symlink_metadata(&path).map_or(true, |found| found.is_file());
-        let gone = if is_file { fs::remove_file(path) } else { self.move_to(hash, LOST_DIR) };
+        let is_blob = directory::is_layered(&path) || fs::symlink_metadata(&path).map_or(true, |found| found.is_file());
+        let gone = if is_blob { directory::remove_blob(&self.dir, hash) } else { self.move_to(hash, LOST_DIR) };
         match gone {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(BlobError::io("delete a blob")(error)),
             Ok(()) | Err(_) => Ok(()),
@@ -171,11 +182,11 @@ impl BlobStore {
 
     /// Checks a blob's existence, file type and size without reading it. Performs blocking I/O.
     pub fn fault(&self, hash: ContentHash, size_bytes: u64) -> Option<BlobFault> {
-        match fs::symlink_metadata(self.path(hash)) {
-            Ok(found) if !found.is_file() => Some(BlobFault::NotAFile),
-            Ok(found) if found.len() == size_bytes => None,
-            Ok(found) => Some(BlobFault::Length { found: found.len(), expected: size_bytes }),
-            Err(error) => (error.kind() == io::ErrorKind::NotFound).then_some(BlobFault::Missing),
+        match inspect(&self.dir, hash) {
+            Ok(found) if found.size_bytes == size_bytes => None,
+            Ok(found) => Some(BlobFault::Length { found: found.size_bytes, expected: size_bytes }),
+            Err(BlobError::Bad(fault)) => Some(fault),
+            Err(_) => None,
         }
     }
 
@@ -186,9 +197,7 @@ impl BlobStore {
             BlobFault::Missing | BlobFault::Length { .. } | BlobFault::NotAFile => {
                 self.fault(hash, size_bytes).is_some()
             }
-            BlobFault::Bytes { read } => {
-                fs::symlink_metadata(self.path(hash)).map_or(true, |found| Inode::of(&found) == read)
-            }
+            BlobFault::Bytes { read } => inspect(&self.dir, hash).map_or(true, |found| found.inode == read),
         }
     }
 
@@ -200,12 +209,14 @@ impl BlobStore {
     pub fn tidy<E: From<BlobError>>(&self, is_used: impl Fn(ContentHash) -> Result<bool, E>) -> Result<(), E> {
         for entry in entries(&self.temp_dir)? {
             let path = entry?.path();
-            if let Err(error) = fs::remove_file(&path) {
+            if let Err(error) = directory::remove(&path) {
                 warn!(%error, "failed to remove {} from the temporary directory", path.display());
             }
         }
+        directory::remove_unfinished(&self.dir);
         let lost = self.dir.join(LOST_DIR);
-        let (mut found, mut quarantined) = (0, 0);
+        let mut found = 0;
+        let mut quarantined = 0;
         for hash in hashes_in(&lost)? {
             let hash = hash?;
             if is_used(hash)? && self.find_again(hash) {
@@ -232,9 +243,10 @@ impl BlobStore {
 
     /// Restores a blob from `lost` unless its path is occupied. Returns whether it was moved. Performs blocking I/O.
     pub fn find_again(&self, hash: ContentHash) -> bool {
-        let (from, to) = (self.dir.join(LOST_DIR).join(hash.to_string()), self.path(hash));
-        let can_restore = fs::symlink_metadata(&from).is_ok_and(|found| found.is_file()) && is_free(&to);
-        can_restore && try_rename(&from, &to)
+        let lost = self.dir.join(LOST_DIR);
+        let from = directory::path(&lost, hash);
+        let can_restore = inspect(&lost, hash).is_ok() && is_free(&self.path(hash));
+        can_restore && try_rename(&from, &self.dir.join(from.file_name().unwrap_or_default()))
     }
 
     /// Moves a blob to the subdirectory `subdir`, adding a numeric suffix if the name is taken. On failure, logs the
@@ -251,7 +263,8 @@ impl BlobStore {
         let dir = self.dir.join(subdir);
         move_non_directory(&dir)?;
         fs::create_dir_all(&dir)?;
-        fs::rename(self.path(hash), free_name(&dir.join(hash.to_string())))
+        let path = self.path(hash);
+        fs::rename(&path, free_name(&dir.join(path.file_name().unwrap_or_default())))
     }
 
     /// Counts the entries and bytes in `lost`. Performs blocking I/O.
@@ -262,7 +275,7 @@ impl BlobStore {
         let mut lost = LostBlobs::default();
         for entry in entries(&self.dir.join(LOST_DIR))? {
             lost.count += 1;
-            lost.bytes += entry?.metadata().map_or(0, |found| found.len());
+            lost.bytes += size_at(&entry?.path());
         }
         Ok(lost)
     }
@@ -274,6 +287,44 @@ impl BlobStore {
     pub fn check(&self) -> Result<(), BlobError> {
         tempfile::tempfile_in(&self.temp_dir).map(drop).map_err(BlobError::io("create a temporary file"))
     }
+}
+
+/// A stored copy of a blob. Internal.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy)]
+pub struct Inspected {
+    pub inode: Inode,
+    pub size_bytes: u64,
+    /// The space that its packs occupy beyond its size.
+    pub unused_bytes: u64,
+}
+
+/// Looks for a blob in `dir` without reading its data. Performs blocking I/O. Internal.
+///
+/// # Errors
+/// Returns [`BlobError::Bad`] if the blob is missing or incomplete, or an I/O error.
+#[doc(hidden)]
+pub fn inspect(dir: &Path, hash: ContentHash) -> Result<Inspected, BlobError> {
+    let failed = BlobError::io("inspect a blob");
+    match fs::symlink_metadata(directory::plain_path(dir, hash)) {
+        Ok(found) if found.is_file() => {
+            Ok(Inspected { inode: Inode::of(&found), size_bytes: found.len(), unused_bytes: 0 })
+        }
+        Ok(_) => Err(BlobError::Bad(BlobFault::NotAFile)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            let blob = directory::open(dir, hash)?;
+            let inode = Inode::of(&blob.metadata().map_err(failed)?);
+            Ok(Inspected { inode, size_bytes: blob.size_bytes(), unused_bytes: blob.layout().unused_bytes() })
+        }
+        Err(error) => Err(failed(error)),
+    }
+}
+
+/// Returns the size of the blob or other entry at `path`, or 0. Performs blocking I/O. Internal.
+#[doc(hidden)]
+pub fn size_at(path: &Path) -> u64 {
+    let of_entry = |_error| fs::symlink_metadata(path).map_or(0, |found| found.len());
+    directory::open_path(path).map_or_else(of_entry, |blob| blob.size_bytes())
 }
 
 /// Opens a regular file without following symlinks or hanging on a FIFO. Performs blocking I/O.
@@ -321,7 +372,7 @@ pub(crate) fn entries(dir: &Path) -> Result<impl Iterator<Item = Result<fs::DirE
 /// Fails if the directory cannot be read.
 pub fn hashes_in(dir: &Path) -> Result<impl Iterator<Item = Result<ContentHash, BlobError>>, BlobError> {
     let hash = |entry: Result<fs::DirEntry, BlobError>| match entry {
-        Ok(entry) => entry.file_name().to_str().and_then(|name| name.parse().ok()).map(Ok),
+        Ok(entry) => entry.file_name().to_str().and_then(directory::hash_in).map(Ok),
         Err(error) => Some(Err(error)),
     };
     Ok(entries(dir)?.filter_map(hash))

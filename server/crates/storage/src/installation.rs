@@ -24,7 +24,7 @@ pub(crate) const ID_OBJECT: &str = "installation";
 /// Prefix of the key of an object that is written and deleted to check permissions.
 const PROBE_OBJECT: &str = "write-test";
 /// Migrations, indexed by the schema version they start from.
-const MIGRATIONS: [&str; 1] = [include_str!("installation/schema.sql")];
+const MIGRATIONS: [&str; 2] = [include_str!("installation/schema.sql"), include_str!("installation/to_2.sql")];
 /// The last table in `additions.sql`, whose existence shows that the script has run.
 const LAST_ADDITION: &str = "rollouts";
 /// The oldest server with 64-bit transaction IDs and Unicode normalisation, as `server_version_num`.

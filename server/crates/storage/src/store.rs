@@ -14,6 +14,8 @@ mod catalogue;
 mod changes;
 mod content;
 #[doc(hidden)]
+pub mod delta;
+#[doc(hidden)]
 pub mod deployments;
 mod divergence;
 pub mod error;
@@ -35,6 +37,7 @@ mod recovery;
 pub mod rollouts;
 pub mod schema;
 mod search;
+mod sha256;
 mod signing;
 #[doc(hidden)]
 pub mod staging;
@@ -142,6 +145,7 @@ struct StoreInner {
     /// Whether a backup has postponed the deletion of blobs.
     has_postponed_deletions: AtomicBool,
     interrupted: InterruptedUploads,
+    sha256: sha256::Computations,
     hub: Hub,
     key: Key,
     clock: Mutex<Clock>,
@@ -177,6 +181,7 @@ impl StoreInner {
             has_unsynced_blobs: AtomicBool::new(false),
             has_postponed_deletions: AtomicBool::new(false),
             interrupted: InterruptedUploads::default(),
+            sha256: sha256::Computations::default(),
             hub,
             key,
             clock: Mutex::new(Clock::after(last_stamp)),

@@ -1,15 +1,16 @@
-//! Assembles a blob from a delta upload, and keeps what has arrived if the upload is interrupted.
-
-use std::collections::HashMap;
+//! Decodes a delta upload into a blob, and keeps what has arrived if the upload is interrupted.
 
 use axum::body::{Body, Bytes};
 use axum::http::HeaderMap;
 use futures_util::StreamExt as _;
 use grapevine_base::names::QualifiedName;
-use grapevine_storage::blobs::writer::{BlobWriter, StagedBlob};
-use grapevine_storage::store::known_chunks::KnownChunks;
-use shared::ids::{ChunkHash, ContentHash};
-use shared::wire::delta_upload::{Decoder, Record};
+use grapevine_storage::blobs::writer::StagedBlob;
+use grapevine_storage::store::delta::{DeltaError, DeltaWriter};
+use shared::content::manifest::Manifest;
+use shared::content::sharing::chunks;
+use shared::ids::ContentHash;
+use shared::wire::delta_upload::{Decoder, Extended, MAX_COMPRESSED_BYTES, Record, chunks_digest};
+use tokio::task::spawn_blocking;
 
 use crate::AppState;
 use crate::error::ApiError;
@@ -18,23 +19,25 @@ use crate::headers::content;
 
 /// Shorter literals are copied, because a slice would keep its whole network buffer in memory.
 const MIN_SHARED_BYTES: usize = 32 << 10;
-/// Shorter known chunks are read only once, because a read costs far more than the record that asks for it. Only the last
-/// chunk of a blob can be this short, so an upload has at most two.
-const MIN_REREAD_BYTES: usize = 16 << 10;
 
 /// The content assembled so far.
 struct Assembly<'a> {
     state: &'a AppState,
-    known: KnownChunks,
-    short_chunks: HashMap<ChunkHash, Bytes>,
-    blob: BlobWriter,
+    blob: DeltaWriter,
     /// Whether any of it is new to the server.
     has_literals: bool,
     is_started: bool,
-    end: Option<ContentHash>,
+    end: Option<End>,
 }
 
-/// Writes the content that the body describes to a temporary file, and verifies its hash. To keep an interrupted upload,
+/// What the client says that the content is.
+#[derive(Debug, Clone, Copy)]
+enum End {
+    Hash(ContentHash),
+    Chunks([u8; 32]),
+}
+
+/// Stages the content that the body describes, and verifies it against the end record. To keep an interrupted upload,
 /// the caller must outlive the connection.
 pub(crate) async fn receive(
     state: &AppState,
@@ -42,17 +45,8 @@ pub(crate) async fn receive(
     headers: &HeaderMap,
     body: Body,
 ) -> Result<StagedBlob, ApiError> {
-    let known = state.store.known_chunks(name).await?;
-    let blob = state.store.receive(state.config.max_upload_bytes).await?;
-    let mut assembly = Assembly {
-        state,
-        known,
-        short_chunks: HashMap::new(),
-        blob,
-        has_literals: false,
-        is_started: false,
-        end: None,
-    };
+    let blob = state.store.receive_delta(name, state.config.max_upload_bytes).await?;
+    let mut assembly = Assembly { state, blob, has_literals: false, is_started: false, end: None };
     let read = assembly.read(headers, body).await;
     let Assembly { blob, has_literals, .. } = assembly;
     if let Err(error @ (ApiError::BrokenBody(_) | ApiError::TooSlow)) = read {
@@ -60,20 +54,31 @@ pub(crate) async fn receive(
         if has_literals {
             let store = state.store.clone();
             let name = name.clone();
-            let keep = async move { store.keep_interrupted(name, blob).await };
+            let keep = async move { store.keep_interrupted(name, blob.interrupt()).await };
             state.tasks.spawn(state.tasks.token().clone().run_until_cancelled_owned(keep));
         }
         return Err(error);
     }
     state.store.discard_interrupted(name);
     let expected = read?;
-    let staged = blob.finish().await?;
-    if staged.hash == expected { Ok(staged) } else { Err(ApiError::DigestMismatch("the hash in the end record")) }
+    // A client that has read all of its content also repairs the server's copy.
+    let staged = blob.finish(matches!(expected, End::Chunks(_))).await?;
+    if expected.describes(&staged) { Ok(staged) } else { Err(ApiError::DigestMismatch("the hash in the end record")) }
+}
+
+impl End {
+    fn describes(self, staged: &StagedBlob) -> bool {
+        match self {
+            Self::Hash(hash) => staged.hash == hash,
+            Self::Chunks(digest) => Manifest::from_bytes(staged.manifest.name, &staged.manifest.bytes)
+                .is_some_and(|manifest| chunks_digest(chunks(&manifest).map(|chunk| chunk.hash)) == digest),
+        }
+    }
 }
 
 impl Assembly<'_> {
-    /// Applies every record, and returns the hash in the end record.
-    async fn read(&mut self, headers: &HeaderMap, body: Body) -> Result<ContentHash, ApiError> {
+    /// Applies every record, and returns the last.
+    async fn read(&mut self, headers: &HeaderMap, body: Body) -> Result<End, ApiError> {
         let mut digests = content::check(headers)?;
         let mut decoder = Decoder::default();
         let mut pieces = body.into_data_stream();
@@ -82,7 +87,7 @@ impl Assembly<'_> {
             digests.update(&piece);
             let mut rest = &piece[..];
             let before = self.blob.received_bytes();
-            while let Some(record) = decoder.next(&mut rest).map_err(|error| ApiError::BadRequest(error.to_string()))? {
+            while let Some(record) = decoder.next_extended(&mut rest).map_err(|error| bad_request(&error))? {
                 self.apply(record, &piece).await?;
             }
             // The minimum rate applies to the content, of which a delta sends little.
@@ -92,42 +97,54 @@ impl Assembly<'_> {
         digests.verify().map(|()| end)
     }
 
-    async fn apply(&mut self, record: Record<'_>, piece: &Bytes) -> Result<(), ApiError> {
+    async fn apply(&mut self, record: Extended<'_>, piece: &Bytes) -> Result<(), ApiError> {
         let is_started = std::mem::replace(&mut self.is_started, true);
         let bytes_max = self.state.config.max_upload_bytes;
         match record {
-            _ if self.end.is_some() => return Err(ApiError::BadRequest("the end record must be last".to_owned())),
-            Record::Size(_) if is_started => {
-                return Err(ApiError::BadRequest("the size record must be first".to_owned()));
+            _ if self.end.is_some() => return Err(bad_request(&"the end record must be last")),
+            Extended::Basic(Record::Size(_)) if is_started => {
+                return Err(bad_request(&"the size record must be first"));
             }
-            Record::Size(bytes) if bytes > bytes_max => return Err(ApiError::TooLarge(bytes_max)),
-            Record::Size(bytes) => self.state.store.admit(bytes).await?,
-            Record::Literal(data) => {
-                self.has_literals = true;
+            Extended::Basic(Record::Size(bytes)) if bytes > bytes_max => return Err(ApiError::TooLarge(bytes_max)),
+            Extended::Basic(Record::Size(bytes)) => {
+                self.state.store.admit(bytes.saturating_sub(self.blob.base_bytes())).await?;
+            }
+            Extended::Basic(Record::Literal(data)) => {
                 let is_short = data.len() < MIN_SHARED_BYTES;
-                self.blob.write(if is_short { Bytes::copy_from_slice(data) } else { piece.slice_ref(data) }).await?;
+                self.write(if is_short { Bytes::copy_from_slice(data) } else { piece.slice_ref(data) }).await?;
             }
-            Record::Known(hash) => {
-                let chunk = self.known_chunk(hash).await?;
-                self.blob.write(chunk).await?;
-            }
-            Record::End(hash) => self.end = Some(hash),
+            Extended::Compressed(frame) => self.write(spawn_blocking(move || decompress(&frame)).await??).await?,
+            Extended::Basic(Record::Known(hash)) => self.blob.write_known(hash).await?,
+            Extended::Basic(Record::End(hash)) => self.end = Some(End::Hash(hash)),
+            Extended::EndOfChunks(digest) => self.end = Some(End::Chunks(digest)),
+            _ => return Err(bad_request(&"the delta has an unsupported record")),
         }
         Ok(())
     }
 
-    async fn known_chunk(&mut self, hash: ChunkHash) -> Result<Bytes, ApiError> {
-        if let Some(chunk) = self.short_chunks.get(&hash) {
-            return Ok(chunk.clone());
-        }
-        let chunk = self.known.read(hash).await.ok_or_else(unknown_chunk)?;
-        if chunk.len() < MIN_REREAD_BYTES {
-            self.short_chunks.insert(hash, chunk.clone());
-        }
-        Ok(chunk)
+    async fn write(&mut self, bytes: Bytes) -> Result<(), ApiError> {
+        self.has_literals = true;
+        Ok(self.blob.write(bytes).await?)
     }
 }
 
-fn unknown_chunk() -> ApiError {
-    ApiError::Conflict("the upload refers to a chunk that this name does not have; list its chunks again".to_owned())
+fn decompress(frame: &[u8]) -> Result<Bytes, ApiError> {
+    let mut bytes = zstd::bulk::decompress(frame, MAX_COMPRESSED_BYTES).map_err(|error| {
+        bad_request(&format!("a compressed record must be zstd data of at most {MAX_COMPRESSED_BYTES} bytes: {error}"))
+    })?;
+    bytes.shrink_to_fit();
+    Ok(bytes.into())
+}
+
+fn bad_request(reason: &impl ToString) -> ApiError {
+    ApiError::BadRequest(reason.to_string())
+}
+
+impl From<DeltaError> for ApiError {
+    fn from(error: DeltaError) -> Self {
+        match error {
+            DeltaError::UnknownChunk => Self::Conflict(error.to_string()),
+            DeltaError::Blob(error) => error.into(),
+        }
+    }
 }

@@ -1,6 +1,7 @@
 //! File downloads, including range and conditional requests.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::rejection::QueryRejection;
@@ -13,10 +14,12 @@ use base64::engine::general_purpose::STANDARD;
 use grapevine_base::clock;
 use grapevine_storage::blobs::error::BlobError;
 use grapevine_storage::blobs::reader::BlobReader;
+use grapevine_storage::blobs::writer::UNCOMPUTED_SHA256;
 use grapevine_storage::store::metadata::FileRecord;
 use serde::Deserialize;
 use shared::ids::{FileId, UserId, Version};
 use shared::wire::directory;
+use tokio::time::timeout;
 use utoipa::IntoParams;
 
 use crate::error::ApiError;
@@ -25,6 +28,9 @@ use crate::headers::{csp, disposition, preconditions, range};
 use crate::middleware::auth::Caller;
 use crate::routes::files::insert_header;
 use crate::{AppState, etag, file_id};
+
+/// How long the first download of a version may wait for its SHA-256. Well below the timeouts of common proxies.
+const MAX_DIGEST_WAIT: Duration = Duration::from_secs(10);
 
 /// Query parameters for a download.
 #[derive(Debug, Deserialize, IntoParams)]
@@ -84,7 +90,7 @@ pub(crate) async fn download_file(
     request: &Parts,
 ) -> Result<Response<Body>, ApiError> {
     let version = query.version.map(Version::try_from).transpose()?;
-    let file = state.store.file(id, user.clone(), version).await?;
+    let mut file = state.store.file(id, user.clone(), version).await?;
     let has_date =
         [header::IF_MODIFIED_SINCE, header::IF_UNMODIFIED_SINCE].iter().any(|name| request.headers.contains_key(name));
     let previous_ms = if has_date && version.is_none() && file.version.previous().is_some() {
@@ -95,9 +101,19 @@ pub(crate) async fn download_file(
     } else {
         None
     };
-    let (store, requested) = (state.store.clone(), file.clone());
+    if !preconditions::is_cached(&request.headers, &file, previous_ms)? && wants_digest(&request.headers) {
+        file.sha256 = timeout(MAX_DIGEST_WAIT, state.store.sha256(&file)).await.ok().flatten();
+    }
+    let store = state.store.clone();
+    let requested = file.clone();
     let open = async |part| Ok(state.store.open_content(&file, part).await?);
     respond(request, &file, previous_ms, open, move |error| store.report_content(&requested, error)).await
+}
+
+/// Returns `false` if the client has declined a SHA-256 (RFC 9530, section 4).
+fn wants_digest(headers: &HeaderMap) -> bool {
+    let values = headers.get_all("want-repr-digest").into_iter().filter_map(|value| value.to_str().ok());
+    !values.flat_map(|value| value.split(',')).any(|preference| preference.trim().eq_ignore_ascii_case("sha-256=0"))
 }
 
 /// Builds a download response. `open` opens the requested byte range, and `report` receives streaming errors. For
@@ -145,7 +161,7 @@ pub(crate) fn content_headers(file: &FileRecord) -> HeaderMap {
     );
     insert_header(&mut headers, header::ACCEPT_RANGES, "bytes".to_owned());
     insert_header(&mut headers, header::CONTENT_SECURITY_POLICY, csp::DOWNLOAD.to_owned());
-    if let Some(sha256) = file.sha256 {
+    if let Some(sha256) = file.sha256.filter(|sha256| *sha256 != UNCOMPUTED_SHA256) {
         let digest = format!("sha-256=:{}:", STANDARD.encode(sha256));
         insert_header(&mut headers, HeaderName::from_static("repr-digest"), digest);
     }

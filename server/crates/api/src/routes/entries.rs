@@ -6,6 +6,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::http::Response;
 use axum::response::IntoResponse as _;
+use grapevine_blob::Blob;
 use serde::Deserialize;
 use shared::ids::Version;
 use shared::wire::directory::{self, DirectoryError, Entry, Kind};
@@ -57,7 +58,7 @@ pub(crate) async fn entries(
     let Query(EntriesQuery { version, limit, offset }) = query?;
     let (limit, version) = (pagination::limit(limit)?, version.map(Version::try_from).transpose()?);
     let file = state.store.file(file_id(&id)?, user, version).await?;
-    let blob = state.store.open_unverified(&file).await?;
+    let blob = state.store.open_blob(&file).await?;
     let mut entries = spawn_blocking(move || read_page(&blob, offset, limit + 1)).await??;
     let link = pagination::paginate(&mut entries, limit, |_last| {
         let offset = offset.saturating_add(limit);
@@ -66,10 +67,10 @@ pub(crate) async fn entries(
     Ok((link, Json(entries)).into_response())
 }
 
-fn read_page(blob: &std::fs::File, offset: u32, limit: u32) -> Result<Vec<EntryOut>, DirectoryError> {
+fn read_page(blob: &Blob, offset: u32, limit: u32) -> Result<Vec<EntryOut>, DirectoryError> {
     let (mut entries, mut seen) = (Vec::new(), 0_u32);
     // `Err(None)` ends the read when the page is full.
-    let read = directory::read(blob, |entry, _offset| {
+    let read = directory::read(blob.reader(), |entry, _offset| {
         seen += u32::from(!entry.path.is_empty());
         entries.extend((seen > offset).then(|| describe(entry)));
         if seen < offset.saturating_add(limit) { Ok(()) } else { Err(None) }

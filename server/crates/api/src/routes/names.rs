@@ -1,6 +1,5 @@
 //! Routes to publish, download, list and delete the caller's files by name.
 
-use std::fs::File;
 use std::time::Duration;
 
 use axum::Json;
@@ -12,7 +11,7 @@ use axum::http::{HeaderMap, Response, StatusCode, header};
 use axum::response::IntoResponse as _;
 use grapevine_base::names::QualifiedName;
 use grapevine_base::unicode::nfc;
-use grapevine_storage::blobs::writer::StagedBlob;
+use grapevine_storage::blobs::writer::{StagedBlob, UNCOMPUTED_SHA256};
 use grapevine_storage::store::NewContent;
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::metadata::{DEFAULT_MEDIA_TYPE, FileRecord};
@@ -117,11 +116,14 @@ async fn receive_and_publish(
     } else {
         raw::receive(&state, &headers, body).await?
     };
-    let (received, entries) = inspect(received).await?;
+    // The latest version was validated when it was published.
+    let is_repeat = allow_empty && is_latest_directory(&state, &name, &received).await;
+    let (received, entries) = if is_repeat { (received, None) } else { inspect(received).await? };
     if !allow_empty && entries.unwrap_or(received.size_bytes) == 0 {
         return Err(ApiError::Invalid("the content is empty; add ?allow_empty=true to publish it".to_owned()));
     }
     let content_type = match entries {
+        None if is_repeat => directory::MEDIA_TYPE.to_owned(),
         Some(_) => directory::MEDIA_TYPE.to_owned(),
         None if [directory::MEDIA_TYPE, delta_upload::MEDIA_TYPE].contains(&&*declared.to_ascii_lowercase()) => {
             DEFAULT_MEDIA_TYPE.to_owned()
@@ -146,11 +148,18 @@ pub(crate) async fn prepare_change(state: &AppState) {
     state.swarm.fleet().record_deployments().await;
 }
 
+/// Returns whether a delta upload has repeated a directory that is the name's latest version.
+async fn is_latest_directory(state: &AppState, name: &QualifiedName, blob: &StagedBlob) -> bool {
+    let is_same =
+        |latest: FileRecord| latest.content == Some(blob.hash) && latest.content_type == directory::MEDIA_TYPE;
+    blob.sha256 == UNCOMPUTED_SHA256 && state.store.named(name.clone()).await.is_ok_and(is_same)
+}
+
 /// Validates a directory archive and counts its entries. Returns `None` for other content.
 async fn inspect(blob: StagedBlob) -> Result<(StagedBlob, Option<u64>), ApiError> {
     let count = move || {
-        let file = File::open(blob.path()).map_err(DirectoryError::Io)?;
-        match directory::read(file, |_entry, _offset| Ok(())) {
+        let opened = blob.open().map_err(DirectoryError::Io)?;
+        match directory::read(opened.reader(), |_entry, _offset| Ok(())) {
             Err(DirectoryError::NotMarked) => Ok((blob, None)),
             counted => counted.map(|entries| (blob, Some(entries))),
         }
@@ -185,7 +194,8 @@ pub(crate) async fn respond(
 #[utoipa::path(get, path = "/chunks/{*name}", tag = "names", security(("user" = [])),
     params(("name" = String, Path, description = "The name, which may contain slashes")),
     responses(
-        (status = 200, description = "The hashes", body = Vec<u8>, content_type = "application/octet-stream"),
+        (status = 200, description = "The hashes", body = Vec<u8>, content_type = "application/octet-stream",
+            headers(("x-delta-extended" = String, description = "`1`: a delta may contain records of types 4 and 5"))),
         (status = 401, description = "Authentication required"),
         (status = 422, description = "The name is invalid"),
     ))]
@@ -193,11 +203,11 @@ pub(crate) async fn list_chunks(
     State(state): State<AppState>,
     Caller(user): Caller,
     Path(name): Path<String>,
-) -> Result<Vec<u8>, ApiError> {
+) -> Result<Response<Body>, ApiError> {
     let known = state.store.known_chunks(&qualify(user, &name)?).await?;
     let mut hashes: Vec<_> = known.hashes().map(|hash| hash.0).collect();
     hashes.sort_unstable();
-    Ok(hashes.into_flattened())
+    Ok(([(delta_upload::EXTENDED_HEADER, "1")], hashes.into_flattened()).into_response())
 }
 
 /// Download a file by name

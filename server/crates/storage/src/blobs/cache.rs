@@ -20,7 +20,7 @@ use crate::blobs::error::BlobError;
 use crate::blobs::objects::Objects;
 use crate::blobs::reader::{Arrival, BlobRange, BlobReader};
 use crate::blobs::writer::StagedBlob;
-use crate::blobs::{BlobStore, hashes_in};
+use crate::blobs::{BlobStore, hashes_in, size_at};
 
 /// Downloads from the bucket that run at once. Further ones wait.
 const MAX_DOWNLOADS: usize = 32;
@@ -61,7 +61,8 @@ impl Cache {
         let mut found = Vec::new();
         for hash in hashes_in(blobs.dir())? {
             let hash = hash?;
-            found.extend(blobs.path(hash).symlink_metadata().map(|file| (file.modified().ok(), hash, file.len())));
+            let path = blobs.path(hash);
+            found.extend(path.symlink_metadata().map(|entry| (entry.modified().ok(), hash, size_at(&path))));
         }
         found.sort_unstable();
         let mut state = State::default();

@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use grapevine_base::error_chain::explain;
+use grapevine_blob::directory::OpenError;
 use shared::wire::manifest::ManifestError;
 
 use crate::blobs::damage::BlobFault;
@@ -45,6 +46,17 @@ pub enum BlobError {
 impl From<DbError> for BlobError {
     fn from(error: DbError) -> Self {
         Self::Unavailable(explain(&error))
+    }
+}
+
+impl From<OpenError> for BlobError {
+    fn from(error: OpenError) -> Self {
+        match error {
+            OpenError::Missing => Self::Bad(BlobFault::Missing),
+            OpenError::NotABlob => Self::Bad(BlobFault::NotAFile),
+            OpenError::Incomplete { found, expected } => Self::Bad(BlobFault::Length { found, expected }),
+            OpenError::Io(source) => Self::Io { doing: "open a blob", source },
+        }
     }
 }
 

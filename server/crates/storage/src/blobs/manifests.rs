@@ -5,6 +5,7 @@ use std::fs;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
+use grapevine_blob::directory;
 use shared::content::manifest::Manifest;
 use shared::content::scanner::{Scanned, Scanner};
 use shared::ids::{ContentHash, ManifestHash};
@@ -13,7 +14,6 @@ use tracing::warn;
 
 use crate::blobs::damage::{BlobFault, Inode};
 use crate::blobs::error::BlobError;
-use crate::blobs::open_file;
 
 pub const MANIFESTS_DIR: &str = "manifests";
 /// Read buffer size for chunking. Not tuned.
@@ -109,8 +109,11 @@ pub fn create(blob_dir: &Path, content: ContentHash) -> Result<Manifest, BlobErr
 
 pub(crate) fn chunk_blob(blob_dir: &Path, content: ContentHash) -> Result<(Manifest, Scanned), BlobError> {
     let unreadable = BlobError::io("read a blob");
-    let (mut file, found) = open_file(&blob_dir.join(content.to_string()))?;
-    let (mut scanner, mut hasher) = (Scanner::default(), blake3::Hasher::new());
+    let blob = directory::open(blob_dir, content)?;
+    let found = blob.metadata().map_err(unreadable)?;
+    let mut file = blob.reader();
+    let mut scanner = Scanner::default();
+    let mut hasher = blake3::Hasher::new();
     let mut buffer = vec![0; READ_BYTES];
     loop {
         let count = file.read(&mut buffer).map_err(unreadable)?;

@@ -3,15 +3,20 @@
 //! Every upload writes to a new random key, which is leased in the database before the first byte is sent. The
 //! transaction that adds the version also attaches the key to the blob. A key that is neither leased nor attached is
 //! garbage and never becomes live again, so deleting it cannot race with an upload on another host.
+//!
+//! The object of a layered blob is a pack with only its new bytes. Its row lists the keys of the other packs, which are
+//! not deleted while an attached object lists them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use rusqlite::params;
 use shared::ids::ContentHash;
+use shared::wire::layout::Layout;
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 
@@ -59,6 +64,8 @@ pub(crate) struct Located {
     pub(crate) key: String,
     pub(crate) size_bytes: u64,
     pub(crate) manifest: Vec<u8>,
+    /// The packs are named by their keys.
+    pub(crate) layout: Layout,
 }
 
 impl Objects {
@@ -97,10 +104,17 @@ impl Objects {
     }
 
     pub(crate) async fn locate(&self, content: ContentHash) -> Result<Option<Located>, DbError> {
-        let select = "SELECT key, size_bytes, manifest FROM objects WHERE content = ?1";
+        let select = "SELECT key, size_bytes, manifest, layout FROM objects WHERE content = ?1";
         let query = move |sql: &dyn Sql| {
             sql.optional(select, params![content.to_string()], |row| {
-                Ok(Located { key: row.get(0)?, size_bytes: row.unsigned(1)?, manifest: row.get(2)? })
+                let key: String = row.get(0)?;
+                let size_bytes = row.unsigned(1)?;
+                let layout = match row.get::<Option<Vec<u8>>>(3)? {
+                    None => Layout::whole(key.clone(), size_bytes),
+                    Some(bytes) => Layout::decode(&bytes)
+                        .ok_or_else(|| DbError::Damaged(format!("the layout of the object {key} is invalid")))?,
+                };
+                Ok(Located { key, size_bytes, manifest: row.get(2)?, layout })
             })
         };
         self.db.query(query).await
@@ -112,8 +126,28 @@ impl Objects {
             return Ok(None);
         }
         let Some(located) = self.locate(content).await? else { return Ok(None) };
-        let object = self.bucket.get(&located.key).await?;
-        Ok(object.is_some_and(|object| object.size_bytes == located.size_bytes).then_some(located.key))
+        Ok(self.has_packs(&located.layout).await?.then_some(located.key))
+    }
+
+    /// Returns whether every running host can read layered blobs.
+    pub(crate) async fn are_hosts_upgraded(&self) -> Result<bool, DbError> {
+        self.db.query(|sql| sql.scalar("SELECT NOT EXISTS (SELECT FROM hosts WHERE schema_version < 2)", &[])).await
+    }
+
+    /// Returns whether the bucket has every pack of a blob, with the right size.
+    pub(super) async fn has_packs(&self, layout: &Layout) -> Result<bool, BlobError> {
+        let objects = try_join_all(layout.packs().iter().map(|pack| self.bucket.get(&pack.name))).await?;
+        let sizes = objects.into_iter().map(|object| object.map(|object| object.size_bytes));
+        Ok(sizes.eq(layout.packs().iter().map(|pack| Some(pack.data_bytes))))
+    }
+
+    /// Returns the other blobs that use one of the packs of `located`, those with the most packs in common first.
+    pub(super) async fn relatives(&self, located: &Located) -> Result<Vec<ContentHash>, DbError> {
+        let select = "WITH given AS (SELECT ARRAY (SELECT json_array_elements_text(?1::text::json)) COLLATE \"C\" AS keys)
+                      SELECT content FROM objects, given WHERE content IS NOT NULL AND (key = ANY (keys) OR packs && keys)
+                      ORDER BY (SELECT count(*) FROM unnest(packs || key) AS pack WHERE pack = ANY (keys)) DESC LIMIT 32";
+        let keys = json_list(located.layout.packs().iter().skip(1).map(|pack| &pack.name));
+        self.db.query(move |sql| sql.all(select, params![keys], |row| row.parsed(0))).await
     }
 
     /// Turns the objects of those `blobs` that no version references into garbage, and returns these blobs.

@@ -1,16 +1,15 @@
 //! Streams a byte range of a blob, verifying each chunk first. Damage ends the stream with an error, so a client that
 //! resumes has received only correct bytes.
 
-use std::fs::File;
 use std::io::ErrorKind;
 use std::ops::Range;
-use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{Stream, stream};
 use grapevine_base::error_chain::explain;
+use grapevine_blob::{Blob, directory};
 use shared::content::manifest::{ChunkLocation, Manifest};
 use shared::ids::{ChunkHash, ContentHash, ManifestHash};
 use tokio::sync::watch;
@@ -18,7 +17,7 @@ use tokio::task::{self, JoinHandle};
 
 use crate::blobs::damage::{BlobFault, Inode};
 use crate::blobs::error::BlobError;
-use crate::blobs::{manifests, open_file};
+use crate::blobs::manifests;
 
 /// Identifies a blob and the byte range to read.
 #[derive(Debug, Clone)]
@@ -35,9 +34,9 @@ pub struct BlobRange {
 /// The state of a blob that is being downloaded from the shared bucket.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Arrival {
-    /// The temporary file and the blob's manifest, once the download has begun.
-    pub(super) opened: Option<(Arc<File>, Arc<Manifest>)>,
-    /// Bytes written to the file.
+    /// The incomplete blob and its manifest, once the download has begun.
+    pub(super) opened: Option<(Blob, Arc<Manifest>)>,
+    /// Length of the part of the blob that is complete.
     pub(super) bytes: u64,
     pub(super) result: Option<Result<(), Arc<BlobError>>>,
 }
@@ -83,7 +82,7 @@ struct ReadBlock {
 
 #[derive(Debug)]
 struct Source {
-    file: Arc<File>,
+    blob: Blob,
     inode: Inode,
     manifest: Arc<Manifest>,
     /// Set if the file is still being written.
@@ -103,10 +102,10 @@ impl BlobReader {
     /// Reads the first chunk of `part` from a blob that is being downloaded.
     pub(super) async fn follow(mut arrival: watch::Receiver<Arrival>, part: Range<u64>) -> Result<Self, BlobError> {
         let opened = Arrival::wait(&mut arrival, |now| now.opened.is_some()).await?.opened;
-        let (file, manifest) = opened.ok_or(BlobError::Interrupted)?;
-        let inode = Inode::of(&file.metadata().map_err(BlobError::io("read a blob"))?);
+        let (blob, manifest) = opened.ok_or(BlobError::Interrupted)?;
+        let inode = Inode::of(&blob.metadata().map_err(BlobError::io("read a blob"))?);
         let next = manifest.chunk_at(part.start);
-        let source = Source { file, inode, manifest, arrival: Some(arrival), part, next };
+        let source = Source { blob, inode, manifest, arrival: Some(arrival), part, next };
         Ok(Self { prefetch: Some(Prefetch::Ready(source.read_on_arrival().await?)) })
     }
 
@@ -143,14 +142,14 @@ impl BlobReader {
 
 impl Source {
     fn open(blob_dir: &Path, range: &BlobRange) -> Result<Self, BlobError> {
-        let (file, actual) = open_file(&blob_dir.join(range.hash.to_string()))?;
-        if actual.len() != range.size_bytes {
-            return Err(BlobError::Bad(BlobFault::Length { found: actual.len(), expected: range.size_bytes }));
+        let blob = directory::open(blob_dir, range.hash)?;
+        if blob.size_bytes() != range.size_bytes {
+            return Err(BlobError::Bad(BlobFault::Length { found: blob.size_bytes(), expected: range.size_bytes }));
         }
-        let manifest = manifests::read(blob_dir, range.manifest, range.hash, range.size_bytes)?;
-        let (part, next) = (range.part.clone(), manifest.chunk_at(range.part.start));
-        let (file, manifest) = (Arc::new(file), Arc::new(manifest));
-        Ok(Self { file, inode: Inode::of(&actual), manifest, arrival: None, part, next })
+        let inode = Inode::of(&blob.metadata().map_err(BlobError::io("read a blob"))?);
+        let manifest = Arc::new(manifests::read(blob_dir, range.manifest, range.hash, range.size_bytes)?);
+        let next = manifest.chunk_at(range.part.start);
+        Ok(Self { blob, inode, manifest, arrival: None, part: range.part.clone(), next })
     }
 
     async fn read_on_arrival(mut self) -> Result<ReadBlock, BlobError> {
@@ -169,7 +168,7 @@ impl Source {
     fn read(mut self) -> Result<ReadBlock, BlobError> {
         let Some(location) = self.next_chunk() else { return Ok(ReadBlock { block: Bytes::new(), source: self }) };
         let mut chunk = vec![0; usize::try_from(location.len_bytes).unwrap_or_default()];
-        self.file.read_exact_at(&mut chunk, location.offset).map_err(|error| self.read_error(error))?;
+        self.blob.read_exact_at(&mut chunk, location.offset).map_err(|error| self.read_error(error))?;
         if location.hash != ChunkHash(*blake3::hash(&chunk).as_bytes()) {
             return Err(BlobError::Bad(BlobFault::Bytes { read: self.inode }));
         }
@@ -186,7 +185,7 @@ impl Source {
         if error.kind() != ErrorKind::UnexpectedEof {
             return BlobError::io("read a blob")(error);
         }
-        let actual = self.file.metadata().map_or(0, |now| now.len());
+        let actual = self.blob.packs().filter_map(|pack| Some(pack.metadata().ok()?.len())).min().unwrap_or(0);
         BlobError::Bad(BlobFault::Length { found: actual, expected: self.manifest.size_bytes() })
     }
 }

@@ -1,10 +1,8 @@
 //! Copies a file to the shared bucket while it is still being written. Parts are read back from the file, so a large
 //! upload holds no data in memory while it waits.
 
-use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -37,11 +35,18 @@ pub(crate) struct Upload {
     pub(super) content: Option<Bytes>,
 }
 
-#[derive(Debug)]
+type ReadAt = dyn Fn(&mut [u8], u64) -> io::Result<()> + Send + Sync;
+
 struct Source {
     objects: Arc<Objects>,
-    file: Arc<File>,
+    read_at: Arc<ReadAt>,
     part_bytes: u64,
+}
+
+impl std::fmt::Debug for Source {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Source").field("part_bytes", &self.part_bytes).finish_non_exhaustive()
+    }
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -51,10 +56,14 @@ struct Written {
 }
 
 impl Upload {
-    /// Prepares to upload `file`, which will have at most `bytes_max` bytes.
-    pub(crate) fn new(objects: Arc<Objects>, file: File, bytes_max: u64) -> Self {
+    /// Prepares to upload at most `bytes_max` bytes, which `read_at` supplies on a blocking thread.
+    pub(crate) fn new(
+        objects: Arc<Objects>,
+        read_at: impl Fn(&mut [u8], u64) -> io::Result<()> + Send + Sync + 'static,
+        bytes_max: u64,
+    ) -> Self {
         let part_bytes = bytes_max.div_ceil(MAX_PARTS).clamp(MIN_PART_BYTES, MAX_PART_BYTES);
-        let source = Arc::new(Source { objects, file: Arc::new(file), part_bytes });
+        let source = Arc::new(Source { objects, read_at: Arc::new(read_at), part_bytes });
         Self { source, written: watch::Sender::default(), uploaded: None, multipart: JoinSet::new(), content: None }
     }
 
@@ -140,8 +149,8 @@ impl Source {
         let permit = permit.transpose().map_err(|_closed| BlobError::Interrupted)?;
         let idle = if len == MIN_PART_BYTES { self.objects.idle_parts.lock().pop() } else { None };
         let mut data = idle.unwrap_or_else(|| vec![0; usize::try_from(len).unwrap_or_default()]);
-        let file = Arc::clone(&self.file);
-        let read = move || file.read_exact_at(&mut data, range.start).map(|()| data);
+        let read_at = Arc::clone(&self.read_at);
+        let read = move || read_at(&mut data, range.start).map(|()| data);
         let data = spawn_blocking(read).await.map_err(io::Error::other).flatten();
         Ok((data.map_err(BlobError::io("read a blob"))?.into(), permit))
     }

@@ -3,22 +3,32 @@
 //! Each buffer is processed on two threads while the next one fills, because computing the hashes sequentially is
 //! slower than the disk.
 
+use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{io, thread};
 
 use bytes::Bytes;
+use grapevine_blob::{Blob, directory};
 use sha2::{Digest as _, Sha256};
+use shared::content::manifest::Manifest;
 use shared::content::scanner::{Scanned, Scanner};
+use shared::content::sharing::Match;
 use shared::ids::ContentHash;
-use tempfile::{NamedTempFile, TempPath};
+use tempfile::NamedTempFile;
 use tokio::task::{self, JoinHandle};
 
 use crate::blobs::disk_space::DiskSpace;
 use crate::blobs::error::BlobError;
 use crate::blobs::objects::Objects;
+use crate::blobs::sharing::{Completed, Sharing};
+use crate::blobs::staged::Temporary;
 use crate::blobs::upload::Upload;
+
+/// Stands for the SHA-256 of a blob that shares data with an earlier version, until a download asks for it. Internal.
+#[doc(hidden)]
+pub const UNCOMPUTED_SHA256: [u8; 32] = [0; 32];
 
 /// Bytes buffered before hashing and writing. Larger writes showed no gain in an external measurement.
 const WRITE_BYTES: usize = 256 * 1024;
@@ -53,6 +63,8 @@ struct PartialFile {
     file: NamedTempFile,
     space: Arc<DiskSpace>,
     sha256: Sha256,
+    /// Set once bytes were left out. The blob is then hashed at the end.
+    sharing: Option<Box<Sharing>>,
     size_bytes: u64,
     ends_in_hole: bool,
     /// Whether an upload reads the file. The bucket then provides durability, so the file is not synced.
@@ -65,6 +77,7 @@ struct PartialFile {
 /// Running BLAKE3 hashes of the blob and its chunks.
 #[derive(Debug, Default)]
 struct Hashes {
+    is_abandoned: bool,
     content: blake3::Hasher,
     scanner: Scanner,
 }
@@ -72,7 +85,7 @@ struct Hashes {
 /// A complete blob, synced to a temporary file. Dropping it deletes the file.
 #[derive(Debug)]
 pub struct StagedBlob {
-    pub(super) temporary: TempPath,
+    temporary: Temporary,
     /// BLAKE3 hash of the blob.
     pub hash: ContentHash,
     pub sha256: [u8; 32],
@@ -80,12 +93,25 @@ pub struct StagedBlob {
     pub manifest: Scanned,
     /// The unfinished copy in the shared bucket.
     pub(crate) upload: Option<Upload>,
+    /// The blob with which this one shares data.
+    pub(crate) base: Option<ContentHash>,
+    /// Whether this is the stored blob under another name, which nothing has verified.
+    pub(crate) is_unread: bool,
 }
 
 impl StagedBlob {
-    /// Returns the path of the temporary file.
+    /// Returns the path of the temporary file or, after a delta upload that shares data, directory.
     pub fn path(&self) -> &Path {
-        &self.temporary
+        self.temporary.path()
+    }
+
+    /// Opens the blob for reading. Performs blocking I/O. Internal.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    #[doc(hidden)]
+    pub fn open(&self) -> io::Result<Blob> {
+        Ok(directory::open_path(self.path())?)
     }
 }
 
@@ -96,6 +122,7 @@ impl BlobWriter {
             file: join_task(task::spawn_blocking(make)).await?,
             space,
             sha256: Sha256::new(),
+            sharing: None,
             size_bytes: 0,
             ends_in_hole: false,
             is_uploaded: false,
@@ -119,7 +146,8 @@ impl BlobWriter {
         let (mut partial, hashes) = self.wait_idle().await?;
         let file = partial.file.as_file().try_clone().map_err(BlobError::io("open a temporary file"))?;
         partial.is_uploaded = true;
-        self.upload = Some(Upload::new(objects, file, self.bytes_max));
+        let read = move |buffer: &mut [u8], offset| file.read_exact_at(buffer, offset);
+        self.upload = Some(Upload::new(objects, read, self.bytes_max));
         self.work = Some(Work::Idle(partial, hashes));
         Ok(self)
     }
@@ -148,6 +176,34 @@ impl BlobWriter {
         self.flush().await
     }
 
+    /// Appends a range of `base` by reference, without reading it. Every call must pass the same base. Not cancel safe.
+    pub(crate) async fn repeat(
+        &mut self,
+        base: &Blob,
+        manifest: &Arc<Manifest>,
+        range: Range<u64>,
+    ) -> Result<(), BlobError> {
+        let len = range.end - range.start;
+        self.received_bytes = self.received_bytes.saturating_add(len);
+        if self.received_bytes > self.bytes_max {
+            return Err(BlobError::TooLarge { bytes_max: self.bytes_max });
+        }
+        // The bucket will get only the data that it lacks.
+        self.upload = None;
+        if self.buffered_bytes > 0 {
+            self.flush().await?;
+        }
+        let (mut partial, mut hashes) = self.wait_idle().await?;
+        let repeated = Match { to: partial.size_bytes, from: range.start, len };
+        partial.sharing.get_or_insert_with(|| Box::new(Sharing::new(base, manifest))).matches.push(repeated);
+        partial.size_bytes += len;
+        partial.next_sync_bytes += len;
+        partial.ends_in_hole = true;
+        hashes.is_abandoned = true;
+        self.work = Some(Work::Idle(partial, hashes));
+        Ok(())
+    }
+
     pub fn received_bytes(&self) -> u64 {
         self.received_bytes
     }
@@ -156,7 +212,12 @@ impl BlobWriter {
     ///
     /// # Errors
     /// Fails on an I/O error.
-    pub async fn finish(mut self) -> Result<StagedBlob, BlobError> {
+    pub async fn finish(self) -> Result<StagedBlob, BlobError> {
+        self.finish_with(false).await
+    }
+
+    /// With `trusts_repeat`, a blob that only repeats its base is not read.
+    pub(crate) async fn finish_with(mut self, trusts_repeat: bool) -> Result<StagedBlob, BlobError> {
         let (mut partial, mut hashes) = self.wait_idle().await?;
         self.end_tail();
         let finish = move || {
@@ -165,7 +226,7 @@ impl BlobWriter {
             }
             partial.add(&self.buffer)?;
             hashes.add(&self.buffer)?;
-            partial.finish(*hashes, self.upload)
+            partial.finish(*hashes, self.upload, trusts_repeat)
         };
         join_task(task::spawn_blocking(finish)).await
     }
@@ -208,7 +269,9 @@ impl PartialFile {
         let bytes = pieces.iter().map(|piece| u64::try_from(piece.len()).unwrap_or(u64::MAX)).sum();
         self.space.check(bytes)?;
         for piece in pieces {
-            self.sha256.update(piece);
+            if self.sharing.is_none() {
+                self.sha256.update(piece);
+            }
             let is_hole = is_hole(piece);
             if !is_hole {
                 self.file.as_file().write_all_at(piece, self.size_bytes).map_err(BlobError::io("write a blob"))?;
@@ -241,7 +304,27 @@ impl PartialFile {
         Ok(())
     }
 
-    fn finish(mut self, hashes: Hashes, upload: Option<Upload>) -> Result<StagedBlob, BlobError> {
+    fn finish(mut self, hashes: Hashes, upload: Option<Upload>, trusts_repeat: bool) -> Result<StagedBlob, BlobError> {
+        if let Some(sharing) = self.sharing.take() {
+            self.join_sync()?;
+            self.extend_over_hole()?;
+            let repeat = trusts_repeat.then(|| sharing.unchanged(&self.file)).flatten();
+            let is_unread = repeat.is_some();
+            let Completed { temporary, hash, manifest } =
+                repeat.map_or_else(|| sharing.complete(self.file, &self.space, !self.is_uploaded), Ok)?;
+            let size_bytes = self.size_bytes;
+            let base = Some(sharing.base());
+            return Ok(StagedBlob {
+                temporary,
+                hash,
+                sha256: UNCOMPUTED_SHA256,
+                size_bytes,
+                manifest,
+                upload,
+                base,
+                is_unread,
+            });
+        }
         if !self.is_uploaded {
             self.join_sync()?;
             self.extend_over_hole()?;
@@ -249,19 +332,21 @@ impl PartialFile {
         }
         let hash = ContentHash(*hashes.content.finalize().as_bytes());
         Ok(StagedBlob {
-            temporary: self.file.into_temp_path(),
+            temporary: Temporary::Plain(self.file.into_temp_path()),
             hash,
             sha256: self.sha256.finalize().into(),
             size_bytes: self.size_bytes,
             manifest: hashes.scanner.finish(hash)?,
             upload,
+            base: None,
+            is_unread: false,
         })
     }
 }
 
 impl Hashes {
     fn add(&mut self, pieces: &[Bytes]) -> Result<(), BlobError> {
-        for piece in pieces {
+        for piece in pieces.iter().filter(|_| !self.is_abandoned) {
             self.content.update(piece);
             self.scanner.push(piece)?;
         }

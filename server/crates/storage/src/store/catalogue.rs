@@ -9,7 +9,9 @@ use shared::wire::installation::LoggedChange;
 use shared::wire::queue::ChangeKind;
 use tracing::warn;
 
+use crate::blobs::error::BlobError;
 use crate::blobs::objects::LeasedKey;
+use crate::blobs::packs::Layers;
 use crate::blobs::writer::StagedBlob;
 use crate::database::SharedDb;
 use crate::sql::{Sql, encoding_error};
@@ -99,10 +101,12 @@ pub(super) struct NewObject {
     manifest: Vec<u8>,
     /// The key of an object with the same content, which is kept instead if it is still attached.
     existing: Option<String>,
+    layers: Option<Layers>,
 }
 
 impl NewObject {
     pub(super) fn attach(&self, sql: &dyn Sql) -> Result<(), DbError> {
+        self.layers.iter().try_for_each(|layers| layers.record(sql, &self.key, self.content))?;
         self.key.attach(sql, self.content, (self.size_bytes, &self.manifest), self.existing.as_deref())
     }
 }
@@ -110,14 +114,26 @@ impl NewObject {
 impl Store {
     /// Completes a blob's upload to the shared bucket, if the store has one.
     pub(super) async fn store_object(&self, blob: &mut StagedBlob) -> Result<Option<Arc<NewObject>>, StoreError> {
-        let Some((upload, host)) = blob.upload.take().zip(self.inner.host.as_ref()) else { return Ok(None) };
-        let (content, size_bytes, manifest) = (blob.hash, blob.size_bytes, blob.manifest.bytes.clone());
-        let key = Box::pin(upload.finish(size_bytes)).await?;
+        let Some(host) = &self.inner.host else { return Ok(None) };
+        let content = blob.hash;
+        let size_bytes = blob.size_bytes;
+        let manifest = blob.manifest.bytes.clone();
+        let (key, layers) = if let Some(upload) = blob.upload.take() {
+            (Box::pin(upload.finish(size_bytes)).await?, None)
+        } else {
+            let base = blob.base.filter(|base| self.inner.bad_blobs.of(*base).is_none());
+            let opened = blob.open().map_err(BlobError::io("open a temporary file"))?;
+            let uploaded = Box::pin(host.objects.upload(opened, (content, &manifest), base)).await;
+            if matches!(uploaded, Err(BlobError::Io { .. })) {
+                host.cache.discard_all(Vec::from_iter(blob.base)).await;
+            }
+            uploaded?
+        };
         let existing = match self.inner.bad_blobs.of(content) {
             None => Box::pin(host.objects.worth_keeping(content)).await?,
             Some(_) => None,
         };
-        Ok(Some(Arc::new(NewObject { key, content, size_bytes, manifest, existing })))
+        Ok(Some(Arc::new(NewObject { key, content, size_bytes, manifest, existing, layers })))
     }
 
     /// Commits `work` together with the uploaded `object`, announces the change, and deletes the blobs that it released.

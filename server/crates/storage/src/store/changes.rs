@@ -204,6 +204,10 @@ impl StoreInner {
 
     pub(super) fn persist_blob(&self, connection: &dyn Sql, received: StagedBlob) -> Result<(), StoreError> {
         let hash = received.hash;
+        // The stored copy may have been repaired in the meantime.
+        if received.is_unread && self.blobs.fault(hash, received.size_bytes).is_none() {
+            return Ok(());
+        }
         if let Some(host) = &self.host {
             host.cache.add(received);
         } else if let Some(connection) = connection.sqlite() {

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::ops::Range;
 use std::sync::Arc;
 
+use grapevine_blob::{Blob, sharing};
 use shared::content::manifest::Manifest;
 use shared::ids::{ContentHash, ManifestHash};
 use shared::wire::update::FileUpdate;
@@ -14,7 +15,7 @@ use crate::blobs::damage::{BlobFault, Inode};
 use crate::blobs::error::BlobError;
 use crate::blobs::reader::{BlobRange, BlobReader};
 use crate::blobs::writer::{BlobWriter, StagedBlob};
-use crate::blobs::{manifests, open_file};
+use crate::blobs::{TEMP_DIR, manifests};
 use crate::store::Store;
 use crate::store::bad_blobs::BadBlob;
 use crate::store::catalogue::Committed;
@@ -83,13 +84,27 @@ impl Store {
     /// # Errors
     /// Fails like [`Store::open_content`].
     pub async fn open_unverified(&self, file: &FileRecord) -> Result<File, StoreError> {
+        let blob = self.open_blob(file).await?;
+        let temp_dir = self.contents_dir().join(TEMP_DIR);
+        let open = move || match blob.as_plain() {
+            Some(file) => file.try_clone(),
+            None => tempfile::tempfile_in(temp_dir).and_then(|copy| sharing::copy_whole(&blob, &copy).map(|()| copy)),
+        };
+        let opened = task::spawn_blocking(open).await.map_err(|_panicked| StoreError::Interrupted)?;
+        Ok(opened.map_err(BlobError::io("open a blob"))?)
+    }
+
+    /// Like [`Self::open_unverified`], without making a copy of a blob that shares data with other versions. Internal.
+    ///
+    /// # Errors
+    /// Fails like [`Self::open_content`].
+    #[doc(hidden)]
+    pub async fn open_blob(&self, file: &FileRecord) -> Result<Blob, StoreError> {
         self.open_content(file, 0..0).await?;
         let hash = file.content.ok_or(StoreError::NotFound)?;
         self.cache_blob(hash, file.size_bytes).await?;
-        let path = self.inner.blobs.path(hash);
-        let opened =
-            task::spawn_blocking(move || open_file(&path)).await.map_err(|_panicked| StoreError::Interrupted)?;
-        Ok(opened?.0)
+        let blobs = self.inner.blobs.clone();
+        Ok(task::spawn_blocking(move || blobs.open_blob(hash)).await.map_err(|_panicked| StoreError::Interrupted)??)
     }
 
     /// Downloads a blob from the shared bucket to [`Store::contents_dir`], unless it is there or the store is not shared.

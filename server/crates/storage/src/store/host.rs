@@ -74,7 +74,7 @@ impl Host {
             let renew = "UPDATE hosts SET seen_at = DEFAULT WHERE run = ?1 AND seen_in = database_incarnation()";
             if sql.execute(renew, params![run])? == 0 {
                 objects.discard_spare_keys();
-                let upsert = "INSERT INTO hosts (run) VALUES (?1)
+                let upsert = "INSERT INTO hosts (run, schema_version) VALUES (?1, 2)
                               ON CONFLICT (run) DO UPDATE SET seen_at = DEFAULT, seen_in = DEFAULT";
                 sql.submit(upsert, params![run])?;
             }

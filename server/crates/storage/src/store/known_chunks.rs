@@ -3,13 +3,12 @@
 //! Both belong to the uploader, so a delta upload reveals nothing about other users' files.
 
 use std::collections::{BTreeMap, HashMap};
-use std::fs::File;
-use std::os::unix::fs::FileExt as _;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use grapevine_base::names::QualifiedName;
+use grapevine_blob::Blob;
 use parking_lot::Mutex;
 use shared::content::manifest::Manifest;
 use shared::ids::ChunkHash;
@@ -32,10 +31,10 @@ const MAX_INTERRUPTED: usize = 16;
 
 /// A readable blob, and the version that it belongs to, if any.
 #[derive(Debug)]
-struct Base {
-    file: File,
-    manifest: Manifest,
-    version: Option<FileRecord>,
+pub(super) struct Base {
+    pub(super) blob: Blob,
+    pub(super) manifest: Arc<Manifest>,
+    pub(super) version: Option<FileRecord>,
 }
 
 /// The interrupted upload of each name. [`Store::keep_interrupted`] owns the data.
@@ -53,7 +52,8 @@ struct Interrupted {
 #[derive(Debug)]
 pub struct KnownChunks {
     store: Store,
-    chunks: HashMap<ChunkHash, (Arc<Base>, u32)>,
+    pub(super) chunks: HashMap<ChunkHash, (Arc<Base>, u32)>,
+    pub(super) latest: Option<Arc<Base>>,
 }
 
 impl InterruptedUploads {
@@ -96,12 +96,14 @@ impl Store {
             found => self.open_base(found?).await,
         };
         let mut chunks = HashMap::new();
-        for base in latest.into_iter().chain(self.interrupted_base(name).await) {
+        // The latest version wins, because only its data can be shared.
+        for base in self.interrupted_base(name).await.into_iter().chain(latest.clone()) {
             let hashes =
                 (0..base.manifest.chunks()).filter_map(|number| Some((base.manifest.chunk(number)?.hash, number)));
-            chunks.extend(hashes.map(|(hash, number)| (hash, (Arc::clone(&base), number))));
+            // Of repeated chunks, the first begins the longest run.
+            chunks.extend(hashes.rev().map(|(hash, number)| (hash, (Arc::clone(&base), number))));
         }
-        Ok(KnownChunks { store: self.clone(), chunks })
+        Ok(KnownChunks { store: self.clone(), chunks, latest })
     }
 
     /// Keeps the data of an interrupted upload, in place of any earlier one. Returns when the data expires or is
@@ -114,7 +116,7 @@ impl Store {
         // The open file outlives its name, so the space is freed even after a crash.
         let open = move || {
             let manifest = Manifest::from_bytes(staged.manifest.name, &staged.manifest.bytes)?;
-            Some(Arc::new(Base { file: File::open(staged.path()).ok()?, manifest, version: None }))
+            Some(Arc::new(Base { blob: staged.open().ok()?, manifest: Arc::new(manifest), version: None }))
         };
         *base = spawn_blocking(open).await.ok().flatten();
         drop(base);
@@ -131,10 +133,11 @@ impl Store {
     }
 
     async fn open_base(&self, version: FileRecord) -> Option<Arc<Base>> {
-        let (file, dir) = (self.open_unverified(&version).await.ok()?, self.inner.blobs.dir().to_owned());
+        let blob = self.open_blob(&version).await.ok()?;
+        let dir = self.inner.blobs.dir().to_owned();
         let open = move || {
             let manifest = manifests::read(&dir, version.manifest, version.content?, version.size_bytes).ok()?;
-            Some(Arc::new(Base { file, manifest, version: Some(version) }))
+            Some(Arc::new(Base { blob, manifest: Arc::new(manifest), version: Some(version) }))
         };
         spawn_blocking(open).await.ok()?
     }
@@ -152,10 +155,10 @@ impl KnownChunks {
         let (location, store) = (base.manifest.chunk(number)?, self.store.clone());
         let read = move || {
             let mut bytes = vec![0; location.len_bytes as usize];
-            if base.file.read_exact_at(&mut bytes, location.offset).is_ok() && blake3::hash(&bytes) == hash.0 {
+            if base.blob.read_exact_at(&mut bytes, location.offset).is_ok() && blake3::hash(&bytes) == hash.0 {
                 return Some(bytes.into());
             }
-            let fault = BlobFault::Bytes { read: Inode::of(&base.file.metadata().ok()?) };
+            let fault = BlobFault::Bytes { read: Inode::of(&base.blob.metadata().ok()?) };
             store.report_content(base.version.as_ref()?, &BlobError::Bad(fault));
             None
         };

@@ -15,7 +15,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tracing::{info, warn};
 
 use crate::blobs::damage::{BlobFault, Inode};
-use crate::blobs::manifests;
+use crate::blobs::{inspect, manifests};
 use crate::sqlite::Db;
 use crate::store::bad_blobs::BadBlob;
 use crate::store::catalogue::Catalogue;
@@ -69,7 +69,7 @@ impl Store {
         };
         let inner = Arc::clone(&self.inner);
         let record = move |connection: &Connection| -> Result<(), StoreError> {
-            let is_own = inner.blobs.path(content).symlink_metadata().is_ok_and(|found| Inode::of(&found) == read);
+            let is_own = inspect(inner.blobs.dir(), content).is_ok_and(|found| found.inode == read);
             if is_own && metadata::is_used(connection, content)? {
                 let files = metadata::files_with(connection, content)?.join(", ");
                 inner

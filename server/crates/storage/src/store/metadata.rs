@@ -9,6 +9,7 @@ use shared::hybrid_clock::Stamp;
 use shared::ids::{ContentHash, FileId, ManifestHash, PeerId, UserId, Version};
 use shared::wire::update::FileUpdate;
 
+use crate::blobs::writer::UNCOMPUTED_SHA256;
 use crate::sql::{Row, Sql, json_list, to_column};
 use crate::sqlite::DbError;
 
@@ -360,8 +361,8 @@ pub(super) fn manifest_of(sql: &dyn Sql, content: ContentHash) -> Result<Option<
 /// Fills in a blob's SHA-256 on versions recovered from peers, which lack it.
 pub(super) fn set_sha256(sql: &dyn Sql, content: ContentHash, sha256: [u8; 32]) -> Result<(), DbError> {
     sql.submit(
-        "UPDATE versions SET sha256 = ?2 WHERE content = ?1 AND sha256 IS NULL",
-        params![content.to_string(), sha256],
+        "UPDATE versions SET sha256 = ?2 WHERE content = ?1 AND (sha256 IS NULL OR sha256 = ?3)",
+        params![content.to_string(), sha256, UNCOMPUTED_SHA256],
     )
 }
 

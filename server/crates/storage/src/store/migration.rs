@@ -5,32 +5,37 @@
 
 mod rows;
 
+use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use grapevine_base::identity::{IDENTITY_FILE, Key, KeyError};
+use grapevine_blob::{Blob, directory};
 use parking_lot::Mutex;
 use rusqlite::{Connection, params};
+use shared::content::sharing::MIN_SHARED_BYTES;
 use shared::ids::{ContentHash, PeerId};
 use shared::wire::accounts::Accounts;
+use shared::wire::layout::Extent;
 use tokio::task::spawn_blocking;
 
 use crate::accounts::{self, AccountsError, in_database};
 use crate::blobs::error::BlobError;
+use crate::blobs::manifests;
 use crate::blobs::objects::Objects;
-use crate::blobs::upload::Upload;
-use crate::blobs::{manifests, open_file};
 use crate::database::documents;
 use crate::installation::{Contents, Installation, MIGRATING, SetupError, link, set_meta};
-use crate::sql::{Sql, encoding_error};
+use crate::sql::{Sql, encoding_error, to_column};
 use crate::sqlite::DbError;
 use crate::sqlite::connections::{is_empty, open_read_only, quick_check};
 use crate::store::error::StoreError;
 use crate::store::startup::CATALOGUE_FILE;
 use crate::store::{inherited, metadata, schema};
 
+/// The oldest catalogue schema that has the current tables.
+const MIN_SCHEMA: u32 = 2;
 /// Key in `meta` for the [`fingerprint`] of the data directory that was migrated.
 const MIGRATED: &str = "migrated_from";
 const BATCH_SIZE: u32 = 1000;
@@ -157,7 +162,7 @@ fn begin(sql: &dyn Sql, origin: &str, run: &str) -> Result<(), MigrationError> {
     }
     set_meta(sql, MIGRATING, origin)?;
     // This lease needs no heartbeat, because no host runs that could end it.
-    Ok(sql.submit("INSERT INTO hosts (run) VALUES (?1)", params![run])?)
+    Ok(sql.submit("INSERT INTO hosts (run, schema_version) VALUES (?1, 2)", params![run])?)
 }
 
 async fn copy_blobs(
@@ -166,26 +171,56 @@ async fn copy_blobs(
     installation: &Installation,
     progress: &mut impl FnMut(Migrated),
 ) -> Result<u64, MigrationError> {
-    let (mut after, mut done) = (String::new(), Migrated { blobs: 0, ..source.totals });
+    let copy = async |content, base| {
+        copy_blob(&source.dir, objects, installation, content, base).await.map_err(|error| {
+            let files = source.read(|catalogue| metadata::files_with(catalogue, content));
+            MigrationError::Blob {
+                files: files.map_or_else(|_| content.to_string(), |files| files.join(", ")),
+                source: error,
+            }
+        })
+    };
+    let mut done = Migrated { blobs: 0, ..source.totals };
+    // The versions of a large file go first and in order, so that each shares the objects of its predecessor.
+    let reader = Arc::clone(source);
+    let large = blocking(move || reader.read(large_versions)).await??;
+    for versions in large.chunk_by(|a, b| a.0 == b.0).filter(|versions| versions.len() > 1) {
+        let mut base = None;
+        for (_, content) in versions {
+            done.uploaded += u64::from(copy(*content, base).await?);
+            base = Some(*content);
+        }
+    }
+    let mut after = String::new();
     loop {
         let reader = Arc::clone(source);
         let batch = blocking(move || reader.read(|catalogue| metadata::contents_after(catalogue, &after, BATCH_SIZE)))
             .await??;
         let Some((last, _)) = batch.last() else { return Ok(done.uploaded) };
-        (after, done.blobs) = (last.to_string(), done.blobs + batch.len() as u64);
-        let copy = async |(content, _size)| {
-            copy_blob(&source.dir, objects, installation, content).await.map_err(|error| {
-                let files = source.read(|catalogue| metadata::files_with(catalogue, content));
-                MigrationError::Blob {
-                    files: files.map_or_else(|_| content.to_string(), |files| files.join(", ")),
-                    source: error,
-                }
-            })
-        };
-        let copies: Vec<bool> = stream::iter(batch).map(copy).buffer_unordered(CONCURRENT_BLOBS).try_collect().await?;
+        after = last.to_string();
+        done.blobs += batch.len() as u64;
+        let copies = stream::iter(batch).map(|(content, _size)| copy(content, None));
+        let copies: Vec<bool> = copies.buffer_unordered(CONCURRENT_BLOBS).try_collect().await?;
         done.uploaded += copies.into_iter().map(u64::from).sum::<u64>();
         progress(done);
     }
+}
+
+fn large_versions(catalogue: &Connection) -> Result<Vec<(String, ContentHash)>, DbError> {
+    let select =
+        "SELECT file, content FROM versions WHERE content IS NOT NULL AND size_bytes >= ?1 ORDER BY file, version";
+    let sql: &dyn Sql = catalogue;
+    sql.all(select, params![to_column(MIN_SHARED_BYTES)], |row| Ok((row.get(0)?, row.parsed(1)?)))
+}
+
+fn hash_of_pack(blob: &Blob, extents: &[Extent]) -> io::Result<blake3::Hash> {
+    let mut hasher = blake3::Hasher::new();
+    let mut reader = blob.reader();
+    for extent in extents {
+        reader.seek(SeekFrom::Start(extent.start))?;
+        hasher.update_reader((&mut reader).take(extent.len))?;
+    }
+    Ok(hasher.finalize())
 }
 
 /// Uploads a blob unless an earlier run has, and returns whether it did.
@@ -194,25 +229,36 @@ async fn copy_blob(
     objects: &Arc<Objects>,
     installation: &Installation,
     content: ContentHash,
+    base: Option<ContentHash>,
 ) -> Result<bool, BlobError> {
     if objects.locate(content).await?.is_some() {
         return Ok(false);
     }
     let dir = dir.join("contents");
-    let open = move || {
-        Ok::<_, BlobError>((manifests::chunk_blob(&dir, content)?, open_file(&dir.join(content.to_string()))?.0))
-    };
-    let ((manifest, scanned), file) = blocking(open).await??;
+    let open = move || Ok::<_, BlobError>((manifests::chunk_blob(&dir, content)?, directory::open(&dir, content)?));
+    let ((manifest, scanned), blob) = blocking(open).await??;
     let size_bytes = manifest.size_bytes();
-    let key = Arc::new(Upload::new(Arc::clone(objects), file, size_bytes).finish(size_bytes).await?);
+    let (key, layers) = objects.upload(blob.clone(), (content, &scanned.bytes), base).await?;
+    let key = Arc::new(key);
+    let expected = match &layers {
+        Some(layers) => {
+            let own = layers.own_extents();
+            blocking(move || hash_of_pack(&blob, &own)).await?.map_err(BlobError::io("read a blob"))?
+        }
+        None => content.0.into(),
+    };
     let mut hasher = Box::new(blake3::Hasher::new());
     if let Some(mut copy) = installation.bucket.get(&key.key).await? {
         while let Some(piece) = copy.body.try_next().await? {
             hasher.update(&piece);
         }
-        if hasher.finalize() == content.0 {
+        if hasher.finalize() == expected {
             let attached = Arc::clone(&key);
-            installation.db.write(move |sql| attached.attach(sql, content, (size_bytes, &scanned.bytes), None)).await?;
+            let attach = move |sql: &dyn Sql| {
+                layers.iter().try_for_each(|layers| layers.record(sql, &attached, content))?;
+                attached.attach(sql, content, (size_bytes, &scanned.bytes), None)
+            };
+            installation.db.write(attach).await?;
             key.confirm();
             return Ok(true);
         }
@@ -230,7 +276,7 @@ impl Source {
         let catalogue = open_read_only(&path).map_err(unreadable)?;
         let inspect = || {
             quick_check(&catalogue)?;
-            if schema::version(&catalogue)? != schema::VERSION
+            if !(MIN_SCHEMA..=schema::VERSION).contains(&schema::version(&catalogue)?)
                 || inherited::has_former_origin(&catalogue)?
                 || metadata::next_unchunked(&catalogue, "")?.is_some()
             {

@@ -1,7 +1,6 @@
 //! Recovers files from peers after the catalogue was reset or restored from an older backup. Shares and older versions
 //! cannot be recovered, because peers do not store them.
 
-use std::fs::File;
 use std::sync::Arc;
 
 use rusqlite::params;
@@ -155,9 +154,8 @@ impl StoreInner {
     /// Returns whether a stored blob is a directory, if that is known without a download.
     fn is_directory(&self, sql: &dyn Sql, content: ContentHash) -> Result<Option<bool>, DbError> {
         if self.host.is_none() {
-            return Ok(File::open(self.blobs.path(content))
-                .and_then(|mut blob| directory::is_directory(&mut blob))
-                .ok());
+            let blob = self.blobs.open_blob(content).ok();
+            return Ok(blob.and_then(|blob| directory::is_directory(&mut blob.reader()).ok()));
         }
         let select = "SELECT content_type = ?2 FROM versions WHERE content = ?1 AND sha256 IS NOT NULL LIMIT 1";
         sql.optional(select, params![content.to_string(), directory::MEDIA_TYPE], |row| row.get(0))

@@ -3,7 +3,8 @@
 //!
 //! - 0: unversioned; three variants, distinguished by their tables and columns
 //! - 1: before blobs had manifests
-//! - 2: `schema.sql`
+//! - 2: `schema.sql`, with every blob in one file
+//! - 3: the same tables, with blobs that may be layered
 //!
 //! To change the schema, add a migration and update `schema.sql`. A test checks that both give the same result. Also
 //! teach [`version`] to recognise the new schema, because `sqlite3 .dump` omits `user_version`. A table that older
@@ -18,7 +19,7 @@ use crate::sqlite::DbError;
 use crate::store::error::StoreError;
 
 /// The schema version that this build writes, and the newest that it can read.
-pub const VERSION: u32 = 2;
+pub const VERSION: u32 = 3;
 
 const ADDITIONS: &str = include_str!("schema/additions.sql");
 
@@ -26,9 +27,10 @@ const ADDITIONS: &str = include_str!("schema/additions.sql");
 type Migration = fn(&Connection) -> Result<(), DbError>;
 
 /// Migrations, indexed by the version they start from.
-const MIGRATIONS: [Migration; VERSION as usize] = [migrate_to_1, migrate_to_2];
+const MIGRATIONS: [Migration; VERSION as usize] = [migrate_to_1, migrate_to_2, |_connection| Ok(())];
 
-/// Returns the schema version, inferring it if none is stored. A dump of version 1 is identical to version 0.
+/// Returns the schema version, inferring it if none is stored. A dump of version 1 is identical to version 0, and one
+/// of version 3 to version 2.
 ///
 /// # Errors
 /// Fails on a database error.

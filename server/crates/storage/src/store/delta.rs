@@ -1,0 +1,151 @@
+//! Assembles a blob from new bytes and known chunks. Long runs of the latest version's chunks are shared, not copied.
+
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use grapevine_base::names::QualifiedName;
+use shared::content::sharing::MIN_SHARED_BYTES;
+use shared::ids::ChunkHash;
+
+use crate::blobs::error::BlobError;
+use crate::blobs::writer::{BlobWriter, StagedBlob};
+use crate::store::Store;
+use crate::store::error::StoreError;
+use crate::store::known_chunks::{Base, KnownChunks};
+
+/// Sharing begins with a run of this length. Until then, the blob is hashed and sent to the bucket as it arrives.
+const MIN_FIRST_RUN_BYTES: u64 = 1 << 20;
+/// Shorter chunks are read only once, because a read costs far more than the record that asks for it. Only the last
+/// chunk of a blob can be this short, so an upload has at most two.
+const MIN_REREAD_BYTES: u32 = 16 << 10;
+
+#[derive(Debug, thiserror::Error)]
+pub enum DeltaError {
+    /// The chunk was never known, or has turned out to be damaged.
+    #[error("the upload refers to a chunk that this name does not have; list its chunks again")]
+    UnknownChunk,
+    #[error(transparent)]
+    Blob(#[from] BlobError),
+}
+
+/// None of the methods is cancel safe.
+#[derive(Debug)]
+pub struct DeltaWriter {
+    store: Store,
+    known: KnownChunks,
+    short_chunks: HashMap<ChunkHash, Bytes>,
+    blob: BlobWriter,
+    /// The chunks of the latest version that come next, and have not been passed to `blob`.
+    run: Range<u32>,
+    may_share: bool,
+    is_sharing: bool,
+}
+
+impl Store {
+    /// Starts receiving a delta upload to `name` of at most `bytes_max` bytes.
+    ///
+    /// # Errors
+    /// Fails on a database or I/O error.
+    pub async fn receive_delta(&self, name: &QualifiedName, bytes_max: u64) -> Result<DeltaWriter, StoreError> {
+        let known = self.known_chunks(name).await?;
+        let blob = self.receive(bytes_max).await?;
+        let may_share = match &self.inner.host {
+            Some(host) if known.latest.is_some() => host.objects.are_hosts_upgraded().await?,
+            Some(_) | None => true,
+        };
+        let store = self.clone();
+        Ok(DeltaWriter { store, known, short_chunks: HashMap::new(), blob, run: 0..0, may_share, is_sharing: false })
+    }
+}
+
+#[expect(clippy::missing_errors_doc, reason = "described by `DeltaError`")]
+impl DeltaWriter {
+    /// Returns the size of the version that the upload may share data with.
+    pub fn base_bytes(&self) -> u64 {
+        self.base().map_or(0, |base| base.blob.size_bytes())
+    }
+
+    pub fn received_bytes(&self) -> u64 {
+        let run = self.run_bytes();
+        self.blob.received_bytes() + (run.end - run.start)
+    }
+
+    pub async fn write(&mut self, bytes: Bytes) -> Result<(), DeltaError> {
+        self.end_run().await?;
+        Ok(self.blob.write(bytes).await?)
+    }
+
+    pub async fn write_known(&mut self, hash: ChunkHash) -> Result<(), DeltaError> {
+        let next = self.base().and_then(|base| base.manifest.chunk(self.run.end));
+        if !self.run.is_empty() && next.is_some_and(|next| next.hash == hash) {
+            self.run.end += 1;
+            return Ok(());
+        }
+        self.end_run().await?;
+        let (holder, number) = self.known.chunks.get(&hash).ok_or(DeltaError::UnknownChunk)?;
+        let is_in_base = self.base().is_some_and(|base| Arc::ptr_eq(base, holder));
+        if is_in_base && holder.manifest.len_bytes(*number) >= MIN_REREAD_BYTES {
+            self.run = *number..number + 1;
+            return Ok(());
+        }
+        self.copy(hash).await
+    }
+
+    /// With `trusts_repeat`, content that equals the latest version is not read, and damage in it goes unnoticed.
+    pub async fn finish(mut self, trusts_repeat: bool) -> Result<StagedBlob, DeltaError> {
+        self.end_run().await?;
+        let version = self.known.latest.as_ref().and_then(|base| base.version.as_ref());
+        match (self.blob.finish_with(trusts_repeat).await, version) {
+            (Err(error @ BlobError::Bad(_)), Some(version)) => {
+                self.store.report_content(version, &error);
+                Err(DeltaError::UnknownChunk)
+            }
+            (finished, _) => Ok(finished?),
+        }
+    }
+
+    /// Returns the part that has been written, to be kept for another attempt.
+    pub fn interrupt(self) -> BlobWriter {
+        self.blob
+    }
+
+    fn base(&self) -> Option<&Arc<Base>> {
+        self.known.latest.as_ref().filter(|base| self.may_share && base.blob.size_bytes() >= MIN_SHARED_BYTES)
+    }
+
+    fn run_bytes(&self) -> Range<u64> {
+        let offset = |number| {
+            self.base().map_or(0, |base| base.manifest.chunk(number).map_or(self.base_bytes(), |it| it.offset))
+        };
+        offset(self.run.start)..offset(self.run.end)
+    }
+
+    async fn end_run(&mut self) -> Result<(), DeltaError> {
+        let Some(base) = self.base().filter(|_| !self.run.is_empty()).cloned() else { return Ok(()) };
+        let range = self.run_bytes();
+        let run = std::mem::take(&mut self.run);
+        let len = range.end - range.start;
+        // A blob that is mostly new keeps streaming.
+        self.is_sharing |= len >= MIN_FIRST_RUN_BYTES && self.blob.received_bytes() <= len.max(self.base_bytes() / 2);
+        if self.is_sharing {
+            return Ok(self.blob.repeat(&base.blob, &base.manifest, range).await?);
+        }
+        for chunk in run.filter_map(|number| base.manifest.chunk(number)) {
+            self.copy(chunk.hash).await?;
+        }
+        Ok(())
+    }
+
+    async fn copy(&mut self, hash: ChunkHash) -> Result<(), DeltaError> {
+        let chunk = match self.short_chunks.get(&hash) {
+            Some(chunk) => chunk.clone(),
+            None => self.known.read(hash).await.ok_or(DeltaError::UnknownChunk)?,
+        };
+        if chunk.len() < MIN_REREAD_BYTES as usize {
+            self.short_chunks.insert(hash, chunk.clone());
+        }
+        Ok(self.blob.write(chunk).await?)
+    }
+}
