@@ -86,6 +86,9 @@ pub struct SourceFlags {
     /// Publish the target of each symlink in a directory instead of the link. Fails on dangling links and cycles.
     #[arg(long, env = "GRAPEVINE_FOLLOW_LINKS")]
     pub(crate) follow_links: bool,
+    /// Read every file, including those that have not changed since the last push according to their timestamps.
+    #[arg(long, env = "GRAPEVINE_RESCAN")]
+    pub(crate) rescan: bool,
 }
 
 /// Arguments of `grapevine pull`.

@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use grapevine_client::client::routes::RolloutQuery;
 use grapevine_client::publish::owner::Access;
 use grapevine_client::publish::pull::Pulled;
-use grapevine_client::publish::push::PushOptions;
+use grapevine_client::publish::push::{MoreOptions, PushOptions};
 use grapevine_client::publish::rollout::Quorum;
 use grapevine_client::publish::{Session, print};
 use grapevine_client::stages::Staged;
@@ -24,7 +24,7 @@ use crate::output::Output;
 
 pub(super) async fn push(
     flags: Push,
-    SourceFlags { exclude_from, follow_links }: SourceFlags,
+    SourceFlags { exclude_from, follow_links, rescan }: SourceFlags,
     NowFlag { now }: NowFlag,
 ) -> anyhow::Result<()> {
     let Push { path, name, exclude, allow_empty, allow_kind_change, waiting, common } = flags;
@@ -33,8 +33,8 @@ pub(super) async fn push(
         None => (session(&common)?, None),
     };
     let options = PushOptions { path, name, excludes: exclude, allow_empty, allow_kind_change };
-    let published =
-        session.push_with(options, ScanOptions { exclude_from, follow_links }, now).await.map_err(classify)?;
+    let more = MoreOptions { scan: ScanOptions { exclude_from, follow_links }, is_immediate: now, is_rescan: rescan };
+    let published = session.push_with(options, more).await.map_err(classify)?;
     match Staged::of_push(&session.client, &published.file, session.retry_for).await? {
         Some(staged) => report_staged(&session, published, staged, waiting, common.json).await,
         None => report(&session, published, None, &waiting, common.json).await,

@@ -17,6 +17,7 @@ use crate::publish::retry::Retry;
 use crate::publish::rollback::NoTarget;
 
 mod body;
+mod cache;
 mod delta;
 pub mod error;
 #[doc(hidden)] // internal

@@ -12,6 +12,7 @@ use rustix::io::Errno;
 /// Smaller files are better copied through the page cache, where their readers then find them.
 pub const MIN_BYTES: u64 = 32 << 20;
 const BUFFER_BYTES: usize = 2 << 20;
+const CACHED_BUFFER_BYTES: usize = 256 << 10;
 /// Satisfies the alignment of direct I/O on common disks.
 const BLOCK_BYTES: usize = 4096;
 static ZERO_BLOCK: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
@@ -47,6 +48,32 @@ pub fn copy(source: &File, len: u64, target: &File, mut hasher: Option<&mut blak
     }
     target.use_cache()?;
     // Last, because a file system without holes would first fill the file with zeros.
+    target.file.set_len(len)
+}
+
+/// Writes `len` bytes to the empty file `target`, taking each part and its offset from `read`. Zeros become holes. The
+/// caller must still sync `target`. Internal.
+///
+/// # Errors
+/// Fails if `read` or a write does.
+#[doc(hidden)]
+pub fn write(len: u64, target: &File, mut read: impl FnMut(&mut [u8], u64) -> io::Result<()>) -> io::Result<()> {
+    let is_large = len >= MIN_BYTES;
+    let mut target = if is_large { DirectFile::new(target)? } else { DirectFile { file: target, cached_flags: None } };
+    let capacity =
+        usize::try_from(len).unwrap_or(usize::MAX).min(if is_large { BUFFER_BYTES } else { CACHED_BUFFER_BYTES });
+    let mut storage = vec![0; capacity + if is_large { BLOCK_BYTES } else { 0 }];
+    let aligned = storage.as_ptr().align_offset(BLOCK_BYTES).min(storage.len() - capacity);
+    for offset in (0..len).step_by(capacity.max(1)) {
+        let count = usize::try_from(len - offset).unwrap_or(usize::MAX).min(capacity);
+        let buffer = storage.get_mut(aligned..aligned + count).unwrap_or_default();
+        read(buffer, offset)?;
+        if len < MIN_HOLE_BYTES as u64 {
+            return target.write(buffer, offset);
+        }
+        target.write_sparse(buffer, offset)?;
+    }
+    target.use_cache()?;
     target.file.set_len(len)
 }
 

@@ -1,20 +1,23 @@
 //! Streams a file as it is, or a directory as an archive, and detects changes while it does so.
 
-use std::fs::{self, File, FileType, Metadata};
-use std::io::{self, Read as _, Write};
+use std::fs::{self, DirEntry, File, FileType, Metadata};
+use std::io::Write;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use shared::wire::directory::{self, DirectoryError, Entry, Kind, Rules, TRAILER};
 
 use crate::error::TreeError;
 use crate::exclude::Exclude;
 use crate::exclude::filter::{Filter, Hits};
+use crate::pack::contents::{Contents, Item, read_error};
 use crate::pack::warnings::Warnings;
 
+#[doc(hidden)] // internal
+pub mod contents;
 mod warnings;
 
 const BUFFER_BYTES: usize = 128 * 1024;
@@ -24,8 +27,7 @@ const BUFFER_BYTES: usize = 128 * 1024;
 pub struct Source {
     path: PathBuf,
     filter: Filter,
-    follow_links: bool,
-    summary: Summary,
+    contents: Arc<Contents>,
     warnings: Warnings,
 }
 
@@ -37,15 +39,6 @@ pub struct ScanOptions {
     pub exclude_from: Vec<PathBuf>,
     /// Whether each symlink is replaced by its target.
     pub follow_links: bool,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Summary {
-    /// `None` for a single file.
-    entries: Option<u64>,
-    size_bytes: u64,
-    /// A hash of every entry's header and [`stamp`].
-    state: blake3::Hash,
 }
 
 impl Source {
@@ -73,13 +66,12 @@ impl Source {
             let mut warnings = Warnings::default();
             let mut walk = Walk::new(&path, &filter, follow_links);
             walk.warnings = Some(&mut warnings);
-            let summary = walk.run()?;
-            let hits = walk.hits;
+            let (contents, hits) = walk.run()?;
             warnings.unmatched = filter.unmatched(&hits).into();
             let narrowed = filter.prefer_literals(&hits);
             if narrowed.is_empty() {
                 warnings.ambiguous = ambiguous.into();
-                return Ok(Self { path, filter, follow_links, summary, warnings });
+                return Ok(Self { path, filter, contents: Arc::new(contents), warnings });
             }
             ambiguous.extend(narrowed);
         }
@@ -93,18 +85,18 @@ impl Source {
 
     /// Returns the number of bytes that [`Self::write`] writes.
     pub fn size_bytes(&self) -> u64 {
-        self.summary.size_bytes
+        self.contents.size_bytes
     }
 
     /// Returns the number of entries of a directory, or `None` for a file.
     pub fn entries(&self) -> Option<u64> {
-        self.summary.entries
+        self.contents.is_archive.then(|| self.contents.items.len().saturating_sub(1) as u64)
     }
 
     /// Whether the content is a directory archive, which may also come from a file that holds one.
     pub fn is_directory(&self) -> bool {
         let is_archive = || File::open(&self.path).and_then(|mut file| directory::is_directory(&mut file));
-        self.summary.entries.is_some() || is_archive().unwrap_or_default()
+        self.contents.is_archive || is_archive().unwrap_or_default()
     }
 
     /// Writes the content, and never more than [`Self::size_bytes`]. After an error, the caller must discard the output
@@ -113,68 +105,77 @@ impl Source {
     /// # Errors
     /// Fails if reading or writing fails, or if anything has changed since the scan.
     pub fn write(&self, out: &mut dyn Write) -> Result<(), TreeError> {
-        // The second pass finds changes to the entries that the first had already written.
-        for out in [Some(out), None] {
-            let mut walk = Walk::new(&self.path, &self.filter, self.follow_links);
-            walk.out = out;
-            walk.max_bytes = self.summary.size_bytes;
-            if walk.run()? != self.summary {
-                return Err(TreeError::Changed(self.path.clone()));
-            }
+        let mut reader = self.contents.reader();
+        let mut buffer = Vec::new();
+        for offset in (0..self.size_bytes()).step_by(BUFFER_BYTES) {
+            buffer.resize(usize::try_from(self.size_bytes() - offset).unwrap_or(usize::MAX).min(BUFFER_BYTES), 0);
+            reader.read_exact_at(&mut buffer, offset)?;
+            out.write_all(&buffer).map_err(TreeError::Output)?;
         }
-        Ok(())
+        self.check_unchanged()
+    }
+
+    #[doc(hidden)] // internal
+    pub fn contents(&self) -> &Contents {
+        &self.contents
+    }
+
+    /// Scans the source again. What was read since the first scan is valid only if this succeeds. Internal.
+    ///
+    /// # Errors
+    /// Fails if anything has changed.
+    #[doc(hidden)]
+    pub fn check_unchanged(&self) -> Result<(), TreeError> {
+        let (now, _hits) = Walk::new(&self.path, &self.filter, self.contents.follow_links).run()?;
+        self.contents.first_difference(&now).map_or(Ok(()), |path| Err(TreeError::Changed(path)))
     }
 }
 
 /// One pass over a source.
-struct Walk<'a, 'w> {
+struct Walk<'a> {
     root: &'a Path,
     filter: &'a Filter,
-    follow_links: bool,
-    out: Option<&'w mut dyn Write>,
     warnings: Option<&'a mut Warnings>,
     hits: Hits,
     /// The device and inode numbers of the directories that contain the current entry.
     ancestors: Vec<(u64, u64)>,
     rules: Rules,
-    state: blake3::Hasher,
-    size_bytes: u64,
-    /// Content beyond this size counts as a change.
-    max_bytes: u64,
-    buffer: Vec<u8>,
+    contents: Contents,
 }
 
-impl<'a> Walk<'a, '_> {
+impl<'a> Walk<'a> {
     fn new(root: &'a Path, filter: &'a Filter, follow_links: bool) -> Self {
         let ancestors = root.ancestors().skip(1).filter_map(|parent| Some(identity(&parent.metadata().ok()?)));
         Self {
             root,
             filter,
-            follow_links,
-            out: None,
             warnings: None,
             hits: Hits::default(),
             ancestors: ancestors.collect(),
             rules: Rules::default(),
-            state: blake3::Hasher::new(),
-            size_bytes: 0,
-            max_bytes: u64::MAX,
-            buffer: vec![0; BUFFER_BYTES],
+            contents: Contents {
+                root: root.to_owned(),
+                follow_links,
+                is_archive: false,
+                size_bytes: 0,
+                items: Vec::new(),
+            },
         }
     }
 
-    /// Summarises the source and, given `out`, writes it.
-    fn run(&mut self) -> Result<Summary, TreeError> {
+    fn run(mut self) -> Result<(Contents, Hits), TreeError> {
         let found = fs::symlink_metadata(self.root).map_err(TreeError::io("read", self.root))?;
         if found.is_dir() {
-            self.emit(&directory::preamble())?;
+            self.contents.is_archive = true;
+            self.contents.size_bytes = directory::preamble().len() as u64;
             self.entry(self.root, Vec::new(), &found)?;
-            self.emit(&TRAILER)?;
+            self.contents.size_bytes += TRAILER.len() as u64;
         } else {
-            self.content(self.root, &found)?;
+            let entry = Entry { path: Vec::new(), mode: 0, kind: Kind::File { size_bytes: found.len() } };
+            self.contents.items.push(Item::new(entry, 0, 0, &found));
+            self.contents.size_bytes = found.len();
         }
-        let entries = found.is_dir().then(|| self.rules.entries());
-        Ok(Summary { entries, size_bytes: self.size_bytes, state: self.state.finalize() })
+        Ok((self.contents, self.hits))
     }
 
     /// The recursion is bounded, because the rules limit the depth.
@@ -195,43 +196,42 @@ impl<'a> Walk<'a, '_> {
         if let Some(warnings) = &mut self.warnings {
             warnings.inspect(&entry, self.root, self.filter);
         }
-        self.emit(&entry.header())?;
-        match entry.kind {
-            Kind::Directory => {
-                self.ancestors.push(identity(found));
-                self.children(location, &entry.path)?;
-                self.ancestors.pop();
-                Ok(())
-            }
-            Kind::File { size_bytes } => {
-                self.content(location, found)?;
-                self.emit(directory::padding(size_bytes))
-            }
-            Kind::Symlink { .. } => Ok(()),
+        let directory = (entry.kind == Kind::Directory).then(|| entry.path.clone());
+        let start = self.contents.size_bytes;
+        let offset = start + entry.header_bytes();
+        let item = Item::new(entry, start, offset, found);
+        self.contents.size_bytes = item.listed.end();
+        self.contents.items.push(item);
+        if let Some(path) = directory {
+            self.ancestors.push(identity(found));
+            self.children(location, &path)?;
+            self.ancestors.pop();
         }
+        Ok(())
     }
 
     fn children(&mut self, location: &Path, path: &[u8]) -> Result<(), TreeError> {
-        let mut names = Vec::new();
+        let follow_links = self.contents.follow_links;
+        let mut children: Vec<(Vec<u8>, DirEntry)> = Vec::new();
         for child in fs::read_dir(location).map_err(read_error(location))? {
             let child = child.map_err(read_error(location))?;
-            let name = child.file_name();
-            let is_followed = |kind: FileType| self.follow_links && kind.is_symlink();
+            let path = join(path, child.file_name().as_bytes());
+            let is_followed = |kind: FileType| follow_links && kind.is_symlink();
             let is_directory =
                 child.file_type().is_ok_and(|kind| kind.is_dir() || is_followed(kind) && child.path().is_dir());
-            if !self.filter.excludes(&join(path, name.as_bytes()), is_directory, &mut self.hits) {
-                names.push(name);
+            if !self.filter.excludes(&path, is_directory, &mut self.hits) {
+                children.push((path, child));
             }
-            if names.len() as u64 > directory::MAX_ENTRIES {
+            if children.len() as u64 > directory::MAX_ENTRIES {
                 return Err(DirectoryError::TooManyEntries.into());
             }
         }
-        names.sort_unstable();
-        for name in names {
-            let location = location.join(&name);
-            let path = join(path, name.as_bytes());
-            let mut found = fs::symlink_metadata(&location).map_err(read_error(&location))?;
-            if self.follow_links && found.is_symlink() {
+        children.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
+        for (path, child) in children {
+            let location = child.path();
+            // Unlike a lookup by path, this starts at the open directory.
+            let mut found = child.metadata().map_err(read_error(&location))?;
+            if follow_links && found.is_symlink() {
                 found = self.follow(&location, &path)?;
             }
             self.entry(&location, path, &found)?;
@@ -255,36 +255,6 @@ impl<'a> Walk<'a, '_> {
         };
         Err(DirectoryError::refused(path, reason).into())
     }
-
-    fn content(&mut self, location: &Path, found: &Metadata) -> Result<(), TreeError> {
-        self.state.update(&stamp(found));
-        self.count(found.len())?;
-        let Some(out) = &mut self.out else { return Ok(()) };
-        // The entry may have been replaced by a symlink or a pipe.
-        let mut flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        flags.set(OFlags::NOFOLLOW, !self.follow_links);
-        let opened = rustix::fs::open(location, flags, Mode::empty()).map_err(io::Error::from);
-        let mut file = File::from(opened.map_err(read_error(location))?).take(found.len());
-        while let count @ 1.. = file.read(&mut self.buffer).map_err(read_error(location))? {
-            out.write_all(self.buffer.get(..count).unwrap_or_default()).map_err(TreeError::Output)?;
-        }
-        let after = file.get_ref().metadata().map_err(read_error(location))?;
-        if file.limit() > 0 || stamp(&after) != stamp(found) {
-            return Err(TreeError::Changed(location.to_owned()));
-        }
-        Ok(())
-    }
-
-    fn count(&mut self, bytes: u64) -> Result<(), TreeError> {
-        self.size_bytes += bytes;
-        if self.size_bytes > self.max_bytes { Err(TreeError::Changed(self.root.to_owned())) } else { Ok(()) }
-    }
-
-    fn emit(&mut self, bytes: &[u8]) -> Result<(), TreeError> {
-        self.state.update(bytes);
-        self.count(bytes.len() as u64)?;
-        self.out.as_mut().map_or(Ok(()), |out| out.write_all(bytes)).map_err(TreeError::Output)
-    }
 }
 
 fn join(path: &[u8], name: &[u8]) -> Vec<u8> {
@@ -293,18 +263,4 @@ fn join(path: &[u8], name: &[u8]) -> Vec<u8> {
 
 fn identity(found: &Metadata) -> (u64, u64) {
     (found.dev(), found.ino())
-}
-
-/// The `stat` fields that change when a file is written or replaced.
-fn stamp(found: &Metadata) -> Vec<u8> {
-    let times = [found.mtime(), found.mtime_nsec(), found.ctime(), found.ctime_nsec()].map(i64::cast_unsigned);
-    times.into_iter().chain([found.ino(), found.len()]).flat_map(u64::to_le_bytes).collect()
-}
-
-/// An entry that disappears was listed a moment earlier.
-fn read_error(location: &Path) -> impl Fn(io::Error) -> TreeError {
-    move |error| match error.kind() {
-        io::ErrorKind::NotFound => TreeError::Changed(location.to_owned()),
-        _ => TreeError::io("read", location)(error),
-    }
 }

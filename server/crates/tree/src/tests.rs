@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::UNIX_EPOCH;
 
+use grapevine_blob::Blob;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use shared::wire::deployment::Attributes;
@@ -265,7 +266,7 @@ fn writes_to_a_new_tree_do_not_last_in_the_earlier_one() {
     let earlier = unpack(&pack(source.path()), None);
     let new = tempdir().unwrap();
     let plan = Plan::new(&blob, "".as_ref(), Some(earlier.path()), Attributes::default()).unwrap();
-    let links = plan.unpack_cloning(new.path()).unwrap();
+    let (content, links) = plan.unpack_cloning(new.path()).unwrap();
     assert_eq!(snapshot(new.path()), snapshot(source.path()));
     write(new.path(), "bin/run.sh", b"edited", 0o755);
     fs::set_permissions(new.path().join("bin.txt"), Permissions::from_mode(0o666)).unwrap();
@@ -274,7 +275,6 @@ fn writes_to_a_new_tree_do_not_last_in_the_earlier_one() {
     let inode = || earlier.path().join("bin/run.sh").metadata().unwrap().ino();
     let before = inode();
     let displaced = tempdir().unwrap();
-    let content = Content::new(&blob, "".as_ref(), Attributes::default()).unwrap();
     for path in links.restore(&content, [earlier.path(), new.path(), displaced.path()]).unwrap() {
         assert_eq!(fs::read(displaced.path().join(&path)).unwrap(), fs::read(new.path().join(path)).unwrap());
     }
@@ -287,7 +287,7 @@ fn writes_to_a_new_tree_do_not_last_in_the_earlier_one() {
 fn inventory_finds_changes_to_published_entries_only() {
     let source = varied_tree();
     let blob = blob_of(source.path());
-    let content = Content::new(&blob, "".as_ref(), Attributes::default()).unwrap();
+    let content = Content::new(Blob::plain(blob).unwrap(), "".as_ref(), Attributes::default()).unwrap();
     let tree = unpack(&pack(source.path()), None);
     let root = tree.path();
     write(root, ".hidden", b"written by a check", 0o644);

@@ -5,14 +5,19 @@
 
 use std::ffi::OsStr;
 use std::fs::File;
+use std::ops::Range;
 use std::path::Path;
 
+use grapevine_blob::Blob;
+use rustix::fs::{Stat, fstat};
 use rustix::process::{getegid, geteuid};
+use shared::content::sharing::{Match, Matches};
+use shared::content::tree_index::{Listed, Listing, Stamp, TreeIndex};
 use shared::wire::deployment::Attributes;
-use shared::wire::directory::Kind;
+use shared::wire::directory::{DirectoryError, Kind};
 
 use crate::error::TreeError;
-use crate::unpack::base::Base;
+use crate::unpack::base::{Base, has_metadata};
 use crate::unpack::content::Content;
 use crate::unpack::links::Links;
 use crate::unpack::writer::Writer;
@@ -24,6 +29,7 @@ pub mod content;
 pub mod inventory;
 #[doc(hidden)]
 pub mod links;
+mod stamp;
 mod writer;
 
 /// The allocation unit assumed when estimating disk usage.
@@ -32,12 +38,24 @@ const BLOCK_BYTES: u64 = 4096;
 /// Content that has been validated and compared with an earlier tree.
 #[derive(Debug)]
 pub struct Plan<'a> {
-    content: Content<'a>,
+    content: Content,
     base: Option<&'a Path>,
-    /// For each entry, whether the earlier tree has an identical file.
-    unchanged: Vec<bool>,
+    /// The entries, each with the stamp of the earlier tree's file if that is identical.
+    listing: Listing,
+    /// Number of entries without such a file.
+    changed: usize,
     is_in_base: bool,
     needed_bytes: u64,
+}
+
+/// Fills a new tree.
+struct Unpacking<'a> {
+    writer: Writer<'a>,
+    earlier: Base,
+    owner: Attributes,
+    is_isolated: bool,
+    may_clone: bool,
+    links: Links,
 }
 
 impl<'a> Plan<'a> {
@@ -51,31 +69,59 @@ impl<'a> Plan<'a> {
         base: Option<&'a Path>,
         attributes: Attributes,
     ) -> Result<Self, TreeError> {
-        let content = Content::new(blob, file_name, attributes)?;
-        // A reused file must have the owner that a new one would get.
-        let owner = Attributes {
-            uid: attributes.uid.or(Some(geteuid().as_raw())),
-            gid: attributes.gid.or(Some(getegid().as_raw())),
-            mode: None,
-        };
+        let blob = blob.try_clone().and_then(Blob::plain).map_err(DirectoryError::Io)?;
+        Self::with_index(Content::new(blob, file_name, attributes)?, base, None)
+    }
+
+    /// Like [`Self::new`]. Given the `index` of the earlier tree and a blob with a manifest, reads only the parts in which
+    /// the two versions differ. Internal.
+    ///
+    /// # Errors
+    /// Fails if the archive is unreadable, malformed or unsafe.
+    #[doc(hidden)]
+    pub fn with_index(content: Content, base: Option<&'a Path>, index: Option<TreeIndex>) -> Result<Self, TreeError> {
+        let known = index.zip(content.blob.manifest());
+        let known = known.map(|(index, manifest)| (Matches::between(manifest, &index.manifest), index.listing));
+        let (matches, before) = known.unwrap_or_default();
+        let owner = owner_of_new_files(content.attributes);
         let mut earlier = Base::open(base);
-        let mut unchanged = Vec::new();
+        let mut listing = Listing::default();
+        let mut changed = 0;
         let mut is_in_base = true;
         let mut needed_bytes = 0;
-        content.visit(|entry, offset| {
+        content.visit_beside(&before, &matches, |mut listed, before| {
+            let entry = &listed.entry;
             earlier.advance(entry);
-            let is_unchanged = earlier.has_same_file(entry, owner, blob, offset);
-            unchanged.push(is_unchanged);
+            let before = before.filter(|before| before.entry == *entry);
+            let is_repeated = |part: Range<u64>| {
+                let moved = |before: &Listed| Match {
+                    to: listed.offset + part.start,
+                    from: before.offset.saturating_add(part.start),
+                    len: part.end - part.start,
+                };
+                before.as_ref().is_some_and(|before| matches.covers(moved(before)))
+            };
+            let recorded = before.as_ref().and_then(|before| before.stamp);
+            let is_proven = |stamp, part| recorded == Some(stamp) && is_repeated(part);
+            let stamp = match entry.kind {
+                // The stamp is compared with the file when that is reused.
+                Kind::File { size_bytes } if recorded.is_some() && is_repeated(0..size_bytes) => recorded,
+                Kind::File { .. } => earlier.same_file(entry, owner, &content.blob, listed.offset, is_proven),
+                Kind::Directory | Kind::Symlink { .. } => None,
+            };
             is_in_base &= match entry.kind {
-                Kind::File { .. } => is_unchanged,
+                Kind::File { .. } => stamp.is_some(),
                 Kind::Directory | Kind::Symlink { .. } => entry.depth() == 0 || earlier.modified(entry).is_some(),
             };
-            if !is_unchanged {
+            if stamp.is_none() {
+                changed += 1;
                 needed_bytes += entry.size_bytes().max(1).next_multiple_of(BLOCK_BYTES);
             }
+            listed.stamp = stamp;
+            listing.push(&listed);
             Ok(())
         })?;
-        Ok(Self { content, base, unchanged, is_in_base, needed_bytes })
+        Ok(Self { content, base, listing, changed, is_in_base, needed_bytes })
     }
 
     pub fn is_directory(&self) -> bool {
@@ -96,54 +142,94 @@ impl<'a> Plan<'a> {
     /// modification times.
     ///
     /// # Errors
-    /// Fails on an I/O error, leaving a partial tree.
+    /// Fails on an I/O error. The caller must then remove `destination`.
     pub fn unpack(&self, destination: &Path) -> Result<(), TreeError> {
         self.write(destination, false).map(drop)
     }
 
     /// Like [`Self::unpack`], for a tree that other programs may write to. Unchanged files are clones where the file
-    /// system supports them. Returns those that are hard links instead. Internal.
+    /// system supports them. Returns the content with the new tree's listing, and the files that are hard links. Internal.
     ///
     /// # Errors
     /// Fails like [`Self::unpack`].
     #[doc(hidden)]
-    pub fn unpack_cloning(&self, destination: &Path) -> Result<Links, TreeError> {
-        self.write(destination, true)
+    pub fn unpack_cloning(self, destination: &Path) -> Result<(Content, Links), TreeError> {
+        let (listing, links) = self.write(destination, true)?;
+        Ok((Content { listing: Some(listing), ..self.content }, links))
     }
 
-    fn write(&self, destination: &Path, is_isolated: bool) -> Result<Links, TreeError> {
-        let mut may_clone = is_isolated;
-        let written = self.unchanged.iter().filter(|is_unchanged| !**is_unchanged).count();
-        let mut writer = Writer::open(destination, self.content.attributes, written)?;
-        let mut earlier = Base::open(self.base);
-        let mut unchanged = self.unchanged.iter().enumerate();
-        let mut links = Links::default();
-        self.content.visit(|entry, offset| {
-            earlier.advance(entry);
-            let reused = unchanged.next().filter(|(_, is_unchanged)| **is_unchanged);
-            writer.leave_until(entry.depth())?;
-            if let Some((position, _)) = reused
-                && let Some(original) = earlier.open_file(entry)
-            {
-                may_clone = may_clone && writer.clone_file(entry, &original)?;
-                if may_clone {
-                    return Ok(());
-                }
-                // An empty file is often a log or a database, and sharing it saves nothing.
-                if is_isolated && entry.size_bytes() == 0 {
-                    return writer.empty_file(entry, &original);
-                }
-                if earlier.parent(entry).is_some_and(|dir| writer.hard_link(entry, dir)) {
-                    links.record(position, &original.metadata().map_err(TreeError::io("inspect", destination))?);
-                    return Ok(());
-                }
+    fn write(&self, destination: &Path, is_isolated: bool) -> Result<(Listing, Links), TreeError> {
+        let mut unpacking = Unpacking {
+            writer: Writer::open(destination, self.content.attributes, self.changed)?,
+            earlier: Base::open(self.base),
+            owner: owner_of_new_files(self.content.attributes),
+            is_isolated,
+            may_clone: is_isolated,
+            links: Links::default(),
+        };
+        let mut listing = Listing::default();
+        for (position, mut listed) in self.listing.entries().enumerate() {
+            listed.stamp = Some(unpacking.add(position, &listed, &self.content.blob)?);
+            listing.push(&listed);
+        }
+        unpacking.writer.finish().map(|()| (listing, unpacking.links))
+    }
+}
+
+impl Unpacking<'_> {
+    /// Creates an entry and returns its stamp.
+    fn add(&mut self, position: usize, listed: &Listed, blob: &Blob) -> Result<Stamp, TreeError> {
+        let entry = &listed.entry;
+        self.earlier.advance(entry);
+        self.writer.leave_until(entry.depth())?;
+        if let Some(stamp) = self.reuse(position, listed)? {
+            return Ok(stamp);
+        }
+        match &entry.kind {
+            Kind::Directory => return self.writer.directory(entry).map(|()| stamp::of_directory()),
+            Kind::Symlink { target } => self.writer.symlink(entry, target)?,
+            Kind::File { .. } => self.writer.file(entry, blob, listed.offset, self.earlier.modified(entry))?,
+        }
+        Ok(stamp::of(&self.writer.stat(entry)?))
+    }
+
+    /// Clones or links the earlier tree's file if it still has the planned stamp. Returns the stamp of the new entry.
+    fn reuse(&mut self, position: usize, listed: &Listed) -> Result<Option<Stamp>, TreeError> {
+        let entry = &listed.entry;
+        let Some(planned) = listed.stamp else { return Ok(None) };
+        let owner = self.owner;
+        let is_intact = |found: &Stat| stamp::of(found) == planned && has_metadata(found, entry, owner);
+        // An empty file is often a log or a database, and sharing it saves nothing.
+        let is_separate = self.is_isolated && entry.size_bytes() == 0;
+        if self.may_clone || is_separate {
+            let original =
+                self.earlier.open_file(entry).filter(|file| fstat(file).is_ok_and(|found| is_intact(&found)));
+            let Some(original) = original else { return Ok(None) };
+            self.may_clone = self.may_clone && self.writer.clone_file(entry, &original)?;
+            if is_separate && !self.may_clone {
+                self.writer.empty_file(entry, &original)?;
             }
-            match &entry.kind {
-                Kind::Directory => writer.directory(entry),
-                Kind::Symlink { target } => writer.symlink(entry, target),
-                Kind::File { .. } => writer.file(entry, self.content.blob, offset, earlier.modified(entry)),
+            if self.may_clone || is_separate {
+                return Ok(Some(stamp::of(&self.writer.stat(entry)?)));
             }
-        })?;
-        writer.finish().map(|()| links)
+        }
+        if !self.earlier.parent(entry).is_some_and(|dir| self.writer.hard_link(entry, dir)) {
+            return Ok(None);
+        }
+        let linked = self.writer.stat(entry)?;
+        if !is_intact(&linked) {
+            return self.writer.unlink(entry).map(|()| None);
+        }
+        self.links.record(position, &linked);
+        Ok(Some(planned))
+    }
+}
+
+/// A reused file must have the owner that a new one would get.
+fn owner_of_new_files(attributes: Attributes) -> Attributes {
+    Attributes {
+        uid: attributes.uid.or(Some(geteuid().as_raw())),
+        gid: attributes.gid.or(Some(getegid().as_raw())),
+        mode: None,
     }
 }

@@ -7,7 +7,7 @@ use grapevine_base::names::{Name, QualifiedName};
 use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE, IF_MATCH, RANGE};
 use reqwest::{Body, Method, Response, StatusCode};
 use serde::de::IgnoredAny;
-use shared::ids::UserId;
+use shared::ids::{ChunkHash, UserId};
 use shared::wire::delta_upload;
 use shared::wire::deploy_status::VersionOut;
 use shared::wire::names::{PublishOut, RollbackIn};
@@ -20,6 +20,20 @@ use crate::error::ClientError;
 
 /// How long a transfer may make no progress. A server that has just started delays changes by up to 10 seconds.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_mins(1);
+
+#[derive(Debug)]
+pub(crate) struct KnownChunks {
+    /// Sorted.
+    pub(crate) hashes: Vec<[u8; 32]>,
+    /// Whether the server accepts [`delta_upload::Extended`] records.
+    pub(crate) is_extended: bool,
+}
+
+impl KnownChunks {
+    pub(crate) fn contains(&self, hash: ChunkHash) -> bool {
+        self.hashes.binary_search(&hash.0).is_ok()
+    }
+}
 
 impl Client {
     /// Streams the user's names that begin with `prefix`, in order.
@@ -107,17 +121,19 @@ impl Client {
         self.exchange(request.body(body), Duration::MAX).await?.json()
     }
 
-    /// Returns the sorted hashes of the chunks that a delta upload to `name` may refer to.
-    pub(crate) async fn known_chunks(&self, name: &Name) -> Result<Vec<[u8; 32]>, ClientError> {
+    /// Returns the chunks that a delta upload to `name` may refer to.
+    pub(crate) async fn known_chunks(&self, name: &Name) -> Result<KnownChunks, ClientError> {
         let response = self.fetch(Method::GET, &format!("/chunks/{}", encode(name)), STALL_TIMEOUT).await?;
-        Ok(response.body.as_chunks().0.to_vec())
+        let is_extended = response.headers.contains_key(delta_upload::EXTENDED_HEADER);
+        Ok(KnownChunks { hashes: response.body.as_chunks().0.to_vec(), is_extended })
     }
 
     /// Starts downloading a version at `offset`. Returns the response and the offset at which it begins, which is 0 if
     /// a proxy ignores the range.
     pub(crate) async fn download(&self, file: &FileOut, offset: u64) -> Result<(Response, u64), ClientError> {
         let path = format!("/files/{}?version={}", percent_encode(&file.id), file.version);
-        let mut request = self.request(Method::GET, &path);
+        // The caller verifies BLAKE3, so the server need not compute a SHA-256.
+        let mut request = self.request(Method::GET, &path).header("want-repr-digest", "sha-256=0");
         if offset > 0 {
             request = request.header(RANGE, format!("bytes={offset}-"));
         }

@@ -1,7 +1,7 @@
 //! `grapevine push`: uploads a file, a directory or standard input under a name.
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Read, Write as _};
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -13,6 +13,8 @@ use grapevine_tree::TreeError;
 use grapevine_tree::exclude::Exclude;
 use grapevine_tree::pack::{ScanOptions, Source};
 use reqwest::StatusCode;
+use shared::format::bytes;
+use shared::ids::ContentHash;
 use shared::wire::directory::MEDIA_TYPE;
 use shared::wire::names::PublishOut;
 use shared::wire::rest::FileOut;
@@ -20,9 +22,11 @@ use tempfile::NamedTempFile;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use crate::client::names::STALL_TIMEOUT;
+use crate::client::names::{KnownChunks, STALL_TIMEOUT};
 use crate::error::ClientError;
 use crate::publish::body::{self, Upload};
+use crate::publish::cache::Cache;
+use crate::publish::delta::Delta;
 use crate::publish::error::PublishError;
 use crate::publish::progress::Progress;
 use crate::publish::{Session, warn};
@@ -47,16 +51,36 @@ pub struct PushOptions {
     pub allow_kind_change: bool,
 }
 
+/// The options of [`Session::push_with`] that follow those of release 0.2.0.
+#[doc(hidden)] // internal
+#[derive(Debug, Clone, Default)]
+pub struct MoreOptions {
+    pub scan: ScanOptions,
+    /// Whether the name's policy is bypassed.
+    pub is_immediate: bool,
+    /// Whether every file is read, whatever the cache says.
+    pub is_rescan: bool,
+}
+
+/// The result of one upload.
+struct Attempt {
+    response: Result<PublishOut, ClientError>,
+    /// Whether the whole body was sent.
+    is_complete: bool,
+    hash: Option<ContentHash>,
+    body_bytes: u64,
+}
+
 impl Session {
     /// Publishes the source. A retry never publishes over a version that followed an earlier, successful attempt.
     ///
     /// # Errors
     /// Fails if the source is unusable or changes while it is read, or if the server rejects it or stays unavailable.
     pub async fn push(&self, options: PushOptions) -> Result<PublishOut, PublishError> {
-        self.push_with(options, ScanOptions::default(), false).await
+        self.push_with(options, MoreOptions::default()).await
     }
 
-    /// Like [`Self::push`], with further options for a directory. `is_immediate` bypasses the name's policy.
+    /// Like [`Self::push`], with further options.
     ///
     /// # Errors
     /// Fails as [`Self::push`] does.
@@ -64,13 +88,12 @@ impl Session {
     pub async fn push_with(
         &self,
         options: PushOptions,
-        scan: ScanOptions,
-        is_immediate: bool,
+        MoreOptions { scan, is_immediate, is_rescan }: MoreOptions,
     ) -> Result<PublishOut, PublishError> {
         let is_named = options.name.is_some();
         let name = options.name.clone().map_or_else(|| default_name(&options.path), Ok)?;
         let allow_kind_change = options.allow_kind_change;
-        let (source, _spooled) = spawn_blocking(move || prepare(options, scan)).await??;
+        let (source, spooled) = spawn_blocking(move || prepare(options, scan)).await??;
         // This also reports a wrong URL or token before the upload.
         let before = self.retry().run(async || self.client.named(&name).await).await?;
         if let Some(before) = before.as_ref().filter(|_| !allow_kind_change) {
@@ -82,54 +105,84 @@ impl Session {
         for warning in source.warnings() {
             warn(&warning);
         }
+        let cache = Cache::of(source.contents().root()).filter(|_| spooled.is_none());
         let mut retry = self.retry();
         let mut most_known = 0;
         let mut may_refer = true;
+        let mut may_extend = true;
+        let mut sent_bytes = 0;
         loop {
             let known = match source.size_bytes() {
                 ..MIN_DELTA_BYTES => None,
-                _ if may_refer => Some(self.retry().run(async || self.client.known_chunks(&name).await).await?),
-                _ => Some(Vec::new()),
+                _ => Some(self.retry().run(async || self.client.known_chunks(&name).await).await?),
             };
-            let count = known.as_ref().map_or(0, Vec::len);
+            let known = known.map(|known| KnownChunks {
+                hashes: if may_refer { known.hashes } else { Vec::new() },
+                is_extended: may_extend && known.is_extended,
+            });
+            let count = known.as_ref().map_or(0, |known| known.hashes.len());
+            let is_extended = known.as_ref().is_some_and(|known| known.is_extended);
             // An upload that has advanced gets a new budget.
             if count > most_known {
                 retry = self.retry();
                 most_known = count;
             }
-            let (response, hash) = self.upload(&name, &source, known, is_immediate).await?;
+            let delta = known.map(|known| Delta { known, cache: cache.clone(), is_rescan });
+            let Attempt { response, is_complete, hash, body_bytes } =
+                self.upload(&name, &source, delta, is_immediate).await?;
+            sent_bytes += body_bytes;
             match response {
                 // The chunks are gone, for example because of a concurrent push.
                 Err(ClientError::Rejected { status: StatusCode::CONFLICT, .. }) if count > 0 => may_refer = false,
-                Ok(published) if Some(&published.file.content_hash) == hash.as_ref() => return Ok(published),
+                // An older host behind the same address has answered, or the cache was wrong.
+                Err(ClientError::Rejected { status: StatusCode::BAD_REQUEST, .. }) if is_extended => may_extend = false,
+                // Without a hash, the server has verified the chunks.
+                Ok(published) if is_complete && hash.is_none_or(|it| it.to_string() == published.file.content_hash) => {
+                    report_sent(sent_bytes, source.size_bytes());
+                    return Ok(published);
+                }
                 Ok(_) => return Err(PublishError::Corrupted),
                 Err(error) => retry.pause(error).await?,
             }
-            if let Some(hash) = hash
-                && let Some(file) = self.find_since(&name, before.as_ref(), &hash).await?
-            {
+            if is_complete && let Some(file) = self.find_lost(&name, before.as_ref(), &source, hash).await? {
                 return Ok(PublishOut { file, changed: true });
             }
         }
     }
 
-    /// Makes one attempt. Returns the response and, if the whole source was sent, its hash.
+    /// Finds the version that an attempt has published although its response was lost.
+    async fn find_lost(
+        &self,
+        name: &Name,
+        before: Option<&FileOut>,
+        source: &Arc<Source>,
+        hash: Option<ContentHash>,
+    ) -> Result<Option<FileOut>, PublishError> {
+        let latest = self.retry().run(async || self.client.named(name).await).await?;
+        if latest.as_ref().map(|it| (&it.id, it.version)) == before.map(|it| (&it.id, it.version)) {
+            return Ok(None);
+        }
+        let source = Arc::clone(source);
+        let hash = spawn_blocking(move || hash.map_or_else(|| body::hash(&source), Ok)).await?;
+        Ok(self.find_since(name, before, &hash.map_err(PublishError::Source)?.to_string()).await?)
+    }
+
     async fn upload(
         &self,
         name: &Name,
         source: &Arc<Source>,
-        known: Option<Vec<[u8; 32]>>,
+        delta: Option<Delta>,
         is_immediate: bool,
-    ) -> Result<(Result<PublishOut, ClientError>, Option<String>), PublishError> {
+    ) -> Result<Attempt, PublishError> {
         let total = source.size_bytes();
-        let length = known.is_none().then_some(total);
-        let refers = known.as_ref().is_some_and(|known| !known.is_empty());
+        let length = delta.is_none().then_some(total);
+        let refers = delta.as_ref().is_some_and(|delta| !delta.known.hashes.is_empty());
         let copy_time = Duration::from_secs(if refers { total / MIN_COPY_BYTES_PER_S } else { 0 });
-        let Upload { body, mut sent, reader, guard } = body::start(Arc::clone(source), known);
+        let Upload { body, mut sent, reader, guard } = body::start(Arc::clone(source), delta);
         let mut request = pin!(self.client.put(name, body, length, is_immediate));
         let mut progress = Progress::new("uploading");
         let response = loop {
-            let done = *sent.borrow_and_update();
+            let done = sent.borrow_and_update().source_bytes;
             progress.set_bytes(done, total);
             let limit = copy_time + if done < total { STALL_TIMEOUT } else { COMMIT_TIMEOUT };
             tokio::select! {
@@ -139,11 +192,20 @@ impl Session {
             }
         };
         drop(guard);
+        let body_bytes = sent.borrow().body_bytes;
         match reader.await? {
-            Ok(hash) => Ok((response, Some(hash))),
-            Err(TreeError::Output(_)) => Ok((response, None)),
+            Ok(hash) => Ok(Attempt { response, is_complete: true, hash, body_bytes }),
+            Err(TreeError::Output(_)) => Ok(Attempt { response, is_complete: false, hash: None, body_bytes }),
             Err(error) => Err(PublishError::Source(error)),
         }
+    }
+}
+
+/// Small content is sent as it is, which needs no report.
+fn report_sent(sent_bytes: u64, size_bytes: u64) {
+    if size_bytes >= MIN_DELTA_BYTES {
+        // Standard error may be closed.
+        drop(writeln!(io::stderr(), "sent {} for {} of content", bytes(sent_bytes), bytes(size_bytes)));
     }
 }
 

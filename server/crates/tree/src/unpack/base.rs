@@ -1,12 +1,17 @@
 //! Follows an archive's entries through an earlier tree. Anything unreadable there counts as changed.
 
-use std::fs::{File, Metadata};
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::fs::File;
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat, openat, readlinkat, statat};
+use grapevine_blob::Blob;
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat, fstat, openat, readlinkat, statat};
+use shared::content::tree_index::Stamp;
 use shared::wire::deployment::Attributes;
 use shared::wire::directory::{Entry, Kind};
+
+use crate::unpack::stamp;
 
 const COMPARE_BYTES: u64 = 64 * 1024;
 
@@ -44,19 +49,14 @@ impl Base {
         statat(self.parent(entry)?, entry.name(), AtFlags::SYMLINK_NOFOLLOW).ok()
     }
 
-    /// Like [`Self::stat`], also for a file that cannot be read.
-    pub(super) fn metadata(&self, entry: &Entry) -> Option<Metadata> {
-        self.open_entry(entry, OFlags::PATH)?.metadata().ok()
-    }
-
     pub(super) fn open_file(&self, entry: &Entry) -> Option<File> {
         self.open_entry(entry, OFlags::NONBLOCK)
     }
 
-    pub(super) fn has_same_entry(&self, entry: &Entry, owner: Attributes, blob: &File, offset: u64) -> bool {
+    pub(super) fn has_same_entry(&self, entry: &Entry, owner: Attributes, blob: &Blob, offset: u64) -> bool {
         let Some(parent) = self.parent(entry) else { return entry.depth() == 0 };
         match &entry.kind {
-            Kind::File { .. } => self.has_same_file(entry, owner, blob, offset),
+            Kind::File { .. } => self.same_file(entry, owner, blob, offset, |_stamp, _block| false).is_some(),
             Kind::Directory => self.stat(entry).is_some_and(|found| FileType::from_raw_mode(found.st_mode).is_dir()),
             Kind::Symlink { target } => {
                 readlinkat(parent, entry.name(), Vec::new()).is_ok_and(|found| found.as_bytes() == target)
@@ -64,31 +64,46 @@ impl Base {
         }
     }
 
-    /// Compares the content itself, so that a local edit never carries over to the next release. Compares the user and
-    /// the group only if `owner` has them.
-    pub(super) fn has_same_file(&self, entry: &Entry, owner: Attributes, blob: &File, offset: u64) -> bool {
-        let Kind::File { size_bytes } = entry.kind else { return false };
-        let Some(file) = self.open_file(entry) else { return false };
-        let has_same_metadata = file.metadata().is_ok_and(|found| {
-            found.is_file()
-                && (found.len(), found.mode() & 0o7777) == (size_bytes, entry.mode)
-                && owner.uid.is_none_or(|uid| uid == found.uid())
-                && owner.gid.is_none_or(|gid| gid == found.gid())
-        });
+    /// Returns the stamp of the earlier file if it equals `entry`. Compares the content itself, so that a local edit never
+    /// carries over to the next release, except for the blocks that `is_proven` for a file with that stamp. Compares the
+    /// user and the group only if `owner` has them.
+    pub(super) fn same_file(
+        &self,
+        entry: &Entry,
+        owner: Attributes,
+        blob: &Blob,
+        offset: u64,
+        is_proven: impl Fn(Stamp, Range<u64>) -> bool,
+    ) -> Option<Stamp> {
+        let Kind::File { size_bytes } = entry.kind else { return None };
+        let file = self.open_file(entry)?;
+        let stamp =
+            fstat(&file).ok().filter(|found| has_metadata(found, entry, owner)).map(|found| stamp::of(&found))?;
         let mut ours = Vec::new();
         let mut theirs = Vec::new();
-        has_same_metadata
-            && (0..size_bytes.div_ceil(COMPARE_BYTES)).map(|block| block * COMPARE_BYTES).all(|at| {
-                let len = usize::try_from(COMPARE_BYTES.min(size_bytes - at)).unwrap_or_default();
-                ours.resize(len, 0);
-                theirs.resize(len, 0);
+        let is_same = (0..size_bytes.div_ceil(COMPARE_BYTES)).map(|block| block * COMPARE_BYTES).all(|at| {
+            let len = COMPARE_BYTES.min(size_bytes - at);
+            is_proven(stamp, at..at + len) || {
+                ours.resize(usize::try_from(len).unwrap_or_default(), 0);
+                theirs.resize(ours.len(), 0);
                 blob.read_exact_at(&mut ours, offset + at).and(file.read_exact_at(&mut theirs, at)).is_ok()
                     && ours == theirs
-            })
+            }
+        });
+        is_same.then_some(stamp)
     }
 
     fn open_entry(&self, entry: &Entry, flags: OFlags) -> Option<File> {
         let flags = flags | OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         openat(self.parent(entry)?, entry.name(), flags, Mode::empty()).ok().map(File::from)
     }
+}
+
+/// Returns whether `found` is a file with the size and mode of `entry`, and with those IDs that `owner` has.
+pub(super) fn has_metadata(found: &Stat, entry: &Entry, owner: Attributes) -> bool {
+    FileType::from_raw_mode(found.st_mode).is_file()
+        && u64::try_from(found.st_size) == Ok(entry.size_bytes())
+        && found.st_mode & 0o7777 == entry.mode
+        && owner.uid.is_none_or(|uid| uid == found.st_uid)
+        && owner.gid.is_none_or(|gid| gid == found.st_gid)
 }

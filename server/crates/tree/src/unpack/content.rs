@@ -1,43 +1,95 @@
 //! The entries of a blob, whether it is a directory archive or a single file.
 
 use std::ffi::OsStr;
-use std::fs::File;
 use std::os::unix::ffi::OsStrExt as _;
 
+use grapevine_blob::Blob;
+use shared::content::sharing::{Match, Matches};
+use shared::content::tree_index::{Listed, Listing, seek};
 use shared::wire::deployment::Attributes;
-use shared::wire::directory::{self, DirectoryError, Entry, Kind};
+use shared::wire::directory::{self, DirectoryError, Entry, Kind, Rules, TRAILER};
 
 use crate::error::TreeError;
 
 const DEFAULT_FILE_MODE: u32 = 0o644;
 
 #[derive(Debug)]
-pub struct Content<'a> {
-    pub(super) blob: &'a File,
+pub struct Content {
+    pub(super) blob: Blob,
     pub(super) attributes: Attributes,
     /// The only entry, unless the blob is a directory archive.
     pub(super) single: Option<Entry>,
+    /// The entries, if they have been read.
+    pub(super) listing: Option<Listing>,
 }
 
-impl<'a> Content<'a> {
+impl Content {
     /// A blob that is not a directory archive becomes the file `file_name`.
     ///
     /// # Errors
-    /// Fails if the blob is unreadable.
-    pub fn new(blob: &'a File, file_name: &OsStr, attributes: Attributes) -> Result<Self, TreeError> {
-        if directory::is_directory(&mut &*blob).map_err(DirectoryError::Io)? {
-            return Ok(Self { blob, attributes, single: None });
+    /// Fails if the blob cannot be read.
+    pub fn new(blob: Blob, file_name: &OsStr, attributes: Attributes) -> Result<Self, TreeError> {
+        if directory::is_directory(&mut blob.reader()).map_err(DirectoryError::Io)? {
+            return Ok(Self { blob, attributes, single: None, listing: None });
         }
-        let kind = Kind::File { size_bytes: blob.metadata().map_err(DirectoryError::Io)?.len() };
+        let kind = Kind::File { size_bytes: blob.size_bytes() };
         let mode = attributes.mode.unwrap_or(DEFAULT_FILE_MODE);
-        Ok(Self { blob, attributes, single: Some(Entry { path: file_name.as_bytes().to_vec(), mode, kind }) })
+        let single = Some(Entry { path: file_name.as_bytes().to_vec(), mode, kind });
+        Ok(Self { blob, attributes, single, listing: None })
+    }
+
+    /// Returns the entries and their stamps, if the content was unpacked.
+    pub fn listing(&self) -> Option<&Listing> {
+        self.listing.as_ref()
+    }
+
+    /// Supplies the entries, which saves reading them.
+    pub fn set_listing(&mut self, listing: Listing) {
+        self.listing = Some(listing);
     }
 
     /// Passes each entry, with the offset of its data, to `visit`.
     pub(super) fn visit(&self, mut visit: impl FnMut(&Entry, u64) -> Result<(), TreeError>) -> Result<(), TreeError> {
-        match &self.single {
-            Some(entry) => visit(entry, 0),
-            None => directory::read(self.blob, visit).map(drop),
+        match (&self.listing, &self.single) {
+            (Some(listing), _) => listing.entries().try_for_each(|listed| visit(&listed.entry, listed.offset)),
+            (None, Some(entry)) => visit(entry, 0),
+            (None, None) => directory::read(self.blob.reader(), visit).map(drop),
+        }
+    }
+
+    /// Passes each entry to `visit`, with the entry of the same path in an `earlier` blob. Headers that `matches`
+    /// cover are not read.
+    pub(super) fn visit_beside(
+        &self,
+        earlier: &Listing,
+        matches: &Matches,
+        mut visit: impl FnMut(Listed, Option<Listed>) -> Result<(), TreeError>,
+    ) -> Result<(), TreeError> {
+        let mut entries = earlier.entries().peekable();
+        if let Some(entry) = self.single.clone() {
+            let before = seek(&mut entries, &entry.path);
+            return visit(Listed { entry, start: 0, offset: 0, stamp: None }, before);
+        }
+        let read = |start| {
+            let found = directory::read_entry(self.blob.reader(), start)?;
+            Ok::<_, DirectoryError>(found.map(|(entry, offset)| Listed { entry, start, offset, stamp: None }))
+        };
+        let mut rules = Rules::default();
+        let mut start = read(0)?.ok_or(DirectoryError::NotMarked)?.end();
+        loop {
+            let repeated = entries.peek().filter(|next| next.offset > next.start).and_then(|next| {
+                let len = next.offset - next.start;
+                let is_same = matches.covers(Match { to: start, from: next.start, len });
+                let moved =
+                    is_same.then(|| Listed { entry: next.entry.clone(), start, offset: start + len, stamp: None })?;
+                // Reading the header reports a truncated archive.
+                Some(moved).filter(|it| it.end().saturating_add(TRAILER.len() as u64) <= self.blob.size_bytes())
+            });
+            let Some(listed) = repeated.map_or_else(|| read(start), |listed| Ok(Some(listed)))? else { return Ok(()) };
+            rules.check(&listed.entry)?;
+            start = listed.end();
+            let before = seek(&mut entries, &listed.entry.path);
+            visit(listed, before)?;
         }
     }
 }

@@ -8,9 +8,12 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{FileType, Stat, lstat};
 
+use shared::content::tree_index::Listing;
+
 use crate::error::TreeError;
 use crate::unpack::base::Base;
 use crate::unpack::content::Content;
+use crate::unpack::stamp::{self, digest};
 
 /// A hash of a path or of an entry's metadata.
 type Digest = [u8; 8];
@@ -33,11 +36,16 @@ pub struct Drift {
 pub struct Lookup(HashMap<Digest, Digest>);
 
 impl Inventory {
+    /// Returns the state of a tree that nothing has touched since it was unpacked as `listing`.
+    pub fn of(listing: &Listing) -> Self {
+        Self(listing.entries().map(|listed| [digest(&listed.entry.path), listed.stamp.unwrap_or_default()]).collect())
+    }
+
     /// Accepts the present state of `tree` as correct.
     ///
     /// # Errors
     /// Fails if the archive is unreadable.
-    pub fn take(content: &Content<'_>, tree: &Path) -> Result<Self, TreeError> {
+    pub fn take(content: &Content, tree: &Path) -> Result<Self, TreeError> {
         let mut base = Base::open(Some(tree));
         let mut records = Vec::new();
         content.visit(|entry, _offset| {
@@ -55,7 +63,7 @@ impl Inventory {
     /// Fails if the archive is unreadable.
     pub fn compare(
         &mut self,
-        content: &Content<'_>,
+        content: &Content,
         tree: &Path,
         ignored: &[impl AsRef<Path>],
     ) -> Result<Option<Drift>, TreeError> {
@@ -69,7 +77,7 @@ impl Inventory {
             let path = Path::new(OsStr::from_bytes(&entry.path));
             if known == Some(found)
                 || ignored.iter().any(|ignored| path.starts_with(ignored))
-                || base.has_same_entry(entry, content.attributes, content.blob, offset)
+                || base.has_same_entry(entry, content.attributes, &content.blob, offset)
             {
                 self.0.push(found);
             } else {
@@ -131,24 +139,6 @@ impl Lookup {
     }
 }
 
-fn digest(bytes: &[u8]) -> Digest {
-    blake3::hash(bytes).as_bytes().first_chunk().copied().unwrap_or_default()
-}
-
-/// Omits the change time, which every new or deleted hard link advances.
 fn stamp(stat: Option<&Stat>) -> Digest {
-    let Some(stat) = stat else { return Digest::default() };
-    if FileType::from_raw_mode(stat.st_mode) == FileType::Directory {
-        return digest(b"directory");
-    }
-    let fields: [i128; 7] = [
-        stat.st_ino.into(),
-        stat.st_size.into(),
-        stat.st_mtime.into(),
-        stat.st_mtime_nsec.into(),
-        stat.st_mode.into(),
-        stat.st_uid.into(),
-        stat.st_gid.into(),
-    ];
-    digest(fields.map(i128::to_le_bytes).as_flattened())
+    stat.map(stamp::of).unwrap_or_default()
 }

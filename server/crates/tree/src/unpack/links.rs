@@ -1,14 +1,15 @@
 //! Undoes writes that reach an earlier tree through the hard links of a new one.
 
 use std::ffi::OsStr;
-use std::fs::{DirBuilder, File, FileTimes, Metadata, Permissions};
+use std::fs::{DirBuilder, File, FileTimes, Permissions};
 use std::io::{self, Seek as _};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, fchown};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use rustix::fs::{Mode, OFlags, openat, renameat};
+use grapevine_blob::Blob;
+use rustix::fs::{Mode, OFlags, Stat, fstat, openat, renameat};
 use shared::wire::directory::Entry;
 
 use crate::error::TreeError;
@@ -29,22 +30,25 @@ struct Stamp {
     inode: u64,
     owner: (u32, u32),
     modified: Option<SystemTime>,
-    changed: (i64, i64),
+    changed: Option<SystemTime>,
 }
 
 impl Stamp {
-    fn of(found: &Metadata) -> Self {
+    fn of(found: &Stat) -> Self {
+        let time = |seconds: i128, nanos: i128| {
+            UNIX_EPOCH.checked_add(Duration::new(seconds.try_into().ok()?, nanos.try_into().ok()?))
+        };
         Self {
-            inode: found.ino(),
-            owner: (found.uid(), found.gid()),
-            modified: found.modified().ok(),
-            changed: (found.ctime(), found.ctime_nsec()),
+            inode: found.st_ino,
+            owner: (found.st_uid, found.st_gid),
+            modified: time(found.st_mtime.into(), found.st_mtime_nsec.into()),
+            changed: time(found.st_ctime.into(), found.st_ctime_nsec.into()),
         }
     }
 }
 
 impl Links {
-    pub(super) fn record(&mut self, position: usize, linked: &Metadata) {
+    pub(super) fn record(&mut self, position: usize, linked: &Stat) {
         self.0.push((position, Stamp::of(linked)));
     }
 
@@ -52,7 +56,7 @@ impl Links {
     ///
     /// # Errors
     /// Fails if the archive is unreadable.
-    pub fn have_changed(&self, content: &Content<'_>, earlier: &Path) -> Result<bool, TreeError> {
+    pub fn have_changed(&self, content: &Content, earlier: &Path) -> Result<bool, TreeError> {
         let mut base = Base::open(Some(earlier));
         let mut links = self.0.iter().peekable();
         let mut positions = 0..;
@@ -62,7 +66,7 @@ impl Links {
             let position = positions.next();
             if let Some((_, linked)) = links.next_if(|(at, _)| Some(*at) == position) {
                 // Deleting an older release changes only the change time.
-                let now = base.metadata(entry).map(|found| Stamp { changed: linked.changed, ..Stamp::of(&found) });
+                let now = base.stat(entry).map(|found| Stamp { changed: linked.changed, ..Stamp::of(&found) });
                 have_changed |= now != Some(*linked);
             }
             Ok(())
@@ -76,11 +80,7 @@ impl Links {
     ///
     /// # Errors
     /// Fails on an I/O error.
-    pub fn restore(
-        &self,
-        content: &Content<'_>,
-        [earlier, new, displaced]: [&Path; 3],
-    ) -> Result<Vec<PathBuf>, TreeError> {
+    pub fn restore(&self, content: &Content, [earlier, new, displaced]: [&Path; 3]) -> Result<Vec<PathBuf>, TreeError> {
         let mut restored = Vec::new();
         if self.0.is_empty() {
             return Ok(restored);
@@ -96,20 +96,22 @@ impl Links {
             let Some((_, linked)) = links.next_if(|(at, _)| Some(*at) == position) else { return Ok(()) };
             // Another inode was put there by the earlier tree's own user.
             let has_changed = |now: Stamp| now.inode == linked.inode && now != *linked;
-            if base.metadata(entry).is_some_and(|found| has_changed(Stamp::of(&found)))
-                && !base.has_same_entry(entry, content.attributes, content.blob, offset)
+            if base.stat(entry).is_some_and(|found| has_changed(Stamp::of(&found)))
+                && !base.has_same_entry(entry, content.attributes, &content.blob, offset)
                 && let Some(dir) = base.parent(entry)
             {
                 let path = Path::new(OsStr::from_bytes(&entry.path));
-                let is_linked = sharer.metadata(entry).is_some_and(|found| found.ino() == linked.inode);
+                let is_linked = sharer.stat(entry).is_some_and(|found| found.st_ino == linked.inode);
                 let restore = || {
+                    // The file is truncated before it is rewritten.
+                    content.blob.verify(offset..offset + entry.size_bytes())?;
                     let changed = base.open_file(entry).ok_or(io::ErrorKind::PermissionDenied)?;
                     // A full disk must not prevent the rest.
                     drop(save(&changed, &displaced.join(path)));
                     if let Some(new_dir) = sharer.parent(entry).filter(|_| is_linked) {
                         with_writable(new_dir, || separate(new_dir, entry, &changed))?;
                     }
-                    rewrite(dir, entry, &changed, *linked, content.blob, offset)
+                    rewrite(dir, entry, &changed, *linked, &content.blob, offset)
                 };
                 restore().map_err(TreeError::io("restore", &earlier.join(path)))?;
                 restored.push(path.to_owned());
@@ -129,14 +131,14 @@ fn save(mut changed: &File, path: &Path) -> io::Result<()> {
 fn separate(dir: &File, entry: &Entry, mut changed: &File) -> io::Result<()> {
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
     let mut file = File::from(openat(dir, TEMP_NAME, flags, Mode::RUSR | Mode::WUSR)?);
-    let found = changed.metadata()?;
+    let found = fstat(changed)?;
     changed.rewind()?;
     io::copy(&mut changed, &mut file)?;
-    finish(&file, Stamp::of(&found), found.permissions())?;
+    finish(&file, Stamp::of(&found), Permissions::from_mode(found.st_mode))?;
     Ok(renameat(dir, TEMP_NAME, dir, entry.name())?)
 }
 
-fn rewrite(dir: &File, entry: &Entry, changed: &File, original: Stamp, blob: &File, offset: u64) -> io::Result<()> {
+fn rewrite(dir: &File, entry: &Entry, changed: &File, original: Stamp, blob: &Blob, offset: u64) -> io::Result<()> {
     changed.set_permissions(Permissions::from_mode(entry.mode | 0o200))?;
     let flags = OFlags::WRONLY | OFlags::TRUNC | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let file = File::from(openat(dir, entry.name(), flags, Mode::empty())?);

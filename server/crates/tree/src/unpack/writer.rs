@@ -2,21 +2,22 @@
 
 use std::ffi::OsStr;
 use std::fs::{File, Permissions};
-use std::io::{self, Seek as _, SeekFrom};
+use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use grapevine_blob::Blob;
 use rustix::fs::{
-    AtFlags, Gid, Mode, OFlags, Uid, chownat, ioctl_ficlone, linkat, mkdirat, openat, symlinkat, unlinkat,
+    AtFlags, Gid, Mode, OFlags, Stat, Uid, chownat, ioctl_ficlone, linkat, mkdirat, openat, statat, symlinkat, unlinkat,
 };
 use rustix::io::Errno;
 use shared::wire::deployment::Attributes;
 use shared::wire::directory::Entry;
 
 use crate::error::TreeError;
-use crate::{bulk_sync, sparse};
+use crate::{bulk_sync, direct};
 
 /// Up to this many entries are synced one by one. Beyond that, one `syncfs` is faster, although it also waits for other
 /// programs' data.
@@ -93,13 +94,21 @@ impl<'a> Writer<'a> {
         linkat(original_dir, entry.name(), self.parent(), entry.name(), AtFlags::empty()).is_ok()
     }
 
+    pub(super) fn stat(&self, entry: &Entry) -> Result<Stat, TreeError> {
+        let found = statat(self.parent(), entry.name(), AtFlags::SYMLINK_NOFOLLOW);
+        found.map_err(|error| TreeError::io("inspect", &self.locate(entry))(error))
+    }
+
+    pub(super) fn unlink(&self, entry: &Entry) -> Result<(), TreeError> {
+        unlinkat(self.parent(), entry.name(), AtFlags::empty()).map_err(TreeError::io("delete", &self.locate(entry)))
+    }
+
     /// Shares the blocks of `original` and keeps its modification time. Returns `false` if the file system cannot.
     pub(super) fn clone_file(&mut self, entry: &Entry, original: &File) -> Result<bool, TreeError> {
         let location = self.locate(entry);
         let file = self.create(entry, &location)?;
         if ioctl_ficlone(&file, original).is_err() {
-            unlinkat(self.parent(), entry.name(), AtFlags::empty()).map_err(TreeError::io("delete", &location))?;
-            return Ok(false);
+            return self.unlink(entry).map(|()| false);
         }
         self.complete_like(entry, &file, original).map(|()| true)
     }
@@ -121,16 +130,16 @@ impl<'a> Writer<'a> {
     }
 
     /// Copies a file's data from `blob`. `replaced` is the modification time of its predecessor, in Unix seconds.
-    pub(super) fn file(&self, entry: &Entry, blob: &File, offset: u64, replaced: Option<u64>) -> Result<(), TreeError> {
+    pub(super) fn file(&self, entry: &Entry, blob: &Blob, offset: u64, replaced: Option<u64>) -> Result<(), TreeError> {
         let location = self.locate(entry);
         let file = self.create(entry, &location)?;
         copy(blob, offset, entry.size_bytes(), &file).map_err(TreeError::io("write", &location))?;
         // Web servers and interpreters compare whole seconds to detect a change.
         let earliest = replaced.and_then(|seconds| UNIX_EPOCH.checked_add(Duration::from_secs(seconds + 1)));
-        // The kernel's file times lag behind the system clock by up to one tick.
-        if let Some(earliest) = earliest.filter(|earliest| *earliest + Duration::from_secs(1) > SystemTime::now()) {
-            file.set_modified(earliest).map_err(TreeError::io("set the modification time of", &location))?;
-        }
+        // The kernel's file times advance in ticks. With the exact time, even a write in the same tick changes the stamp.
+        let now = SystemTime::now();
+        let modified = earliest.map_or(now, |earliest| earliest.max(now));
+        file.set_modified(modified).map_err(TreeError::io("set the modification time of", &location))?;
         self.complete(&file, entry.mode, &location)
     }
 
@@ -179,9 +188,10 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// Restores the blob's position afterwards, because the archive reader seeks relative to it.
-pub(super) fn copy(mut blob: &File, offset: u64, size_bytes: u64, file: &File) -> io::Result<()> {
-    let position = blob.stream_position()?;
-    sparse::copy(blob, offset..offset + size_bytes, file)?;
-    blob.seek(SeekFrom::Start(position)).map(drop)
+/// Copies a range of `blob` into the empty `file`. File systems with reflinks share the blocks of a whole blob.
+pub(super) fn copy(blob: &Blob, offset: u64, size_bytes: u64, file: &File) -> io::Result<()> {
+    if size_bytes == blob.size_bytes() && blob.as_plain().is_some_and(|whole| ioctl_ficlone(file, whole).is_ok()) {
+        return blob.verify(0..size_bytes);
+    }
+    direct::write(size_bytes, file, |buffer, at| blob.read_exact_at(buffer, offset + at))
 }
