@@ -8,3 +8,4 @@ pub mod export;
 pub mod hook;
 pub mod results;
 mod root;
+mod stored_blob;

@@ -181,8 +181,8 @@ impl Attempt<'_> {
             result.map_err(|failure| DeployError::Command(Step::Check, failure))
         };
         let staged = Arc::clone(staged);
-        let finish = move |releases: &Releases, _: &Target| match result {
-            Ok(()) => releases.seal(&staged),
+        let finish = move |releases: &Releases, target: &Target| match result {
+            Ok(()) => releases.seal(&staged, target),
             Err(error) => staged.unseed().and(Err(error)),
         };
         self.on_disk(finish).await

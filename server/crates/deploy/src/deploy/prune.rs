@@ -13,7 +13,7 @@ use shared::wire::deploy_state::State;
 use tracing::warn;
 
 use crate::deploy::error::DeployError;
-use crate::deploy::releases::{Releases, displaced_path, inventory_path, linked_release, load_inventory};
+use crate::deploy::releases::{Releases, displaced_path, index_path, inventory_path, linked_release, load_inventory};
 
 /// Number of paths that the log lists for one release.
 const MAX_LISTED: usize = 100;
@@ -37,6 +37,7 @@ impl Releases {
 }
 
 fn delete(release: &Path) {
+    drop(fs::remove_file(index_path(release)));
     // Only a release that passed its check has an inventory.
     let published = load_inventory(release).map(Inventory::into_lookup);
     let mut local: BTreeMap<PathBuf, u64> = BTreeMap::new();

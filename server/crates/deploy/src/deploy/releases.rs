@@ -5,6 +5,7 @@
 //! .live.releases/state.json
 //! .live.releases/v7-9a8b7c6d/
 //! .live.releases/v8-1f2e3d4c/
+//! .live.releases/v8-1f2e3d4c.index
 //! .live.releases/v8-1f2e3d4c.inventory
 //! .live.shared/
 //! ```
@@ -65,6 +66,11 @@ fn sibling_name(link: &Path, suffix: &str) -> OsString {
 /// Returns the directory that holds the releases of the symlink at `link`.
 pub(super) fn releases_path(link: &Path) -> PathBuf {
     link.with_file_name(dir_name(link))
+}
+
+/// Returns the file that relates a release, as it was unpacked, to its blob.
+pub(super) fn index_path(release: &Path) -> PathBuf {
+    release.with_extension("index")
 }
 
 pub(super) fn inventory_path(release: &Path) -> PathBuf {

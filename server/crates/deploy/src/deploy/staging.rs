@@ -1,16 +1,19 @@
 //! Unpacks a version into a new release, and compares releases with their content. All functions block.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use grapevine_base::free_space::check_free_space;
+use grapevine_blob::{Blob, directory};
 use grapevine_tree::TreeError;
 use grapevine_tree::remove::remove_tree;
 use grapevine_tree::unpack::Plan;
 use grapevine_tree::unpack::content::Content;
 use grapevine_tree::unpack::inventory::{Drift, Inventory};
 use grapevine_tree::unpack::links::Links;
+use shared::content::tree_index::TreeIndex;
 use shared::format::{counted, printable};
 use shared::wire::deployment::{Attributes, Release};
 use tracing::{info, warn};
@@ -19,16 +22,16 @@ use crate::deploy::Target;
 use crate::deploy::candidates::Goal;
 use crate::deploy::error::DeployError;
 use crate::deploy::prune::exclusive_bytes;
-use crate::deploy::releases::{Releases, displaced_path, inventory_path, load_inventory};
+use crate::deploy::releases::{Releases, displaced_path, index_path, inventory_path, load_inventory};
 use crate::deploy::shared_paths::Linker;
-use crate::export::directory::verified_blob;
+use crate::stored_blob;
 
 /// A release that has been unpacked, and is not live yet.
 #[derive(Debug)]
 pub(super) struct Staged {
     pub(super) release: Release,
     /// Stays readable if a newer version replaces it.
-    blob: File,
+    content: Content,
     /// The release that supplied the unchanged files, and those of them that are hard links.
     base: Option<(PathBuf, Links)>,
     /// The entries of the shared directory that did not exist before.
@@ -54,11 +57,24 @@ impl Releases {
         target: &Target,
         keep_free_bytes: Option<u64>,
     ) -> Result<Staged, DeployError> {
-        let blob = File::open(verified_blob(std::slice::from_ref(&goal.blob_dir), &goal.content.to_string())?)?;
-        let base = base.map(|base| self.dir(base));
+        let blob = stored_blob::open_verifying(&goal.blob_dir, goal.content, goal.update.manifest)?;
+        let staged = self.stage_blob(&blob, goal, base, target, keep_free_bytes);
+        if blob.is_corrupt() { Err(stored_blob::quarantine(&goal.blob_dir, goal.content).into()) } else { staged }
+    }
+
+    fn stage_blob(
+        &self,
+        blob: &Blob,
+        goal: &Goal,
+        base: Option<&Release>,
+        target: &Target,
+        keep_free_bytes: Option<u64>,
+    ) -> Result<Staged, DeployError> {
         let attributes = target.deployment.attributes;
+        let index = base.filter(|base| base.attributes == attributes).and_then(|base| self.load_index(base));
+        let base = base.map(|base| self.dir(base));
         let effective = Attributes { gid: attributes.gid.or_else(|| self.inherited_group()), ..attributes };
-        let plan = Plan::new(&blob, self.file_name(), base.as_deref(), effective)?;
+        let plan = Plan::with_index(Content::new(blob.clone(), self.file_name(), effective)?, base.as_deref(), index)?;
         self.make_room(plan.needed_bytes(), keep_free_bytes)?;
         let version = goal.update.version;
         let release = Release {
@@ -72,10 +88,21 @@ impl Releases {
         };
         let path = self.dir(&release);
         DirBuilder::new().mode(0o700).create(&path).map_err(TreeError::io("create", &path))?;
-        let links = plan.unpack_cloning(&path)?;
+        let (content, links) = plan.unpack_cloning(&path)?;
+        if let Some(index) =
+            blob.manifest().zip(content.listing()).and_then(|(it, listing)| TreeIndex::encode(it, listing))
+        {
+            // Without it, the next version only reads more.
+            drop(fs::write(index_path(&path), index));
+        }
         let seeded = self.link_shared(&release, target, false)?;
         warn_about_access(&self.content_path(&release), effective, target);
-        Ok(Staged { release: goal.label(release), blob, base: base.map(|base| (base, links)), seeded })
+        Ok(Staged { release: goal.label(release), content, base: base.map(|base| (base, links)), seeded })
+    }
+
+    fn load_index(&self, release: &Release) -> Option<TreeIndex> {
+        let index = TreeIndex::decode(&fs::read(index_path(&self.dir(release))).ok()?)?;
+        Some(index).filter(|index| index.manifest.content() == release.content)
     }
 
     /// Deletes the previous release if the new one fits only without it.
@@ -115,15 +142,14 @@ impl Releases {
 
     pub(super) fn has_base_changed(&self, staged: &Staged) -> Result<bool, DeployError> {
         let Some((base, links)) = &staged.base else { return Ok(false) };
-        Ok(links.have_changed(&self.content(&staged.blob, &staged.release)?, base)?)
+        Ok(links.have_changed(&staged.content, base)?)
     }
 
     /// Undoes what a command of the new release has written to its base through hard links.
     pub(super) fn protect_base(&self, staged: &Staged) -> Result<(), DeployError> {
         let Some((base, links)) = &staged.base else { return Ok(()) };
         let displaced = displaced_path(base);
-        let content = self.content(&staged.blob, &staged.release)?;
-        let restored = links.restore(&content, [base, &self.dir(&staged.release), &displaced])?;
+        let restored = links.restore(&staged.content, [base, &self.dir(&staged.release), &displaced])?;
         if let Some(first) = restored.first() {
             warn!(
                 "[Deploy] restored {} in {} that changed through a hard link from v{}, such as {}; the changes are in {}",
@@ -138,19 +164,27 @@ impl Releases {
     }
 
     /// Accepts a release as its check has left it. Later changes are drift.
-    pub(super) fn seal(&self, Staged { release, blob, .. }: &Staged) -> Result<(), DeployError> {
-        let inventory = Inventory::take(&self.content(blob, release)?, &self.dir(release))?;
+    pub(super) fn seal(&self, Staged { release, content, .. }: &Staged, target: &Target) -> Result<(), DeployError> {
+        let is_untouched = target.deployment.check.is_none() && target.shared.is_empty();
+        let inventory = match content.listing().filter(|_| is_untouched) {
+            Some(listing) => Inventory::of(listing),
+            None => Inventory::take(content, &self.dir(release))?,
+        };
         let path = inventory_path(&self.dir(release));
         Ok(fs::write(&path, inventory.as_bytes()).map_err(TreeError::io("write", &path))?)
     }
 
     /// Finds local changes to the published entries of `release`, which has the content of `goal`.
     pub(super) fn drift(&self, release: &Release, goal: &Goal, target: &Target) -> Result<Option<Drift>, DeployError> {
-        let blob = File::open(goal.blob_dir.join(goal.content.to_string()))?;
+        let blob = directory::open(&goal.blob_dir, goal.content).map_err(io::Error::from)?;
+        let mut content = Content::new(blob, self.file_name(), release.attributes)?;
+        if let Some(index) = self.load_index(release) {
+            content.set_listing(index.listing);
+        }
         let dir = self.dir(release);
         let before = load_inventory(&dir).unwrap_or_default();
         let mut inventory = before.clone();
-        let drift = inventory.compare(&self.content(&blob, release)?, &dir, &target.shared)?;
+        let drift = inventory.compare(&content, &dir, &target.shared)?;
         if inventory != before {
             // Without it, the next comparison only reads more.
             drop(fs::write(inventory_path(&dir), inventory.as_bytes()));
@@ -162,10 +196,6 @@ impl Releases {
     pub(super) fn drift_by_metadata(&self, release: &Release) -> Option<Drift> {
         let dir = self.dir(release);
         load_inventory(&dir)?.into_lookup().touched(&dir)
-    }
-
-    fn content<'a>(&self, blob: &'a File, release: &Release) -> Result<Content<'a>, TreeError> {
-        Content::new(blob, self.file_name(), release.attributes)
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use cap_std::fs::{Dir, Metadata, MetadataExt as _, OpenOptions, OpenOptionsExt as _};
 use grapevine_base::free_space::check_free_space;
-use grapevine_storage::blobs::{BlobStore, DAMAGED_DIR};
+use grapevine_blob::Blob;
 use grapevine_tree::attributes;
 use grapevine_tree::{direct, sparse};
 use rustix::fs::{AtFlags, CWD, Mode, StatxFlags, fchmod, fstat, linkat, statx};
@@ -20,6 +20,7 @@ use crate::export::names::ExportPath;
 use crate::export::plan::{Action, Found, Observed};
 use crate::export::state::{FileCopy, Recorded};
 use crate::root::Root;
+use crate::stored_blob;
 
 mod bulk;
 
@@ -127,8 +128,8 @@ impl ExportDir {
             blob.sync_all()?;
             return Ok(fingerprint(&dir.symlink_metadata(TEMP_NAME)?));
         }
-        let blob = File::open(find_blob(blobs, &copy.content)?.join(&copy.content))?;
-        check_free_space(&self.root.path.join(&copy.path.owner), blob.metadata()?.len(), self.options.keep_free_bytes)?;
+        let blob = stored_blob::open_any(blobs, &copy.content)?;
+        check_free_space(&self.root.path.join(&copy.path.owner), blob.size_bytes(), self.options.keep_free_bytes)?;
         let has_model = self.root.dir.symlink_metadata(like.to_string()).is_ok_and(|found| found.is_file());
         // The content stays private until it has the old file's permissions.
         let mode = if has_model { 0o600 } else { 0o666 };
@@ -145,10 +146,10 @@ impl ExportDir {
 
     /// Returns the verified, read-only blob if it should be linked into `dir` rather than copied.
     fn linkable_blob(&self, dir: &Dir, content: &str, blobs: &[Arc<Path>]) -> io::Result<Option<File>> {
-        if !self.options.uses_links || mount_of(File::open(find_blob(blobs, content)?)?)? != mount_of(dir)? {
+        if !self.options.uses_links || mount_of(File::open(stored_blob::find(blobs, content)?.0)?)? != mount_of(dir)? {
             return Ok(None);
         }
-        let blob = File::open(verified_blob(blobs, content)?)?;
+        let blob = File::open(stored_blob::verified_file(blobs, content)?)?;
         // Someone may have changed the owner or mode of another export of this content.
         let found = fstat(&blob)?;
         let is_untouched =
@@ -213,42 +214,29 @@ fn link_as_temp(file: &File, dir: &Dir) -> io::Result<()> {
     Ok(linkat(CWD, format!("/proc/self/fd/{}", file.as_raw_fd()), dir, TEMP_NAME, AtFlags::SYMLINK_FOLLOW)?)
 }
 
-fn copy_verified(blob: &File, mut target: &File, content: &str, blobs: &[Arc<Path>]) -> io::Result<()> {
-    let len = blob.metadata()?.len();
-    let copied = if len >= direct::MIN_BYTES {
-        let mut hasher = blake3::Hasher::new();
-        direct::copy(blob, len, target, Some(&mut hasher))?;
-        hasher.finalize().to_string()
-    } else {
-        sparse::copy(blob, 0..len, target)?;
-        target.rewind()?;
-        hash_of(target)?
+fn copy_verified(blob: &Blob, mut target: &File, content: &str, blobs: &[Arc<Path>]) -> io::Result<()> {
+    let len = blob.size_bytes();
+    let mut hasher = blake3::Hasher::new();
+    let copied = match blob.as_plain() {
+        Some(file) if len < direct::MIN_BYTES => {
+            sparse::copy(file, 0..len, target)?;
+            target.rewind()?;
+            hash_of(target)?
+        }
+        Some(file) => direct::copy(file, len, target, Some(&mut hasher)).map(|()| hasher.finalize().to_string())?,
+        None => {
+            direct::write(len, target, |buffer, at| {
+                blob.read_exact_at(buffer, at).map(|()| _ = hasher.update(buffer))
+            })?;
+            hasher.finalize().to_string()
+        }
     };
     // The blob may have been corrupted since it was downloaded.
     if copied != content {
-        verified_blob(blobs, content)?;
+        stored_blob::verify(blobs, content)?;
         return Err(io::Error::other("the copy failed verification"));
     }
     Ok(())
-}
-
-/// Verifies a blob and returns its path. A corrupt blob is quarantined, which makes the peer download it again.
-pub(crate) fn verified_blob(blob_dirs: &[Arc<Path>], content: &str) -> io::Result<PathBuf> {
-    let blob_dir = find_blob(blob_dirs, content)?;
-    let path = blob_dir.join(content);
-    if hash_of(File::open(&path)?)? == content {
-        return Ok(path);
-    }
-    if let Ok(hash) = content.parse() {
-        BlobStore::at(blob_dir.to_owned()).set_aside(hash, DAMAGED_DIR);
-    }
-    Err(io::Error::other(format!("{} is corrupt and will be downloaded again", path.display())))
-}
-
-/// Returns the first directory that has the blob.
-fn find_blob<'a>(blob_dirs: &'a [Arc<Path>], content: &str) -> io::Result<&'a Path> {
-    let found = blob_dirs.iter().find(|dir| dir.join(content).exists());
-    found.map(|dir| &**dir).ok_or_else(|| io::Error::other(format!("blob {content} is not in the data directory")))
 }
 
 /// Summarises the `stat` fields that an edit changes, but a rename or `chmod` does not.

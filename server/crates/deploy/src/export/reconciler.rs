@@ -12,13 +12,14 @@ use shared::wire::update::FileUpdate;
 use tracing::warn;
 
 use crate::export::desired::{Desired, Goal, Target};
-use crate::export::directory::{ExportDir, verified_blob};
+use crate::export::directory::ExportDir;
 use crate::export::drift::Drift;
 use crate::export::names::ExportPath;
 use crate::export::plan::{self, Action, Observed};
 use crate::export::scheduler::Trigger;
 use crate::export::state::{self, ExportRecord, FileCopy, Recorded};
 use crate::export::{ExportConfig, ExportError, Exporter};
+use crate::stored_blob;
 
 pub(super) mod batch;
 #[cfg(test)]
@@ -188,7 +189,8 @@ impl Reconciler {
         }
         let blob_dirs = self.exporter.desired.lock().blob_dirs();
         let content = wanted.content.clone();
-        let blob = blocking(move || verified_blob(&blob_dirs, &content)).await?.map_err(ExportError::Write)?;
+        let blob =
+            blocking(move || stored_blob::verified_file(&blob_dirs, &content)).await?.map_err(ExportError::Write)?;
         let record =
             ExportRecord { version: update.version, publisher, is_done: false, copy: Some(wanted), fingerprint: None };
         self.commit(&update.file, record).await?;

@@ -1,9 +1,12 @@
 //! A peer's blob directory. All operations block.
 //!
 //! - `CONTENT`: a complete blob, named by its hash and synced before it gets this name.
+//! - `CONTENT.layers`: the same, for a blob that shares packs with earlier versions.
 //! - `manifests/CONTENT`: the blob's manifest.
 //! - `partial/MANIFEST`: a download in progress.
 //! - `partial/MANIFEST.former`: previous versions to retain. Each line has manifest hash, content hash and size.
+//! - `partial/MANIFEST.layers`: a layered blob that is being committed.
+//! - `partial/MANIFEST.layers-damaged`: a corrupt layered blob, whose intact chunks the download reuses.
 //! - `partial/MANIFEST.have`: synced chunks, as 32-bit (first, count) pairs. Verified once the blob is complete.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,10 +17,13 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use grapevine_blob::directory::{self, remove};
+use grapevine_blob::{Blob, sharing};
 use grapevine_storage::blobs::damage::Inode;
 use grapevine_storage::blobs::error::BlobError;
-use grapevine_storage::blobs::{free_name, hashes_in, manifests, open_file};
+use grapevine_storage::blobs::{free_name, hashes_in, inspect, manifests};
 use grapevine_tree::bulk_sync;
+use parking_lot::Mutex;
 use shared::content::bitset::BitSet;
 use shared::content::manifest::Manifest;
 use shared::content::scanner::Scanned;
@@ -25,7 +31,7 @@ use shared::ids::{ContentHash, ManifestHash};
 use shared::wire::content::Run;
 
 use crate::transfer::blob_file::BlobFile;
-use crate::transfer::delta::{reuse_chunks, zero_chunks};
+use crate::transfer::delta::{reuse_chunks, share_packs, zero_chunks};
 use crate::transfer::local_blob::LocalBlob;
 use crate::transfer::shared_blobs::SharedBlobs;
 
@@ -33,6 +39,8 @@ use crate::transfer::shared_blobs::SharedBlobs;
 const PARTIAL: &str = "partial";
 /// Extension of the file that lists the previous versions retained for a download.
 const PREVIOUS_EXTENSION: &str = "former";
+const LAYERED_EXTENSION: &str = "layers";
+const DAMAGED_EXTENSION: &str = "layers-damaged";
 /// Batch size from which one `syncfs` is assumed to be cheaper than syncing each file.
 const SYNCFS_THRESHOLD: usize = 8;
 
@@ -49,13 +57,15 @@ pub(super) type PreviousVersions = BTreeMap<ManifestHash, Vec<(ManifestHash, Com
 pub(super) struct BlobDir {
     dir: Arc<Path>,
     pub(super) shared_blobs: SharedBlobs,
+    /// The space that the packs of each layered blob occupy beyond its size.
+    unused: Arc<Mutex<BTreeMap<ContentHash, u64>>>,
 }
 
 impl BlobDir {
     /// Registers `dir` so that other peers in this process can hard-link its blobs.
     pub(super) fn new(dir: PathBuf, shared_blobs: SharedBlobs) -> Self {
         shared_blobs.add(&dir);
-        Self { dir: dir.into(), shared_blobs }
+        Self { dir: dir.into(), shared_blobs, unused: Arc::default() }
     }
 
     pub(super) fn dir(&self) -> Arc<Path> {
@@ -69,8 +79,17 @@ impl BlobDir {
 
     /// Returns the inode of a complete blob if its file exists and has the expected size.
     pub(super) fn find(&self, content: ContentHash, size_bytes: u64) -> Option<Inode> {
-        let found = self.complete_path(content).symlink_metadata().ok()?;
-        (found.is_file() && found.len() == size_bytes).then(|| Inode::of(&found))
+        let found = inspect(&self.dir, content).ok().filter(|found| found.size_bytes == size_bytes);
+        match found.filter(|found| found.unused_bytes > 0) {
+            Some(found) => self.unused.lock().insert(content, found.unused_bytes),
+            None => self.unused.lock().remove(&content),
+        };
+        found.map(|found| found.inode)
+    }
+
+    /// Returns the space that complete blobs occupy beyond their sizes, as of the last [`Self::find`] of each.
+    pub(super) fn unused_bytes(&self) -> u64 {
+        self.unused.lock().values().sum()
     }
 
     /// Whether any peer in this process stores the blob on the same file system, or is downloading it.
@@ -81,17 +100,21 @@ impl BlobDir {
 
     /// Opens a complete blob. Returns `None` if it or its manifest is missing or unreadable.
     pub(super) fn open(&self, name: ManifestHash, content: ContentHash, size_bytes: u64) -> Option<LocalBlob> {
-        let (file, found) = open_file(&self.complete_path(content)).ok()?;
-        if found.len() != size_bytes {
-            return None;
-        }
+        let blob = directory::open(&self.dir, content).ok().filter(|blob| blob.size_bytes() == size_bytes)?;
         let manifest = manifests::load_cached(&self.dir, name, content, size_bytes)?;
-        Some(LocalBlob::complete(manifest, Arc::new(BlobFile::complete(file))))
+        Some(LocalBlob::complete(manifest, Arc::new(BlobFile::complete(blob))))
     }
 
     /// Whether the manifest needed to serve a complete blob is missing.
     pub(super) fn lacks_manifest(&self, name: ManifestHash, complete: CompleteBlob) -> bool {
         !manifests::is_cached(&self.dir, name, complete.content, complete.size_bytes)
+    }
+
+    /// Deletes the manifest of a stored blob unless it is `name`. Rebuilding it then checks the blob's own hash.
+    pub(super) fn drop_other_manifest(&self, name: ManifestHash, complete: CompleteBlob) {
+        if manifests::load_cached(&self.dir, name, complete.content, complete.size_bytes).is_none() {
+            manifests::remove(&self.dir, complete.content);
+        }
     }
 
     /// Rebuilds a manifest by reading the whole blob.
@@ -118,16 +141,19 @@ impl BlobDir {
         // A file under repair stays writable even if others link to it. It has every chunk, so it is written to only
         // after it has failed verification.
         let has_all = resumed.as_ref().is_some_and(|(_, chunks)| chunks.count() == manifest.chunks());
-        let inode = |path: &Path| path.metadata().ok().as_ref().map(Inode::of);
-        let near = near.filter(|near| !has_all || inode(near) != inode(&path));
+        let inode = |found: io::Result<fs::Metadata>| found.ok().as_ref().map(Inode::of);
+        let damaged = directory::open_path(&path.with_extension(DAMAGED_EXTENSION)).ok();
+        let suspect =
+            damaged.as_ref().map_or_else(|| inode(path.metadata()).filter(|_| has_all), |it| inode(it.metadata()));
+        let near = near.filter(|near| inode(near.metadata()) != suspect);
         let blob_file = self.shared_blobs.get_or_create(name, || match (near, &resumed) {
-            (Some(complete), _) => File::open(complete).map(BlobFile::complete),
-            (None, Some((file, chunks))) => Ok(BlobFile::partial(file.try_clone()?, chunks.clone())),
+            (Some(complete), _) => Ok(BlobFile::complete(complete)),
+            (None, Some((file, chunks))) => share_packs(file.try_clone()?, chunks.clone(), &manifest, previous),
             (None, None) => {
                 // The space budget counts on the blocks of a file that cannot be resumed.
                 remove(&path)?;
                 remove(&path.with_extension("have"))?;
-                BlobFile::create(&path, manifest.size_bytes())
+                share_packs(BlobFile::create(&path, manifest.size_bytes())?, BitSet::default(), &manifest, previous)
             }
         })?;
         let mut have = BitSet::default();
@@ -137,6 +163,7 @@ impl BlobDir {
                 have = chunks;
             }
             Some((file, chunks)) => {
+                let file = Blob::plain(file)?;
                 for chunk in chunks.runs().flat_map(|run| run.first..run.end()) {
                     if let Some(location) = manifest.chunk(chunk) {
                         blob_file.copy(chunk, &location, &file, location.offset)?;
@@ -146,6 +173,15 @@ impl BlobDir {
             }
             None => {}
         }
+        if let Some(damaged) = damaged {
+            // Verification finds the corrupt chunks among these.
+            for chunk in 0..manifest.chunks() {
+                if manifest.chunk(chunk).is_some_and(|it| blob_file.copy(chunk, &it, &damaged, it.offset).is_ok()) {
+                    have.insert(chunk);
+                }
+            }
+        }
+        remove(&path.with_extension(DAMAGED_EXTENSION))?;
         if adopts_local_copy && blob_file.is_complete() {
             have = BitSet::below(manifest.chunks());
         }
@@ -163,12 +199,13 @@ impl BlobDir {
     /// Copies a partial blob to a new, unshared file, omitting the chunks in `corrupt`.
     pub(super) fn salvage(&self, damaged: &LocalBlob, corrupt: &[Run]) -> io::Result<LocalBlob> {
         let (manifest, path) = (damaged.manifest.clone(), self.partial_path(damaged.manifest.name()));
-        let blob_file = BlobFile::create(&path.with_extension("new"), manifest.size_bytes())?;
+        let file = BlobFile::create(&path.with_extension("new"), manifest.size_bytes())?;
+        let blob_file = BlobFile::partial(Blob::plain(file)?, BitSet::default());
         let is_corrupt = |chunk: u32| corrupt.iter().any(|run| (run.first..run.end()).contains(&chunk));
         let mut have = BitSet::default();
         for chunk in (0..manifest.chunks()).filter(|chunk| damaged.has(*chunk) && !is_corrupt(*chunk)) {
             if let Some(location) = manifest.chunk(chunk) {
-                blob_file.copy(chunk, &location, damaged.file.file(), location.offset)?;
+                blob_file.copy(chunk, &location, damaged.file.blob(), location.offset)?;
                 have.insert(chunk);
             }
         }
@@ -203,8 +240,13 @@ impl BlobDir {
         if path.exists() && !blob.file.is_at(&path) {
             return Err(io::Error::other("the download was restarted"));
         }
-        fs::rename(&path, self.complete_path(manifest.content()))?;
-        // `rename` does nothing if both paths link to the same file.
+        let layers = path.with_extension(LAYERED_EXTENSION);
+        let is_layered = blob.file.blob().as_plain().is_none() && link_layers(&blob.file, &layers)?;
+        directory::install(if is_layered { &layers } else { &path }, &self.dir, manifest.content())?;
+        if is_layered {
+            remove(&layers)?;
+            self.find(manifest.content(), manifest.size_bytes());
+        }
         remove(&path)?;
         remove(&path.with_extension(PREVIOUS_EXTENSION))?;
         remove(&path.with_extension("have"))
@@ -214,13 +256,18 @@ impl BlobDir {
     pub(super) fn reopen_as_partial(&self, name: ManifestHash, content: ContentHash) -> io::Result<()> {
         let path = self.partial_path(name);
         self.create()?;
-        fs::rename(self.complete_path(content), &path)?;
+        let complete = self.complete_path(content);
+        if directory::is_layered(&complete) {
+            remove(&path.with_extension(DAMAGED_EXTENSION))?;
+            return fs::rename(complete, path.with_extension(DAMAGED_EXTENSION));
+        }
+        fs::rename(complete, &path)?;
         write_checkpoint(&path, &[Run { first: 0, count: u32::MAX }])
     }
 
     /// Syncs a partial blob and records which chunks it contains.
     pub(super) fn checkpoint(&self, blob: &LocalBlob) -> io::Result<()> {
-        let runs = blob.runs();
+        let runs = blob.own_runs();
         blob.file.sync()?;
         write_checkpoint(&self.partial_path(blob.manifest.name()), &runs)
     }
@@ -233,7 +280,9 @@ impl BlobDir {
         remove(&partial.with_extension(PREVIOUS_EXTENSION))?;
         let mut gone: Vec<_> = self.move_to_trash(&partial)?.into_iter().collect();
         gone.extend(self.move_to_trash(&partial.with_extension("new"))?);
+        gone.extend(self.move_to_trash(&partial.with_extension(DAMAGED_EXTENSION))?);
         if let Some(content) = content {
+            self.unused.lock().remove(&content);
             manifests::remove(&self.dir, content);
             gone.extend(self.move_to_trash(&self.complete_path(content))?);
         }
@@ -271,16 +320,23 @@ impl BlobDir {
                     previous_versions.insert(name, previous);
                 }
                 // A crash interrupted the preparation of this file.
-                Some(_) if path.extension().is_some_and(|extension| extension == "new") => remove(&path)?,
+                Some(_)
+                    if path
+                        .extension()
+                        .is_some_and(|extension| extension == "new" || extension == LAYERED_EXTENSION) =>
+                {
+                    remove(&path)?
+                }
                 Some(_) => {}
             }
         }
+        directory::remove_unfinished(&self.dir);
         let mut removed = 0;
         for content in hashes_in(&self.dir).map_err(io::Error::other)? {
             let content = content.map_err(io::Error::other)?;
             if !contents.contains(&content) {
                 manifests::remove(&self.dir, content);
-                remove(&self.complete_path(content))?;
+                directory::remove_blob(&self.dir, content)?;
                 removed += 1;
             }
         }
@@ -315,7 +371,7 @@ impl BlobDir {
     }
 
     pub(super) fn complete_path(&self, content: ContentHash) -> PathBuf {
-        self.dir.join(content.to_string())
+        directory::path(&self.dir, content)
     }
 
     pub(super) fn partial_path(&self, name: ManifestHash) -> PathBuf {
@@ -370,10 +426,16 @@ fn link_at(blob_file: &BlobFile, path: &Path) -> io::Result<()> {
     remove(&new)
 }
 
-/// Removes a file if it exists.
-fn remove(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        Ok(()) | Err(_) => Ok(()),
+/// Creates the directory of a layered blob at `path`. If a pack cannot be linked, because it was deleted or the file
+/// system has no hard links, completes the blob's own file instead and returns `false`.
+fn link_layers(file: &BlobFile, path: &Path) -> io::Result<bool> {
+    remove(path)?;
+    fs::create_dir(path)?;
+    let Err(error) = directory::link_layers(file.blob(), path) else { return Ok(true) };
+    remove(path)?;
+    if file.is_complete() {
+        return Err(error);
     }
+    sharing::flatten(file.blob())?;
+    file.blob().own_file().sync_data().map(|()| false)
 }

@@ -2,14 +2,13 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use grapevine_blob::{Blob, digest, directory};
 use grapevine_storage::blobs::damage::Inode;
 use parking_lot::Mutex;
-use rustix::fs::{AtFlags, CWD, linkat};
 use shared::content::bitset::BitSet;
 use shared::content::manifest::{ChunkLocation, Manifest};
 use shared::ids::{ChunkHash, ContentHash};
@@ -17,14 +16,14 @@ use shared::wire::content::Run;
 
 use crate::transfer::file_io::{copy_range, is_data_loss};
 
-const READ_BYTES: usize = 256 * 1024;
-
 /// An open blob file, complete or partial.
 #[derive(Debug)]
 pub(super) struct BlobFile {
-    file: File,
+    blob: Blob,
     written: Mutex<Written>,
-    /// Whether the whole file has been verified. Locked while hashing, so that concurrent callers hash it once.
+    /// The chunks that were verified when they were written.
+    verified: Mutex<BitSet>,
+    /// Whether the file has been verified. Locked while hashing, so that concurrent callers hash it once.
     checked: Mutex<bool>,
     /// Whether the file has unsynced writes.
     dirty: AtomicBool,
@@ -41,30 +40,41 @@ enum Written {
 }
 
 impl BlobFile {
-    /// Wraps the file of a complete, durable blob.
-    pub(super) fn complete(file: File) -> Self {
-        Self::new(file, Written::All)
+    /// Wraps a complete, durable blob.
+    pub(super) fn complete(blob: Blob) -> Self {
+        Self::new(blob, Written::All)
     }
 
     /// Creates a sparse file of `size_bytes` at `path`. Blocking.
-    pub(super) fn create(path: &Path, size_bytes: u64) -> io::Result<Self> {
+    pub(super) fn create(path: &Path, size_bytes: u64) -> io::Result<File> {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path)?;
-        file.set_len(size_bytes)?;
-        Ok(Self::new(file, Written::Chunks(BitSet::default())))
+        file.set_len(size_bytes).map(|()| file)
     }
 
-    /// Wraps a partial file in which an earlier run stored `chunks`.
-    pub(super) fn partial(file: File, chunks: BitSet) -> Self {
-        Self::new(file, Written::Chunks(chunks))
+    /// Wraps a partial blob that has `chunks`.
+    pub(super) fn partial(blob: Blob, chunks: BitSet) -> Self {
+        Self::new(blob, Written::Chunks(chunks))
     }
 
-    fn new(file: File, written: Written) -> Self {
-        let (written, checked, syncing) = (Mutex::new(written), Mutex::new(false), Mutex::new(()));
-        Self { file, written, checked, dirty: AtomicBool::default(), syncing, failed: AtomicBool::default() }
+    fn new(blob: Blob, written: Written) -> Self {
+        Self {
+            blob,
+            written: Mutex::new(written),
+            verified: Mutex::default(),
+            checked: Mutex::new(false),
+            dirty: AtomicBool::default(),
+            syncing: Mutex::new(()),
+            failed: AtomicBool::default(),
+        }
     }
 
-    pub(super) fn file(&self) -> &File {
-        &self.file
+    pub(super) fn blob(&self) -> &Blob {
+        &self.blob
+    }
+
+    /// Whether a chunk is in the packs of an earlier version.
+    pub(super) fn inherits(&self, location: &ChunkLocation) -> bool {
+        self.blob.is_inherited(location.offset..location.offset + u64::from(location.len_bytes))
     }
 
     /// Whether the file was complete when it was opened.
@@ -85,14 +95,15 @@ impl BlobFile {
     /// Fails on an I/O error or an early end of file.
     pub(super) fn read(&self, offset: u64, len_bytes: u32) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; usize::try_from(len_bytes).unwrap_or_default()];
-        self.file.read_exact_at(&mut bytes, offset)?;
+        self.blob.read_exact_at(&mut bytes, offset)?;
         Ok(bytes)
     }
 
     /// Writes a verified chunk unless it is already present. Blocking.
     pub(super) fn write(&self, chunk: u32, location: &ChunkLocation, bytes: &[u8]) -> io::Result<()> {
         if !self.has(chunk) {
-            self.file.write_all_at(bytes, location.offset)?;
+            self.blob.own_file().write_all_at(bytes, location.offset)?;
+            self.verified.lock().insert(chunk);
             self.mark_written(chunk);
         }
         Ok(())
@@ -102,9 +113,14 @@ impl BlobFile {
     ///
     /// # Errors
     /// Fails on an I/O error or an early end of file.
-    pub(super) fn copy(&self, chunk: u32, location: &ChunkLocation, other: &File, from: u64) -> io::Result<()> {
+    pub(super) fn copy(&self, chunk: u32, location: &ChunkLocation, other: &Blob, from: u64) -> io::Result<()> {
         if !self.has(chunk) {
-            copy_range(other, from, &self.file, location.offset, location.len_bytes)?;
+            let mut to = location.offset;
+            for (file, range) in other.slices(from..from + u64::from(location.len_bytes)) {
+                let len = range.end - range.start;
+                copy_range(file, range.start, self.blob.own_file(), to, u32::try_from(len).unwrap_or(u32::MAX))?;
+                to += len;
+            }
             self.mark_written(chunk);
         }
         Ok(())
@@ -117,11 +133,15 @@ impl BlobFile {
         }
     }
 
-    /// Allows `corrupt` chunks to be written again. Returns `false` if the file is read-only.
+    /// Allows `corrupt` chunks to be written again. Returns `false` if they may be in a read-only file.
     pub(super) fn discard(&self, corrupt: &[Run]) -> bool {
+        if self.blob.as_plain().is_none() {
+            return false;
+        }
         let Written::Chunks(chunks) = &mut *self.written.lock() else { return false };
         for chunk in corrupt.iter().flat_map(|run| run.first..run.end()) {
             chunks.remove(chunk);
+            self.verified.lock().remove(chunk);
         }
         true
     }
@@ -129,6 +149,7 @@ impl BlobFile {
     /// Makes the next [`Self::verify`] read the file again. Blocking.
     pub(super) fn reset_verification(&self) {
         *self.checked.lock() = false;
+        *self.verified.lock() = BitSet::default();
     }
 
     fn mark_written(&self, chunk: u32) {
@@ -140,14 +161,13 @@ impl BlobFile {
 
     /// Creates a hard link to the file at `path`. Blocking.
     pub(super) fn link(&self, path: &Path) -> io::Result<()> {
-        let open = format!("/proc/self/fd/{}", self.file.as_raw_fd());
-        Ok(linkat(CWD, open, CWD, path, AtFlags::SYMLINK_FOLLOW)?)
+        directory::link(self.blob.own_file(), path)
     }
 
     /// Whether `path` refers to this file's inode. Blocking.
     pub(super) fn is_at(&self, path: &Path) -> bool {
         let id = |found: std::fs::Metadata| (found.dev(), found.ino());
-        let (Ok(own), Ok(there)) = (self.file.metadata(), path.symlink_metadata()) else { return false };
+        let (Ok(own), Ok(there)) = (self.blob.metadata(), path.symlink_metadata()) else { return false };
         id(own) == id(there)
     }
 
@@ -155,19 +175,25 @@ impl BlobFile {
     pub(super) fn verify(&self, content: ContentHash) -> io::Result<bool> {
         let mut checked = self.checked.lock();
         if !*checked {
-            let len = usize::try_from(self.file.metadata()?.len()).unwrap_or(usize::MAX);
-            let (mut hasher, mut buffer, mut offset) = (blake3::Hasher::new(), vec![0; len.clamp(1, READ_BYTES)], 0);
-            loop {
-                let count = self.file.read_at(&mut buffer, offset)?;
-                if count == 0 {
-                    break;
-                }
-                hasher.update(buffer.get(..count).unwrap_or_default());
-                offset += u64::try_from(count).unwrap_or_default();
-            }
-            *checked = hasher.finalize().as_bytes() == &content.0;
+            *checked = digest::hash(&self.blob, &[])? == Some(content);
         }
         Ok(*checked)
+    }
+
+    /// Whether the chunks that were copied or resumed match their hashes. Those that arrived were verified then, and
+    /// inherited ones are left to the scrub. Blocking.
+    pub(super) fn verify_unchecked(&self, manifest: &Manifest) -> io::Result<bool> {
+        let mut checked = self.checked.lock();
+        let is_unchecked = |chunk: &u32| {
+            !self.verified.lock().contains(*chunk) && manifest.chunk(*chunk).is_some_and(|it| !self.inherits(&it))
+        };
+        for chunk in (0..manifest.chunks()).filter(|chunk| !*checked && is_unchecked(chunk)) {
+            if !self.verify_chunk(manifest, chunk)? {
+                return Ok(false);
+            }
+        }
+        *checked = true;
+        Ok(true)
     }
 
     /// Returns the chunks that do not match their hashes. Blocking.
@@ -195,7 +221,7 @@ impl BlobFile {
         let _guard = self.syncing.lock();
         self.check_usable()?;
         if self.dirty.swap(false, Ordering::AcqRel)
-            && let Err(error) = self.file.sync_data()
+            && let Err(error) = self.blob.own_file().sync_data()
         {
             self.failed.store(true, Ordering::Release);
             return Err(error);
@@ -208,10 +234,10 @@ impl BlobFile {
         if self.failed.load(Ordering::Acquire) {
             return Err(io::Error::other("an earlier sync of the blob file failed"));
         }
-        if self.file.metadata()?.nlink() == 0 { Err(io::Error::other("the blob file was removed")) } else { Ok(()) }
+        if self.blob.metadata()?.nlink() == 0 { Err(io::Error::other("the blob file was removed")) } else { Ok(()) }
     }
 
     pub(super) fn inode(&self) -> Option<Inode> {
-        self.file.metadata().ok().as_ref().map(Inode::of)
+        self.blob.metadata().ok().as_ref().map(Inode::of)
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use grapevine_storage::blobs::damage::Inode;
+use grapevine_storage::blobs::inspect;
 use parking_lot::Mutex;
 use shared::ids::ContentHash;
 
@@ -28,7 +29,7 @@ impl DamageReports {
     /// Reports a corrupt file to each directory that links to it. Blocking.
     pub(super) fn report(&self, content: ContentHash, inode: Inode) {
         for dir in self.dirs() {
-            if dir.join(content.to_string()).symlink_metadata().is_ok_and(|found| Inode::of(&found) == inode)
+            if inspect(&dir, content).is_ok_and(|found| found.inode == inode)
                 && let Some(reports) = self.0.lock().get_mut(&dir).filter(|reports| reports.len() < MAX_REPORTS)
             {
                 reports.insert(content, inode);

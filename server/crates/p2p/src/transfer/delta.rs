@@ -1,11 +1,14 @@
 //! Finds data that need not be downloaded: zeros, chunks of previous versions, and delta bases for changed chunks.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io;
 use std::sync::Arc;
 
+use grapevine_blob::{Blob, sharing};
 use shared::content::bitset::BitSet;
 use shared::content::manifest::Manifest;
+use shared::content::sharing::{MIN_SHARED_BYTES, Matches};
 use shared::ids::ChunkHash;
 
 use crate::transfer::blob_file::BlobFile;
@@ -13,6 +16,28 @@ use crate::transfer::local_blob::{DeltaBase, LocalBlob};
 
 /// Longest run of changed chunks for which deltas are attempted. Longer runs are probably entirely new data.
 const MAX_DELTA_RUN: usize = 16;
+
+/// Turns the sparse file of a download, which has `chunks`, into a blob that shares the packs of the latest complete one
+/// of the `previous` versions.
+pub(super) fn share_packs(
+    file: File,
+    mut chunks: BitSet,
+    manifest: &Manifest,
+    previous: &[Arc<LocalBlob>],
+) -> io::Result<BlobFile> {
+    let base =
+        previous.iter().rfind(|base| base.file.is_complete()).filter(|_| manifest.size_bytes() >= MIN_SHARED_BYTES);
+    let Some(base) = base.filter(|_| chunks.count() < manifest.chunks()) else {
+        return Ok(BlobFile::partial(Blob::plain(file)?, chunks));
+    };
+    let blob = sharing::layer(file, base.file.blob(), &Matches::between(manifest, &base.manifest))?;
+    for chunk in 0..manifest.chunks() {
+        if manifest.chunk(chunk).is_some_and(|it| blob.is_inherited(it.offset..it.offset + u64::from(it.len_bytes))) {
+            chunks.insert(chunk);
+        }
+    }
+    Ok(BlobFile::partial(blob, chunks))
+}
 
 /// Returns the chunks that consist of zeros. The chunker cuts a run of zeros into chunks of its maximum size, which is a
 /// power of two, so few hashes are computed.
@@ -27,7 +52,8 @@ pub(super) fn zero_chunks(manifest: &Manifest) -> impl Iterator<Item = u32> {
     })
 }
 
-/// Copies the chunks that also occur in previous versions and adds them to `have`. Returns delta bases for the
+/// Adds the chunks that also occur in previous versions to `have`, and copies those that `file` does not inherit.
+/// Returns delta bases for the
 /// remaining chunks.
 pub(super) fn reuse_chunks(
     manifest: &Manifest,
@@ -51,7 +77,7 @@ pub(super) fn reuse_chunks(
             finder.changed.push((chunk, location.offset));
             continue;
         };
-        file.copy(chunk, &location, existing.blob.file.file(), existing.offset)?;
+        file.copy(chunk, &location, existing.blob.file.blob(), existing.offset)?;
         have.insert(chunk);
         finder.finish_run();
         if existing.is_unique {

@@ -61,7 +61,8 @@ impl BlobInventory {
     }
 
     pub(super) fn size_bytes(&self) -> u64 {
-        self.inner.lock().size_bytes
+        let unused_bytes = self.blob_dir.unused_bytes();
+        self.inner.lock().size_bytes + unused_bytes
     }
 
     pub(super) fn all_partial(&self) -> Vec<Arc<LocalBlob>> {

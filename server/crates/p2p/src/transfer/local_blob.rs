@@ -122,6 +122,17 @@ impl LocalBlob {
         }
     }
 
+    /// Returns the chunks that are present in the blob's own file, which is all that a restart finds.
+    pub(super) fn own_runs(&self) -> Vec<Run> {
+        let mut own = BitSet::default();
+        for chunk in self.runs().into_iter().flat_map(|run| run.first..run.end()) {
+            if self.manifest.chunk(chunk).is_some_and(|location| !self.file.inherits(&location)) {
+                own.insert(chunk);
+            }
+        }
+        own.runs().collect()
+    }
+
     /// Returns the chunks that may be served, or `None` if the blob is complete.
     pub(super) fn servable_runs(&self) -> Option<Vec<Run>> {
         match &*self.availability.lock() {

@@ -125,8 +125,7 @@ impl Responder {
         let sign = || self.credentials.receipt(content, blob.manifest.size_bytes()).ok_or(Refusal::NotAllowed);
         // A peer that cannot sign reads nothing.
         sign()?;
-        let verified = async { shared.verifier.verify(blob.file.file().try_clone()?, content).await };
-        match verified.await {
+        match shared.verifier.verify(blob.file.blob().clone(), content).await {
             Ok(true) => sign(),
             Ok(false) => {
                 if let Some(inode) = blob.file.inode() {

@@ -9,6 +9,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
+use grapevine_blob::{Blob, directory};
 use grapevine_storage::store::Store;
 use parking_lot::Mutex;
 use shared::ids::{ContentHash, ManifestHash};
@@ -57,13 +58,11 @@ impl SharedBlobs {
     }
 
     /// Finds a complete blob with this hash and size on the file system of `target`. Blocking.
-    pub(super) fn find(&self, target: &Path, content: ContentHash, size_bytes: u64) -> Option<PathBuf> {
+    pub(super) fn find(&self, target: &Path, content: ContentHash, size_bytes: u64) -> Option<Blob> {
         let device = target.metadata().ok()?.dev();
         let dirs = self.inner.lock().dirs.clone();
-        dirs.into_iter().map(|dir| dir.join(content.to_string())).find(|path| {
-            let found = path.symlink_metadata();
-            found.is_ok_and(|found| found.is_file() && found.len() == size_bytes && found.dev() == device)
-        })
+        let mut blobs = dirs.iter().filter_map(|dir| directory::open(dir, content).ok());
+        blobs.find(|blob| blob.size_bytes() == size_bytes && blob.metadata().is_ok_and(|found| found.dev() == device))
     }
 
     /// Returns the blob's file if a peer in this process is downloading it.

@@ -3,12 +3,11 @@
 //! Requests for one file share the work, including through hard links. Files take turns, so a large one does not block
 //! a small one, and a request that follows a cancelled one continues where that stopped.
 
-use std::fs::File;
-use std::io;
-use std::os::unix::fs::FileExt as _;
+use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use grapevine_blob::Blob;
 use grapevine_storage::blobs::damage::Inode;
 use shared::ids::ContentHash;
 use tokio::sync::Mutex;
@@ -41,12 +40,13 @@ struct Check {
 
 impl Verifier {
     /// Returns whether `file` has the hash `content`. Cancel safe.
-    pub(super) async fn verify(&self, file: File, content: ContentHash) -> io::Result<bool> {
-        let found = file.metadata()?;
-        let (key, file) = ((content, Inode::of(&found), found.modified()?), Arc::new(file));
+    pub(super) async fn verify(&self, file: Blob, content: ContentHash) -> io::Result<bool> {
+        let modified = file.packs().map(|pack| pack.metadata()?.modified()).collect::<io::Result<Vec<_>>>()?;
+        let key = (content, Inode::of(&file.metadata()?), modified.into_iter().max().unwrap_or(SystemTime::UNIX_EPOCH));
         let requested_at = Instant::now();
         loop {
-            let (mut checks, file) = (Arc::clone(&self.0).lock_owned().await, Arc::clone(&file));
+            let mut checks = Arc::clone(&self.0).lock_owned().await;
+            let file = file.clone();
             let turn = spawn_blocking(move || {
                 let known = checks.iter().position(|check| check.file == key).map(|index| checks.remove(index));
                 let known = known.filter(|check| check.expires_at >= requested_at);
@@ -72,10 +72,12 @@ impl Check {
     }
 
     /// Hashes the next part of the file. Returns the result once it is known. Blocking.
-    fn advance(&mut self, file: &File) -> io::Result<Option<bool>> {
+    fn advance(&mut self, file: &Blob) -> io::Result<Option<bool>> {
         if self.is_intact.is_none() {
             let (mut buffer, (content, ..)) = (vec![0; STEP_BYTES], self.file);
-            match file.read_at(&mut buffer, self.hasher.count()) {
+            let mut reader = file.reader();
+            reader.seek(SeekFrom::Start(self.hasher.count()))?;
+            match reader.read(&mut buffer) {
                 Ok(0) => self.is_intact = Some(self.hasher.finalize() == content.0),
                 Ok(count) => _ = self.hasher.update(buffer.get(..count).unwrap_or_default()),
                 Err(error) if is_data_loss(&error) => self.is_intact = Some(false),
@@ -89,6 +91,8 @@ impl Check {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::FileExt as _;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]
@@ -98,7 +102,7 @@ mod tests {
         let write_and_verify = async |bytes: &[u8], modified_s| {
             file.write_all_at(bytes, 0).unwrap();
             file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(modified_s)).unwrap();
-            verifier.verify(file.try_clone().unwrap(), content).await.unwrap()
+            verifier.verify(Blob::plain(file.try_clone().unwrap()).unwrap(), content).await.unwrap()
         };
         assert!(write_and_verify(&bytes, 1).await);
         assert!(write_and_verify(&[0], 1).await, "the file was read again");

@@ -3,7 +3,6 @@
 
 use std::fs::File;
 use std::ops::Range;
-use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
 use grapevine_net::connection::bulk::Bulk;
@@ -127,7 +126,7 @@ impl Writer {
             first = part.end();
             let Some(offset) = blob.manifest.chunk(part.first).map(|location| location.offset) else { return Ok(()) };
             self.buffer_message(&ContentMessage::Chunks { len_bytes, request, chunks: part })?;
-            let file = blob.file.file();
+            let file = blob.file.blob();
             // When throttled, buffering would delay the data and make this peer appear stalled.
             if u64::from(len_bytes) <= MAX_INLINE_BYTES && !self.up.is_limited() {
                 let start = self.out.len();
@@ -136,7 +135,9 @@ impl Writer {
                 continue;
             }
             self.flush().await?;
-            self.send_file_range(file, offset..offset + u64::from(len_bytes)).await?;
+            for (pack, range) in file.slices(offset..offset + u64::from(len_bytes)) {
+                self.send_file_range(pack, range).await?;
+            }
         }
         Ok(())
     }

@@ -187,7 +187,7 @@ impl Attempt<'_> {
         let checked = self.run_command(Step::Check, check, release, self.stopped(&trial, attempt)).await;
         self.protect_base(&staged).await?;
         self.proceed(&trial, attempt, checked.map_err(|failure| command_message(Step::Check, &failure)))?;
-        self.on_disk(move |releases, _| releases.seal(&staged)).await?;
+        self.on_disk(move |releases, target| releases.seal(&staged, target)).await?;
         let trying = TrialRelease { step: TrialStep::Trying, ..trial.clone() };
         self.save(State { trial: Some(trying), ..self.state.clone() }).await?;
         self.proceed(&trial, attempt, Ok(()))?;

@@ -12,8 +12,9 @@ use grapevine_tree::bulk_sync;
 use rustix::fs::{Mode, OFlags, fstat, openat};
 
 use crate::export::atomic_replace::{self, TEMP_NAME};
-use crate::export::directory::{ExportDir, copy_verified, find_blob, fingerprint, link_as_temp};
+use crate::export::directory::{ExportDir, copy_verified, fingerprint, link_as_temp};
 use crate::export::state::FileCopy;
+use crate::stored_blob;
 
 impl ExportDir {
     /// Whether [`Self::create_all`] can make files durable here.
@@ -41,8 +42,8 @@ impl ExportDir {
     }
 
     fn unnamed_copy(&self, dir: &Dir, copy: &FileCopy, blobs: &[Arc<Path>]) -> io::Result<File> {
-        let blob = File::open(find_blob(blobs, &copy.content)?.join(&copy.content))?;
-        check_free_space(&self.root.path.join(&copy.path.owner), blob.metadata()?.len(), self.options.keep_free_bytes)?;
+        let blob = stored_blob::open_any(blobs, &copy.content)?;
+        check_free_space(&self.root.path.join(&copy.path.owner), blob.size_bytes(), self.options.keep_free_bytes)?;
         let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
         let file = File::from(openat(dir, ".", flags, Mode::from_raw_mode(0o666))?);
         copy_verified(&blob, &file, &copy.content, blobs).map(|()| file)

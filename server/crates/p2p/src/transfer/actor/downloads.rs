@@ -28,6 +28,9 @@ const MAX_PENDING_COMMITS: usize = 256;
 const MAX_INLINE_BYTES: u64 = 64 << 10;
 /// After an inline job that takes longer, jobs use the blocking pool for a while.
 const MAX_INLINE_TIME: Duration = Duration::from_millis(1);
+/// Up to this size, a download is also checked against its content hash. A larger one relies on its chunks' hashes, which
+/// the same update vouches for.
+const MAX_REHASHED_BYTES: u64 = 16 << 20;
 /// Delay before retrying a download after a disk error.
 const DISK_RETRY_DELAY: Duration = Duration::from_secs(10);
 
@@ -192,6 +195,9 @@ impl Actor {
         let size_bytes = update.size_bytes;
         let on_disk = self.inventory.blob_dir.find(content, size_bytes);
         if on_disk.is_some() && on_disk != self.missing.get(&name).copied().flatten() {
+            if size_bytes > MAX_REHASHED_BYTES && self.policy.follow != Follow::Origin {
+                self.inventory.blob_dir.drop_other_manifest(name, CompleteBlob { content, size_bytes });
+            }
             self.missing.remove(&name);
             self.inventory.insert_complete(name, CompleteBlob { content, size_bytes });
             self.announce_complete(name);
@@ -421,7 +427,12 @@ impl Actor {
 }
 
 fn verify_blob(blob_dir: &BlobDir, blob: &LocalBlob) -> io::Result<Verdict> {
-    let is_readable = match blob.file.verify(blob.manifest.content()) {
+    let verified = if blob.manifest.size_bytes() <= MAX_REHASHED_BYTES {
+        blob.file.verify(blob.manifest.content())
+    } else {
+        blob.file.verify_unchecked(&blob.manifest)
+    };
+    let is_readable = match verified {
         Ok(true) => return Ok(Verdict::Valid),
         Ok(false) => true,
         Err(error) if is_data_loss(&error) => false,

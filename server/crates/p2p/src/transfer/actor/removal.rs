@@ -40,7 +40,7 @@ impl Actor {
             Ok(trash) => self.spawn_disk_job(move |_blob_dir| {
                 // Leftovers are removed at the next start.
                 for path in trash {
-                    drop(std::fs::remove_file(path));
+                    drop(grapevine_blob::directory::remove(&path));
                 }
                 JobResult::Removed
             }),

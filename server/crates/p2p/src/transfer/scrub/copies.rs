@@ -1,12 +1,12 @@
 //! Checks all copies of one blob in small steps. Hard links count as one copy. All operations block.
 
-use std::fs::File;
 use std::path::PathBuf;
 
 use grapevine_base::error_chain::explain;
+use grapevine_blob::{Blob, directory};
 use grapevine_storage::blobs::damage::{BlobFault, Inode};
 use grapevine_storage::blobs::error::BlobError;
-use grapevine_storage::blobs::{manifests, open_file};
+use grapevine_storage::blobs::manifests;
 use shared::content::manifest::Manifest;
 use shared::ids::ContentHash;
 use tracing::warn;
@@ -41,15 +41,15 @@ impl Copies {
     pub(super) fn check(&mut self, offset: u64) -> Step {
         let (mut step, mut seen, content) = (Step::default(), Vec::new(), self.content);
         self.dirs.retain_mut(|copy| {
-            let path = copy.0.join(content.to_string());
-            let has_more = open_file(&path).and_then(|(file, found)| {
-                let (inode, left) = (Inode::of(&found), found.len().saturating_sub(offset));
+            let has_more = directory::open(&copy.0, content).map_err(BlobError::from).and_then(|blob| {
+                let inode = Inode::of(&blob.metadata().map_err(BlobError::io("read a blob"))?);
+                let left = blob.size_bytes().saturating_sub(offset);
                 if seen.contains(&inode) {
                     return Ok(false);
                 }
                 seen.push(inode);
                 step.cost_bytes += left.clamp(MIN_COST_BYTES, STEP_BYTES.into());
-                let is_intact = match is_intact(copy, &file, content, found.len(), offset) {
+                let is_intact = match is_intact(copy, &blob, content, offset) {
                     Err(BlobError::Bad(BlobFault::Bytes { .. })) => false,
                     Err(BlobError::Io { source, .. }) if is_data_loss(&source) => false,
                     checked => checked?,
@@ -60,7 +60,7 @@ impl Copies {
             has_more.unwrap_or_else(|error| {
                 // Faster scans find the blobs that are missing.
                 if !matches!(error, BlobError::Bad(_)) {
-                    warn!(error = explain(&error), "failed to scrub {}", path.display());
+                    warn!(error = explain(&error), "failed to scrub {}", directory::path(&copy.0, content).display());
                 }
                 false
             })
@@ -71,13 +71,18 @@ impl Copies {
 
 fn is_intact(
     (dir, cached): &mut (PathBuf, Option<Manifest>),
-    file: &File,
+    blob: &Blob,
     content: ContentHash,
-    size_bytes: u64,
     offset: u64,
 ) -> Result<bool, BlobError> {
-    let hash = |offset, len_bytes| {
-        read_uncached(file, offset, len_bytes).map(|bytes| blake3::hash(&bytes)).map_err(BlobError::io("read a blob"))
+    let size_bytes = blob.size_bytes();
+    let hash = |offset: u64, len_bytes: u32| {
+        let mut hasher = blake3::Hasher::new();
+        for (pack, range) in blob.slices(offset..offset + u64::from(len_bytes)) {
+            let len_bytes = u32::try_from(range.end - range.start).unwrap_or(u32::MAX);
+            hasher.update(&read_uncached(pack, range.start, len_bytes).map_err(BlobError::io("read a blob"))?);
+        }
+        Ok::<_, BlobError>(hasher.finalize())
     };
     if let Ok(len_bytes @ ..=STEP_BYTES) = u32::try_from(size_bytes) {
         return Ok(hash(0, len_bytes)? == content.0);
