@@ -3,7 +3,7 @@
 //! ```text
 //! backup.json        the manifest, replaced atomically after everything it lists is durable
 //! .grapevine-backup  marks the directory, and is locked by the commands that use it
-//! contents/HASH      blobs, shared by successive runs
+//! contents/          blobs, plain and layered, shared by successive runs
 //! state-N/           the databases, keys and accounts of run N
 //! ```
 //!
@@ -14,6 +14,7 @@ pub mod create;
 mod directory;
 pub mod error;
 mod history;
+mod layers;
 pub mod recovery;
 pub mod restore;
 mod state;

@@ -8,9 +8,10 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use grapevine_base::error_chain::{explain, root_cause};
+use grapevine_blob::{digest, directory};
 use grapevine_storage::blobs::damage::{BlobFault, Inode};
 use grapevine_storage::blobs::error::BlobError;
-use grapevine_storage::blobs::{BlobStore, DAMAGED_DIR, LOST_DIR, TEMP_DIR, hashes_in, move_non_directory, open_file};
+use grapevine_storage::blobs::{BlobStore, DAMAGED_DIR, LOST_DIR, TEMP_DIR, hashes_in, move_non_directory, size_at};
 use grapevine_storage::sqlite::DbError;
 use grapevine_storage::sqlite::connections::open_read_only;
 use grapevine_storage::store::error::StoreError;
@@ -196,12 +197,12 @@ impl<W: Write> Check<'_, W> {
         fault: BlobFault,
     ) -> Result<(), FsckError> {
         let files = metadata::files_with(catalogue, hash)?.join(", ");
-        let (path, lost) =
-            (self.contents.path(hash), self.contents.path(hash).with_file_name(LOST_DIR).join(hash.to_string()));
+        let path = self.contents.path(hash);
+        let lost = directory::path(&self.contents.dir().join(LOST_DIR), hash);
         let exists = fault != BlobFault::Missing;
         let contents = self.contents.clone();
         if matches!(verify_blob(&lost, hash, None), Ok(None)) {
-            let restore = || (!exists || contents.set_aside(hash, DAMAGED_DIR)) && try_rename(&lost, &path);
+            let restore = || (!exists || contents.set_aside(hash, DAMAGED_DIR)) && contents.find_again(hash);
             let message = format!(
                 "{}: {fault}, but an intact copy exists at {} (used by {files})",
                 path.display(),
@@ -261,11 +262,11 @@ impl<W: Write> Check<'_, W> {
                 // If the primary copy is bad, the check of referenced blobs has already reported it.
                 if matches!(verify_blob(&in_place, hash, None), Ok(None)) && state == "intact" {
                     let message = format!("{}: duplicate of an intact blob", path.display());
-                    self.repairable(&message, "removed", || fs::remove_file(&path).is_ok())?;
+                    self.repairable(&message, "removed", || directory::remove(&path).is_ok())?;
                 }
                 continue;
             }
-            let bytes = fs::metadata(&path).map_or(0, |found| found.len());
+            let bytes = size_at(&path);
             self.fault(&format!(
                 "{}: not referenced by any file ({bytes} bytes, {state}); delete it if it is not needed",
                 path.display()
@@ -292,7 +293,7 @@ impl<W: Write> Check<'_, W> {
     /// Finds temporary files left by interrupted uploads.
     fn check_temp_files(&mut self) -> Result<(), FsckError> {
         for path in files_in(&self.dir.join("contents").join(TEMP_DIR))? {
-            if path.is_dir() {
+            if path.is_dir() && !directory::is_layered(&path) {
                 self.fault(&format!("{}: unexpected directory among temporary files; remove it", path.display()))?;
                 continue;
             }
@@ -300,7 +301,7 @@ impl<W: Write> Check<'_, W> {
             if hash_from_name(&path).is_some() {
                 continue;
             }
-            let action = if self.repair && fs::remove_file(&path).is_ok() {
+            let action = if self.repair && directory::remove(&path).is_ok() {
                 "removed"
             } else {
                 "will be removed on the next start"
@@ -342,16 +343,16 @@ fn catalogue_problems(catalogue: &Connection) -> Result<Vec<String>, DbError> {
 
 /// Verifies the size and hash of the blob at `path`. Returns `None` if it is intact.
 fn verify_blob(path: &Path, hash: ContentHash, size_bytes: Option<u64>) -> Result<Option<BlobFault>, BlobError> {
-    let (file, found) = match open_file(path) {
+    let blob = match directory::open_path(path).map_err(BlobError::from) {
         Err(BlobError::Bad(fault)) => return Ok(Some(fault)),
         opened => opened?,
     };
-    if let Some(expected) = size_bytes.filter(|expected| *expected != found.len()) {
-        return Ok(Some(BlobFault::Length { found: found.len(), expected }));
+    if let Some(expected) = size_bytes.filter(|expected| *expected != blob.size_bytes()) {
+        return Ok(Some(BlobFault::Length { found: blob.size_bytes(), expected }));
     }
-    let mut hasher = blake3::Hasher::new();
-    hasher.update_reader(file).map_err(BlobError::io("read a blob"))?;
-    Ok((hasher.finalize().as_bytes() != &hash.0).then_some(BlobFault::Bytes { read: Inode::of(&found) }))
+    let unreadable = BlobError::io("read a blob");
+    let read = Inode::of(&blob.metadata().map_err(unreadable)?);
+    Ok((digest::hash(&blob, &[]).map_err(unreadable)? != Some(hash)).then_some(BlobFault::Bytes { read }))
 }
 
 /// Parses the hash from the file name of a quarantined blob or a marker, ignoring any suffix.
@@ -372,10 +373,6 @@ fn files_in(dir: &Path) -> Result<Vec<PathBuf>, BlobError> {
     let mut paths = paths.map_err(BlobError::io("read a directory"))?;
     paths.sort();
     Ok(paths)
-}
-
-fn try_rename(from: &Path, to: &Path) -> bool {
-    fs::rename(from, to).is_ok()
 }
 
 // Names from release 0.1.0.

@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 use std::fs::{File, OpenOptions};
-use std::io::{self, Read as _};
+use std::io::{self, Read};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,6 +10,7 @@ use std::{panic, thread};
 
 use grapevine_base::private_file;
 use grapevine_base::run_as::as_invoker;
+use grapevine_blob::directory;
 use grapevine_tree::bulk_sync;
 use rustix::fs::{Mode, OFlags};
 use shared::ids::ContentHash;
@@ -46,6 +47,16 @@ impl Location {
         Self { path: self.path.join(name), ..*self }
     }
 
+    /// Returns the entry of a blob in this directory, in the form in which it exists.
+    pub(super) fn blob(&self, hash: ContentHash) -> Self {
+        let found = self.access(|dir| Ok(directory::path(dir, hash)));
+        Self { path: found.unwrap_or_else(|_| directory::plain_path(&self.path, hash)), ..*self }
+    }
+
+    pub(super) fn is_layered(&self) -> bool {
+        directory::is_layered(&self.path)
+    }
+
     pub(super) fn access<T>(&self, work: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
         if self.is_backup { as_invoker(|| work(&self.path)) } else { work(&self.path) }
     }
@@ -66,15 +77,28 @@ impl Location {
     }
 
     /// Hashes the file, passing each part and its offset to `consume`.
-    fn read<E>(&self, mut consume: impl FnMut(&[u8], u64) -> Result<(), E>) -> Result<Result<Checksum, Damage>, E> {
+    fn read<E>(&self, consume: impl FnMut(&[u8], u64) -> Result<(), E>) -> Result<Result<Checksum, Damage>, E> {
+        if self.is_layered() {
+            return match self.access(|path| Ok(directory::open_path(path)?)) {
+                Ok(blob) => self.hash(blob.reader(), consume),
+                Err(error) => Ok(Err(self.damage(format!("unreadable: {error}")))),
+            };
+        }
         // A FIFO must not block the open.
         let open = |path: &Path| Ok(rustix::fs::open(path, OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?);
-        let mut file = match self.access(open).map(File::from) {
-            Ok(file) if file.metadata().is_ok_and(|found| found.is_file()) => file,
-            Ok(_) => return Ok(Err(self.damage("not a regular file"))),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Err(self.damage("missing"))),
-            Err(error) => return Ok(Err(self.damage(format!("unreadable: {error}")))),
-        };
+        match self.access(open).map(File::from) {
+            Ok(file) if file.metadata().is_ok_and(|found| found.is_file()) => self.hash(file, consume),
+            Ok(_) => Ok(Err(self.damage("not a regular file"))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Err(self.damage("missing"))),
+            Err(error) => Ok(Err(self.damage(format!("unreadable: {error}")))),
+        }
+    }
+
+    fn hash<E>(
+        &self,
+        mut file: impl Read,
+        mut consume: impl FnMut(&[u8], u64) -> Result<(), E>,
+    ) -> Result<Result<Checksum, Damage>, E> {
         let mut hasher = blake3::Hasher::new();
         BUFFER.with_borrow_mut(|buffer| {
             loop {

@@ -1,26 +1,28 @@
 //! Writes or updates a backup while the server runs.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::io;
 use std::path::Path;
 
 use grapevine_base::clock;
 use grapevine_base::error_chain::explain;
 use grapevine_base::identity::{IDENTITY_FILE, Key};
+use grapevine_blob::directory;
 use grapevine_net::pki;
 use grapevine_storage::accounts;
-use grapevine_storage::blobs::BlobStore;
+use grapevine_storage::blobs::{BlobStore, inspect};
 use grapevine_storage::sqlite::DbError;
 use grapevine_storage::sqlite::snapshot::Source;
 use grapevine_storage::store::metadata;
 use grapevine_storage::store::startup::CATALOGUE_FILE;
 use rusqlite::Connection;
 use shared::ids::ContentHash;
-use shared::wire::backup::{BackupManifest, Checksum, FORMAT, History};
+use shared::wire::backup::{BackupManifest, Checksum, FORMAT, History, LAYERED_FORMAT};
 
 use crate::backup::copy::{Location, Writer, in_parallel};
-use crate::backup::directory::{BLOBS_DIR, BackupDir, blob_name, check_separate};
+use crate::backup::directory::{BLOBS_DIR, BackupDir, check_separate};
 use crate::backup::error::{BackupError, Damage};
+use crate::backup::layers::LayeredCopier;
 use crate::backup::recovery::MARKER_FILE;
 use crate::backup::{history, state};
 
@@ -60,16 +62,16 @@ pub fn run(data_dir: &Path, dir: &Path) -> Result<Created, BackupError> {
     let created_ms = clock::now_ms();
     let State { files: state, history, referenced, damage: mut all_damage } = run.copy_state(previous.as_ref())?;
     let trusted = previous.map(|previous| previous.blobs).unwrap_or_default();
-    let results = in_parallel(&referenced, |&(blake3, size_bytes)| {
-        Ok(run.copy_blob(Checksum { size_bytes, blake3 }, &trusted)?.map(|result| (blake3, result)))
-    })?;
+    let results = run.copy_blobs(&referenced, &trusted)?;
     drop(postponed);
 
     let copied = results.iter().filter(|(_, result)| result.is_ok()).count() as u64;
     let damage: BTreeMap<_, _> = results.into_iter().filter_map(|(hash, result)| Some((hash, result.err()?))).collect();
-    let blobs = referenced.into_iter().filter(|(hash, _)| !damage.contains_key(hash)).collect();
+    let blobs = referenced.iter().copied().filter(|(hash, _)| !damage.contains_key(hash)).collect();
     let omitted = damage.keys().copied().collect();
-    let manifest = BackupManifest { format: FORMAT, server, created_ms, generation, history, state, blobs, omitted };
+    let format =
+        if referenced.iter().any(|(hash, _)| run.backup.blob(*hash).is_layered()) { LAYERED_FORMAT } else { FORMAT };
+    let manifest = BackupManifest { format, server, created_ms, generation, history, state, blobs, omitted };
     run.writer.finish()?;
     run.backup.commit(&manifest)?;
     all_damage.extend(damage.into_values());
@@ -144,29 +146,58 @@ impl Run {
         Ok((target.checksum().map_err(unreadable)?, result))
     }
 
-    /// Copies a blob, or returns `None` if the backup has it. Blobs of the previous manifest are `trusted` by their
-    /// size. Those of an interrupted run may be incomplete, so they are verified.
-    fn copy_blob(
+    /// Copies the blobs that the backup lacks, and returns the result for each of them.
+    fn copy_blobs(
         &self,
-        checksum: Checksum,
+        referenced: &[(ContentHash, u64)],
         trusted: &BTreeMap<ContentHash, u64>,
-    ) -> Result<Option<Result<Checksum, Damage>>, BackupError> {
-        let target = self.backup.blob(checksum.blake3);
-        if target
-            .access(|path| fs::symlink_metadata(path))
-            .is_ok_and(|found| found.is_file() && found.len() == checksum.size_bytes)
-        {
-            if trusted.contains_key(&checksum.blake3) {
+    ) -> Result<Vec<(ContentHash, Result<Checksum, Damage>)>, BackupError> {
+        let source = |hash| self.source.join(BLOBS_DIR).blob(hash);
+        let target_dir = self.backup.root.join(BLOBS_DIR);
+        let plain = in_parallel(referenced, |&(blake3, size_bytes)| {
+            let checksum = Checksum { size_bytes, blake3 };
+            if self.has_blob(checksum, trusted)? {
                 return Ok(None);
             }
-            if target.verify(checksum).is_ok() {
-                return self.writer.sync(&target).map(|()| None);
+            if source(blake3).is_layered() {
+                return Ok(Some((checksum, None)));
             }
+            let layered = |dir: &Path| directory::remove(&directory::layered_path(dir, blake3));
+            target_dir.access(layered).map_err(BackupError::write(&target_dir.path))?;
+            let copied = self.writer.copy(&source(blake3), &target_dir.join(blake3.to_string()), Some(checksum))?;
+            // An upload may have replaced the blob with a layered copy.
+            Ok(Some((checksum, Some(copied).filter(|copied| copied.is_ok() || !source(blake3).is_layered()))))
+        })?;
+        let mut results = Vec::new();
+        let mut copier = None;
+        for (checksum, copied) in plain {
+            let copied = match copied {
+                Some(copied) => copied,
+                None => copier
+                    .get_or_insert_with(|| LayeredCopier::new(target_dir.clone(), &self.writer))
+                    .copy(&source(checksum.blake3), checksum)?,
+            };
+            results.push((checksum.blake3, copied));
         }
-        self.writer.copy(&self.source.join(blob_name(checksum.blake3)), &target, Some(checksum)).map(Some)
+        Ok(results)
+    }
+
+    /// Blobs of the previous manifest are `trusted` by their size. Those of an interrupted run may be incomplete, so they
+    /// are verified.
+    fn has_blob(&self, checksum: Checksum, trusted: &BTreeMap<ContentHash, u64>) -> Result<bool, BackupError> {
+        let found =
+            self.backup.root.join(BLOBS_DIR).access(|dir| inspect(dir, checksum.blake3).map_err(io::Error::other));
+        if !found.is_ok_and(|found| found.size_bytes == checksum.size_bytes) {
+            return Ok(false);
+        }
+        if trusted.contains_key(&checksum.blake3) {
+            return Ok(true);
+        }
+        let target = self.backup.blob(checksum.blake3);
+        if target.verify(checksum).is_ok() { self.writer.sync(&target).map(|()| true) } else { Ok(false) }
     }
 }
 
 fn unreadable(Damage { path, problem }: Damage) -> BackupError {
-    BackupError::Read(path, std::io::Error::other(problem))
+    BackupError::Read(path, io::Error::other(problem))
 }

@@ -6,11 +6,12 @@ use std::path::{Component, Path, PathBuf};
 
 use grapevine_base::identity::IDENTITY_FILE;
 use grapevine_base::{private_file, text};
+use grapevine_blob::directory::{hash_in, remove};
 use grapevine_storage::store::startup::CATALOGUE_FILE;
 use grapevine_tree::remove::remove_tree;
 use rustix::fs::{Mode, OFlags};
 use shared::ids::ContentHash;
-use shared::wire::backup::{BackupFormat, BackupManifest, Checksum, FORMAT};
+use shared::wire::backup::{BackupFormat, BackupManifest, Checksum, LAYERED_FORMAT};
 
 use crate::backup::copy::{LOST_AND_FOUND, Location};
 use crate::backup::error::BackupError;
@@ -88,8 +89,8 @@ impl BackupDir {
         written.map_err(BackupError::write(&file.path))?;
         self.remove_state_except(manifest.generation)?;
         let blobs = self.root.join(BLOBS_DIR);
-        let is_obsolete = |name: &str| name.parse().is_ok_and(|hash| !manifest.blobs.contains_key(&hash));
-        remove_entries(&blobs, is_obsolete, |path| fs::remove_file(path))
+        let is_obsolete = |name: &str| hash_in(name).is_some_and(|hash| !manifest.blobs.contains_key(&hash));
+        remove_entries(&blobs, is_obsolete, remove)
     }
 
     /// Returns an unused generation. Without a manifest, existing state is kept until the commit, because it may be all
@@ -112,7 +113,7 @@ impl BackupDir {
     }
 
     pub(super) fn blob(&self, hash: ContentHash) -> Location {
-        self.root.join(blob_name(hash))
+        self.root.join(BLOBS_DIR).blob(hash)
     }
 
     pub(super) fn entries(&self, manifest: &BackupManifest) -> Vec<Entry> {
@@ -129,7 +130,7 @@ impl BackupDir {
     }
 }
 
-pub(super) fn blob_name(hash: ContentHash) -> String {
+fn blob_name(hash: ContentHash) -> String {
     format!("{BLOBS_DIR}/{hash}")
 }
 
@@ -167,7 +168,7 @@ fn check_lock(locked: Result<(), TryLockError>, dir: &Path) -> Result<(), Backup
 fn parse(bytes: &[u8], path: &Path) -> Result<BackupManifest, BackupError> {
     let damaged = |reason: String| BackupError::Manifest(path.to_owned(), reason);
     let BackupFormat { format } = text::parse_json(bytes).map_err(|error| damaged(error.to_string()))?;
-    if format > FORMAT {
+    if format > LAYERED_FORMAT {
         return Err(BackupError::Newer(path.to_owned(), format));
     }
     let manifest: BackupManifest = text::parse_json(bytes).map_err(|error| damaged(error.to_string()))?;

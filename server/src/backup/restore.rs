@@ -10,8 +10,9 @@ use grapevine_tree::remove::remove_tree;
 use shared::wire::backup::{BackupManifest, RestoreMarker};
 
 use crate::backup::copy::{LOST_AND_FOUND, Location, Writer, in_parallel};
-use crate::backup::directory::{BackupDir, Entry, check_separate, has_only, remove_entries};
+use crate::backup::directory::{BLOBS_DIR, BackupDir, Entry, check_separate, has_only, remove_entries};
 use crate::backup::error::{BackupError, Damage};
+use crate::backup::layers::LayeredCopier;
 use crate::backup::recovery::{MARKER_FILE, write_marker};
 use crate::backup::state::is_essential;
 use crate::backup::verify::omissions;
@@ -67,7 +68,12 @@ impl Plan {
         // The catalogue comes last, because earlier releases ignore the marker.
         let (catalogue, others): (Vec<_>, Vec<_>) =
             self.backup.entries(&self.manifest).into_iter().partition(|entry| entry.name == CATALOGUE_FILE);
+        let (layered, others): (Vec<_>, Vec<_>) = others.into_iter().partition(|entry| entry.location.is_layered());
         let mut found = in_parallel(&others, copy)?;
+        let mut copier = LayeredCopier::new(self.target.join(BLOBS_DIR), &writer);
+        for entry in &layered {
+            found.extend(copier.copy(&entry.location, entry.checksum)?.err().map(|damage| (damage, false)));
+        }
         found.extend(in_parallel(&catalogue, copy)?);
         let is_skippable = found.iter().all(|(_, is_essential)| !is_essential);
         let is_refused = !(found.is_empty() || (is_skippable && skip_damaged));

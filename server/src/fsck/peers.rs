@@ -6,6 +6,7 @@ use std::io::Write;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use grapevine_blob::directory;
 use grapevine_fleet::store::{ROSTER_FILE, member_names};
 use grapevine_p2p::export;
 use grapevine_p2p::peer::state;
@@ -93,7 +94,7 @@ impl<W: Write> Check<'_, W> {
     fn check_peer_blobs(&mut self, dir: &Path) -> Result<(), FsckError> {
         for hash in hashes_in(dir)? {
             let hash = hash?;
-            let path = dir.join(hash.to_string());
+            let path = directory::path(dir, hash);
             let server_blob = self.contents.path(hash);
             if path != server_blob && is_same_file(&path, &server_blob) {
                 continue;
