@@ -263,7 +263,7 @@ async fn unsuitable_directories_are_refused_and_unchanged() {
 
     let json = workspace.read("b/backup.json");
     for (from, to, reason) in [
-        ("\"format\": 1", "\"format\": 2", "needs a newer release"),
+        ("\"format\": 1", "\"format\": 3", "needs a newer release"),
         ("\"cluster/member.json\"", "\"../escaped\"", "outside the data directory"),
         ("\"cluster/member.json\"", "\"/escaped\"", "outside the data directory"),
         ("\"identity.key\"", "\"other\"", "does not list identity.key"),

@@ -61,6 +61,7 @@ mod scripts;
 mod shares;
 mod sign_in;
 mod signed_queue;
+mod small_changes;
 mod staged;
 mod status_cli;
 mod stream;

@@ -8,6 +8,7 @@ mod group_commit;
 mod migration;
 mod model;
 mod refusals;
+mod small_changes;
 
 use std::process::Command;
 

@@ -318,7 +318,9 @@ async fn copied_data_directory_needs_a_new_identity() {
          To get a new identity, start once with --new-identity",
     );
     first.process().wait_for_log(format!("[P2P] the peer at 127.0.0.1:{port} has the same identity as this peer"));
-    assert_eq!(first.process().count("[P2P] lost neighbour"), 0, "the older peer must keep its links");
+    // After the restart, `first` and `other` may have dialled each other at once and kept one of the two links.
+    let replaced = first.process().count("another link is in use");
+    assert_eq!(first.process().count("[P2P] lost neighbour"), replaced, "the older peer must keep its links");
     duplicate.kill();
     let cured = Process::start(&[&args[..], &["--new-identity"]].concat());
     cured.wait_for_log("[P2P] connected");

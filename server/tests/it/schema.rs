@@ -21,7 +21,7 @@ use tempfile::TempDir;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Description, schema version and `sqlite3 grapevine.db .dump` output of each fixture.
-const CATALOGUES: [(&str, u32, &str); 6] = [
+const CATALOGUES: [(&str, u32, &str); 7] = [
     ("version 0 with sent outbox rows", 0, include_str!("catalogues/0-sent.sql")),
     ("version 0 without idempotency keys", 0, include_str!("catalogues/0-no-keys.sql")),
     ("final version 0", 0, include_str!("catalogues/0.sql")),
@@ -30,6 +30,8 @@ const CATALOGUES: [(&str, u32, &str); 6] = [
     ("version 2", 2, include_str!("catalogues/2.sql")),
     // A dump omits the version number.
     ("version 2 restored from a dump", 0, include_str!("catalogues/2.sql")),
+    // Version 3 changed only the version number.
+    ("version 3", 3, include_str!("catalogues/2.sql")),
 ];
 
 /// Creates a data directory with the given catalogue dump and its blobs.

@@ -1,11 +1,12 @@
 //! A restartable `serve` or `peer` process with its own data directory.
 
-use std::fs;
+use std::io::Read as _;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use grapevine_base::log_lines::{LISTENING, Line};
+use grapevine_blob::directory;
 use shared::ids::Version;
 use shared::wire::rest::FileOut;
 use tempfile::TempDir;
@@ -108,7 +109,7 @@ impl Node {
     }
 
     pub fn blob_path(&self, file: &FileOut) -> PathBuf {
-        self.dir().join("contents").join(&file.content_hash)
+        directory::path(&self.dir().join("contents"), file.content_hash.parse().unwrap())
     }
 
     /// Waits until the peer holds the file, verifies it and returns the number of bytes fetched.
@@ -122,6 +123,8 @@ impl Node {
     /// Waits for the blob to get its final name, which happens once it is durable, and verifies it.
     pub fn wait_for_blob(&self, file: &FileOut, bytes: &[u8]) {
         wait_for(&file.filename, || self.blob_path(file).exists());
-        assert!(fs::read(self.blob_path(file)).unwrap() == bytes, "{} has the wrong content", file.filename);
+        let mut found = Vec::new();
+        directory::open_path(&self.blob_path(file)).unwrap().reader().read_to_end(&mut found).unwrap();
+        assert!(found == bytes, "{} has the wrong content", file.filename);
     }
 }

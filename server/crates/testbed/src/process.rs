@@ -176,6 +176,12 @@ impl Process {
         counts.map(|count| count.parse::<u64>().unwrap()).sum()
     }
 
+    /// Bytes so far that were read from files, and that were written to them.
+    pub fn io_bytes(&self) -> [u64; 2] {
+        let io = fs::read_to_string(format!("/proc/{}/io", self.child.id())).unwrap();
+        ["rchar: ", "wchar: "].map(|name| io.lines().find_map(|line| line.strip_prefix(name)).unwrap().parse().unwrap())
+    }
+
     /// Number of log lines so far that contain `text`.
     pub fn count(&self, text: impl Display) -> usize {
         let text = text.to_string();

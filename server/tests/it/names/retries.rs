@@ -1,10 +1,14 @@
 //! Retries of the client commands, through a proxy that cuts connections.
 
+use std::fs;
+
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::proxy::{Interruption, Proxy};
 use shared::wire::names::PushReport;
 use shared::wire::rest::FileOut;
+
+use crate::content::random_bytes;
 
 fn versions(workspace: &Workspace) -> usize {
     workspace.json::<Vec<FileOut>>("history app").len()
@@ -13,7 +17,8 @@ fn versions(workspace: &Workspace) -> usize {
 #[test]
 fn cut_upload_is_retried_and_cut_download_resumes() {
     let fleet = Fleet::open(0, &[]);
-    let (workspace, content) = (Workspace::new(&fleet), "0123456789".repeat(300_000));
+    let workspace = Workspace::new(&fleet);
+    let content = random_bytes(1, 3_000_000);
     workspace.write("app", &content);
     let pushed = workspace.run_interrupted(
         "push app",
@@ -27,7 +32,7 @@ fn cut_upload_is_retried_and_cut_download_resumes() {
         Proxy::start(fleet.port).interrupt("GET /files", Interruption::Response(100_000)),
         || (),
     );
-    assert!(pulled.status == Some(0) && workspace.read("copy") == content, "{pulled:?}");
+    assert!(pulled.status == Some(0) && fs::read(workspace.path("copy")).unwrap() == content, "{pulled:?}");
 }
 
 #[test]
@@ -62,7 +67,7 @@ fn source_that_changes_during_the_upload_is_not_published() {
     let workspace = Workspace::new(&fleet);
     workspace.write("app/a", "small");
     // Larger than the socket buffers, so that the client is still reading at the pause.
-    workspace.write("app/b", vec![1; 64 << 20]);
+    workspace.write("app/b", random_bytes(2, 32 << 20));
     let edit = || workspace.write("app/a", "edited");
     let outcome = workspace.run_interrupted(
         "push app",

@@ -1,0 +1,112 @@
+//! Random edits, pushes, pruning, compaction and kills, on either back end. `GRAPEVINE_SEED` selects another sequence.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use grapevine_testbed::client::{Outcome, Workspace};
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::wait::eventually;
+use shared::content::manifest::Manifest;
+use shared::content::scanner::Scanner;
+use shared::content::sharing::chunks;
+use shared::ids::ContentHash;
+use shared::rng::Rng;
+use shared::wire::rest::FileOut;
+
+use crate::content::random_bytes;
+use crate::small_changes::{archive, assert_live, deploying_peer, edit_in_place, files_in, stored_bytes, write_site};
+
+/// The value of `--keep-versions`.
+pub(crate) const KEPT: &str = "3";
+const PUSHES: u64 = 24;
+
+/// Pushes to `fleet`, and reads from `other` if there is such a host. `wait_for_space` must wait until the versions occupy
+/// at most the given number of bytes.
+pub(crate) async fn run(fleet: &mut Fleet, other: Option<&Fleet>, wait_for_space: impl AsyncFn(u64)) {
+    let mut rng = Rng::from_seed(std::env::var("GRAPEVINE_SEED").map_or(1, |seed| seed.parse().unwrap()));
+    let workspace = Workspace::new(fleet);
+    let mut peer = deploying_peer(fleet, &workspace, &[]).await;
+    write_site(&workspace, 3 << 20);
+    let mut hashes = BTreeMap::new();
+    let mut largest = 0;
+    for push in 0..PUSHES {
+        for _ in 0..rng.below(4) {
+            edit(&workspace, &mut rng);
+        }
+        if push % 6 == 5 {
+            let running = workspace.command("push site --retry-for 1m").spawn().unwrap();
+            tokio::time::sleep(rng.duration(Duration::ZERO, Duration::from_millis(300))).await;
+            let victim = if push % 12 == 5 { &mut fleet.server } else { &mut peer };
+            victim.kill();
+            victim.restart();
+            let outcome = Outcome::from(running.wait_with_output().unwrap());
+            assert_eq!(outcome.status, Some(0), "{outcome:?}");
+        }
+        workspace.run("push site --wait 1m");
+        assert_live(&workspace);
+        let content = archive(&workspace.path("site"));
+        let reader = other.unwrap_or(fleet);
+        let latest = reader.get::<Vec<FileOut>>("/names?name=site").await.remove(0);
+        assert_eq!(latest.content_hash, blake3::hash(&content).to_string(), "push {push}");
+        assert!(
+            reader.get_response("/chunks/site").await.bytes().await.unwrap() == chunk_list(&content),
+            "push {push}"
+        );
+        hashes.insert(latest.version, latest.content_hash);
+        largest = largest.max(content.len() as u64);
+        let history = reader.get::<Vec<FileOut>>(&format!("/files/{}/history", latest.id)).await;
+        for retained in history.iter().filter(|version| !version.pruned) {
+            let response = reader.get_response(&format!("/names/site?version={}", retained.version)).await;
+            assert_eq!(blake3::hash(&response.bytes().await.unwrap()).to_string(), hashes[&retained.version]);
+        }
+    }
+    // Once the retained versions are small changes of each other, they occupy little more than one.
+    for number in 0..3 {
+        workspace.write("site/last", format!("{number}"));
+        workspace.run("push site --wait 1m");
+    }
+    wait_for_space(largest * 5 / 2).await;
+    eventually("the peer has freed the space", async || stored_bytes(peer.dir()) <= largest * 3 / 2).await;
+    workspace.run("rm site");
+    wait_for_space(0).await;
+    eventually("the peer has deleted the blob", async || stored_bytes(peer.dir()) == 0).await;
+}
+
+/// Returns the response of `GET /chunks` for a manifest that was built from the whole content.
+fn chunk_list(content: &[u8]) -> Vec<u8> {
+    let mut scanner = Scanner::default();
+    scanner.push(content).unwrap();
+    let scanned = scanner.finish(ContentHash([0; 32])).unwrap();
+    let manifest = Manifest::from_bytes(scanned.name, &scanned.bytes).unwrap();
+    chunks(&manifest).map(|chunk| chunk.hash.0).collect::<BTreeSet<_>>().into_iter().flatten().collect()
+}
+
+fn edit(workspace: &Workspace, rng: &mut Rng) {
+    let files = files_in(&workspace.path("site")).into_values().map(|(path, _)| path);
+    let files: BTreeSet<PathBuf> = files.filter(|path| !path.is_symlink()).collect();
+    let file = rng.pick(files).unwrap();
+    let large = workspace.path(["site/large/a", "site/large/b"][usize::from(rng.chance(1, 2))]);
+    let new = workspace.path(&format!(
+        "site/d{}/{}{}",
+        rng.below(10),
+        "long".repeat(30 * usize::from(rng.chance(1, 2))),
+        rng.any()
+    ));
+    let len = usize::try_from(rng.below(40_000)).unwrap();
+    let bytes = random_bytes(rng.any(), len);
+    let is_small = !file.starts_with(workspace.path("site/large"));
+    match rng.below(10) {
+        0 if is_small => fs::remove_file(file).unwrap(),
+        1 if is_small => fs::rename(file, new).unwrap(),
+        2 => fs::write(new, bytes).unwrap(),
+        3 => symlink("target", new).unwrap(),
+        4 => fs::set_permissions(file, Permissions::from_mode(0o700)).unwrap(),
+        5 => fs::write(&file, [fs::read(&file).unwrap(), bytes].concat()).unwrap(),
+        6 => edit_in_place(&large, &vec![0; 600_000], rng.below(2 << 20)),
+        7 => edit_in_place(&large, &random_bytes(rng.any(), 900_000), rng.below(2 << 20)),
+        _ => edit_in_place(&file, &rng.any().to_be_bytes(), 0),
+    }
+}
