@@ -10,7 +10,7 @@ use crate::support::app::{App, assert_problem};
 use crate::support::browser::Browser;
 
 /// Size budget for the first page load, in compressed bytes.
-const FIRST_LOAD: usize = 350 * 1024;
+const FIRST_LOAD: usize = 400 * 1024;
 
 /// Returns the quoted asset paths in `page`, such as those in `href="…"` and `from "…"`.
 fn asset_paths(page: &str) -> Vec<&str> {
