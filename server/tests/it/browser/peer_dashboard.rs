@@ -41,7 +41,7 @@ async fn peer_dashboard_shows_overlay_and_files_read_only() {
     let response = Client::new().get(&url).header("range", "bytes=3-4").send().await.unwrap();
     assert_eq!((response.status().as_u16(), response.text().await.unwrap().as_str()), (206, "la"));
     browser.click("[data-testid='file-row'] .name").await;
-    browser.wait_for_text("event-row", "stored song.ogg v1").await;
+    browser.wait_for_text("event-row", "downloaded song.ogg v1").await;
     browser.wait_for_text("deeds", "Download").await;
     browser.open_view("live").await;
     let acts = "return [...document.querySelectorAll(`[data-testid='peer-kill'], [data-testid='upload-input'], [data-testid='peer-start']`)].some(button => button.checkVisibility())";

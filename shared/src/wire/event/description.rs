@@ -30,7 +30,7 @@ impl Event {
             }
             Self::UpdateApplied { peer, file, version, deleted, files: _, owner: _ } => {
                 let suffix = if *deleted { " (deletion)" } else { "" };
-                format!("{} applied {} v{version}{suffix}", peer_name(peer), file_name(file))
+                format!("{} v{version}{suffix} was announced to {}", file_name(file), peer_name(peer))
             }
             Self::ContentCame { peer, file, version, held_bytes, bytes_per_second, from, owner: _ } => {
                 let (held, rate) = (format::bytes(*held_bytes), format::bytes(*bytes_per_second));
@@ -39,8 +39,8 @@ impl Event {
                 format!("{peer} downloaded {held} of {file} v{version} at {rate}/s from {from}")
             }
             Self::ContentHeld { peer, file, version, took_ms, owner: _ } => {
-                let took = took_ms.map(|ms| format!(" (downloaded in {ms} ms)")).unwrap_or_default();
-                format!("{} stored {} v{version}{took}", peer_name(peer), file_name(file))
+                let took = took_ms.map(|ms| format!(" in {ms} ms")).unwrap_or_default();
+                format!("{} downloaded {} v{version}{took}", peer_name(peer), file_name(file))
             }
             Self::ContentWaits { peer, file, version, reason, owner: _ } => {
                 format!("{} cannot download {} v{version}: {reason}", peer_name(peer), file_name(file))
