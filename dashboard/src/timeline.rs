@@ -11,6 +11,7 @@ use shared::wire::replica_view::CopyState;
 
 use crate::format;
 use crate::layout::axis::Axis;
+use crate::model::rollout::announcement_times;
 
 /// Width of the SVG view box. The browser stretches it to fit.
 pub(crate) const WIDTH: u32 = 1000;
@@ -43,14 +44,14 @@ impl Timeline {
         let members = match (view.rollout, peers.values().filter(|peer| peer.machine.is_some()).count()) {
             (Some(counts), _) => usize::try_from(counts.expected).ok()?,
             (None, 0) => usize::try_from(view.reach(peers).members()).ok()?,
-            (None, machines) if view.forwarded_ms.is_none() => machines,
+            // The machines that are expected are unknown until the version enters the overlay.
+            (None, _) if view.forwarded_ms.is_none() => 0,
             (None, _) => return None,
         };
-        let knows = view.holders.values().filter(|held| held.version == view.version);
         let holds = view.copies.values().filter(|copy| copy.state == CopyState::Whole);
         Some(Self {
             parts: stages(view),
-            knows: sorted(knows.filter_map(|held| held.since_ms.map(after))),
+            knows: sorted(announcement_times(view).into_iter().flatten().map(after)),
             holds: sorted(holds.filter_map(|copy| copy.at_ms.map(after))),
             members,
         })
@@ -187,5 +188,23 @@ mod tests {
         let timeline = Timeline::of(&fleet.overview().files[&fleet.file], &fleet.overview().peers).unwrap();
         assert_eq!((timeline.knows.len(), timeline.holds.len(), timeline.members), (13, 13, 14));
         assert!(timeline.text().contains('▇') && !timeline.text().contains('█'));
+    }
+
+    #[test]
+    fn chart_omits_skipped_machines() {
+        let mut fleet = crate::model::fixture::Fleet::of(3);
+        fleet.upload("f");
+        fleet.set_rollout(&[RolloutState::Done, RolloutState::Pending, RolloutState::Skipped]);
+        fleet.emit(Event::UpdateApplied {
+            peer: PeerId([3; 32]),
+            file: fleet.file.clone(),
+            version: Version(1),
+            deleted: false,
+            files: 1,
+            owner: None,
+        });
+        fleet.deliver(1);
+        let timeline = Timeline::of(&fleet.overview().files[&fleet.file], &fleet.overview().peers).unwrap();
+        assert_eq!((timeline.knows, timeline.holds, timeline.members), (vec![4], vec![5], 2));
     }
 }

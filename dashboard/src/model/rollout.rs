@@ -39,8 +39,7 @@ impl Rollout {
             return has_roster(overview).then_some(if is_queued { Self::Queued } else { Self::Unknown });
         };
         let after = |at_ms: Option<u64>| Some(at_ms?.saturating_sub(view.stored_ms?));
-        let announced = view.holders.values().filter(|held| held.version == view.version);
-        let announced: Vec<_> = announced.map(|held| after(held.since_ms)).collect();
+        let announced = announcement_times(view).into_iter().map(after).collect::<Vec<_>>();
         let stored = overview.machines().filter(|(peer, _)| view.is_whole_at(peer));
         let stored: Vec<_> = stored.map(|(peer, _)| after(view.copies.get(&peer)?.at_ms)).collect();
         Some(Self::Counted(Progress::new(overview, counts, &announced, &stored)))
@@ -57,7 +56,7 @@ impl Rollout {
         match self {
             Self::Queued => "not on any machine yet".to_owned(),
             Self::Unknown => "status unknown".to_owned(),
-            Self::Counted(progress) => progress.counts.to_string(),
+            Self::Counted(progress) => summary(&progress.counts),
         }
     }
 }
@@ -116,6 +115,26 @@ impl Progress {
     }
 }
 
+/// Summarises the progress of the expected machines, such as `3 of 4 machines done, 1 failed`.
+pub(crate) fn summary(counts: &RolloutCounts) -> String {
+    RolloutCounts { skipped: 0, ..*counts }.to_string()
+}
+
+/// Returns when each expected machine that has the announcement of the latest version received it, if known.
+///
+/// Skipped machines receive it too, and the event stream only counts them. A machine that has downloaded or failed is
+/// expected; others make up the roster's count.
+pub(crate) fn announcement_times(view: &FileView) -> Vec<Option<u64>> {
+    let holders = || view.holders.iter().filter(|(_, held)| held.version == view.version);
+    let is_expected = |peer| view.copies.contains_key(peer) || view.failures.contains(peer);
+    let mut expected: Vec<_> = holders().filter(|(peer, _)| is_expected(*peer)).collect();
+    let counts = view.rollout.filter(|counts| counts.skipped > 0);
+    let total = counts.and_then(|counts| usize::try_from(announced_count(&counts)).ok()).unwrap_or(usize::MAX);
+    let missing = total.saturating_sub(expected.len());
+    expected.extend(holders().filter(|(peer, _)| !is_expected(*peer)).take(missing));
+    expected.into_iter().map(|(_, held)| held.since_ms).collect()
+}
+
 /// Counts the expected machines known to have the announcement. Unlike `reached`, this includes machines that finished
 /// and then went offline.
 pub(crate) fn announced_count(counts: &RolloutCounts) -> u32 {
@@ -124,7 +143,7 @@ pub(crate) fn announced_count(counts: &RolloutCounts) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use shared::wire::fleet::RolloutState::{Done, Legacy, Offline};
+    use shared::wire::fleet::RolloutState::{Done, Legacy, Offline, Skipped};
 
     use super::*;
     use crate::model::fixture::counts;
@@ -138,5 +157,10 @@ mod tests {
         let probed = RolloutCounts { holding: 2, ..counts(&[Done, Legacy]) };
         let legacy = Progress::new(&overview, probed, &[Some(3)], &[Some(3)]);
         assert_eq!(legacy.announcement("peer"), "2 of 2 peers");
+    }
+
+    #[test]
+    fn summary_counts_only_expected_machines() {
+        assert_eq!(summary(&counts(&[Done, Offline, Skipped])), "1 of 2 machines done, 1 offline");
     }
 }

@@ -13,6 +13,7 @@ use super::list;
 use crate::format;
 use crate::layout::clockwise;
 use crate::model::Model;
+use crate::model::rollout::summary;
 use crate::model::trace::{pending_downloads, reach_summary};
 
 /// Maximum number of machines drawn as separate cells. More would be too narrow to distinguish.
@@ -43,13 +44,13 @@ pub(super) fn verdict(counts: &RolloutCounts) -> (&'static str, &'static str) {
 /// Renders a bar and a summary of `counts`.
 pub fn rollout(counts: &RolloutCounts) -> AnyView {
     let (status, glyph) = verdict(counts);
-    let summary = view! {
+    let label = view! {
         <small data-testid="file-reach" data-status=status>
             <span class="glyph" aria-hidden="true">{glyph}</span>
-            {counts.to_string()}
+            {summary(counts)}
         </small>
     };
-    list([rollout_bar(counts), summary.into_any()])
+    list([rollout_bar(counts), label.into_any()])
 }
 
 /// Renders one cell per expected machine, grouped by state, or a thin line if all are done.

@@ -7,14 +7,15 @@ use shared::wire::fleet::{RolloutCounts, RolloutMachine, RolloutOut, RolloutStat
 use super::list;
 use super::table::{headers, labelled_cell};
 use crate::fleet::matching_rollout_rows;
-use crate::{format, route};
+use crate::{format, model, route};
 
 pub fn heading(rollout: &RolloutOut) -> AnyView {
     view! { <h2 class="name">{rollout.filename.clone()}</h2><p class="muted">{file_facts(rollout)}</p> }.into_any()
 }
 
 pub fn summary(counts: &RolloutCounts) -> AnyView {
-    view! { <p class="rollout-summary state-mark" data-outcome=outcome(counts)>{counts.to_string()}</p> }.into_any()
+    view! { <p class="rollout-summary state-mark" data-outcome=outcome(counts)>{model::rollout::summary(counts)}</p> }
+        .into_any()
 }
 
 /// Renders at most `limit` of the machines that match `search`.
@@ -72,7 +73,7 @@ pub fn index(rollouts: &[RolloutOut], empty: &'static str) -> AnyView {
             <li>
                 <a class="name" href=href>{rollout.filename.clone()}</a>
                 <span class="muted">{file_facts(rollout)}</span>
-                <p class="state-mark" data-outcome=outcome(&rollout.counts)>{rollout.counts.to_string()}</p>
+                <p class="state-mark" data-outcome=outcome(&rollout.counts)>{model::rollout::summary(&rollout.counts)}</p>
             </li>
         }
         .into_any()

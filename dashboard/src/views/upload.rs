@@ -5,8 +5,8 @@ use shared::wire::fleet::RolloutCounts;
 
 use super::list;
 use super::replication::verdict;
-use crate::format;
 use crate::model::trace::{Step, Trace};
+use crate::{format, model};
 
 /// A step's `data-step` value, icon and screen reader label.
 #[derive(Clone, Copy)]
@@ -21,7 +21,7 @@ pub fn rollout(trace: &Trace, counts: Option<RolloutCounts>) -> AnyView {
     let counts = counts.filter(|_| trace.successor.is_none());
     let (status, glyph) = verdict(&counts.unwrap_or_default());
     let summary = match (counts, trace.successor) {
-        (Some(counts), _) => counts.to_string(),
+        (Some(counts), _) => model::rollout::summary(&counts),
         (None, Some(_)) if trace.is_deleted => "since deleted".to_owned(),
         (None, Some(version)) => format!("superseded by v{version}"),
         (None, None) => "rollout status unknown".to_owned(),

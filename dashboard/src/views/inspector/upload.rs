@@ -5,8 +5,8 @@ use std::collections::BinaryHeap;
 use leptos::prelude::*;
 use shared::wire::fleet::{RolloutMachine, RolloutOut, RolloutState};
 
-use crate::format;
 use crate::views::{list, table};
+use crate::{format, model};
 
 /// Maximum number of unfinished machines listed. The file's page lists all.
 const MAX_UNFINISHED: usize = 5;
@@ -24,7 +24,7 @@ pub fn summary(rollout: &RolloutOut) -> AnyView {
     view! {
         <h2 class="name">{rollout.filename.clone()}</h2>
         <p class="muted">{facts}</p>
-        <p class="outcome" data-tone=tone><span aria-hidden="true">{glyph}</span>{rollout.counts.to_string()}</p>
+        <p class="outcome" data-tone=tone><span aria-hidden="true">{glyph}</span>{model::rollout::summary(&rollout.counts)}</p>
         {timings(rollout)}
         <ul class="unfinished">{unfinished(&rollout.machines)}</ul>
     }
