@@ -1,9 +1,36 @@
 //! Searches and orders the rows of the machine and rollout tables.
 
-use shared::wire::fleet::{MachineOut, MachineState, RolloutMachine, RolloutOut};
+use shared::wire::fleet::{MachineCondition, MachineOut, MachineState, RolloutMachine, RolloutOut};
+
+use crate::model::Model;
 
 /// Shorter searches, such as `db` or `01`, would match unrelated IDs.
 const MIN_ID_PREFIX: usize = 6;
+/// The displayed state of a machine that a restarted server still expects, and the condition that marks it.
+pub(crate) const RECONNECTING: &str = "reconnecting";
+
+/// Adds what only the event stream knows to a fetched roster: undelivered changes, and machines that are reconnecting.
+#[doc(hidden)]
+pub fn annotated(model: &Model, mut machines: Vec<MachineOut>) -> Vec<MachineOut> {
+    let held_up = model.held_up_changes();
+    for machine in &mut machines {
+        machine.files_behind = machine.files_behind.map(|behind| behind.max(held_up));
+        if machine.state == MachineState::Offline && machine.addr.is_some() && model.awaits_machines() {
+            let detail = "the server has just started and is waiting for this machine's report".to_owned();
+            machine.conditions.push(MachineCondition { name: RECONNECTING.to_owned(), detail });
+        }
+    }
+    machines
+}
+
+pub(crate) fn is_reconnecting(machine: &MachineOut) -> bool {
+    machine.state == MachineState::Offline && machine.conditions.iter().any(|condition| condition.name == RECONNECTING)
+}
+
+/// Returns whether the state filter selects `machine`.
+pub(crate) fn is_in_state(machine: &MachineOut, state: Option<MachineState>) -> bool {
+    state.is_none_or(|state| state == machine.state && !is_reconnecting(machine))
+}
 
 /// Returns the machines in `state` whose name, address, version or ID matches `search`, with problems first.
 pub fn matching_machines<'a>(all: &'a [MachineOut], search: &str, state: Option<MachineState>) -> Vec<&'a MachineOut> {
@@ -14,8 +41,7 @@ pub fn matching_machines<'a>(all: &'a [MachineOut], search: &str, state: Option<
             || machine.version.as_ref().is_some_and(|version| version.starts_with(&search))
             || (search.len() >= MIN_ID_PREFIX && machine.id.to_string().starts_with(&search))
     };
-    let mut rows: Vec<_> =
-        all.iter().filter(|machine| state.is_none_or(|state| state == machine.state)).filter(is_match).collect();
+    let mut rows: Vec<_> = all.iter().filter(|machine| is_in_state(machine, state)).filter(is_match).collect();
     // Being behind does not affect the order, because rows would move during every healthy rollout.
     rows.sort_by_key(|machine| {
         (machine.files_failed == 0, machine.state, machine.conditions.is_empty() && machine.rejected_updates == 0)
@@ -32,7 +58,7 @@ pub fn matching_rollout_rows<'a>(rollout: &'a RolloutOut, search: &str) -> Vec<&
 }
 
 /// Returns a search key that ignores case and Unicode normalisation form, like the server's search.
-fn fold(text: &str) -> String {
+pub(crate) fn fold(text: &str) -> String {
     if text.is_ascii() { text.to_ascii_lowercase() } else { fold_unicode(text).replace('ς', "σ") }
 }
 

@@ -5,6 +5,9 @@ pub mod connection;
 pub(crate) mod fixture;
 pub mod headline;
 pub mod lab;
+#[doc(hidden)]
+pub mod lag;
+mod presence;
 pub mod rollout;
 pub mod trace;
 pub mod upload;
@@ -85,7 +88,11 @@ impl Model {
     /// # Errors
     /// Fails if the frame is out of sequence or has another format version. Reconnect to get a new snapshot.
     pub fn apply(&mut self, frame: StreamFrame, is_visible: bool) -> Result<(), ApplyError> {
+        let awaited = self.awaits_machines();
+        let held_up = self.held_up_changes();
         let applied = self.apply_frame(frame);
+        self.peer_changes += u64::from(awaited != self.awaits_machines());
+        self.fleet_changes += u64::from(awaited != self.awaits_machines() || held_up != self.held_up_changes());
         self.frames += 1;
         if applied.is_err() {
             self.began_ms = None;

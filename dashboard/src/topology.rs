@@ -19,15 +19,21 @@ pub fn graph(model: &Model, ripple: Option<&Ripple>) -> Graph {
     let topology = topology(model, ripple);
     let traced = topology.wave.as_ref().zip(ripple.and_then(|ripple| overview.files.get(&ripple.file)));
     let mut statuses = SmallMap::new();
+    let is_held_up = model.held_up_changes() > 0;
     for (peer, view) in &overview.peers {
+        let on_map = match (Status::of(view), &view.machine) {
+            (Status::Offline, Some(machine)) if model.is_reconnecting(machine) => Status::Unknown,
+            (Status::Local | Status::Online, Some(_)) if is_held_up => Status::Behind,
+            (status, _) => status,
+        };
         let status = match traced {
             // A remote peer outside the roster does not report its progress.
             Some(_) if view.state == PeerState::Remote && view.machine.is_none() => Status::Unknown,
             Some((wave, file)) => {
                 let held_percent = wave.told.get(peer).map(|progress| progress.held_percent);
-                Status::of(view).traced(held_percent, file.failures.contains(peer))
+                on_map.traced(held_percent, file.failures.contains(peer))
             }
-            None => Status::of(view),
+            None => on_map,
         };
         statuses.put(*peer, status);
     }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use dashboard::json;
 use dashboard::model::connection::Connection;
+use dashboard::model::lag::LagMeter;
 use dashboard::model::{ApplyError, is_supported_format};
 use futures_util::StreamExt;
 use futures_util::future::{Either, select};
@@ -19,6 +20,8 @@ use wasm_bindgen::prelude::wasm_bindgen;
 use wasm_bindgen::{JsCast, JsValue};
 use wasm_bindgen_futures::JsFuture;
 use web_sys::{Blob, Response};
+
+use crate::recent_frames::now_ms;
 
 /// Reconnect delays. Attempts are cheap, and the dashboard should recover within a second of the server.
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(500), longest: Duration::from_secs(1) };
@@ -45,8 +48,14 @@ pub trait Listener {
 pub async fn run(url: &str, seed: u64, listener: &impl Listener) {
     let mut rng = Rng::from_seed(seed);
     let mut failed = 0;
+    let mut position = listener.place();
     loop {
-        match attempt(url, listener).await {
+        match attempt(&address(url, position), listener).await {
+            Disconnect::Behind => {
+                failed = 0;
+                position = None;
+                continue;
+            }
             Disconnect::AfterFrames => failed = 0,
             Disconnect::BeforeFrames => {}
             Disconnect::Outdated(found) => {
@@ -58,6 +67,7 @@ pub async fn run(url: &str, seed: u64, listener: &impl Listener) {
         }
         wait(BACKOFF.delay(failed, &mut rng), listener).await;
         failed = failed.saturating_add(1);
+        position = listener.place();
         listener.connection(Connection::Reconnecting);
     }
 }
@@ -66,12 +76,15 @@ pub async fn run(url: &str, seed: u64, listener: &impl Listener) {
 enum Disconnect {
     AfterFrames,
     BeforeFrames,
+    /// Frames arrive faster than the page applies them. A snapshot replaces the backlog.
+    Behind,
     Outdated(u32),
 }
 
 async fn attempt(url: &str, listener: &impl Listener) -> Disconnect {
-    let Ok(mut socket) = WebSocket::open(&address(url, listener.place())) else { return Disconnect::BeforeFrames };
+    let Ok(mut socket) = WebSocket::open(url) else { return Disconnect::BeforeFrames };
     let mut connected = false;
+    let mut lag = LagMeter::default();
     while let Some(Ok(message)) = next(&mut socket).await {
         let text = match message {
             Message::Text(text) => text,
@@ -84,6 +97,9 @@ async fn attempt(url: &str, listener: &impl Listener) -> Disconnect {
             Ok(frame) => frame,
             Err(error) => return classify_parse_error(&text, &error, connected),
         };
+        if lag.is_late(&frame, now_ms()) {
+            return Disconnect::Behind;
+        }
         match listener.frame(frame, &text) {
             Ok(()) if connected => {}
             Ok(()) => {

@@ -23,6 +23,14 @@ pub(crate) struct Fleet {
 impl Fleet {
     /// Creates a fleet of online machines, named `web-1` and up.
     pub(crate) fn of(machines: u8) -> Self {
+        let mut fleet = Self::restarted(0);
+        fleet.heartbeat(60_000);
+        (1..=machines).for_each(|n| fleet.set_state(n, MachineState::Online));
+        fleet
+    }
+
+    /// Creates a server that has just started, and to which no machine has reported yet.
+    pub(crate) fn restarted(machines: u8) -> Self {
         let mut fleet = Self { model: Model::default(), file: "none".parse().unwrap() };
         let overview = Box::new(Overview::new(10, true));
         fleet
@@ -30,8 +38,13 @@ impl Fleet {
             .apply(StreamFrame::Snapshot { format: FLEET_VERSION, began_ms: 1, missed: 0, overview }, true)
             .unwrap();
         fleet.emit(Event::OriginStarted { peer: peer(0), addr: ([127, 0, 0, 1], 9000).into() });
-        (1..=machines).for_each(|n| fleet.set_state(n, MachineState::Online));
+        (1..=machines).for_each(|n| fleet.set_state(n, MachineState::Offline));
         fleet
+    }
+
+    pub(crate) fn heartbeat(&mut self, at_ms: u64) {
+        let seq = self.overview().seq;
+        self.model.apply(StreamFrame::Heartbeat { at_ms, seq, outbox: None }, true).unwrap();
     }
 
     pub(crate) fn overview(&self) -> &Overview {

@@ -25,7 +25,7 @@ impl Headline {
         Some(Self { words: joined([Some(problems), Some(counts)]), is_alarm })
     }
 
-    /// Returns the line's problems, which may be empty, and its counts. A narrow header truncates the problems first.
+    /// Returns the line's problems, which may be empty, and its counts.
     pub fn parts(model: &Model) -> Option<(String, String)> {
         let overview = model.overview()?;
         let injected = u64::try_from(overview.faults.len()).unwrap_or(u64::MAX);
@@ -38,7 +38,7 @@ impl Headline {
         let counts = if model.is_unlinked() {
             "Not linked to any machines".to_owned()
         } else if has_roster(overview) {
-            machines(overview)
+            machines(model, overview)
         } else {
             peers(overview)
         };
@@ -49,7 +49,8 @@ impl Headline {
 /// Returns whether the Machines view has a problem to show.
 pub fn has_machine_problems(model: &Model) -> bool {
     model.overview().is_some_and(|overview| {
-        overview.peers.values().any(|view| view.machine.is_some() && is_unhealthy(view))
+        let is_exempt = |view: &PeerView| view.machine.as_ref().is_none_or(|machine| model.is_reconnecting(machine));
+        overview.peers.values().any(|view| !is_exempt(view) && is_unhealthy(view))
             || overview.conditions.keys().copied().any(is_about_machines)
     })
 }
@@ -77,6 +78,7 @@ fn unavailable_peers(model: &Model, overview: &Overview) -> Option<String> {
     let status = |(peer, view): (&PeerId, &PeerView)| {
         let status = match (view.state, view.machine.as_ref().map(|machine| (machine.state, machine.files_failed))) {
             (PeerState::Frozen, _) => "frozen",
+            _ if view.machine.as_ref().is_some_and(|machine| model.is_reconnecting(machine)) => return None,
             (_, Some((MachineState::Offline, _))) => "offline",
             (_, Some((MachineState::Stopped, _))) => "stopped",
             (PeerState::Killed, _) => "down",
@@ -113,11 +115,16 @@ fn unavailable_component(overview: &Overview) -> Option<&'static str> {
     parts.into_iter().find(|(state, _)| state.is_some_and(is_down)).map(|(_, name)| name)
 }
 
-fn machines(overview: &Overview) -> String {
+fn machines(model: &Model, overview: &Overview) -> String {
     let counts = overview.machine_counts();
     let online = overview.machines().filter(|(_, machine)| machine.state == MachineState::Online && !machine.legacy);
     let files = online.map(|(_, machine)| machine.files).max().map(|files| counted(files.into(), "file"));
-    joined([Some(format!("{} of {} online", counts.online, counted(counts.total().into(), "machine"))), files])
+    let reconnecting = match overview.machines().filter(|(_, machine)| model.is_reconnecting(machine)).count() {
+        0 => String::new(),
+        count => format!(", {count} reconnecting"),
+    };
+    let total = counted(counts.total().into(), "machine");
+    joined([Some(format!("{} of {total} online{reconnecting}", counts.online)), files])
 }
 
 fn peers(overview: &Overview) -> String {

@@ -11,6 +11,7 @@ use shared::wire::replica_view::CopyState;
 use shared::wire::rest::{LinkOut, PeerSaysOut};
 
 use super::{list, table};
+use crate::fleet::RECONNECTING;
 use crate::model::Model;
 use crate::route::Tab;
 use crate::{format, topology};
@@ -33,7 +34,7 @@ pub fn links(model: &Model, report: &PeerSaysOut, other: Option<&PeerId>) -> Any
 pub fn machine(model: &Model, peer: &PeerId) -> Option<AnyView> {
     let view = model.overview()?.peers.get(peer)?;
     let machine = view.machine.as_ref().filter(|machine| !machine.local)?;
-    let files = match machine.files_behind {
+    let files = match machine.files_behind.map(|behind| behind.max(model.held_up_changes())) {
         Some(behind) => format!("{} known, {behind} behind, {} failed", machine.files, machine.files_failed),
         None => "not reported".to_owned(),
     };
@@ -43,8 +44,9 @@ pub fn machine(model: &Model, peer: &PeerId) -> Option<AnyView> {
         (false, _) => "",
     };
     let neighbours: Vec<String> = view.neighbours.iter().map(|peer| model.peer_label(peer)).collect();
+    let state = if model.is_reconnecting(machine) { RECONNECTING.to_owned() } else { machine.state.to_string() };
     let rows = [
-        ("State", format!("{}{note}", machine.state)),
+        ("State", format!("{state}{note}")),
         ("Address", machine.addr.map_or_else(|| "never started".to_owned(), |addr| addr.to_string())),
         ("Files", files),
         ("Neighbours", if neighbours.is_empty() { "none".to_owned() } else { neighbours.join(", ") }),

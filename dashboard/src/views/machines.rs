@@ -8,6 +8,7 @@ use shared::wire::fleet::{MachineOut, MachineState};
 
 use super::list;
 use super::table::{headers, labelled_cell};
+use crate::fleet::{RECONNECTING, is_in_state, is_reconnecting};
 use crate::{format, route};
 
 /// Returns the seconds since an RFC 3339 time.
@@ -16,7 +17,7 @@ pub type Age = fn(&str) -> u64;
 /// Renders a link for each state, with its number of machines.
 pub fn state_filter(all: &[MachineOut], current: Option<MachineState>) -> AnyView {
     let link = |(label, state): (&str, Option<MachineState>)| {
-        let count = all.iter().filter(|machine| state.is_none_or(|state| state == machine.state)).count();
+        let count = all.iter().filter(|machine| is_in_state(machine, state)).count();
         let (href, current) = (route::machines_in(state), (state == current).to_string());
         view! { <a class="button" href=href aria-current=current>{format!("{label} {count}")}</a> }.into_any()
     };
@@ -43,21 +44,22 @@ pub fn table(machines: &[&MachineOut], selected: Option<PeerId>, age_s: Age) -> 
 }
 
 fn row(machine: &MachineOut, is_selected: bool, age_s: Age) -> AnyView {
-    let mut warnings: Vec<_> = machine.conditions.iter().map(|condition| condition_name(&condition.name)).collect();
+    let conditions = machine.conditions.iter().filter(|condition| condition.name != RECONNECTING);
+    let mut warnings: Vec<_> = conditions.map(|condition| condition_name(&condition.name)).collect();
     let rejected = machine.rejected_updates;
     if rejected > 0 {
         warnings.push(format!("{} rejected", counted(rejected, "update")));
     }
     let (tone, files) = files(machine);
     view! {
-        <tr data-state=machine.state.to_string()>
+        <tr data-state=state(machine)>
             <th scope="row">
                 <a class="name" href=route::machine(&machine.id) aria-current=is_selected.to_string()>
                     {printable(&machine.name)}
                 </a>
             </th>
             <td>
-                <span class="state-mark">{machine.state.to_string()}</span>
+                <span class="state-mark">{state(machine)}</span>
                 <small data-tone="wait">{warnings.join(", ")}</small>
             </td>
             {labelled_cell("Last seen", Some(last_seen(machine, age_s)))}
@@ -83,7 +85,7 @@ pub fn details(all: &[MachineOut], id: PeerId, age_s: Age, label: &dyn Fn(&PeerI
     let rejected =
         |latest| format!("{}, most recently {}", counted(machine.rejected_updates, "update"), printable(latest));
     let facts = [
-        ("State", Some(machine.state.to_string())),
+        ("State", Some(state(machine))),
         ("Last seen", Some(last_seen(machine, age_s))),
         ("Files", Some(files(machine).1)),
         ("Rejected", machine.last_rejection.as_deref().map(rejected)),
@@ -124,6 +126,10 @@ fn lines(items: Vec<AnyView>) -> AnyView {
     list(items.into_iter().map(|item| view! { <p>{item}</p> }.into_any()))
 }
 
+fn state(machine: &MachineOut) -> String {
+    if is_reconnecting(machine) { RECONNECTING.to_owned() } else { machine.state.to_string() }
+}
+
 fn condition_name(code: &str) -> String {
     printable(code).replace('_', " ")
 }
@@ -150,5 +156,44 @@ fn files(machine: &MachineOut) -> (&'static str, String) {
         (Some(0), 0) => ("idle", "up to date".to_owned()),
         (Some(behind), 0) => ("wait", format!("{behind} behind")),
         (Some(behind), failed) => ("bad", format!("{behind} behind, {failed} failed")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use shared::wire::event::{Event, PartState};
+
+    use super::*;
+    use crate::fleet::annotated;
+    use crate::model::fixture::Fleet;
+    use crate::views::render;
+
+    /// Renders the filter and the table for a machine that the roster lists as not behind.
+    fn page(fleet: &Fleet, state: &str) -> String {
+        let machine = json!({
+            "id": "01".repeat(32), "name": "web-1", "state": state, "addr": "10.0.0.1:9001", "local": false,
+            "legacy": false, "ephemeral": false, "stores_content": true, "files_behind": 0, "files_failed": 0,
+            "neighbours": [], "conditions": [],
+        });
+        let all = annotated(&fleet.model, vec![serde_json::from_str(&machine.to_string()).unwrap()]);
+        render(state_filter(&all, None)) + &render(table(&[&all[0]], None, |_| 0))
+    }
+
+    #[test]
+    fn machine_is_not_up_to_date_while_the_bridge_holds_up_a_change() {
+        let mut fleet = Fleet::of(1);
+        fleet.emit(Event::Bridge { state: PartState::Down { reason: String::new() } });
+        assert!(page(&fleet, "online").contains("up to date"));
+        fleet.upload("f");
+        assert!(page(&fleet, "online").contains("1 behind"));
+    }
+
+    #[test]
+    fn machine_is_reconnecting_only_after_a_server_restart() {
+        let html = page(&Fleet::restarted(1), "offline");
+        assert!(html.contains(">reconnecting</span>") && html.contains("Offline 0"), "{html}");
+        let html = page(&Fleet::of(1), "offline");
+        assert!(html.contains(">offline</span>") && html.contains("Offline 1"), "{html}");
     }
 }

@@ -1,14 +1,17 @@
 //! Status of the server and its peers.
 
 use leptos::prelude::*;
+use shared::format::printable;
 use shared::ids::PeerId;
 use shared::wire::event::PeerState;
-use shared::wire::fleet::{MachineState, MachineView};
+use shared::wire::fleet::{MachineState, MachineView, RolloutOut};
 use shared::wire::overview::DeliveryCounters;
 
 use super::list;
+use crate::fleet::RECONNECTING;
 use crate::layout::status::Status;
-use crate::model::Model;
+use crate::model::{Model, rollout};
+use crate::route::Tab;
 use crate::{format, topology};
 
 /// Renders a peer's name, state, file count and neighbours, or `None` for an unknown peer.
@@ -26,6 +29,7 @@ pub fn peer(model: &Model, peer: &PeerId) -> Option<AnyView> {
     };
     let remote = view.machine.as_ref().filter(|_| !view.state.is_ours());
     let (glyph, tone, label) = match remote {
+        Some(machine) if model.is_reconnecting(machine) => ("◇", "idle", RECONNECTING),
         Some(machine) => machine_state(machine),
         None if Status::of(view) == Status::Indirect => (glyph, "ink", Status::Indirect.label()),
         None => (glyph, tone, state_label(view.state)),
@@ -74,6 +78,18 @@ pub fn link_help(model: &Model) -> Option<AnyView> {
     Some(help.into_any())
 }
 
+/// Like [`link_help`], for a cluster, which refuses machines that have not been invited.
+#[doc(hidden)]
+pub fn invitation_help(model: &Model) -> Option<AnyView> {
+    let help = view! {
+        <p class="link-help" data-testid="link-help">
+            "Run "<code>"grapevine cluster invite"</code>" on the server to "
+            <a href=Tab::Machines.address()>"add a machine"</a>
+        </p>
+    };
+    model.is_unlinked().then(|| help.into_any())
+}
+
 pub fn state_label(state: PeerState) -> &'static str {
     match state {
         PeerState::Up => "up",
@@ -115,10 +131,17 @@ pub fn conditions(model: &Model, utc_offset_min: i32) -> AnyView {
         let since = format::clock(active.since_ms, utc_offset_min);
         let separator = if active.detail.is_empty() { "" } else { ": " };
         let detail = format!(" since {}{separator}{}", format::whole_seconds(&since), active.detail);
-        // The text is truncated to one line until it is hovered or its link is focused.
         let (docs, severity) = (["..", &condition.docs()].concat(), condition.severity().code());
         view! { <li><a class=severity href=docs>{condition.to_string()}</a>{detail}</li> }.into_any()
     }))
+}
+
+/// Renders a list item that names a failed rollout and links to `href`.
+#[doc(hidden)]
+pub fn failed_rollout(failed: &RolloutOut, href: String) -> AnyView {
+    let name = printable(&format!("{}/{} v{}", failed.owner_id, failed.filename, failed.version));
+    let summary = format!(": {}", rollout::summary(&failed.counts));
+    view! { <li><a class="failed-rollout" href=href>{name}</a>{summary}</li> }.into_any()
 }
 
 #[cfg(test)]
@@ -126,6 +149,7 @@ mod tests {
     use shared::ids::{FileId, Version};
     use shared::wire::condition::Condition;
     use shared::wire::event::{Audience, Entry, Event, PartState};
+    use shared::wire::fleet::RolloutState;
     use shared::wire::overview::Overview;
     use shared::wire::queue::ChangeKind;
     use shared::wire::stream::{OutboxView, StreamFrame};
@@ -193,5 +217,23 @@ mod tests {
     fn unlinked_server_shows_its_peer_address() {
         assert!(render(link_help(&Fleet::of(0).model)).contains("grapevine peer --peer 127.0.0.1:9000"));
         assert!(link_help(&Fleet::of(1).model).is_none());
+    }
+
+    #[test]
+    fn unlinked_cluster_asks_for_an_invitation() {
+        let html = render(invitation_help(&Fleet::of(0).model));
+        assert!(html.contains("grapevine cluster invite") && !html.contains("--peer"), "{html}");
+        assert!(invitation_help(&Fleet::of(1).model).is_none());
+    }
+
+    #[test]
+    fn alarm_names_the_failed_rollout_and_links_to_it() {
+        let failed = serde_json::json!({
+            "id": "f", "filename": "<nginx>", "owner_id": "ci", "version": 4, "size_bytes": 1, "expected": 1, "done": 0,
+            "complete": false, "superseded": false, "counts": fixture::counts(&[RolloutState::Failed]), "machines": [],
+        });
+        let html = render(failed_rollout(&serde_json::from_str(&failed.to_string()).unwrap(), "#rollout/f".to_owned()));
+        assert!(html.contains("href=\"#rollout/f\""), "{html}");
+        assert!(html.contains("ci/&lt;nginx&gt; v4</a>: 0 of 1 machine done, 1 failed"), "{html}");
     }
 }
