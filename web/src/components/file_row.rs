@@ -303,7 +303,10 @@ fn delete_panel(
     };
     view! {
         <div class="inline" role="group" aria-label="Confirm">
-            <span>{text(move || format!("Delete {} for everyone, on every peer?", file.get().filename))}</span>
+            <span data-testid="file-delete-prompt">
+                {text(move || format!("Delete {} for everyone?", file.get().filename))}
+                " Machines that deploy it keep their live release."
+            </span>
             <button
                 type="button"
                 class="danger"

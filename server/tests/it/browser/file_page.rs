@@ -90,6 +90,7 @@ async fn file_page_shows_versions_rollout_and_shares() {
     browser.wait_for_text("file-row", "v3").await;
     browser.click("[data-testid='file-row'] a.name").await;
     browser.click("[data-testid='deeds'] button[aria-expanded]:nth-of-type(3)").await;
+    browser.wait_for_text("file-delete-prompt", "Machines that deploy it keep their live release").await;
     browser.click("[data-testid='file-page'] [data-testid='file-delete-confirm']").await;
     browser.wait_for_text("file-page", "This file was deleted").await;
     assert_eq!(browser.console_errors().await, Vec::<String>::new());
