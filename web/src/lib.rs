@@ -7,6 +7,7 @@ pub mod app;
 pub mod components;
 pub mod folder;
 pub mod lazy_modules;
+mod lookups;
 pub mod pages;
 pub mod recent_frames;
 pub mod refetch;

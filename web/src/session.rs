@@ -82,6 +82,12 @@ pub struct Session {
     pub presents: RwSignal<bool>,
     /// The visible notifications, oldest first.
     pub notices: RwSignal<Vec<Notice>>,
+    /// Whether machines need an invitation. `None` until the server has responded.
+    pub(crate) in_cluster: RwSignal<Option<bool>>,
+    /// The displayed files whose names have not been looked up yet.
+    pub(crate) unnamed: StoredValue<BTreeSet<FileId>>,
+    /// The names of files outside the user's file list. `None` if the server does not list the file.
+    looked_up: RwSignal<SmallMap<FileId, Option<String>>>,
     recent: StoredValue<RecentFrames>,
     hurry: StoredValue<bool>,
     redraw: StoredValue<RedrawThrottle>,
@@ -105,6 +111,9 @@ impl Session {
             connection,
             age_s,
             stale: Memo::new(move |_| connection.get().is_stale(age_s.get())),
+            in_cluster: RwSignal::new(None),
+            unnamed: StoredValue::default(),
+            looked_up: RwSignal::new(SmallMap::new()),
             recent: StoredValue::default(),
             names: RwSignal::new(SmallMap::new()),
             address: RwSignal::new(server_url::fragment()),
@@ -232,10 +241,35 @@ impl Session {
         }
     }
 
-    /// Returns a file's cached name, or else its shortened ID.
+    /// Caches the results of looking up names.
+    pub(crate) fn learn_looked_up(self, found: Vec<(FileId, Option<String>)>) {
+        self.unnamed.update_value(|unnamed| {
+            for (file, _) in &found {
+                unnamed.remove(file);
+            }
+        });
+        self.looked_up.update(|names| {
+            if names.entries().len() + found.len() > NAME_LIMIT {
+                *names = SmallMap::new();
+            }
+            for (file, name) in found {
+                names.put(file, name);
+            }
+        });
+    }
+
+    /// Returns a file's cached name, or else its shortened ID. An unknown name is looked up.
     pub fn called(self, file: &FileId) -> String {
         let name = self.names.with(|names| names.get(&file.to_string()).cloned());
-        name.unwrap_or_else(|| format::short_file(file))
+        let known = name.map(Some).or_else(|| self.looked_up.with(|names| names.get(file).cloned()));
+        if known.is_none() {
+            self.unnamed.update_value(|unnamed| {
+                if unnamed.len() < NAME_LIMIT {
+                    unnamed.insert(file.clone());
+                }
+            });
+        }
+        known.flatten().unwrap_or_else(|| format::short_file(file))
     }
 
     /// Shows an informational notification.

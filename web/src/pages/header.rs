@@ -16,10 +16,24 @@ use crate::components::user_switch::UserSwitch;
 use crate::pages::requests::RequestScope;
 use crate::session::{self, Session};
 use crate::user::{self, parse_user};
-use crate::{rest, server_url};
+use crate::{lookups, rest, server_url};
 
 #[component]
 pub fn Header(session: Session) -> impl IntoView {
+    lookups::track_names(session);
+    lookups::track_cluster(session);
+    let failed_rollouts = lookups::track_failed_rollouts(session);
+    let alarms = dynamic(move || {
+        let items = failed_rollouts().into_iter().map(|(rollout, href)| views::status::failed_rollout(&rollout, href));
+        items.collect::<Vec<_>>().into_any()
+    });
+    let link_help = part(move || {
+        if session.in_cluster.get()? {
+            session.model.with(views::status::invitation_help)
+        } else {
+            session.model.with(views::status::link_help)
+        }
+    });
     let headline = move || session.model.with(Headline::of);
     let tone = text(move || match headline() {
         _ if session.stale.get() => "lost",
@@ -55,7 +69,7 @@ pub fn Header(session: Session) -> impl IntoView {
                         {part(move || has_problems.get().then(machines_link))}
                         {remedies(session)}
                         <small class="muted" data-testid="ledger">{ledger}</small>
-                        {part(move || session.model.with(views::status::link_help))}
+                        {link_help}
                         <ul
                             class="conditions"
                             role="list"
@@ -63,6 +77,7 @@ pub fn Header(session: Session) -> impl IntoView {
                             aria-live="polite"
                             data-testid="conditions"
                         >
+                            {alarms}
                             {conditions}
                         </ul>
                     </div>
@@ -81,7 +96,7 @@ pub fn Header(session: Session) -> impl IntoView {
     }
 }
 
-/// Renders the headline in two parts, so that long problems cannot push the counts out of view.
+/// Renders the headline in two parts, which a narrow page shows on separate lines.
 fn heading(session: Session) -> impl IntoView {
     let parts = move || session.model.with(Headline::parts);
     let lead = move || {
@@ -97,7 +112,7 @@ fn heading(session: Session) -> impl IntoView {
     };
     let counts = text(move || parts().map_or_else(|| "Grapevine".to_owned(), |(_, counts)| counts));
     view! {
-        <h1 data-testid="headline" title=text(move || parts().unwrap_or_default().0)>
+        <h1 data-testid="headline">
             <span>{text(lead)}</span>
             <span>{counts}</span>
         </h1>

@@ -3,7 +3,7 @@
 mod details;
 mod rollouts;
 
-use dashboard::fleet::matching_machines;
+use dashboard::fleet::{annotated, matching_machines};
 use dashboard::route::{MachinesRoute, Tab};
 use dashboard::views;
 use leptos::prelude::*;
@@ -31,7 +31,10 @@ pub fn Machines(session: Session) -> impl IntoView {
     refetch_on_fleet_change(
         session,
         move || is_shown.get().then_some(()),
-        move |()| async move { roster.set(rest::fleet::machines().await) },
+        move |()| async move {
+            let fetched = rest::fleet::machines().await;
+            roster.set(fetched.map(|machines| session.model.with_untracked(|model| annotated(model, machines))));
+        },
     );
     let rollout = move |file| {
         view! {
@@ -101,31 +104,62 @@ fn list(session: Session, roster: Roster, route: Memo<MachinesRoute>, selected: 
 
 /// Explains how to add a machine.
 fn instructions(session: Session, is_first: bool) -> AnyView {
-    let start = Signal::derive(move || {
-        let origin = session.model.with(|model| {
-            model.overview()?.peers.values().find(|peer| peer.state == PeerState::Origin).map(|peer| peer.addr)
-        });
-        let addr = match origin {
-            Some(addr) if addr.ip().is_unspecified() => {
-                format!("{}:{}", location().hostname().unwrap_or_default(), addr.port())
-            }
-            Some(addr) => addr.to_string(),
-            None => "SERVER:PEER_PORT".to_owned(),
-        };
-        vec![format!("grapevine peer --port 9201 --data-dir machine --peer {addr}")]
-    });
+    let steps = move || session.in_cluster.get().map(|is_in| if is_in { invitation(session) } else { link(session) });
     view! {
         <div class="add-machine" data-testid="add-machine">
             <h3>{if is_first { "No machines yet" } else { "Add a machine" }}</h3>
-            <p>"Start a peer that connects to this server. It appears here with its first report."</p>
-            <Commands lines=start />
-            <p>
-                "For other hosts, create a cluster with "<code>"grapevine cluster init"</code>
-                ", start the server with "<code>"--peer-host 0.0.0.0"</code>
-                " and enrol each host with "<code>"grapevine cluster invite"</code>"."
-            </p>
-            <p>"To link peers that are already running, start the server with "<code>"--peer HOST:PORT"</code>"."</p>
+            {part(steps)}
         </div>
+    }
+    .into_any()
+}
+
+/// Returns the address of the server's origin peer, as other hosts are likely to reach it.
+fn origin_address(session: Session) -> String {
+    let origin = session.model.with(|model| {
+        model.overview()?.peers.values().find(|peer| peer.state == PeerState::Origin).map(|peer| peer.addr)
+    });
+    match origin {
+        Some(addr) if addr.ip().is_unspecified() => {
+            format!("{}:{}", location().hostname().unwrap_or_default(), addr.port())
+        }
+        Some(addr) => addr.to_string(),
+        None => "SERVER:PEER_PORT".to_owned(),
+    }
+}
+
+/// Renders the steps for a cluster, which refuses machines that have not been invited.
+fn invitation(session: Session) -> AnyView {
+    let invite =
+        Signal::derive(move || vec![format!("grapevine cluster invite --address {}", origin_address(session))]);
+    let start = Signal::stored(vec!["grapevine peer --host 0.0.0.0 --port 9201 --data-dir machine".to_owned()]);
+    view! {
+        <p>"1. Create an invitation on the machine that created the cluster, with its "<code>"--data-dir"</code>"."</p>
+        <Commands lines=invite />
+        <p>
+            "2. On the new machine, run the "<code>"grapevine cluster join"</code>" command that it prints, adding "
+            <code>"--data-dir machine"</code>"."
+        </p>
+        <p>"3. Start a peer there. It appears here with its first report."</p>
+        <Commands lines=start />
+    }
+    .into_any()
+}
+
+/// Renders the steps for a server that accepts any peer.
+fn link(session: Session) -> AnyView {
+    let start = Signal::derive(move || {
+        vec![format!("grapevine peer --port 9201 --data-dir machine --peer {}", origin_address(session))]
+    });
+    view! {
+        <p>"Start a peer that connects to this server. It appears here with its first report."</p>
+        <Commands lines=start />
+        <p>
+            "For other hosts, create a cluster with "<code>"grapevine cluster init"</code>
+            ", start the server with "<code>"--peer-host 0.0.0.0"</code>
+            " and enrol each host with "<code>"grapevine cluster invite"</code>"."
+        </p>
+        <p>"To link peers that are already running, start the server with "<code>"--peer HOST:PORT"</code>"."</p>
     }
     .into_any()
 }

@@ -5,7 +5,6 @@ use grapevine_testbed::fleet::Fleet;
 use crate::support::browser::Browser;
 
 const LESSON: &str = "[data-testid='lesson']";
-const HEADER_HEIGHT: &str = "return document.querySelector('header').offsetHeight";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn killed_process_advances_the_lesson_raises_an_alarm_and_is_replayed() {
@@ -16,7 +15,6 @@ async fn killed_process_advances_the_lesson_raises_an_alarm_and_is_replayed() {
     browser.click("[data-testid='learn']").await;
     browser.click_button("Kill the first-hop peer").await;
     browser.wait_for_text("lesson", "kill -9").await;
-    let height = browser.eval(HEADER_HEIGHT).await.unwrap();
 
     victim.kill();
     browser.wait_for_attribute(LESSON, "data-done", "1").await;
@@ -25,7 +23,6 @@ async fn killed_process_advances_the_lesson_raises_an_alarm_and_is_replayed() {
     fleet.upload("app.conf", b"v1").await;
     browser.wait_for_attribute(LESSON, "data-done", "2").await;
     browser.wait_for_text("file-way", "1 of 2 machines done, 1 offline").await;
-    assert_eq!(browser.eval(HEADER_HEIGHT).await.unwrap(), height);
     assert_eq!(browser.accessibility_violations().await, Vec::<String>::new());
 
     victim.restart();

@@ -129,3 +129,36 @@ async fn rejected_updates_are_shown_with_sender_and_reason() {
     browser.screenshot("rejected-updates.png").await;
     assert_eq!(browser.console_errors().await, Vec::<String>::new());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_shows_the_invitation_steps() {
+    let fleet = Fleet::cluster(0, &[]);
+    let browser = open(&fleet, "#machines").await;
+    browser.wait_for_text("link-help", "grapevine cluster invite").await;
+    let steps = browser.wait_for_text("add-machine", "grapevine cluster join").await.text().await.unwrap();
+    assert!(!steps.contains("--peer"), "{steps}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sign_in_keeps_a_deep_link_and_an_alarm_names_another_owners_rollout() {
+    let fleet = Fleet::open(0, &[]);
+    let hook = FailingHook::new("syntax error");
+    let _peer = fleet.peer("web-1", &hook.flags());
+    let file = fleet.upload("nginx.conf", b"broken").await;
+    fleet.wait_for_rollout(&file, |rollout| rollout.counts.failed == 1).await;
+    let token = add_user_with_token(fleet.server.dir(), "vera", UserRole::Viewer);
+    let browser = Browser::open(&format!("{}/signin", fleet.url)).await;
+    browser.eval("setTimeout(() => location.href = '/ui/#time')").await.unwrap();
+    browser.wait_until("return location.href.endsWith('/signin#time') && document.readyState == 'complete'").await;
+    browser.find("input").await.send_keys(format!("{token}\n")).await.unwrap();
+    browser.wait_until("return location.href.endsWith('/ui/#time')").await;
+    browser.wait_for_text("event-row", "nginx.conf v1 failed on web-1").await;
+
+    browser.wait_for_text("conditions", "alice/nginx.conf v1: 0 of 1 machine done, 1 failed").await;
+    browser.wait_for_attribute(".failed-rollout", "href", &format!("#rollout/{}", file.id)).await;
+    let metrics = json!({"width": 360, "height": 900, "deviceScaleFactor": 1, "mobile": false});
+    browser.devtools("Emulation.setDeviceMetricsOverride", metrics).await;
+    let fits = "return [...document.querySelectorAll('header h1, .conditions li')]
+                    .every(alarm => alarm.scrollWidth <= alarm.clientWidth)";
+    browser.wait_until(fits).await;
+}
