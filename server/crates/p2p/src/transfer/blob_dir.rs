@@ -325,7 +325,7 @@ impl BlobDir {
                         .extension()
                         .is_some_and(|extension| extension == "new" || extension == LAYERED_EXTENSION) =>
                 {
-                    remove(&path)?
+                    remove(&path)?;
                 }
                 Some(_) => {}
             }

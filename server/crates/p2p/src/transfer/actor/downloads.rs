@@ -134,22 +134,31 @@ impl Actor {
             self.report(ContentEvent::Gone(Arc::clone(&update)));
         }
         let name = update.manifest;
-        match self.files.apply(Arc::clone(&update)) {
-            RefChange { added: Some(new), released } => {
-                let mut previous = released.map(|previous| self.supersede(previous)).unwrap_or_default();
-                // A candidate reuses the chunks of the version that it would replace.
-                previous.extend(candidate_of(&update).and_then(|file| self.files.blob_of(&file)));
-                self.start_download(new, previous);
-            }
-            RefChange { added: None, released } => {
-                if let Some(name) = name.filter(|_| !update.deleted) {
-                    self.on_new_reference(name, update);
-                }
-                if let Some(previous) = released {
-                    self.release_blob(previous);
-                }
-            }
+        let before = self.files.blob_of(&update.file);
+        let RefChange { added, released } = self.files.apply(Arc::clone(&update));
+        // A promoted version is already known under a name that this peer may skip.
+        let is_wanted = !update.deleted && self.policy.follow != Follow::Origin && self.policy.follow.wants(&update);
+        if let Some(new) = added.or_else(|| name.filter(|name| is_wanted && self.is_absent(*name))) {
+            // The previous version is reused even if another file keeps it.
+            let mut previous = released.map_or_else(|| Vec::from_iter(before), |previous| self.supersede(previous));
+            // A candidate reuses the chunks of the version that it would replace.
+            previous.extend(candidate_of(&update).and_then(|file| self.files.blob_of(&file)));
+            return self.start_download(new, previous);
         }
+        if let Some(name) = name.filter(|_| !update.deleted) {
+            self.on_new_reference(name, update);
+        }
+        if let Some(previous) = released {
+            self.release_blob(previous);
+        }
+    }
+
+    /// Returns whether a blob is neither stored nor being downloaded.
+    fn is_absent(&self, name: ManifestHash) -> bool {
+        self.inventory.complete(name).is_none()
+            && !self.stalled.contains_key(&name)
+            && self.fetcher.rest_bytes(name).is_none()
+            && self.inventory.partial(name).is_none()
     }
 
     /// Handles another file referring to a known blob. The blob may be stored already, or may only now match the
