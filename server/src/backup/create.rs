@@ -26,6 +26,8 @@ use crate::backup::layers::LayeredCopier;
 use crate::backup::recovery::MARKER_FILE;
 use crate::backup::{history, state};
 
+type CopiedBlob = (ContentHash, Result<Checksum, Damage>);
+
 #[derive(Debug)]
 pub struct Created {
     pub manifest: BackupManifest,
@@ -151,7 +153,7 @@ impl Run {
         &self,
         referenced: &[(ContentHash, u64)],
         trusted: &BTreeMap<ContentHash, u64>,
-    ) -> Result<Vec<(ContentHash, Result<Checksum, Damage>)>, BackupError> {
+    ) -> Result<Vec<CopiedBlob>, BackupError> {
         let source = |hash| self.source.join(BLOBS_DIR).blob(hash);
         let target_dir = self.backup.root.join(BLOBS_DIR);
         let plain = in_parallel(referenced, |&(blake3, size_bytes)| {
@@ -169,11 +171,11 @@ impl Run {
             Ok(Some((checksum, Some(copied).filter(|copied| copied.is_ok() || !source(blake3).is_layered()))))
         })?;
         let mut results = Vec::new();
-        let mut copier = None;
+        let mut layered = None;
         for (checksum, copied) in plain {
             let copied = match copied {
                 Some(copied) => copied,
-                None => copier
+                None => layered
                     .get_or_insert_with(|| LayeredCopier::new(target_dir.clone(), &self.writer))
                     .copy(&source(checksum.blake3), checksum)?,
             };

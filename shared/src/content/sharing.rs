@@ -1,6 +1,6 @@
 //! Finds the bytes that a blob has in common with an earlier one, its *base*, and decides which packs it shares.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::content::manifest::{ChunkLocation, Manifest};
@@ -31,7 +31,7 @@ pub fn chunks(manifest: &Manifest) -> impl Iterator<Item = ChunkLocation> {
 impl Matches {
     /// Matches the chunks that two blobs have in common.
     pub fn between(manifest: &Manifest, base: &Manifest) -> Self {
-        let mut offsets = HashMap::new();
+        let mut offsets = BTreeMap::new();
         for chunk in chunks(base) {
             offsets.entry(chunk.hash).or_insert(chunk.offset);
         }

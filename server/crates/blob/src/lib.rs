@@ -5,7 +5,6 @@
 //! deleted, so no index of references is needed. A plain blob is a valid pack.
 
 #![doc(hidden)]
-#![expect(clippy::missing_errors_doc, reason = "every error is an I/O error")]
 
 mod blob;
 pub mod digest;

@@ -148,7 +148,10 @@ impl BlobStore {
         if let Err(error) = manifests::save(&self.dir, staged.hash, staged.size_bytes, &staged.manifest) {
             warn!(%error, content = %staged.hash, "failed to save a blob's manifest");
         }
-        directory::install(staged.path(), &self.dir, staged.hash).map_err(BlobError::io("rename a blob into place"))
+        let installed = directory::install(staged.path(), &self.dir, staged.hash);
+        // Deletes whatever remains under the temporary name.
+        drop(staged);
+        installed.map_err(BlobError::io("rename a blob into place"))
     }
 
     /// Deletes a blob if it exists. Anything other than a regular file moves to `lost` instead. Performs blocking I/O.

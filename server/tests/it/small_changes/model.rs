@@ -79,8 +79,8 @@ pub(crate) async fn run(fleet: &mut Fleet, other: Option<&Fleet>, wait_for_space
 fn chunk_list(content: &[u8]) -> Vec<u8> {
     let mut scanner = Scanner::default();
     scanner.push(content).unwrap();
-    let scanned = scanner.finish(ContentHash([0; 32])).unwrap();
-    let manifest = Manifest::from_bytes(scanned.name, &scanned.bytes).unwrap();
+    let built = scanner.finish(ContentHash([0; 32])).unwrap();
+    let manifest = Manifest::from_bytes(built.name, &built.bytes).unwrap();
     chunks(&manifest).map(|chunk| chunk.hash.0).collect::<BTreeSet<_>>().into_iter().flatten().collect()
 }
 

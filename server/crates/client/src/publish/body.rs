@@ -44,18 +44,18 @@ pub(super) fn start(source: Arc<Source>, delta: Option<Delta>) -> Upload {
     let guard = token.clone().drop_guard();
     let runtime = Handle::current();
     let reader = spawn_blocking(move || {
-        let send = |part, position| match runtime.block_on(token.run_until_cancelled(parts.send((part, position)))) {
+        let enqueue = |part, position| match runtime.block_on(token.run_until_cancelled(parts.send((part, position)))) {
             Some(Ok(())) => Ok(()),
             Some(Err(_)) | None => Err(io::Error::from(io::ErrorKind::BrokenPipe)),
         };
         if let Some(delta) = delta {
-            return delta.encode(&source, &runtime, send);
+            return delta.encode(&source, &runtime, enqueue);
         }
         let mut content = Vec::new();
         source.write(&mut content)?;
         let hash = ContentHash(blake3::hash(&content).into());
         if !content.is_empty() {
-            send(content, source.size_bytes()).map_err(TreeError::Output)?;
+            enqueue(content, source.size_bytes()).map_err(TreeError::Output)?;
         }
         Ok(Some(hash))
     });

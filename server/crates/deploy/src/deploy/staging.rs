@@ -39,6 +39,13 @@ pub(super) struct Staged {
 }
 
 impl Staged {
+    pub(super) fn has_base_changed(&self) -> Result<bool, DeployError> {
+        let Some((base, links)) = &self.base else { return Ok(false) };
+        Ok(links.have_changed(&self.content, base)?)
+    }
+}
+
+impl Staged {
     /// Removes what a rejected first release has put in the shared directory, so that the next one supplies it.
     pub(super) fn unseed(&self) -> Result<(), DeployError> {
         for path in self.seeded.iter().filter(|_| self.base.is_none()) {
@@ -138,11 +145,6 @@ impl Releases {
             created.extend(linker.link(shared).map_err(TreeError::io("share", &self.link().join(shared)))?);
         }
         Ok(created)
-    }
-
-    pub(super) fn has_base_changed(&self, staged: &Staged) -> Result<bool, DeployError> {
-        let Some((base, links)) = &staged.base else { return Ok(false) };
-        Ok(links.have_changed(&staged.content, base)?)
     }
 
     /// Undoes what a command of the new release has written to its base through hard links.

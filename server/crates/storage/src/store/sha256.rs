@@ -43,6 +43,7 @@ impl Store {
         running.insert(content, result.clone());
         let store = self.clone();
         let file = file.clone();
+        #[expect(clippy::disallowed_methods, reason = "outlives the request, and is repeated if a shutdown ends it")]
         tokio::spawn(async move {
             match store.compute_sha256(&file, content).await {
                 Ok(sha256) => drop(sender.send_replace(Some(sha256))),

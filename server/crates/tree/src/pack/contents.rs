@@ -69,6 +69,7 @@ impl Contents {
     pub fn listing(&self) -> Listing {
         let now = SystemTime::now();
         let waits = self.items.iter().filter_map(|item| item.settled?.duration_since(now).ok());
+        #[expect(clippy::disallowed_methods, reason = "packing blocks anyway")]
         std::thread::sleep(waits.filter(|wait| *wait <= TIME_RESOLUTION).max().unwrap_or_default());
         let now = SystemTime::now();
         let mut listing = Listing::default();

@@ -177,7 +177,7 @@ impl Attempt<'_> {
     async fn run_trial(&mut self, grant: Grant, candidate: &Candidate, offer: &Offer) -> Result<(), Stop> {
         // The service may have written to a linked file while the candidate waited.
         let waiting = self.memory.trial.staged.clone().ok_or(Stop::Aborted)?;
-        if self.on_disk(move |releases, _| releases.has_base_changed(&waiting)).await? {
+        if self.on_disk(move |_, _| waiting.has_base_changed()).await? {
             self.prepare(candidate, offer).await?;
         }
         let (trial, staged) = self.state.trial.clone().zip(self.memory.trial.staged.clone()).ok_or(Stop::Aborted)?;

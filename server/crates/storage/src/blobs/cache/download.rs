@@ -179,7 +179,9 @@ impl Cache {
         if digest::hash(&blob, &[]).map_err(unreadable)? != Some(hash) {
             // The damage may be in the cache. The next download shows whether it is in the bucket.
             if !suppliers.is_empty() {
-                suppliers.into_iter().for_each(|supplier| self.discard(supplier));
+                for supplier in suppliers {
+                    self.discard(supplier);
+                }
                 return Err(BlobError::Interrupted);
             }
             return Err(BlobError::Bad(BlobFault::Bytes { read: Inode::of(&blob.metadata().map_err(unreadable)?) }));
