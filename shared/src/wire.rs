@@ -39,6 +39,10 @@ pub mod peer_view;
 pub mod policy;
 pub mod queue;
 pub mod receipts;
+#[doc(hidden)]
+pub mod release_status;
+#[doc(hidden)]
+pub mod releases;
 pub mod replica_view;
 pub mod rest;
 pub mod revocations;

@@ -5,6 +5,7 @@ use utoipa::ToSchema;
 
 use crate::ids::{FileId, Version};
 use crate::wire::fleet::MachineOut;
+use crate::wire::releases::{AbortedOut, Note};
 use crate::wire::rest::FileOut;
 use crate::wire::status::{
     MAX_DEPLOYMENTS, MAX_ITEMS, MAX_NAME_BYTES, Message, Report, Revision, ServerMessage, StatusError, limit,
@@ -87,6 +88,12 @@ pub struct VersionOut {
     /// Number of machines in the roster that run this version now.
     #[serde(default)]
     pub running: u32,
+    #[serde(flatten)]
+    pub note: Note,
+    /// The staged rollouts that began on top of this version and did not replace it, newest first. The latest 100 of a
+    /// file are kept.
+    #[serde(default)]
+    pub aborted: Vec<AbortedOut>,
 }
 
 /// A health problem of a machine's deployments. All are warnings.

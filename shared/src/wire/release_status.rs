@@ -1,0 +1,86 @@
+//! What is live where: the state of a deployed name on each machine, as the REST API shows it. Internal.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::ids::PeerId;
+use crate::wire::policy::Policy;
+use crate::wire::releases::Note;
+use crate::wire::staged::{StagesOut, StagesState};
+
+/// A name and the machines that deploy it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ReleaseOut {
+    /// File ID.
+    pub id: String,
+    pub owner_id: String,
+    pub filename: String,
+    /// The latest version.
+    pub version: u64,
+    /// When `stages` began, or else when the latest version was published (RFC 3339).
+    pub changed_at: String,
+    /// The note of the same change.
+    pub note: Note,
+    /// The policy for the next upload.
+    pub policy: Option<Policy>,
+    /// The open or aborted rollout on top of the latest version.
+    pub stages: Option<StagesOut>,
+    /// Numbers of machines by state. States without machines are omitted.
+    pub counts: BTreeMap<ReleaseState, u32>,
+    /// Sorted by state and name. `GET /releases` lists at most one: the machine that was asked for, or else the first
+    /// that has failed or is offline.
+    pub machines: Vec<ReleaseMachine>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ReleaseState {
+    /// It failed the latest version or the candidate, or its live release is unhealthy.
+    Failed,
+    /// It has passed its trial of the candidate.
+    Healthy,
+    /// It is in its trial.
+    Trying,
+    /// It is activating the latest version, or returning to it.
+    Deploying,
+    /// It runs the latest version.
+    Live,
+    /// It has the candidate, and waits for its turn.
+    Ready,
+    Downloading,
+    /// It has not reported on the latest version.
+    Pending,
+    /// It has not reported since the server started, a few seconds ago.
+    Reconnecting,
+    Offline,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ReleaseMachine {
+    /// Peer ID, as 64 hexadecimal digits.
+    #[schema(value_type = String)]
+    pub id: PeerId,
+    pub name: String,
+    pub state: ReleaseState,
+    /// The version that it runs. A candidate has the number that it would become.
+    pub live_version: Option<u64>,
+    /// Why it failed, followed by the end of the command's output, if any.
+    pub error: Option<String>,
+}
+
+impl ReleaseOut {
+    pub fn count(&self, state: ReleaseState) -> u32 {
+        self.counts.get(&state).copied().unwrap_or(0)
+    }
+
+    pub fn total(&self) -> u32 {
+        self.counts.values().sum()
+    }
+
+    /// Returns the rollout if it is running or paused.
+    pub fn open_stages(&self) -> Option<&StagesOut> {
+        self.stages.as_ref().filter(|stages| stages.state != StagesState::Aborted)
+    }
+}
