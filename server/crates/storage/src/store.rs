@@ -30,9 +30,13 @@ pub mod metadata;
 pub mod migration;
 pub mod multi_host;
 pub mod names;
+#[doc(hidden)]
+pub mod notes;
 pub mod outbox;
 pub mod precondition;
 mod recovery;
+#[doc(hidden)]
+pub mod releases;
 #[doc(hidden)]
 pub mod rollouts;
 pub mod schema;

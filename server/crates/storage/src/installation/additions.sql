@@ -31,3 +31,21 @@ CREATE TABLE IF NOT EXISTS rollouts (
     rollout text NOT NULL
 );
 CREATE INDEX IF NOT EXISTS rollouts_active ON rollouts (is_active);
+
+CREATE TABLE IF NOT EXISTS version_notes (
+    file text COLLATE "C" NOT NULL,
+    version bigint NOT NULL,
+    note text NOT NULL,
+    PRIMARY KEY (file, version)
+);
+
+CREATE TABLE IF NOT EXISTS rollout_notes (
+    file text COLLATE "C" NOT NULL,
+    started_ms bigint NOT NULL,
+    base bigint NOT NULL,
+    content text NOT NULL,
+    size_bytes bigint NOT NULL,
+    note text NOT NULL,
+    reason text,
+    PRIMARY KEY (file, started_ms)
+);

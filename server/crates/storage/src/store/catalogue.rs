@@ -82,6 +82,10 @@ impl<T> Committed<T> {
         self
     }
 
+    pub(super) fn value(&self) -> &T {
+        &self.value
+    }
+
     pub(super) fn map<U>(self, convert: impl FnOnce(T) -> U) -> Committed<U> {
         Committed { value: convert(self.value), change: self.change, released: self.released }
     }

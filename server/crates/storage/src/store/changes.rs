@@ -19,7 +19,7 @@ use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord, ShareRecord, describe};
 use crate::store::outbox::{self, Change};
 use crate::store::precondition::Precondition;
-use crate::store::{Created, NewContent, StoreInner, idempotency, new_file_id};
+use crate::store::{Created, NewContent, StoreInner, idempotency, new_file_id, notes};
 
 impl StoreInner {
     /// Records that a read found the blob of `file` missing or damaged.
@@ -149,6 +149,7 @@ impl StoreInner {
             ..self.next_version(connection, previous, true)?
         };
         let blobs = self.release_blobs(connection, &file.id)?;
+        notes::delete(connection, &file.id)?;
         self.add_version(connection, &file, ChangeKind::Deleted)?;
         Ok(Committed::changed(file.clone(), ChangeKind::Deleted, &file, shared_with).releasing(blobs))
     }

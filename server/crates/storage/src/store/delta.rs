@@ -2,9 +2,11 @@
 
 use std::collections::HashMap;
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::TryStreamExt as _;
 use grapevine_base::names::QualifiedName;
 use shared::content::sharing::MIN_SHARED_BYTES;
 use shared::ids::ChunkHash;
@@ -14,6 +16,7 @@ use crate::blobs::writer::{BlobWriter, StagedBlob};
 use crate::store::Store;
 use crate::store::error::StoreError;
 use crate::store::known_chunks::{Base, KnownChunks};
+use crate::store::metadata::FileRecord;
 
 /// Sharing begins with a run of this length. Until then, the blob is hashed and sent to the bucket as it arrives.
 const MIN_FIRST_RUN_BYTES: u64 = 1 << 20;
@@ -51,16 +54,38 @@ impl Store {
     pub async fn receive_delta(&self, name: &QualifiedName, bytes_max: u64) -> Result<DeltaWriter, StoreError> {
         let known = self.known_chunks(name).await?;
         let blob = self.receive(bytes_max).await?;
-        let may_share = match &self.inner.host {
-            Some(host) if known.latest.is_some() => host.objects.are_hosts_upgraded().await?,
-            Some(_) | None => true,
-        };
+        let may_share = known.latest.is_some() && self.may_share().await?;
         let store = self.clone();
         Ok(DeltaWriter { store, known, short_chunks: HashMap::new(), blob, run: 0..0, may_share, is_sharing: false })
     }
+
+    /// Stages the content of a version again, to be published under another name. A large one is not copied.
+    ///
+    /// # Errors
+    /// Fails if the content is pruned, missing or damaged.
+    pub async fn stage_again(&self, file: &FileRecord) -> Result<StagedBlob, StoreError> {
+        let mut blob = self.receive(file.size_bytes).await?;
+        let is_shared = file.size_bytes >= MIN_SHARED_BYTES && self.may_share().await?;
+        if let Some(manifest) = self.manifest(file).await?.filter(|_| is_shared) {
+            blob.repeat(&self.open_blob(file).await?, &Arc::new(manifest), 0..file.size_bytes).await?;
+            return Ok(blob.finish_with(true).await?);
+        }
+        let store = self.clone();
+        let source = file.clone();
+        let reader = self.open_content(file, 0..file.size_bytes).await?;
+        let mut blocks = pin!(reader.into_blocks(move |error| store.report_content(&source, error)));
+        while let Some(block) = blocks.try_next().await? {
+            blob.write(block).await?;
+        }
+        Ok(blob.finish().await?)
+    }
+
+    async fn may_share(&self) -> Result<bool, StoreError> {
+        let Some(host) = &self.inner.host else { return Ok(true) };
+        Ok(host.objects.are_hosts_upgraded().await?)
+    }
 }
 
-#[expect(clippy::missing_errors_doc, reason = "described by `DeltaError`")]
 impl DeltaWriter {
     /// Returns the size of the version that the upload may share data with.
     pub fn base_bytes(&self) -> u64 {

@@ -8,6 +8,7 @@ use grapevine_base::names::QualifiedName;
 use shared::gossip::config::VERSION_STEP;
 use shared::ids::{ContentHash, FileId, UserId, Version};
 use shared::wire::queue::ChangeKind;
+use shared::wire::releases::{Note, Origin};
 use shared::wire::update::FileUpdate;
 use tracing::warn;
 
@@ -18,7 +19,7 @@ use crate::store::catalogue::Committed;
 use crate::store::error::{NameConflict, StoreError};
 use crate::store::metadata::{self, FileRecord};
 use crate::store::precondition::Precondition;
-use crate::store::{NewContent, Store, StoreInner, lock_if_owner, new_file_id, search};
+use crate::store::{NewContent, Store, StoreInner, lock_if_owner, new_file_id, notes, search};
 
 /// Not part of the schema: queries work without it, and release 0.1.0 maintains it without knowing it.
 const CREATE_INDEX: &str = "CREATE INDEX IF NOT EXISTS versions_by_name ON versions (name)";
@@ -84,6 +85,25 @@ impl Store {
         precondition: Precondition,
         version: Version,
     ) -> Result<Published, StoreError> {
+        let publisher = user.clone();
+        self.roll_back_as(file, user, precondition, version, publisher).await
+    }
+
+    /// Like [`Self::roll_back`], for a `publisher` who acts for `user`. Internal.
+    ///
+    /// # Errors
+    /// Fails like [`Self::roll_back`].
+    #[doc(hidden)]
+    pub async fn roll_back_as(
+        &self,
+        file: FileId,
+        user: UserId,
+        precondition: Precondition,
+        version: Version,
+        publisher: UserId,
+    ) -> Result<Published, StoreError> {
+        let origin = Some(Origin::Rollback { version: version.0 });
+        let note = Note { publisher: Some(publisher.to_string()), message: None, origin };
         let roll_back = move |inner: &StoreInner, connection: &dyn Sql| {
             let latest = lock_if_owner(connection, &file, &user, &Precondition::ANY)?;
             let old = metadata::version(connection, &file, version)?.ok_or(StoreError::NotFound)?;
@@ -97,6 +117,7 @@ impl Store {
             let FileRecord { version, name, stored_ms, .. } = inner.next_version(connection, latest.clone(), false)?;
             let file = FileRecord { version, name, stored_ms, ..old };
             inner.add_version(connection, &file, ChangeKind::Updated)?;
+            notes::add_for_version(connection, &file.id, file.version, &note)?;
             let released = inner.prune_versions(connection, &file.id)?;
             inner.end_rollout(connection, &latest, changed(connection, &file, ChangeKind::Updated, released)?)
         };

@@ -13,7 +13,7 @@ use crate::store::catalogue::Committed;
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord};
 use crate::store::precondition::Precondition;
-use crate::store::{Store, StoreInner, candidate_blob, lock_if_owner};
+use crate::store::{Store, StoreInner, candidate_blob, lock_if_owner, notes};
 
 /// The latest rollouts of all files, for metrics.
 #[derive(Debug, Clone, Copy, Default)]
@@ -65,6 +65,22 @@ impl Store {
         Ok(self.db.read(move |sql| load(sql, &file)).await?)
     }
 
+    /// Returns the version that the candidate of a file's open rollout would become. The caller checks access to the file.
+    ///
+    /// # Errors
+    /// Fails on a database error.
+    #[doc(hidden)]
+    pub async fn candidate(&self, file: FileId) -> Result<Option<FileRecord>, StoreError> {
+        let read = move |sql: &dyn Sql| {
+            let Some(open) = load(sql, &file)?.filter(Rollout::is_open) else { return Ok(None) };
+            let update = open.candidate.update;
+            let describe =
+                |stored| FileRecord { id: update.file, version: update.version, name: update.name, ..stored };
+            Ok::<_, DbError>(candidate_blob::load(sql, &file)?.map(describe))
+        };
+        Ok(self.db.read(read).await?)
+    }
+
     /// Returns the rollouts that need steps, and the database's time.
     ///
     /// # Errors
@@ -111,6 +127,7 @@ impl Store {
                 promoted = Some(version);
             }
             if was_open && !rollout.is_open() {
+                notes::end_rollout(sql, &rollout)?;
                 released.extend(inner.schedule_deletion(sql, candidate_blob::release(sql, &file)?)?);
             }
             if is_deleted {

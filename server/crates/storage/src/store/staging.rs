@@ -1,8 +1,9 @@
 //! Makes new content a candidate instead of a version if its file has a policy. Internal.
 
 use grapevine_base::names::QualifiedName;
-use shared::ids::{FileId, UserId};
+use shared::ids::{ContentHash, FileId, UserId};
 use shared::wire::queue::ChangeKind;
+use shared::wire::releases::Note;
 use shared::wire::staged::{Rollout, State};
 use shared::wire::trial::Candidate;
 use shared::wire::update::FileUpdate;
@@ -12,8 +13,8 @@ use crate::store::catalogue::Committed;
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord};
 use crate::store::names::{Published, lock_named};
-use crate::store::precondition::Precondition;
-use crate::store::{NewContent, Store, StoreInner, candidate_blob, lock_if_owner, rollouts};
+use crate::store::precondition::{Precondition, Versions};
+use crate::store::{NewContent, Store, StoreInner, candidate_blob, lock_if_owner, notes, rollouts};
 
 /// How to treat a policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,6 +24,15 @@ pub enum Staging {
     Obey,
     /// Like [`Self::Obey`], but no online machine could try a candidate.
     Impossible,
+}
+
+/// How and why content is published.
+#[derive(Debug, Clone)]
+pub struct Intent {
+    pub staging: Staging,
+    pub note: Note,
+    /// The content of an open rollout that a conditional publication by name may replace.
+    pub supersedes: Option<ContentHash>,
 }
 
 #[derive(Debug)]
@@ -46,16 +56,20 @@ impl Store {
         precondition: Precondition,
         may_create: bool,
         mut new: NewContent,
-        staging: Staging,
+        intent: Intent,
     ) -> Result<Publication, StoreError> {
         let object = self.store_object(&mut new.received).await?;
         self.change(object, move |inner, sql| {
             let latest = lock_named(sql, &name, 1)?.pop();
             let publish = |new| inner.publish(sql, &name, &precondition, may_create, new);
-            match latest {
-                Some(latest) => inner.stage_or(sql, &latest, &precondition, new, staging, publish),
-                None => Ok(publish(new)?.map(Publication::Version)),
+            let Some(latest) = latest else { return noted(sql, publish(new)?, &intent.note) };
+            // Two jobs that both expect the latest version must not replace each other's candidate.
+            let expected = [Some(new.received.hash), intent.supersedes];
+            let is_other = |open: Rollout| open.is_open() && !expected.contains(&open.candidate.update.content);
+            if precondition.these != Versions::Any && rollouts::load(sql, &latest.id)?.is_some_and(is_other) {
+                return Err(StoreError::VersionMismatch { current: latest.version });
             }
+            inner.stage_or(sql, &latest, &precondition, new, &intent, publish)
         })
         .await
     }
@@ -71,7 +85,7 @@ impl Store {
         user: UserId,
         precondition: Precondition,
         mut new: NewContent,
-        staging: Staging,
+        intent: Intent,
     ) -> Result<Publication, StoreError> {
         let object = self.store_object(&mut new.received).await?;
         self.change(object, move |inner, sql| {
@@ -83,10 +97,19 @@ impl Store {
                 Ok(replaced
                     .map(|file| Published { change: (file.version != before).then_some(ChangeKind::Updated), file }))
             };
-            inner.stage_or(sql, &latest, &precondition, new, staging, replace)
+            inner.stage_or(sql, &latest, &precondition, new, &intent, replace)
         })
         .await
     }
+}
+
+/// Adds `note` to the version, if the transaction has created one.
+fn noted(sql: &dyn Sql, committed: Committed<Published>, note: &Note) -> Result<Committed<Publication>, StoreError> {
+    let Published { file, change } = committed.value();
+    if change.is_some() {
+        notes::add_for_version(sql, &file.id, file.version, note)?;
+    }
+    Ok(committed.map(Publication::Version))
 }
 
 impl StoreInner {
@@ -112,13 +135,13 @@ impl StoreInner {
         latest: &FileRecord,
         precondition: &Precondition,
         new: NewContent,
-        staging: Staging,
+        Intent { staging, note, .. }: &Intent,
         publish: impl FnOnce(NewContent) -> Result<Committed<Published>, StoreError>,
     ) -> Result<Committed<Publication>, StoreError> {
         let policy = rollouts::policy(sql, &latest.id)?;
-        let is_staged = staging != Staging::Bypass && latest.content != Some(new.received.hash);
+        let is_staged = *staging != Staging::Bypass && latest.content != Some(new.received.hash);
         let Some(policy) = policy.filter(|_| is_staged) else {
-            return self.end_rollout(sql, latest, publish(new)?.map(Publication::Version));
+            return self.end_rollout(sql, latest, noted(sql, publish(new)?, note)?);
         };
         precondition.check(latest.version)?;
         let now_ms = rollouts::now_ms(sql)?;
@@ -142,7 +165,7 @@ impl StoreInner {
             self.persist_blob(sql, new.received)?;
             return Ok(Committed::unchanged(Publication::Candidate(Box::new(open), file)));
         }
-        if staging == Staging::Impossible {
+        if *staging == Staging::Impossible {
             return Ok(Committed::unchanged(Publication::Refused));
         }
         let released = self.schedule_deletion(sql, candidate_blob::release(sql, &file.id)?)?;
@@ -151,6 +174,7 @@ impl StoreInner {
         let candidate = Candidate { rollout: started_ms, base: latest.version, update: self.describe_candidate(&file) };
         let rollout = Rollout::new(candidate, policy, now_ms);
         rollouts::save(sql, &rollout)?;
+        notes::add_for_rollout(sql, &rollout, note)?;
         Ok(Committed::unchanged(Publication::Candidate(Box::new(rollout), file)).releasing(released))
     }
 

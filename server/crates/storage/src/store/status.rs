@@ -15,6 +15,15 @@ pub enum FileScope {
     User(UserId),
 }
 
+impl FileScope {
+    pub(super) fn latest(&self, sql: &dyn Sql, file: &FileId) -> Result<FileRecord, StoreError> {
+        match self {
+            Self::All => metadata::latest(sql, file)?.ok_or(StoreError::NotFound),
+            Self::User(user) => latest_if_visible(sql, file, user),
+        }
+    }
+}
+
 impl Store {
     /// Returns a version of a file, by default the latest, together with the latest version number.
     ///
@@ -27,10 +36,7 @@ impl Store {
         version: Option<Version>,
     ) -> Result<(FileRecord, Version), StoreError> {
         let find = move |connection: &dyn Sql| {
-            let mut record = match &scope {
-                FileScope::All => metadata::latest(connection, &file)?.ok_or(StoreError::NotFound)?,
-                FileScope::User(user) => latest_if_visible(connection, &file, user)?,
-            };
+            let mut record = scope.latest(connection, &file)?;
             let latest = record.version;
             if let Some(version) = version.filter(|version| *version != latest) {
                 record = metadata::version(connection, &file, version)?.ok_or(StoreError::NotFound)?;

@@ -16,7 +16,7 @@ pub(super) struct Table {
 }
 
 /// In the order of their foreign keys.
-pub(super) const TABLES: [Table; 10] = [
+pub(super) const TABLES: [Table; 12] = [
     Table {
         name: "meta",
         columns: "key, value",
@@ -35,6 +35,8 @@ pub(super) const TABLES: [Table; 10] = [
     Table { name: "outcomes", columns: "file, version, live, failed, offline", filter: "" },
     Table { name: "policies", columns: "file, policy", filter: "" },
     Table { name: "rollouts", columns: "file, state, is_active, due_ms, rollout", filter: "" },
+    Table { name: "version_notes", columns: "file, version, note", filter: "" },
+    Table { name: "rollout_notes", columns: "file, started_ms, base, content, size_bytes, note, reason", filter: "" },
 ];
 
 impl Table {

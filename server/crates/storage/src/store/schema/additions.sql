@@ -35,3 +35,23 @@ CREATE TABLE IF NOT EXISTS rollouts (
     rollout TEXT NOT NULL
 ) STRICT;
 CREATE INDEX IF NOT EXISTS rollouts_active ON rollouts (is_active);
+
+-- Who published each version and why, as JSON.
+CREATE TABLE IF NOT EXISTS version_notes (
+    file TEXT NOT NULL,
+    version INTEGER NOT NULL,
+    note TEXT NOT NULL,
+    PRIMARY KEY (file, version)
+) STRICT;
+
+-- The staged rollouts that have not become versions. `reason` says why one was aborted.
+CREATE TABLE IF NOT EXISTS rollout_notes (
+    file TEXT NOT NULL,
+    started_ms INTEGER NOT NULL,
+    base INTEGER NOT NULL,
+    content TEXT NOT NULL,
+    size_bytes INTEGER NOT NULL,
+    note TEXT NOT NULL,
+    reason TEXT,
+    PRIMARY KEY (file, started_ms)
+) STRICT;

@@ -1,0 +1,73 @@
+//! Reads what the catalogue knows about deployed names. Internal.
+
+use rusqlite::params;
+use shared::ids::FileId;
+use shared::wire::policy::Policy;
+use shared::wire::releases::Note;
+use shared::wire::staged::{Rollout, State};
+
+use crate::sql::{Row, Sql};
+use crate::sqlite::DbError;
+use crate::store::error::StoreError;
+use crate::store::metadata::FileRecord;
+use crate::store::status::FileScope;
+use crate::store::{Store, notes, rollouts};
+
+#[derive(Debug)]
+pub struct Release {
+    pub latest: FileRecord,
+    pub policy: Option<Policy>,
+    /// The open or aborted rollout on top of the latest version.
+    pub rollout: Option<Rollout>,
+    /// The note of `rollout`, or else of the latest version.
+    pub note: Note,
+}
+
+impl Store {
+    /// # Errors
+    /// Returns [`StoreError::NotFound`] if the file does not exist or is outside `scope`.
+    #[doc(hidden)]
+    pub async fn release(&self, scope: FileScope, file: FileId) -> Result<Release, StoreError> {
+        self.db.read(move |sql| Ok(release(sql, scope.latest(sql, &file)?)?)).await
+    }
+
+    /// Scans the next `limit` files that a machine has ever deployed, in the order of their IDs. Returns those in
+    /// `scope`, and the last ID unless the scan is complete.
+    ///
+    /// # Errors
+    /// Fails on a database error.
+    #[doc(hidden)]
+    pub async fn releases(
+        &self,
+        scope: FileScope,
+        after: Option<FileId>,
+        limit: u32,
+    ) -> Result<(Vec<Release>, Option<FileId>), StoreError> {
+        let read = move |sql: &dyn Sql| {
+            let select = "SELECT DISTINCT file FROM outcomes WHERE file > ?1 ORDER BY file LIMIT ?2";
+            let after = after.as_ref().map_or("", FileId::as_str);
+            let mut files = sql.all(select, params![after, limit], |row: &dyn Row| row.parsed(0))?;
+            let mut releases = Vec::new();
+            for file in &files {
+                match scope.latest(sql, file) {
+                    Err(StoreError::NotFound) => {}
+                    latest => releases.push(release(sql, latest?)?),
+                }
+            }
+            let has_more = files.len() == limit as usize;
+            Ok((releases, files.pop().filter(|_| has_more)))
+        };
+        self.db.read(read).await
+    }
+}
+
+fn release(sql: &dyn Sql, latest: FileRecord) -> Result<Release, DbError> {
+    let rollout = rollouts::load(sql, &latest.id)?.filter(|rollout| {
+        rollout.candidate.base == latest.version && (rollout.is_open() || matches!(rollout.state, State::Aborted(_)))
+    });
+    let note = match &rollout {
+        Some(rollout) => notes::of_rollout(sql, rollout)?,
+        None => notes::of_version(sql, &latest.id, latest.version)?,
+    };
+    Ok(Release { policy: rollouts::policy(sql, &latest.id)?, latest, rollout, note })
+}
