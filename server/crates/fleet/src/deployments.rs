@@ -1,5 +1,6 @@
 //! Records the results of deployments in the catalogue, where retention and rollbacks use them. Internal.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
@@ -7,12 +8,14 @@ use grapevine_storage::store::Store;
 use grapevine_storage::store::deployments::DeploymentChanges;
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::metadata::FileRecord;
+use grapevine_storage::store::releases::Release;
 use shared::ids::PeerId;
 use shared::wire::deploy_status::Disk;
+use shared::wire::release_status::{ReleaseMachine, ReleaseState};
 use tokio::time::sleep;
 use tracing::debug;
 
-use crate::Fleet;
+use crate::{Fleet, Listed};
 
 /// Minimum pause between commits, which batches the reports of many machines.
 const RECORD_PAUSE: Duration = Duration::from_millis(250);
@@ -65,6 +68,12 @@ impl Fleet {
     #[doc(hidden)]
     pub fn request_retry(&self, file: &FileRecord) {
         self.update(|roster| roster.request_retry(file));
+    }
+
+    /// Counts the machines that deploy a name by their state, and describes the `listed` ones.
+    #[doc(hidden)]
+    pub fn release(&self, release: &Release, listed: Listed) -> (BTreeMap<ReleaseState, u32>, Vec<ReleaseMachine>) {
+        self.0.roster.lock().release(&release.latest, release.rollout.as_ref(), listed)
     }
 
     #[doc(hidden)]

@@ -42,6 +42,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::deployments::Recorder;
 pub use crate::rollout::LegacyProbes;
+#[doc(hidden)]
+pub use crate::roster::releases::Listed;
 pub use crate::roster::summary::FleetSummary;
 use crate::roster::{MAX_MACHINES, Roster};
 use crate::store::{Loaded, Store, StoreError};
@@ -140,6 +142,11 @@ impl Fleet {
     /// Returns the ID of the server's origin peer.
     pub fn server(&self) -> PeerId {
         self.0.config.server
+    }
+
+    #[doc(hidden)]
+    pub fn cluster(&self) -> &Cluster {
+        &self.0.config.cluster
     }
 
     /// Returns all machines, sorted by their unique names.

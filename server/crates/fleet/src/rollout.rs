@@ -1,18 +1,23 @@
 //! Decides each machine's state in the rollout of one file version. Every rollout count comes from here.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use grapevine_base::clock;
 use shared::format::{self, printable};
 use shared::ids::{FileId, PeerId, UserId, Version};
 use shared::wire::deploy_status::{DeployCondition, UNKNOWN_NAME_DETAIL};
 use shared::wire::fleet::{MachineCondition, MachineState, RolloutCounts, RolloutMachine, RolloutState};
+use shared::wire::release_status::ReleaseState;
 use shared::wire::roster::MachineSource;
 use shared::wire::status::{Phase, Revision};
 
 use crate::file_states::FileState;
 use crate::machine::Machine;
 use crate::versions::Slot;
+
+/// How long after the server's start a machine may take to report again.
+const RECONNECTION_TIME: Duration = Duration::from_secs(10);
 
 /// The results of probing legacy peers for one file version.
 #[derive(Debug, Default)]
@@ -94,6 +99,28 @@ impl Rollout<'_> {
         Assessment { state, reported, other, is_conflict, holds }
     }
 
+    /// Returns the state of a machine that deploys the name, or `None` if the name refers to another file there.
+    pub(crate) fn release_state(&self, id: &PeerId, machine: &Machine) -> Option<ReleaseState> {
+        let Assessment { state, holds, reported, .. } = self.assess(id, machine);
+        let may_reconnect =
+            machine.state == MachineState::Offline && machine.last_seen_ms.is_some() && !machine.was_online;
+        Some(match state {
+            RolloutState::Skipped => return None,
+            RolloutState::Offline if reported.is_some_and(|it| it.phase.is_failure()) => ReleaseState::Failed,
+            _ if may_reconnect && machine.state_since.elapsed() < RECONNECTION_TIME => ReleaseState::Reconnecting,
+            _ if !machine.is_online() => ReleaseState::Offline,
+            RolloutState::Failed => ReleaseState::Failed,
+            RolloutState::Done => ReleaseState::Live,
+            RolloutState::Fetching if holds => ReleaseState::Deploying,
+            RolloutState::Fetching => ReleaseState::Downloading,
+            RolloutState::Pending | RolloutState::Legacy | RolloutState::Offline => ReleaseState::Pending,
+        })
+    }
+
+    pub(crate) fn error(&self, id: &PeerId, machine: &Machine) -> Option<String> {
+        error(&self.assess(id, machine))
+    }
+
     /// Describes one machine, with times relative to `stored_ms`.
     pub(crate) fn row(&self, id: PeerId, machine: &Machine, stored_ms: u64) -> RolloutMachine {
         let assessment = self.assess(&id, machine);
@@ -130,7 +157,7 @@ impl Rollout<'_> {
     }
 
     /// Of several releases of the file on one machine, returns the oldest.
-    fn current_version(&self, machine: &Machine) -> Option<Version> {
+    pub(crate) fn current_version(&self, machine: &Machine) -> Option<Version> {
         if let Some(live) = machine.live.get(self.file) {
             return live.first().copied();
         }

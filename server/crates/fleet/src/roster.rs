@@ -5,6 +5,7 @@ mod discovery;
 mod last_reports;
 mod publishing;
 mod rejections;
+pub(crate) mod releases;
 pub(crate) mod reports;
 mod sharing;
 pub(crate) mod summary;
