@@ -1,5 +1,6 @@
 //! The HTTP API: route table, middleware stack and shared handler state.
 
+mod diff;
 pub mod error;
 pub mod etag;
 pub mod extract;
@@ -58,15 +59,24 @@ use crate::monitor::{Components, Host, Monitor};
 use crate::public_url::{AllowedHost, BasePath};
 use crate::routes::ui::{self, Asset};
 use crate::routes::{
-    accounts, download, entries, events, faults, files, health, history, lab, machines, names, openapi, peers, recover,
-    replicas, republish, rollouts, shares, signin, stages, stream, troubleshooting,
+    accounts, diffs, download, entries, events, faults, files, health, history, lab, machines, names, openapi, peers,
+    promote, recover, releases, replicas, republish, rollouts, shares, signin, stages, stream, troubleshooting,
 };
 
 /// Minimum size at which JSON is compressed. Smaller bodies fit in one packet anyway.
 pub(crate) const MIN_COMPRESS_BYTES: u64 = 1024;
 /// Routes whose names release 0.1.0 accepted as a base path. Under such a base path, they require the prefix.
-const UNRESERVED_ROUTES: [&str; 8] =
-    ["/chunks/{*name}", "/machines", "/machines/{id}", "/me", "/metrics", "/names", "/names/{*name}", "/rollouts"];
+const UNRESERVED_ROUTES: [&str; 9] = [
+    "/chunks/{*name}",
+    "/machines",
+    "/machines/{id}",
+    "/me",
+    "/metrics",
+    "/names",
+    "/names/{*name}",
+    "/releases",
+    "/rollouts",
+];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpConfig {
@@ -238,6 +248,8 @@ fn api() -> OpenApiRouter<AppState> {
         .routes(routes!(history::history))
         .routes(routes!(history::rollback))
         .routes(routes!(entries::entries))
+        .routes(routes!(diffs::diff))
+        .routes(routes!(promote::promote))
         .routes(routes!(names::list_names))
         .routes(routes!(names::list_chunks))
         .routes(routes!(names::publish, names::download_name, names::delete_name))
@@ -245,6 +257,8 @@ fn api() -> OpenApiRouter<AppState> {
         .routes(routes!(history::way))
         .routes(routes!(rollouts::rollout))
         .routes(routes!(rollouts::rollouts))
+        .routes(routes!(releases::list))
+        .routes(routes!(releases::get))
         .routes(routes!(stages::get_policy, stages::set_policy, stages::clear_policy))
         .routes(routes!(stages::get_stages))
         .routes(routes!(stages::control))

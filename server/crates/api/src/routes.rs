@@ -1,6 +1,7 @@
 //! Request handlers, one module per resource.
 
 pub mod accounts;
+pub(crate) mod diffs;
 pub mod download;
 pub(crate) mod entries;
 pub mod events;
@@ -13,7 +14,9 @@ pub(crate) mod machines;
 pub(crate) mod names;
 pub mod openapi;
 pub mod peers;
+pub(crate) mod promote;
 pub mod recover;
+pub(crate) mod releases;
 pub mod replicas;
 pub mod republish;
 pub(crate) mod rollouts;

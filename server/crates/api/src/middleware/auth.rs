@@ -21,6 +21,7 @@ use grapevine_storage::sqlite::DbError;
 use grapevine_storage::store::status::FileScope;
 use shared::ids::UserId;
 use shared::wire::accounts::UserRole;
+use shared::wire::releases::{self, Note};
 use shared::wire::rest::USER_HEADER;
 
 use crate::error::ApiError;
@@ -49,19 +50,22 @@ enum Permission {
 }
 
 /// Each route with its read and write permissions. Unlisted routes require [`Permission::Admin`].
-const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 45] = [
+const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 49] = [
     ("/chunks/{*name}", Permission::Read, Permission::WriteFiles),
     ("/events", Permission::Read, Permission::Admin),
     ("/faults", Permission::Read, Permission::Admin),
     ("/faults/{number}", Permission::Read, Permission::Admin),
     ("/files", Permission::Read, Permission::WriteFiles),
     ("/files/{id}", Permission::Read, Permission::WriteFiles),
+    ("/files/{id}/diff", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/entries", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/history", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/holders", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/meta", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/policy", Permission::Read, Permission::WriteFiles),
+    ("/files/{id}/promote", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/receipts", Permission::Read, Permission::WriteFiles),
+    ("/files/{id}/release", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/rollback", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/rollout", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/stages", Permission::Read, Permission::WriteFiles),
@@ -84,6 +88,7 @@ const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 45] = [
     ("/ready", Permission::Health, Permission::Health),
     ("/recording", Permission::ReadAll, Permission::Admin),
     ("/recover", Permission::Read, Permission::Admin),
+    ("/releases", Permission::Read, Permission::Admin),
     ("/republish", Permission::Read, Permission::Admin),
     ("/requeue", Permission::Read, Permission::Admin),
     ("/rollouts", Permission::Read, Permission::Admin),
@@ -272,6 +277,9 @@ pub(crate) async fn check(State(authenticator): State<Authenticator>, request: R
     let mut response = match authorised {
         Ok(identity) => {
             parts.extensions.insert(identity);
+            if let Some(actor) = &actor {
+                parts.extensions.insert(Publisher(actor.identity.user.clone()));
+            }
             next.run(Request::from_parts(parts, body)).await
         }
         Err(error) => error.into_response(),
@@ -347,6 +355,29 @@ impl<S: Sync> FromRequestParts<S> for Caller {
             None => requested_user(parts)?,
         };
         user.map(Self).ok_or(ApiError::MissingUser)
+    }
+}
+
+/// Extractor for the user who sent the request, even if it runs on behalf of another.
+#[derive(Debug, Clone)]
+pub(crate) struct Publisher(pub(crate) UserId);
+
+impl Publisher {
+    pub(crate) fn note(&self, message: Option<&str>) -> Result<Note, ApiError> {
+        let message =
+            releases::message(message.unwrap_or_default()).map_err(|error| ApiError::Invalid(error.to_string()))?;
+        Ok(Note { publisher: Some(self.0.to_string()), message, origin: None })
+    }
+}
+
+impl<S: Sync> FromRequestParts<S> for Publisher {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
+        match parts.extensions.get::<Self>() {
+            Some(publisher) => Ok(publisher.clone()),
+            None => Ok(Self(Caller::from_request_parts(parts, state).await?.0)),
+        }
     }
 }
 

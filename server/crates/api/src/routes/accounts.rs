@@ -14,10 +14,12 @@ use grapevine_base::clock;
 use grapevine_storage::accounts::{
     AccountRegistry, AccountsError, SignedIn, add_user, create_token, remove_user, revoke_token,
 };
+use serde::Serialize;
 use shared::ids::UserId;
 use shared::wire::accounts::{Accounts, NewTokenOut, TokenIn, TokenOut, UserIn, UserOut, UserRole};
 use shared::wire::rest::MeOut;
 use tokio::task::spawn_blocking;
+use utoipa::ToSchema;
 
 use crate::AppState;
 use crate::error::ApiError;
@@ -27,21 +29,34 @@ use crate::middleware::auth::requested_user;
 
 const NO_ACCOUNTS: &str = "this server has no accounts; run `grapevine user add NAME --role admin` on its machine";
 
+/// The caller's identity and the server's cluster.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct IdentityOut {
+    #[serde(flatten)]
+    me: MeOut,
+    /// The cluster that machines need an invitation to join. Omitted if the server accepts any peer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cluster: Option<String>,
+}
+
 /// Get your user name and role
 #[utoipa::path(get, path = "/me", tag = "accounts",
     responses(
-        (status = 200, description = "The caller's identity", body = MeOut),
+        (status = 200, description = "The caller's identity", body = inline(IdentityOut)),
         (status = 304, description = "Not modified (If-None-Match)"),
         (status = 401, description = "Authentication required"),
     ))]
-pub(crate) async fn me(State(state): State<AppState>, request: Parts) -> Result<Json<MeOut>, ApiError> {
+pub(crate) async fn me(State(state): State<AppState>, request: Parts) -> Result<Json<IdentityOut>, ApiError> {
     let identity = request.extensions.get::<SignedIn>();
     let (user, role, reads_only) = match identity {
         Some(identity) => (Some(identity.user.clone()), identity.role, identity.reads_only),
         None => (requested_user(&request)?, UserRole::Admin, false),
     };
     let (authenticated, no_experiments) = (identity.is_some(), state.config.no_experiments);
-    Ok(Json(MeOut { user: user.map(|user| user.to_string()), role, reads_only, authenticated, no_experiments }))
+    let me = MeOut { user: user.map(|user| user.to_string()), role, reads_only, authenticated, no_experiments };
+    let fleet = state.swarm.fleet();
+    let cluster = fleet.cluster().role().map(|_| fleet.cluster().name().to_string());
+    Ok(Json(IdentityOut { me, cluster }))
 }
 
 /// List users

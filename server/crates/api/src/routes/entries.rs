@@ -9,11 +9,12 @@ use axum::response::IntoResponse as _;
 use grapevine_blob::Blob;
 use serde::Deserialize;
 use shared::ids::Version;
-use shared::wire::directory::{self, DirectoryError, Entry, Kind};
-use shared::wire::names::{EntryKind, EntryOut};
+use shared::wire::directory::{self, DirectoryError};
+use shared::wire::names::EntryOut;
 use tokio::task::spawn_blocking;
 use utoipa::IntoParams;
 
+use crate::diff::describe;
 use crate::error::ApiError;
 use crate::extract::path::Path;
 use crate::headers::pagination;
@@ -76,15 +77,4 @@ fn read_page(blob: &Blob, offset: u32, limit: u32) -> Result<Vec<EntryOut>, Dire
         if seen < offset.saturating_add(limit) { Ok(()) } else { Err(None) }
     });
     read.err().flatten().map_or(Ok(entries), Err)
-}
-
-fn describe(entry: &Entry) -> EntryOut {
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let (kind, target) = match &entry.kind {
-        Kind::Directory => (EntryKind::Directory, None),
-        Kind::File { .. } => (EntryKind::File, None),
-        Kind::Symlink { target } => (EntryKind::Symlink, Some(text(target))),
-    };
-    let (path, mode) = (text(&entry.path), format!("{:04o}", entry.mode));
-    EntryOut { path, kind, mode, size_bytes: entry.size_bytes(), target }
 }

@@ -11,7 +11,7 @@ use grapevine_base::names::name_key;
 use grapevine_fleet::Fleet;
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::metadata::FileRecord;
-use grapevine_storage::store::staging::Publication;
+use grapevine_storage::store::staging::{Intent, Publication};
 use grapevine_storage::store::{Created, NewContent};
 use serde::Deserialize;
 use shared::ids::UserId;
@@ -26,7 +26,7 @@ use crate::extract::path::Path;
 use crate::headers::idempotency::{self, KeyGuard};
 use crate::headers::{pagination, preconditions};
 use crate::middleware::audit::Subject;
-use crate::middleware::auth::Caller;
+use crate::middleware::auth::{Caller, Publisher};
 use crate::{AppState, etag, file_cursor, file_id, staging};
 
 /// The multipart body of an upload.
@@ -153,6 +153,8 @@ pub(crate) struct ReplaceQuery {
     /// Bypass the stages of the file's policy.
     #[serde(default)]
     now: bool,
+    /// Why the content is published, for the history. At most 1,000 bytes.
+    message: Option<String>,
 }
 
 /// Replace a file's content
@@ -188,12 +190,14 @@ pub(crate) struct ReplaceQuery {
 pub(crate) async fn replace(
     State(state): State<AppState>,
     Caller(user): Caller,
+    publisher: Publisher,
     Path(id): Path<String>,
     query: Result<Query<ReplaceQuery>, QueryRejection>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response<Body>, ApiError> {
-    let is_immediate = query?.now;
+    let Query(ReplaceQuery { now: is_immediate, message }) = query?;
+    let note = publisher.note(message.as_deref())?;
     // Reject the request before reading the body if possible.
     let file = owned_file(&state, &id, &user).await?;
     let precondition = preconditions::for_write(&headers, &file).or_else(|refused| {
@@ -205,10 +209,14 @@ pub(crate) async fn replace(
     // A version that has just gone live must not be pruned.
     state.swarm.fleet().record_deployments().await;
     let store = state.store.clone();
-    let mode = staging::mode(&state, name_key(&file.owner, &file.name), is_immediate);
-    let replace = async move { store.replace_staged(file.id, user, precondition, new, mode).await };
+    let intent = Intent {
+        staging: staging::mode(&state, name_key(&file.owner, &file.name), is_immediate),
+        note,
+        supersedes: None,
+    };
+    let replace = async move { store.replace_staged(file.id, user, precondition, new, intent).await };
     let file = match run_to_completion(&state, replace).await? {
-        Publication::Version(published) => published.file,
+        Publication::Version(stored) => stored.file,
         Publication::Candidate(rollout, file) => return Ok(respond_staged(&state, &rollout, &file)),
         Publication::Refused => return Err(staging::refusal()),
     };

@@ -1,7 +1,5 @@
 //! Routes for a file's metadata, propagation trace, version history and rollback.
 
-use std::collections::BTreeMap;
-
 use axum::Json;
 use axum::body::Body;
 use axum::extract::rejection::QueryRejection;
@@ -11,6 +9,7 @@ use axum::response::IntoResponse;
 use dashboard::terminal;
 use grapevine_storage::store::deployments::VersionResults;
 use grapevine_storage::store::metadata::FileRecord;
+use grapevine_storage::store::notes::VersionNotes;
 use serde::Deserialize;
 use shared::ids::Version;
 use shared::wire::deploy_status::VersionOut;
@@ -22,7 +21,7 @@ use crate::error::ApiError;
 use crate::extract::json::JsonBody;
 use crate::extract::path::Path;
 use crate::headers::{pagination, preconditions};
-use crate::middleware::auth::{Caller, StatusScope};
+use crate::middleware::auth::{Caller, Publisher, StatusScope};
 use crate::middleware::cache::Describes;
 use crate::routes::files::{describe, describe_latest, run_to_completion};
 use crate::routes::names;
@@ -103,8 +102,8 @@ pub(crate) async fn way(
 
 /// List a file's versions
 ///
-/// Sorted newest first, with the results of their deployments. Download a version with `?version=`. The `Link` header
-/// points to the next page.
+/// Sorted newest first, with their publishers, messages and the results of their deployments. Admins and viewers can list
+/// those of every file. Download a version with `?version=`. The `Link` header points to the next page.
 #[utoipa::path(get, path = "/files/{id}/history", tag = "files", security(("user" = [])),
     params(("id" = String, Path, description = "File ID"), HistoryQuery),
     responses(
@@ -117,27 +116,29 @@ pub(crate) async fn way(
     ))]
 pub(crate) async fn history(
     State(state): State<AppState>,
-    Caller(user): Caller,
+    StatusScope(scope): StatusScope,
+    _required: Caller,
     Path(id): Path<String>,
     query: Result<Query<HistoryQuery>, QueryRejection>,
 ) -> Result<Response<Body>, ApiError> {
     let Query(HistoryQuery { limit, before }) = query?;
     let limit = pagination::limit(limit)?;
     let before = before.map(Version::try_from).transpose()?;
-    let (newest, mut versions) = state.store.history(file_id(&id)?, user, before, limit + 1).await?;
+    let (latest, _) = state.store.file_in(scope, file_id(&id)?, None).await?;
+    let (newest, mut versions) = state.store.history(latest.id.clone(), latest.owner, before, limit + 1).await?;
     let link = pagination::paginate(&mut versions, limit, |last| {
         format!("/files/{}/history?limit={limit}&before={}", last.id, last.version)
     });
     let fleet = state.swarm.fleet();
     fleet.record_deployments().await;
-    let results = match versions.last().zip(versions.first()) {
-        Some((first, last)) => state.store.version_results(first.id.clone(), first.version..=last.version).await?,
-        None => BTreeMap::new(),
-    };
+    let [first, last] = [versions.last(), versions.first()].map(|file| file.map_or(newest, |file| file.version));
+    let results = state.store.version_results(latest.id.clone(), first..=last).await?;
+    let mut notes = state.store.notes(latest.id, first..=last).await?;
     let describe = |record: &FileRecord| {
         let file = if record.version == newest { describe_latest(fleet, record) } else { describe(record) };
         let VersionResults { outcome, running } = results.get(&record.version).copied().unwrap_or_default();
-        VersionOut { file, outcome, running }
+        let VersionNotes { note, aborted } = notes.remove(&record.version.0).unwrap_or_default();
+        VersionOut { file, outcome, running, note, aborted }
     };
     let versions: Vec<VersionOut> = versions.iter().map(describe).collect();
     Ok((link, Json(versions)).into_response())
@@ -170,6 +171,7 @@ pub(crate) async fn history(
 pub(crate) async fn rollback(
     State(state): State<AppState>,
     Caller(user): Caller,
+    Publisher(actor): Publisher,
     Path(id): Path<String>,
     headers: HeaderMap,
     body: Result<JsonBody<RollbackIn>, ApiError>,
@@ -179,7 +181,7 @@ pub(crate) async fn rollback(
     let store = state.store.clone();
     let precondition = preconditions::optional(&headers);
     names::prepare_change(&state).await;
-    let roll_back = async move { store.roll_back(id, user, precondition, version).await };
+    let roll_back = async move { store.roll_back_as(id, user, precondition, version, actor).await };
     let published = run_to_completion(&state, roll_back).await?;
     Ok(names::respond(&state, &published, true).await)
 }

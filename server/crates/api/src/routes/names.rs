@@ -16,13 +16,15 @@ use grapevine_storage::store::NewContent;
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::metadata::{DEFAULT_MEDIA_TYPE, FileRecord};
 use grapevine_storage::store::names::Published;
-use grapevine_storage::store::staging::Publication;
+use grapevine_storage::store::precondition::Precondition;
+use grapevine_storage::store::staging::{Intent, Publication};
 use serde::Deserialize;
-use shared::ids::UserId;
+use shared::ids::{ContentHash, UserId};
 use shared::wire::delta_upload;
 use shared::wire::directory::{self, DirectoryError};
 use shared::wire::names::PublishOut;
 use shared::wire::queue::ChangeKind;
+use shared::wire::releases::Note;
 use shared::wire::rest::FileOut;
 use shared::wire::staged::CandidateOut;
 use tokio::task::spawn_blocking;
@@ -33,7 +35,8 @@ use crate::extract::path::Path;
 use crate::extract::{delta, raw};
 use crate::headers::{pagination, preconditions};
 use crate::middleware::audit::Subject;
-use crate::middleware::auth::Caller;
+use crate::middleware::auth::{Caller, Publisher};
+use crate::routes::diffs;
 use crate::routes::download::{VersionQuery, download_file};
 use crate::routes::files::{describe_latest, insert_header, respond_staged, run_to_completion, subject};
 use crate::{AppState, etag, staging};
@@ -53,6 +56,23 @@ pub(crate) struct PublishQuery {
     /// Bypass the stages of the name's policy.
     #[serde(default)]
     now: bool,
+    /// Why the content is published, for the history. At most 1,000 bytes.
+    message: Option<String>,
+    /// Publish nothing, and respond like `GET /files/{id}/diff` with the differences from the latest version.
+    #[serde(default)]
+    dry_run: bool,
+    /// The `content_hash` of an open staged rollout that may be replaced in spite of `If-Match`.
+    supersedes: Option<String>,
+}
+
+/// Where and under which conditions content is published.
+#[derive(Debug)]
+pub(crate) struct Target {
+    pub(crate) name: QualifiedName,
+    pub(crate) precondition: Precondition,
+    pub(crate) may_create: bool,
+    pub(crate) is_immediate: bool,
+    pub(crate) supersedes: Option<ContentHash>,
 }
 
 /// Publish a file or directory under a name
@@ -81,7 +101,7 @@ pub(crate) struct PublishQuery {
         (status = 408, description = "Timed out reading the request body"),
         (status = 409, description = "The peers have this name from another server, a delta refers to an unknown chunk, or no \
             online machine could try a candidate"),
-        (status = 412, description = "Precondition failed"),
+        (status = 412, description = "Precondition failed, or `If-Match` met the open rollout of other content"),
         (status = 413, description = "The content is larger than allowed"),
         (status = 415, description = "The body is compressed or multipart"),
         (status = 422, description = "The name is invalid, the content is empty, or the directory archive is unsafe"),
@@ -91,6 +111,7 @@ pub(crate) struct PublishQuery {
 pub(crate) async fn publish(
     State(state): State<AppState>,
     Caller(user): Caller,
+    publisher: Publisher,
     Path(name): Path<String>,
     query: Result<Query<PublishQuery>, QueryRejection>,
     headers: HeaderMap,
@@ -99,18 +120,20 @@ pub(crate) async fn publish(
     let name = qualify(user, &name)?;
     let tasks = state.tasks.clone();
     // A disconnect drops the handler. The task then keeps a partial delta, or publishes content that is complete.
-    tasks.spawn(receive_and_publish(state, name, query?.0, headers, body)).await?
+    tasks.spawn(receive_and_publish(state, name, publisher, query?.0, headers, body)).await?
 }
 
 async fn receive_and_publish(
     state: AppState,
     name: QualifiedName,
-    PublishQuery { allow_empty, now }: PublishQuery,
+    publisher: Publisher,
+    PublishQuery { allow_empty, now, message, dry_run, supersedes }: PublishQuery,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response<Body>, ApiError> {
+    let note = publisher.note(message.as_deref())?;
+    let supersedes = supersedes.as_deref().map(str::parse).transpose()?;
     let declared = raw::media_type(&headers)?;
-    let (precondition, may_create) = (preconditions::optional(&headers), !headers.contains_key(header::IF_MATCH));
     let received = if declared.eq_ignore_ascii_case(delta_upload::MEDIA_TYPE) {
         delta::receive(&state, &name, &headers, body).await?
     } else {
@@ -122,6 +145,9 @@ async fn receive_and_publish(
     if !allow_empty && entries.unwrap_or(received.size_bytes) == 0 {
         return Err(ApiError::Invalid("the content is empty; add ?allow_empty=true to publish it".to_owned()));
     }
+    if dry_run {
+        return Ok(Json(diffs::preview(&state, &name, received).await?).into_response());
+    }
     let content_type = match entries {
         None if is_repeat => directory::MEDIA_TYPE.to_owned(),
         Some(_) => directory::MEDIA_TYPE.to_owned(),
@@ -130,12 +156,26 @@ async fn receive_and_publish(
         }
         None => declared,
     };
-    prepare_change(&state).await;
     let new = NewContent { name: name.name.to_string(), content_type, received };
-    let mode = staging::mode(&state, name.key(), now);
-    match state.store.publish_staged(name, precondition, may_create, new, mode).await.map_err(ApiError::from) {
-        Ok(Publication::Version(published)) => Ok(respond(&state, &published, now).await),
-        Ok(Publication::Candidate(rollout, file)) => Ok(respond_staged(&state, &rollout, &file)),
+    let may_create = !headers.contains_key(header::IF_MATCH);
+    let target =
+        Target { name, precondition: preconditions::optional(&headers), may_create, is_immediate: now, supersedes };
+    commit(&state, target, new, note).await
+}
+
+/// Publishes content or begins its staged rollout. Must not be cancelled.
+pub(crate) async fn commit(
+    state: &AppState,
+    target: Target,
+    new: NewContent,
+    note: Note,
+) -> Result<Response<Body>, ApiError> {
+    let Target { name, precondition, may_create, is_immediate, supersedes } = target;
+    prepare_change(state).await;
+    let intent = Intent { staging: staging::mode(state, name.key(), is_immediate), note, supersedes };
+    match state.store.publish_staged(name, precondition, may_create, new, intent).await.map_err(ApiError::from) {
+        Ok(Publication::Version(published)) => Ok(respond(state, &published, is_immediate).await),
+        Ok(Publication::Candidate(rollout, file)) => Ok(respond_staged(state, &rollout, &file)),
         Ok(Publication::Refused) => Err(staging::refusal()),
         Err(ApiError::NotFound) => Err(ApiError::PreconditionFailed),
         Err(error) => Err(error),

@@ -14,7 +14,7 @@ use crate::error::ApiError;
 use crate::extract::json::JsonBody;
 use crate::extract::path::Path;
 use crate::middleware::audit::Subject;
-use crate::middleware::auth::{Caller, StatusScope};
+use crate::middleware::auth::{Caller, Publisher, StatusScope};
 use crate::routes::files::{owned_file, run_to_completion};
 use crate::{AppState, file_id, staging};
 
@@ -129,6 +129,7 @@ pub(crate) enum Action {
 pub(crate) async fn control(
     State(state): State<AppState>,
     Caller(user): Caller,
+    Publisher(actor): Publisher,
     Path((id, action)): Path<(String, Action)>,
 ) -> Result<Response<Body>, ApiError> {
     let file = owned_file(&state, &id, &user).await?;
@@ -137,7 +138,7 @@ pub(crate) async fn control(
     let change = move |rollout: &mut Rollout, now_ms| match action {
         Action::Pause => rollout.pause(),
         Action::Resume => rollout.resume(now_ms),
-        Action::Abort => rollout.abort(&format!("{user} aborted it")),
+        Action::Abort => rollout.abort(&format!("{actor} aborted it")),
     };
     let store = state.store.clone();
     let id = file.id.clone();

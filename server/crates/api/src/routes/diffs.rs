@@ -1,0 +1,112 @@
+//! The route that compares two versions, and the preview of an upload.
+
+use axum::Json;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, State};
+use grapevine_base::names::QualifiedName;
+use grapevine_storage::blobs::writer::StagedBlob;
+use grapevine_storage::store::error::{NameConflict, StoreError};
+use grapevine_storage::store::metadata::FileRecord;
+use serde::Deserialize;
+use shared::content::manifest::Manifest;
+use shared::ids::{UserId, Version};
+use shared::wire::directory::DirectoryError;
+use shared::wire::releases::DiffOut;
+use tokio::task::spawn_blocking;
+use utoipa::IntoParams;
+
+use crate::diff::{Side, compare};
+use crate::error::ApiError;
+use crate::extract::path::Path;
+use crate::middleware::auth::Caller;
+use crate::{AppState, file_id};
+
+/// Query parameters for comparing versions.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct DiffQuery {
+    /// The old version. Defaults to the one before `to`.
+    from: Option<u64>,
+    /// The new version. Defaults to the candidate of an open staged rollout, or else the latest version.
+    to: Option<u64>,
+}
+
+/// Compare two versions
+///
+/// Lists the added, removed and changed entries, with a unified diff of small text files. Requires the same access as a
+/// download. Only the owner can compare the candidate of a staged rollout.
+#[utoipa::path(get, path = "/files/{id}/diff", tag = "files", security(("user" = [])),
+    params(("id" = String, Path, description = "File ID"), DiffQuery),
+    responses(
+        (status = 200, description = "The differences", body = DiffOut),
+        (status = 304, description = "Not modified (If-None-Match)"),
+        (status = 401, description = "Authentication required"),
+        (status = 404, description = "The file or a version does not exist, or you do not have access"),
+        (status = 409, description = "A version's content was pruned"),
+        (status = 422, description = "A parameter is invalid, or a version is not a valid directory archive"),
+        (status = 500, description = "The content is missing or corrupt on the server's disk"),
+    ))]
+pub(crate) async fn diff(
+    State(state): State<AppState>,
+    Caller(user): Caller,
+    Path(id): Path<String>,
+    query: Result<Query<DiffQuery>, QueryRejection>,
+) -> Result<Json<DiffOut>, ApiError> {
+    let Query(DiffQuery { from, to }) = query?;
+    let latest = state.store.file(file_id(&id)?, user.clone(), None).await?;
+    let new = find(&state, &latest, &user, to).await?;
+    let old = match from {
+        Some(_) => Some(find(&state, &latest, &user, from).await?),
+        None => state.store.history(latest.id.clone(), user, Some(new.version), 1).await?.1.pop(),
+    };
+    let side = open(&state, &new, &latest.name).await?;
+    let diff = against(&state, old.as_ref(), side, &latest.name).await?;
+    Ok(Json(DiffOut { to: Some(new.version.0), ..diff }))
+}
+
+/// Compares an upload with the latest version of `name`.
+pub(crate) async fn preview(state: &AppState, name: &QualifiedName, upload: StagedBlob) -> Result<DiffOut, ApiError> {
+    let latest = match state.store.named(name.clone()).await {
+        Err(StoreError::NotFound) => None,
+        found => Some(found?),
+    };
+    let file_name = name.name.last_segment().to_owned();
+    let open = move || {
+        let manifest = Manifest::from_bytes(upload.manifest.name, &upload.manifest.bytes);
+        Side::open(upload.open().map_err(DirectoryError::Io)?, manifest, &file_name)
+    };
+    against(state, latest.as_ref(), spawn_blocking(open).await??, name.name.as_str()).await
+}
+
+async fn find(
+    state: &AppState,
+    latest: &FileRecord,
+    user: &UserId,
+    version: Option<u64>,
+) -> Result<FileRecord, ApiError> {
+    let version = version.map(Version::try_from).transpose()?;
+    if latest.owner == *user && version.is_none_or(|version| version > latest.version) {
+        let candidate = state.store.candidate(latest.id.clone()).await?;
+        if let Some(candidate) = candidate.filter(|candidate| version.is_none_or(|it| it == candidate.version)) {
+            return Ok(candidate);
+        }
+    }
+    Ok(state.store.file(latest.id.clone(), user.clone(), version).await?)
+}
+
+async fn open(state: &AppState, file: &FileRecord, name: &str) -> Result<Side, ApiError> {
+    file.content.ok_or(StoreError::from(NameConflict::Pruned(file.version)))?;
+    let blob = state.store.open_blob(file).await?;
+    let manifest = state.store.manifest(file).await?;
+    let file_name = name.rsplit('/').next().unwrap_or(name).to_owned();
+    Ok(spawn_blocking(move || Side::open(blob, manifest, &file_name)).await??)
+}
+
+async fn against(state: &AppState, old: Option<&FileRecord>, new: Side, name: &str) -> Result<DiffOut, ApiError> {
+    let side = match old {
+        Some(old) => Some(open(state, old, name).await?),
+        None => None,
+    };
+    Ok(DiffOut { from: old.map(|old| old.version.0), ..spawn_blocking(move || compare(side, new)).await?? })
+}

@@ -1,0 +1,120 @@
+//! Routes that show what is live on the machines that deploy a name.
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, State};
+use axum::http::Response;
+use axum::response::IntoResponse as _;
+use grapevine_base::clock;
+use grapevine_fleet::Listed;
+use grapevine_storage::store::releases::Release;
+use serde::Deserialize;
+use shared::ids::PeerId;
+use shared::wire::release_status::ReleaseOut;
+use tokio::task::yield_now;
+use utoipa::IntoParams;
+
+use crate::error::ApiError;
+use crate::extract::path::Path;
+use crate::headers::pagination;
+use crate::middleware::auth::StatusScope;
+use crate::{AppState, file_cursor, file_id, staging};
+
+/// Number of files that a listing reads at once.
+const SCAN_BATCH: u32 = 32;
+
+/// Query parameters for listing releases.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ReleasesQuery {
+    /// Page size, from 1 to 500. Defaults to 100.
+    limit: Option<u32>,
+    /// Start the page after the file with this ID.
+    after: Option<String>,
+    /// Return only the names that the machine with this ID deploys, each with its state.
+    machine: Option<String>,
+}
+
+/// List deployed names
+///
+/// Returns each published name that a machine deploys, oldest first, with the numbers of machines by state. Admins and
+/// viewers see every owner's names. The `Link` header points to the next page.
+#[utoipa::path(get, path = "/releases", tag = "rollouts", security((), ("user" = [])), params(ReleasesQuery),
+    responses(
+        (status = 200, description = "A page of names", body = Vec<ReleaseOut>,
+            headers(("link" = String, description = "URL of the next page, if any"))),
+        (status = 304, description = "Not modified (If-None-Match)"),
+        (status = 401, description = "Authentication required"),
+        (status = 422, description = "A parameter is invalid"),
+    ))]
+pub(crate) async fn list(
+    State(state): State<AppState>,
+    StatusScope(scope): StatusScope,
+    query: Result<Query<ReleasesQuery>, QueryRejection>,
+) -> Result<Response<Body>, ApiError> {
+    let Query(ReleasesQuery { limit, after, machine }) = query?;
+    let limit = pagination::limit(limit)?;
+    let page_size = usize::try_from(limit).unwrap_or(usize::MAX);
+    let only = machine.as_deref().map(str::parse::<PeerId>).transpose();
+    let only = only.map_err(|_not_an_id| ApiError::Invalid("`machine` must be a machine's ID".to_owned()))?;
+    let mut after = file_cursor(after.as_deref())?;
+    let mut releases = Vec::new();
+    state.swarm.fleet().record_deployments().await;
+    while releases.len() <= page_size {
+        let (batch, last) = state.store.releases(scope.clone(), after, SCAN_BATCH).await?;
+        for release in batch {
+            let release = describe(&state, release, only.map_or(Listed::Worst, Listed::Only));
+            if only.map_or(release.total() > 0, |_| !release.machines.is_empty()) {
+                releases.push(release);
+            }
+            // Each name takes a pass over the roster.
+            yield_now().await;
+        }
+        let Some(last) = last else { break };
+        after = Some(last);
+    }
+    releases.truncate(page_size + 1);
+    let link = pagination::paginate(&mut releases, limit, |last| {
+        let rest = [("machine", machine.as_deref()), ("after", Some(last.id.as_str()))];
+        format!("/releases?limit={limit}{}", rest.map(|(name, value)| pagination::parameter(name, value)).concat())
+    });
+    Ok((link, Json(releases)).into_response())
+}
+
+/// Get what is live of a name
+///
+/// Returns the state and live version of every machine that deploys the name, with any staged rollout.
+#[utoipa::path(get, path = "/files/{id}/release", tag = "rollouts", security((), ("user" = [])),
+    params(("id" = String, Path, description = "File ID")),
+    responses(
+        (status = 200, description = "The name and its machines", body = ReleaseOut),
+        (status = 304, description = "Not modified (If-None-Match)"),
+        (status = 401, description = "Authentication required"),
+        (status = 404, description = "The file does not exist, or you do not have access"),
+    ))]
+pub(crate) async fn get(
+    State(state): State<AppState>,
+    StatusScope(scope): StatusScope,
+    Path(id): Path<String>,
+) -> Result<Json<ReleaseOut>, ApiError> {
+    Ok(Json(describe(&state, state.store.release(scope, file_id(&id)?).await?, Listed::All)))
+}
+
+fn describe(state: &AppState, release: Release, listed: Listed) -> ReleaseOut {
+    let (counts, machines) = state.swarm.fleet().release(&release, listed);
+    let Release { latest, policy, rollout, note } = release;
+    ReleaseOut {
+        id: latest.id.to_string(),
+        owner_id: latest.owner.to_string(),
+        filename: latest.name,
+        version: latest.version.0,
+        changed_at: clock::rfc3339(rollout.as_ref().map_or(latest.stored_ms, |rollout| rollout.candidate.rollout)),
+        note,
+        policy,
+        stages: rollout.map(|rollout| staging::describe(state, &rollout)),
+        counts,
+        machines,
+    }
+}
