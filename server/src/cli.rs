@@ -33,6 +33,8 @@ use crate::logging::LogFormat;
 pub mod accounts;
 #[doc(hidden)]
 pub mod added;
+#[doc(hidden)]
+pub mod added_commands;
 pub mod backup;
 pub mod bridge;
 pub mod cluster;
@@ -46,6 +48,8 @@ pub mod machines;
 pub mod names;
 pub mod peer;
 pub(crate) mod proxy;
+#[doc(hidden)]
+pub mod releases;
 pub mod republish;
 pub mod serve;
 pub mod setup;
@@ -70,7 +74,7 @@ pub(crate) const URL_FLAG: &str = "url_flag";
     version,
     max_term_width = 100,
     subcommand_required = true,
-    subcommands = stages::commands(),
+    subcommands = added_commands::commands(),
     arg_required_else_help = true,
     after_help = "Set `RUST_LOG` to filter logs, e.g. `debug` or `info,server::peer=trace` (default: `info`).\n\n\
         SIGINT (Ctrl+C) and SIGTERM trigger a graceful shutdown. `serve`, `peer` and `bridge` ignore SIGHUP, so they \
@@ -133,19 +137,22 @@ pub enum Command {
         Examples:\n  \
         grapevine push app.conf --user alice\n  \
         grapevine push ./nginx --name web/nginx --exclude .git --wait 2m\n  \
+        grapevine push ./nginx --name web/nginx --dry-run\n  \
         grapevine push - --name reports/daily --wait --min 95% --json")]
     #[command(args = added::args::<SourceFlags>(), args = added::args::<stages::NowFlag>())]
+    #[command(args = added::args::<releases::ReleaseFlags>())]
     Push(Push),
     /// Download a named file or directory.
     #[command(after_help = "Examples:\n  grapevine pull web/nginx\n  grapevine pull web/nginx old --version 7")]
     Pull(Pull),
     /// List your names with their latest versions.
     #[command(after_help = "Examples:\n  grapevine ls\n  grapevine ls web/ --json")]
+    #[command(args = added::args::<releases::AllFlag>())]
     Ls(List),
     /// Delete a name and all its versions. Machines that deploy it keep their live release.
     #[command(after_help = "Examples:\n  grapevine rm web/nginx")]
     Rm(Remove),
-    /// List the versions of a name, with the results of their deployments.
+    /// List the versions and aborted rollouts of a name, with their publishers, messages and outcomes.
     #[command(after_help = "Examples:\n  grapevine history web/nginx")]
     History(History),
     /// Publish the content of an earlier version as a new version. Bypasses any policy. Exit statuses are those of
@@ -391,7 +398,7 @@ mod tests {
             let line = example.replace("INVITATION", INVITATION);
             let matches = Cli::command().try_get_matches_from(line.split(' '));
             let matches = matches.unwrap_or_else(|error| panic!("{example}: {error}"));
-            let contradiction = match stages::StagesCommand::from_arg_matches(&matches) {
+            let contradiction = match added_commands::AddedCommand::from_arg_matches(&matches) {
                 Ok(command) => command.contradiction().is_some(),
                 Err(_released) => Command::from_arg_matches(&matches).unwrap().contradiction().is_some(),
             };

@@ -53,6 +53,8 @@ use crate::logging::LogOutput;
 use crate::output::Output;
 
 mod accounts;
+#[doc(hidden)]
+pub mod added;
 mod backup;
 mod bridge;
 mod client;
@@ -251,9 +253,9 @@ fn run_async(command: Command, added: &Added) -> anyhow::Result<()> {
             Command::Watch(flags) => client::run_watch(flags, signals()?).await,
             Command::Bench(flags) => run_bench(flags).await,
             Command::Republish(flags) => client::run_republish(flags).await,
-            Command::Push(flags) => names::push(flags, added.get()?, added.get()?).await,
+            Command::Push(flags) => names::push(flags, added.get()?, added.get()?, added.get()?).await,
             Command::Pull(flags) => names::pull(flags).await,
-            Command::Ls(flags) => names::list(flags).await,
+            Command::Ls(flags) => names::list(flags, added.get()?).await,
             Command::Rm(flags) => names::remove(flags).await,
             Command::History(flags) => names::history(flags).await,
             Command::Rollback(flags) => names::roll_back(flags).await,

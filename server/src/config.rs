@@ -17,8 +17,8 @@ use grapevine_base::text::unquote;
 use grapevine_client::endpoint::Endpoint;
 
 use crate::cli::added::Added;
+use crate::cli::added_commands::AddedCommand;
 use crate::cli::setup::Config;
-use crate::cli::stages::StagesCommand;
 use crate::cli::{self, Cli, URL_FLAG};
 use crate::config::file::{ConfigFile, Setting};
 use crate::config::keys::{DATA_DIR, arg_name, dotted};
@@ -57,7 +57,7 @@ pub struct Invocation {
 #[derive(Debug)]
 pub enum Action {
     Released(Box<cli::Command>, Added),
-    Stages(Box<StagesCommand>),
+    Added(Box<AddedCommand>),
 }
 
 /// An error loading the configuration. Every variant except [`ConfigError::Help`] displays as one line.
@@ -95,7 +95,7 @@ pub fn read(
     let Invocation { config, log_format, notes, action } = read_all(args, variable)?;
     match action {
         Action::Released(command, _) => Ok(Settings { cli: Cli { config, log_format, command: *command }, notes }),
-        Action::Stages(_) => {
+        Action::Added(_) => {
             Err(ConfigError::Flags("this command is available only in the grapevine binary".to_owned()))
         }
     }
@@ -175,13 +175,13 @@ fn parse(
     };
     let invalid = |error| ConfigError::Flags(layers.format_error(error, &command));
     let config = matches.get_one::<PathBuf>("config").cloned();
-    let action = if matches.subcommand_name().is_some_and(StagesCommand::has_subcommand) {
-        let mut stages = StagesCommand::from_arg_matches(&matches).map_err(invalid)?;
-        let server = &mut stages.common().server;
+    let action = if matches.subcommand_name().is_some_and(AddedCommand::has_subcommand) {
+        let mut added = AddedCommand::from_arg_matches(&matches).map_err(invalid)?;
+        let server = &mut added.common().server;
         cli::proxy::choose(&mut server.url, &server.client, innermost(&matches), variable)
             .map_err(ConfigError::Flags)?;
-        stages.contradiction().map_or(Ok(()), |message| Err(ConfigError::Flags(message)))?;
-        Action::Stages(Box::new(stages))
+        added.contradiction().map_or(Ok(()), |message| Err(ConfigError::Flags(message)))?;
+        Action::Added(Box::new(added))
     } else {
         let mut released = cli::Command::from_arg_matches(&matches).map_err(invalid)?;
         complete(&mut released, &matches, &layers, config.as_deref())?;

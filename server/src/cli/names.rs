@@ -138,7 +138,7 @@ pub struct Remove {
 /// Arguments of `grapevine history`.
 #[derive(Debug, Args)]
 pub struct History {
-    /// Name whose versions to list or, for an admin, `OWNER/NAME`.
+    /// Name whose versions to list or, for an admin or a viewer, `OWNER/NAME`.
     #[arg(value_name = "NAME", env = "GRAPEVINE_HISTORY_NAME")]
     pub name: Name,
     #[command(flatten)]

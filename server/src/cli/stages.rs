@@ -9,26 +9,6 @@ use shared::wire::policy::{Policy, Stage};
 
 use crate::cli::names::NameFlags;
 
-/// The commands that [`super::Command`] has no variant for.
-#[derive(Debug, Subcommand)]
-pub enum StagesCommand {
-    /// Show, set or clear the policy that rolls a name's new content out in stages.
-    #[command(
-        after_help = "Without flags, shows the policy. Flags change only what they name. A new policy starts from \
-        `--stages 1,100% --max-parallel 1 --max-failures 0 --soak 10s`.\n\n\
-        Examples:\n  \
-        grapevine policy web/nginx --stages 1,25%,100% --max-parallel 3 --soak 2m\n  \
-        grapevine policy web/nginx --clear"
-    )]
-    Policy(PolicyFlags),
-    /// Pause, resume or abort a name's staged rollout.
-    #[command(
-        subcommand,
-        after_help = "`grapevine status NAME` shows the rollout.\n\nExamples:\n  grapevine rollout resume web/nginx"
-    )]
-    Rollout(Control),
-}
-
 /// Arguments of `grapevine policy`.
 #[derive(Debug, Args)]
 pub struct PolicyFlags {
@@ -86,23 +66,6 @@ pub struct NowFlag {
     pub now: bool,
 }
 
-impl StagesCommand {
-    pub(crate) fn common(&mut self) -> &mut NameFlags {
-        match self {
-            Self::Policy(flags) => &mut flags.common,
-            Self::Rollout(Control::Pause(flags) | Control::Resume(flags) | Control::Abort(flags)) => &mut flags.common,
-        }
-    }
-
-    pub(crate) fn contradiction(&self) -> Option<String> {
-        let Self::Policy(flags) = self else { return None };
-        if flags.clear && flags.has_changes() {
-            return Some("--clear cannot be combined with flags that set the policy".to_owned());
-        }
-        flags.applied_to(Policy::default()).validated().err().map(|error| error.to_string())
-    }
-}
-
 impl PolicyFlags {
     pub(crate) fn has_changes(&self) -> bool {
         !self.stages.is_empty() || self.max_parallel.is_some() || self.max_failures.is_some() || self.soak.is_some()
@@ -116,8 +79,4 @@ impl PolicyFlags {
             stages: if self.stages.is_empty() { policy.stages } else { self.stages.clone() },
         }
     }
-}
-
-pub(super) fn commands() -> Vec<clap::Command> {
-    StagesCommand::augment_subcommands(clap::Command::default()).get_subcommands().cloned().collect()
 }

@@ -27,7 +27,7 @@ pub(super) async fn follow(peer: &PeerHandle, has_contacts: bool, deployer: Opti
         files.failed.retain(|(file, _)| !deployer.is_some_and(|deployer| deployer.is_serving(file)));
         files
     };
-    while let Err(error) = once::judge(backlog(), deployer, Duration::ZERO) {
+    while let Err(error) = once::judge(backlog(), &[], deployer, Duration::ZERO) {
         monitor.set_waiting(Some(match error {
             OnceError::Failed { .. } => "a download, export, hook or deployment failed",
             OnceError::UnknownName(_) => "a deployed name has not been published",

@@ -1,22 +1,26 @@
-//! `grapevine push`, `pull`, `ls`, `rm`, `history` and `rollback`.
+//! `grapevine push`, `pull`, `ls`, `rm`, `history`, `diff`, `promote` and `rollback`.
 
 use std::io::{self, Write as _};
 
+use grapevine_base::names::Name;
 use grapevine_client::client::routes::RolloutQuery;
 use grapevine_client::publish::owner::Access;
 use grapevine_client::publish::pull::Pulled;
 use grapevine_client::publish::push::{MoreOptions, PushOptions};
+use grapevine_client::publish::releases::print_diff;
 use grapevine_client::publish::rollout::Quorum;
 use grapevine_client::publish::{Session, print};
 use grapevine_client::stages::Staged;
 use grapevine_client::status::Incomplete;
 use grapevine_tree::pack::ScanOptions;
 use shared::wire::names::{PublishOut, PushReport};
+use shared::wire::releases::DiffOut;
 use shared::wire::staged::{StagesOut, WithStages};
 use tokio::time::Instant;
 use tracing::warn;
 
 use crate::cli::names::{History, List, Pull, Push, Remove, Rollback, SourceFlags, WaitFlags};
+use crate::cli::releases::{AllFlag, DiffFlags, PromoteFlags, ReleaseFlags};
 use crate::cli::stages::NowFlag;
 use crate::commands::connection::{address, classify, session, stop_signal};
 use crate::commands::stages;
@@ -26,6 +30,7 @@ pub(super) async fn push(
     flags: Push,
     SourceFlags { exclude_from, follow_links, rescan }: SourceFlags,
     NowFlag { now }: NowFlag,
+    ReleaseFlags { message, dry_run, if_version }: ReleaseFlags,
 ) -> anyhow::Result<()> {
     let Push { path, name, exclude, allow_empty, allow_kind_change, waiting, common } = flags;
     let (session, name) = match name {
@@ -33,11 +38,46 @@ pub(super) async fn push(
         None => (session(&common)?, None),
     };
     let options = PushOptions { path, name, excludes: exclude, allow_empty, allow_kind_change };
-    let more = MoreOptions { scan: ScanOptions { exclude_from, follow_links }, is_immediate: now, is_rescan: rescan };
+    let scan = ScanOptions { exclude_from, follow_links };
+    let more = MoreOptions { scan, is_immediate: now, is_rescan: rescan, message, if_version };
+    if dry_run {
+        let (name, diff) = session.preview(options, more).await.map_err(classify)?;
+        return show_diff(&name, &diff, common.json);
+    }
     let published = session.push_with(options, more).await.map_err(classify)?;
+    report_either(&session, published, waiting, common.json).await
+}
+
+pub(super) async fn promote(flags: PromoteFlags) -> anyhow::Result<()> {
+    let PromoteFlags { source, target, version, message, waiting, common } = flags;
+    let given = source.to_string();
+    let (reader, source) = address(&common, source, Access::Existing).await?;
+    // If the source names its owner, a target with the same beginning is that owner's too, even if it is new.
+    let owner = given.strip_suffix(source.as_str()).filter(|owner| !owner.is_empty());
+    let (session, target) = match owner.and_then(|owner| target.as_str().strip_prefix(owner)?.parse().ok()) {
+        Some(bare) => (reader.clone(), bare),
+        None => address(&common, target, Access::Publish).await?,
+    };
+    let promoted = session.promote((&reader, &source), &target, version.map(|version| version.0), message).await;
+    report_either(&session, promoted.map_err(classify)?, waiting, common.json).await
+}
+
+pub(super) async fn diff(DiffFlags { name, from, to, common }: DiffFlags) -> anyhow::Result<()> {
+    let (session, name) = address(&common, name, Access::Existing).await?;
+    let [from, to] = [from, to].map(|version| version.map(|version| version.0));
+    show_diff(&name, &session.diff(&name, from, to).await.map_err(classify)?, common.json)
+}
+
+fn show_diff(name: &Name, diff: &DiffOut, json: bool) -> anyhow::Result<()> {
+    let mut out = Output::default();
+    Ok(if json { print::json(diff, &mut out) } else { print_diff(name, diff, &mut out) }?)
+}
+
+/// Prints a version or the staged rollout that has begun instead.
+async fn report_either(session: &Session, published: PublishOut, waiting: WaitFlags, json: bool) -> anyhow::Result<()> {
     match Staged::of_push(&session.client, &published.file, session.retry_for).await? {
-        Some(staged) => report_staged(&session, published, staged, waiting, common.json).await,
-        None => report(&session, published, None, &waiting, common.json).await,
+        Some(staged) => report_staged(session, published, staged, waiting, json).await,
+        None => report(session, published, None, &waiting, json).await,
     }
 }
 
@@ -182,9 +222,13 @@ pub(super) async fn pull(Pull { name, dest, version, common }: Pull) -> anyhow::
     }?)
 }
 
-pub(super) async fn list(List { prefix, common }: List) -> anyhow::Result<()> {
-    let files = session(&common)?.list(prefix.as_deref()).await?;
+pub(super) async fn list(List { prefix, common }: List, AllFlag { all }: AllFlag) -> anyhow::Result<()> {
     let mut out = Output::default();
+    if all {
+        let files = session(&common)?.list_all(prefix.as_deref().unwrap_or_default()).await?;
+        return Ok(if common.json { print::json(&files, &mut out) } else { print::all_names(&files, &mut out) }?);
+    }
+    let files = session(&common)?.list(prefix.as_deref()).await?;
     Ok(if common.json { print::json(&files, &mut out) } else { print::names(&files, &mut out) }?)
 }
 
@@ -196,8 +240,7 @@ pub(super) async fn remove(Remove { name, common }: Remove) -> anyhow::Result<()
 }
 
 pub(super) async fn history(History { name, common }: History) -> anyhow::Result<()> {
-    let (session, name) = address(&common, name, Access::Existing).await?;
-    let versions = session.versions(&name).await.map_err(classify)?;
+    let versions = session(&common)?.versions(name).await.map_err(classify)?;
     let mut out = Output::default();
     Ok(if common.json { print::json(&versions, &mut out) } else { print::versions(&versions, &mut out) }?)
 }

@@ -1,11 +1,13 @@
 //! `grapevine peer --once`: waits for one complete synchronisation and judges its result.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_p2p::deploy::Deployer;
 use grapevine_p2p::peer::PeerHandle;
 use grapevine_p2p::peer::settling::Unfinished;
 use shared::format::{counted, printable};
+use shared::wire::update::FileUpdate;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::info;
 
@@ -60,17 +62,31 @@ pub(super) async fn run(peer: &PeerHandle, deployer: Option<&Deployer>, once: On
     timeout_at(deadline, peer.caught_up()).await.map_err(|_elapsed| OnceError::NotSynchronised(limit))?;
     // After a timeout, the files in progress are counted below.
     drop(timeout_at(deadline, peer.settled()).await);
-    judge(peer.unfinished(), deployer, limit)?;
+    let unfinished = peer.unfinished();
+    let catalogue = match peer.known().filter(|_| !unfinished.failed.is_empty()) {
+        Some(known) => known.await.unwrap_or_default(),
+        None => Vec::new(),
+    };
+    judge(unfinished, &catalogue, deployer, limit)?;
     info!("every selected file is up to date");
     Ok(())
 }
 
 /// Succeeds if every selected file is done and every deployed name exists. `limit` is the time that was allowed.
-pub(super) fn judge(files: Unfinished, deployer: Option<&Deployer>, limit: Duration) -> Result<(), OnceError> {
+/// The error names a file by its ID unless `catalogue` has it.
+pub(super) fn judge(
+    files: Unfinished,
+    catalogue: &[Arc<FileUpdate>],
+    deployer: Option<&Deployer>,
+    limit: Duration,
+) -> Result<(), OnceError> {
     let Unfinished { in_progress, mut failed } = files;
     failed.retain(|(file, _)| deployer.is_none_or(|deployer| !deployer.is_shadowed(file)));
     if let Some((file, reason)) = failed.iter().min() {
-        let first = format!("{file}: {}", printable(reason.lines().next().unwrap_or_default()));
+        let known = catalogue.iter().find(|update| update.file == *file);
+        let name = known.and_then(|update| Some(format!("{}/{}", update.owner.as_ref()?, update.name)));
+        let headline = reason.lines().next().unwrap_or_default();
+        let first = printable(&format!("{}: {headline}", name.unwrap_or_else(|| file.to_string())));
         return Err(OnceError::Failed { files: failed.len(), first });
     }
     if let Some(name) = deployer.and_then(|deployer| deployer.unknown_names().pop()) {

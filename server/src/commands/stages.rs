@@ -3,7 +3,6 @@
 use std::io::{self, Write as _};
 use std::time::Duration;
 
-use anyhow::Context as _;
 use grapevine_client::client::Client;
 use grapevine_client::publish::error::PublishError;
 use grapevine_client::publish::owner::Access;
@@ -12,7 +11,7 @@ use grapevine_client::stages::{self, Staged};
 use grapevine_client::status::Incomplete;
 use shared::wire::staged::StagesState;
 
-use crate::cli::stages::{Control, PolicyFlags, RolloutFlags, StagesCommand};
+use crate::cli::stages::{PolicyFlags, RolloutFlags};
 use crate::commands::connection::{address, classify, stop_signal};
 use crate::output::Output;
 
@@ -34,21 +33,7 @@ impl StagesError {
     }
 }
 
-/// # Errors
-/// Fails like [`super::run`].
-pub fn run(command: StagesCommand) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.context("failed to start the async runtime")?.block_on(async {
-        match command {
-            StagesCommand::Policy(flags) => policy(flags).await,
-            StagesCommand::Rollout(Control::Pause(flags)) => control("pause", flags).await,
-            StagesCommand::Rollout(Control::Resume(flags)) => control("resume", flags).await,
-            StagesCommand::Rollout(Control::Abort(flags)) => control("abort", flags).await,
-        }
-    })
-}
-
-async fn policy(flags: PolicyFlags) -> anyhow::Result<()> {
+pub(super) async fn policy(flags: PolicyFlags) -> anyhow::Result<()> {
     let (session, name) = address(&flags.common, flags.name.clone(), Access::Existing).await?;
     let change = async {
         let current = session.policy(&name).await?;
@@ -68,7 +53,7 @@ async fn policy(flags: PolicyFlags) -> anyhow::Result<()> {
     Ok(writeln!(out, "{}", stages::describe_policy(name.as_str(), policy.as_ref()))?)
 }
 
-async fn control(action: &str, RolloutFlags { name, common }: RolloutFlags) -> anyhow::Result<()> {
+pub(super) async fn control(action: &str, RolloutFlags { name, common }: RolloutFlags) -> anyhow::Result<()> {
     let (session, name) = address(&common, name, Access::Existing).await?;
     let stages = session.control_rollout(&name, action).await.map_err(classify)?;
     let mut out = Output::default();

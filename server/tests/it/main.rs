@@ -56,6 +56,7 @@ mod reachability;
 mod receipts;
 mod recovery;
 mod released_paths;
+mod releases;
 mod schema;
 mod scripts;
 mod shares;

@@ -28,6 +28,7 @@ use tokio::net::TcpStream;
 
 use crate::content::random_bytes;
 use crate::deployments::live_versions::live_versions_outlast_retention_and_restarts;
+use crate::releases::history_tells_who_published_what_and_how_it_went;
 use crate::staged::faults::other_host_finishes_the_rollout;
 use crate::support::app::assert_problem;
 
@@ -217,6 +218,12 @@ async fn new_host_learns_what_a_stopped_machine_had() {
     let stopped = b.wait_for_machine("web-01", MachineState::Stopped).await;
     b.request(Method::DELETE, &format!("/machines/{}", stopped.id)).send().await.unwrap().error_for_status().unwrap();
     eventually("its reports are deleted", async || storage.count("documents WHERE name LIKE 'reports %'") == 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn history_and_promotions_work_on_shared_storage() {
+    let storage = Storage::new();
+    history_tells_who_published_what_and_how_it_went(&mut storage.first_host(&[])).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures_util::TryStreamExt as _;
 use grapevine_base::names::Name;
 use shared::format::printable;
-use shared::wire::deploy_status::VersionOut;
 use shared::wire::names::PublishOut;
 use shared::wire::rest::FileOut;
 
@@ -27,6 +26,8 @@ pub mod print;
 mod progress;
 pub mod pull;
 pub mod push;
+#[doc(hidden)] // internal
+pub mod releases;
 mod retry;
 mod rollback;
 pub mod rollout;
@@ -58,16 +59,6 @@ impl Session {
     pub async fn history(&self, name: &Name) -> Result<Vec<FileOut>, PublishError> {
         let latest = self.latest(name).await?;
         Ok(self.retry().run(async || self.client.history(&latest.id, |_| true).await).await?)
-    }
-
-    /// Like [`Self::history`], with the results of deployments. Internal.
-    ///
-    /// # Errors
-    /// Fails like [`Self::history`].
-    #[doc(hidden)]
-    pub async fn versions(&self, name: &Name) -> Result<Vec<VersionOut>, PublishError> {
-        let latest = self.latest(name).await?;
-        Ok(self.retry().run(async || self.client.versions(&latest.id, usize::MAX).await).await?)
     }
 
     /// Deletes `name` and returns its last version.

@@ -19,12 +19,14 @@ use tokio_tungstenite::tungstenite::{self, Message};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use crate::client::Client;
 use crate::endpoint::{CONNECT_TIMEOUT, Endpoint};
 use crate::error::ClientError;
 use crate::proxy::Route;
 use crate::terminal;
 use crate::watch::text::TextPrinter;
 
+mod file_names;
 mod text;
 
 const RECONNECT: Backoff = Backoff { first: Duration::from_millis(250), longest: Duration::from_secs(5) };
@@ -86,7 +88,8 @@ pub async fn follow(
     let mut failures = 0;
     let mut has_connected = false;
     let mut position = None;
-    let mut printer = (style == Style::Text).then(TextPrinter::default);
+    let mut printer =
+        (style == Style::Text).then(|| TextPrinter::new(Client::new(endpoint, trust.as_ref(), None).ok()));
     while !token.is_cancelled() {
         let reason = match connect(endpoint, trust.as_ref(), position, style, token).await {
             Some(Ok(mut socket)) => {
@@ -214,7 +217,10 @@ async fn print_frames(
                 *position = frame.as_ref().ok().and_then(|frame| position_after(frame, *position));
                 match (&mut printer, frame) {
                     (None, _) => print_json(&text, out)?,
-                    (Some(printer), Ok(frame)) => printer.print(&frame, out)?,
+                    (Some(printer), Ok(frame)) => {
+                        token.run_until_cancelled(printer.files.look_up(&frame)).await;
+                        printer.print(&frame, out)?;
+                    }
                     (Some(_), Err(error)) => return Ok(decode_message(&text, &error)),
                 }
             }

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use grapevine_base::names::{Name, QualifiedName};
-use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE, IF_MATCH, RANGE};
+use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH, RANGE};
 use reqwest::{Body, Method, Response, StatusCode};
-use serde::de::IgnoredAny;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use shared::ids::{ChunkHash, UserId};
 use shared::wire::delta_upload;
 use shared::wire::deploy_status::VersionOut;
 use shared::wire::names::{PublishOut, RollbackIn};
+use shared::wire::releases::{DiffOut, PromoteIn};
 use shared::wire::rest::{FileOut, MeOut};
 use tokio::time::timeout;
 
@@ -21,12 +22,25 @@ use crate::error::ClientError;
 /// How long a transfer may make no progress. A server that has just started delays changes by up to 10 seconds.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 
+/// For a request that may first have to fetch a version from the bucket.
+const CONTENT_TIMEOUT: Duration = Duration::from_mins(10);
+
 #[derive(Debug)]
 pub(crate) struct KnownChunks {
     /// Sorted.
     pub(crate) hashes: Vec<[u8; 32]>,
     /// Whether the server accepts [`delta_upload::Extended`] records.
     pub(crate) is_extended: bool,
+}
+
+/// How an upload is published.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Terms {
+    pub(crate) is_immediate: bool,
+    pub(crate) is_dry_run: bool,
+    pub(crate) message: Option<String>,
+    /// The version that must be the latest, or 0 if the name must not exist.
+    pub(crate) if_version: Option<u64>,
 }
 
 impl KnownChunks {
@@ -93,6 +107,17 @@ impl Client {
         self.exchange(request, STALL_TIMEOUT).await?.json()
     }
 
+    pub(crate) async fn promote(&self, source: &str, body: &PromoteIn) -> Result<PublishOut, ClientError> {
+        let request = self.request(Method::POST, &format!("/files/{}/promote", percent_encode(source))).json(body);
+        self.exchange(request, CONTENT_TIMEOUT).await?.json()
+    }
+
+    pub(crate) async fn diff(&self, id: &str, from: Option<u64>, to: Option<u64>) -> Result<DiffOut, ClientError> {
+        let query = parameter("from", from) + &parameter("to", to);
+        let path = format!("/files/{}/diff?{}", percent_encode(id), query.trim_start_matches('&'));
+        self.fetch(Method::GET, &path, CONTENT_TIMEOUT).await?.json()
+    }
+
     /// Deletes `name`, provided that `latest` is still its latest version.
     ///
     /// # Errors
@@ -104,16 +129,23 @@ impl Client {
 
     /// Uploads `body`, which the caller has checked for emptiness. Without `size_bytes`, it is a delta. The caller sets
     /// the timeout.
-    pub(crate) async fn put(
+    pub(crate) async fn put<T: DeserializeOwned>(
         &self,
         name: &Name,
         body: Body,
         size_bytes: Option<u64>,
-        is_immediate: bool,
-    ) -> Result<PublishOut, ClientError> {
-        // Release 0.2.0 rejects the parameter.
-        let now = if is_immediate { "&now=true" } else { "" };
-        let request = self.request(Method::PUT, &format!("/names/{}?allow_empty=true{now}", encode(name)));
+        terms: &Terms,
+    ) -> Result<T, ClientError> {
+        // Release 0.2.0 rejects these parameters, so they are sent only if they are needed.
+        let flags = [("now", terms.is_immediate), ("dry_run", terms.is_dry_run)];
+        let flags = flags.map(|(name, is_set)| parameter(name, is_set.then_some(true))).concat();
+        let message = parameter("message", terms.message.as_ref());
+        let request = self.request(Method::PUT, &format!("/names/{}?allow_empty=true{flags}{message}", encode(name)));
+        let request = match terms.if_version {
+            None => request,
+            Some(0) => request.header(IF_NONE_MATCH, "*"),
+            Some(version) => request.header(IF_MATCH, format!("\"{version}\"")),
+        };
         let request = match size_bytes {
             Some(size_bytes) => request.header(CONTENT_LENGTH, size_bytes),
             None => request.header(CONTENT_TYPE, delta_upload::MEDIA_TYPE),

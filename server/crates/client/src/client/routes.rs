@@ -81,6 +81,10 @@ impl Client {
         Ok(self.fetch(Method::GET, "/ready", REQUEST_TIMEOUT).await?.json::<Ready>()?.conditions)
     }
 
+    pub(crate) async fn newest_rollouts(&self) -> Result<Vec<RolloutOut>, ClientError> {
+        self.fetch(Method::GET, "/rollouts?limit=500", REQUEST_TIMEOUT).await?.json()
+    }
+
     /// Removes a machine from the roster.
     ///
     /// # Errors

@@ -9,6 +9,7 @@ use shared::wire::deploy_status::{Outcome, UNKNOWN_NAME_DETAIL, VersionOut};
 use shared::wire::directory::MEDIA_TYPE;
 use shared::wire::fleet::{RolloutMachine, RolloutOut, RolloutState};
 use shared::wire::names::PublishOut;
+use shared::wire::releases::Note;
 use shared::wire::rest::FileOut;
 
 use crate::status::report;
@@ -62,20 +63,49 @@ pub fn history(versions: &[FileOut], out: &mut impl Write) -> io::Result<()> {
     table(["VERSION", "PUBLISHED", "SIZE", "CONTENT"], versions.iter().map(history_row), out)
 }
 
-/// Like [`history`], with the results of deployments if there are any. Internal.
+/// Like [`history`], with aborted rollouts and those further columns that any row has a value for. Internal.
 #[doc(hidden)]
 pub fn versions(versions: &[VersionOut], out: &mut impl Write) -> io::Result<()> {
-    if versions.iter().all(|version| version.outcome.is_none() && version.running == 0) {
-        return history(&versions.iter().map(|version| version.file.clone()).collect::<Vec<_>>(), out);
-    }
-    let row = |VersionOut { file, outcome, running }: &VersionOut| {
-        let [version, published, size, content] = history_row(file);
+    let is_deployed = versions.iter().any(|version| version.outcome.is_some() || version.running > 0);
+    let mut rows = Vec::new();
+    for VersionOut { file, outcome, running, note, aborted } in versions {
+        rows.extend(aborted.iter().map(|rollout| {
+            let outcome =
+                rollout.reason.as_ref().map_or_else(|| "superseded".to_owned(), |reason| format!("aborted: {reason}"));
+            let [publisher, message] = describe(&rollout.note);
+            let content = rollout.content_hash.chars().take(HASH_DIGITS).collect();
+            let time = whole_seconds(&rollout.started_at);
+            ["-".to_owned(), time, bytes(rollout.size_bytes), content, String::new(), outcome, publisher, message]
+        }));
+        let [version, time, size, content] = history_row(file);
         let Outcome { live, failed, offline } = outcome.unwrap_or_default();
         let counts = [(live, "went live"), (failed, "failed"), (offline, "offline")];
         let counts = counts.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}"));
-        [version, published, size, content, running.to_string(), counts.collect::<Vec<_>>().join(", ")]
+        let running = if is_deployed { running.to_string() } else { String::new() };
+        let [publisher, message] = describe(note);
+        rows.push([version, time, size, content, running, counts.collect::<Vec<_>>().join(", "), publisher, message]);
+    }
+    let mut headings = ["VERSION", "PUBLISHED", "SIZE", "CONTENT", "RUNNING", "OUTCOME", "PUBLISHER", "MESSAGE"];
+    for (column, heading) in headings.iter_mut().enumerate() {
+        if rows.iter().all(|row| row.get(column).is_some_and(String::is_empty)) {
+            *heading = "";
+        }
+    }
+    table(headings, rows.into_iter(), out)
+}
+
+fn describe(note: &Note) -> [String; 2] {
+    [printable(note.publisher.as_deref().unwrap_or_default()), note.subject()]
+}
+
+/// Like [`names`], for the files of several owners. Internal.
+#[doc(hidden)]
+pub fn all_names(files: &[RolloutOut], out: &mut impl Write) -> io::Result<()> {
+    let row = |file: &RolloutOut| {
+        let name = format!("{}/{}", file.owner_id, file.filename);
+        [name, format!("v{}", file.version), bytes(file.size_bytes), file.counts.to_string()]
     };
-    table(["VERSION", "PUBLISHED", "SIZE", "CONTENT", "RUNNING", "OUTCOME"], versions.iter().map(row), out)
+    table(["NAME", "VERSION", "SIZE", "ROLLOUT"], files.iter().map(row), out)
 }
 
 fn history_row(file: &FileOut) -> [String; 4] {
@@ -100,7 +130,10 @@ fn kind(file: &FileOut) -> &'static str {
     if file.content_type == MEDIA_TYPE { "directory" } else { "file" }
 }
 
-/// Omits fractions of a second.
 fn time(file: &FileOut) -> String {
-    file.updated_at.split_once('.').map_or_else(|| file.updated_at.clone(), |(seconds, _)| format!("{seconds}Z"))
+    whole_seconds(&file.updated_at)
+}
+
+fn whole_seconds(time: &str) -> String {
+    time.split_once('.').map_or_else(|| time.to_owned(), |(seconds, _)| format!("{seconds}Z"))
 }

@@ -13,16 +13,18 @@ use grapevine_tree::TreeError;
 use grapevine_tree::exclude::Exclude;
 use grapevine_tree::pack::{ScanOptions, Source};
 use reqwest::StatusCode;
+use serde::de::DeserializeOwned;
 use shared::format::bytes;
 use shared::ids::ContentHash;
 use shared::wire::directory::MEDIA_TYPE;
 use shared::wire::names::PublishOut;
+use shared::wire::releases::DiffOut;
 use shared::wire::rest::FileOut;
 use tempfile::NamedTempFile;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use crate::client::names::{KnownChunks, STALL_TIMEOUT};
+use crate::client::names::{KnownChunks, STALL_TIMEOUT, Terms};
 use crate::error::ClientError;
 use crate::publish::body::{self, Upload};
 use crate::publish::cache::Cache;
@@ -60,11 +62,26 @@ pub struct MoreOptions {
     pub is_immediate: bool,
     /// Whether every file is read, whatever the cache says.
     pub is_rescan: bool,
+    pub message: Option<String>,
+    /// The version that must be the latest, or 0 if the name must not exist.
+    pub if_version: Option<u64>,
+}
+
+/// A scanned source that may be published.
+struct Prepared {
+    name: Name,
+    source: Arc<Source>,
+    /// The name's latest version.
+    before: Option<FileOut>,
+    cache: Option<Cache>,
+    is_rescan: bool,
+    terms: Terms,
+    _spooled: Option<NamedTempFile>,
 }
 
 /// The result of one upload.
-struct Attempt {
-    response: Result<PublishOut, ClientError>,
+struct Attempt<T> {
+    response: Result<T, ClientError>,
     /// Whether the whole body was sent.
     is_complete: bool,
     hash: Option<ContentHash>,
@@ -85,11 +102,45 @@ impl Session {
     /// # Errors
     /// Fails as [`Self::push`] does.
     #[doc(hidden)] // internal
-    pub async fn push_with(
-        &self,
-        options: PushOptions,
-        MoreOptions { scan, is_immediate, is_rescan }: MoreOptions,
-    ) -> Result<PublishOut, PublishError> {
+    pub async fn push_with(&self, options: PushOptions, more: MoreOptions) -> Result<PublishOut, PublishError> {
+        let prepared = self.prepare(options, more).await?;
+        let find_lost = async |hash| {
+            let file = self.find_lost(&prepared.name, prepared.before.as_ref(), &prepared.source, hash).await?;
+            Ok(file.map(|file| PublishOut { file, changed: true }))
+        };
+        match self.send(&prepared, find_lost).await {
+            // Without a hash, the server has verified the chunks.
+            Ok((published, hash)) if hash.is_none_or(|it| it.to_string() == published.file.content_hash) => {
+                Ok(published)
+            }
+            Ok(_) => Err(PublishError::Corrupted),
+            Err(PublishError::Client(ClientError::Rejected { status: StatusCode::PRECONDITION_FAILED, .. })) => {
+                let latest = self.retry().run(async || self.client.named(&prepared.name).await).await?;
+                Err(unexpected_version(&prepared, latest.map_or(0, |latest| latest.version)))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Uploads the source like [`Self::push_with`], and returns its differences from the latest version instead of
+    /// publishing it.
+    ///
+    /// # Errors
+    /// Fails like [`Self::push`].
+    #[doc(hidden)] // internal
+    pub async fn preview(&self, options: PushOptions, more: MoreOptions) -> Result<(Name, DiffOut), PublishError> {
+        let mut prepared = self.prepare(options, more).await?;
+        let latest = prepared.before.as_ref().map_or(0, |latest| latest.version);
+        if prepared.terms.if_version.is_some_and(|expected| expected != latest) {
+            return Err(unexpected_version(&prepared, latest));
+        }
+        prepared.terms.is_dry_run = true;
+        let (diff, _hash) = self.send(&prepared, async |_hash| Ok(None)).await?;
+        Ok((prepared.name, diff))
+    }
+
+    async fn prepare(&self, options: PushOptions, more: MoreOptions) -> Result<Prepared, PublishError> {
+        let MoreOptions { scan, is_immediate, is_rescan, message, if_version } = more;
         let is_named = options.name.is_some();
         let name = options.name.clone().map_or_else(|| default_name(&options.path), Ok)?;
         let allow_kind_change = options.allow_kind_change;
@@ -106,6 +157,16 @@ impl Session {
             warn(&warning);
         }
         let cache = Cache::of(source.contents().root()).filter(|_| spooled.is_none());
+        let terms = Terms { is_immediate, is_dry_run: false, message, if_version };
+        Ok(Prepared { name, source, before, cache, is_rescan, terms, _spooled: spooled })
+    }
+
+    /// Uploads until the server responds or `find_lost` has a result. Also returns the content's hash, if it was computed.
+    async fn send<T: DeserializeOwned>(
+        &self,
+        Prepared { name, source, cache, is_rescan, terms, .. }: &Prepared,
+        find_lost: impl AsyncFn(Option<ContentHash>) -> Result<Option<T>, PublishError>,
+    ) -> Result<(T, Option<ContentHash>), PublishError> {
         let mut retry = self.retry();
         let mut most_known = 0;
         let mut may_refer = true;
@@ -114,7 +175,7 @@ impl Session {
         loop {
             let known = match source.size_bytes() {
                 ..MIN_DELTA_BYTES => None,
-                _ => Some(self.retry().run(async || self.client.known_chunks(&name).await).await?),
+                _ => Some(self.retry().run(async || self.client.known_chunks(name).await).await?),
             };
             let known = known.map(|known| KnownChunks {
                 hashes: if may_refer { known.hashes } else { Vec::new() },
@@ -127,25 +188,23 @@ impl Session {
                 retry = self.retry();
                 most_known = count;
             }
-            let delta = known.map(|known| Delta { known, cache: cache.clone(), is_rescan });
-            let Attempt { response, is_complete, hash, body_bytes } =
-                self.upload(&name, &source, delta, is_immediate).await?;
+            let delta = known.map(|known| Delta { known, cache: cache.clone(), is_rescan: *is_rescan });
+            let Attempt { response, is_complete, hash, body_bytes } = self.upload(name, source, delta, terms).await?;
             sent_bytes += body_bytes;
             match response {
                 // The chunks are gone, for example because of a concurrent push.
                 Err(ClientError::Rejected { status: StatusCode::CONFLICT, .. }) if count > 0 => may_refer = false,
                 // An older host behind the same address has answered, or the cache was wrong.
                 Err(ClientError::Rejected { status: StatusCode::BAD_REQUEST, .. }) if is_extended => may_extend = false,
-                // Without a hash, the server has verified the chunks.
-                Ok(published) if is_complete && hash.is_none_or(|it| it.to_string() == published.file.content_hash) => {
+                Ok(response) if is_complete => {
                     report_sent(sent_bytes, source.size_bytes());
-                    return Ok(published);
+                    return Ok((response, hash));
                 }
                 Ok(_) => return Err(PublishError::Corrupted),
                 Err(error) => retry.pause(error).await?,
             }
-            if is_complete && let Some(file) = self.find_lost(&name, before.as_ref(), &source, hash).await? {
-                return Ok(PublishOut { file, changed: true });
+            if is_complete && let Some(found) = find_lost(hash).await? {
+                return Ok((found, hash));
             }
         }
     }
@@ -167,19 +226,19 @@ impl Session {
         Ok(self.find_since(name, before, &hash.map_err(PublishError::Source)?.to_string()).await?)
     }
 
-    async fn upload(
+    async fn upload<T: DeserializeOwned>(
         &self,
         name: &Name,
         source: &Arc<Source>,
         delta: Option<Delta>,
-        is_immediate: bool,
-    ) -> Result<Attempt, PublishError> {
+        terms: &Terms,
+    ) -> Result<Attempt<T>, PublishError> {
         let total = source.size_bytes();
         let length = delta.is_none().then_some(total);
         let refers = delta.as_ref().is_some_and(|delta| !delta.known.hashes.is_empty());
         let copy_time = Duration::from_secs(if refers { total / MIN_COPY_BYTES_PER_S } else { 0 });
         let Upload { body, mut sent, reader, guard } = body::start(Arc::clone(source), delta);
-        let mut request = pin!(self.client.put(name, body, length, is_immediate));
+        let mut request = pin!(self.client.put(name, body, length, terms));
         let mut progress = Progress::new("uploading");
         let response = loop {
             let done = sent.borrow_and_update().source_bytes;
@@ -199,6 +258,17 @@ impl Session {
             Err(error) => Err(PublishError::Source(error)),
         }
     }
+}
+
+/// `latest` is 0 if the name does not exist.
+fn unexpected_version(Prepared { name, terms, .. }: &Prepared, latest: u64) -> PublishError {
+    let problem = match terms.if_version.unwrap_or_default() {
+        expected if expected == latest => "has an open staged rollout of other content".to_owned(),
+        expected if latest == 0 => format!("does not exist, but v{expected} was expected"),
+        0 => format!("already exists, at v{latest}"),
+        expected => format!("is at v{latest}, not v{expected}"),
+    };
+    PublishError::Refused(format!("{name} {problem}; nothing was published"))
 }
 
 /// Small content is sent as it is, which needs no report.

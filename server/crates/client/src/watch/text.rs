@@ -10,17 +10,24 @@ use shared::wire::event::{DisplayNames, Entry, Event};
 use shared::wire::overview::Overview;
 use shared::wire::stream::{FLEET_VERSION, StreamFrame};
 
+use crate::client::Client;
 use crate::machines::summary;
+use crate::watch::file_names::FileNames;
 
 /// Must outlive a connection, because a resumed stream has no snapshot.
 #[derive(Default)]
 pub(super) struct TextPrinter {
     names: BTreeMap<PeerId, String>,
+    pub(super) files: FileNames,
     /// The complete rollouts among those that the stream follows.
     complete: BTreeMap<FileId, Version>,
 }
 
 impl TextPrinter {
+    pub(super) fn new(client: Option<Client>) -> Self {
+        Self { files: FileNames::new(client), ..Self::default() }
+    }
+
     pub(super) fn print(&mut self, frame: &StreamFrame, out: &mut impl Write) -> io::Result<()> {
         match frame {
             StreamFrame::Snapshot { format, missed, overview, .. } => {
@@ -47,7 +54,7 @@ impl TextPrinter {
             return Ok(());
         }
         let peer = |peer: &PeerId| self.names.get(peer).cloned().unwrap_or_else(|| peer.short());
-        let sentence = entry.event.sentence(&DisplayNames { peer: &peer, file: &FileId::to_string });
+        let sentence = entry.event.sentence(&DisplayNames { peer: &peer, file: &|file| self.files.get(file) });
         writeln!(out, "{} {:>6} {}", clock::rfc3339(entry.at_ms), entry.seq, printable(&sentence))
     }
 

@@ -1,0 +1,97 @@
+//! `history`, `diff`, `promote` and `ls --all`. Internal.
+
+use std::io::{self, Write};
+
+use grapevine_base::names::{Name, QualifiedName};
+use shared::format::printable;
+use shared::wire::deploy_status::VersionOut;
+use shared::wire::fleet::RolloutOut;
+use shared::wire::names::PublishOut;
+use shared::wire::releases::{DiffOut, PromoteIn};
+
+use crate::publish::Session;
+use crate::publish::error::PublishError;
+use crate::publish::owner::Access;
+
+impl Session {
+    /// Returns the versions of `name`, newest first. Admins and viewers can give any `OWNER/NAME`.
+    pub async fn versions(self, name: Name) -> Result<Vec<VersionOut>, PublishError> {
+        let (session, name) = self.address(name, Access::Existing).await?;
+        let id = match (session.latest(&name).await, name.as_str().parse::<QualifiedName>()) {
+            (Err(unknown @ PublishError::Refused(_)), Ok(qualified)) => {
+                let files = session.retry().run(async || session.client.rollouts(Some(qualified.name.as_str())).await);
+                // The name refers to the oldest of them.
+                files.await?.into_iter().rfind(|file| file.owner_id == qualified.owner.as_str()).ok_or(unknown)?.id
+            }
+            (latest, _) => latest?.id,
+        };
+        Ok(session.retry().run(async || session.client.versions(&id, usize::MAX).await).await?)
+    }
+
+    /// Returns the files of every owner that the caller may see, sorted by `OWNER/NAME`, which must begin with `prefix`.
+    pub async fn list_all(&self, prefix: &str) -> Result<Vec<RolloutOut>, PublishError> {
+        let client = self.client.acting_for(None);
+        let mut files = self.retry().run(async || client.rollouts(None).await).await?;
+        files.retain(|file| format!("{}/{}", file.owner_id, file.filename).starts_with(prefix));
+        files.sort_by(|a, b| (&a.owner_id, &a.filename, &a.id).cmp(&(&b.owner_id, &b.filename, &b.id)));
+        files.dedup_by(|later, oldest| (&later.owner_id, &later.filename) == (&oldest.owner_id, &oldest.filename));
+        Ok(files)
+    }
+
+    pub async fn diff(&self, name: &Name, from: Option<u64>, to: Option<u64>) -> Result<DiffOut, PublishError> {
+        let latest = self.latest(name).await?;
+        match self.retry().run(async || self.client.diff(&latest.id, from, to).await).await {
+            Err(error) if error.is_not_found() => Err(PublishError::Refused(format!(
+                "{name} has no such version, or the server is older than 0.3.0; see `grapevine history`"
+            ))),
+            diff => Ok(diff?),
+        }
+    }
+
+    /// Publishes a version of `source` under `target`, whose owner this session acts for. `reader` acts for the owner of
+    /// `source`.
+    pub async fn promote(
+        &self,
+        (reader, source): (&Self, &Name),
+        target: &Name,
+        version: Option<u64>,
+        message: Option<String>,
+    ) -> Result<PublishOut, PublishError> {
+        let mut file = reader.latest(source).await?;
+        if let Some(version) = version {
+            file = reader.version(source, &file, version).await?;
+        }
+        let before = self.retry().run(async || self.client.named(target).await).await?;
+        let body = PromoteIn { target: target.to_string(), version: Some(file.version), message };
+        let mut retry = self.retry();
+        loop {
+            match self.client.promote(&file.id, &body).await {
+                Ok(published) => return Ok(published),
+                Err(error) if error.is_not_found() => {
+                    let owner = &file.owner_id;
+                    let remedy = format!(
+                        "{owner} must share {source} with the owner of {target}, and the server must run 0.3.0"
+                    );
+                    return Err(PublishError::Refused(format!("cannot promote {source}: {remedy}")));
+                }
+                Err(error) => retry.pause(error).await?,
+            }
+            if let Some(file) = self.find_since(target, before.as_ref(), &file.content_hash).await? {
+                return Ok(PublishOut { file, changed: true });
+            }
+        }
+    }
+}
+
+/// Prints a summary, and then each change with its patch.
+pub fn print_diff(name: &Name, diff: &DiffOut, out: &mut impl Write) -> io::Result<()> {
+    let from = diff.from.map_or_else(|| "nothing".to_owned(), |version| format!("v{version}"));
+    let to = diff.to.map_or_else(|| "this push".to_owned(), |version| format!("v{version}"));
+    writeln!(out, "{}, from {from} to {to}: {}", printable(name.as_str()), diff.summary())?;
+    for change in &diff.changes {
+        let (verb, path, details) = change.headline();
+        writeln!(out, "{verb} {path}{details}")?;
+        change.lines().try_for_each(|line| writeln!(out, "{line}"))?;
+    }
+    diff.omission().map_or(Ok(()), |line| writeln!(out, "{line}"))
+}
