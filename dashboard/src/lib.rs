@@ -17,6 +17,8 @@ pub mod layout;
 pub mod lessons;
 pub mod model;
 pub mod playback;
+#[doc(hidden)] // internal
+pub mod releases;
 pub mod replay;
 pub mod route;
 pub mod simulation;

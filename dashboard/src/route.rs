@@ -90,6 +90,30 @@ pub fn rollout(file: &FileId) -> String {
     format!("{ROLLOUT}/{file}")
 }
 
+/// URL fragment of the Releases view, which [`View`] counts as part of the Machines tab.
+pub const RELEASES: &str = "#releases";
+
+/// Returns the URL fragment of a deployed name's page.
+pub fn release(file: &FileId) -> String {
+    format!("{RELEASES}/{file}")
+}
+
+/// A page of the Releases view.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ReleasesRoute {
+    List,
+    Name(FileId),
+}
+
+impl ReleasesRoute {
+    /// Parses a URL fragment. Returns `None` for those of other views.
+    pub fn at(fragment: &str) -> Option<Self> {
+        let (place, file) = fragment.split_once('/').unwrap_or((fragment, ""));
+        (place == RELEASES).then(|| file.parse().map_or(Self::List, Self::Name))
+    }
+}
+
 /// Returns the URL fragment of a machine's details.
 pub fn machine(id: &PeerId) -> String {
     format!("#machines/{id}")
@@ -125,6 +149,9 @@ impl View {
     /// Parses a URL fragment. Unknown fragments open the Live tab.
     pub fn at(fragment: &str) -> Self {
         let (place, file) = fragment.split_once('/').unwrap_or((fragment, ""));
+        if place == RELEASES {
+            return Self::at(Tab::Machines.address());
+        }
         if place == ROLLOUT {
             return Self { file: file.parse().ok(), ..Self::at(Tab::Machines.address()) };
         }
@@ -156,6 +183,8 @@ mod tests {
         assert_eq!(MachinesRoute::at("#machines/web"), MachinesRoute::Search("web".to_owned()));
         assert_eq!(View::at("#machines/web"), View::at("#machines"));
         let file = "a b".parse().unwrap();
+        assert_eq!(ReleasesRoute::at(&release(&file)), Some(ReleasesRoute::Name("a b".parse().unwrap())));
+        assert_eq!([RELEASES, "#machines"].map(ReleasesRoute::at), [Some(ReleasesRoute::List), None]);
         let view = View::at(&rollout(&file));
         assert_eq!((view.place, view.file), (Tab::Machines, Some(file)));
     }

@@ -3,12 +3,16 @@
 //! Each function renders plain data and reads no signals. `web` calls them from reactive closures, and Leptos patches
 //! the existing DOM nodes with the result. They return `AnyView` because deeply nested view types compile slowly.
 
+#[doc(hidden)] // internal
+pub mod diff;
 pub mod directory;
 pub mod events;
 pub mod inspector;
 pub mod lab;
 pub mod legend;
 pub mod machines;
+#[doc(hidden)] // internal
+pub mod releases;
 pub mod replication;
 pub mod rollout;
 pub mod simulation;

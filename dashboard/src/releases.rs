@@ -1,0 +1,255 @@
+//! Puts the state of a deployed name into words, and divides its machines into stages. Internal.
+
+pub mod history;
+pub mod policy;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use shared::format::printable;
+use shared::wire::policy::{Policy, Stage};
+use shared::wire::release_status::{ReleaseMachine, ReleaseOut, ReleaseState};
+use shared::wire::staged::{StagesOut, StagesState};
+
+use crate::fleet::fold;
+use crate::format::{counted, seconds};
+
+/// Machines that a sentence names before it counts the rest.
+const MAX_NAMED: usize = 5;
+
+/// In the order in which names are listed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Tone {
+    Bad,
+    Wait,
+    News,
+    Good,
+    Idle,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Status {
+    pub tone: Tone,
+    pub headline: String,
+    pub detail: String,
+}
+
+/// One stage of a rollout.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StageBox {
+    pub title: String,
+    pub tone: Tone,
+    pub is_current: bool,
+    pub cells: Vec<(ReleaseState, u32)>,
+    pub detail: String,
+}
+
+impl Tone {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Bad => "bad",
+            Self::Wait => "wait",
+            Self::News => "new",
+            Self::Good => "good",
+            Self::Idle => "idle",
+        }
+    }
+}
+
+pub fn qualified(release: &ReleaseOut) -> String {
+    printable(&format!("{}/{}", release.owner_id, release.filename))
+}
+
+pub fn needs_attention(release: &ReleaseOut) -> bool {
+    release.count(ReleaseState::Failed) > 0
+        || release.stages.as_ref().is_some_and(|it| it.state != StagesState::Running)
+}
+
+/// Returns the names that contain `search`, those that need attention first.
+pub fn matching<'a>(all: &'a [ReleaseOut], search: &str, only_attention: bool) -> Vec<&'a ReleaseOut> {
+    let search = fold(search.trim());
+    let is_match = |release: &&ReleaseOut| {
+        (!only_attention || needs_attention(release)) && fold(&qualified(release)).contains(&search)
+    };
+    let mut rows: Vec<_> = all.iter().filter(is_match).collect();
+    rows.sort_by_cached_key(|release| (!needs_attention(release), status(release).tone, qualified(release)));
+    rows
+}
+
+/// Returns the machines whose name contains `search`, or whose state or version is exactly that.
+pub fn matching_machines<'a>(release: &'a ReleaseOut, search: &str) -> Vec<&'a ReleaseMachine> {
+    let search = fold(search.trim());
+    let is_match = |machine: &&ReleaseMachine| {
+        fold(&machine.name).contains(&search) || state_label(machine.state) == search || live_version(machine) == search
+    };
+    release.machines.iter().filter(is_match).collect()
+}
+
+pub fn status(release: &ReleaseOut) -> Status {
+    let ReleaseOut { version, .. } = release;
+    let total = release.total();
+    let live = release.count(ReleaseState::Live);
+    let failed = release.count(ReleaseState::Failed);
+    let offline = release.count(ReleaseState::Offline);
+    let downloading = release.count(ReleaseState::Downloading);
+    let (tone, headline, detail) = match &release.stages {
+        Some(stages) => return staged_status(release, stages),
+        None if total == 0 => (Tone::Idle, "No machine deploys this name".to_owned(), String::new()),
+        None if failed > 0 => (Tone::Bad, format!("✕ v{version} failed on {failed} of {total}"), worst(release)),
+        None if offline == total => (Tone::Wait, "Every machine is offline".to_owned(), worst(release)),
+        None if live + offline == total && live < offline => {
+            (Tone::Wait, format!("Live on {live} of {total}"), worst(release))
+        }
+        None if live + offline == total => (Tone::Good, format!("✓ Live on {live} of {total}"), worst(release)),
+        None if release.count(ReleaseState::Reconnecting) > 0 => {
+            (Tone::Idle, "Machines are reconnecting".to_owned(), format!("Live on {live} of {total}"))
+        }
+        None => {
+            let activity = match (downloading, release.count(ReleaseState::Deploying)) {
+                (0, 0) => "Waiting for machines to receive",
+                (0, _) => "Deploying",
+                _ => "Downloading",
+            };
+            (Tone::Wait, format!("{activity} v{version}"), format!("Live on {live} of {total}"))
+        }
+    };
+    Status { tone, headline, detail }
+}
+
+fn staged_status(release: &ReleaseOut, stages: &StagesOut) -> Status {
+    let position = format!("stage {} of {}", stages.stage, stages.policy.stages.len());
+    let progress = format!("{} of {} healthy", stages.healthy, release.total());
+    let reason = printable(stages.reason.as_deref().unwrap_or_default());
+    let base = stages.base_version;
+    let (tone, headline, detail) = match stages.state {
+        StagesState::Aborted if stages.reverting.is_empty() => {
+            (Tone::Bad, format!("✕ Aborted; back on v{base}"), reason)
+        }
+        StagesState::Aborted => {
+            (Tone::Bad, format!("✕ Aborted; {} not back on v{base}", named(&stages.reverting)), reason)
+        }
+        StagesState::Paused => (Tone::Wait, format!("Paused at {position}"), format!("{progress} · {reason}")),
+        StagesState::Running | StagesState::Promoted | StagesState::Superseded => {
+            let online = release.total() - release.count(ReleaseState::Offline);
+            let waiting = (online as usize).saturating_sub(stages.healthy + stages.failed + stages.trying.len());
+            let waves = waiting.div_ceil(stages.policy.max_parallel.max(1) as usize) as u64;
+            let left = Some(waves * stages.policy.soak_ms / 1000).filter(|left| *left > 0);
+            let left = left.map(|left| format!(" · at least {} left", seconds(left))).unwrap_or_default();
+            (Tone::News, format!("Rolling out, {position}"), format!("{progress}{left}"))
+        }
+    };
+    Status { tone, headline, detail }
+}
+
+/// Describes the first machine that has failed, or else is offline.
+fn worst(release: &ReleaseOut) -> String {
+    let find = |state| release.machines.iter().find(|machine| machine.state == state);
+    let Some(machine) = find(ReleaseState::Failed).or_else(|| find(ReleaseState::Offline)) else {
+        return String::new();
+    };
+    let name = &machine.name;
+    printable(&match machine.error.as_deref().and_then(|error| error.lines().next()) {
+        Some(error) if machine.state == ReleaseState::Failed => {
+            format!("{name}, on {}: {error}", live_version(machine))
+        }
+        _ => format!("{name} is offline, on {}", live_version(machine)),
+    })
+}
+
+pub fn live_version(machine: &ReleaseMachine) -> String {
+    machine.live_version.map_or_else(|| "no version".to_owned(), |version| format!("v{version}"))
+}
+
+pub fn state_label(state: ReleaseState) -> &'static str {
+    match state {
+        ReleaseState::Failed => "failed",
+        ReleaseState::Healthy => "healthy",
+        ReleaseState::Trying => "soaking",
+        ReleaseState::Deploying => "deploying",
+        ReleaseState::Live => "live",
+        ReleaseState::Ready => "ready",
+        ReleaseState::Downloading => "downloading",
+        ReleaseState::Pending => "pending",
+        ReleaseState::Reconnecting => "reconnecting",
+        ReleaseState::Offline => "offline",
+    }
+}
+
+/// Returns counts such as `1 failed, 11 live`.
+pub fn tally(cells: &[(ReleaseState, u32)]) -> String {
+    cells.iter().map(|(state, count)| format!("{count} {}", state_label(*state))).collect::<Vec<_>>().join(", ")
+}
+
+/// Lists the first few names, and counts the others.
+pub fn named(names: &[String]) -> String {
+    let (first, rest) = names.split_at(names.len().min(MAX_NAMED));
+    let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
+    format!("{}{more}", printable(&first.join(", ")))
+}
+
+pub fn describe_policy(policy: &Policy) -> String {
+    let failures = match policy.max_failures {
+        0 => "stops at the first failure".to_owned(),
+        count => format!("tolerates {}", counted(count.into(), "failure")),
+    };
+    let soak = seconds(policy.soak_ms.div_ceil(1000));
+    format!("stages {}; at most {} at once, {soak} soak, {failures}", stage_list(policy), policy.max_parallel)
+}
+
+pub fn stage_list(policy: &Policy) -> String {
+    policy.stages.iter().map(Stage::to_string).collect::<Vec<_>>().join(", ")
+}
+
+/// Fills the stages with the machines, those that are furthest first.
+pub fn stage_boxes(release: &ReleaseOut, stages: &StagesOut) -> Vec<StageBox> {
+    let is_aborted = stages.state == StagesState::Aborted;
+    let mut ordered: Vec<_> = release.machines.iter().map(|machine| machine.state).collect();
+    // A tolerated failure does not count towards its stage, so it must not push healthy machines into a later one.
+    ordered.sort_by_key(|state| (!matches!(state, ReleaseState::Healthy | ReleaseState::Trying), *state));
+    if is_aborted {
+        // The machines of the passed stages are no longer on the candidate. The failures belong after them.
+        let passed = stages.policy.stages.iter().take(stages.stage.saturating_sub(1));
+        let passed = passed.filter_map(|stage| stage.covers(ordered.len())).max().unwrap_or(0);
+        let failed = ordered.iter().take_while(|state| **state == ReleaseState::Failed).count();
+        let end = (passed + failed).min(ordered.len());
+        ordered.get_mut(..end).unwrap_or_default().rotate_left(failed);
+    }
+    let mut start = 0;
+    let describe = |(index, stage): (usize, &Stage)| {
+        let end = stage.covers(ordered.len()).unwrap_or(start).clamp(start, ordered.len());
+        let members = ordered.get(std::mem::replace(&mut start, end)..end).unwrap_or_default();
+        let runs = members.chunk_by(PartialEq::eq);
+        let cells: Vec<_> = runs.filter_map(|run| Some((*run.first()?, u32::try_from(run.len()).ok()?))).collect();
+        let label = match stage {
+            Stage::Machines(count) => counted((*count).into(), "machine"),
+            Stage::Percent(_) => stage.to_string(),
+            Stage::Pause => "Pause".to_owned(),
+        };
+        let is_current = index + 1 == stages.stage;
+        let (tone, title) = match (is_current, stages.trying.len()) {
+            (false, _) if index < stages.stage => (Tone::Good, format!("✓ {label}")),
+            (false, _) => (Tone::Idle, label),
+            (true, _) if is_aborted => (Tone::Bad, format!("✕ {label}")),
+            (true, 0) => (Tone::News, label),
+            (true, trying) => (Tone::News, format!("{label}: {trying} soaking")),
+        };
+        let detail = if is_current && !stages.trying.is_empty() { named(&stages.trying) } else { tally(&cells) };
+        StageBox { title, tone, is_current, cells, detail }
+    };
+    stages.policy.stages.iter().enumerate().map(describe).collect()
+}
+
+/// Groups machines by the first line of their error, largest group first. Each group has its first machine's full error.
+pub fn error_groups(machines: &[ReleaseMachine]) -> Vec<(&str, Vec<String>)> {
+    let mut groups: BTreeMap<&str, (&str, Vec<String>)> = BTreeMap::new();
+    for machine in machines {
+        if let Some(error) = &machine.error {
+            let group = groups.entry(error.lines().next().unwrap_or_default()).or_insert_with(|| (error, Vec::new()));
+            group.1.push(format!("{} (on {})", machine.name, live_version(machine)));
+        }
+    }
+    let mut groups: Vec<_> = groups.into_values().collect();
+    groups.sort_by_key(|(_, names)| std::cmp::Reverse(names.len()));
+    groups
+}

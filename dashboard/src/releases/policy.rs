@@ -1,0 +1,73 @@
+//! A policy as the text of a form's fields.
+
+use std::time::Duration;
+
+use shared::wire::policy::{Policy, PolicyError};
+
+use crate::releases::stage_list;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PolicyText {
+    pub stages: String,
+    pub max_parallel: String,
+    pub max_failures: String,
+    /// In seconds.
+    pub soak: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum FormError {
+    #[error("numbers of machines must be whole numbers")]
+    Count,
+    #[error("the soak must be a number of seconds")]
+    Soak,
+    #[error(transparent)]
+    Policy(#[from] PolicyError),
+}
+
+impl PolicyText {
+    pub fn of(policy: &Policy) -> Self {
+        Self {
+            stages: stage_list(policy),
+            max_parallel: policy.max_parallel.to_string(),
+            max_failures: policy.max_failures.to_string(),
+            soak: Duration::from_millis(policy.soak_ms).as_secs_f64().to_string(),
+        }
+    }
+
+    /// # Errors
+    /// Fails if a field or the policy is invalid.
+    pub fn parse(&self) -> Result<Policy, FormError> {
+        let count = |text: &str| text.trim().parse().map_err(|_invalid| FormError::Count);
+        let seconds = self.soak.trim().trim_end_matches('s').trim_end().parse().ok();
+        let soak = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()).ok_or(FormError::Soak)?;
+        let policy = Policy {
+            stages: self.stages.split(',').map(str::parse).collect::<Result<_, _>>()?,
+            max_parallel: count(&self.max_parallel)?,
+            max_failures: count(&self.max_failures)?,
+            soak_ms: u64::try_from(soak.as_millis()).unwrap_or(u64::MAX),
+        };
+        Ok(policy.validated()?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fields_round_trip_and_reject_nonsense() {
+        let text = PolicyText {
+            stages: "1, 25 %,PAUSE".to_owned(),
+            soak: "1.5 s".to_owned(),
+            ..PolicyText::of(&Policy::default())
+        };
+        let policy = text.parse().unwrap();
+        assert_eq!((stage_list(&policy).as_str(), policy.soak_ms), ("1, 25%, pause, 100%", 1500));
+        assert_eq!(PolicyText::of(&policy).parse(), Ok(policy));
+        for soak in ["", "-1", "2m", "NaN"] {
+            assert_eq!(PolicyText { soak: soak.to_owned(), ..text.clone() }.parse(), Err(FormError::Soak));
+        }
+        assert_eq!(PolicyText { max_parallel: "1.5".to_owned(), ..text }.parse(), Err(FormError::Count));
+    }
+}

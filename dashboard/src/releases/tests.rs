@@ -1,0 +1,105 @@
+use serde_json::{Value, json};
+use shared::wire::deploy_status::VersionOut;
+
+use super::*;
+
+fn release(name: &str, machines: &[(&str, u32)], stages: Option<(&str, usize)>) -> ReleaseOut {
+    let counts: BTreeMap<_, _> = machines.iter().copied().collect();
+    let each = machines.iter().flat_map(|(state, count)| (0..*count).map(move |number| (state, number)));
+    let machine = |(state, number): (&&str, u32)| {
+        let error = (*state == "failed")
+            .then(|| format!("check: {}\noutput {number}", if number == 0 { "odd" } else { "bad" }));
+        json!({ "id": "ab".repeat(32), "name": format!("{state}-{number}"), "state": state, "live_version": 6, "error": error })
+    };
+    let stages = stages.map(|(state, stage)| {
+        json!({
+            "started_at": "", "state": state, "reason": "why", "stage": stage, "base_version": 7, "version": 8,
+            "policy": { "stages": [1, "pause", "25%", "100%"], "max_parallel": 3, "soak_ms": 120_000 },
+            "content_hash": "", "machines": 0, "healthy": counts.get("healthy").unwrap_or(&0), "failed": 0,
+            "trying": [], "preparing": [], "reverting": [], "settled": false, "unstaged": [],
+        })
+    });
+    let release = json!({
+        "id": name, "owner_id": "ci", "filename": name, "version": 7, "changed_at": "", "note": {}, "stages": stages,
+        "counts": counts, "machines": each.map(machine).collect::<Vec<_>>(),
+    });
+    serde_json::from_str(&release.to_string()).unwrap()
+}
+
+#[test]
+fn names_that_need_attention_come_first_and_say_why() {
+    let all = [
+        release("a", &[("live", 31), ("offline", 1)], None),
+        release("b", &[("healthy", 5), ("ready", 27)], Some(("running", 3))),
+        release("c", &[("downloading", 2), ("live", 1)], None),
+        release("d", &[("healthy", 1), ("ready", 1)], Some(("paused", 2))),
+        release("e", &[("failed", 1), ("live", 11)], Some(("aborted", 1))),
+        release("f", &[("failed", 2), ("live", 1)], None),
+        release("g", &[("offline", 1)], None),
+    ];
+    let line = |release: &&ReleaseOut| format!("{} | {}", status(release).headline, status(release).detail);
+    assert_eq!(
+        matching(&all, "", false).iter().map(line).collect::<Vec<_>>(),
+        [
+            "✕ Aborted; back on v7 | why",
+            "✕ v7 failed on 2 of 3 | failed-0, on v6: check: odd",
+            "Paused at stage 2 of 4 | 1 of 2 healthy · why",
+            "Downloading v7 | Live on 1 of 3",
+            "Every machine is offline | offline-0 is offline, on v6",
+            "Rolling out, stage 3 of 4 | 5 of 32 healthy · at least 18 min 0 s left",
+            "✓ Live on 31 of 32 | offline-0 is offline, on v6",
+        ]
+    );
+    assert_eq!([matching(&all, "", true).len(), matching(&all, " CI/A", false).len()], [3, 1]);
+}
+
+#[test]
+fn stages_hold_every_machine_once() {
+    let release = release("a", &[("healthy", 5), ("trying", 3), ("ready", 23), ("offline", 1)], Some(("running", 3)));
+    let boxes = stage_boxes(&release, release.stages.as_ref().unwrap());
+    let lines: Vec<_> = boxes.iter().map(|stage| format!("{}: {}", stage.title, tally(&stage.cells))).collect();
+    assert_eq!(
+        lines,
+        ["✓ 1 machine: 1 healthy", "✓ Pause: ", "25%: 4 healthy, 3 soaking", "100%: 23 ready, 1 offline"]
+    );
+}
+
+#[test]
+fn failure_shows_in_the_stage_that_it_aborted() {
+    let release = release("a", &[("failed", 1), ("live", 11)], Some(("aborted", 3)));
+    let boxes = stage_boxes(&release, release.stages.as_ref().unwrap());
+    let details: Vec<_> = boxes.iter().map(|stage| stage.detail.as_str()).collect();
+    assert_eq!(details, ["1 live", "", "1 failed, 1 live", "9 live"]);
+}
+
+#[test]
+fn errors_are_grouped_by_their_first_line() {
+    let release = release("a", &[("failed", 3), ("live", 1)], None);
+    let groups: Vec<_> =
+        error_groups(&release.machines).into_iter().map(|(error, names)| (error, names.len())).collect();
+    assert_eq!(groups, [("check: bad\noutput 1", 2), ("check: odd\noutput 0", 1)]);
+}
+
+#[test]
+fn content_that_ever_failed_is_not_a_good_version() {
+    let version = |(number, content, live, failed): (u64, &str, u32, u32)| -> Value {
+        let aborted = json!({ "started_at": "", "size_bytes": 1, "content_hash": "e", "reason": "web failed" });
+        json!({
+            "id": "f", "filename": "f", "owner_id": "ci", "version": number, "size_bytes": 1, "content_type": "",
+            "content_hash": content, "created_at": "", "updated_at": "", "aborted": [aborted],
+            "outcome": { "live": live, "failed": failed, "offline": 0 },
+        })
+    };
+    let versions = [(7, "a", 0, 1), (6, "b", 1, 2), (5, "b", 3, 0), (4, "c", 0, 0), (3, "e", 3, 0), (2, "d", 3, 0)];
+    let history: Vec<VersionOut> = serde_json::from_str(&json!(versions.map(version)).to_string()).unwrap();
+    assert_eq!(history::last_good(&history), Some(2));
+    assert_eq!(
+        [6, 5, 3, 2].map(|target| history::warning(&history, target).unwrap_or_default()),
+        [
+            "v6 failed on 2 machines.",
+            "v5 has the same content as v6, which failed on 2 machines.",
+            "A rollout of the content of v3 was aborted: web failed",
+            "",
+        ]
+    );
+}

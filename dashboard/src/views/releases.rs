@@ -1,0 +1,181 @@
+//! The list of deployed names, and the parts of a name's page.
+
+use leptos::prelude::*;
+use shared::format::{age, printable};
+use shared::wire::release_status::{ReleaseMachine, ReleaseOut, ReleaseState};
+use shared::wire::releases::Note;
+
+use super::list;
+use super::table::headers;
+use crate::releases::{self, StageBox, Status, Tone, live_version, named, qualified, state_label, tally};
+use crate::route;
+
+/// Above this number of machines, a bar replaces their cells.
+const MAX_CELLS: u32 = 64;
+/// Groups of errors that a page shows.
+const MAX_GROUPS: usize = 10;
+
+/// Returns the seconds since an RFC 3339 time.
+type Age = fn(&str) -> u64;
+
+pub fn table(rows: &[&ReleaseOut], age_s: Age) -> AnyView {
+    let row = |release: &&ReleaseOut| {
+        let counts: Vec<_> = release.counts.iter().map(|(state, count)| (*state, *count)).collect();
+        view! {
+            <tr data-testid="release-row">
+                <th scope="row">{link(release)}</th>
+                <td>{versions(release)}</td>
+                <td class="reason">{status(release)}</td>
+                <td class="reason">{cells(&counts, release.total())}</td>
+                <td class="reason">{change(&release.note, &release.changed_at, age_s)}</td>
+            </tr>
+        }
+        .into_any()
+    };
+    view! {
+        <table class="stacked releases">
+            <thead><tr>{headers(&["Name", "Version", "State", "Machines", "Last change"])}</tr></thead>
+            <tbody>{list(rows.iter().map(row))}</tbody>
+        </table>
+    }
+    .into_any()
+}
+
+fn link(release: &ReleaseOut) -> AnyView {
+    let address = release.id.parse().map(|file| route::release(&file)).ok();
+    view! { <a class="name" href=address>{qualified(release)}</a> }.into_any()
+}
+
+/// Renders the latest version, and the one that an open rollout would create.
+pub fn versions(release: &ReleaseOut) -> AnyView {
+    let next = release.open_stages().map(|stages| format!(" → v{}", stages.version));
+    view! { {format!("v{}", release.version)}<span data-tone="new">{next}</span> }.into_any()
+}
+
+pub fn status(release: &ReleaseOut) -> AnyView {
+    let Status { tone, headline, detail } = releases::status(release);
+    view! { <strong data-tone=tone.name()>{headline}</strong>" "<small class="muted">{detail}</small> }.into_any()
+}
+
+/// Renders a change's message, publisher and age.
+pub fn change(note: &Note, time: &str, age_s: Age) -> AnyView {
+    let publisher = note.publisher.as_deref().map(|user| format!("{} · ", printable(user))).unwrap_or_default();
+    view! {
+        <bdi title=note.message.as_deref().map(printable)>{note.subject()}</bdi>" "
+        <small class="muted">{format!("{publisher}{} ago", age(age_s(time)))}</small>
+    }
+    .into_any()
+}
+
+fn cells(counts: &[(ReleaseState, u32)], fleet: u32) -> AnyView {
+    let is_bar = fleet > MAX_CELLS;
+    let run = |&(state, count): &(ReleaseState, u32)| {
+        let share = is_bar.then(|| count.to_string());
+        let cell = move |_| view! { <i data-cell=state_label(state) style:flex-grow=share.clone()></i> }.into_any();
+        (0..if is_bar { 1 } else { count }).map(cell)
+    };
+    if counts.is_empty() {
+        return ().into_any();
+    }
+    let label = tally(counts);
+    view! {
+        <div class="fleet-cells" class:merged=is_bar role="img" aria-label=label.clone() title=label>
+            {list(counts.iter().flat_map(run))}
+        </div>
+    }
+    .into_any()
+}
+
+/// Renders the stages of the rollout or, without one, all machines, with a legend.
+pub fn stages(release: &ReleaseOut) -> AnyView {
+    let counts: Vec<_> = release.counts.iter().map(|(state, count)| (*state, *count)).collect();
+    let stage = |StageBox { title, tone, is_current, cells: members, detail }: StageBox| {
+        let share = members.iter().map(|(_, count)| count).sum::<u32>().min(MAX_CELLS);
+        view! {
+            <li aria-current=is_current.then_some("step") style:flex-grow=share.to_string()>
+                <strong data-tone=(tone != Tone::Idle).then(|| tone.name())>{title}</strong>
+                {cells(&members, release.total())}
+                <span class="muted">{detail}</span>
+            </li>
+        }
+        .into_any()
+    };
+    let picture = match &release.stages {
+        Some(stages) => {
+            let boxes = releases::stage_boxes(release, stages).into_iter().map(stage);
+            view! { <ol aria-label="Stages">{list(boxes)}</ol> }.into_any()
+        }
+        None => cells(&counts, release.total()),
+    };
+    let key = |&(state, count): &(ReleaseState, u32)| {
+        view! { <span><i data-cell=state_label(state)></i>{tally(&[(state, count)])}</span> }.into_any()
+    };
+    view! {
+        <div class="stages" data-testid="stages">{picture}</div>
+        <p class="cell-key muted">{list(counts.iter().map(key))}</p>
+    }
+    .into_any()
+}
+
+pub fn errors(machines: &[ReleaseMachine]) -> AnyView {
+    let groups = releases::error_groups(machines);
+    let group = |(error, names): &(&str, Vec<String>)| {
+        view! { <p><strong data-tone="bad">"✕ "{named(names)}</strong></p>{output(error)} }.into_any()
+    };
+    let more = groups.len().checked_sub(MAX_GROUPS).filter(|more| *more > 0);
+    view! {
+        <div class="errors" data-testid="release-errors">
+            {list(groups.iter().take(MAX_GROUPS).map(group))}
+            {more.map(|more| format!("… and {more} more; each machine's panel has its error"))}
+        </div>
+    }
+    .into_any()
+}
+
+/// Renders the lines of an error or a command's output.
+pub fn output(text: &str) -> AnyView {
+    view! { <pre class="output">{text.lines().map(printable).collect::<Vec<_>>().join("\n")}</pre> }.into_any()
+}
+
+/// Renders the state and live version of each machine that deploys a name.
+pub fn machines(rows: &[&ReleaseMachine]) -> AnyView {
+    let row = |machine: &&ReleaseMachine| {
+        view! {
+            <tr>
+                <th scope="row"><a class="name" href=route::machine(&machine.id)>{printable(&machine.name)}</a></th>
+                <td>{state(machine)}</td>
+                <td>{live_version(machine)}</td>
+            </tr>
+        }
+        .into_any()
+    };
+    view! {
+        <table data-testid="release-machines">
+            <thead><tr>{headers(&["Machine", "State", "Runs"])}</tr></thead>
+            <tbody>{list(rows.iter().map(row))}</tbody>
+        </table>
+    }
+    .into_any()
+}
+
+fn state(machine: &ReleaseMachine) -> AnyView {
+    let label = state_label(machine.state);
+    view! { <span class="cell-key"><span><i data-cell=label></i>{label}</span></span> }.into_any()
+}
+
+/// Renders the deployments of one machine, which each of `releases` lists.
+pub fn deployments(releases: &[ReleaseOut]) -> AnyView {
+    let item = |release: &ReleaseOut| {
+        let machine = release.machines.first()?;
+        let runs = format!("runs {}; the latest is v{}", live_version(machine), release.version);
+        let error = machine.error.as_deref().map(output);
+        Some(view! { <li>{link(release)}{state(machine)}<p class="muted">{runs}</p>{error}</li> }.into_any())
+    };
+    view! {
+        <div data-testid="machine-deployments" hidden=releases.is_empty()>
+            <h3>"Deployments"</h3>
+            <ul class="rollouts">{list(releases.iter().filter_map(item))}</ul>
+        </div>
+    }
+    .into_any()
+}
