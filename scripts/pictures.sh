@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Makes the README's pictures anew, of a real overlay: docs/ripple.svg, docs/dashboard.png, docs/dark.png, docs/files.png.
+# Makes the README's pictures anew, of a real overlay: docs/ripple.svg, docs/dashboard.png, docs/dark.png, docs/files.png,
+# docs/releases.png.
 # Needs Chromium (scripts/test-setup.sh installs it) and a binary (make build, or make run).
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -55,3 +56,33 @@ latest=$(curl -s -H 'X-User-Id: alice' "$api/files?limit=1" | cut -d '"' -f 4)
 picture dashboard.png "#live/$latest"
 picture files.png "#files"
 picture dark.png "#live" --blink-settings=preferredColorScheme=0
+
+# A staged rollout to six more machines, after an aborted one.
+mkdir "$work/nginx"
+for name in app-{1..6}; do
+    cat >"$work/$name.toml" <<EOF
+[[peer.deploy]]
+name = "ci/web/nginx"
+path = "$work/$name-live/current"
+check = ["sh", "-c", "if grep -q http4 site.conf; then echo unknown directive http4 >&2; exit 1; fi"]
+EOF
+    "$binary" peer --config "$work/$name.toml" --port 0 --peer "127.0.0.1:$((port + 1))" --machine-name "$name" \
+        --data-dir "$work/$name" >"$work/$name.log" 2>&1 &
+    pids+=($!)
+done
+client() { GRAPEVINE_URL=$api GRAPEVINE_USER=ci "$binary" "$@" >>"$work/client.log" 2>&1; }
+# publish MESSAGE LINES FLAG...
+publish() {
+    printf 'listen 443 ssl;\n%b\nroot /srv/www;\n' "$2" >"$work/nginx/site.conf"
+    client push "$work/nginx" --name web/nginx -m "$1" "${@:3}"
+}
+is_deployed() { [ "$(curl -s "$api/machines?deploys=ci/web/nginx" | grep -o '"state":"online"' | wc -l)" = 6 ]; }
+is_in_second_stage() { curl -s "$api/releases" | grep -q '"healthy":1,"trying":2'; }
+until_so is_deployed
+publish "Serve the site" 'keepalive_timeout 10;' --wait 1m
+publish "Keep connections open" 'keepalive_timeout 30;' --wait 1m
+client policy web/nginx --stages 1,50%,100% --max-parallel 2 --soak 15s
+publish "Enable HTTP/3" 'listen 443 http4;' --wait 1m || true
+publish "Enable HTTP/3" 'listen 443 quic reuseport;\nkeepalive_timeout 65;'
+until_so is_in_second_stage
+picture releases.png "#releases/$(curl -s "$api/releases" | cut -d '"' -f 4)"

@@ -92,7 +92,7 @@ case $PROFILE in wasm-release) packed=release ;; *) packed=dev ;; esac
 "$TARGET_DIR/pack/release/pack" bind "$packed" "$TARGET_DIR/$TARGET/$PROFILE/web.wasm" "$new"
 cp web/ui/{index.html,start.js,icon.svg} "$new/"
 # In cascade order: later files override earlier ones.
-cat web/ui/styles/{base,shell,controls,tables,graph,status,files,machines,lab}.css >"$new/style.css"
+cat web/ui/styles/{base,shell,controls,tables,graph,status,files,machines,releases,lab}.css >"$new/style.css"
 if [ "$PROFILE" = wasm-release ]; then
     say "optimising and compressing the dashboard"
     for module in "$new"/*.wasm; do

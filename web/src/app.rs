@@ -1,7 +1,7 @@
 //! The application shell: navigation, header and current view. Opens the event stream.
 
 use dashboard::model::Model;
-use dashboard::route::Tab;
+use dashboard::route::{RELEASES, Tab};
 use leptos::callback::Callback;
 use leptos::prelude::*;
 use shared::wire::accounts::UserRole;
@@ -19,7 +19,7 @@ use crate::pages::live::Live;
 use crate::pages::uploads::Uploads;
 use crate::refetch::is_connected_to_server;
 use crate::session::Session;
-use crate::{lazy_modules, rest, tasks, user};
+use crate::{lazy_modules, rest, server_url, tasks, user};
 
 /// The root component. Hidden views stay mounted so that they keep their state.
 #[component]
@@ -27,11 +27,14 @@ pub fn App() -> impl IntoView {
     let session = Session::new()?;
     session.connect();
     track_identity(session);
+    choose_landing_page(session);
     effect(|| {
         track_header_height();
     });
     let listing = Listing::new(session);
     let uploads = Uploads::new(session, Callback::new(move |file: FileOut| listing.insert(file)));
+    let has_lessons = move || session.learns.get() && !user::are_experiments_disabled();
+    let is_lab_disabled = move || session.tab() == Some(Tab::Lab) && user::are_experiments_disabled();
     provide_context(listing);
     provide_context(uploads);
     Some(view! {
@@ -51,14 +54,21 @@ pub fn App() -> impl IntoView {
             <Header session=session />
             <main id="content" tabindex="-1">
                 <div class="place live" hidden=flag(move || session.view().place != Tab::Live)><Live session=session uploads=uploads faults=|| Box::pin(lazy_modules::faults()) /></div>
+                <div class="place" hidden=flag(move || session.tab().is_some())>
+                    <Later session=session is_shown=flag(move || session.tab().is_none()) fetch=|| Box::pin(lazy_modules::releases()) />
+                </div>
                 {lazy_view(session, Tab::Machines, || Box::pin(lazy_modules::machines()))}
                 {lazy_view(session, Tab::Files, || Box::pin(lazy_modules::files()))}
                 {lazy_view(session, Tab::Time, || Box::pin(lazy_modules::time()))}
-                {lazy_view(session, Tab::Lab, || Box::pin(lazy_modules::lab()))}
+                <div hidden=flag(is_lab_disabled)>{lazy_view(session, Tab::Lab, || Box::pin(lazy_modules::lab()))}</div>
+                <p class="place" hidden=flag(move || !is_lab_disabled())>"This server has disabled experiments."</p>
                 {lazy_view(session, Tab::Simulator, || Box::pin(lazy_modules::simulator()))}
+                <div class="dialogs" hidden=flag(move || uploads.first_draft().is_none())>
+                    <Later session=session is_shown=flag(move || uploads.first_draft().is_some()) fetch=|| Box::pin(lazy_modules::publish()) />
+                </div>
             </main>
-            <aside class="lessons" aria-label="Lessons" hidden=flag(move || !session.learns.get())>
-                <Later session=session is_shown=flag(move || session.learns.get()) fetch=|| Box::pin(lazy_modules::lessons()) />
+            <aside class="lessons" aria-label="Lessons" hidden=flag(move || !has_lessons())>
+                <Later session=session is_shown=flag(has_lessons) fetch=|| Box::pin(lazy_modules::lessons()) />
             </aside>
         </div>
     })
@@ -66,12 +76,29 @@ pub fn App() -> impl IntoView {
 
 /// Renders a view whose code is loaded on the first visit.
 fn lazy_view(session: Session, tab: Tab, loader: Loader) -> impl IntoView {
-    let is_shown = move || session.view().place == tab;
+    let is_shown = move || session.tab() == Some(tab);
     view! {
         <div class="place" class:live=matches!(tab, Tab::Simulator | Tab::Time) class:film=tab == Tab::Simulator hidden=flag(move || !is_shown())>
             <Later session=session is_shown=flag(is_shown) fetch=loader />
         </div>
     }
+}
+
+/// Opens the Releases view if a name is deployed, unless the URL or the user has chosen a view.
+fn choose_landing_page(session: Session) {
+    let mut has_asked = false;
+    effect(move || {
+        if has_asked || !is_connected_to_server(session) {
+            return;
+        }
+        has_asked = true;
+        tasks::spawn(async move {
+            let is_open = || server_url::fragment().is_empty();
+            if is_open() && rest::releases::exist().await == Ok(true) && is_open() {
+                drop(location().replace(RELEASES));
+            }
+        });
+    });
 }
 
 /// Fetches the signed-in role after each connect, because accounts may have changed in the meantime.

@@ -50,6 +50,10 @@ parts! {
     lessons: |session| view! { <Lessons session=session /> }.into_any();
     /// Loads the Machines view.
     machines: |session| view! { <Machines session=session /> }.into_any();
+    /// Loads the dialog that reviews content before it is published.
+    publish: crate::pages::publish::dialogs;
+    /// Loads the Releases view.
+    releases: crate::pages::releases::view;
     /// Loads the Simulator view.
     simulator: |session| view! { <Simulator session=session /> }.into_any();
     /// Loads the Time view.

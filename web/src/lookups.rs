@@ -1,20 +1,15 @@
 //! Fetches what the event stream leaves out: file names, failed rollouts and whether the server is in a cluster.
 
-use dashboard::{json, route};
+use dashboard::route;
 use gloo_timers::future::TimeoutFuture;
 use leptos::prelude::*;
-use serde::Deserialize;
-use serde::de::{DeserializeOwned, IgnoredAny};
 use shared::ids::FileId;
 use shared::wire::fleet::RolloutOut;
-use wasm_bindgen::JsCast;
-use wasm_bindgen_futures::JsFuture;
-use web_sys::Response;
 
 use crate::components::reactive::effect;
 use crate::refetch::refetch_on_fleet_change;
+use crate::rest;
 use crate::session::Session;
-use crate::{rest, server_url};
 
 /// Number of pages of 500 files, newest first, in which names are looked for.
 const MAX_NAME_PAGES: usize = 4;
@@ -50,15 +45,11 @@ pub(crate) fn track_names(session: Session) {
 
 /// Sets [`Session::in_cluster`] once the server is reachable.
 pub(crate) fn track_cluster(session: Session) {
-    #[derive(Deserialize)]
-    struct Identity {
-        cluster: Option<String>,
-    }
     refetch_on_fleet_change(
         session,
         move || session.in_cluster.get().is_none().then_some(()),
         move |()| async move {
-            session.in_cluster.set(get::<Identity>("/me").await.map(|identity| identity.cluster.is_some()));
+            session.in_cluster.set(rest::fleet::is_in_cluster().await.ok());
         },
     );
 }
@@ -79,7 +70,8 @@ pub(crate) fn track_failed_rollouts(session: Session) -> impl Fn() -> Vec<(Rollo
             let mut linked = Vec::new();
             for rollout in page.items.into_iter().filter(|rollout| rollout.counts.failed > 0).take(MAX_ALARMS) {
                 let Ok(file) = rollout.id.parse::<FileId>() else { continue };
-                let href = if is_deployed(&rollout).await { route::release(&file) } else { route::rollout(&file) };
+                let is_deployed = rest::releases::get(&rollout.id).await.is_ok_and(|release| release.total() > 0);
+                let href = if is_deployed { route::release(&file) } else { route::rollout(&file) };
                 linked.push((rollout, href));
             }
             failed.set(linked);
@@ -91,16 +83,4 @@ pub(crate) fn track_failed_rollouts(session: Session) -> impl Fn() -> Vec<(Rollo
         }
     });
     move || if has_failures() { failed.get() } else { Vec::new() }
-}
-
-async fn is_deployed(rollout: &RolloutOut) -> bool {
-    let name = String::from(js_sys::encode_uri_component(&format!("{}/{}", rollout.owner_id, rollout.filename)));
-    get::<Vec<IgnoredAny>>(&format!("/machines?limit=1&deploys={name}")).await.is_some_and(|found| !found.is_empty())
-}
-
-/// Fetches JSON. Failures are not reported, because every caller asks again.
-async fn get<T: DeserializeOwned>(path: &str) -> Option<T> {
-    let request = window().fetch_with_str(&format!("{}{path}", server_url::api()));
-    let response = Some(JsFuture::from(request).await.ok()?.unchecked_into::<Response>()).filter(Response::ok)?;
-    json::read(&JsFuture::from(response.text().ok()?).await.ok()?.as_string()?).ok()
 }

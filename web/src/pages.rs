@@ -10,6 +10,8 @@ pub mod lessons;
 pub mod live;
 pub mod machines;
 pub mod network;
+pub(crate) mod publish;
+pub(crate) mod releases;
 pub mod requests;
 pub mod simulator;
 pub mod time;

@@ -34,6 +34,12 @@ pub fn now_ms() -> u64 {
     js_sys::Date::now() as u64
 }
 
+/// Returns the seconds since an RFC 3339 time, by the browser's clock.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a time in the future saturates to 0")]
+pub(crate) fn age_s(time: &str) -> u64 {
+    ((js_sys::Date::now() - js_sys::Date::parse(time)) / 1000.0) as u64
+}
+
 // Names from release 0.1.0.
 #[doc(hidden)]
 pub use self::RecentFrames as Heard;

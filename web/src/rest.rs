@@ -2,6 +2,7 @@
 
 pub(crate) mod files;
 pub mod fleet;
+pub(crate) mod releases;
 mod request;
 pub mod upload;
 pub(crate) mod versions;

@@ -8,7 +8,7 @@ use dashboard::format;
 use dashboard::layout::scene::SelectionKind;
 use dashboard::model::connection::Connection;
 use dashboard::model::{ApplyError, Model};
-use dashboard::route::View;
+use dashboard::route::{ReleasesRoute, Tab, View};
 use dashboard::small_map::SmallMap;
 use gloo_timers::future::TimeoutFuture;
 use leptos::ev;
@@ -192,6 +192,11 @@ impl Session {
     /// Returns the route parsed from the URL fragment.
     pub fn view(self) -> View {
         self.address.with(|address| View::at(address))
+    }
+
+    /// Returns the current tab, or `None` in the Releases view.
+    pub(crate) fn tab(self) -> Option<Tab> {
+        self.address.with(|address| ReleasesRoute::at(address).is_none().then(|| View::at(address).place))
     }
 
     /// Returns when the last stream frame arrived, in Unix milliseconds.

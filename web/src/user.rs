@@ -34,7 +34,12 @@ pub fn permissions() -> Permissions {
 
 /// Returns whether to offer fault injection, local peer actions and the lab. Reactive.
 pub fn may_experiment() -> bool {
-    permissions().admin && !ACCESS.with(Get::get).2
+    permissions().admin && !are_experiments_disabled()
+}
+
+/// Returns whether the server has disabled the lab, and the faults on which the lessons rely. Reactive.
+pub(crate) fn are_experiments_disabled() -> bool {
+    ACCESS.with(Get::get).2
 }
 
 pub(crate) fn set_access(role: UserRole, is_read_only: bool, no_experiments: bool) {

@@ -12,6 +12,7 @@ mod outage;
 mod peer_dashboard;
 mod playback;
 mod production;
+mod releases;
 mod search;
 
 use std::io::Write;

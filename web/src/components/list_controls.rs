@@ -1,4 +1,4 @@
-//! Search and row limits for long tables.
+//! Text fields, and row limits for long tables.
 
 use leptos::prelude::*;
 
@@ -19,6 +19,22 @@ pub(crate) fn search_field(label: &'static str, search: RwSignal<String>) -> Any
             prop:value=move || search.get()
             on:input=move |event| search.set(event_target_value(&event))
         />
+    }
+    .into_any()
+}
+
+pub(crate) fn text_field(label: &'static str, id: &'static str, value: RwSignal<String>) -> AnyView {
+    view! {
+        <label class="field">
+            {label}
+            <input
+                type="text"
+                id=id
+                spellcheck="false"
+                prop:value=move || value.get()
+                on:input=move |event| value.set(event_target_value(&event))
+            />
+        </label>
     }
     .into_any()
 }

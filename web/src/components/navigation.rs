@@ -1,16 +1,18 @@
 //! The navigation rail: the logo, a link to each view, and the switches for lessons and presentation mode.
 
-use dashboard::route::Tab;
+use dashboard::route::{RELEASES, Tab};
 use leptos::prelude::*;
 use shared::wire::fleet::MachineState;
 
-use crate::components::reactive::{click, flag, text};
+use crate::components::reactive::{Text, click, flag, text};
 use crate::session::Session;
+use crate::user;
 
 /// The first 13 slots of the topology graph, as zero-length strokes. `icon.svg` has the same shape.
 const LOGO_DOTS: &str = "M0.0 -4.0h0M3.2 3.5h0M-5.4 -0.5h0M4.7 -3.6h0M-3.7 -5.9h0M7.2 1.9h0\
     M-7.0 3.6h0M2.8 -7.8h0M3.3 8.0h0M-8.2 -3.8h0M8.9 -2.8h0M-4.9 8.4h0";
 const LOGO_ACCENT: &str = "M-1.1 6.4h0";
+const RELEASES_ICON: &str = "M12 3l8 4.5v9L12 21l-8-4.5v-9zM4 7.5l8 4.5 8-4.5M12 12v9";
 const LESSONS_ICON: &str = "M12 6C9 4 6 4 3 5v14c3-1 6-1 9 1 3-2 6-2 9-1V5c-3-1-6-1-9 1zm0 0v14";
 const PRESENT_ICON: &str = "M3 4h18v12H3zm9 12v4m-4 0h8";
 
@@ -22,10 +24,12 @@ pub fn Navigation(session: Session) -> impl IntoView {
                 <svg viewBox="-12 -12 24 24" aria-hidden="true"><path d=LOGO_DOTS /><path d=LOGO_ACCENT /></svg>
                 "Grapevine"
             </div>
+            <a href=RELEASES aria-current=current(session, None)>{icon(RELEASES_ICON)}"Releases"</a>
             {Tab::NAVIGATION.map(|tab| link(session, tab)).into_iter().collect_view()}
             <button
                 type="button"
                 data-testid="learn"
+                hidden=flag(user::are_experiments_disabled)
                 aria-expanded=text(move || session.learns.get().to_string())
                 on:click=click(move |_| session.learns.update(|learns| *learns = !*learns))
             >
@@ -45,16 +49,22 @@ pub fn Navigation(session: Session) -> impl IntoView {
     }
 }
 
+fn current(session: Session, tab: Option<Tab>) -> Text {
+    text(move || if session.tab() == tab { "page" } else { "false" })
+}
+
 fn link(session: Session, tab: Tab) -> impl IntoView {
-    let current = text(move || if session.view().place == tab { "page" } else { "false" });
+    let is_disabled = flag(move || tab == Tab::Lab && user::are_experiments_disabled());
     let alarm = flag(move || tab == Tab::Machines && has_failing_machine(session));
-    view! { <a href=tab.address() aria-current=current class:attention=alarm>{icon(tab_icon(tab))}{tab.name()}</a> }
+    view! { <a href=tab.address() aria-current=current(session, Some(tab)) hidden=is_disabled class:attention=alarm>{icon(tab_icon(tab))}{tab.name()}</a> }
 }
 
 fn has_failing_machine(session: Session) -> bool {
     session.model.with(|model| {
         model.overview().is_some_and(|overview| {
-            overview.machines().any(|(_, machine)| machine.state == MachineState::Offline || machine.files_failed > 0)
+            overview.machines().any(|(_, machine)| {
+                (machine.state == MachineState::Offline && !model.is_reconnecting(machine)) || machine.files_failed > 0
+            })
         })
     })
 }

@@ -88,6 +88,12 @@ pub fn Header(session: Session) -> impl IntoView {
             </div>
             <Stale session=session />
         </header>
+        {notices(session)}
+    }
+}
+
+fn notices(session: Session) -> impl IntoView {
+    view! {
         <div class="notice" aria-live="polite">
             {rows(move || session.notices.get(), |notice| notice.text.clone(), |notice| {
                 view! { <p class:error=notice.is_error data-testid="notice">{notice.text}</p> }

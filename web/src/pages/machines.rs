@@ -15,6 +15,7 @@ use crate::components::list_controls::{PAGE_ROWS, search_field, show_more};
 use crate::components::reactive::{click, effect, flag, memo, part, text};
 use crate::components::rollout::RolloutTable;
 use crate::components::shell_commands::{Commands, Curl};
+use crate::recent_frames::age_s;
 use crate::refetch::{Fetched, refetch_on_fleet_change};
 use crate::session::Session;
 use crate::{rest, server_url};
@@ -25,7 +26,7 @@ type Roster = Fetched<Vec<MachineOut>>;
 pub fn Machines(session: Session) -> impl IntoView {
     let route = memo(move || session.address.with(|address| MachinesRoute::at(address)));
     let file = memo(move || session.view().file.filter(|_| session.view().place == Tab::Machines));
-    let is_shown = memo(move || session.view().place == Tab::Machines && file.with(Option::is_none));
+    let is_shown = memo(move || session.tab() == Some(Tab::Machines) && file.with(Option::is_none));
     let selected = memo(move || if let MachinesRoute::Machine(id) = route.get() { Some(id) } else { None });
     let roster = Roster::new();
     refetch_on_fleet_change(
@@ -162,10 +163,4 @@ fn link(session: Session) -> AnyView {
         <p>"To link peers that are already running, start the server with "<code>"--peer HOST:PORT"</code>"."</p>
     }
     .into_any()
-}
-
-/// Returns the seconds since an RFC 3339 time, by the browser's clock.
-#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a time in the future saturates to 0")]
-fn age_s(time: &str) -> u64 {
-    ((js_sys::Date::now() - js_sys::Date::parse(time)) / 1000.0) as u64
 }

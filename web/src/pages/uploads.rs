@@ -1,5 +1,6 @@
 //! The upload queue, with limited concurrency, progress and retries.
 
+mod drafts;
 mod duplicates;
 mod rollouts;
 mod tray;
@@ -23,6 +24,7 @@ use shared::wire::rest::FileOut;
 use wasm_bindgen_futures::JsFuture;
 use web_sys::File;
 
+pub(crate) use self::drafts::{Content, Draft};
 use self::rollouts::Rollouts;
 use crate::components::reactive::effect;
 use crate::components::shell_commands::Curl;
@@ -30,7 +32,7 @@ use crate::components::upload::UploadItem;
 use crate::components::upload::picker::{PICKER_ID, UploadPicker};
 use crate::folder::Folder;
 use crate::recent_frames::now_ms;
-use crate::rest::upload::{self, Progress, Running, Target, byte_count};
+use crate::rest::upload::{self, Progress, Running, Target, Terms, byte_count};
 use crate::session::Session;
 use crate::user::{curl_auth, permissions};
 use crate::{server_url, tasks};
@@ -51,7 +53,9 @@ struct Job {
     /// The name to store the file under.
     name: String,
     title: String,
-    /// Whether to look for an existing file with this name before sending.
+    terms: Terms,
+    is_folder: bool,
+    /// Whether to find out before sending if the name exists or is deployed.
     needs_name_check: bool,
     phase: ArcRwSignal<UploadPhase>,
     /// Whether any attempt has started sending.
@@ -60,11 +64,21 @@ struct Job {
 
 impl Job {
     fn new(user: UserId, file: File, target: Target) -> Self {
-        let (name, phase) = (file.name(), ArcRwSignal::new(UploadPhase::Waiting));
-        Self { target, user, file, title: name.clone(), name, needs_name_check: false, phase, has_begun: false }
+        Self {
+            target,
+            user,
+            name: file.name(),
+            title: file.name(),
+            file,
+            terms: Terms::default(),
+            is_folder: false,
+            needs_name_check: false,
+            phase: ArcRwSignal::new(UploadPhase::Waiting),
+            has_begun: false,
+        }
     }
 
-    fn is_folder(&self) -> bool {
+    fn is_by_name(&self) -> bool {
         matches!(self.target, Target::Publish { .. })
     }
 }
@@ -85,6 +99,8 @@ pub struct Uploads {
     is_checking_name: StoredValue<bool>,
     /// The IDs of unlisted uploads that await a [`duplicates::NameChoice`], each with the file that has its name.
     duplicates: RwSignal<Vec<(u32, FileOut)>>,
+    /// The content that awaits a review, with a unique number each. The first is on display.
+    drafts: RwSignal<VecDeque<(u32, Draft)>, LocalStorage>,
     /// Whether the tray is expanded.
     is_open: RwSignal<bool>,
     rollouts: Rollouts,
@@ -131,6 +147,7 @@ impl Uploads {
             last_id: StoredValue::new(0),
             is_checking_name: StoredValue::new(false),
             duplicates: RwSignal::default(),
+            drafts: RwSignal::new_local(VecDeque::new()),
             is_open: RwSignal::new(true),
             rollouts: Rollouts::new(session, list),
         };
@@ -181,7 +198,7 @@ impl Uploads {
             let archive = folder.pack().await.map_err(RestError::File);
             if let Some(archive) = self.session().report(archive, "Finished reading the folder.".to_owned()) {
                 let job = Job::new(user, archive, Target::Publish { version: None });
-                self.add_job(Job { title: format!("{}/", job.name), needs_name_check: true, ..job });
+                self.add_job(Job { title: format!("{}/", job.name), is_folder: true, needs_name_check: true, ..job });
             }
         });
     }
@@ -202,15 +219,18 @@ impl Uploads {
     pub(crate) fn replace(self, file: FileOut, content: File) {
         let job = Job::new(self.session().user.get_untracked(), content, next_version(&file));
         let title = if job.name == file.filename { job.name } else { format!("{} (from {})", file.filename, job.name) };
-        self.add_job(Job { name: file.filename, title, ..job });
+        self.add_job(Job { name: file.filename, title, needs_name_check: true, ..job });
+    }
+
+    fn next_id(self) -> Option<u32> {
+        self.last_id.try_update_value(|last| {
+            *last += 1;
+            *last
+        })
     }
 
     fn add_job(self, job: Job) {
-        let id = self.last_id.try_update_value(|last| {
-            *last += 1;
-            *last
-        });
-        let Some(id) = id else { return };
+        let Some(id) = self.next_id() else { return };
         let size = byte_count(job.file.size());
         let way = track_propagation(self.session(), job.phase.clone());
         let (replaces, base_version) = match &job.target {
@@ -261,10 +281,11 @@ impl Uploads {
     /// Marks an upload as failed. After a conflict, a retry replaces the version that is current now, but no later one.
     fn fail(self, id: u32, error: &RestError) {
         let Some(mut job) = self.job(id) else { return };
-        let mut phase = failed(error, job.is_folder());
-        if job.is_folder() && phase.is_conflict() {
+        let mut phase = failed(error, job.is_folder);
+        if job.is_by_name() && phase.is_conflict() {
             // A retry looks up the name and asks again.
-            (job.target, job.needs_name_check) = (Target::Publish { version: None }, true);
+            job.target = Target::Publish { version: None };
+            job.needs_name_check = true;
             phase = UploadPhase::Failed { detail: "this name changed in the meantime".to_owned(), conflict: false };
         }
         if let Target::Replace { id: file, version } = &mut job.target
@@ -317,7 +338,7 @@ impl Uploads {
     }
 
     fn is_tray_shown(self) -> bool {
-        matches!(untrack(|| self.session().view()).place, Tab::Live | Tab::Files)
+        untrack(|| has_tray(self.session()))
     }
 
     fn start_next(self) {
@@ -330,6 +351,7 @@ impl Uploads {
                 &job.user,
                 &job.file,
                 &job.name,
+                &job.terms,
                 self.reporter(id, job.phase.clone(), job.file.clone()),
             ) {
                 Ok(running) => {
@@ -374,6 +396,11 @@ impl Uploads {
             }
         }
     }
+}
+
+/// Returns whether the current view shows the uploads. Reactive.
+fn has_tray(session: Session) -> bool {
+    matches!(session.tab(), Some(Tab::Live | Tab::Files) | None)
 }
 
 fn next_version(file: &FileOut) -> Target {

@@ -1,28 +1,33 @@
 //! Requests about machines and rollouts. They name no user, so that admins and viewers see every owner's files.
 
 use dashboard::api::RestError;
-use shared::ids::{FileId, PeerId};
+use serde::Deserialize;
+use shared::ids::{FileId, PeerId, UserId};
 use shared::wire::fleet::{MachineOut, RolloutOut};
 
 use crate::rest::file_path;
 pub use crate::rest::request::Page;
-use crate::rest::request::{ApiRequest, decode};
-
-/// The largest page that the server returns.
-const MAX_PAGE: usize = 500;
+use crate::rest::request::{ApiRequest, all_pages, decode};
 
 /// Fetches the whole roster, sorted by name.
 ///
 /// # Errors
 /// Fails if the server is unreachable or rejects the request.
 pub async fn machines() -> Result<Vec<MachineOut>, RestError> {
-    let (mut machines, mut next) = (Vec::new(), Some(format!("limit={MAX_PAGE}")));
-    while let Some(query) = next {
-        let page = ApiRequest::without_user("GET", &format!("/machines?{query}")).page::<MachineOut>().await?;
-        machines.extend(page.items);
-        next = page.next;
+    all_pages("/machines", "").await
+}
+
+/// Fetches the machines that deploy `name` of `owner`.
+pub(crate) async fn deployers(owner: &UserId, name: &str) -> Result<Vec<MachineOut>, RestError> {
+    all_pages("/machines", &format!("&deploys={}", js_sys::encode_uri_component(&format!("{owner}/{name}")))).await
+}
+
+pub(crate) async fn is_in_cluster() -> Result<bool, RestError> {
+    #[derive(Deserialize)]
+    struct Identity {
+        cluster: Option<String>,
     }
-    Ok(machines)
+    Ok(decode::<Identity>(&ApiRequest::without_user("GET", "/me").send().await?).await?.cluster.is_some())
 }
 
 /// Removes a machine from the roster.

@@ -9,9 +9,10 @@ use shared::ids::UserId;
 use shared::wire::rest::USER_HEADER;
 use wasm_bindgen::{JsCast, JsValue};
 use wasm_bindgen_futures::JsFuture;
-use web_sys::{Headers, Request, RequestInit, Response};
+use web_sys::{File, Headers, Request, RequestInit, Response};
 
 use crate::rest::browser_error;
+use crate::rest::files::LARGEST_PAGE;
 use crate::server_url;
 
 /// Retry count and delay for GET requests. Longer outages are handled by refreshing after the event stream reconnects.
@@ -57,6 +58,11 @@ impl ApiRequest {
         self.with_header("content-type", "application/json".to_owned())
     }
 
+    pub(super) fn with_file(self, file: &File) -> Self {
+        self.init.set_body(file);
+        self
+    }
+
     /// Sends the request, treating any status but 2xx as an error. GET requests are retried after network errors.
     pub(super) async fn send(self) -> Result<Response, RestError> {
         let mut response = self.send_once().await;
@@ -96,6 +102,18 @@ impl ApiRequest {
         self.init.set_headers(&headers);
         Request::new_with_str_and_init(&format!("{}{}", server_url::api(), self.path), &self.init)
     }
+}
+
+/// Fetches every page of the list at `path`, without naming a user. `filter` is empty or begins with `&`.
+pub(super) async fn all_pages<T: DeserializeOwned>(path: &str, filter: &str) -> Result<Vec<T>, RestError> {
+    let mut items = Vec::new();
+    let mut next = Some(format!("limit={LARGEST_PAGE}{filter}"));
+    while let Some(query) = next {
+        let page = ApiRequest::without_user("GET", &format!("{path}?{query}")).page().await?;
+        items.extend(page.items);
+        next = page.next;
+    }
+    Ok(items)
 }
 
 /// Parses a response body as JSON.

@@ -24,6 +24,13 @@ pub enum Target {
     Publish { version: Option<Version> },
 }
 
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Terms {
+    pub(crate) message: String,
+    /// The content hash of the open rollout that the user has agreed to replace.
+    pub(crate) supersedes: Option<String>,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Progress {
     Sent {
@@ -66,18 +73,19 @@ pub fn start(
     file: &File,
     report: impl Fn(Progress) + Clone + 'static,
 ) -> Result<Running, RestError> {
-    start_named(target, user, file, &file.name(), report)
+    start_named(target, user, file, &file.name(), &Terms::default(), report)
 }
 
-/// Like [`start`], but stores the file as `name`.
+/// Like [`start`], but stores the file as `name`. Only [`Target::Publish`] has `terms`.
 pub(crate) fn start_named(
     target: &Target,
     user: &UserId,
     file: &File,
     name: &str,
+    terms: &Terms,
     report: impl Fn(Progress) + Clone + 'static,
 ) -> Result<Running, RestError> {
-    open(target, user, file, name, report).map_err(|error| browser_error(&error))
+    open(target, user, file, name, terms, report).map_err(|error| browser_error(&error))
 }
 
 fn open(
@@ -85,6 +93,7 @@ fn open(
     user: &UserId,
     file: &File,
     name: &str,
+    terms: &Terms,
     report: impl Fn(Progress) + Clone + 'static,
 ) -> Result<Running, JsValue> {
     let xhr = XmlHttpRequest::new()?;
@@ -98,7 +107,9 @@ fn open(
             xhr.set_request_header("if-match", &format!("\"{version}\""))?;
         }
         Target::Publish { version } => {
-            let url = format!("{}/names/{}", server_url::api(), js_sys::encode_uri_component(name));
+            let [name, message] = [name, &terms.message].map(js_sys::encode_uri_component);
+            let supersedes = terms.supersedes.as_ref().map(|hash| format!("&supersedes={hash}")).unwrap_or_default();
+            let url = format!("{}/names/{name}?message={message}{supersedes}", server_url::api());
             xhr.open_with_async("PUT", &url, true)?;
             match version {
                 Some(version) => xhr.set_request_header("if-match", &format!("\"{version}\""))?,

@@ -9,6 +9,7 @@ use grapevine_testbed::wait::wait_for_content;
 use reqwest::Method;
 use serde_json::json;
 use shared::wire::directory::{self, Entry, Kind};
+use shared::wire::fleet::MachineState;
 use shared::wire::names::EntryOut;
 use shared::wire::rest::FileOut;
 use tempfile::TempDir;
@@ -58,7 +59,7 @@ async fn publish(fleet: &Fleet, name: &str, body: impl Into<reqwest::Body>) {
 }
 
 /// Checks accessibility and horizontal overflow in both themes and on a narrow screen.
-async fn check_appearance(browser: &Browser, name: &str) {
+pub(super) async fn check_appearance(browser: &Browser, name: &str) {
     for (scheme, width) in [("light", 360), ("dark", 1280), ("light", 1280)] {
         browser.set_color_scheme(scheme).await;
         let metrics = json!({"width": width, "height": 1400, "deviceScaleFactor": 1, "mobile": false});
@@ -81,8 +82,11 @@ async fn dropped_folder_is_deployed_listed_and_rolled_back() {
     // More than one batch of `readEntries`, and more than one page of the listing.
     (0..120).for_each(|number| write(&site.join(format!("many/{number:03}")), &number.to_string()));
 
+    fleet.wait_for_machine("web-01", MachineState::Online).await;
     let browser = open(&fleet, "live").await;
     drop_paths(&browser, &[&site]).await;
+    browser.wait_for_text("publish", "Goes live on 1 machine (web-01), all at once").await;
+    browser.click_button("Publish now").await;
     browser.wait_for_text("upload-progress", "1 of 1 machine").await;
     for (path, content) in [("index.html", "one"), (".env", ""), (&long, "long"), ("many/119", "119")] {
         wait_for_content(&live.join(path), content).await;
@@ -90,11 +94,10 @@ async fn dropped_folder_is_deployed_listed_and_rolled_back() {
     let mode = |path: &str| fs::metadata(live.join(path)).unwrap().permissions().mode() & 0o777;
     assert_eq!([mode("a.txt"), mode("empty")], [0o644, 0o755]);
 
-    // An existing name needs confirmation, and identical content creates no version.
+    // Identical content creates no version.
     drop_paths(&browser, &[&site]).await;
-    browser.wait_for_text("upload-tray", "site already exists (v1)").await;
-    browser.find("[data-testid='upload-keep-both'][hidden]").await;
-    browser.click("[data-testid='upload-new-version']").await;
+    browser.wait_for_text("publish", "no changes").await;
+    browser.click_button("Publish now").await;
     browser.wait_for_text("upload-progress", "Unchanged: v1").await;
     browser.screenshot("folder-live.png").await;
 
@@ -111,7 +114,8 @@ async fn dropped_folder_is_deployed_listed_and_rolled_back() {
     write(&site.join("index.html"), "second");
     fs::remove_dir_all(site.join("many")).unwrap();
     drop_paths(&browser, &[&site]).await;
-    browser.click("[data-testid='upload-new-version']").await;
+    browser.wait_for_text("publish", "121 removed, 1 changed").await;
+    browser.click_button("Publish now").await;
     browser.wait_for_text("entries", "index.html file 0644 6 B").await;
     browser.wait_for_count(ROWS, 6).await;
     wait_for_content(&live.join("index.html"), "second").await;
@@ -152,6 +156,7 @@ async fn picked_and_dropped_folders_produce_the_same_archive() {
     browser.wait_for_text("upload-tray", "2 files already exist").await;
     browser.click("[data-testid='upload-keep-both']").await;
     browser.wait_for_text("upload-tray", &format!("{name} already exists (v1)")).await;
+    browser.find("[data-testid='upload-keep-both'][hidden]").await;
     browser.click("[data-testid='upload-new-version']").await;
     browser.wait_for_text("upload-progress", "Unchanged: v1").await;
     browser.wait_for_count("[data-testid='file-row']", 3).await;

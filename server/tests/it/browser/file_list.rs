@@ -170,8 +170,13 @@ async fn replace_obeys_a_policy() {
     workspace.run("status app.conf --wait 1m");
     workspace.run("policy app.conf --stages 1,pause --soak 0");
     let browser = open_files(&fleet).await;
+    let (empty, _) = file("empty", b"");
+    browser.select_file("[data-testid='file-replace']", empty.path()).await;
+    browser.wait_for_text("publish", "Cannot publish: the file is empty").await;
     let (candidate, _) = file("candidate", b"two");
-    browser.select_file("[data-testid='file-replace']", candidate.path()).await;
+    browser.select_file("[data-testid='publish-input']", candidate.path()).await;
+    browser.wait_for_text("publish", "Goes live on 1 machine (web), in stages 1, pause, 100%").await;
+    browser.click_button("Publish now").await;
     browser.wait_for_text("upload-progress", "Staged rollout started: this becomes v2").await;
     wait_for_content(&workspace.path("live"), "two").await;
     browser.screenshot("files-staged.png").await;

@@ -69,17 +69,49 @@ pub(crate) fn upload_buttons(
     on_folder: UnsyncCallback<Folder>,
     off: Signal<bool>,
 ) -> impl IntoView + use<> {
-    let on_folder = UnsyncCallback::new(move |files: Vec<File>| {
+    (
+        button(id.to_owned(), "Upload", Kind::Primary, on_files, off),
+        button(format!("{id}-folder"), "Publish folder", Kind::Folder, as_folder(on_folder), off),
+    )
+}
+
+/// Like [`upload_buttons`], for a form that sends the choice later.
+pub(crate) fn choosers(
+    id: &str,
+    on_files: UnsyncCallback<Vec<File>>,
+    on_folder: UnsyncCallback<Folder>,
+    off: Signal<bool>,
+) -> impl IntoView + use<> {
+    (
+        button(id.to_owned(), "Choose a file", Kind::Plain, on_files, off),
+        button(format!("{id}-folder"), "Choose a folder", Kind::Folder, as_folder(on_folder), off),
+    )
+}
+
+fn as_folder(on_folder: UnsyncCallback<Folder>) -> UnsyncCallback<Vec<File>> {
+    UnsyncCallback::new(move |files: Vec<File>| {
         if !files.is_empty() {
             on_folder.run(Folder::Picked(files));
         }
-    });
-    (button(id.to_owned(), false, on_files, off), button(format!("{id}-folder"), true, on_folder, off))
+    })
 }
 
-fn button(id: String, is_folder: bool, on_files: UnsyncCallback<Vec<File>>, off: Signal<bool>) -> impl IntoView {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Primary,
+    Plain,
+    Folder,
+}
+
+fn button(
+    id: String,
+    label: &'static str,
+    kind: Kind,
+    on_files: UnsyncCallback<Vec<File>>,
+    off: Signal<bool>,
+) -> impl IntoView {
     let input = NodeRef::<Input>::new();
-    input.on_load(move |input| input.set_webkitdirectory(is_folder));
+    input.on_load(move |input| input.set_webkitdirectory(kind == Kind::Folder));
     let picked = move |_| {
         if let Some(input) = input.get() {
             let files = input.files().map(|list| collect(&list)).unwrap_or_default();
@@ -88,8 +120,8 @@ fn button(id: String, is_folder: bool, on_files: UnsyncCallback<Vec<File>>, off:
         }
     };
     view! {
-        <label class="button upload-button needs-write" class:primary=!is_folder aria-disabled=text(move || off.get().to_string())>
-            {if is_folder { "Publish folder" } else { "Upload" }}
+        <label class="button upload-button needs-write" class:primary=kind == Kind::Primary aria-disabled=text(move || off.get().to_string())>
+            {label}
             <input
                 id=id.clone()
                 data-testid=id

@@ -2,14 +2,18 @@
 
 use dashboard::api::RestError;
 use dashboard::format;
+use dashboard::releases::history;
 use leptos::html::Button;
 use leptos::prelude::*;
+use shared::ids::UserId;
 use shared::wire::rest::FileOut;
 
 use super::FileDetails;
 use crate::components::file_row::{local_time, may_change};
 use crate::components::focus;
 use crate::components::reactive::{click, memo, part, rows, text};
+use crate::pages::requests::RequestScope;
+use crate::session::Session;
 use crate::{rest, tasks};
 
 const TITLE_ID: &str = "versions-title";
@@ -88,11 +92,20 @@ fn button_id(version: u64) -> String {
 }
 
 fn confirmation(details: FileDetails, rollback: Rollback, pending: RwSignal<Option<Rollback>>) -> impl IntoView {
-    let (to, from) = (rollback.to_version, rollback.latest.version);
+    let to = rollback.to_version;
+    let from = rollback.latest.version;
+    let id = rollback.latest.id.clone();
+    let warning = RwSignal::new(String::new());
+    RequestScope::new().run(async move {
+        warning.set(match rest::releases::history(&details.session.user.get_untracked(), &id).await {
+            Ok(versions) => history::warning(&versions.items, to).unwrap_or_default(),
+            Err(error) => format!("Could not check whether v{to} has failed: {error}."),
+        });
+    });
     let cancel = NodeRef::<Button>::new();
     cancel.on_load(|cancel| focus::focus(&cancel));
     let confirm = move |_| {
-        roll_back(details, rollback.clone());
+        roll_back(details.session, details.session.user.get_untracked(), rollback.latest.clone(), to);
         pending.set(None);
         // The new version may prune this one and so remove its button.
         focus::when_lost(|| focus::by_id(TITLE_ID));
@@ -103,6 +116,7 @@ fn confirmation(details: FileDetails, rollback: Rollback, pending: RwSignal<Opti
     };
     view! {
         <div class="inline" role="group" aria-label="Confirm">
+            <strong data-tone="bad" role="alert">{text(move || warning.get())}</strong>
             <span>{format!("Replace v{from} with the content of v{to} on every machine?")}</span>
             <button
                 type="button"
@@ -119,15 +133,14 @@ fn confirmation(details: FileDetails, rollback: Rollback, pending: RwSignal<Opti
 }
 
 /// Sends the request. The page refreshes when the event stream reports the new version.
-fn roll_back(details: FileDetails, Rollback { to_version, latest }: Rollback) {
-    let session = details.session;
+pub(crate) fn roll_back(session: Session, user: UserId, latest: FileOut, to_version: u64) {
     if !session.may_act() {
         return;
     }
     // Not tied to this component, so the result is reported after navigation too.
     tasks::spawn(async move {
         let name = &latest.filename;
-        match rest::versions::roll_back(&session.user.get_untracked(), &latest, to_version).await {
+        match rest::versions::roll_back(&user, &latest, to_version).await {
             Ok(out) if out.changed => {
                 session.say(format!("Rolled back {name} to v{to_version}, published as v{}.", out.file.version));
             }

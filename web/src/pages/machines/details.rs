@@ -6,11 +6,13 @@ use leptos::prelude::*;
 use shared::ids::PeerId;
 use shared::wire::fleet::MachineState;
 
-use super::{Roster, age_s};
+use super::Roster;
 use crate::components::focus;
 use crate::components::reactive::{click, flag, memo, part, text};
 use crate::components::shell_commands::Curl;
 use crate::pages::requests::RequestScope;
+use crate::recent_frames::age_s;
+use crate::refetch::{Fetched, refetch_on_fleet_change};
 use crate::session::Session;
 use crate::{rest, server_url, user};
 
@@ -25,6 +27,12 @@ pub(super) fn panel(session: Session, roster: Roster, id: PeerId) -> AnyView {
         [format!("curl {url}")].into_iter().chain(can_forget.get().then(|| format!("curl -X DELETE {url}"))).collect()
     });
     let label = move |peer: &PeerId| session.model.with_untracked(|model| model.peer_label(peer));
+    let deployments = Fetched::new();
+    refetch_on_fleet_change(
+        session,
+        || Some(()),
+        move |()| async move { deployments.set(rest::releases::list(Some(id)).await) },
+    );
     focus_soon("machine-title");
     view! {
         <section class="machine" aria-labelledby="machine-title" data-testid="machine-details">
@@ -34,6 +42,8 @@ pub(super) fn panel(session: Session, roster: Roster, id: PeerId) -> AnyView {
                 <Curl lines=commands />
             </div>
             {part(move || roster.map(|all| views::machines::details(all, id, age_s, &label)))}
+            {part(move || deployments.status("the deployments"))}
+            {part(move || deployments.map(|releases| views::releases::deployments(releases)))}
             <div hidden=flag(move || !can_forget.get())>{forget_button(session, id, name)}</div>
         </section>
     }

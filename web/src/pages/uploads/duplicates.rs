@@ -18,6 +18,14 @@ pub(super) enum NameChoice {
     Skip,
 }
 
+enum Lookup {
+    /// Machines would deploy the upload.
+    Deployed,
+    /// A new file would have the same name as this one.
+    Existing(Box<FileOut>),
+    Clear,
+}
+
 impl Uploads {
     /// Looks up the next unchecked name. An upload waits for active ones with the same name, whose files it must find.
     pub(super) fn check_next_name(self) {
@@ -32,15 +40,13 @@ impl Uploads {
         let Some((id, job)) = next else { return };
         self.is_checking_name.set_value(true);
         tasks::spawn(async move {
-            let found = if job.is_folder() {
-                rest::files::find_named(&job.user, &job.name).await
-            } else {
-                rest::files::find_owned(&job.user, &job.name).await
-            };
+            let found = look_up(&job).await;
             self.is_checking_name.set_value(false);
             if !job.phase.with_untracked(UploadPhase::is_over) {
                 match found {
-                    Ok(existing) => self.name_checked(id, job, existing),
+                    Ok(Lookup::Deployed) => self.hold_for_review(id, job),
+                    Ok(Lookup::Existing(existing)) => self.name_checked(id, job, Some(*existing)),
+                    Ok(Lookup::Clear) => self.name_checked(id, job, None),
                     // The request has already backed off. The upload stays queued.
                     Err(RestError::Unreachable) => {}
                     Err(error) => self.fail(id, &error),
@@ -62,20 +68,20 @@ impl Uploads {
 
     /// Returns whether a file awaits a choice. A second directory with the same name would never be deployed.
     pub(super) fn can_keep_both(self) -> bool {
-        self.duplicates.read().iter().any(|(id, _)| self.job(*id).is_some_and(|job| !job.is_folder()))
+        self.duplicates.read().iter().any(|(id, _)| self.job(*id).is_some_and(|job| !job.is_by_name()))
     }
 
     /// Applies `choice` to all uploads that await one. Folders keep waiting after [`NameChoice::KeepBoth`].
     pub(super) fn resolve_duplicates(self, choice: NameChoice) {
         for (id, existing) in self.duplicates.try_update(std::mem::take).unwrap_or_default() {
             let Some(job) = self.job(id) else { continue };
-            if job.is_folder() && matches!(choice, NameChoice::KeepBoth) {
+            if job.is_by_name() && matches!(choice, NameChoice::KeepBoth) {
                 self.duplicates.update(|duplicates| duplicates.push((id, existing)));
                 continue;
             }
             self.dismiss(id);
             match choice {
-                NameChoice::NewVersion if job.is_folder() => {
+                NameChoice::NewVersion if job.is_by_name() => {
                     self.add_job(Job { target: Target::Publish { version: Some(Version(existing.version)) }, ..job });
                 }
                 NameChoice::NewVersion => self.add_job(Job { target: next_version(&existing), ..job }),
@@ -84,4 +90,25 @@ impl Uploads {
             }
         }
     }
+}
+
+async fn look_up(job: &Job) -> Result<Lookup, RestError> {
+    /// Unprocessable Content: not every file name is a valid name.
+    const INVALID: u16 = 422;
+    let is_deployed = match rest::fleet::deployers(&job.user, &job.name).await {
+        Err(RestError::Refused { status: INVALID, .. }) => false,
+        machines => !machines?.is_empty(),
+    };
+    let existing = match &job.target {
+        Target::Replace { id, .. } => {
+            // Of several files with one name, machines deploy only the one to which the name refers.
+            let is_named =
+                is_deployed && rest::files::find_named(&job.user, &job.name).await?.is_some_and(|it| it.id == *id);
+            return Ok(if is_named { Lookup::Deployed } else { Lookup::Clear });
+        }
+        _ if is_deployed => return Ok(Lookup::Deployed),
+        Target::Publish { .. } => rest::files::find_named(&job.user, &job.name).await?,
+        Target::New { .. } => rest::files::find_owned(&job.user, &job.name).await?,
+    };
+    Ok(existing.map_or(Lookup::Clear, |file| Lookup::Existing(Box::new(file))))
 }

@@ -1,7 +1,6 @@
 //! Keeps the rollout status of stored uploads current.
 
 use dashboard::model::upload::{UploadPhase, is_candidate};
-use dashboard::route::Tab;
 use dashboard::views::replication::streamed_counts;
 use leptos::prelude::*;
 use shared::wire::fleet::RolloutCounts;
@@ -35,7 +34,7 @@ impl Rollouts {
         };
         let wanted = move || list.with(|list| list.iter().filter_map(unstreamed).collect::<Vec<_>>());
         // A changed input bypasses the throttle, so it must not change with every upload.
-        let input = move || matches!(session.view().place, Tab::Live | Tab::Files).then(|| wanted().is_empty());
+        let input = move || super::has_tray(session).then(|| wanted().is_empty());
         refetch_on_fleet_change(session, input, move |_| rollouts.fetch(wanted()));
         rollouts
     }

@@ -17,9 +17,11 @@ use crate::components::upload::{UploadActions, UploadList};
 const MAX_NAMES: usize = 5;
 
 impl Uploads {
-    /// Renders the tray while `tab` is shown. The element with the ID `picker` takes the focus from removed buttons.
-    pub(crate) fn tray(self, tab: Tab, picker: &'static str) -> Part {
-        let is_shown = memo(move || self.session().view().place == tab);
+    /// Renders the tray while [`Session::tab`](crate::session::Session::tab) is `tab`. The element with the ID `picker`
+    /// takes the focus from removed buttons.
+    pub(crate) fn tray(self, tab: impl Into<Option<Tab>>, picker: &'static str) -> Part {
+        let tab = tab.into();
+        let is_shown = memo(move || self.session().tab() == tab);
         let has_duplicates = memo(move || self.duplicates.with(|duplicates| !duplicates.is_empty()));
         let has_uploads = memo(move || self.list.with(|list| !list.is_empty()));
         part(move || {

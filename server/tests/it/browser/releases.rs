@@ -1,0 +1,157 @@
+//! The Releases view, with deploying peers in separate processes.
+
+use grapevine_testbed::client::Workspace;
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::node::Node;
+use grapevine_testbed::wait::wait_for_content;
+use shared::wire::accounts::UserRole;
+use shared::wire::fleet::MachineState;
+
+use super::directories::check_appearance;
+use crate::access::add_user_with_token;
+use crate::support::browser::Browser;
+
+const ENTER: &str = "\u{e007}";
+
+/// Starts machines that deploy `alice/web/nginx` and reject the directive `http4`.
+async fn machines(fleet: &Fleet, workspace: &Workspace, count: usize) -> Vec<Node> {
+    let mut nodes = Vec::new();
+    for name in (1..=count).map(|number| format!("web-{number}")) {
+        let check = "['sh', '-c', 'if grep -q http4 site.conf; then echo unknown directive >&2; exit 1; fi']";
+        let live = workspace.path(&name);
+        let config = format!("[[peer.deploy]]\nname = 'alice/web/nginx'\npath = '{}'\ncheck = {check}", live.display());
+        let file = format!("{name}.toml");
+        workspace.write(&file, config);
+        nodes.push(fleet.peer(&name, &["--config", workspace.path(&file).to_str().unwrap()]));
+        fleet.wait_for_machine(&name, MachineState::Online).await;
+    }
+    nodes
+}
+
+fn push(workspace: &Workspace, status: i32, directive: &str, message: &str) {
+    workspace.write("nginx/site.conf", format!("listen 443 ssl;\n{directive};\n"));
+    let mut command = workspace.command("push nginx --name web/nginx --wait 1m -m");
+    assert_eq!(command.arg(message).output().unwrap().status.code(), Some(status));
+}
+
+async fn sign_in(fleet: &Fleet, token: &str) -> Browser {
+    let browser = Browser::open(&format!("{}/signin", fleet.url)).await;
+    browser.find("input").await.send_keys(format!("{token}\n")).await.unwrap();
+    browser
+}
+
+async fn enter(browser: &Browser, selector: &str, text: &str) {
+    let field = browser.find(selector).await;
+    field.clear().await.unwrap();
+    field.send_keys(text).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn admin_finds_a_failure_and_rolls_back_to_the_last_good_version() {
+    let fleet = Fleet::cluster(0, &["--no-experiments"]);
+    let workspace = Workspace::new(&fleet);
+    let _machines = machines(&fleet, &workspace, 2).await;
+    push(&workspace, 0, "keepalive 30", "Raise the upload limit");
+    push(&workspace, 1, "http4 on", "Enable HTTP/4");
+    push(&workspace, 1, "http4 <b>on</b>", "Try <b>again</b>");
+    let admin = add_user_with_token(fleet.server.dir(), "ann", UserRole::Admin);
+    let viewer = add_user_with_token(fleet.server.dir(), "vic", UserRole::Viewer);
+
+    let browser = sign_in(&fleet, &admin).await;
+    for text in ["v3 failed on 2 of 2", "web-1, on v1: check", "Try <b>again</b>", "alice · "] {
+        browser.wait_for_text("release-row", text).await;
+    }
+    browser.wait_until("return document.querySelector('.failed-rollout')?.hash.startsWith('#releases/')").await;
+    browser.wait_for_count(".rail :is([href='#lab'], [data-testid='learn'])[hidden]", 2).await;
+    check_appearance(&browser, "releases-list").await;
+
+    browser.find("[data-testid='release-row'] a").await.send_keys(ENTER).await.unwrap();
+    browser.wait_for_focus("#release-title").await;
+    browser.wait_for_text("release-errors", "web-1 (on v1), web-2 (on v1)").await;
+    browser.wait_for_text("release-errors", "unknown directive").await;
+    browser.wait_for_text("diff", "-http4 on;\n+http4 <b>on</b>;").await;
+    browser.click("[data-roll-back='2']").await;
+    browser.wait_for_text("rollback", "v2 failed on 2 machines.").await;
+    check_appearance(&browser, "releases-failed").await;
+
+    browser.click("[data-testid='release-machines'] a").await;
+    browser.wait_for_text("machine-deployments", "runs v1; the latest is v3").await;
+    browser.wait_for_text("machine-deployments", "unknown directive").await;
+    check_appearance(&browser, "releases-machine").await;
+    browser.click("[data-testid='machine-deployments'] a").await;
+
+    browser.click_button("Roll back to v1…").await;
+    browser.wait_for_focus("#changes-title").await;
+    browser.wait_for_text("diff", "+keepalive 30;").await;
+    browser.find("[data-testid='release-roll-back']").await.send_keys(ENTER).await.unwrap();
+    browser.wait_for_text("release-status", "Live on 2 of 2").await;
+    browser.wait_for_text("release-change", "(rollback to v1)").await;
+    browser.wait_for_text("release-change", "ann · ").await;
+    assert_eq!(browser.console_errors().await, Vec::<String>::new());
+    drop(browser);
+
+    let browser = sign_in(&fleet, &viewer).await;
+    browser.click("[data-testid='release-row'] a").await;
+    browser.wait_for_text("release-history", "Enable HTTP/4").await;
+    browser.wait_until("return document.body.innerText.includes('You cannot read')").await;
+    let offered = "return [...document.querySelectorAll('.release button')].filter(it => it.checkVisibility())
+                       .some(it => /Roll back|Publish|Policy/.test(it.textContent))";
+    assert_eq!(browser.eval(offered).await.unwrap(), false);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn staged_rollout_is_published_paused_aborted_and_resumed() {
+    let fleet = Fleet::cluster(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    let _machines = machines(&fleet, &workspace, 3).await;
+    push(&workspace, 0, "keepalive 30", "Raise the upload limit");
+    let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
+    browser.click("[data-testid='release-row'] a").await;
+    let set_policy = async |stages: &str, soak: &str| {
+        browser.click_button("Policy").await;
+        enter(&browser, "#policy-soak", soak).await;
+        enter(&browser, "#policy-stages", &format!("2, 1{ENTER}")).await;
+        browser.wait_for_text("policy-error", "stages are cumulative").await;
+        enter(&browser, "#policy-stages", &format!("{stages}{ENTER}")).await;
+        browser.wait_for_text("release-policy", stages).await;
+    };
+    let publish = async |directive: &str, message: &str, notice: &str| {
+        workspace.write("nginx/site.conf", format!("listen 443 ssl;\n{directive};\n"));
+        browser.click_button("Publish…").await;
+        browser.select_file("[data-testid='publish-input']", &workspace.path("nginx/site.conf")).await;
+        browser.wait_for_text("publish", "this name is a directory").await;
+        browser.select_file("[data-testid='publish-input-folder']", &workspace.path("nginx")).await;
+        browser.wait_for_text("publish", &format!("+{directive};")).await;
+        browser.wait_for_text("publish", notice).await;
+        enter(&browser, "#publish-message", message).await;
+    };
+
+    set_policy("1, 100%", "600").await;
+    publish("keepalive 45", "Keep connections open", "Goes live on 3 machines (web-1, web-2, web-3), in stages").await;
+    check_appearance(&browser, "releases-publish").await;
+    browser.click_button("Publish now").await;
+    browser.wait_for_text("stages", "1 machine: 1 soaking").await;
+    browser.click_button("Pause").await;
+    browser.wait_for_text("release-status", "an operator paused it").await;
+    browser.click_button("Abort and return to v1").await;
+    browser.wait_for_text("release-status", "Aborted; back on v1").await;
+    browser.wait_until("return document.body.innerText.includes('aborted rollout is not kept')").await;
+
+    set_policy("1, pause, 100%", "0").await;
+    publish("keepalive 50", "Keep them open for longer", "in stages 1, pause, 100%").await;
+    browser.click_button("Publish now").await;
+    browser.wait_for_text("release-status", "Paused at stage 2 of 3").await;
+    publish("listen 443 quic", "Enable HTTP/3", "This aborts the open rollout of v2.").await;
+    browser.click_button("Publish now").await;
+    browser.wait_for_text("release-change", "Enable HTTP/3").await;
+    browser.wait_for_text("release-status", "Paused at stage 2 of 3").await;
+    browser.wait_for_text("release-history", "alice aborted it").await;
+    browser.wait_for_text("release-history", "Superseded").await;
+    browser.wait_for_text("diff", "+listen 443 quic;").await;
+    browser.click_button("Clear").await;
+    check_appearance(&browser, "releases-staged").await;
+    browser.click_button("Resume").await;
+    browser.wait_for_text("release-status", "Live on 3 of 3").await;
+    wait_for_content(&workspace.path("web-3/site.conf"), "listen 443 ssl;\nlisten 443 quic;\n").await;
+    assert_eq!(browser.console_errors().await, Vec::<String>::new());
+}

@@ -1,0 +1,121 @@
+//! The differences between two versions of a name, and the confirmation of a rollback.
+
+use dashboard::api::RestError;
+use dashboard::format::counted;
+use dashboard::releases::history::warning;
+use dashboard::views;
+use leptos::prelude::*;
+use shared::wire::releases::DiffOut;
+use shared::wire::rest::FileOut;
+
+use super::name::NamePage;
+use crate::components::focus;
+use crate::components::reactive::{click, dynamic, effect, memo, part, text};
+use crate::pages::file::versions::roll_back;
+use crate::pages::requests::RequestScope;
+use crate::rest;
+
+const TITLE_ID: &str = "changes-title";
+const NOT_FOUND: u16 = 404;
+
+#[derive(Clone, PartialEq)]
+pub(super) enum Comparison {
+    /// The open rollout, or else the latest version, against its predecessor.
+    Newest,
+    /// A version against its predecessor.
+    Version(u64),
+    /// `latest` is the latest version when the confirmation opened. A newer one causes a conflict.
+    Rollback { to: u64, latest: Box<FileOut> },
+}
+
+pub(super) fn show(page: NamePage, comparison: Comparison) {
+    page.comparison.set(comparison);
+    focus::by_id(TITLE_ID).iter().for_each(focus::focus);
+}
+
+pub(super) fn ask_rollback(page: NamePage, to: u64) {
+    if let Some(latest) = untrack(|| page.history.map(|history| history.items.first().cloned())).flatten() {
+        show(page, Comparison::Rollback { to, latest: Box::new(latest.file) });
+    }
+}
+
+pub(super) fn section(page: NamePage) -> AnyView {
+    let is_aborted = move || page.release.map(|it| it.stages.is_some() && it.open_stages().is_none()) == Some(true);
+    // The query, and for the newest change its time, so that a new one is fetched.
+    let wanted = memo(move || {
+        let changed_at = page.release.map(|release| release.changed_at.clone())?;
+        let is_open = page.release.map(|release| release.open_stages().is_some())?;
+        Some(match page.comparison.get() {
+            Comparison::Newest if is_aborted() => return None,
+            Comparison::Newest => (String::new(), Some((changed_at, is_open))),
+            Comparison::Version(to) => (format!("?to={to}"), None),
+            Comparison::Rollback { to, latest } => (format!("?from={}&to={to}", latest.version), None),
+        })
+    });
+    let diff = RwSignal::new(None::<Result<DiffOut, RestError>>);
+    let requests = RequestScope::new();
+    effect(move || {
+        diff.set(None);
+        let Some(input) = wanted.get() else { return };
+        requests.run(async move {
+            let result = rest::releases::diff(&page.acting_user(), &page.id.get_value(), &input.0).await;
+            if wanted.get_untracked() == Some(input) {
+                diff.set(Some(result));
+            }
+        });
+    });
+    let title = move || match &*diff.read() {
+        Some(Ok(DiffOut { from: Some(from), to: Some(to), .. })) => format!("Changes from v{from} to v{to}"),
+        Some(Ok(DiffOut { to: Some(to), .. })) => format!("Content of v{to}"),
+        _ => "Changes".to_owned(),
+    };
+    let body = move || {
+        let message = match &*diff.read() {
+            Some(Ok(diff)) => return views::diff::changes(diff),
+            Some(Err(RestError::Refused { status: NOT_FOUND, .. })) => {
+                "You cannot read this name's content.".to_owned()
+            }
+            Some(Err(error)) => format!("Cannot show the changes: {error}"),
+            None if wanted.with(Option::is_none) && is_aborted() => {
+                "The content of an aborted rollout is not kept, so its changes cannot be shown.".to_owned()
+            }
+            None => "Loading…".to_owned(),
+        };
+        view! { <p class="muted" role="status">{message}</p> }.into_any()
+    };
+    let pending = move || match page.comparison.get() {
+        Comparison::Rollback { to, latest } => Some(confirmation(page, to, *latest)),
+        Comparison::Newest | Comparison::Version(_) => None,
+    };
+    view! {
+        <section class="release-changes" aria-labelledby=TITLE_ID>
+            <h3 id=TITLE_ID tabindex="-1">{text(title)}</h3>
+            {part(pending)}
+            {dynamic(body)}
+        </section>
+    }
+    .into_any()
+}
+
+fn confirmation(page: NamePage, to: u64, latest: FileOut) -> AnyView {
+    let from = latest.version;
+    let question = move || {
+        let machines = counted(page.release.map(|release| release.total().into()).unwrap_or(0), "machine");
+        let is_open = page.release.map(|release| release.open_stages().is_some()) == Some(true);
+        let rollout = if is_open { " This ends the open rollout." } else { "" };
+        format!("Replace v{from} with the content of v{to} on {machines}, all at once?{rollout}")
+    };
+    let warning = move || page.history.map(|history| warning(&history.items, to)).flatten().unwrap_or_default();
+    let confirm = move |_| {
+        roll_back(page.session, page.acting_user(), latest.clone(), to);
+        show(page, Comparison::Newest);
+    };
+    view! {
+        <div class="inline" role="group" aria-label="Confirm" data-testid="rollback">
+            <p><strong data-tone="bad" role="alert">{text(warning)}</strong>" "{text(question)}</p>
+            <button type="button" class="danger" data-testid="release-roll-back" on:click=click(confirm)>"Roll back"</button>
+            <button type="button" class="quiet" on:click=click(move |_| show(page, Comparison::Newest))>"Cancel"</button>
+        </div>
+    }
+    .into_any()
+}

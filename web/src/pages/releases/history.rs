@@ -1,0 +1,97 @@
+//! A name's versions and aborted rollouts, each with its publisher and outcome.
+
+use dashboard::releases::history::{last_good, outcome};
+use dashboard::views::releases::{change, output};
+use dashboard::views::table::headers;
+use leptos::prelude::*;
+use shared::wire::deploy_status::VersionOut;
+use shared::wire::release_status::ReleaseOut;
+use shared::wire::releases::AbortedOut;
+
+use super::changes::{self, Comparison};
+use super::name::NamePage;
+use crate::components::reactive::{click, part};
+use crate::recent_frames::age_s;
+use crate::rest::fleet::Page;
+
+pub(super) fn section(page: NamePage) -> AnyView {
+    let rows = move |history: &Page<VersionOut>| {
+        let good = last_good(&history.items);
+        let mut rows = Vec::new();
+        for (index, version) in history.items.iter().enumerate() {
+            rows.extend(version.aborted.iter().map(aborted_row));
+            let is_base_kept = history.items.get(index + 1).is_none_or(|base| !base.file.pruned);
+            rows.push(version_row(page, version, index == 0, is_base_kept, good));
+        }
+        rows
+    };
+    let has_older = move || page.history.map(|history| history.next.is_some()) == Some(true);
+    view! {
+        <section aria-labelledby="release-history-title">
+            <h3 id="release-history-title">"History"</h3>
+            {part(move || page.history.status("the history"))}
+            <table class="stacked history" data-testid="release-history">
+                <thead><tr>{headers(&["Version", "Change", "Outcome", "Actions"])}</tr></thead>
+                <tbody>
+                    {part(move || page.release.map(|release| candidate_row(page, release)).flatten())}
+                    {part(move || page.history.map(rows))}
+                </tbody>
+            </table>
+            {part(move || has_older().then(|| view! { <p class="muted"><code>"grapevine history"</code>" lists older versions."</p> }))}
+        </section>
+    }
+    .into_any()
+}
+
+fn row(label: String, change: AnyView, outcome: AnyView, actions: AnyView) -> AnyView {
+    view! {
+        <tr><th scope="row">{label}</th><td class="reason">{change}</td><td class="reason">{outcome}</td><td class="history-actions">{actions}</td></tr>
+    }
+    .into_any()
+}
+
+fn candidate_row(page: NamePage, release: &ReleaseOut) -> Option<AnyView> {
+    let version = release.open_stages()?.version;
+    let outcome = view! { <span data-tone="new">"Rolling out"</span> }.into_any();
+    let change = change(&release.note, &release.changed_at, age_s);
+    Some(row(format!("v{version}"), change, outcome, changes_button(page, version, Comparison::Newest)))
+}
+
+fn aborted_row(rollout: &AbortedOut) -> AnyView {
+    let outcome = match &rollout.reason {
+        Some(reason) => view! { <span data-tone="bad">"✕ Aborted"</span>{output(reason)} }.into_any(),
+        None => view! { <span class="muted">"Superseded"</span> }.into_any(),
+    };
+    row("None".to_owned(), change(&rollout.note, &rollout.started_at, age_s), outcome, ().into_any())
+}
+
+fn version_row(
+    page: NamePage,
+    version: &VersionOut,
+    is_latest: bool,
+    is_base_kept: bool,
+    good: Option<u64>,
+) -> AnyView {
+    let number = version.file.version;
+    let is_kept = !version.file.pruned;
+    let (tone, result) = outcome(version);
+    let remark = if is_kept { (good == Some(number)).then_some("Last good version") } else { Some("Pruned") };
+    let outcome =
+        view! { <span data-tone=tone.name()>{result}</span>" "<small class="muted">{remark}</small> }.into_any();
+    let compare = (is_kept && is_base_kept).then(|| changes_button(page, number, Comparison::Version(number)));
+    let roll_back = (is_kept && !is_latest && page.may_change()).then(|| {
+        let ask = click(move |_| changes::ask_rollback(page, number));
+        view! { <button type="button" aria-label=format!("Roll back… to v{number}") data-roll-back=number.to_string() on:click=ask>"Roll back…"</button> }
+    });
+    row(
+        format!("v{number}"),
+        change(&version.note, &version.file.updated_at, age_s),
+        outcome,
+        (compare, roll_back).into_any(),
+    )
+}
+
+fn changes_button(page: NamePage, version: u64, comparison: Comparison) -> AnyView {
+    let show = click(move |_| changes::show(page, comparison.clone()));
+    view! { <button type="button" class="quiet" aria-label=format!("Changes in v{version}") on:click=show>"Changes"</button> }.into_any()
+}

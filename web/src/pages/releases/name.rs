@@ -1,0 +1,200 @@
+//! The page of one deployed name: its rollout and its controls, above the history, changes and machines.
+
+use dashboard::api::RestError;
+use dashboard::releases::history::last_good;
+use dashboard::releases::{describe_policy, needs_attention, qualified};
+use dashboard::{format, route, views};
+use leptos::prelude::*;
+use shared::ids::{FileId, UserId};
+use shared::wire::accounts::UserRole;
+use shared::wire::deploy_status::VersionOut;
+use shared::wire::release_status::ReleaseOut;
+use shared::wire::staged::StagesState;
+
+use super::changes::{self, Comparison};
+use super::{history, policy};
+use crate::components::focus;
+use crate::components::list_controls::{PAGE_ROWS, search_field, show_more};
+use crate::components::reactive::{click, flag, memo, part, text};
+use crate::components::shell_commands::Curl;
+use crate::pages::uploads::{Draft, Uploads};
+use crate::recent_frames::age_s;
+use crate::refetch::{Fetched, refetch_on_fleet_change};
+use crate::rest::fleet::Page;
+use crate::session::Session;
+use crate::{rest, server_url, tasks, user};
+
+pub(super) const TITLE_ID: &str = "release-title";
+
+/// The state of the page. Copies share it.
+#[derive(Clone, Copy)]
+pub(super) struct NamePage {
+    pub(super) session: Session,
+    pub(super) id: StoredValue<String>,
+    pub(super) release: Fetched<ReleaseOut>,
+    pub(super) history: Fetched<Page<VersionOut>>,
+    pub(super) comparison: RwSignal<Comparison>,
+    /// Counts the user's requests. Each is followed by a refresh.
+    requests: RwSignal<u32>,
+}
+
+impl NamePage {
+    /// Returns the user on whose behalf requests run: the owner for an admin.
+    pub(super) fn acting_user(self) -> UserId {
+        untrack(|| {
+            let owner = self.release.map(|release| user::parse_user(&release.owner_id)).flatten();
+            owner.filter(|_| user::role() == UserRole::Admin).unwrap_or_else(|| self.session.user.get())
+        })
+    }
+
+    /// Reactive.
+    pub(super) fn may_change(self) -> bool {
+        let is_own = self.release.map(|release| release.owner_id == self.session.user.get().as_str());
+        user::permissions().write_files && is_own.is_some_and(|is_own| is_own || user::permissions().admin)
+    }
+
+    /// Sends a request, and reports its result even if the user has left the page.
+    pub(super) fn send(self, done: &str, request: impl AsyncFnOnce(UserId, String) -> Result<(), RestError> + 'static) {
+        if !self.session.may_act() {
+            return;
+        }
+        let user = self.acting_user();
+        let id = self.id.get_value();
+        let done = done.to_owned();
+        tasks::spawn(async move {
+            self.session.report(request(user, id).await, done);
+            self.requests.try_update(|count| *count += 1);
+        });
+    }
+
+    async fn fetch(self) {
+        let id = self.id.get_value();
+        let release = rest::releases::get(&id).await;
+        let is_found = release.is_ok();
+        self.release.set(release);
+        if is_found {
+            self.history.set(rest::releases::history(&self.acting_user(), &id).await);
+        }
+    }
+}
+
+pub(super) fn page(session: Session, uploads: Uploads, file: &FileId) -> AnyView {
+    let page = NamePage {
+        session,
+        id: StoredValue::new(file.to_string()),
+        release: Fetched::new(),
+        history: Fetched::new(),
+        comparison: RwSignal::new(Comparison::Newest),
+        requests: RwSignal::new(0),
+    };
+    refetch_on_fleet_change(session, move || Some(page.requests.get()), move |_| page.fetch());
+    request_animation_frame(|| focus::by_id(TITLE_ID).iter().for_each(focus::focus_without_scroll));
+    let is_loaded = memo(move || page.release.map(|_| ()).is_some());
+    let is_editing = RwSignal::new(false);
+    let title = |release: &ReleaseOut| {
+        view! { <span class="name">{qualified(release)}</span>" "<span class="muted">{views::releases::versions(release)}</span> }
+    };
+    let summary = |release: &ReleaseOut| {
+        let policy = release.open_stages().map(|stages| &stages.policy).or(release.policy.as_ref());
+        let policy = policy.map_or_else(|| "none; all machines at once".to_owned(), describe_policy);
+        view! {
+            <p data-testid="release-change">{views::releases::change(&release.note, &release.changed_at, age_s)}</p>
+            <p class="muted" data-testid="release-policy">"Policy: "{policy}</p>
+            <p class="release-status" data-testid="release-status">{views::releases::status(release)}</p>
+            {views::releases::stages(release)}
+            {views::releases::errors(&release.machines)}
+        }
+    };
+    let url = format!("{}{}", server_url::api(), rest::file_path(file.as_str()));
+    view! {
+        <article class="release" aria-labelledby=TITLE_ID>
+            <section>
+                <a class="muted" href=route::RELEASES>"← Releases"</a>
+                <div class="title">
+                    <h2 id=TITLE_ID tabindex="-1"><span class="hidden">"Release "</span>{part(move || page.release.map(title))}</h2>
+                    <div class="deeds" hidden=flag(move || !page.may_change())>{controls(page, uploads, is_editing)}</div>
+                    <Curl lines=Signal::stored(vec![format!("curl {}", format::quoted(&format!("{url}/release")))]) />
+                </div>
+                {part(move || page.release.status("this name"))}
+                {part(move || is_editing.get().then(|| policy::form(page, is_editing)))}
+                {part(move || page.release.map(summary))}
+            </section>
+            <div class="release-panels" hidden=flag(move || !is_loaded.get())>
+                {history::section(page)}
+                {changes::section(page)}
+                {machines(page)}
+            </div>
+        </article>
+    }
+    .into_any()
+}
+
+fn controls(page: NamePage, uploads: Uploads, is_editing: RwSignal<bool>) -> AnyView {
+    let open = memo(move || {
+        page.release.map(|it| it.open_stages().map(|stages| (stages.state, stages.base_version))).flatten()
+    });
+    let is_paused = move || matches!(open.get(), Some((StagesState::Paused, _)));
+    let control = move |action: &'static str, done| {
+        page.send(done, async move |user, id| rest::releases::control(&user, &id, action).await);
+        focus::when_lost(|| focus::by_id(TITLE_ID));
+    };
+    let toggle = move |_| {
+        if is_paused() { control("resume", "Resumed the rollout.") } else { control("pause", "Paused the rollout.") }
+    };
+    // After an abort, the machines are already back on the last good version.
+    let remedy = memo(move || {
+        let has_failed = page.release.map(|release| release.stages.is_none() && needs_attention(release))?;
+        page.history.map(|history| last_good(&history.items)).flatten().filter(|_| has_failed)
+    });
+    let publish = move |_| {
+        let name = untrack(|| page.release.map(|release| format!("{}/{}", release.owner_id, release.filename)));
+        uploads.add_draft(Draft { name: name.unwrap_or_default(), ..Draft::default() });
+    };
+    view! {
+        <button type="button" hidden=flag(move || open.get().is_none()) on:click=click(toggle)>
+            {text(move || if is_paused() { "Resume" } else { "Pause" })}
+        </button>
+        <button type="button" class="danger" hidden=flag(move || open.get().is_none()) on:click=click(move |_| control("abort", "Aborted the rollout."))>
+            {text(move || format!("Abort and return to v{}", open.get().map_or(0, |(_, base)| base)))}
+        </button>
+        <button
+            type="button"
+            class="danger"
+            hidden=flag(move || remedy.get().is_none())
+            on:click=click(move |_| remedy.get().into_iter().for_each(|version| changes::ask_rollback(page, version)))
+        >
+            {text(move || format!("Roll back to v{}…", remedy.get().unwrap_or(0)))}
+        </button>
+        <button
+            type="button"
+            id=policy::BUTTON_ID
+            aria-expanded=text(move || is_editing.get().to_string())
+            on:click=click(move |_| is_editing.update(|is_editing| *is_editing = !*is_editing))
+        >
+            "Policy"
+        </button>
+        <button type="button" on:click=click(publish)>"Publish…"</button>
+    }
+    .into_any()
+}
+
+fn machines(page: NamePage) -> AnyView {
+    let search = RwSignal::new(String::new());
+    let limit = RwSignal::new(PAGE_ROWS);
+    let total = memo(move || {
+        page.release.map(|it| dashboard::releases::matching_machines(it, &search.get()).len()).unwrap_or(0)
+    });
+    let table = move |release: &ReleaseOut| {
+        let mut rows = dashboard::releases::matching_machines(release, &search.get());
+        rows.truncate(limit.get());
+        views::releases::machines(&rows)
+    };
+    view! {
+        <section aria-labelledby="release-machines-title">
+            <div class="title"><h3 id="release-machines-title">"Machines"</h3>{search_field("Search machines", search)}</div>
+            {part(move || page.release.map(table))}
+            {show_more(limit, total)}
+        </section>
+    }
+    .into_any()
+}

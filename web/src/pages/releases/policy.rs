@@ -1,0 +1,57 @@
+//! The form that sets and clears a name's policy.
+
+use dashboard::releases::policy::PolicyText;
+use leptos::ev::SubmitEvent;
+use leptos::prelude::*;
+use shared::wire::policy::Policy;
+
+use super::name::NamePage;
+use crate::components::focus;
+use crate::components::list_controls::text_field;
+use crate::components::reactive::{click, text};
+use crate::rest;
+
+pub(super) const BUTTON_ID: &str = "policy-button";
+
+pub(super) fn form(page: NamePage, is_open: RwSignal<bool>) -> AnyView {
+    let stored = untrack(|| page.release.map(|release| release.policy.clone())).flatten();
+    let has_policy = stored.is_some();
+    let initial = PolicyText::of(&stored.unwrap_or_default());
+    let stages = RwSignal::new(initial.stages);
+    let max_parallel = RwSignal::new(initial.max_parallel);
+    let max_failures = RwSignal::new(initial.max_failures);
+    let soak = RwSignal::new(initial.soak);
+    let error = RwSignal::new(String::new());
+    let store = move |policy: Option<Policy>| {
+        let done =
+            if policy.is_some() { "Saved the policy. It applies to the next rollout." } else { "Cleared the policy." };
+        page.send(done, async move |user, id| rest::releases::set_policy(&user, &id, policy.as_ref()).await);
+        is_open.set(false);
+        focus::when_lost(|| focus::by_id(BUTTON_ID));
+    };
+    let submit = move |event: SubmitEvent| {
+        event.prevent_default();
+        let entered = PolicyText {
+            stages: stages.get_untracked(),
+            max_parallel: max_parallel.get_untracked(),
+            max_failures: max_failures.get_untracked(),
+            soak: soak.get_untracked(),
+        };
+        match entered.parse() {
+            Ok(policy) => store(Some(policy)),
+            Err(reason) => error.set(format!("Cannot save the policy: {reason}.")),
+        }
+    };
+    view! {
+        <form class="inline policy" aria-label="Policy" on:submit=submit>
+            {text_field("Stages", "policy-stages", stages)}
+            {text_field("At once", "policy-parallel", max_parallel)}
+            {text_field("Failures allowed", "policy-failures", max_failures)}
+            {text_field("Soak in seconds", "policy-soak", soak)}
+            <button type="submit" class="primary">"Save"</button>
+            <button type="button" hidden=!has_policy on:click=click(move |_| store(None))>"Clear the policy"</button>
+            <p class="error" role="alert" data-testid="policy-error">{text(move || error.get())}</p>
+        </form>
+    }
+    .into_any()
+}

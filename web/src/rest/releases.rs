@@ -1,0 +1,56 @@
+//! Requests about deployed names. `user` is the one on whose behalf a request runs.
+
+use dashboard::api::RestError;
+use serde::de::IgnoredAny;
+use shared::ids::{PeerId, UserId};
+use shared::wire::deploy_status::VersionOut;
+use shared::wire::policy::Policy;
+use shared::wire::release_status::ReleaseOut;
+use shared::wire::releases::DiffOut;
+use web_sys::File;
+
+use crate::rest::request::{ApiRequest, Page, all_pages, decode};
+use crate::rest::{file_path, get_json};
+
+/// Fetches the deployed names of every visible owner, or those of one machine.
+pub(crate) async fn list(machine: Option<PeerId>) -> Result<Vec<ReleaseOut>, RestError> {
+    all_pages("/releases", &machine.map(|id| format!("&machine={id}")).unwrap_or_default()).await
+}
+
+pub(crate) async fn exist() -> Result<bool, RestError> {
+    Ok(!ApiRequest::without_user("GET", "/releases?limit=1").page::<IgnoredAny>().await?.items.is_empty())
+}
+
+pub(crate) async fn get(id: &str) -> Result<ReleaseOut, RestError> {
+    decode(&ApiRequest::without_user("GET", &format!("{}/release", file_path(id))).send().await?).await
+}
+
+/// Fetches the newest versions.
+pub(crate) async fn history(user: &UserId, id: &str) -> Result<Page<VersionOut>, RestError> {
+    ApiRequest::new("GET", &format!("{}/history", file_path(id)), user).page().await
+}
+
+/// `query` is empty or the query string for `GET /files/{id}/diff`, with its `?`.
+pub(crate) async fn diff(user: &UserId, id: &str, query: &str) -> Result<DiffOut, RestError> {
+    get_json(&format!("{}/diff{query}", file_path(id)), user).await
+}
+
+/// Compares `content` with the latest version of `name`, and publishes nothing.
+pub(crate) async fn preview(user: &UserId, name: &str, content: &File) -> Result<DiffOut, RestError> {
+    let path = format!("/names/{}?dry_run=true", js_sys::encode_uri_component(name));
+    decode(&ApiRequest::new("PUT", &path, user).with_file(content).send().await?).await
+}
+
+/// `action` is `pause`, `resume` or `abort`.
+pub(crate) async fn control(user: &UserId, id: &str, action: &str) -> Result<(), RestError> {
+    ApiRequest::new("POST", &format!("{}/stages/{action}", file_path(id)), user).send().await.map(drop)
+}
+
+pub(crate) async fn set_policy(user: &UserId, id: &str, policy: Option<&Policy>) -> Result<(), RestError> {
+    let path = format!("{}/policy", file_path(id));
+    let request = match policy {
+        Some(policy) => ApiRequest::new("PUT", &path, user).with_json(policy),
+        None => ApiRequest::new("DELETE", &path, user),
+    };
+    request.send().await.map(drop)
+}
