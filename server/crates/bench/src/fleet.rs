@@ -8,10 +8,12 @@ use serde::Serialize;
 use crate::BenchError;
 use crate::args::BenchFleet;
 use crate::fleet::peers::PeersReport;
+use crate::fleet::releases::ReleasesReport;
 use crate::fleet::scale::ScaleReport;
 use crate::fleet::stages::StagesReport;
 
 mod peers;
+mod releases;
 mod scale;
 pub(crate) mod server;
 mod simulated;
@@ -24,6 +26,7 @@ struct FleetReport {
     /// One entry for each fleet size.
     simulated: Vec<ScaleReport>,
     staged: Option<StagesReport>,
+    releases: Option<ReleasesReport>,
 }
 
 /// Runs the fleet benchmark and prints the results as text or as one JSON object.
@@ -39,9 +42,11 @@ pub async fn run(args: &BenchFleet, out: &mut impl Write) -> Result<(), BenchErr
     let simulated = if args.machines > 0 { scale::run(args).await? } else { Vec::new() };
     simulated.iter().map(ScaleReport::summary).try_for_each(&mut print)?;
     let staged = if args.machines > 0 { Some(stages::run(args).await?) } else { None };
-    staged.iter().map(StagesReport::summary).try_for_each(print)?;
+    staged.iter().map(StagesReport::summary).try_for_each(&mut print)?;
+    let releases = if args.machines > 0 { Some(releases::run(args).await?) } else { None };
+    releases.iter().map(ReleasesReport::summary).try_for_each(print)?;
     if args.json {
-        writeln!(out, "{}", serde_json::to_string(&FleetReport { processes, simulated, staged })?)?;
+        writeln!(out, "{}", serde_json::to_string(&FleetReport { processes, simulated, staged, releases })?)?;
     }
     Ok(())
 }

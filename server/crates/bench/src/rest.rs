@@ -51,6 +51,10 @@ impl Rest {
         Ok(send(request.multipart(form)).await?.json().await?)
     }
 
+    pub(crate) async fn publish(&self, name: &str, content: Body) -> Result<FileOut, BenchError> {
+        Ok(send(self.request(Method::PUT, &format!("/names/{name}")).body(content)).await?.json().await?)
+    }
+
     pub(crate) async fn delete(&self, file: &str, version: Version) -> Result<(), BenchError> {
         send(self.conditional(Method::DELETE, file, version)).await.map(drop)
     }
