@@ -60,6 +60,7 @@ pub(crate) async fn history_tells_who_published_what_and_how_it_went(fleet: &mut
     assert_eq!((listed.filename.as_str(), listed.version, listed.note.message.as_deref()), ("prod", 1, Some("direct")));
     let machine = fleet.get::<ReleaseOut>(&format!("/files/{}/release", listed.id)).await.machines.remove(0);
     assert_eq!((machine.name.as_str(), machine.live_version), ("web", Some(2)));
+    assert!(history(&workspace, "prod")[1].starts_with("v1 0 "), "the machine in its trial does not run v1");
     let of_machine: Vec<ReleaseOut> = fleet.get(&format!("/releases?machine={}", machine.id)).await;
     assert_eq!(of_machine[0].machines, [machine]);
     let as_bob = reqwest::Client::new().get(format!("{}/releases", fleet.url)).header("x-user-id", "bob");

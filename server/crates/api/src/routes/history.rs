@@ -133,11 +133,16 @@ pub(crate) async fn history(
     fleet.record_deployments().await;
     let [first, last] = [versions.last(), versions.first()].map(|file| file.map_or(newest, |file| file.version));
     let results = state.store.version_results(latest.id.clone(), first..=last).await?;
+    let rollout = state.store.staged_rollout(latest.id.clone()).await?.filter(|it| it.candidate.base == newest);
+    // A machine in a trial reports the base as its live version, because it may return to it.
+    let trials = rollout.iter().flat_map(|rollout| rollout.trials.values()).filter(|trial| trial.may_run_candidate());
+    let on_candidate = u32::try_from(trials.count()).unwrap_or(u32::MAX);
     let mut notes = state.store.notes(latest.id, first..=last).await?;
     let describe = |record: &FileRecord| {
         let file = if record.version == newest { describe_latest(fleet, record) } else { describe(record) };
         let VersionResults { outcome, running } = results.get(&record.version).copied().unwrap_or_default();
         let VersionNotes { note, aborted } = notes.remove(&record.version.0).unwrap_or_default();
+        let running = if record.version == newest { running.saturating_sub(on_candidate) } else { running };
         VersionOut { file, outcome, running, note, aborted }
     };
     let versions: Vec<VersionOut> = versions.iter().map(describe).collect();
