@@ -24,11 +24,15 @@ pub mod fault;
 pub mod file_view;
 pub mod fleet;
 pub mod frame;
+#[doc(hidden)]
+pub mod identity;
 pub mod installation;
 pub mod json_lines;
 pub mod lab;
 #[doc(hidden)]
 pub mod layout;
+#[doc(hidden)]
+pub mod listing;
 pub mod manifest;
 pub mod names;
 pub mod ops;

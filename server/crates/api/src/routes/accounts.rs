@@ -14,12 +14,11 @@ use grapevine_base::clock;
 use grapevine_storage::accounts::{
     AccountRegistry, AccountsError, SignedIn, add_user, create_token, remove_user, revoke_token,
 };
-use serde::Serialize;
 use shared::ids::UserId;
 use shared::wire::accounts::{Accounts, NewTokenOut, TokenIn, TokenOut, UserIn, UserOut, UserRole};
+use shared::wire::identity::IdentityOut;
 use shared::wire::rest::MeOut;
 use tokio::task::spawn_blocking;
-use utoipa::ToSchema;
 
 use crate::AppState;
 use crate::error::ApiError;
@@ -28,16 +27,6 @@ use crate::extract::path::Path;
 use crate::middleware::auth::requested_user;
 
 const NO_ACCOUNTS: &str = "this server has no accounts; run `grapevine user add NAME --role admin` on its machine";
-
-/// The caller's identity and the server's cluster.
-#[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct IdentityOut {
-    #[serde(flatten)]
-    me: MeOut,
-    /// The cluster that machines need an invitation to join. Omitted if the server accepts any peer.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    cluster: Option<String>,
-}
 
 /// Get your user name and role
 #[utoipa::path(get, path = "/me", tag = "accounts",
