@@ -1,3 +1,5 @@
+//! Tests of the words, order and stages in which releases are shown.
+
 use serde_json::{Value, json};
 use shared::wire::deploy_status::VersionOut;
 

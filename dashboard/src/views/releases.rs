@@ -90,7 +90,7 @@ fn cells(counts: &[(ReleaseState, u32)], fleet: u32) -> AnyView {
 pub fn stages(release: &ReleaseOut) -> AnyView {
     let counts: Vec<_> = release.counts.iter().map(|(state, count)| (*state, *count)).collect();
     let stage = |StageBox { title, tone, is_current, cells: members, detail }: StageBox| {
-        let share = members.iter().map(|(_, count)| count).sum::<u32>().min(MAX_CELLS);
+        let share = members.iter().map(|(_, count)| count).sum::<u32>().clamp(1, MAX_CELLS);
         view! {
             <li aria-current=is_current.then_some("step") style:flex-grow=share.to_string()>
                 <strong data-tone=(tone != Tone::Idle).then(|| tone.name())>{title}</strong>

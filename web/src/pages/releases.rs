@@ -4,6 +4,7 @@ mod changes;
 mod history;
 mod name;
 mod policy;
+mod state;
 
 use dashboard::releases::{matching, needs_attention};
 use dashboard::route::ReleasesRoute;

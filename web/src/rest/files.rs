@@ -5,11 +5,9 @@ use shared::ids::UserId;
 use shared::wire::rest::FileOut;
 
 use crate::rest::request::ApiRequest;
+pub(crate) use crate::rest::request::LARGEST_PAGE;
 use crate::rest::{FilePage, file_path, first_page, get_json, list_files, save_url};
 use crate::server_url;
-
-/// The server's limit on files per request.
-pub(crate) const LARGEST_PAGE: usize = 500;
 
 /// Fetches the metadata of a file's latest version.
 pub(crate) async fn metadata(user: &UserId, id: &str) -> Result<FileOut, RestError> {

@@ -12,9 +12,10 @@ use wasm_bindgen_futures::JsFuture;
 use web_sys::{File, Headers, Request, RequestInit, Response};
 
 use crate::rest::browser_error;
-use crate::rest::files::LARGEST_PAGE;
 use crate::server_url;
 
+/// The server's limit on items per request.
+pub(crate) const LARGEST_PAGE: usize = 500;
 /// Retry count and delay for GET requests. Longer outages are handled by refreshing after the event stream reconnects.
 const MAX_RETRIES: u8 = 4;
 const RETRY_DELAY_MS: u32 = 1000;

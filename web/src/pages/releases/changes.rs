@@ -8,7 +8,7 @@ use leptos::prelude::*;
 use shared::wire::releases::DiffOut;
 use shared::wire::rest::FileOut;
 
-use super::name::NamePage;
+use super::state::{Comparison, NamePage};
 use crate::components::focus;
 use crate::components::reactive::{click, dynamic, effect, memo, part, text};
 use crate::pages::file::versions::roll_back;
@@ -17,16 +17,6 @@ use crate::rest;
 
 const TITLE_ID: &str = "changes-title";
 const NOT_FOUND: u16 = 404;
-
-#[derive(Clone, PartialEq)]
-pub(super) enum Comparison {
-    /// The open rollout, or else the latest version, against its predecessor.
-    Newest,
-    /// A version against its predecessor.
-    Version(u64),
-    /// `latest` is the latest version when the confirmation opened. A newer one causes a conflict.
-    Rollback { to: u64, latest: Box<FileOut> },
-}
 
 pub(super) fn show(page: NamePage, comparison: Comparison) {
     page.comparison.set(comparison);

@@ -8,15 +8,16 @@ use shared::wire::deploy_status::VersionOut;
 use shared::wire::release_status::ReleaseOut;
 use shared::wire::releases::AbortedOut;
 
-use super::changes::{self, Comparison};
-use super::name::NamePage;
+use super::changes;
+use super::state::{Comparison, NamePage};
 use crate::components::reactive::{click, part};
 use crate::recent_frames::age_s;
 use crate::rest::fleet::Page;
 
 pub(super) fn section(page: NamePage) -> AnyView {
     let rows = move |history: &Page<VersionOut>| {
-        let good = last_good(&history.items);
+        let has_failed = history.items.first().and_then(|latest| latest.outcome).is_some_and(|it| it.failed > 0);
+        let good = last_good(&history.items).filter(|_| has_failed);
         let mut rows = Vec::new();
         for (index, version) in history.items.iter().enumerate() {
             rows.extend(version.aborted.iter().map(aborted_row));

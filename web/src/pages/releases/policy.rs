@@ -5,7 +5,7 @@ use leptos::ev::SubmitEvent;
 use leptos::prelude::*;
 use shared::wire::policy::Policy;
 
-use super::name::NamePage;
+use super::state::NamePage;
 use crate::components::focus;
 use crate::components::list_controls::text_field;
 use crate::components::reactive::{click, text};

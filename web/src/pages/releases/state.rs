@@ -1,0 +1,90 @@
+//! The data and requests that the parts of a name's page share.
+
+use dashboard::api::RestError;
+use leptos::prelude::*;
+use shared::ids::{FileId, UserId};
+use shared::wire::accounts::UserRole;
+use shared::wire::deploy_status::VersionOut;
+use shared::wire::release_status::ReleaseOut;
+use shared::wire::rest::FileOut;
+
+use crate::refetch::{Fetched, refetch_on_fleet_change};
+use crate::rest::fleet::Page;
+use crate::session::Session;
+use crate::{rest, tasks, user};
+
+#[derive(Clone, PartialEq)]
+pub(super) enum Comparison {
+    /// The open rollout, or else the latest version, against its predecessor.
+    Newest,
+    /// A version against its predecessor.
+    Version(u64),
+    /// `latest` is the latest version when the confirmation opened. A newer one causes a conflict.
+    Rollback { to: u64, latest: Box<FileOut> },
+}
+
+/// The state of the page. Copies share it.
+#[derive(Clone, Copy)]
+pub(super) struct NamePage {
+    pub(super) session: Session,
+    pub(super) id: StoredValue<String>,
+    pub(super) release: Fetched<ReleaseOut>,
+    pub(super) history: Fetched<Page<VersionOut>>,
+    pub(super) comparison: RwSignal<Comparison>,
+    /// Counts the user's requests. Each is followed by a refresh.
+    requests: RwSignal<u32>,
+}
+
+impl NamePage {
+    /// Creates the state, and keeps it current until the page is unmounted.
+    pub(super) fn new(session: Session, file: &FileId) -> Self {
+        let page = Self {
+            session,
+            id: StoredValue::new(file.to_string()),
+            release: Fetched::new(),
+            history: Fetched::new(),
+            comparison: RwSignal::new(Comparison::Newest),
+            requests: RwSignal::new(0),
+        };
+        refetch_on_fleet_change(session, move || Some(page.requests.get()), move |_| page.fetch());
+        page
+    }
+
+    /// Returns the user on whose behalf requests run: the owner for an admin.
+    pub(super) fn acting_user(self) -> UserId {
+        untrack(|| {
+            let owner = self.release.map(|release| user::parse_user(&release.owner_id)).flatten();
+            owner.filter(|_| user::role() == UserRole::Admin).unwrap_or_else(|| self.session.user.get())
+        })
+    }
+
+    /// Reactive.
+    pub(super) fn may_change(self) -> bool {
+        let is_own = self.release.map(|release| release.owner_id == self.session.user.get().as_str());
+        user::permissions().write_files && is_own.is_some_and(|is_own| is_own || user::permissions().admin)
+    }
+
+    /// Sends a request, and reports its result even if the user has left the page.
+    pub(super) fn send(self, done: &str, request: impl AsyncFnOnce(UserId, String) -> Result<(), RestError> + 'static) {
+        if !self.session.may_act() {
+            return;
+        }
+        let user = self.acting_user();
+        let id = self.id.get_value();
+        let done = done.to_owned();
+        tasks::spawn(async move {
+            self.session.report(request(user, id).await, done);
+            self.requests.try_update(|count| *count += 1);
+        });
+    }
+
+    async fn fetch(self) {
+        let id = self.id.get_value();
+        let release = rest::releases::get(&id).await;
+        let is_found = release.is_ok();
+        self.release.set(release);
+        if is_found {
+            self.history.set(rest::releases::history(&self.acting_user(), &id).await);
+        }
+    }
+}
