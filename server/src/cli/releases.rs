@@ -15,10 +15,10 @@ pub struct DiffFlags {
     #[arg(value_name = "NAME", env = "GRAPEVINE_DIFF_NAME")]
     pub name: Name,
     /// The old version. Defaults to the one before TO.
-    #[arg(value_name = "FROM", value_parser = version, env = "GRAPEVINE_DIFF_FROM")]
+    #[arg(value_name = "FROM", value_parser = version, allow_negative_numbers = true, env = "GRAPEVINE_DIFF_FROM")]
     pub from: Option<Version>,
     /// The new version. Defaults to the candidate of an open staged rollout, or else the latest version.
-    #[arg(value_name = "TO", value_parser = version, env = "GRAPEVINE_DIFF_TO")]
+    #[arg(value_name = "TO", value_parser = version, allow_negative_numbers = true, env = "GRAPEVINE_DIFF_TO")]
     pub to: Option<Version>,
     #[command(flatten)]
     pub common: NameFlags,

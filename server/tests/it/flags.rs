@@ -11,6 +11,7 @@ use grapevine_testbed::ports::free_ports;
 use grapevine_testbed::process::grapevine;
 use server::cli::Cli;
 use server::cli::names::SourceFlags;
+use server::cli::releases::{AllFlag, ReleaseFlags};
 use server::cli::stages::NowFlag;
 use server::config::{self, Action, ConfigError, Invocation};
 use tempfile::NamedTempFile;
@@ -43,14 +44,17 @@ const SAMPLES: &[(&str, &str)] = &[
     ("expires", "2h"),
     ("export", "exported"),
     ("file", "plan.txt"),
+    ("from", "3"),
     ("host", "127.0.0.2"),
     ("id", "0123456789ab"),
+    ("if-version", "7"),
     ("inject", "track_a:1"),
     ("invitation", "gv1.DjEyNy4wLjAuMTo5MTAxBGhvbWXJrhVjA9lg22eVSaTMwA6Qc5IAoYPr90ew3VL-sbliF_BeDVr6snMjJevQdVTeSHY"),
     ("keep-free", "9"),
     ("machine", "ab12"),
     ("machine-expiry", "2h"),
     ("machine-name", "web-1"),
+    ("message", "why"),
     ("min", "95%"),
     ("name", "other"),
     ("on-held", "/bin/true"),
@@ -73,7 +77,9 @@ const SAMPLES: &[(&str, &str)] = &[
     ("since", "2026-11-28T06:00:00Z"),
     ("size", "9"),
     ("soak", "2m"),
+    ("source", "staging"),
     ("stages", "pause"),
+    ("target", "prod"),
     ("max-parallel", "2"),
     ("max-failures", "2"),
     ("upload-limit", "9"),
@@ -118,6 +124,8 @@ struct Flag {
     command: Vec<String>,
     /// Other arguments that the command requires.
     others: Vec<String>,
+    /// Variables for the required positional arguments after this one, which could not be given without it.
+    later: Vec<(String, String)>,
     arg: Arg,
     global: bool,
 }
@@ -165,15 +173,19 @@ impl Flag {
     fn read(&self, args: &[String], variable: Option<&str>) -> Result<String, ConfigError> {
         let all = ["grapevine".to_owned()].into_iter().chain(self.command.clone()).chain(self.others.clone());
         let all = all.chain(args.iter().cloned()).map(OsString::from);
-        let value = |name: &str| variable.filter(|_| name == self.variable()).map(OsString::from);
+        let later = |name: &str| self.later.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str());
+        let value =
+            |name: &str| variable.filter(|_| name == self.variable()).or_else(|| later(name)).map(OsString::from);
         let Invocation { log_format, action, .. } = config::read_all(all, value)?;
         let added = match &action {
             Action::Released(_, added) if self.command == ["push"] => {
-                Some((added.get::<SourceFlags>().unwrap(), added.get::<NowFlag>().unwrap()))
+                let release = added.get::<ReleaseFlags>().unwrap();
+                format!("{:?} {:?} {release:?}", added.get::<SourceFlags>().unwrap(), added.get::<NowFlag>().unwrap())
             }
-            _ => None,
+            Action::Released(_, added) if self.command == ["ls"] => format!("{:?}", added.get::<AllFlag>().unwrap()),
+            _ => String::new(),
         };
-        Ok(format!("{log_format:?} {action:?} {added:?}"))
+        Ok(format!("{log_format:?} {action:?} {added}"))
     }
 
     fn read_with_file(&self, value: &str) -> Result<String, ConfigError> {
@@ -189,7 +201,13 @@ fn flags() -> Vec<Flag> {
     let mut flags = Vec::new();
     let root = Cli::command();
     for arg in root.get_arguments().filter(|arg| arg.is_global_set()) {
-        flags.push(Flag { command: vec!["watch".to_owned()], others: vec![], arg: arg.clone(), global: true });
+        flags.push(Flag {
+            command: vec!["watch".to_owned()],
+            others: vec![],
+            later: vec![],
+            arg: arg.clone(),
+            global: true,
+        });
     }
     collect(&root, &[], &mut flags);
     flags
@@ -202,16 +220,25 @@ fn collect(command: &clap::Command, args: &[String], flags: &mut Vec<Flag>) {
             subcommand.get_arguments().cloned().map(|arg| Flag {
                 command: args.clone(),
                 others: vec![],
+                later: vec![],
                 arg,
                 global: false,
             })
         };
         let required: Vec<Flag> = own().filter(|flag| flag.arg.is_required_set()).collect();
         flags.extend(own().map(|mut flag| {
-            let needed = required.iter().filter(|other| other.name() != flag.name());
+            let after = required.iter().skip_while(|other| other.name() != flag.name()).skip(1);
+            let after = after.filter(|other| flag.arg.is_positional() && other.arg.is_positional());
+            flag.later = after.map(|other| (other.variable().to_owned(), other.sample())).collect();
+            let is_later = |other: &Flag| flag.later.iter().any(|(variable, _)| variable == other.variable());
+            let needed = required.iter().filter(|other| other.name() != flag.name() && !is_later(other));
             flag.others = needed.flat_map(|other| other.to_args(&other.sample())).collect();
-            let companions = COMPANIONS.iter().find(|(name, _)| *name == flag.name());
-            flag.others.extend(companions.iter().flat_map(|(_, args)| args.map(str::to_owned)));
+            let companions = match flag.full_name().as_str() {
+                "diff --to" => &["3"][..],
+                "promote --version" => &[],
+                _ => COMPANIONS.iter().find(|(name, _)| *name == flag.name()).map_or(&[][..], |(_, args)| args),
+            };
+            flag.others.extend(companions.iter().map(|arg| (*arg).to_owned()));
             flag
         }));
         collect(subcommand, &args, flags);
@@ -284,7 +311,8 @@ fn numeric_flags_reject_invalid_values() {
     for flag in flags().iter().filter(|flag| flag.sample().parse::<u64>().is_ok()) {
         for wrong in ["-1", "many", "", "99999999999999999999999999"] {
             let refusal = flag.read(&flag.to_args(wrong), None).unwrap_err().to_string();
-            assert!(!refusal.contains('\n') && refusal.contains(flag.name()), "{}: {refusal}", flag.full_name());
+            let name = if flag.arg.is_positional() { flag.name().to_uppercase() } else { flag.name().to_owned() };
+            assert!(!refusal.contains('\n') && refusal.contains(&name), "{}: {refusal}", flag.full_name());
         }
     }
 }

@@ -158,7 +158,7 @@ async fn recording_replays_from_a_link_and_from_a_file() {
     // Events from before a server restart are kept.
     fleet.server.restart();
     browser.click("[data-testid='live']").await;
-    browser.wait_for_text("past-events", "stored").await;
+    browser.wait_for_text("past-events", "downloaded").await;
     let topic = "const topic = document.querySelector(`select[aria-label='Topic']`)";
     browser.eval(&format!("{topic}; topic.value = 'peer'; topic.dispatchEvent(new Event('change'))")).await.unwrap();
     browser.wait_for_text("past-events", "was killed").await;

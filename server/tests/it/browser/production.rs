@@ -15,10 +15,11 @@ async fn experiments_are_hidden_and_conditions_link_to_their_remedy() {
     browser.wait_for_text("conditions", "web-01").await;
     let are_hidden = "const controls = [...document.querySelectorAll('.experiment')];
                       return controls.length > 0 && controls.every(control => !control.checkVisibility())";
-    for view in ["lab", "live"] {
-        browser.open_view(view).await;
-        browser.wait_until(are_hidden).await;
-    }
+    browser.eval("location.hash = '#lab'").await.unwrap();
+    browser.wait_until("return document.body.innerText.includes('This server has disabled experiments')").await;
+    browser.wait_until(are_hidden).await;
+    browser.open_view("live").await;
+    browser.wait_until(are_hidden).await;
     browser.screenshot("no-experiments").await;
     assert_eq!(browser.accessibility_violations().await, Vec::<String>::new());
 

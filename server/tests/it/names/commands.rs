@@ -49,7 +49,7 @@ fn file_has_a_history_and_rolls_back() {
     }
     let history = workspace.run(&format!("history {name}"));
     assert_eq!(
-        history.lines().map(|line| line.ends_with("pruned")).collect::<Vec<_>>(),
+        history.lines().map(|line| line.split_whitespace().any(|word| word == "pruned")).collect::<Vec<_>>(),
         [false, false, false, false, true]
     );
     assert_eq!(workspace.run(&format!("pull {name} - --version v2")), "two");
