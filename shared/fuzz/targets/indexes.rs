@@ -5,10 +5,10 @@
 use libfuzzer_sys::fuzz_target;
 use shared::content::manifest::Manifest;
 use shared::content::rechunker::manifest_of;
+use shared::content::tree_index::{Listing, TreeIndex};
 use shared::ids::ContentHash;
 use shared::wire::checksummed;
 use shared::wire::layout::Layout;
-use shared::content::tree_index::{Listing, TreeIndex};
 
 fuzz_target!(|input: &[u8]| {
     let sealed = checksummed::seal(input.to_vec());
@@ -20,7 +20,8 @@ fuzz_target!(|input: &[u8]| {
 
     // A valid manifest lets the input reach the entries.
     let empty = manifest_of(&[], ContentHash([0; 32])).unwrap();
-    let head = TreeIndex::encode(&Manifest::from_bytes(empty.name, &empty.bytes).unwrap(), &Listing::default()).unwrap();
+    let head =
+        TreeIndex::encode(&Manifest::from_bytes(empty.name, &empty.bytes).unwrap(), &Listing::default()).unwrap();
     let index = TreeIndex::decode(&checksummed::seal([checksummed::open(&head).unwrap(), input].concat())).unwrap();
     let mut copy = Listing::default();
     index.listing.entries().for_each(|listed| copy.push(&listed));
