@@ -177,10 +177,21 @@ pub fn flatten_into(blob: &Blob, dir: &Path, hash: ContentHash) -> io::Result<()
 /// Removes a file or a layered blob, if it exists.
 pub fn remove(path: &Path) -> io::Result<()> {
     let is_dir = is_layered(path) && path.symlink_metadata().is_ok_and(|found| found.is_dir());
-    match if is_dir { fs::remove_dir_all(path) } else { fs::remove_file(path) } {
+    match if is_dir { remove_layers(path) } else { fs::remove_file(path) } {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         Ok(()) | Err(_) => Ok(()),
     }
+}
+
+/// A layered blob has only files. Any subdirectory is foreign, and may be a mount point, so it stays and causes an error.
+fn remove_layers(path: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(path)? {
+        let entry = entry?;
+        if !entry.file_type()?.is_dir() {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    fs::remove_dir(path)
 }
 
 /// Removes a blob in both forms.

@@ -99,3 +99,17 @@ fn parallel_hash_equals_the_sequential_one_and_finds_bad_chunks() {
         }
     }
 }
+
+#[test]
+fn removal_neither_descends_nor_follows_links() {
+    let dir = tempfile::tempdir().unwrap();
+    let layers = directory::layered_path(dir.path(), ContentHash([1; 32]));
+    let foreign = [layers.join("volume/data"), dir.path().join("outside/data")];
+    for file in &foreign {
+        fs::create_dir_all(file.parent().unwrap()).unwrap();
+        fs::write(file, "kept").unwrap();
+    }
+    std::os::unix::fs::symlink(dir.path().join("outside"), layers.join("link")).unwrap();
+    assert_eq!(directory::remove(&layers).unwrap_err().kind(), std::io::ErrorKind::DirectoryNotEmpty);
+    assert!(foreign.iter().all(|file| file.exists()) && !layers.join("link").exists());
+}
