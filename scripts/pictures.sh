@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Makes the README's pictures anew, of a real overlay: docs/ripple.svg, docs/dashboard.png, docs/dark.png, docs/files.png,
+# Regenerates the pictures from a running overlay: docs/ripple.svg, docs/dashboard.png, docs/dark.png, docs/files.png,
 # docs/releases.png.
 # Needs Chromium (scripts/test-setup.sh installs it) and a binary (make build, or make run).
 set -euo pipefail

@@ -1,4 +1,4 @@
-//! What the roster cannot tell about machines: that they are reconnecting, or lack changes that the server still holds.
+//! Machine states that the roster does not report: reconnecting, and behind on undelivered changes.
 
 use shared::wire::condition::Condition;
 use shared::wire::event::PartState;

@@ -47,7 +47,7 @@ pub struct RosterEntry {
     pub machine: Option<StoredMachine>,
 }
 
-/// What a host knew about a machine when it lost contact with it. Internal.
+/// A machine's last known state, stored when a host loses contact with it. Internal.
 #[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastReports {

@@ -30,7 +30,7 @@ struct Assembly<'a> {
     end: Option<End>,
 }
 
-/// What the client says that the content is.
+/// The identity of the content, as declared by the client.
 #[derive(Debug, Clone, Copy)]
 enum End {
     Hash(ContentHash),

@@ -27,7 +27,7 @@ pub(super) struct Upload {
     pub(super) guard: DropGuard,
 }
 
-/// What the connection has been handed.
+/// Progress of an upload, counted as the connection accepts its bytes.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Sent {
     /// The source's bytes, as data or as references.
