@@ -9,10 +9,12 @@
 mod blob;
 pub mod digest;
 pub mod directory;
+mod download;
 pub mod sharing;
 mod verification;
 
 pub use self::blob::{Blob, Reader};
+pub use self::download::Download;
 
 #[cfg(test)]
 mod tests;

@@ -6,12 +6,13 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use grapevine_base::names::QualifiedName;
 use grapevine_base::shutdown::Tasks;
+use grapevine_blob::Download;
 use parking_lot::Mutex;
 use shared::gossip::trust::Trust;
 use shared::ids::FileId;
@@ -26,6 +27,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use crate::deploy::candidates::Candidates;
+use crate::deploy::early_copies::EarlyCopies;
 use crate::deploy::error::DeployError;
 use crate::deploy::releases::releases_path;
 use crate::deploy::shared_paths::SharedPath;
@@ -35,6 +37,7 @@ use crate::results::{ExportResults, Requests};
 
 mod attempt;
 mod candidates;
+mod early_copies;
 mod error;
 mod offer;
 mod prune;
@@ -133,6 +136,8 @@ pub struct Deployer {
     /// The names for which this machine goes first.
     canary_for: Vec<NameKey>,
     results: ExportResults,
+    early_copies: Arc<EarlyCopies>,
+    tasks: Tasks,
 }
 
 impl Deployer {
@@ -147,6 +152,7 @@ impl Deployer {
     pub fn start_with(targets: Vec<Target>, options: Options, tasks: &Tasks) -> Arc<Self> {
         let names: Vec<_> = targets.iter().map(|target| target.deployment.name.clone()).collect();
         let links: Arc<[PathBuf]> = targets.iter().map(|target| target.deployment.path.clone()).collect();
+        let dirs: Vec<_> = links.iter().map(|link| releases_path(link)).collect();
         let deployer = Arc::new(Self {
             options,
             candidates: Mutex::new(Candidates::new(names.clone())),
@@ -160,10 +166,12 @@ impl Deployer {
                 .map(|target| target.deployment.name.key())
                 .collect(),
             results: ExportResults::default(),
+            early_copies: Arc::new(EarlyCopies::new(dirs.clone(), options.keep_free_bytes)),
+            tasks: tasks.clone(),
         });
         deployer.change_trials(|_| {});
         deployer.results.set_deployer(&deployer);
-        deployer.results.set_directories(links.iter().map(|link| releases_path(link)).collect());
+        deployer.results.set_directories(dirs);
         for (index, target) in targets.into_iter().enumerate() {
             tasks.spawn(Worker::new(Arc::clone(&deployer), index, target, tasks.token().clone()).run());
         }
@@ -253,6 +261,15 @@ impl Deployer {
     #[doc(hidden)]
     pub fn merge_candidate(&self, entry: &FileUpdate, blob_dir: Result<Arc<Path>, String>) {
         self.candidates.lock().downloaded(entry, blob_dir);
+    }
+
+    /// Starts to unpack the content of `update`, which is a version or a candidate, while it arrives.
+    #[doc(hidden)]
+    pub fn follow_download(&self, update: &FileUpdate, download: &Weak<dyn Download>) {
+        let deployments = self.candidates.lock().deployments_named(update);
+        for copy in deployments.iter().filter_map(|index| self.early_copies.start(*index, update, download.clone())) {
+            self.tasks.spawn(self.tasks.token().clone().run_until_cancelled_owned(copy));
+        }
     }
 
     fn set_status(&self, index: usize, status: Status) {

@@ -1,8 +1,9 @@
 //! Feeds peers' catalogues and blobs to an [`Exporter`] or a [`Deployer`].
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
+use grapevine_blob::Download;
 use grapevine_deploy::deploy::Deployer;
 use grapevine_deploy::export::Exporter;
 use shared::gossip::catalogue::Catalogue;
@@ -12,6 +13,7 @@ use shared::gossip::stats::Stats;
 use shared::gossip::trust::Trust;
 use shared::wire::event::PeerState;
 use shared::wire::signed::SignedUpdate;
+use shared::wire::update::FileUpdate;
 
 use crate::peer::PeerError;
 use crate::peer::observer::{Observer, PeerEndpoint};
@@ -76,6 +78,10 @@ impl Observer for Deployer {
                 self.merge_stored(update, dir);
             }
         }
+    }
+
+    fn download(&self, update: &FileUpdate, download: &Weak<dyn Download>) {
+        self.follow_download(update, download);
     }
 
     fn candidate_content(&self, event: &ContentEvent) {

@@ -22,7 +22,7 @@ use tokio::time::timeout;
 
 use crate::fault_injection::InjectedFaults;
 use crate::transfer::actor::Actor;
-use crate::transfer::events::Reporter;
+use crate::transfer::events::{Listeners, Reporter};
 use crate::transfer::mailbox::Mailbox;
 use crate::transfer::session::LinkError;
 use crate::transfer::shared_blobs::SharedBlobs;
@@ -104,9 +104,20 @@ impl Transfer {
         reporter: Reporter,
         tasks: &Tasks,
     ) -> Result<(Self, JoinHandle<()>), getrandom::Error> {
+        let listeners = Listeners { reporter, on_download: Box::new(|_, _| {}) };
+        Self::start_with((me, cluster, faults), config, known, listeners, tasks)
+    }
+
+    pub(crate) fn start_with(
+        (me, cluster, faults): (Credentials, &ClusterName, InjectedFaults),
+        config: TransferConfig,
+        known: Vec<Arc<FileUpdate>>,
+        listeners: Listeners,
+        tasks: &Tasks,
+    ) -> Result<(Self, JoinHandle<()>), getrandom::Error> {
         let runtime = config.runtime.clone();
         let hello = session::hello(me.peer(), cluster);
-        let actor = Actor::new(hello, me, faults, config, reporter, getrandom::u64()?, tasks.clone());
+        let actor = Actor::new(hello, me, faults, config, listeners, getrandom::u64()?, tasks.clone());
         Ok((Self { mailbox: actor.mailbox() }, tasks.spawn_on(&runtime, actor.run(known))))
     }
 

@@ -19,12 +19,15 @@ use shared::wire::directory::{DirectoryError, Kind};
 use crate::error::TreeError;
 use crate::unpack::base::{Base, has_metadata};
 use crate::unpack::content::Content;
+use crate::unpack::early_copy::EarlyCopy;
 use crate::unpack::links::Links;
 use crate::unpack::writer::Writer;
 
 mod base;
 #[doc(hidden)]
 pub mod content;
+#[doc(hidden)]
+pub mod early_copy;
 #[doc(hidden)]
 pub mod inventory;
 #[doc(hidden)]
@@ -56,6 +59,7 @@ struct Unpacking<'a> {
     is_isolated: bool,
     may_clone: bool,
     links: Links,
+    early: Option<EarlyCopy>,
 }
 
 impl<'a> Plan<'a> {
@@ -144,21 +148,27 @@ impl<'a> Plan<'a> {
     /// # Errors
     /// Fails on an I/O error. The caller must then remove `destination`.
     pub fn unpack(&self, destination: &Path) -> Result<(), TreeError> {
-        self.write(destination, false).map(drop)
+        self.write(destination, false, None).map(drop)
     }
 
     /// Like [`Self::unpack`], for a tree that other programs may write to. Unchanged files are clones where the file
-    /// system supports them. Returns the content with the new tree's listing, and the files that are hard links. Internal.
+    /// system supports them. `early` must be a copy of this blob. Returns the content with the new tree's listing, and
+    /// the files that are hard links. Internal.
     ///
     /// # Errors
     /// Fails like [`Self::unpack`].
     #[doc(hidden)]
-    pub fn unpack_cloning(self, destination: &Path) -> Result<(Content, Links), TreeError> {
-        let (listing, links) = self.write(destination, true)?;
+    pub fn unpack_cloning(self, destination: &Path, early: Option<EarlyCopy>) -> Result<(Content, Links), TreeError> {
+        let (listing, links) = self.write(destination, true, early.filter(|_| !self.is_directory()))?;
         Ok((Content { listing: Some(listing), ..self.content }, links))
     }
 
-    fn write(&self, destination: &Path, is_isolated: bool) -> Result<(Listing, Links), TreeError> {
+    fn write(
+        &self,
+        destination: &Path,
+        is_isolated: bool,
+        early: Option<EarlyCopy>,
+    ) -> Result<(Listing, Links), TreeError> {
         let mut unpacking = Unpacking {
             writer: Writer::open(destination, self.content.attributes, self.changed)?,
             earlier: Base::open(self.base),
@@ -166,6 +176,7 @@ impl<'a> Plan<'a> {
             is_isolated,
             may_clone: is_isolated,
             links: Links::default(),
+            early,
         };
         let mut listing = Listing::default();
         for (position, mut listed) in self.listing.entries().enumerate() {
@@ -188,7 +199,11 @@ impl Unpacking<'_> {
         match &entry.kind {
             Kind::Directory => return self.writer.directory(entry).map(|()| stamp::of_directory()),
             Kind::Symlink { target } => self.writer.symlink(entry, target)?,
-            Kind::File { .. } => self.writer.file(entry, blob, listed.offset, self.earlier.modified(entry))?,
+            Kind::File { .. } => {
+                let adopted = self.early.take().and_then(|early| self.writer.adopt(entry, early, blob));
+                let file = adopted.map_or_else(|| self.writer.copy_file(entry, blob, listed.offset), Ok)?;
+                self.writer.complete_new(entry, &file, self.earlier.modified(entry))?;
+            }
         }
         Ok(stamp::of(&self.writer.stat(entry)?))
     }

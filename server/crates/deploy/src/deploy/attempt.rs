@@ -150,10 +150,13 @@ impl Attempt<'_> {
         let goal = goal.clone();
         let base = self.live().or_else(|| self.state.releases.pending.clone());
         let keep_free_bytes = self.deployer.options.keep_free_bytes;
+        let early_copies = Arc::clone(&self.deployer.early_copies);
+        let index = self.index;
         let stage = move |releases: &Releases, target: &Target| {
             // A crash may have left a partial release.
             releases.prune()?;
-            let staged = releases.stage(&goal, base.as_ref(), target, keep_free_bytes)?;
+            let early = early_copies.take(index, goal.update.manifest);
+            let staged = releases.stage(&goal, base.as_ref(), early, target, keep_free_bytes)?;
             // Staging may have dropped the previous release.
             Ok((staged, releases.load()?))
         };

@@ -229,6 +229,11 @@ impl Candidates {
         named.into_iter().flat_map(|named| named.outcomes.keys().copied())
     }
 
+    pub(super) fn deployments_named(&self, update: &FileUpdate) -> Vec<usize> {
+        let named = name_of(update).and_then(|name| self.names.get(&name));
+        named.into_iter().flat_map(|named| named.outcomes.keys().copied()).collect()
+    }
+
     pub(super) fn unknown_names(&self) -> impl Iterator<Item = QualifiedName> {
         self.names.iter().filter(|(_, named)| self.counting(named).next().is_none()).map(|(name, _)| name.clone())
     }

@@ -11,6 +11,7 @@ use grapevine_tree::TreeError;
 use grapevine_tree::remove::remove_tree;
 use grapevine_tree::unpack::Plan;
 use grapevine_tree::unpack::content::Content;
+use grapevine_tree::unpack::early_copy::EarlyCopy;
 use grapevine_tree::unpack::inventory::{Drift, Inventory};
 use grapevine_tree::unpack::links::Links;
 use shared::content::tree_index::TreeIndex;
@@ -61,11 +62,12 @@ impl Releases {
         &self,
         goal: &Goal,
         base: Option<&Release>,
+        early: Option<EarlyCopy>,
         target: &Target,
         keep_free_bytes: Option<u64>,
     ) -> Result<Staged, DeployError> {
         let blob = stored_blob::open_verifying(&goal.blob_dir, goal.content, goal.update.manifest)?;
-        let staged = self.stage_blob(&blob, goal, base, target, keep_free_bytes);
+        let staged = self.stage_blob(&blob, goal, base, early, target, keep_free_bytes);
         if blob.is_corrupt() { Err(stored_blob::quarantine(&goal.blob_dir, goal.content).into()) } else { staged }
     }
 
@@ -74,6 +76,7 @@ impl Releases {
         blob: &Blob,
         goal: &Goal,
         base: Option<&Release>,
+        early: Option<EarlyCopy>,
         target: &Target,
         keep_free_bytes: Option<u64>,
     ) -> Result<Staged, DeployError> {
@@ -82,7 +85,8 @@ impl Releases {
         let base = base.map(|base| self.dir(base));
         let effective = Attributes { gid: attributes.gid.or_else(|| self.inherited_group()), ..attributes };
         let plan = Plan::with_index(Content::new(blob.clone(), self.file_name(), effective)?, base.as_deref(), index)?;
-        self.make_room(plan.needed_bytes(), keep_free_bytes)?;
+        let copied_bytes = early.as_ref().map_or(0, EarlyCopy::copied_bytes);
+        self.make_room(plan.needed_bytes().saturating_sub(copied_bytes), keep_free_bytes)?;
         let version = goal.update.version;
         let release = Release {
             dir: format!("v{version}-{:08x}", getrandom::u32().unwrap_or_default()),
@@ -95,7 +99,7 @@ impl Releases {
         };
         let path = self.dir(&release);
         DirBuilder::new().mode(0o700).create(&path).map_err(TreeError::io("create", &path))?;
-        let (content, links) = plan.unpack_cloning(&path)?;
+        let (content, links) = plan.unpack_cloning(&path, early)?;
         if let Some(index) =
             blob.manifest().zip(content.listing()).and_then(|(it, listing)| TreeIndex::encode(it, listing))
         {

@@ -41,7 +41,7 @@ use crate::peer::observer::{Observer as _, Observers, PeerEndpoint};
 use crate::peer::send_buffers::SendBuffers;
 use crate::peer::state::{Change, Journal, PersistedState, Record};
 use crate::peer::{PeerConfig, PeerError, dialling};
-use crate::transfer::events::Reporter;
+use crate::transfer::events::{Listeners, Reporter};
 use crate::transfer::{Transfer, candidates};
 
 mod commands;
@@ -211,9 +211,13 @@ impl Actor {
             of_files.inspect(|event| observers.content(endpoint, event));
             of_candidates.inspect(|event| observers.candidate_content(event));
         }));
-        let (me, cluster) = (self.context.me.clone(), self.config.cluster.name());
+        let observers = self.observers.clone();
+        let listeners =
+            Listeners { reporter, on_download: Box::new(move |update, download| observers.download(update, download)) };
+        let me = self.context.me.clone();
+        let cluster = self.config.cluster.name();
         let known: Vec<_> = self.node.catalogue().iter().filter(|update| has_content(update)).cloned().collect();
-        let (transfer, end) = Transfer::start((me, cluster, faults), config, known, reporter, &self.tasks)?;
+        let (transfer, end) = Transfer::start_with((me, cluster, faults), config, known, listeners, &self.tasks)?;
         self.context.transfer = Some(transfer);
         Ok(Some(end))
     }

@@ -3,8 +3,9 @@
 use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
+use grapevine_blob::Download;
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::NodeEvent;
 use shared::gossip::signatures::Verifier;
@@ -12,6 +13,7 @@ use shared::gossip::stats::Stats;
 use shared::ids::PeerId;
 use shared::wire::event::PeerState;
 use shared::wire::signed::SignedUpdate;
+use shared::wire::update::FileUpdate;
 
 use crate::peer::PeerError;
 use crate::transfer::events::ContentEvent;
@@ -41,6 +43,9 @@ pub trait Observer: Debug + Send + Sync {
     /// Like [`Self::content`], for the candidates of staged rollouts. Internal.
     #[doc(hidden)]
     fn candidate_content(&self, _event: &ContentEvent) {}
+    /// Called when the download of a version or candidate starts. Internal.
+    #[doc(hidden)]
+    fn download(&self, _update: &FileUpdate, _download: &Weak<dyn Download>) {}
     /// Called while signatures are required: before [`Self::started`], and after each revocation or CA key rotation.
     fn trust_changed(&self, _verifier: &Arc<dyn Verifier>) {}
     /// Called with the signature of a catalogue entry, after the entry itself was reported. A signature loaded at
@@ -83,6 +88,10 @@ impl Observer for Observers {
 
     fn candidate_content(&self, event: &ContentEvent) {
         self.0.iter().for_each(|observer| observer.candidate_content(event));
+    }
+
+    fn download(&self, update: &FileUpdate, download: &Weak<dyn Download>) {
+        self.0.iter().for_each(|observer| observer.download(update, download));
     }
 
     fn trust_changed(&self, verifier: &Arc<dyn Verifier>) {

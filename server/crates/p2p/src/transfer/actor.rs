@@ -31,7 +31,7 @@ use crate::transfer::blob_dir::BlobDir;
 use crate::transfer::blob_refs::BlobRefs;
 use crate::transfer::connecting::Context;
 use crate::transfer::contacts::Contacts;
-use crate::transfer::events::{NO_SPACE, Progress, Reporter, is_disk_problem};
+use crate::transfer::events::{Listeners, NO_SPACE, Progress, is_disk_problem};
 use crate::transfer::inventory::BlobInventory;
 use crate::transfer::mailbox::{Mailbox, PendingChanges};
 use crate::transfer::session::{Event, Link};
@@ -68,7 +68,7 @@ pub(super) struct Actor {
     context: Context,
     inbox: mpsc::Receiver<Event>,
     mailbox: Arc<Mailbox>,
-    reporter: Reporter,
+    listeners: Listeners,
     tasks: Tasks,
     /// Origin of the fetcher's clock. Moved forward to exclude time during which the process was suspended.
     clock_origin: tokio::time::Instant,
@@ -131,7 +131,7 @@ impl Actor {
         credentials: Credentials,
         faults: InjectedFaults,
         config: TransferConfig,
-        reporter: Reporter,
+        listeners: Listeners,
         seed: u64,
         tasks: Tasks,
     ) -> Self {
@@ -149,7 +149,7 @@ impl Actor {
             context,
             inbox,
             mailbox: Arc::default(),
-            reporter,
+            listeners,
             tasks,
             clock_origin: now,
             ran_at: now,

@@ -89,6 +89,11 @@ impl BlobFile {
         }
     }
 
+    /// Whether a chunk was verified when it was written.
+    pub(super) fn has_verified(&self, chunk: u32) -> bool {
+        self.verified.lock().contains(chunk)
+    }
+
     /// Reads exactly `len_bytes` bytes at `offset`. Blocking.
     ///
     /// # Errors
@@ -184,9 +189,8 @@ impl BlobFile {
     /// inherited ones are left to the scrub. Blocking.
     pub(super) fn verify_unchecked(&self, manifest: &Manifest) -> io::Result<bool> {
         let mut checked = self.checked.lock();
-        let is_unchecked = |chunk: &u32| {
-            !self.verified.lock().contains(*chunk) && manifest.chunk(*chunk).is_some_and(|it| !self.inherits(&it))
-        };
+        let is_unchecked =
+            |chunk: &u32| !self.has_verified(*chunk) && manifest.chunk(*chunk).is_some_and(|it| !self.inherits(&it));
         for chunk in (0..manifest.chunks()).filter(|chunk| !*checked && is_unchecked(chunk)) {
             if !self.verify_chunk(manifest, chunk)? {
                 return Ok(false);

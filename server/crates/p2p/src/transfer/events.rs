@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use grapevine_storage::blobs::damage::Inode;
@@ -74,6 +74,20 @@ pub struct Reporter(pub Arc<dyn Fn(ContentEvent) + Send + Sync>);
 impl fmt::Debug for Reporter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Reporter")
+    }
+}
+
+type OnDownload = dyn Fn(&FileUpdate, &Weak<dyn grapevine_blob::Download>) + Send + Sync;
+
+/// Receives the events of a transfer task, and each download once its file is open.
+pub(crate) struct Listeners {
+    pub(crate) reporter: Reporter,
+    pub(crate) on_download: Box<OnDownload>,
+}
+
+impl fmt::Debug for Listeners {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Listeners")
     }
 }
 

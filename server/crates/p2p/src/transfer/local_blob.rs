@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
+use grapevine_blob::Download;
 use parking_lot::Mutex;
 use shared::content::bitset::BitSet;
 use shared::content::delta;
@@ -144,6 +146,17 @@ impl LocalBlob {
     /// Returns the total size of a run of chunks.
     pub(super) fn len_bytes(&self, chunks: Run) -> u64 {
         (chunks.first..chunks.end()).map(|chunk| u64::from(self.manifest.len_bytes(chunk))).sum()
+    }
+}
+
+impl Download for LocalBlob {
+    fn blob(&self) -> &grapevine_blob::Blob {
+        self.file.blob()
+    }
+
+    fn is_verified(&self, range: Range<u64>) -> bool {
+        let chunks = self.manifest.chunk_at(range.start)..=self.manifest.chunk_at(range.end.saturating_sub(1));
+        chunks.into_iter().all(|chunk| self.file.has_verified(chunk))
     }
 }
 

@@ -3,6 +3,7 @@
 use std::ffi::OsStr;
 use std::fs::{File, Permissions};
 use std::io;
+use std::os::fd::AsRawFd as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
@@ -10,13 +11,15 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use grapevine_blob::Blob;
 use rustix::fs::{
-    AtFlags, Gid, Mode, OFlags, Stat, Uid, chownat, ioctl_ficlone, linkat, mkdirat, openat, statat, symlinkat, unlinkat,
+    AtFlags, CWD, Gid, Mode, OFlags, Stat, Uid, chownat, ioctl_ficlone, linkat, mkdirat, openat, statat, symlinkat,
+    unlinkat,
 };
 use rustix::io::Errno;
 use shared::wire::deployment::Attributes;
 use shared::wire::directory::Entry;
 
 use crate::error::TreeError;
+use crate::unpack::early_copy::EarlyCopy;
 use crate::{bulk_sync, direct};
 
 /// Up to this many entries are synced one by one. Beyond that, one `syncfs` is faster, although it also waits for other
@@ -129,18 +132,30 @@ impl<'a> Writer<'a> {
         self.complete(file, entry.mode, &location)
     }
 
-    /// Copies a file's data from `blob`. `replaced` is the modification time of its predecessor, in Unix seconds.
-    pub(super) fn file(&self, entry: &Entry, blob: &Blob, offset: u64, replaced: Option<u64>) -> Result<(), TreeError> {
+    pub(super) fn copy_file(&self, entry: &Entry, blob: &Blob, offset: u64) -> Result<File, TreeError> {
         let location = self.locate(entry);
         let file = self.create(entry, &location)?;
         copy(blob, offset, entry.size_bytes(), &file).map_err(TreeError::io("write", &location))?;
+        Ok(file)
+    }
+
+    /// Completes an early copy and gives it the entry's name. After a failure, [`Self::copy_file`] finds the cause.
+    pub(super) fn adopt(&self, entry: &Entry, early: EarlyCopy, blob: &Blob) -> Option<File> {
+        let file = early.finish(blob).ok()?;
+        let unnamed = format!("/proc/self/fd/{}", file.as_raw_fd());
+        linkat(CWD, unnamed, self.parent(), entry.name(), AtFlags::SYMLINK_FOLLOW).ok().map(|()| file)
+    }
+
+    /// `replaced` is the modification time of the file's predecessor, in Unix seconds.
+    pub(super) fn complete_new(&self, entry: &Entry, file: &File, replaced: Option<u64>) -> Result<(), TreeError> {
+        let location = self.locate(entry);
         // Web servers and interpreters compare whole seconds to detect a change.
         let earliest = replaced.and_then(|seconds| UNIX_EPOCH.checked_add(Duration::from_secs(seconds + 1)));
         // The kernel's file times advance in ticks. With the exact time, even a write in the same tick changes the stamp.
         let now = SystemTime::now();
         let modified = earliest.map_or(now, |earliest| earliest.max(now));
         file.set_modified(modified).map_err(TreeError::io("set the modification time of", &location))?;
-        self.complete(&file, entry.mode, &location)
+        self.complete(file, entry.mode, &location)
     }
 
     pub(super) fn finish(mut self) -> Result<(), TreeError> {

@@ -355,8 +355,14 @@ impl Actor {
         }
         // When resuming, keep the chunks already received.
         let known = self.inventory.partial(name).filter(|known| Arc::ptr_eq(&known.file, &blob.file));
+        let is_new = known.is_none();
         let blob = known.unwrap_or_else(|| Arc::new(blob));
-        let (runs, servable) = (blob.runs(), blob.servable_runs().unwrap_or_default());
+        let runs = blob.runs();
+        let servable = blob.servable_runs().unwrap_or_default();
+        if is_new {
+            let download = Arc::downgrade(&blob) as _;
+            self.files.referring_to(name).for_each(|update| (self.listeners.on_download)(update, &download));
+        }
         self.inventory.insert_partial(blob);
         for run in servable {
             self.announcer.add_chunks(name, run, Instant::now());

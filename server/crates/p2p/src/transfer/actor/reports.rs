@@ -41,6 +41,6 @@ impl Actor {
     }
 
     pub(super) fn report(&self, event: ContentEvent) {
-        (self.reporter.0)(event);
+        (self.listeners.reporter.0)(event);
     }
 }
