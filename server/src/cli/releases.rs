@@ -17,7 +17,7 @@ pub struct DiffFlags {
     /// The old version. Defaults to the one before TO.
     #[arg(value_name = "FROM", value_parser = version, allow_negative_numbers = true, env = "GRAPEVINE_DIFF_FROM")]
     pub from: Option<Version>,
-    /// The new version. Defaults to the candidate of an open staged rollout, or else the latest version.
+    /// The new version. Defaults to the candidate of an open or aborted staged rollout, or else the latest version.
     #[arg(value_name = "TO", value_parser = version, allow_negative_numbers = true, env = "GRAPEVINE_DIFF_TO")]
     pub to: Option<Version>,
     #[command(flatten)]

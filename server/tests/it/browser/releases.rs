@@ -135,7 +135,7 @@ async fn staged_rollout_is_published_paused_aborted_and_resumed() {
     browser.wait_for_text("release-status", "an operator paused it").await;
     browser.click_button("Abort and return to v1").await;
     browser.wait_for_text("release-status", "Aborted; back on v1").await;
-    browser.wait_until("return document.body.innerText.includes('aborted rollout is not kept')").await;
+    browser.wait_until("return document.body.innerText.includes('Changes from v1 to v2')").await;
 
     set_policy("1, pause, 100%", "0").await;
     publish("keepalive 50", "Keep them open for longer", "in stages 1, pause, 100%").await;

@@ -73,10 +73,10 @@ async fn bad_candidate_reaches_one_machine_and_no_newcomer() {
     let blobs = |dir: &std::path::Path| {
         dir.join("contents").read_dir().unwrap().filter(|entry| entry.as_ref().unwrap().file_name().len() == 64).count()
     };
-    eventually("the candidate is deleted", async || {
-        [blobs(fleet.server.dir()), blobs(web.machines[1].dir())] == [1, 1]
-    })
-    .await;
+    eventually("the machine deletes the candidate", async || blobs(web.machines[1].dir()) == 1).await;
+    assert!(web.workspace.run("diff site").contains("from v1 to v2: 1 changed\n"));
+    web.workspace.run("rollback site");
+    eventually("the server deletes the candidate", async || blobs(fleet.server.dir()) == 1).await;
 
     let dir = fleet.peer_dir();
     fleet.server.stop();

@@ -30,13 +30,11 @@ pub(super) fn ask_rollback(page: NamePage, to: u64) {
 }
 
 pub(super) fn section(page: NamePage) -> AnyView {
-    let is_aborted = move || page.release.map(|it| it.stages.is_some() && it.open_stages().is_none()) == Some(true);
     // The query, and for the newest change its time, so that a new one is fetched.
     let wanted = memo(move || {
         let changed_at = page.release.map(|release| release.changed_at.clone())?;
         let is_open = page.release.map(|release| release.open_stages().is_some())?;
         Some(match page.comparison.get() {
-            Comparison::Newest if is_aborted() => return None,
             Comparison::Newest => (String::new(), Some((changed_at, is_open))),
             Comparison::Version(to) => (format!("?to={to}"), None),
             Comparison::Rollback { to, latest } => (format!("?from={}&to={to}", latest.version), None),
@@ -66,9 +64,6 @@ pub(super) fn section(page: NamePage) -> AnyView {
                 "You cannot read this name's content.".to_owned()
             }
             Some(Err(error)) => format!("Cannot show the changes: {error}"),
-            None if wanted.with(Option::is_none) && is_aborted() => {
-                "The content of an aborted rollout is not kept, so its changes cannot be shown.".to_owned()
-            }
             None => "Loading…".to_owned(),
         };
         view! { <p class="muted" role="status">{message}</p> }.into_any()

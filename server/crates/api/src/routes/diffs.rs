@@ -28,7 +28,7 @@ use crate::{AppState, file_id};
 pub(crate) struct DiffQuery {
     /// The old version. Defaults to the one before `to`.
     from: Option<u64>,
-    /// The new version. Defaults to the candidate of an open staged rollout, or else the latest version.
+    /// The new version. Defaults to the candidate of an open or aborted staged rollout, or else the latest version.
     to: Option<u64>,
 }
 
@@ -87,7 +87,7 @@ async fn find(
 ) -> Result<FileRecord, ApiError> {
     let version = version.map(Version::try_from).transpose()?;
     if latest.owner == *user && version.is_none_or(|version| version > latest.version) {
-        let candidate = state.store.candidate(latest.id.clone()).await?;
+        let candidate = state.store.candidate(latest.id.clone()).await?.filter(|it| it.version > latest.version);
         if let Some(candidate) = candidate.filter(|candidate| version.is_none_or(|it| it == candidate.version)) {
             return Ok(candidate);
         }

@@ -35,7 +35,7 @@ pub(super) fn load(sql: &dyn Sql, file: &FileId) -> Result<Option<FileRecord>, D
 
 /// Drops the reference of a file's candidate. Returns its blob, which versions may still reference.
 pub(super) fn release(sql: &dyn Sql, file: &FileId) -> Result<Vec<ContentHash>, DbError> {
-    metadata::release_blobs(sql, &placeholder(file)?)
+    candidate_id(file).map_or(Ok(Vec::new()), |id| metadata::release_blobs(sql, &id))
 }
 
 fn placeholder(file: &FileId) -> Result<FileId, DbError> {

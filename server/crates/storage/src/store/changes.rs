@@ -19,7 +19,7 @@ use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord, ShareRecord, describe};
 use crate::store::outbox::{self, Change};
 use crate::store::precondition::Precondition;
-use crate::store::{Created, NewContent, StoreInner, idempotency, new_file_id, notes};
+use crate::store::{Created, NewContent, StoreInner, candidate_blob, idempotency, new_file_id, notes};
 
 impl StoreInner {
     /// Records that a read found the blob of `file` missing or damaged.
@@ -167,7 +167,9 @@ impl StoreInner {
 
     /// Drops a deleted file's shares and blob references. Returns the blobs, which other files may still reference.
     pub(super) fn release_blobs(&self, connection: &dyn Sql, file: &FileId) -> Result<Vec<ContentHash>, StoreError> {
-        self.schedule_deletion(connection, metadata::release_blobs(connection, file)?)
+        let mut blobs = metadata::release_blobs(connection, file)?;
+        blobs.extend(candidate_blob::release(connection, file)?);
+        self.schedule_deletion(connection, blobs)
     }
 
     /// Schedules `blobs` for deletion after the commit, and returns them. Unlike markers, the rows survive power loss.

@@ -65,15 +65,16 @@ impl Store {
         Ok(self.db.read(move |sql| load(sql, &file)).await?)
     }
 
-    /// Returns the version that the candidate of a file's open rollout would become. The caller checks access to the file.
+    /// Returns the version that the candidate of a file's open or aborted rollout would become. The caller checks
+    /// access to the file.
     ///
     /// # Errors
     /// Fails on a database error.
     #[doc(hidden)]
     pub async fn candidate(&self, file: FileId) -> Result<Option<FileRecord>, StoreError> {
         let read = move |sql: &dyn Sql| {
-            let Some(open) = load(sql, &file)?.filter(Rollout::is_open) else { return Ok(None) };
-            let update = open.candidate.update;
+            let Some(rollout) = load(sql, &file)?.filter(keeps_candidate) else { return Ok(None) };
+            let update = rollout.candidate.update;
             let describe =
                 |stored| FileRecord { id: update.file, version: update.version, name: update.name, ..stored };
             Ok::<_, DbError>(candidate_blob::load(sql, &file)?.map(describe))
@@ -128,6 +129,8 @@ impl Store {
             }
             if was_open && !rollout.is_open() {
                 notes::end_rollout(sql, &rollout)?;
+            }
+            if was_open && !keeps_candidate(&rollout) {
                 released.extend(inner.schedule_deletion(sql, candidate_blob::release(sql, &file)?)?);
             }
             if is_deleted {
@@ -177,6 +180,11 @@ impl StoreInner {
         self.add_version(sql, &file, ChangeKind::Updated)?;
         Ok(file)
     }
+}
+
+/// An aborted candidate stays until the next push, rollback or deletion, so that its changes can be shown.
+fn keeps_candidate(rollout: &Rollout) -> bool {
+    rollout.is_open() || matches!(rollout.state, State::Aborted(_))
 }
 
 pub(super) fn policy(sql: &dyn Sql, file: &FileId) -> Result<Option<Policy>, DbError> {
