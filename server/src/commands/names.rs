@@ -240,7 +240,13 @@ pub(super) async fn remove(Remove { name, common }: Remove) -> anyhow::Result<()
 }
 
 pub(super) async fn history(History { name, common }: History) -> anyhow::Result<()> {
-    let versions = session(&common)?.versions(name).await.map_err(classify)?;
+    let session = session(&common)?;
+    let versions = session.clone().versions(name).await.map_err(classify)?;
+    if let Some(latest) = versions.first().filter(|_| !common.json)
+        && let Some(version) = session.candidate_version(&latest.file.id).await
+    {
+        warn!("v{version} is being rolled out in stages; see `grapevine status` and `grapevine diff`");
+    }
     let mut out = Output::default();
     Ok(if common.json { print::json(&versions, &mut out) } else { print::versions(&versions, &mut out) }?)
 }

@@ -71,6 +71,7 @@ impl Event {
             }
             Self::Broker { state } => format!("the broker is {state}"),
             Self::Bridge { state } => format!("the bridge is {state}"),
+            Self::ConditionRaised { condition, detail } if detail.is_empty() => condition.to_string(),
             Self::ConditionRaised { condition, detail } => format!("{condition}: {detail}"),
             Self::ConditionCleared { condition } => format!("resolved: {condition}"),
             Self::FaultMade { number: _, fault } => format!("fault injected: {}", fault.words(peer_name)),

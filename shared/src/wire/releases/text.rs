@@ -11,7 +11,9 @@ impl Note {
             Origin::Rollback { version } => format!("(rollback to v{version})"),
             Origin::Promotion { name, version } => format!("(promoted from {name} v{version})"),
         });
-        let line = self.message.as_ref().and_then(|message| message.lines().next()).map(str::to_owned);
+        // Quotes keep a message from passing for a mark.
+        let quote = |line: &str| if line.starts_with('(') { format!("\"{line}\"") } else { line.to_owned() };
+        let line = self.message.as_ref().and_then(|message| message.lines().next()).map(quote);
         printable(&[mark, line].into_iter().flatten().collect::<Vec<_>>().join(" "))
     }
 }

@@ -18,6 +18,8 @@ pub use crate::terminal::print_json as json;
 
 /// Number of hexadecimal digits shown of a content hash.
 const HASH_DIGITS: usize = 12;
+/// `history --json` has the whole message.
+const MAX_SUBJECT_CHARS: usize = 100;
 
 /// `restored` is the version whose content a rollback published.
 pub fn published(
@@ -95,7 +97,11 @@ pub fn versions(versions: &[VersionOut], out: &mut impl Write) -> io::Result<()>
 }
 
 fn describe(note: &Note) -> [String; 2] {
-    [printable(note.publisher.as_deref().unwrap_or_default()), note.subject()]
+    let mut subject = note.subject();
+    if let Some((end, _)) = subject.char_indices().nth(MAX_SUBJECT_CHARS) {
+        subject.replace_range(end.., "…");
+    }
+    [printable(note.publisher.as_deref().unwrap_or_default()), subject]
 }
 
 /// Like [`names`], for the files of several owners. Internal.

@@ -8,6 +8,7 @@ use shared::wire::deploy_status::VersionOut;
 use shared::wire::fleet::RolloutOut;
 use shared::wire::names::PublishOut;
 use shared::wire::releases::{DiffOut, PromoteIn};
+use shared::wire::staged::StagesState;
 
 use crate::publish::Session;
 use crate::publish::error::PublishError;
@@ -28,6 +29,12 @@ impl Session {
         Ok(session.retry().run(async || session.client.versions(&id, usize::MAX).await).await?)
     }
 
+    /// Returns the version that the open staged rollout of a file would publish.
+    pub async fn candidate_version(&self, id: &str) -> Option<u64> {
+        let stages = self.client.stages(id).await.ok()??;
+        matches!(stages.state, StagesState::Running | StagesState::Paused).then_some(stages.version)
+    }
+
     /// Returns the files of every owner that the caller may see, sorted by `OWNER/NAME`, which must begin with `prefix`.
     pub async fn list_all(&self, prefix: &str) -> Result<Vec<RolloutOut>, PublishError> {
         let client = self.client.acting_for(None);
@@ -42,7 +49,7 @@ impl Session {
         let latest = self.latest(name).await?;
         match self.retry().run(async || self.client.diff(&latest.id, from, to).await).await {
             Err(error) if error.is_not_found() => Err(PublishError::Refused(format!(
-                "{name} has no such version, or the server is older than 0.3.0; see `grapevine history`"
+                "{name} has no such version; see `grapevine history`. `diff` needs a server of release 0.3.0 or later"
             ))),
             diff => Ok(diff?),
         }
@@ -69,9 +76,11 @@ impl Session {
                 Ok(published) => return Ok(published),
                 Err(error) if error.is_not_found() => {
                     let owner = &file.owner_id;
-                    let remedy = format!(
-                        "{owner} must share {source} with the owner of {target}, and the server must run 0.3.0"
-                    );
+                    let remedy = if before.as_ref().is_some_and(|before| before.owner_id == *owner) {
+                        "the server is older than 0.3.0".to_owned()
+                    } else {
+                        format!("{owner} must share it with the owner of {target}, on a server of 0.3.0 or later")
+                    };
                     return Err(PublishError::Refused(format!("cannot promote {source}: {remedy}")));
                 }
                 Err(error) => retry.pause(error).await?,

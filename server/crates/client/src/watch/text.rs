@@ -75,7 +75,7 @@ impl TextPrinter {
             }
             _ => {}
         }
-        !event.is_routine()
+        !event.is_routine() && !event.is_hidden()
     }
 }
 
