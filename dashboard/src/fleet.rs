@@ -1,6 +1,10 @@
 //! Searches and orders the rows of the machine and rollout tables.
 
+use std::collections::BTreeMap;
+
+use shared::ids::PeerId;
 use shared::wire::fleet::{MachineCondition, MachineOut, MachineState, RolloutMachine, RolloutOut};
+use shared::wire::labels::Labels;
 
 use crate::model::Model;
 
@@ -30,6 +34,24 @@ pub(crate) fn is_reconnecting(machine: &MachineOut) -> bool {
 /// Returns whether the state filter selects `machine`.
 pub(crate) fn is_in_state(machine: &MachineOut, state: Option<MachineState>) -> bool {
     state.is_none_or(|state| state == machine.state && !is_reconnecting(machine))
+}
+
+/// The labels of the machines that have any.
+#[doc(hidden)]
+pub type MachineLabels = BTreeMap<PeerId, Labels>;
+
+/// Like [`matching_machines`]. A search such as `role=db,env=prod` finds the machines with those labels.
+#[doc(hidden)]
+pub fn matching_labelled<'a>(
+    all: &'a [MachineOut],
+    labels: &MachineLabels,
+    search: &str,
+    state: Option<MachineState>,
+) -> Vec<&'a MachineOut> {
+    let Ok(selector) = search.parse() else { return matching_machines(all, search, state) };
+    let mut rows = matching_machines(all, "", state);
+    rows.retain(|machine| labels.get(&machine.id).is_some_and(|labels| labels.has_all(&selector)));
+    rows
 }
 
 /// Returns the machines in `state` whose name, address, version or ID matches `search`, with problems first.

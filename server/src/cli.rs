@@ -30,6 +30,8 @@ use crate::cli::trace::Trace;
 use crate::cli::watch::Watch;
 use crate::logging::LogFormat;
 
+#[doc(hidden)]
+pub mod access;
 pub mod accounts;
 #[doc(hidden)]
 pub mod added;
@@ -38,6 +40,8 @@ pub mod added_commands;
 pub mod backup;
 pub mod bridge;
 pub mod cluster;
+#[doc(hidden)]
+pub mod cluster_label;
 pub mod concurrency;
 mod content_selection;
 pub mod contents;
@@ -140,7 +144,7 @@ pub enum Command {
         grapevine push ./nginx --name web/nginx --dry-run\n  \
         grapevine push - --name reports/daily --wait --min 95% --json")]
     #[command(args = added::args::<SourceFlags>(), args = added::args::<stages::NowFlag>())]
-    #[command(args = added::args::<releases::ReleaseFlags>())]
+    #[command(args = added::args::<releases::ReleaseFlags>(), args = added::args::<access::ReadersFlag>())]
     Push(Push),
     /// Download a named file or directory.
     #[command(after_help = "Examples:\n  grapevine pull web/nginx\n  grapevine pull web/nginx old --version 7")]
@@ -177,6 +181,7 @@ pub enum Command {
     #[command(after_help = "Examples:\n  \
         grapevine machines\n  \
         grapevine machines --json --url https://files.example.com")]
+    #[command(args = added::args::<access::LabelFilter>())]
     Machines(Machines),
     /// Print a server's live event stream.
     #[command(after_help = "Examples:\n  \
@@ -234,6 +239,7 @@ pub enum Command {
     #[command(after_help = "Examples:\n  \
         grapevine cluster init office\n  \
         grapevine cluster invite")]
+    #[command(subcommands = [cluster_label::AddLabels::command()])]
     Cluster(Cluster),
     /// Manage API users.
     #[command(subcommand)]
@@ -400,6 +406,7 @@ mod tests {
             let matches = matches.unwrap_or_else(|error| panic!("{example}: {error}"));
             let contradiction = match added_commands::AddedCommand::from_arg_matches(&matches) {
                 Ok(command) => command.contradiction().is_some(),
+                Err(_) if cluster_label::AddLabels::selected(&matches).is_some() => false,
                 Err(_released) => Command::from_arg_matches(&matches).unwrap().contradiction().is_some(),
             };
             assert!(!contradiction, "{example}");

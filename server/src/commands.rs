@@ -214,9 +214,14 @@ pub fn run_with(command: Command, added: &Added) -> anyhow::Result<()> {
         Command::Completions(flags) => setup::print_completions(&flags),
         Command::Man(flags) => setup::write_man_pages(&flags),
         Command::User(command) => accounts::run_user(command),
-        Command::Token(command) => accounts::run_token(command),
+        Command::Token(command) => accounts::run_token(command, added),
         command => run_async(command, added),
     }
+}
+
+/// Reports flags that are valid one by one, but not together or not for this target.
+fn bad_flag(error: impl std::fmt::Display) -> anyhow::Error {
+    BadInput::Publish(PublishError::Refused(error.to_string())).into()
 }
 
 fn run_async(command: Command, added: &Added) -> anyhow::Result<()> {
@@ -253,17 +258,17 @@ fn run_async(command: Command, added: &Added) -> anyhow::Result<()> {
             Command::Watch(flags) => client::run_watch(flags, signals()?).await,
             Command::Bench(flags) => run_bench(flags).await,
             Command::Republish(flags) => client::run_republish(flags).await,
-            Command::Push(flags) => names::push(flags, added.get()?, added.get()?, added.get()?).await,
+            Command::Push(flags) => names::push(flags, added.get()?, added.get()?, added.get()?, added.get()?).await,
             Command::Pull(flags) => names::pull(flags).await,
             Command::Ls(flags) => names::list(flags, added.get()?).await,
             Command::Rm(flags) => names::remove(flags).await,
             Command::History(flags) => names::history(flags).await,
             Command::Rollback(flags) => names::roll_back(flags).await,
             Command::Status(flags) => client::run_status(flags).await,
-            Command::Machines(flags) => client::run_machines(flags).await,
+            Command::Machines(flags) => client::run_machines(flags, added).await,
             Command::Way(flags) => client::run_trace(flags).await,
             Command::Migrate(flags) => shared_storage::migrate(flags).await,
-            Command::Cluster(command) => cluster::run(command).await,
+            Command::Cluster(command) => cluster::run(command, added).await,
             Command::Concurrency(_)
             | Command::Simulate(_)
             | Command::Fsck(_)

@@ -18,6 +18,7 @@ use grapevine_client::endpoint::Endpoint;
 
 use crate::cli::added::Added;
 use crate::cli::added_commands::AddedCommand;
+use crate::cli::cluster_label::AddLabels;
 use crate::cli::setup::Config;
 use crate::cli::{self, Cli, URL_FLAG};
 use crate::config::file::{ConfigFile, Setting};
@@ -58,6 +59,7 @@ pub struct Invocation {
 pub enum Action {
     Released(Box<cli::Command>, Added),
     Added(Box<AddedCommand>),
+    Label(AddLabels),
 }
 
 /// An error loading the configuration. Every variant except [`ConfigError::Help`] displays as one line.
@@ -95,7 +97,7 @@ pub fn read(
     let Invocation { config, log_format, notes, action } = read_all(args, variable)?;
     match action {
         Action::Released(command, _) => Ok(Settings { cli: Cli { config, log_format, command: *command }, notes }),
-        Action::Added(_) => {
+        Action::Added(_) | Action::Label(_) => {
             Err(ConfigError::Flags("this command is available only in the grapevine binary".to_owned()))
         }
     }
@@ -182,6 +184,8 @@ fn parse(
             .map_err(ConfigError::Flags)?;
         added.contradiction().map_or(Ok(()), |message| Err(ConfigError::Flags(message)))?;
         Action::Added(Box::new(added))
+    } else if let Some(matches) = AddLabels::selected(&matches) {
+        Action::Label(AddLabels::from_arg_matches(matches).map_err(invalid)?)
     } else {
         let mut released = cli::Command::from_arg_matches(&matches).map_err(invalid)?;
         complete(&mut released, &matches, &layers, config.as_deref())?;

@@ -37,7 +37,7 @@ fn main() -> ExitCode {
         };
     let log_output = match &action {
         Action::Released(command, _) => commands::log_output(command),
-        Action::Added(_) => logging::LogOutput::Terminal,
+        Action::Added(_) | Action::Label(_) => logging::LogOutput::Terminal,
     };
     logging::start(log_format, std::env::var_os("NO_COLOR").as_deref(), log_output);
     for note in notes {
@@ -46,6 +46,7 @@ fn main() -> ExitCode {
     let result = match action {
         Action::Released(command, added) => commands::run_with(*command, &added),
         Action::Added(command) => commands::added::run(*command),
+        Action::Label(flags) => commands::added::label(&flags),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

@@ -30,6 +30,8 @@ pub mod installation;
 pub mod json_lines;
 pub mod lab;
 #[doc(hidden)]
+pub mod labels;
+#[doc(hidden)]
 pub mod layout;
 #[doc(hidden)]
 pub mod listing;
@@ -51,6 +53,8 @@ pub mod replica_view;
 pub mod rest;
 pub mod revocations;
 pub mod roster;
+#[doc(hidden)]
+pub mod seal;
 pub mod signed;
 #[doc(hidden)]
 pub mod staged;

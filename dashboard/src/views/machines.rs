@@ -5,10 +5,11 @@ use shared::format::{age, counted, printable};
 use shared::ids::PeerId;
 use shared::wire::deploy_status::DeployCondition;
 use shared::wire::fleet::{MachineOut, MachineState};
+use shared::wire::labels::Labels;
 
 use super::list;
 use super::table::{headers, labelled_cell};
-use crate::fleet::{RECONNECTING, is_in_state, is_reconnecting};
+use crate::fleet::{MachineLabels, RECONNECTING, is_in_state, is_reconnecting};
 use crate::{format, route};
 
 /// Returns the seconds since an RFC 3339 time.
@@ -31,19 +32,30 @@ pub fn state_filter(all: &[MachineOut], current: Option<MachineState>) -> AnyVie
 }
 
 pub fn table(machines: &[&MachineOut], selected: Option<PeerId>, age_s: Age) -> AnyView {
+    labelled_table(machines, &MachineLabels::new(), selected, age_s)
+}
+
+#[doc(hidden)]
+pub fn labelled_table(
+    machines: &[&MachineOut],
+    labels: &MachineLabels,
+    selected: Option<PeerId>,
+    age_s: Age,
+) -> AnyView {
+    let row = |machine: &&MachineOut| row(machine, labels.get(&machine.id), selected == Some(machine.id), age_s);
     if machines.is_empty() {
         return view! { <p class="muted">"No machines match."</p> }.into_any();
     }
     view! {
         <table class="machines stacked" aria-label="Machines">
             <thead><tr>{headers(&["Name", "State", "Last seen", "Version", "Free disk", "Files"])}</tr></thead>
-            <tbody>{list(machines.iter().map(|machine| row(machine, selected == Some(machine.id), age_s)))}</tbody>
+            <tbody>{list(machines.iter().map(row))}</tbody>
         </table>
     }
     .into_any()
 }
 
-fn row(machine: &MachineOut, is_selected: bool, age_s: Age) -> AnyView {
+fn row(machine: &MachineOut, labels: Option<&Labels>, is_selected: bool, age_s: Age) -> AnyView {
     let conditions = machine.conditions.iter().filter(|condition| condition.name != RECONNECTING);
     let mut warnings: Vec<_> = conditions.map(|condition| condition_name(&condition.name)).collect();
     let rejected = machine.rejected_updates;
@@ -57,6 +69,7 @@ fn row(machine: &MachineOut, is_selected: bool, age_s: Age) -> AnyView {
                 <a class="name" href=route::machine(&machine.id) aria-current=is_selected.to_string()>
                     {printable(&machine.name)}
                 </a>
+                {labels.map(|labels| view! { <small class="muted">{labels.to_string().replace(',', ", ")}</small> })}
             </th>
             <td>
                 <span class="state-mark">{state(machine)}</span>

@@ -113,6 +113,14 @@ impl Recovery {
             let Some(entries) = entries.filter(|entries| self.supervisor.fleet().is_covered_by(entries)) else {
                 continue;
             };
+            if let count @ 1.. = self.store.count_unopened(&entries) {
+                let detail = format!(
+                    "writes are refused until a reader of {count} confidential name(s) is online. Send POST /recover to \
+                     continue without their latest versions"
+                );
+                self.hub.begin(Condition::Restoring, detail);
+                continue;
+            }
             // Any member can forge an unsigned version, so the operator must review those.
             if self.supervisor.cluster().requires_signatures() {
                 self.store.recover(&entries, self.store.node()).await?;

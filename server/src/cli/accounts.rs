@@ -10,6 +10,7 @@ use shared::wire::accounts::UserRole;
 
 use crate::cli::cluster::DataDirFlag;
 use crate::cli::values::one_of;
+use crate::cli::{access, added};
 
 /// Subcommands of `grapevine user`.
 #[derive(Debug, Subcommand)]
@@ -34,7 +35,9 @@ pub enum User {
 #[derive(Debug, Subcommand)]
 pub enum Token {
     /// Create an API token for a user. The token is printed once and cannot be retrieved later.
-    #[command(after_help = "Examples:\n  grapevine token create alice --read-only --expires 90d")]
+    #[command(after_help = "Examples:\n  grapevine token create alice --read-only --expires 90d\n  \
+        grapevine token create ci --name 'web/*'")]
+    #[command(args = added::args::<access::ScopeFlag>())]
     Create(CreateToken),
     /// Revoke an API token.
     #[command(after_help = "Examples:\n  grapevine token revoke 3f9a1c07b2e4")]

@@ -12,6 +12,7 @@ use shared::ids::ClusterName;
 use shared::wire::enrolment::Role;
 
 use crate::cli::values::{machine_name, one_of, uses};
+use crate::cli::{access, added};
 
 /// Default value of `--data-dir`.
 pub const DATA_DIR: &str = "grapevine-data";
@@ -26,7 +27,9 @@ pub enum Cluster {
     #[command(after_help = "Examples:\n  \
         grapevine cluster invite\n  \
         grapevine cluster invite --address 10.0.0.5:9001 --uses 10 --expires 12h\n  \
-        grapevine cluster invite --uses unlimited --expires 90d --ephemeral")]
+        grapevine cluster invite --uses unlimited --expires 90d --ephemeral\n  \
+        grapevine cluster invite --label role=db --label env=prod")]
+    #[command(args = added::args::<access::LabelFlag>())]
     Invite(Invite),
     /// List the invitations created on this machine that can still be used.
     #[command(after_help = "Examples:\n  grapevine cluster invitations --json")]
@@ -42,6 +45,7 @@ pub enum Cluster {
     Status(Status),
     /// List the machines enrolled in the cluster. Run this on a machine with the CA key.
     #[command(after_help = "Examples:\n  grapevine cluster members --json")]
+    #[command(args = added::args::<access::LabelFilter>())]
     Members(Members),
     /// Leave the cluster, so that this machine can join another. Stop its server or peer first.
     #[command(after_help = "Examples:\n  grapevine cluster leave")]

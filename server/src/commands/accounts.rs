@@ -5,13 +5,17 @@ use std::path::{Path, absolute};
 
 use grapevine_base::clock;
 use grapevine_base::identity::IDENTITY_FILE;
+use grapevine_storage::accounts::scope::Scope;
 use grapevine_storage::accounts::{
-    AccountRegistry, AccountsError, add_user, change_role, create_token, remove_user, revoke_token, token_id,
+    AccountRegistry, AccountsError, add_user, change_role, create_scoped_token, remove_user, revoke_token, token_id,
 };
 use grapevine_storage::store::startup::CATALOGUE_FILE;
+use shared::format::printable;
 use tokio::runtime::{Builder, Runtime};
 
+use crate::cli::access::ScopeFlag;
 use crate::cli::accounts::{Token, User};
+use crate::cli::added::Added;
 use crate::commands::{BadInput, shared_storage};
 use crate::config::packaged;
 use crate::output::Output;
@@ -58,11 +62,13 @@ pub(super) fn run_user(command: User) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(super) fn run_token(command: Token) -> anyhow::Result<()> {
+pub(super) fn run_token(command: Token, added: &Added) -> anyhow::Result<()> {
     let (mut out, (_runtime, at)) = (Output::default(), open(command.data_dir())?);
     match command {
         Token::Create(flags) => {
-            let token = create_token(&at, &flags.name, flags.read_only, flags.expires).map_err(classify)?;
+            let ScopeFlag { scope } = added.get()?;
+            let token =
+                create_scoped_token(&at, &flags.name, flags.read_only, flags.expires, scope).map_err(classify)?;
             writeln!(out, "{token}")?;
         }
         Token::Revoke(flags) => {
@@ -75,7 +81,9 @@ pub(super) fn run_token(command: Token) -> anyhow::Result<()> {
                 let scope = if token.reads_only { "reads" } else { "writes" };
                 let time = |ms: Option<u64>, without: &str| ms.map_or_else(|| without.to_owned(), clock::rfc3339);
                 let (until, used) = (time(token.expires_ms, "revoked"), time(token.used_ms, "never"));
-                writeln!(out, "{id}  {}  {scope}  until {until}  last used {used}", token.user)?;
+                let names = Scope::of(token).map(|scope| format!("  names {}", printable(&scope.patterns.join(" "))));
+                let names = names.unwrap_or_default();
+                writeln!(out, "{id}  {}  {scope}  until {until}  last used {used}{names}", token.user)?;
             }
         }
     }

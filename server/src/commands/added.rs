@@ -3,8 +3,9 @@
 use anyhow::Context as _;
 
 use crate::cli::added_commands::AddedCommand;
+use crate::cli::cluster_label::AddLabels;
 use crate::cli::stages::Control;
-use crate::commands::{names, stages};
+use crate::commands::{cluster, data_dir, names, stages};
 
 /// # Errors
 /// Fails like [`super::run`].
@@ -20,4 +21,11 @@ pub fn run(command: AddedCommand) -> anyhow::Result<()> {
             AddedCommand::Rollout(Control::Abort(flags)) => stages::control("abort", flags).await,
         }
     })
+}
+
+/// # Errors
+/// Fails like [`super::run`].
+pub fn label(flags: &AddLabels) -> anyhow::Result<()> {
+    data_dir::act_as_owner(&flags.directory.data_dir)?;
+    cluster::members::label(flags)
 }

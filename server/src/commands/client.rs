@@ -11,6 +11,8 @@ use grapevine_client::{machines, republish, trace, watch};
 use shared::wire::staged::WithStages;
 use tokio::time::Instant;
 
+use crate::cli::access::LabelFilter;
+use crate::cli::added::Added;
 use crate::cli::machines::{MachineAction, Machines};
 use crate::cli::republish::Republish;
 use crate::cli::status::Status;
@@ -67,12 +69,15 @@ pub(super) async fn run_status(flags: Status) -> anyhow::Result<()> {
     }
 }
 
-pub(super) async fn run_machines(flags: Machines) -> anyhow::Result<()> {
+pub(super) async fn run_machines(flags: Machines, added: &Added) -> anyhow::Result<()> {
     let client = client(flags.server)?;
     let mut out = Output::default();
     match flags.action {
         None => {
-            machines::print_details(client.machine_details().await?, flags.json, &mut out)?;
+            let filter: LabelFilter = added.get()?;
+            let mut listed = client.machine_details().await?;
+            listed.retain(|machine| filter.matches(&machine.labels));
+            machines::print_details(listed, flags.json, &mut out)?;
             if !flags.json {
                 machines::print_server_rejections(&client, &mut out).await?;
             }

@@ -11,7 +11,6 @@ use anyhow::Context as _;
 use grapevine_base::error_chain::explain;
 use grapevine_base::run_as::as_invoker;
 use grapevine_base::{clock, text};
-use grapevine_fleet::store::member_names;
 use grapevine_net::dial::HostPort;
 use grapevine_net::pki::admin::{self, Revoked};
 use grapevine_net::pki::backup::{self, RecoveryKey};
@@ -21,19 +20,24 @@ use grapevine_net::pki::receipts::{ReceiptVerifier, VerifiedReceipt, hash_of};
 use grapevine_net::pki::rotation::{self, Rotated};
 use grapevine_net::pki::{self, renewal};
 use shared::ids::PeerId;
-use shared::wire::enrolment::{InvitationOut, MemberOut, Role, Status};
+use shared::wire::enrolment::{InvitationOut, Role, Status};
+use shared::wire::labels::Labelled;
 use shared::wire::receipts::ReceiptsOut;
 
+use crate::cli::access::LabelFlag;
+use crate::cli::added::Added;
 use crate::cli::cluster::{
-    Backup, Cancel, Cluster as Command, DataDirFlag, Init, Invitations, Invite, Join, Members, Renew, Restore, Revoke,
+    Backup, Cancel, Cluster as Command, DataDirFlag, Init, Invitations, Invite, Join, Renew, Restore, Revoke,
     Status as StatusFlags, Verify,
 };
-use crate::commands::BadInput;
+use crate::commands::cluster::members::format_member;
 use crate::commands::data_dir::lock;
 use crate::commands::membership::classify_join_error;
+use crate::commands::{BadInput, bad_flag};
 use crate::config::packaged;
 use crate::output::Output;
 
+pub(super) mod members;
 mod require_signatures;
 
 /// A member that has not renewed for this long (twice the renewal interval) is probably offline or unreachable.
@@ -47,15 +51,15 @@ const DEFAULT_PEER_PORT: u16 = 9001;
 /// A documentation address (RFC 5737, section 3), used only for a route lookup. No packets are sent to it.
 const ROUTE_LOOKUP_ADDR: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
 
-pub(super) async fn run(command: Command) -> anyhow::Result<()> {
+pub(super) async fn run(command: Command, added: &Added) -> anyhow::Result<()> {
     match command {
         Command::Init(flags) => init(&flags),
-        Command::Invite(flags) => invite(&flags),
+        Command::Invite(flags) => invite(&flags, &added.get()?),
         Command::Invitations(flags) => invitations(&flags),
         Command::Cancel(flags) => cancel(&flags),
         Command::Join(flags) => join(flags).await,
         Command::Status(flags) => status(&flags),
-        Command::Members(flags) => members(&flags),
+        Command::Members(flags) => members::list(&flags, &added.get()?),
         Command::Revoke(flags) => revoke(&flags),
         Command::Backup(flags) => back_up(&flags),
         Command::Restore(flags) => restore(flags),
@@ -88,10 +92,11 @@ fn init(Init { name, allow_unsigned, directory }: &Init) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn invite(flags: &Invite) -> anyhow::Result<()> {
+fn invite(flags: &Invite, labels: &LabelFlag) -> anyhow::Result<()> {
+    let labels = labels.labels().map_err(bad_flag)?;
     let address = flags.address.clone().map_or_else(guess_own_address, Ok)?;
     let terms = Terms { role: flags.role, uses: flags.uses, validity: flags.expires, ephemeral: flags.ephemeral };
-    let invited = admin::invite_with(&flags.directory.data_dir, &address, terms);
+    let invited = admin::invite_labelled(&flags.directory.data_dir, &address, terms, &labels);
     writeln!(Output::default(), "grapevine cluster join {}", EncodedInvitation(invited.map_err(BadInput::from)?))?;
     let is_listening = address.addr().is_none_or(|addr| TcpStream::connect_timeout(&addr, CONNECT_TIMEOUT).is_ok());
     let missing = if is_listening { "" } else { ", where no peer is listening yet" };
@@ -106,17 +111,22 @@ fn invite(flags: &Invite) -> anyhow::Result<()> {
 }
 
 fn invitations(Invitations { json, directory }: &Invitations) -> anyhow::Result<()> {
-    let (mut out, open) = (Output::default(), admin::invitations(&directory.data_dir).map_err(BadInput::from)?);
+    let mut out = Output::default();
+    let open = admin::labelled_invitations(&directory.data_dir).map_err(BadInput::from)?;
     if *json {
         return Ok(writeln!(out, "{}", serde_json::to_string(&open)?)?);
     }
     if open.is_empty() {
         writeln!(std::io::stderr(), "No open invitations.")?;
     }
-    for InvitationOut { id, role, expires, used, remaining, ephemeral } in open {
+    for Labelled { record: InvitationOut { id, role, expires, used, remaining, ephemeral }, labels } in open {
         let remaining = remaining.map_or_else(|| "unlimited".to_owned(), |count| format!("{count} left"));
         let note = if ephemeral { "  ephemeral" } else { "" };
-        writeln!(out, "{id:.8}  {role}  expires {expires}  {used} used, {remaining}{note}")?;
+        writeln!(
+            out,
+            "{id:.8}  {role}  expires {expires}  {used} used, {remaining}{note}{}",
+            members::column(&labels)
+        )?;
     }
     Ok(())
 }
@@ -156,31 +166,10 @@ fn start_command(role: Role, dir: &Path) -> String {
     }
 }
 
-fn members(Members { json, directory }: &Members) -> anyhow::Result<()> {
-    let (mut out, members) = (Output::default(), admin::members(&directory.data_dir).map_err(BadInput::from)?);
-    if *json {
-        return Ok(writeln!(out, "{}", serde_json::to_string(&members)?)?);
-    }
-    let own = pki::status(&directory.data_dir)?.machine;
-    for member in members {
-        writeln!(out, "{}{}", format_member(&member), if member.machine == own { "  (this machine)" } else { "" })?;
-    }
-    Ok(())
-}
-
-fn format_member(MemberOut { machine, role, since, host, revoked, .. }: &MemberOut) -> String {
-    format!("{}  {role}  since {since}  {host}{}", machine.short(), if *revoked { "  revoked" } else { "" })
-}
-
 fn revoke(Revoke { machine, directory }: &Revoke) -> anyhow::Result<()> {
     let dir = &directory.data_dir;
     let open_before = admin::invitations(dir).map_err(BadInput::from)?;
-    // A damaged roster must not prevent a revocation.
-    let aliases = match machine.parse::<PeerId>() {
-        Ok(_) => Vec::new(),
-        Err(_not_an_id) => member_names(dir).context("failed to read machine names; use the full machine ID")?,
-    };
-    let id = admin::find_machine(dir, machine, &aliases).map_err(BadInput::from)?.to_string();
+    let id = members::find(dir, machine)?.to_string();
     let Revoked { machine: revoked, is_known, companions } = admin::revoke(dir, &id).map_err(BadInput::from)?;
     let mut out = Output::default();
     if !is_known {
@@ -377,8 +366,10 @@ fn status(StatusFlags { json, directory }: &StatusFlags) -> anyhow::Result<()> {
     let (dir, mut out) = (&directory.data_dir, Output::default());
     let status = pki::status(dir).map_err(BadInput::from)?;
     let signatures_required = pki::requires_signatures(dir).map_err(BadInput::from)?;
+    let labels = pki::labels(dir).map_err(BadInput::from)?;
     if *json {
-        let mut fields: serde_json::Map<_, _> = serde_json::from_value(serde_json::to_value(&status)?)?;
+        let mut fields: serde_json::Map<_, _> =
+            serde_json::from_value(serde_json::to_value(Labelled { record: &status, labels })?)?;
         fields.insert("signatures_required".to_owned(), signatures_required.into());
         return Ok(writeln!(out, "{}", serde_json::to_string(&fields)?)?);
     }
@@ -404,6 +395,9 @@ fn status(StatusFlags { json, directory }: &StatusFlags) -> anyhow::Result<()> {
         status.role,
         status.machine.short()
     )?;
+    if !labels.is_empty() {
+        writeln!(out, "Its labels are {labels}.")?;
+    }
     let policy = if signatures_required {
         "required: only servers can publish updates"
     } else {

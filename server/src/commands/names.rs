@@ -19,11 +19,12 @@ use shared::wire::staged::{StagesOut, WithStages};
 use tokio::time::Instant;
 use tracing::warn;
 
+use crate::cli::access::ReadersFlag;
 use crate::cli::names::{History, List, Pull, Push, Remove, Rollback, SourceFlags, WaitFlags};
 use crate::cli::releases::{AllFlag, DiffFlags, PromoteFlags, ReleaseFlags};
 use crate::cli::stages::NowFlag;
 use crate::commands::connection::{address, classify, session, stop_signal};
-use crate::commands::stages;
+use crate::commands::{bad_flag, stages};
 use crate::output::Output;
 
 pub(super) async fn push(
@@ -31,15 +32,17 @@ pub(super) async fn push(
     SourceFlags { exclude_from, follow_links, rescan }: SourceFlags,
     NowFlag { now }: NowFlag,
     ReleaseFlags { message, dry_run, if_version }: ReleaseFlags,
+    readers: ReadersFlag,
 ) -> anyhow::Result<()> {
     let Push { path, name, exclude, allow_empty, allow_kind_change, waiting, common } = flags;
+    let readers = readers.readers().map_err(bad_flag)?;
     let (session, name) = match name {
         Some(name) => address(&common, name, Access::Publish).await.map(|(session, name)| (session, Some(name)))?,
         None => (session(&common)?, None),
     };
     let options = PushOptions { path, name, excludes: exclude, allow_empty, allow_kind_change };
     let scan = ScanOptions { exclude_from, follow_links };
-    let more = MoreOptions { scan, is_immediate: now, is_rescan: rescan, message, if_version };
+    let more = MoreOptions { scan, is_immediate: now, is_rescan: rescan, message, if_version, readers };
     if dry_run {
         let (name, diff) = session.preview(options, more).await.map_err(classify)?;
         return show_diff(&name, &diff, common.json);

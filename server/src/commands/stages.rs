@@ -50,7 +50,11 @@ pub(super) async fn policy(flags: PolicyFlags) -> anyhow::Result<()> {
     if flags.common.json {
         return Ok(print::json(&policy, &mut out)?);
     }
-    Ok(writeln!(out, "{}", stages::describe_policy(name.as_str(), policy.as_ref()))?)
+    writeln!(out, "{}", stages::describe_policy(name.as_str(), policy.as_ref()))?;
+    if let Some(readers) = session.readers(&name).await.map_err(classify)? {
+        writeln!(out, "{name}: confidential; the readers are the machines with {readers}")?;
+    }
+    Ok(())
 }
 
 pub(super) async fn control(action: &str, RolloutFlags { name, common }: RolloutFlags) -> anyhow::Result<()> {

@@ -5,6 +5,7 @@ use utoipa::ToSchema;
 
 use crate::ids::{FileId, Version};
 use crate::wire::fleet::MachineOut;
+use crate::wire::labels::Labels;
 use crate::wire::releases::{AbortedOut, Note};
 use crate::wire::rest::FileOut;
 use crate::wire::status::{
@@ -58,7 +59,7 @@ pub struct Disk {
     pub size_bytes: u64,
 }
 
-/// A machine in the roster, with its disks.
+/// A machine in the roster, with its disks and labels.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MachineDetailsOut {
     #[serde(flatten)]
@@ -66,6 +67,10 @@ pub struct MachineDetailsOut {
     /// Empty if the machine has not reported them since the server started.
     #[serde(default)]
     pub disks: Vec<Disk>,
+    /// The `key=value` labels of its certificate. Empty until it has reported.
+    #[serde(default)]
+    #[schema(value_type = Vec<String>)]
+    pub labels: Labels,
 }
 
 /// How a version fared on the machines that deploy its name. Others were still busy when it was superseded.

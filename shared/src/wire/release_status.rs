@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::ids::PeerId;
+use crate::wire::labels::Labels;
 use crate::wire::policy::Policy;
 use crate::wire::releases::Note;
 use crate::wire::staged::{StagesOut, StagesState};
@@ -25,6 +26,10 @@ pub struct ReleaseOut {
     pub note: Note,
     /// The policy for the next upload.
     pub policy: Option<Policy>,
+    /// For a confidential name, the labels that a machine needs.
+    #[serde(default)]
+    #[schema(value_type = Option<Vec<String>>)]
+    pub readers: Option<Labels>,
     /// The open or aborted rollout on top of the latest version.
     pub stages: Option<StagesOut>,
     /// Numbers of machines by state. States without machines are omitted.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::PeerId;
+use crate::wire::labels::Labels;
 use crate::wire::status::{Arrival, MachineInfo};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,6 +21,30 @@ pub struct StoredMachine {
     pub timings: BTreeMap<u32, Timing>,
     /// Failure reasons, by catalogue position.
     pub errors: BTreeMap<u32, String>,
+}
+
+/// A row of the roster database. Internal.
+#[doc(hidden)]
+#[derive(Debug, Serialize)]
+pub struct LabelledMachine {
+    #[serde(flatten)]
+    pub machine: StoredMachine,
+    /// `None` if the machine has not reported to a server that knows labels.
+    pub labels: Option<Labels>,
+}
+
+impl LabelledMachine {
+    /// Parses the row twice, because serde cannot read integer keys below a flattened field.
+    ///
+    /// # Errors
+    /// Fails if the row is malformed.
+    pub fn decode(json: &str) -> serde_json::Result<Self> {
+        #[derive(Deserialize)]
+        struct Added {
+            labels: Option<Labels>,
+        }
+        Ok(Self { machine: serde_json::from_str(json)?, labels: serde_json::from_str::<Added>(json)?.labels })
+    }
 }
 
 /// Where the server's information about a machine comes from.

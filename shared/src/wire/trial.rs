@@ -11,7 +11,7 @@ use crate::wire::update::FileUpdate;
 pub type FromMachine = Extended<deploy_status::FromMachine, TrialReport>;
 pub type FromServer = Extended<deploy_status::FromServer, TrialRequest>;
 
-const CANDIDATE_PREFIX: &str = "candidate:";
+pub const CANDIDATE_PREFIX: &str = "candidate:";
 
 /// Identifies a rollout of a file: its start in Unix milliseconds, and greater than that of the previous one.
 pub type RolloutId = u64;

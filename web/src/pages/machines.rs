@@ -3,7 +3,7 @@
 mod details;
 mod rollouts;
 
-use dashboard::fleet::{annotated, matching_machines};
+use dashboard::fleet::{MachineLabels, annotated, matching_labelled};
 use dashboard::route::{MachinesRoute, Tab};
 use dashboard::views;
 use leptos::prelude::*;
@@ -29,11 +29,15 @@ pub fn Machines(session: Session) -> impl IntoView {
     let is_shown = memo(move || session.tab() == Some(Tab::Machines) && file.with(Option::is_none));
     let selected = memo(move || if let MachinesRoute::Machine(id) = route.get() { Some(id) } else { None });
     let roster = Roster::new();
+    let labels = RwSignal::new(MachineLabels::new());
     refetch_on_fleet_change(
         session,
         move || is_shown.get().then_some(()),
         move |()| async move {
-            let fetched = rest::fleet::machines().await;
+            let fetched = rest::fleet::labelled_machines().await.map(|(machines, fetched)| {
+                labels.set(fetched);
+                machines
+            });
             roster.set(fetched.map(|machines| session.model.with_untracked(|model| annotated(model, machines))));
         },
     );
@@ -46,7 +50,7 @@ pub fn Machines(session: Session) -> impl IntoView {
     view! {
         {part(move || file.get().map(rollout))}
         <div class="fleet" hidden=flag(move || !is_shown.get())>
-            {list(session, roster, route, selected)}
+            {list(session, roster, labels, route, selected)}
             <div class="fleet-side">
                 {part(move || selected.get().map(|id| details::panel(session, roster, id)))}
                 {rollouts::panel(session, is_shown)}
@@ -55,7 +59,13 @@ pub fn Machines(session: Session) -> impl IntoView {
     }
 }
 
-fn list(session: Session, roster: Roster, route: Memo<MachinesRoute>, selected: Memo<Option<PeerId>>) -> AnyView {
+fn list(
+    session: Session,
+    roster: Roster,
+    labels: RwSignal<MachineLabels>,
+    route: Memo<MachinesRoute>,
+    selected: Memo<Option<PeerId>>,
+) -> AnyView {
     let (search, state, limit) = (RwSignal::new(String::new()), RwSignal::new(None), RwSignal::new(PAGE_ROWS));
     // Opening and closing a machine's details keeps the filter.
     effect(move || match route.get() {
@@ -66,11 +76,13 @@ fn list(session: Session, roster: Roster, route: Memo<MachinesRoute>, selected: 
         }
         MachinesRoute::List | MachinesRoute::Machine(_) => {}
     });
-    let total = memo(move || roster.map(|all| matching_machines(all, &search.get(), state.get()).len()).unwrap_or(0));
+    let total = memo(move || {
+        roster.map(|all| matching_labelled(all, &labels.read(), &search.get(), state.get()).len()).unwrap_or(0)
+    });
     let table = move |all: &Vec<MachineOut>| {
-        let mut rows = matching_machines(all, &search.get(), state.get());
+        let mut rows = matching_labelled(all, &labels.read(), &search.get(), state.get());
         rows.truncate(limit.get());
-        views::machines::table(&rows, selected.get(), age_s)
+        views::machines::labelled_table(&rows, &labels.read(), selected.get(), age_s)
     };
     let (is_empty, is_adding) = (memo(move || roster.map(Vec::is_empty) == Some(true)), RwSignal::new(false));
     view! {

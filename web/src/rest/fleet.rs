@@ -1,8 +1,10 @@
 //! Requests about machines and rollouts. They name no user, so that admins and viewers see every owner's files.
 
 use dashboard::api::RestError;
+use dashboard::fleet::MachineLabels;
 use serde::Deserialize;
 use shared::ids::{FileId, PeerId, UserId};
+use shared::wire::deploy_status::MachineDetailsOut;
 use shared::wire::fleet::{MachineOut, RolloutOut};
 
 use crate::rest::file_path;
@@ -15,6 +17,13 @@ use crate::rest::request::{ApiRequest, all_pages, decode};
 /// Fails if the server is unreachable or rejects the request.
 pub async fn machines() -> Result<Vec<MachineOut>, RestError> {
     all_pages("/machines", "").await
+}
+
+pub(crate) async fn labelled_machines() -> Result<(Vec<MachineOut>, MachineLabels), RestError> {
+    let all: Vec<MachineDetailsOut> = all_pages("/machines", "").await?;
+    let labelled = all.iter().filter(|details| !details.labels.is_empty());
+    let labels = labelled.map(|details| (details.machine.id, details.labels.clone())).collect();
+    Ok((all.into_iter().map(|details| details.machine).collect(), labels))
 }
 
 /// Fetches the machines that deploy `name` of `owner`.

@@ -190,6 +190,7 @@ pub fn monitored_router(state: AppState, assets: &'static [Asset], monitor: &Mon
     let switches = Switches { hub: state.hub.clone(), no_experiments: config.no_experiments };
     let routes = routes
         .route_layer(from_fn_with_state(switches, switches::check))
+        .route_layer(from_fn_with_state(state.clone(), middleware::scope::check))
         .route_layer(Extension(monitor.clone()))
         .merge(openapi::pages(openapi::finish(description, &config.base_path)))
         .merge(signin::pages(authenticator.clone()))

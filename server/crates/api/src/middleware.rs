@@ -5,4 +5,5 @@ pub mod auth;
 pub mod base_path;
 pub mod cache;
 pub mod origin_check;
+pub(crate) mod scope;
 pub(crate) mod switches;

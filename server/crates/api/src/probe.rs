@@ -9,6 +9,7 @@ use grapevine_p2p::transfer::blob_client::{self, BlobClient, BlobClientError};
 use grapevine_storage::store::metadata::FileRecord;
 use shared::content::manifest::Manifest;
 use shared::ids::PeerId;
+use shared::wire::labels::Labels;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::AppState;
@@ -29,9 +30,15 @@ pub(crate) struct PeerResponses<T> {
     pub(crate) silent: usize,
 }
 
-/// Queries `peers` concurrently, for at most `limit` in total and [`TIMEOUT`] per connection attempt.
+/// Returns the labels that a peer needs to be asked about `file`, because a query has the hash of its manifest.
+pub(crate) async fn selector(state: &AppState, file: &FileRecord) -> Result<[Labels; 1], ApiError> {
+    Ok([state.store.readers(file.id.clone()).await?.unwrap_or_default()])
+}
+
+/// Queries `peers` about `file` concurrently, for at most `limit` in total and [`TIMEOUT`] per connection attempt.
 pub(crate) async fn query_all<T, Answer>(
     state: &AppState,
+    file: &FileRecord,
     peers: Vec<(PeerId, SocketAddr)>,
     limit: Duration,
     query: impl Fn(BlobClient) -> Answer,
@@ -39,12 +46,14 @@ pub(crate) async fn query_all<T, Answer>(
 where
     Answer: Future<Output = Result<T, BlobClientError>>,
 {
+    let selector = selector(state, file).await?;
     let deadline = Instant::now() + limit;
     let (asked, identity) = (peers.len(), blob_client::client_identity(state.swarm.cluster())?);
     let responses = stream::iter(peers).map(async |(peer, addr)| {
         let response = async {
             let opened = timeout(TIMEOUT, BlobClient::open(addr, peer, &identity)).await;
-            query(opened.map_err(|elapsed| BlobClientError::Unreachable(elapsed.to_string()))??).await
+            let client = opened.map_err(|elapsed| BlobClientError::Unreachable(elapsed.to_string()))??;
+            query(client.cleared_for(&selector)?).await
         };
         match timeout_at(deadline, response).await.ok()? {
             Err(BlobClientError::Lacks) => Some((peer, addr, None)),
@@ -60,10 +69,11 @@ where
 /// Queries how many verified bytes of a blob each of `peers` has.
 pub(crate) async fn held_bytes(
     state: &AppState,
+    file: &FileRecord,
     peers: Vec<(PeerId, SocketAddr)>,
     manifest: &Manifest,
 ) -> Result<PeerResponses<u64>, ApiError> {
-    query_all(state, peers, TIMEOUT, |mut client| async move { client.held_bytes(manifest).await }).await
+    query_all(state, file, peers, TIMEOUT, |mut client| async move { client.held_bytes(manifest).await }).await
 }
 
 /// Probes the online machines that are too old to report. A pruned or unchunked version cannot be probed, so their
@@ -77,7 +87,7 @@ pub(crate) async fn legacy(state: &AppState, file: &FileRecord, accept: bool) ->
     {
         // For an empty file, zero bytes would mean a complete copy.
         let lacking = (file.size_bytes > 0).then_some(0);
-        let responses = held_bytes(state, peers, &manifest).await?.responses.into_iter();
+        let responses = held_bytes(state, file, peers, &manifest).await?.responses.into_iter();
         probes.held_bytes = responses.filter_map(|(peer, _, held)| Some((peer, held.or(lacking)?))).collect();
     }
     Ok(probes)

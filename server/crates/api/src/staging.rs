@@ -6,6 +6,7 @@ use grapevine_fleet::LegacyProbes;
 use grapevine_storage::store::metadata::FileRecord;
 use grapevine_storage::store::staging::Staging;
 use shared::format::printable;
+use shared::ids::FileId;
 use shared::wire::fleet::{RolloutCounts, RolloutMachine, RolloutOut, RolloutState};
 use shared::wire::staged::{Pause, Rollout, StagesOut, StagesState, State, Trial, TrialState};
 use shared::wire::status::NameKey;
@@ -14,8 +15,8 @@ use crate::AppState;
 use crate::error::ApiError;
 
 /// Decides how an upload treats its name's policy.
-pub(crate) fn mode(state: &AppState, name: NameKey, is_immediate: bool) -> Staging {
-    match (is_immediate, state.swarm.fleet().can_stage(name)) {
+pub(crate) fn mode(state: &AppState, name: NameKey, file: Option<&FileId>, is_immediate: bool) -> Staging {
+    match (is_immediate, state.swarm.fleet().can_stage(name, file)) {
         (true, _) => Staging::Bypass,
         (false, true) => Staging::Obey,
         (false, false) => Staging::Impossible,

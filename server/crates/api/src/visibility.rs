@@ -17,6 +17,7 @@ use shared::wire::overview::{Overview, RestoredFiles};
 use shared::wire::stream::StreamFrame;
 
 use crate::MonitorState;
+use crate::middleware::scope::TokenScope;
 
 /// Maximum deleted files tracked per client. Assumed to exceed the number of deletions propagating at once.
 const DELETED_MAX: usize = 1000;
@@ -33,6 +34,7 @@ pub(crate) enum Visibility {
 pub(crate) struct UserVisibility {
     store: Store,
     user: UserId,
+    scope: TokenScope,
     /// Deleted files that the user had access to.
     deleted: BTreeSet<FileId>,
     /// Whether the set of visible files has changed.
@@ -40,7 +42,7 @@ pub(crate) struct UserVisibility {
 }
 
 impl Visibility {
-    pub(crate) fn for_client(state: &MonitorState, identity: Option<&SignedIn>) -> Self {
+    pub(crate) fn for_client(state: &MonitorState, identity: Option<&SignedIn>, scope: TokenScope) -> Self {
         match (&state.store, identity) {
             (Some(store), Some(identity)) if identity.role == UserRole::User => {
                 let recorded =
@@ -48,6 +50,7 @@ impl Visibility {
                 let mut visibility = UserVisibility {
                     store: store.clone(),
                     user: identity.user.clone(),
+                    scope,
                     deleted: BTreeSet::new(),
                     has_changed: false,
                 };
@@ -66,7 +69,7 @@ impl Visibility {
                 visibility.track_deletions(overview.log.iter().map(|entry| &entry.event));
                 let files = overview.files.keys().chain(overview.log.iter().filter_map(|entry| entry.event.file()));
                 let visible = visibility.visible(files).await?;
-                let log = overview.log.iter().map(|entry| redact(entry, &visible, &visibility.user));
+                let log = overview.log.iter().map(|entry| redact(entry, &visible, visibility.addressee()));
                 let log = log.filter(|entry| !entry.event.is_hidden()).collect();
                 let overview = Box::new(Overview { log, ..overview.seen(|file| visible.contains(file)) });
                 StreamFrame::Snapshot { format: *format, began_ms: *began_ms, missed: *missed, overview }
@@ -76,7 +79,7 @@ impl Visibility {
                 visibility.has_changed |= entries.iter().any(|entry| entry.event.is_share_with(&visibility.user));
                 let visible = visibility.visible(entries.iter().filter_map(|entry| entry.event.file())).await?;
                 StreamFrame::Batch {
-                    entries: entries.iter().map(|entry| redact(entry, &visible, &visibility.user)).collect(),
+                    entries: entries.iter().map(|entry| redact(entry, &visible, visibility.addressee())).collect(),
                 }
             }
             StreamFrame::Kept(kept) => {
@@ -102,11 +105,16 @@ impl Visibility {
         let Self::User(visibility) = self else { return Ok(RecordedVisibility::All) };
         let about_files = hub.recorded(u64::MAX, u32::MAX, |event| event.file().is_some());
         let files = about_files.iter().filter_map(|entry| entry.event.file());
-        Ok(RecordedVisibility::User(visibility.visible(files).await?, visibility.user.clone()))
+        Ok(RecordedVisibility::User(visibility.visible(files).await?, visibility.addressee().cloned()))
     }
 }
 
 impl UserVisibility {
+    /// Returns the user whose events are visible whatever file they are about.
+    fn addressee(&self) -> Option<&UserId> {
+        (!self.scope.is_limited()).then_some(&self.user)
+    }
+
     fn track_deletions<'a>(&mut self, events: impl Iterator<Item = &'a Event>) {
         for file in events.filter_map(|event| event.deletion_for(&self.user)) {
             if self.deleted.len() == DELETED_MAX {
@@ -118,6 +126,10 @@ impl UserVisibility {
 
     /// Returns the subset of `files` that the user may see.
     async fn visible<'a>(&self, files: impl Iterator<Item = &'a FileId>) -> Result<BTreeSet<FileId>, StoreError> {
+        if self.scope.is_limited() {
+            let named = self.store.names_of(self.user.clone(), files.cloned().collect()).await?.into_iter();
+            return Ok(named.filter(|(_, name)| self.scope.includes(&self.user, name)).map(|(file, _)| file).collect());
+        }
         let (deleted, others): (BTreeSet<_>, BTreeSet<_>) =
             files.cloned().partition(|file| self.deleted.contains(file));
         let mut visible = self.store.visible_of(others, self.user.clone()).await?;
@@ -131,7 +143,7 @@ impl UserVisibility {
 pub(crate) enum RecordedVisibility {
     All,
     /// Events about these files, events addressed to this user, and events unrelated to files.
-    User(BTreeSet<FileId>, UserId),
+    User(BTreeSet<FileId>, Option<UserId>),
 }
 
 impl RecordedVisibility {
@@ -139,7 +151,7 @@ impl RecordedVisibility {
     pub(crate) fn is_visible(&self, event: &Event) -> bool {
         match self {
             Self::All => true,
-            Self::User(files, user) => !redact_event(event, files, user).is_hidden(),
+            Self::User(files, user) => !redact_event(event, files, user.as_ref()).is_hidden(),
         }
     }
 
@@ -147,16 +159,16 @@ impl RecordedVisibility {
     pub(crate) fn redact(&self, entries: Vec<Entry>) -> Vec<Entry> {
         match self {
             Self::All => entries,
-            Self::User(files, user) => entries.iter().map(|entry| redact(entry, files, user)).collect(),
+            Self::User(files, user) => entries.iter().map(|entry| redact(entry, files, user.as_ref())).collect(),
         }
     }
 }
 
 /// Redacts an entry for `user`, who may see `files`. The entry itself is kept so that sequence numbers have no gaps.
-fn redact(entry: &Entry, files: &BTreeSet<FileId>, user: &UserId) -> Entry {
+fn redact(entry: &Entry, files: &BTreeSet<FileId>, user: Option<&UserId>) -> Entry {
     Entry { event: redact_event(&entry.event, files, user), ..*entry }
 }
 
-fn redact_event(event: &Event, files: &BTreeSet<FileId>, user: &UserId) -> Event {
-    event.seen(|file| files.contains(file) || event.is_for(user))
+fn redact_event(event: &Event, files: &BTreeSet<FileId>, user: Option<&UserId>) -> Event {
+    event.seen(|file| files.contains(file) || user.is_some_and(|user| event.is_for(user)))
 }

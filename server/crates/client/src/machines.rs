@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use shared::format::{self, counted, printable};
 use shared::wire::deploy_status::{Disk, MachineDetailsOut};
 use shared::wire::fleet::{MachineCounts, MachineOut};
+use shared::wire::labels::Labels;
 
 use crate::client::Client;
 use crate::error::ClientError;
@@ -23,7 +24,7 @@ const MAX_CONDITIONS: usize = 20;
 /// # Errors
 /// Fails if `out` cannot be written.
 pub fn print(machines: Vec<MachineOut>, json: bool, out: &mut impl Write) -> io::Result<()> {
-    let without_disks = |machine| MachineDetailsOut { machine, disks: Vec::new() };
+    let without_disks = |machine| MachineDetailsOut { machine, disks: Vec::new(), labels: Labels::default() };
     print_details(machines.into_iter().map(without_disks).collect(), json, out)
 }
 
@@ -43,7 +44,8 @@ pub fn print_details(mut machines: Vec<MachineDetailsOut>, json: bool, out: &mut
     machines.sort_by_key(|MachineDetailsOut { machine, .. }| {
         (machine.state, machine.files_failed == 0 && machine.conditions.is_empty(), machine.rejected_updates == 0)
     });
-    let header = ["NAME", "STATE", "LAST SEEN", "ID", "ADDRESS", "VERSION", "FREE", "BEHIND", "NOTES"];
+    let labels = if machines.iter().all(|machine| machine.labels.is_empty()) { "" } else { "LABELS" };
+    let header = ["NAME", "STATE", "LAST SEEN", "ID", "ADDRESS", "VERSION", "FREE", "BEHIND", labels, "NOTES"];
     let now = Timestamp::now();
     let rows = [header.map(str::to_owned)].into_iter().chain(machines.iter().map(|machine| row(machine, now)));
     align(rows).iter().try_for_each(|line| writeln!(out, "{line}"))?;
@@ -130,7 +132,7 @@ fn find<'a>(machines: &'a [MachineOut], name: &str) -> Result<&'a MachineOut, St
     Err(format!("{problem}; did you mean {}?", names.join(" or ")))
 }
 
-fn row(MachineDetailsOut { machine, disks }: &MachineDetailsOut, now: Timestamp) -> [String; 9] {
+fn row(MachineDetailsOut { machine, disks, labels }: &MachineDetailsOut, now: Timestamp) -> [String; 10] {
     let or_dash = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
     let ago =
         |time: Timestamp| format!("{} ago", format::age(now.duration_since(time).as_secs().try_into().unwrap_or(0)));
@@ -143,6 +145,7 @@ fn row(MachineDetailsOut { machine, disks }: &MachineDetailsOut, now: Timestamp)
         or_dash(machine.version.clone()),
         or_dash(describe_disks(disks).or_else(|| machine.free_bytes.map(format::bytes))),
         or_dash(machine.files_behind.map(|count| count.to_string())),
+        labels.to_string(),
         notes(machine),
     ]
 }

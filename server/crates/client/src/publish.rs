@@ -31,6 +31,7 @@ pub mod releases;
 mod retry;
 mod rollback;
 pub mod rollout;
+mod secrets;
 
 /// Number of versions among which `rollback` looks for its default target.
 const MAX_ROLLBACK_DEPTH: usize = 10_000;

@@ -18,7 +18,8 @@ pub(crate) fn align<const N: usize>(rows: impl IntoIterator<Item = [String; N]>)
         }
     }
     let line = |row: &[String; N]| {
-        let cells: Vec<_> = row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}")).collect();
+        let columns = row.iter().zip(widths).filter(|(_, width)| *width > 0);
+        let cells: Vec<_> = columns.map(|(cell, width)| format!("{cell:width$}")).collect();
         cells.join("  ").trim_end().to_owned()
     };
     rows.iter().map(line).collect()

@@ -299,6 +299,16 @@ impl Deployer {
         self.change(|candidates| candidates.stored(update, blob_dir));
     }
 
+    /// Records whether the machine may read a confidential file, or with `None`, that the file is not confidential.
+    #[doc(hidden)]
+    pub fn set_confidential(&self, file: &FileId, is_reader: Option<bool>) {
+        let confidential = &mut self.candidates.lock().confidential;
+        match is_reader {
+            Some(is_reader) => confidential.insert(file.clone(), is_reader),
+            None => confidential.remove(file),
+        };
+    }
+
     #[doc(hidden)]
     pub fn merge_signed(&self, signed: &SignedUpdate) {
         self.change(|candidates| candidates.signed(signed));

@@ -106,6 +106,12 @@ impl Exporter {
         self.change(|desired| desired.merge(&signed.update, publisher, None));
     }
 
+    /// Records whether the machine may read a confidential file, or with `None`, that the file is not confidential.
+    #[doc(hidden)]
+    pub fn set_confidential(&self, update: &FileUpdate, is_reader: Option<bool>) {
+        self.change(|desired| desired.set_confidential(&update.file, is_reader));
+    }
+
     #[doc(hidden)]
     pub fn set_trust(&self, trust: Trust) {
         self.desired.lock().trust = trust;

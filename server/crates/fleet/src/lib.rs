@@ -33,6 +33,7 @@ use shared::gossip::io::NodeEvent;
 use shared::gossip::trust::Trust;
 use shared::ids::{PeerId, Version};
 use shared::wire::fleet::{MachineCounts, MachineOut, MachineState, RolloutCounts, RolloutOut};
+use shared::wire::labels::Labels;
 use shared::wire::roster::MachineSource;
 use shared::wire::signed::SignedUpdate;
 use shared::wire::update::FileUpdate;
@@ -253,6 +254,19 @@ impl Fleet {
             NodeEvent::NeighbourDown { peer, .. } => self.0.roster.lock().set_neighbour(*peer, None),
             _ => {}
         }
+    }
+
+    /// Learns who may read a confidential version, before the version itself. `None` for an update that ends such
+    /// versions. Internal.
+    #[doc(hidden)]
+    pub fn learn_readers(&self, update: &FileUpdate, readers: Option<Labels>) {
+        self.0.roster.lock().set_readers(update, readers);
+    }
+
+    /// Returns the labels with which a machine last reported. Internal.
+    #[doc(hidden)]
+    pub fn labels(&self, machine: PeerId) -> Labels {
+        self.0.roster.lock().machines().get(&machine).and_then(|machine| machine.labels.clone()).unwrap_or_default()
     }
 
     /// Sets the publishers whose versions replace all others.

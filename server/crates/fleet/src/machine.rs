@@ -11,9 +11,11 @@ use shared::format::printable;
 use shared::ids::{FileId, PeerId, UserId, Version};
 use shared::wire::deploy_status::Disk;
 use shared::wire::fleet::{MachineOut, MachineState, MachineView};
+use shared::wire::labels::Labels;
 use shared::wire::roster::{MachineSource, StoredMachine};
 use shared::wire::status::{MachineInfo, NameKey, Phase};
 use shared::wire::trial::{FromServer, Order, Progress, RolloutId};
+use shared::wire::update::FileUpdate;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -22,6 +24,7 @@ use crate::versions::VersionIndex;
 
 /// Number of most recent timings per machine that survive a restart.
 const STORED_TIMINGS: usize = 32;
+const RELEASES_WITHOUT_READERS: [&str; 2] = ["0.1.", "0.2."];
 
 #[derive(Debug)]
 pub(crate) struct Machine {
@@ -33,6 +36,8 @@ pub(crate) struct Machine {
     pub(crate) name: String,
     /// The cluster member that issued the peer's certificate.
     pub(crate) member: Option<PeerId>,
+    /// The labels of that member. `None` until the machine has reported.
+    pub(crate) labels: Option<Labels>,
     pub(crate) state: MachineState,
     /// When the machine entered its state, or was loaded from the database.
     pub(crate) state_since: Instant,
@@ -98,6 +103,7 @@ impl Machine {
             filter: None,
             name: String::new(),
             member: None,
+            labels: None,
             state: MachineState::Offline,
             state_since: Instant::now(),
             was_online: false,
@@ -177,6 +183,23 @@ impl Machine {
         self.filter.as_ref().is_none_or(|filter| filter.matches(name)) || self.deploys(owner, name)
     }
 
+    /// Explains why the machine cannot read a confidential name, if that is known.
+    pub(crate) fn exclusion(&self, readers: Option<&Labels>) -> Option<String> {
+        let readers = readers?;
+        if self.source == MachineSource::Local {
+            return Some("not a reader: a server's own peers never read confidential names".to_owned());
+        }
+        let is_old = RELEASES_WITHOUT_READERS.iter().any(|release| self.info.version.starts_with(release));
+        let too_old = is_old.then(|| "not a reader: confidential names need release 0.3.0 or later".to_owned());
+        self.labels.as_ref().and_then(|labels| labels.exclusion(readers)).or(too_old)
+    }
+
+    pub(crate) fn is_expected_for(&self, file: &FileUpdate, index: &VersionIndex) -> bool {
+        let owner = file.owner.as_ref();
+        let is_excluded = self.exclusion(index.readers(&file.file)).is_some();
+        if is_excluded { self.deploys(owner, &file.name) } else { self.selects(owner, &file.name) }
+    }
+
     pub(crate) fn deploys(&self, owner: Option<&UserId>, name: &str) -> bool {
         let deployments = &self.info.deployments;
         !deployments.is_empty() && owner.is_some_and(|owner| deployments.contains(&name_key(owner, name)))
@@ -195,7 +218,7 @@ impl Machine {
         let unreported = self.files.unreported(index);
         let unreported = if self.filter.is_some() {
             let files = unreported.iter().filter_map(|position| index.latest_at(position));
-            u32::try_from(files.filter(|file| self.selects(file.owner.as_ref(), &file.name)).count())
+            u32::try_from(files.filter(|file| self.is_expected_for(file, index)).count())
         } else {
             u32::try_from(unreported.len())
         };

@@ -8,6 +8,7 @@ use shared::format::{self, printable};
 use shared::ids::{FileId, PeerId, UserId, Version};
 use shared::wire::deploy_status::{DeployCondition, UNKNOWN_NAME_DETAIL};
 use shared::wire::fleet::{MachineCondition, MachineState, RolloutCounts, RolloutMachine, RolloutState};
+use shared::wire::labels::Labels;
 use shared::wire::release_status::ReleaseState;
 use shared::wire::roster::MachineSource;
 use shared::wire::status::{Phase, Revision};
@@ -33,6 +34,8 @@ pub(crate) struct Rollout<'a> {
     pub(crate) file: &'a FileId,
     pub(crate) owner: Option<&'a UserId>,
     pub(crate) name: &'a str,
+    /// The selector of a confidential name.
+    pub(crate) readers: Option<&'a Labels>,
     pub(crate) revision: Revision,
     pub(crate) size_bytes: u64,
     pub(crate) slots: &'a [Slot],
@@ -52,13 +55,15 @@ struct Assessment<'a> {
     is_conflict: bool,
     /// Whether the machine currently has the complete content.
     holds: bool,
+    /// Why the machine cannot read a confidential name.
+    exclusion: Option<String>,
 }
 
 impl Rollout<'_> {
     pub(crate) fn counts(&self, machines: &BTreeMap<PeerId, Machine>) -> RolloutCounts {
         let mut counts = RolloutCounts::default();
         for (id, machine) in machines {
-            let Assessment { state, reported, other, is_conflict, holds } = self.assess(id, machine);
+            let Assessment { state, reported, other, is_conflict, holds, .. } = self.assess(id, machine);
             counts.add(state);
             if machine.is_online() && !is_conflict {
                 counts.reached += u32::from(reported.is_some() || other.is_some() || holds);
@@ -82,7 +87,11 @@ impl Rollout<'_> {
             Some(held_bytes) => machine.info.stores_content && *held_bytes == self.size_bytes,
             None => other.is_none() && phase.is_some_and(|phase| machine.holds(phase)),
         };
+        let exclusion = machine.exclusion(self.readers);
+        let holds = holds && exclusion.is_none();
         let state = match phase {
+            _ if exclusion.is_some() && machine.deploys(self.owner, self.name) => RolloutState::Failed,
+            _ if exclusion.is_some() => RolloutState::Skipped,
             Some(Phase::Skipped) => RolloutState::Skipped,
             None if !machine.selects(self.owner, self.name) => RolloutState::Skipped,
             Some(_) if other.is_none() && machine.is_retrying(self.file) => RolloutState::Fetching,
@@ -96,7 +105,7 @@ impl Rollout<'_> {
             None if machine.source == MachineSource::Legacy => RolloutState::Legacy,
             _ => RolloutState::Pending,
         };
-        Assessment { state, reported, other, is_conflict, holds }
+        Assessment { state, reported, other, is_conflict, holds, exclusion }
     }
 
     /// Returns the state of a machine that deploys the name, or `None` if the name refers to another file there.
@@ -171,6 +180,7 @@ impl Rollout<'_> {
         let deploys = machine.deploys(self.owner, self.name);
         match assessment.state {
             RolloutState::Failed => error(assessment).unwrap_or_default().lines().take(1).collect(),
+            _ if assessment.exclusion.is_some() => assessment.exclusion.clone().unwrap_or_default(),
             RolloutState::Offline => match error(assessment).as_deref().and_then(|error| error.lines().next()) {
                 Some(reason) => format!("{}; last error: {reason}", absence(machine)),
                 None => absence(machine),
@@ -217,6 +227,9 @@ fn is_unknown_name(condition: &MachineCondition) -> bool {
 }
 
 fn error(assessment: &Assessment<'_>) -> Option<String> {
+    if let Some(exclusion) = &assessment.exclusion {
+        return (assessment.state == RolloutState::Failed).then(|| exclusion.clone());
+    }
     if let Some(other) = assessment.other.filter(|_| assessment.is_conflict) {
         return Some(format!("has a conflicting v{} that is not in this server's catalogue", other.version));
     }

@@ -28,6 +28,7 @@ use shared::wire::census::Record;
 use shared::wire::condition::Condition;
 use shared::wire::event::Event;
 use shared::wire::fleet::{MachineOut, RolloutCounts, RolloutOut};
+use shared::wire::labels::Labels;
 use shared::wire::roster::MachineSource;
 use shared::wire::status::{Rejections, Revision};
 use shared::wire::update::FileUpdate;
@@ -106,6 +107,10 @@ impl Roster {
 
     pub(crate) fn set_trust(&mut self, trust: Trust) {
         self.index.trust = trust;
+    }
+
+    pub(crate) fn set_readers(&mut self, update: &FileUpdate, readers: Option<Labels>) {
+        self.index.set_readers(update, readers);
     }
 
     /// Indexes a version that a peer in this process has. If `is_new`, the event stream follows its rollout.
@@ -206,7 +211,7 @@ impl Roster {
     }
 
     pub(crate) fn position(&self, file: &FileRecord) -> Option<u32> {
-        self.index.position(&file.id, Revision::new(file.version, file.content))
+        self.index.position(&file.id, self.index.revision(file))
     }
 
     fn rollout_of<'a>(&'a self, file: &'a FileRecord, latest: Version, legacy: &'a LegacyProbes) -> Rollout<'a> {
@@ -220,12 +225,13 @@ impl Roster {
                 (has_newer && overview.conditions.contains_key(&Condition::CatalogueBehind))
                     || overview.files.get(&file.id).is_some_and(|view| view.is_foreign(latest))
             });
-        let revision = pruned.map_or_else(|| Revision::new(file.version, file.content), |slot| slot.revision);
+        let revision = pruned.map_or_else(|| self.index.revision(file), |slot| slot.revision);
         let highest_signed = self.index.signed_version(&file.id).map(|signed| signed.max(latest));
         Rollout {
             file: &file.id,
             owner: Some(&file.owner),
             name: &file.name,
+            readers: self.index.readers(&file.id),
             revision,
             size_bytes: file.size_bytes,
             slots,

@@ -10,6 +10,7 @@ use grapevine_net::pki::certificates::{LeafKind, Member};
 use shared::ids::PeerId;
 use shared::wire::deploy_status::{DeployReport, Details, Extended};
 use shared::wire::fleet::MachineState;
+use shared::wire::labels::Labels;
 use shared::wire::status::{Digests, Hello, MAX_DEPLOYMENTS, OFFLINE_AFTER, Report, ServerMessage};
 use shared::wire::trial::{FromMachine, FromServer};
 use tokio::sync::mpsc;
@@ -18,6 +19,7 @@ use tracing::{debug, warn};
 
 use crate::Fleet;
 use crate::link::{Link, LinkError};
+use crate::roster::Roster;
 pub use crate::roster::reports::Refusal;
 use crate::roster::reports::Ticket;
 
@@ -46,10 +48,15 @@ impl Session {
         fleet: &Fleet,
         hello: Hello,
         remote: Option<IpAddr>,
-        member: Option<PeerId>,
+        member: Option<(PeerId, Labels)>,
         requests: mpsc::Sender<FromServer>,
     ) -> Result<(Self, Digests), Refusal> {
-        let (ticket, digests) = fleet.update(|roster| roster.connect(hello, remote, member))?;
+        let (member, labels) = member.unzip();
+        let connect = |roster: &mut Roster| {
+            let connected = roster.connect(hello, remote, member);
+            connected.inspect(|(ticket, _)| roster.set_labels(*ticket, labels.unwrap_or_default()))
+        };
+        let (ticket, digests) = fleet.update(connect)?;
         Ok((Self { fleet: fleet.clone(), ticket, requests }, digests))
     }
 
@@ -94,7 +101,8 @@ enum SessionError {
 
 /// Receives a remote machine's reports until the connection ends.
 pub(crate) async fn serve(fleet: Fleet, connection: Connection) {
-    let (remote, member) = (connection.remote(), connection.member());
+    let remote = connection.remote();
+    let member = connection.member().map(|member| (member, connection.clearance().labels));
     let Ok(mut link) = Link::accept(connection).await else { return };
     let Err(error) = receive_reports(&fleet, &mut link, remote, member).await else { return };
     let reason = explain(&error);
@@ -118,21 +126,21 @@ async fn receive_reports(
     fleet: &Fleet,
     link: &mut Link,
     remote: SocketAddr,
-    member: Option<Member>,
+    member: Option<(Member, Labels)>,
 ) -> Result<(), SessionError> {
     let _permit = fleet.0.connections.try_acquire().map_err(|_exhausted| SessionError::Busy)?;
     link.send(&ServerMessage::Welcome { server: fleet.server() }).await?;
     let Extended::Released(Extended::Released(Report::Hello(hello))) = receive(link, HELLO_TIMEOUT).await? else {
         return Err(Refusal::OutOfSequence.into());
     };
-    if let Some(mismatch) = member.and_then(|member| member.disagrees(hello.peer, LeafKind::Peer)) {
+    if let Some(mismatch) = member.as_ref().and_then(|(member, _)| member.disagrees(hello.peer, LeafKind::Peer)) {
         return Err(SessionError::Identity(mismatch));
     }
     if hello.cluster != *fleet.0.config.cluster.name() {
         return Err(SessionError::Identity("the machine belongs to a different cluster"));
     }
     let (sender, mut requests) = mpsc::channel(MAX_DEPLOYMENTS);
-    let member = member.map(|member| member.machine);
+    let member = member.map(|(member, labels)| (member.machine, labels));
     let (session, digests) = Session::open(fleet, hello, Some(remote.ip()), member, sender)?;
     link.send(&ServerMessage::Sync(digests)).await?;
     let mut heard_at = Instant::now();

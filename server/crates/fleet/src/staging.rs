@@ -60,8 +60,8 @@ impl Fleet {
 
     /// Returns whether an online machine could try a candidate for the name.
     #[doc(hidden)]
-    pub fn can_stage(&self, name: NameKey) -> bool {
-        !self.0.roster.lock().observations(name, None).online.is_empty()
+    pub fn can_stage(&self, name: NameKey, file: Option<&FileId>) -> bool {
+        !self.0.roster.lock().observations(name, file, None).online.is_empty()
     }
 
     /// Returns the number of machines that deploy a rollout's name, and the online machines that wait for its promotion.
@@ -71,8 +71,9 @@ impl Fleet {
     }
 
     fn observations(&self, Rollout { candidate, .. }: &Rollout) -> Observations {
-        let rollout = Some((&candidate.update.file, candidate.rollout));
-        key_of(&candidate.update).map(|key| self.0.roster.lock().observations(key, rollout)).unwrap_or_default()
+        let observe =
+            |key| self.0.roster.lock().observations(key, Some(&candidate.update.file), Some(candidate.rollout));
+        key_of(&candidate.update).map(observe).unwrap_or_default()
     }
 
     /// Returns whether there is nothing to do until a machine reports or a rollout begins.
@@ -89,7 +90,7 @@ impl Fleet {
             }
             stepped.push((rollout, now_ms));
         }
-        let open = stepped.iter().filter(|(rollout, _)| rollout.is_open());
+        let open = stepped.iter().filter(|(rollout, _)| rollout.is_open() && self.0.roster.lock().knows_base(rollout));
         let entries: Vec<_> =
             open.filter_map(|(rollout, _)| rollout.candidate.transfer_entry().map(Arc::new)).collect();
         self.0.candidates.send_if_modified(|known| std::mem::replace(known, entries) != *known);

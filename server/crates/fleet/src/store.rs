@@ -11,7 +11,7 @@ use grapevine_storage::sqlite::connections::uri;
 use grapevine_storage::sqlite::quarantine::quarantine;
 use rusqlite::{Connection, ErrorCode, OpenFlags, params};
 use shared::ids::{FileId, PeerId, Version};
-use shared::wire::roster::StoredMachine;
+use shared::wire::roster::LabelledMachine;
 use shared::wire::status::Revision;
 use tracing::warn;
 
@@ -78,14 +78,15 @@ pub(crate) struct Changes {
 
 #[derive(Debug)]
 enum Row {
-    Machine(Box<StoredMachine>, Vec<u8>),
+    Machine(Box<LabelledMachine>, Vec<u8>),
     Forgotten(u64),
     Absent,
 }
 
 impl Changes {
     pub(crate) fn set_machine(&mut self, id: PeerId, machine: Option<&Machine>, forgotten_ms: Option<u64>) {
-        let row = machine.map(|machine| Row::Machine(Box::new(machine.stored()), machine.files.encode_phases()));
+        let record = |machine: &Machine| LabelledMachine { machine: machine.stored(), labels: machine.labels.clone() };
+        let row = machine.map(|machine| Row::Machine(Box::new(record(machine)), machine.files.encode_phases()));
         self.machines.insert(id, row.or(forgotten_ms.map(Row::Forgotten)).unwrap_or(Row::Absent));
     }
 }
@@ -171,10 +172,13 @@ fn load(path: &Path) -> Result<Loaded, StoreError> {
         Ok(())
     })?;
     for_each_row(&connection, "SELECT id, record, phases FROM machines", |row| {
-        let record = serde_json::from_str(&row.get::<_, String>(1)?).map_err(StoreError::damaged)?;
+        let LabelledMachine { machine, labels } =
+            LabelledMachine::decode(&row.get::<_, String>(1)?).map_err(StoreError::damaged)?;
         let mut files = FileStates::decode_phases(&row.get::<_, Vec<u8>>(2)?).map_err(StoreError::damaged)?;
         files.remove_from(loaded.index.next_position());
-        loaded.machines.insert(PeerId(row.get(0)?), Machine::restore(record, files));
+        let mut machine = Machine::restore(machine, files);
+        machine.labels = labels;
+        loaded.machines.insert(PeerId(row.get(0)?), machine);
         Ok(())
     })?;
     for_each_row(&connection, "SELECT id, at_ms FROM forgotten", |row| {

@@ -4,9 +4,11 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use grapevine_storage::store::metadata::FileRecord;
 use roaring::RoaringBitmap;
 use shared::gossip::trust::{Publisher, Trust};
 use shared::ids::{FileId, Version};
+use shared::wire::labels::Labels;
 use shared::wire::status::{DigestKey, Digests, Phase, Revision};
 use shared::wire::update::FileUpdate;
 
@@ -38,6 +40,8 @@ pub(crate) struct IndexedFile {
     latest: Option<(Arc<FileUpdate>, u32)>,
     /// The signer of `latest`.
     publisher: Publisher,
+    /// The selector of a confidential file, and the version at which it was last set or removed.
+    readers: Option<Box<(Version, Option<Labels>)>>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -109,6 +113,23 @@ impl VersionIndex {
         slots.reserve_exact(1);
         slots.insert(index, Slot { position, revision, key });
         self.next = self.next.max(position.saturating_add(1));
+    }
+
+    /// Ignores a peer that lags behind another.
+    pub(crate) fn set_readers(&mut self, update: &FileUpdate, readers: Option<Labels>) {
+        let known = &mut self.files.entry(update.file.clone()).or_default().readers;
+        if known.as_ref().is_none_or(|known| known.0 <= update.version) {
+            *known = Some(Box::new((update.version, readers)));
+        }
+    }
+
+    pub(crate) fn readers(&self, file: &FileId) -> Option<&Labels> {
+        self.files.get(file)?.readers.as_ref()?.1.as_ref()
+    }
+
+    /// Returns the revision under which machines report a version. That of a confidential one has no hash.
+    pub(crate) fn revision(&self, file: &FileRecord) -> Revision {
+        Revision::new(file.version, file.content.filter(|_| self.readers(&file.id).is_none()))
     }
 
     pub(crate) fn slots(&self, file: &FileId) -> &[Slot] {

@@ -35,6 +35,7 @@ use crate::connection::codec::Codec;
 use crate::connection::tls_session::Session;
 use crate::dial::{self, HostPort, Resolver};
 use crate::pki::certificates::{LeafKind, Member};
+use crate::pki::clearance::Clearance;
 use crate::pki::credentials::{Credentials, ENROLMENT_ALPN, TlsContext};
 use crate::pki::enrolment::Applicant;
 
@@ -222,7 +223,12 @@ impl Connection {
 
     /// Returns whether the remote machine's certificate has the role `api`. Always false without TLS.
     pub fn is_api_member(&self) -> bool {
-        self.session.as_ref().is_some_and(|session| session.is_api_member())
+        self.clearance().is_server
+    }
+
+    #[doc(hidden)]
+    pub fn clearance(&self) -> Clearance {
+        self.session.as_ref().map(|session| session.clearance()).unwrap_or_default()
     }
 
     /// Makes the connection fail once sent data stays unacknowledged for `limit` (`TCP_USER_TIMEOUT`). Best effort: the

@@ -25,6 +25,7 @@ use rustix::system::uname;
 use shared::gossip::signatures::Verifier;
 use shared::ids::{ClusterName, PeerId};
 use shared::wire::enrolment::{Admission, Invitation, Role, Status};
+use shared::wire::labels::Labels;
 use shared::wire::signed::Signature;
 use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
@@ -44,6 +45,8 @@ pub mod admin;
 pub mod authority;
 pub mod backup;
 pub mod certificates;
+#[doc(hidden)]
+pub mod clearance;
 pub mod credentials;
 pub mod enrolment;
 pub mod invitation;
@@ -202,6 +205,12 @@ impl Cluster {
     /// Subscribes to changes of [`Self::peers`]. Returns `None` in an unauthenticated cluster.
     pub fn watch_peers(&self) -> Option<watch::Receiver<Vec<HostPort>>> {
         self.member.as_ref().map(|member| member.peers.subscribe())
+    }
+
+    /// Watches the labels of this machine's certificate. Returns `None` in an unauthenticated cluster. Internal.
+    #[doc(hidden)]
+    pub fn labels(&self) -> Option<watch::Receiver<Labels>> {
+        self.member.as_ref().map(|member| member.machine.labels.subscribe())
     }
 
     /// Waits until a dialled peer presents a certificate from an unknown CA, and returns the addresses of such peers.
@@ -409,7 +418,7 @@ fn enrol_self(dir: &Path, cluster: &ClusterName, role: Role, peers: Vec<String>)
         Authority::load(&cluster_dir, cluster)?.ok_or_else(|| ClusterError::NoAuthority(cluster.clone()))?;
     let admission = authority.sign(role, key.public()).map_err(|error| ClusterError::File(dir.join(DIR), error))?;
     authority
-        .register(key.peer(), role, &host_name(), String::new(), false)
+        .register(key.peer(), role, &host_name(), String::new(), false, None)
         .map_err(|error| ClusterError::File(cluster_dir, error))?;
     save_admission(dir, &Admission { peers, ..admission })?;
     Ok(key.peer())
@@ -492,6 +501,16 @@ pub fn requires_signatures(dir: &Path) -> Result<bool, ClusterError> {
     Ok(list.map_err(failed)?.machines.contains(&RESERVED_ID)
         || signature_policy::is_recorded(&cluster_dir).map_err(failed)?
         || certificates::requires_signatures(&credentials::machine_certificate(&admission)?))
+}
+
+/// Returns the labels of the certificate in the data directory `dir`. Blocking. Internal.
+///
+/// # Errors
+/// Fails if the membership files are unreadable.
+#[doc(hidden)]
+pub fn labels(dir: &Path) -> Result<Labels, ClusterError> {
+    let Some((_key, admission, _authority)) = load_membership(dir)? else { return Ok(Labels::default()) };
+    Ok(certificates::labels(&credentials::machine_certificate(&admission)?))
 }
 
 /// Returns the path of `member.json`, the last file written when credentials change.

@@ -12,11 +12,12 @@ use shared::gossip::signatures::Verifier;
 use shared::gossip::stats::Stats;
 use shared::gossip::trust::Trust;
 use shared::wire::event::PeerState;
-use shared::wire::signed::SignedUpdate;
+use shared::wire::seal::{Opening, Seal};
+use shared::wire::signed::{Signature, SignedUpdate};
 use shared::wire::update::FileUpdate;
 
 use crate::peer::PeerError;
-use crate::peer::observer::{Observer, PeerEndpoint};
+use crate::peer::observer::{Observer, PeerEndpoint, Restriction};
 use crate::transfer::events::{ContentEvent, is_disk_problem};
 
 impl Observer for Exporter {
@@ -40,6 +41,17 @@ impl Observer for Exporter {
 
     fn signed(&self, signed: &SignedUpdate) {
         self.merge_signed(signed);
+    }
+
+    fn confidential(&self, update: &Arc<FileUpdate>, restriction: Option<&Restriction>) {
+        self.set_confidential(update, restriction.map(|restriction| restriction.exclusion.is_none()));
+    }
+
+    fn opened(&self, update: &Arc<FileUpdate>, _seal: (&Seal, Opening), signature: Option<&Signature>) {
+        self.merge([update], None);
+        if let Some(signature) = signature.cloned() {
+            self.merge_signed(&SignedUpdate { update: Arc::clone(update), signature });
+        }
     }
 
     fn content(&self, _at: PeerEndpoint, event: &ContentEvent) {
@@ -77,6 +89,17 @@ impl Observer for Deployer {
             for update in updates {
                 self.merge_stored(update, dir);
             }
+        }
+    }
+
+    fn confidential(&self, update: &Arc<FileUpdate>, restriction: Option<&Restriction>) {
+        self.set_confidential(&update.file, restriction.map(|restriction| restriction.exclusion.is_none()));
+    }
+
+    fn opened(&self, update: &Arc<FileUpdate>, _seal: (&Seal, Opening), signature: Option<&Signature>) {
+        self.merge(update);
+        if let Some(signature) = signature.cloned() {
+            self.merge_signed(&SignedUpdate { update: Arc::clone(update), signature });
         }
     }
 

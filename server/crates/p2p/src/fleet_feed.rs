@@ -16,10 +16,11 @@ use shared::gossip::trust::Trust;
 use shared::wire::event::PeerState;
 use shared::wire::fleet::MachineState;
 use shared::wire::signed::SignedUpdate;
+use shared::wire::update::FileUpdate;
 use tracing::warn;
 
 use crate::peer::PeerError;
-use crate::peer::observer::{Observer, PeerEndpoint};
+use crate::peer::observer::{Observer, PeerEndpoint, Restriction};
 use crate::transfer::blob_client::{BlobClient, BlobClientError, client_identity};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
@@ -37,6 +38,10 @@ impl Observer for Fleet {
     fn stopped(&self, _at: PeerEndpoint, _state: PeerState, _stats: &Stats) {}
 
     fn state_was_damaged(&self, _quarantined: &Path, _cause: &PeerError) {}
+
+    fn confidential(&self, update: &Arc<FileUpdate>, restriction: Option<&Restriction>) {
+        self.learn_readers(update, restriction.map(|restriction| restriction.seal.readers.clone()));
+    }
 
     fn trust_changed(&self, verifier: &Arc<dyn Verifier>) {
         self.set_trust(Trust::new(Arc::clone(verifier)));

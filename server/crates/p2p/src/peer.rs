@@ -36,6 +36,7 @@ use crate::transfer::TransferConfig;
 
 pub mod actor;
 mod conditions;
+mod confidential;
 pub mod conn;
 mod delivery;
 mod dialling;

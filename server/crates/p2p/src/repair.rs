@@ -16,6 +16,7 @@ use shared::backoff::Backoff;
 use shared::ids::{ContentHash, ManifestHash, PeerId};
 use shared::rng::Rng;
 use shared::wire::directory;
+use shared::wire::labels::Labels;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
@@ -76,9 +77,10 @@ impl Repairer {
     /// Tries each reachable peer in turn. Returns whether the blob was repaired.
     async fn repair(&self, content: ContentHash) -> bool {
         let Ok(Some(manifest)) = self.store.manifest_of(content).await else { return false };
+        let Ok(readers) = self.store.readers_of_content(content).await else { return false };
         let peers = self.hub.read(|overview| overview.reachable().collect::<Vec<_>>());
         for (peer, addr) in peers {
-            match self.fetch(manifest, peer, addr).await {
+            match self.fetch(manifest, &readers, peer, addr).await {
                 Ok(()) => {
                     info!(%content, "repaired a missing or corrupt blob from peer {}", peer.short());
                     return true;
@@ -91,9 +93,16 @@ impl Repairer {
         false
     }
 
-    async fn fetch(&self, manifest: ManifestHash, peer: PeerId, addr: SocketAddr) -> Result<(), RepairError> {
+    async fn fetch(
+        &self,
+        manifest: ManifestHash,
+        readers: &[Labels],
+        peer: PeerId,
+        addr: SocketAddr,
+    ) -> Result<(), RepairError> {
         let query = async {
-            let mut client = BlobClient::open(addr, peer, &blob_client::client_identity(&self.cluster)?).await?;
+            let client = BlobClient::open(addr, peer, &blob_client::client_identity(&self.cluster)?).await?;
+            let mut client = client.cleared_for(readers)?;
             let manifest = client.manifest(manifest).await?;
             let is_complete = client.held_bytes(&manifest).await? == manifest.size_bytes();
             if is_complete { Ok((client, manifest)) } else { Err(BlobClientError::Lacks) }

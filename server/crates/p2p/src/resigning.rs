@@ -13,6 +13,7 @@ use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
 use shared::backoff::Backoff;
 use shared::rng::Rng;
+use shared::wire::seal::public_view;
 use shared::wire::signed::SignedUpdate;
 use shared::wire::update::FileUpdate;
 use tokio::time::timeout;
@@ -64,9 +65,9 @@ pub async fn authentic_entries(supervisor: &Supervisor) -> Option<Vec<Arc<FileUp
     if stale.is_empty() {
         return Some(trusted);
     }
-    let entries = stale.iter().map(|signed| &signed.update).chain(&trusted);
-    let by_file: BTreeMap<_, _> = entries.map(|update| (&update.file, update)).collect();
-    Some(by_file.into_values().cloned().collect())
+    let entries = stale.iter().map(|signed| public_view(&signed.update)).chain(trusted);
+    let by_file: BTreeMap<_, _> = entries.map(|update| (update.file.clone(), update)).collect();
+    Some(by_file.into_values().collect())
 }
 
 async fn resign(store: &Store, supervisor: &Supervisor) -> Result<(), ResignError> {

@@ -21,6 +21,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::fault_injection::InjectedFaults;
+use crate::transfer::access::Access;
 use crate::transfer::actor::Actor;
 use crate::transfer::events::{Listeners, Reporter};
 use crate::transfer::mailbox::Mailbox;
@@ -30,6 +31,7 @@ use crate::transfer::shared_blobs::SharedBlobs;
 pub use grapevine_base::throttle;
 pub use grapevine_base::transfer_policy::{Follow, TransferPolicy};
 
+mod access;
 mod actor;
 mod announce;
 pub mod blob_client;
@@ -55,6 +57,7 @@ pub mod scrub;
 mod session;
 pub mod shared_blobs;
 mod space_budget;
+pub(crate) mod unsealer;
 mod uplink;
 mod verifier;
 mod writer;
@@ -76,6 +79,7 @@ pub struct TransferConfig {
 #[derive(Debug, Clone)]
 pub struct Transfer {
     mailbox: Arc<Mailbox>,
+    pub(crate) access: Arc<Access>,
 }
 
 /// Rejects a transfer connection to a metadata-only peer with a goodbye message.
@@ -118,7 +122,7 @@ impl Transfer {
         let runtime = config.runtime.clone();
         let hello = session::hello(me.peer(), cluster);
         let actor = Actor::new(hello, me, faults, config, listeners, getrandom::u64()?, tasks.clone());
-        Ok((Self { mailbox: actor.mailbox() }, tasks.spawn_on(&runtime, actor.run(known))))
+        Ok((Self { mailbox: actor.mailbox(), access: actor.access() }, tasks.spawn_on(&runtime, actor.run(known))))
     }
 
     /// Hands an incoming connection to the transfer task.

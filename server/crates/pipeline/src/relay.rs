@@ -16,6 +16,7 @@ use grapevine_storage::store::{OutboxRow, Store};
 use shared::rng::Rng;
 use shared::wire::event::{Event, PartState};
 use shared::wire::queue::ChangeKind;
+use shared::wire::seal::Seal;
 use shared::wire::signed::Signature;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
@@ -193,7 +194,8 @@ impl Relay {
             if self.in_flight.contains_key(&row.message_id) {
                 continue;
             }
-            row.event.content_at = row.event.manifest.and(*self.content_at.borrow());
+            let has_content = row.event.manifest.is_some() || Seal::is_applied(&row.event);
+            row.event.content_at = self.content_at.borrow().filter(|_| has_content);
             // A version signed before enforcement could later be replayed over a newer, unsigned one.
             let update = self.cluster.requires_signatures().then(|| row.event.to_update()).flatten();
             let signature = update.map_or(Ok(None), |update| self.cluster.sign_update(&update));

@@ -4,6 +4,8 @@
 //! takes effect immediately.
 
 pub(crate) mod in_database;
+#[doc(hidden)]
+pub mod scope;
 pub mod sessions;
 
 use std::collections::BTreeMap;
@@ -24,6 +26,7 @@ use tokio::task::spawn_blocking;
 use tracing::warn;
 
 use crate::accounts::in_database::SharedAccounts;
+use crate::accounts::scope::Scope;
 use crate::database::SharedDb;
 use crate::sqlite::DbError;
 
@@ -197,7 +200,24 @@ impl AccountRegistry {
     fn use_token(&self, accounts: &Accounts, id: &str, token: &Token) -> Option<SignedIn> {
         let role = *accounts.users.get(&token.user)?;
         self.record_use(id);
-        Some(SignedIn { user: token.user.clone(), role, reads_only: token.reads_only, token: Some(id.to_owned()) })
+        let reads_only = token.reads_only || (role == UserRole::Viewer && scope::is_scoped(token));
+        Some(SignedIn {
+            user: token.user.clone(),
+            role: scope::role(token, role),
+            reads_only,
+            token: Some(id.to_owned()),
+        })
+    }
+
+    /// Returns the names that an identity's token is limited to, if any. Internal.
+    ///
+    /// # Errors
+    /// Fails if the accounts are unreadable, or the token has just been revoked.
+    #[doc(hidden)]
+    pub fn scope(&self, identity: &SignedIn) -> Result<Option<Scope>, AccountsError> {
+        let Some(id) = &identity.token else { return Ok(None) };
+        let scope = self.now()?.and_then(|accounts| accounts.tokens.get(id).map(Scope::of));
+        scope.ok_or_else(|| AccountsError::NoToken(id.clone()))
     }
 
     /// Looks up the role of a user authenticated by a trusted proxy. On a server without accounts, the role is `user`.
@@ -221,10 +241,12 @@ impl AccountRegistry {
         let Ok(accounts) = self.now() else { return false };
         match (accounts, identity) {
             (None, None) => true,
-            (Some(accounts), Some(SignedIn { role, token: Some(token), .. })) => accounts
-                .tokens
-                .get(token)
-                .is_some_and(|token| is_valid(token) && accounts.users.get(&token.user) == Some(role)),
+            (Some(accounts), Some(SignedIn { role, token: Some(token), .. })) => {
+                accounts.tokens.get(token).is_some_and(|token| {
+                    is_valid(token)
+                        && accounts.users.get(&token.user).map(|now| scope::role(token, *now)) == Some(*role)
+                })
+            }
             _ => false,
         }
     }
@@ -260,7 +282,7 @@ fn verify_token<'a>(accounts: &'a Accounts, text: &str) -> Option<(&'a str, &'a 
     let text = secret::extract(text, TOKEN_PREFIX)?;
     let (id, secret) = text.split_once('_')?;
     let (id, token) = accounts.tokens.get_key_value(id)?;
-    let expected = blake3::Hash::from_hex(&token.secret_hash).ok()?;
+    let expected = scope::secret_hash(token)?;
     // `blake3::Hash` compares in constant time.
     (blake3::hash(secret.as_bytes()) == expected && is_valid(token)).then_some((id, token))
 }
@@ -349,6 +371,21 @@ pub fn create_token(
     reads_only: bool,
     lifetime: Option<Duration>,
 ) -> Result<String, AccountsError> {
+    create_scoped_token(at, user, reads_only, lifetime, Vec::new())
+}
+
+/// Like [`create_token`]. With any `patterns`, the token reaches only the user's names that match one. Internal.
+///
+/// # Errors
+/// Fails like [`create_token`].
+#[doc(hidden)]
+pub fn create_scoped_token(
+    at: &(impl Location + ?Sized),
+    user: &UserId,
+    reads_only: bool,
+    lifetime: Option<Duration>,
+    patterns: Vec<String>,
+) -> Result<String, AccountsError> {
     let mut secret = [0; SECRET_BYTES];
     getrandom::fill(&mut secret)?;
     // Keep the public ID short enough to type.
@@ -364,7 +401,7 @@ pub fn create_token(
         }
         let token = Token {
             user: user.clone(),
-            secret_hash: blake3::hash(secret.as_bytes()).to_string(),
+            secret_hash: scope::encode(blake3::hash(secret.as_bytes()), &patterns),
             reads_only,
             created_ms,
             expires_ms: lifetime.map(until),

@@ -26,7 +26,7 @@ const PROBE_OBJECT: &str = "write-test";
 /// Migrations, indexed by the schema version they start from.
 const MIGRATIONS: [&str; 2] = [include_str!("installation/schema.sql"), include_str!("installation/to_2.sql")];
 /// The last table in `additions.sql`, whose existence shows that the script has run.
-const LAST_ADDITION: &str = "rollout_notes";
+const LAST_ADDITION: &str = "readers";
 /// The oldest server with 64-bit transaction IDs and Unicode normalisation, as `server_version_num`.
 const MIN_SERVER_VERSION: i64 = 130_000;
 /// Key in `meta` that exists while `grapevine migrate` is incomplete.

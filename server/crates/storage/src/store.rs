@@ -34,6 +34,8 @@ pub mod names;
 pub mod notes;
 pub mod outbox;
 pub mod precondition;
+#[doc(hidden)]
+pub mod readers;
 mod recovery;
 #[doc(hidden)]
 pub mod releases;
@@ -81,6 +83,7 @@ use crate::store::known_chunks::InterruptedUploads;
 use crate::store::metadata::{FileRecord, ShareRecord};
 use crate::store::multi_host::group_commit::{Creations, MAX_GROUPED_BYTES};
 use crate::store::precondition::Precondition;
+use crate::store::readers::PeerSeals;
 use crate::store::startup::{OpenParams, Opened};
 
 /// Name of the lock file that restricts a data directory to one server.
@@ -164,6 +167,7 @@ struct StoreInner {
     lock: InodeGuard,
     /// Files for which peers have newer versions than the catalogue.
     divergence: Mutex<Divergence>,
+    peer_seals: Mutex<PeerSeals>,
 }
 
 impl StoreInner {
@@ -195,6 +199,7 @@ impl StoreInner {
             keeps_inherited: AtomicBool::new(false),
             lock: InodeGuard::of([dir.join(LOCK_FILE)]),
             divergence: Mutex::default(),
+            peer_seals: Mutex::default(),
         }
     }
 }

@@ -35,6 +35,7 @@ pub(super) fn page(session: Session, uploads: Uploads, file: &FileId) -> AnyView
         view! {
             <p data-testid="release-change">{views::releases::change(&release.note, &release.changed_at, age_s)}</p>
             <p class="muted" data-testid="release-policy">"Policy: "{policy}</p>
+            {release.readers.as_ref().map(|readers| view! { <p class="muted">"Readers: "{readers.to_string()}</p> })}
             <p class="release-status" data-testid="release-status">{views::releases::status(release)}</p>
             {views::releases::stages(release)}
             {views::releases::errors(&release.machines)}

@@ -11,12 +11,14 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use grapevine_base::clock;
+use grapevine_base::name_filter::NameFilter;
+use grapevine_storage::accounts::scope::Scope;
 use grapevine_storage::accounts::{
-    AccountRegistry, AccountsError, SignedIn, add_user, create_token, remove_user, revoke_token,
+    AccountRegistry, AccountsError, SignedIn, add_user, create_scoped_token, remove_user, revoke_token,
 };
 use shared::ids::UserId;
-use shared::wire::accounts::{Accounts, NewTokenOut, TokenIn, TokenOut, UserIn, UserOut, UserRole};
-use shared::wire::identity::IdentityOut;
+use shared::wire::accounts::{Accounts, NewTokenOut, TokenOut, UserIn, UserOut, UserRole};
+use shared::wire::identity::{IdentityOut, ScopedTokenIn, ScopedTokenOut};
 use shared::wire::rest::MeOut;
 use tokio::task::spawn_blocking;
 
@@ -102,19 +104,22 @@ pub(crate) async fn remove(State(state): State<AppState>, Path(name): Path<Strin
 /// Returns metadata only. Token secrets are not stored.
 #[utoipa::path(get, path = "/tokens", tag = "accounts",
     responses(
-        (status = 200, description = "The tokens with their owners and expiry times", body = Vec<TokenOut>),
+        (status = 200, description = "The tokens with their owners and expiry times", body = inline(Vec<ScopedTokenOut>)),
         (status = 304, description = "Not modified (If-None-Match)"),
         (status = 409, description = "This server has no accounts"),
     ))]
-pub(crate) async fn tokens(State(state): State<AppState>) -> Result<Json<Vec<TokenOut>>, ApiError> {
+pub(crate) async fn tokens(State(state): State<AppState>) -> Result<Json<Vec<ScopedTokenOut>>, ApiError> {
     let accounts = accounts(&state)?;
-    let tokens = accounts.tokens.iter().map(|(id, token)| TokenOut {
-        id: id.clone(),
-        user: token.user.to_string(),
-        reads_only: token.reads_only,
-        created_at: clock::rfc3339(token.created_ms),
-        expires_at: token.expires_ms.map(clock::rfc3339),
-        used_at: token.used_ms.map(clock::rfc3339),
+    let tokens = accounts.tokens.iter().map(|(id, token)| ScopedTokenOut {
+        names: Scope::of(token).map(|scope| scope.patterns),
+        token: TokenOut {
+            id: id.clone(),
+            user: token.user.to_string(),
+            reads_only: token.reads_only,
+            created_at: clock::rfc3339(token.created_ms),
+            expires_at: token.expires_ms.map(clock::rfc3339),
+            used_at: token.used_ms.map(clock::rfc3339),
+        },
     });
     Ok(Json(tokens.collect()))
 }
@@ -122,7 +127,7 @@ pub(crate) async fn tokens(State(state): State<AppState>) -> Result<Json<Vec<Tok
 /// Create a token
 ///
 /// The token is returned once and cannot be retrieved later.
-#[utoipa::path(post, path = "/tokens", tag = "accounts", request_body = TokenIn,
+#[utoipa::path(post, path = "/tokens", tag = "accounts", request_body = ScopedTokenIn,
     responses(
         (status = 201, description = "The token", body = NewTokenOut),
         (status = 403, description = "Cross-origin request rejected"),
@@ -131,16 +136,23 @@ pub(crate) async fn tokens(State(state): State<AppState>) -> Result<Json<Vec<Tok
         (status = 409, description = "This server has no accounts"),
         (status = 413, description = "The body is larger than 64 KiB"),
         (status = 415, description = "The body must be uncompressed application/json"),
-        (status = 422, description = "Unknown field or wrong field type"),
+        (status = 422, description = "Unknown field, wrong field type or invalid pattern"),
     ))]
 pub(crate) async fn create(
     State(state): State<AppState>,
-    body: Result<JsonBody<TokenIn>, ApiError>,
+    body: Result<JsonBody<ScopedTokenIn>, ApiError>,
 ) -> Result<(StatusCode, Json<NewTokenOut>), ApiError> {
-    let TokenIn { user, reads_only, valid_s } = body?.0;
+    let ScopedTokenIn { user, reads_only, valid_s, names } = body?.0;
+    if names.as_ref().is_some_and(Vec::is_empty) {
+        return Err(ApiError::Invalid("`names` is empty; omit it for a token that reaches every name".to_owned()));
+    }
+    let names = names.unwrap_or_default();
+    for pattern in &names {
+        NameFilter::parse(pattern).map_err(|error| ApiError::Invalid(format!("`names`: {error}")))?;
+    }
     let user: UserId = user.parse()?;
     let token = change(&state, move |at| {
-        create_token(at, &user, reads_only, valid_s.map(|valid_s| Duration::from_secs(valid_s.get())))
+        create_scoped_token(at, &user, reads_only, valid_s.map(|valid_s| Duration::from_secs(valid_s.get())), names)
     });
     Ok((StatusCode::CREATED, Json(NewTokenOut { token: token.await? })))
 }

@@ -35,7 +35,7 @@ pub(crate) struct DiffQuery {
 /// Compare two versions
 ///
 /// Lists the added, removed and changed entries, with a unified diff of small text files. Requires the same access as a
-/// download. Only the owner can compare the candidate of a staged rollout.
+/// download. Only the owner can compare the candidate of a staged rollout. The lines of a confidential name are omitted.
 #[utoipa::path(get, path = "/files/{id}/diff", tag = "files", security(("user" = [])),
     params(("id" = String, Path, description = "File ID"), DiffQuery),
     responses(
@@ -62,11 +62,17 @@ pub(crate) async fn diff(
     };
     let side = open(&state, &new, &latest.name).await?;
     let diff = against(&state, old.as_ref(), side, &latest.name).await?;
+    let diff = if state.store.readers(latest.id).await?.is_some() { without_lines(diff) } else { diff };
     Ok(Json(DiffOut { to: Some(new.version.0), ..diff }))
 }
 
 /// Compares an upload with the latest version of `name`.
-pub(crate) async fn preview(state: &AppState, name: &QualifiedName, upload: StagedBlob) -> Result<DiffOut, ApiError> {
+pub(crate) async fn preview(
+    state: &AppState,
+    name: &QualifiedName,
+    upload: StagedBlob,
+    sets_readers: bool,
+) -> Result<DiffOut, ApiError> {
     let latest = match state.store.named(name.clone()).await {
         Err(StoreError::NotFound) => None,
         found => Some(found?),
@@ -76,7 +82,18 @@ pub(crate) async fn preview(state: &AppState, name: &QualifiedName, upload: Stag
         let manifest = Manifest::from_bytes(upload.manifest.name, &upload.manifest.bytes);
         Side::open(upload.open().map_err(DirectoryError::Io)?, manifest, &file_name)
     };
-    against(state, latest.as_ref(), spawn_blocking(open).await??, name.name.as_str()).await
+    let diff = against(state, latest.as_ref(), spawn_blocking(open).await??, name.name.as_str()).await?;
+    let has_readers = match latest {
+        Some(latest) => state.store.readers(latest.id).await?.is_some(),
+        None => false,
+    };
+    Ok(if sets_readers || has_readers { without_lines(diff) } else { diff })
+}
+
+/// Keeps confidential content out of terminals and CI logs.
+fn without_lines(mut diff: DiffOut) -> DiffOut {
+    diff.changes.iter_mut().for_each(|change| change.patch = None);
+    diff
 }
 
 async fn find(

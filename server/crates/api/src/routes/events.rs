@@ -16,6 +16,7 @@ use utoipa::IntoParams;
 use crate::MonitorState;
 use crate::error::ApiError;
 use crate::headers::pagination;
+use crate::middleware::scope::TokenScope;
 use crate::visibility::Visibility;
 
 /// Query parameters for listing events.
@@ -52,14 +53,13 @@ pub struct EventsQuery {
 pub(crate) async fn list(
     State(state): State<MonitorState>,
     identity: Option<Extension<SignedIn>>,
+    scope: TokenScope,
     query: Result<Query<EventsQuery>, QueryRejection>,
 ) -> Result<Response<Body>, ApiError> {
     let Query(query) = query?;
     let limit = pagination::limit(query.limit)?;
     let filter = EventFilter::from_query(&query)?;
-    let visibility = Visibility::for_client(&state, identity.as_ref().map(|Extension(identity)| identity))
-        .for_recorded(&state.hub)
-        .await?;
+    let visibility = Visibility::for_client(&state, identity.as_deref(), scope).for_recorded(&state.hub).await?;
     let matches = |event: &Event| filter.matches(event) && visibility.is_visible(event);
     let mut entries = state.hub.recorded(query.before.unwrap_or(u64::MAX), limit + 1, matches);
     let rest = filter.parameters();

@@ -8,9 +8,11 @@ use axum::response::IntoResponse;
 use axum::{Extension, Json};
 use grapevine_base::clock;
 use grapevine_base::names::name_key;
+use grapevine_base::unicode::nfc;
 use grapevine_fleet::Fleet;
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::metadata::FileRecord;
+use grapevine_storage::store::readers::Readers;
 use grapevine_storage::store::staging::{Intent, Publication};
 use grapevine_storage::store::{Created, NewContent};
 use serde::Deserialize;
@@ -27,6 +29,7 @@ use crate::headers::idempotency::{self, KeyGuard};
 use crate::headers::{pagination, preconditions};
 use crate::middleware::audit::Subject;
 use crate::middleware::auth::{Caller, Publisher};
+use crate::middleware::scope::TokenScope;
 use crate::{AppState, etag, file_cursor, file_id, staging};
 
 /// The multipart body of an upload.
@@ -85,6 +88,7 @@ pub struct ListQuery {
 pub(crate) async fn upload(
     State(state): State<AppState>,
     Caller(user): Caller,
+    scope: TokenScope,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response<Body>, ApiError> {
@@ -93,7 +97,12 @@ pub(crate) async fn upload(
         Some(key) => state.store.claim_key(&user, key.key()).await?,
         None => None,
     };
-    let created = async { create(&state, user, multipart::receive(&state, &headers, body).await?, key).await }.await;
+    let receive_and_create = async {
+        let new = multipart::receive(&state, &headers, body).await?;
+        scope.require(&new.name)?;
+        create(&state, user, new, key).await
+    };
+    let created = receive_and_create.await;
     if let Some(claim) = claim {
         claim.release().await;
     }
@@ -130,16 +139,21 @@ async fn create(state: &AppState, user: UserId, new: NewContent, key: Option<Key
 pub(crate) async fn list(
     State(state): State<AppState>,
     Caller(user): Caller,
+    scope: TokenScope,
     query: Result<Query<ListQuery>, QueryRejection>,
 ) -> Result<Response<Body>, ApiError> {
     let Query(ListQuery { limit, after, name, sort }) = query?;
     let limit = pagination::limit(limit)?;
     let after = file_cursor(after.as_deref())?;
-    let mut files = if name.is_none() && sort == FileOrder::Newest {
-        state.store.list(user, after, limit + 1).await?
-    } else {
-        state.store.find(user, (name.clone().unwrap_or_default(), sort), after, limit + 1).await?
+    let page = async |last: Option<FileRecord>| {
+        let after = last.map(|last| last.id).or_else(|| after.clone());
+        if name.is_none() && sort == FileOrder::Newest {
+            state.store.list(user.clone(), after, limit + 1).await
+        } else {
+            state.store.find(user.clone(), (name.clone().unwrap_or_default(), sort), after, limit + 1).await
+        }
     };
+    let mut files = scope.collect(limit + 1, page).await?;
     let rest = pagination::parameter("name", name.as_deref()) + pagination::order(sort);
     let link = pagination::paginate(&mut files, limit, |last| format!("/files?limit={limit}{rest}&after={}", last.id));
     let files: Vec<FileOut> = files.iter().map(|file| describe_latest(state.swarm.fleet(), file)).collect();
@@ -190,7 +204,7 @@ pub(crate) struct ReplaceQuery {
 pub(crate) async fn replace(
     State(state): State<AppState>,
     Caller(user): Caller,
-    publisher: Publisher,
+    (publisher, scope): (Publisher, TokenScope),
     Path(id): Path<String>,
     query: Result<Query<ReplaceQuery>, QueryRejection>,
     headers: HeaderMap,
@@ -198,6 +212,7 @@ pub(crate) async fn replace(
 ) -> Result<Response<Body>, ApiError> {
     let Query(ReplaceQuery { now: is_immediate, message }) = query?;
     let note = publisher.note(message.as_deref())?;
+    scope.forbid("bypass the stages", is_immediate)?;
     // Reject the request before reading the body if possible.
     let file = owned_file(&state, &id, &user).await?;
     let precondition = preconditions::for_write(&headers, &file).or_else(|refused| {
@@ -206,19 +221,23 @@ pub(crate) async fn replace(
         preconditions::for_retried_write(&headers, &file).filter(|_| may_be_retry).ok_or(refused)
     })?;
     let new = multipart::receive(&state, &headers, body).await?;
+    // The policy stays with the file, so a rename would free the name from its stages.
+    scope.forbid("rename a file", nfc(&new.name) != nfc(&file.name))?;
     // A version that has just gone live must not be pruned.
     state.swarm.fleet().record_deployments().await;
     let store = state.store.clone();
     let intent = Intent {
-        staging: staging::mode(&state, name_key(&file.owner, &file.name), is_immediate),
+        staging: staging::mode(&state, name_key(&file.owner, &file.name), Some(&file.id), is_immediate),
         note,
         supersedes: None,
+        readers: Readers::Inherit,
     };
     let replace = async move { store.replace_staged(file.id, user, precondition, new, intent).await };
     let file = match run_to_completion(&state, replace).await? {
         Publication::Version(stored) => stored.file,
         Publication::Candidate(rollout, file) => return Ok(respond_staged(&state, &rollout, &file)),
         Publication::Refused => return Err(staging::refusal()),
+        Publication::ReadersRefused(error) => return Err(ApiError::Conflict(error.to_string())),
     };
     let subject = subject(&state, &file, is_immediate).await;
     let body = Json(describe_latest(state.swarm.fleet(), &file));

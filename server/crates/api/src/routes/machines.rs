@@ -19,6 +19,7 @@ use crate::error::ApiError;
 use crate::extract::path::Path;
 use crate::headers::pagination;
 use crate::middleware::auth::sees_all_files;
+use crate::middleware::scope::TokenScope;
 use crate::routes::peers::peer_id;
 
 /// Query parameters for listing machines.
@@ -39,6 +40,8 @@ pub(crate) struct MachinesQuery {
     /// Return only machines that deploy this `OWNER/NAME`, even if it is not published yet. Another user's name matches
     /// only for admins and viewers.
     deploys: Option<String>,
+    /// Return only machines that have all these labels, such as `role=db,env=prod`.
+    labels: Option<String>,
 }
 
 /// Shorter searches, such as `db`, would match unrelated hexadecimal IDs.
@@ -57,6 +60,7 @@ const MIN_ID_PREFIX: usize = 8;
 pub(crate) async fn list(
     State(state): State<AppState>,
     identity: Option<Extension<SignedIn>>,
+    token: TokenScope,
     query: Result<Query<MachinesQuery>, QueryRejection>,
 ) -> Result<Response<Body>, ApiError> {
     let Query(query) = query?;
@@ -66,8 +70,13 @@ pub(crate) async fn list(
     if let Some(name) = query.deploys.as_deref().map(str::parse::<QualifiedName>).transpose()? {
         let is_visible =
             identity.as_deref().is_none_or(|caller| caller.user == name.owner || sees_all_files(Some(caller)));
+        let is_visible = is_visible && token.includes(&name.owner, name.name.as_str());
         let deployers = state.swarm.fleet().deployers(&name);
         machines.retain(|machine| is_visible && deployers.contains(&machine.id));
+    }
+    if let Some(text) = &query.labels {
+        let selector = text.parse().map_err(|error| ApiError::Invalid(format!("invalid `labels`: {error}")))?;
+        machines.retain(|machine| state.swarm.fleet().labels(machine.id).has_all(&selector));
     }
     machines.retain(|machine| {
         query.after.as_ref().is_none_or(|after| machine.name > *after)
@@ -80,6 +89,7 @@ pub(crate) async fn list(
             ("q", query.q.as_deref()),
             ("state", state.as_deref()),
             ("deploys", query.deploys.as_deref()),
+            ("labels", query.labels.as_deref()),
             ("after", Some(last.name.as_str())),
         ];
         format!("/machines?limit={limit}{}", rest.map(|(name, value)| pagination::parameter(name, value)).concat())
@@ -132,10 +142,14 @@ fn matches(machine: &MachineOut, search: &str) -> bool {
         || (search.len() >= MIN_ID_PREFIX && machine.id.to_string().starts_with(search))
 }
 
-/// Adds the disks. Removes condition details, which can name any file, unless the caller may see all files.
+/// Adds the disks and labels. Removes condition details, which can name any file, unless the caller may see all files.
 fn describe(state: &AppState, mut machine: MachineOut, identity: Option<&SignedIn>) -> MachineDetailsOut {
     if !sees_all_files(identity) {
         machine.conditions.iter_mut().for_each(|condition| condition.detail.clear());
     }
-    MachineDetailsOut { disks: state.swarm.fleet().disks(machine.id), machine }
+    MachineDetailsOut {
+        disks: state.swarm.fleet().disks(machine.id),
+        labels: state.swarm.fleet().labels(machine.id),
+        machine,
+    }
 }

@@ -17,11 +17,13 @@ use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::metadata::{DEFAULT_MEDIA_TYPE, FileRecord};
 use grapevine_storage::store::names::Published;
 use grapevine_storage::store::precondition::Precondition;
+use grapevine_storage::store::readers::{Readers, ReadersError};
 use grapevine_storage::store::staging::{Intent, Publication};
 use serde::Deserialize;
 use shared::ids::{ContentHash, UserId};
 use shared::wire::delta_upload;
 use shared::wire::directory::{self, DirectoryError};
+use shared::wire::labels::Labels;
 use shared::wire::names::PublishOut;
 use shared::wire::queue::ChangeKind;
 use shared::wire::releases::Note;
@@ -36,6 +38,7 @@ use crate::extract::{delta, raw};
 use crate::headers::{pagination, preconditions};
 use crate::middleware::audit::Subject;
 use crate::middleware::auth::{Caller, Publisher};
+use crate::middleware::scope::TokenScope;
 use crate::routes::diffs;
 use crate::routes::download::{VersionQuery, download_file};
 use crate::routes::files::{describe_latest, insert_header, respond_staged, run_to_completion, subject};
@@ -63,6 +66,9 @@ pub(crate) struct PublishQuery {
     dry_run: bool,
     /// The `content_hash` of an open staged rollout that may be replaced in spite of `If-Match`.
     supersedes: Option<String>,
+    /// Deliver the name only to machines that have all these labels, such as `role=db,env=prod`. Later versions
+    /// inherit them.
+    readers: Option<String>,
 }
 
 /// Where and under which conditions content is published.
@@ -73,6 +79,7 @@ pub(crate) struct Target {
     pub(crate) may_create: bool,
     pub(crate) is_immediate: bool,
     pub(crate) supersedes: Option<ContentHash>,
+    pub(crate) readers: Readers,
 }
 
 /// Publish a file or directory under a name
@@ -99,8 +106,8 @@ pub(crate) struct Target {
         (status = 401, description = "Authentication required"),
         (status = 403, description = "Cross-origin request rejected"),
         (status = 408, description = "Timed out reading the request body"),
-        (status = 409, description = "The peers have this name from another server, a delta refers to an unknown chunk, or no \
-            online machine could try a candidate"),
+        (status = 409, description = "The peers have this name from another server, a delta refers to an unknown chunk, no \
+            online machine could try a candidate, or the name cannot get these readers"),
         (status = 412, description = "Precondition failed, or `If-Match` met the open rollout of other content"),
         (status = 413, description = "The content is larger than allowed"),
         (status = 415, description = "The body is compressed or multipart"),
@@ -111,23 +118,30 @@ pub(crate) struct Target {
 pub(crate) async fn publish(
     State(state): State<AppState>,
     Caller(user): Caller,
-    publisher: Publisher,
+    (publisher, scope): (Publisher, TokenScope),
     Path(name): Path<String>,
     query: Result<Query<PublishQuery>, QueryRejection>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response<Body>, ApiError> {
     let name = qualify(user, &name)?;
+    let Query(query) = query?;
+    scope.forbid("bypass the stages", query.now)?;
+    let labels = query.readers.as_deref().map(str::parse::<Labels>).transpose();
+    let labels = labels.map_err(|error| ApiError::Invalid(format!("invalid `readers`: {error}")))?;
+    let readers = labels.map_or(Readers::Inherit, if scope.is_limited() { Readers::Exactly } else { Readers::Set });
+    check_confidentiality(&state, &readers).await?;
     let tasks = state.tasks.clone();
     // A disconnect drops the handler. The task then keeps a partial delta, or publishes content that is complete.
-    tasks.spawn(receive_and_publish(state, name, publisher, query?.0, headers, body)).await?
+    tasks.spawn(receive_and_publish(state, name, publisher, readers, query, headers, body)).await?
 }
 
 async fn receive_and_publish(
     state: AppState,
     name: QualifiedName,
     publisher: Publisher,
-    PublishQuery { allow_empty, now, message, dry_run, supersedes }: PublishQuery,
+    readers: Readers,
+    PublishQuery { allow_empty, now, message, dry_run, supersedes, .. }: PublishQuery,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response<Body>, ApiError> {
@@ -146,7 +160,9 @@ async fn receive_and_publish(
         return Err(ApiError::Invalid("the content is empty; add ?allow_empty=true to publish it".to_owned()));
     }
     if dry_run {
-        return Ok(Json(diffs::preview(&state, &name, received).await?).into_response());
+        return Ok(
+            Json(diffs::preview(&state, &name, received, !matches!(readers, Readers::Inherit)).await?).into_response()
+        );
     }
     let content_type = match entries {
         None if is_repeat => directory::MEDIA_TYPE.to_owned(),
@@ -158,8 +174,14 @@ async fn receive_and_publish(
     };
     let new = NewContent { name: name.name.to_string(), content_type, received };
     let may_create = !headers.contains_key(header::IF_MATCH);
-    let target =
-        Target { name, precondition: preconditions::optional(&headers), may_create, is_immediate: now, supersedes };
+    let target = Target {
+        name,
+        precondition: preconditions::optional(&headers),
+        may_create,
+        is_immediate: now,
+        supersedes,
+        readers,
+    };
     commit(&state, target, new, note).await
 }
 
@@ -170,16 +192,35 @@ pub(crate) async fn commit(
     new: NewContent,
     note: Note,
 ) -> Result<Response<Body>, ApiError> {
-    let Target { name, precondition, may_create, is_immediate, supersedes } = target;
+    let Target { name, precondition, may_create, is_immediate, supersedes, readers } = target;
     prepare_change(state).await;
-    let intent = Intent { staging: staging::mode(state, name.key(), is_immediate), note, supersedes };
+    let file = state.store.named(name.clone()).await.ok().map(|file| file.id);
+    let intent =
+        Intent { staging: staging::mode(state, name.key(), file.as_ref(), is_immediate), note, supersedes, readers };
     match state.store.publish_staged(name, precondition, may_create, new, intent).await.map_err(ApiError::from) {
         Ok(Publication::Version(published)) => Ok(respond(state, &published, is_immediate).await),
         Ok(Publication::Candidate(rollout, file)) => Ok(respond_staged(state, &rollout, &file)),
         Ok(Publication::Refused) => Err(staging::refusal()),
+        Ok(Publication::ReadersRefused(error @ ReadersError::Fixed(_))) => {
+            Err(ApiError::Rejected(StatusCode::FORBIDDEN, error.to_string()))
+        }
+        Ok(Publication::ReadersRefused(error)) => Err(ApiError::Conflict(error.to_string())),
         Err(ApiError::NotFound) => Err(ApiError::PreconditionFailed),
         Err(error) => Err(error),
     }
+}
+
+/// Refuses readers where they could not be enforced.
+async fn check_confidentiality(state: &AppState, readers: &Readers) -> Result<(), ApiError> {
+    let cluster = state.swarm.cluster();
+    let remedy = match readers {
+        Readers::Inherit => return Ok(()),
+        _ if cluster.role().is_none() => "a cluster; create one with `grapevine cluster init`",
+        _ if !cluster.requires_signatures() => "signed updates; run `grapevine cluster require-signatures`",
+        _ if !state.store.are_hosts_upgraded().await? => "every server to run release 0.3.0 or later; upgrade them",
+        _ => return Ok(()),
+    };
+    Err(ApiError::Conflict(format!("confidential names need {remedy}")))
 }
 
 /// Waits until the catalogue has what the machines have reported: newer versions, and live ones that must not be pruned.
@@ -340,6 +381,7 @@ pub(crate) struct NamesQuery {
 pub(crate) async fn list_names(
     State(state): State<AppState>,
     Caller(user): Caller,
+    scope: TokenScope,
     query: Result<Query<NamesQuery>, QueryRejection>,
 ) -> Result<Response<Body>, ApiError> {
     let Query(NamesQuery { limit, after, prefix, name }) = query?;
@@ -347,10 +389,14 @@ pub(crate) async fn list_names(
     let mut files = match name {
         Some(name) => match state.store.named(qualify(user, &name)?).await {
             Err(StoreError::NotFound) => Vec::new(),
-            found => vec![found?],
+            found => Vec::from_iter(Some(found?).filter(|file| scope.has(file))),
         },
         None => {
-            state.store.names(user, prefix.clone().unwrap_or_default(), after.unwrap_or_default(), limit + 1).await?
+            let page = |last: Option<FileRecord>| {
+                let after = last.map(|last| last.name).or_else(|| after.clone()).unwrap_or_default();
+                state.store.names(user.clone(), prefix.clone().unwrap_or_default(), after, limit + 1)
+            };
+            scope.collect(limit + 1, page).await?
         }
     };
     let link = pagination::paginate(&mut files, limit, |last: &FileRecord| {

@@ -9,6 +9,7 @@ use grapevine_p2p::resigning::authentic_entries;
 use serde::Deserialize;
 use shared::wire::condition::Condition;
 use shared::wire::rest::RecoverOut;
+use shared::wire::update::FileUpdate;
 use utoipa::IntoParams;
 
 use crate::AppState;
@@ -52,7 +53,9 @@ pub(crate) async fn recover(
     let silent = || ApiError::PeerSilent("the origin peer is too busy to list its files; retry later".to_owned());
     let known = authentic_entries(&state.swarm).await.ok_or_else(silent)?;
     let (own, mut elsewhere) = (state.store.origins().await?, BTreeMap::new());
-    for update in known.iter().filter(|update| !own.contains(&update.origin) && update.content.is_some()) {
+    // A confidential version is listed without its content.
+    let is_file = |update: &FileUpdate| update.content.is_some() || (update.owner.is_some() && update.size_bytes > 0);
+    for update in known.iter().filter(|update| !own.contains(&update.origin) && is_file(update)) {
         *elsewhere.entry(update.origin.to_string()).or_default() += 1;
     }
     let store = state.store.clone();

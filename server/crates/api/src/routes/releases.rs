@@ -19,6 +19,7 @@ use crate::error::ApiError;
 use crate::extract::path::Path;
 use crate::headers::pagination;
 use crate::middleware::auth::StatusScope;
+use crate::middleware::scope::TokenScope;
 use crate::{AppState, file_cursor, file_id, staging};
 
 /// Number of files that a listing reads at once.
@@ -52,6 +53,7 @@ pub(crate) struct ReleasesQuery {
 pub(crate) async fn list(
     State(state): State<AppState>,
     StatusScope(scope): StatusScope,
+    token: TokenScope,
     query: Result<Query<ReleasesQuery>, QueryRejection>,
 ) -> Result<Response<Body>, ApiError> {
     let Query(ReleasesQuery { limit, after, machine }) = query?;
@@ -64,7 +66,7 @@ pub(crate) async fn list(
     state.swarm.fleet().record_deployments().await;
     while releases.len() <= page_size {
         let (batch, last) = state.store.releases(scope.clone(), after, SCAN_BATCH).await?;
-        for release in batch {
+        for release in batch.into_iter().filter(|release| token.has(&release.latest)) {
             let release = describe(&state, release, only.map_or(Listed::Worst, Listed::Only));
             if only.map_or(release.total() > 0, |_| !release.machines.is_empty()) {
                 releases.push(release);
@@ -104,7 +106,7 @@ pub(crate) async fn get(
 
 fn describe(state: &AppState, release: Release, listed: Listed) -> ReleaseOut {
     let (counts, machines) = state.swarm.fleet().release(&release, listed);
-    let Release { latest, policy, rollout, note } = release;
+    let Release { latest, policy, readers, rollout, note } = release;
     ReleaseOut {
         id: latest.id.to_string(),
         owner_id: latest.owner.to_string(),
@@ -113,6 +115,7 @@ fn describe(state: &AppState, release: Release, listed: Listed) -> ReleaseOut {
         changed_at: clock::rfc3339(rollout.as_ref().map_or(latest.stored_ms, |rollout| rollout.candidate.rollout)),
         note,
         policy,
+        readers,
         stages: rollout.map(|rollout| staging::describe(state, &rollout)),
         counts,
         machines,

@@ -49,7 +49,7 @@ pub(crate) async fn holders(
     let (fleet, manifest) = (state.swarm.fleet(), manifest(&state, &file).await?);
     let roster: BTreeMap<_, _> = fleet.machines().into_iter().map(|machine| (machine.id, machine)).collect();
     let PeerResponses { mut responses, mut asked, mut silent } =
-        probe::held_bytes(&state, peers_without_reports(&state, &roster), &manifest).await?;
+        probe::held_bytes(&state, &file, peers_without_reports(&state, &roster), &manifest).await?;
     for RolloutMachine { id, held_bytes, .. } in fleet.rollout(&file, latest, &LegacyProbes::default()).machines {
         let Some(machine) = roster.get(&id).filter(|machine| probe_address(machine).is_none()) else { continue };
         match machine.state {
@@ -114,8 +114,10 @@ pub(crate) async fn receipts(
     let name = manifest(&state, &file).await?.name();
     let peers = state.hub.read(|overview| overview.reachable().collect());
     let PeerResponses { responses: answers, asked, silent } =
-        probe::query_all(&state, peers, probe::RECEIPT_TIMEOUT, |mut client| async move { client.receipt(name).await })
-            .await?;
+        probe::query_all(&state, &file, peers, probe::RECEIPT_TIMEOUT, |mut client| async move {
+            client.receipt(name).await
+        })
+        .await?;
     let receipts = answers.iter().filter_map(|(_, _, receipt)| receipts::encode(receipt.as_ref()?)).collect();
     Ok(Json(ReceiptsOut { version: file.version.0, receipts, asked, silent }))
 }
@@ -147,8 +149,9 @@ pub(crate) async fn from_peer(
         state.hub.read(|overview| overview.peers.get(&peer).filter(|view| view.has_addr()).map(|view| view.addr));
     let addr = addr.ok_or(ApiError::NotFound)?;
     let identity = blob_client::client_identity(state.swarm.cluster())?;
+    let selector = probe::selector(&state, &file).await?;
     let asked = async {
-        let mut client = BlobClient::open(addr, peer, &identity).await?;
+        let mut client = BlobClient::open(addr, peer, &identity).await?.cleared_for(&selector)?;
         let held_bytes = client.held_bytes(&manifest).await?;
         Ok::<_, ApiError>((client, held_bytes))
     };

@@ -25,6 +25,7 @@ use crate::error::ApiError;
 use crate::extract::path::Path;
 use crate::headers::pagination;
 use crate::middleware::auth::StatusScope;
+use crate::middleware::scope::TokenScope;
 use crate::{AppState, file_cursor, file_id, probe, staging};
 
 /// Bounds how long one request occupies a connection.
@@ -159,6 +160,7 @@ pub(crate) struct RolloutsQuery {
 pub(crate) async fn rollouts(
     State(state): State<AppState>,
     StatusScope(scope): StatusScope,
+    token: TokenScope,
     query: Result<Query<RolloutsQuery>, QueryRejection>,
 ) -> Result<Response<Body>, ApiError> {
     let Query(RolloutsQuery { limit, after, name, complete }) = query?;
@@ -172,7 +174,7 @@ pub(crate) async fn rollouts(
         after = Some(last.id.clone());
         let files =
             files.into_iter().filter(|file| !known_complete.as_ref().is_some_and(|is_complete| is_complete(file)));
-        let batch = files.map(|file| summarise(state.swarm.fleet(), file));
+        let batch = files.filter(|file| token.has(file)).map(|file| summarise(state.swarm.fleet(), file));
         let wanted = batch.filter(|rollout| complete.is_none_or(|complete| rollout.complete == complete));
         rollouts.extend(wanted.take(page_size + 1 - rollouts.len()));
     }

@@ -30,6 +30,7 @@ use tracing::{debug, warn};
 use utoipa::IntoParams;
 
 use crate::error::ApiError;
+use crate::middleware::scope::TokenScope;
 use crate::visibility::Visibility;
 use crate::{MIN_COMPRESS_BYTES, MonitorState};
 
@@ -86,6 +87,7 @@ pub(crate) async fn stream(
     State(state): State<MonitorState>,
     identity: Option<Extension<SignedIn>>,
     session: Option<Extension<Session>>,
+    scope: TokenScope,
     query: Result<Query<StreamQuery>, QueryRejection>,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Result<Response<Body>, ApiError> {
@@ -94,7 +96,7 @@ pub(crate) async fn stream(
     let position = began_ms.zip(after).map(|(began_ms, seq)| StreamPosition { began_ms, seq });
     let identity = identity.map(|Extension(identity)| identity);
     let subscriber = Subscriber {
-        visibility: Visibility::for_client(&state, identity.as_ref()),
+        visibility: Visibility::for_client(&state, identity.as_ref(), scope),
         identity,
         session: session.map(|Extension(session)| session),
         accounts: state.accounts,

@@ -10,6 +10,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use shared::ids::{ChunkHash, UserId};
 use shared::wire::delta_upload;
 use shared::wire::deploy_status::VersionOut;
+use shared::wire::labels::Labels;
 use shared::wire::names::{PublishOut, RollbackIn};
 use shared::wire::releases::{DiffOut, PromoteIn};
 use shared::wire::rest::{FileOut, MeOut};
@@ -41,6 +42,7 @@ pub(crate) struct Terms {
     pub(crate) message: Option<String>,
     /// The version that must be the latest, or 0 if the name must not exist.
     pub(crate) if_version: Option<u64>,
+    pub(crate) readers: Option<Labels>,
 }
 
 impl KnownChunks {
@@ -139,8 +141,8 @@ impl Client {
         // Release 0.2.0 rejects these parameters, so they are sent only if they are needed.
         let flags = [("now", terms.is_immediate), ("dry_run", terms.is_dry_run)];
         let flags = flags.map(|(name, is_set)| parameter(name, is_set.then_some(true))).concat();
-        let message = parameter("message", terms.message.as_ref());
-        let request = self.request(Method::PUT, &format!("/names/{}?allow_empty=true{flags}{message}", encode(name)));
+        let texts = parameter("message", terms.message.as_ref()) + &parameter("readers", terms.readers.as_ref());
+        let request = self.request(Method::PUT, &format!("/names/{}?allow_empty=true{flags}{texts}", encode(name)));
         let request = match terms.if_version {
             None => request,
             Some(0) => request.header(IF_NONE_MATCH, "*"),

@@ -2,7 +2,10 @@
 
 use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
+use shared::wire::identity::IdentityOut;
+use shared::wire::labels::Labels;
 use shared::wire::policy::Policy;
+use shared::wire::release_status::ReleaseOut;
 use shared::wire::staged::StagesOut;
 
 use crate::client::routes::percent_encode;
@@ -27,6 +30,16 @@ impl Client {
 
     pub(crate) async fn stages(&self, id: &str) -> Result<Option<StagesOut>, ClientError> {
         self.optional(&path(id, "stages")).await
+    }
+
+    /// Returns the selector of a confidential file.
+    pub(crate) async fn readers(&self, id: &str) -> Result<Option<Labels>, ClientError> {
+        Ok(self.optional::<ReleaseOut>(&path(id, "release")).await?.and_then(|release| release.readers))
+    }
+
+    /// Returns whether the server belongs to a cluster and knows confidential names.
+    pub(crate) async fn has_cluster(&self) -> Result<bool, ClientError> {
+        Ok(self.optional::<IdentityOut>("/me").await?.is_some_and(|identity| identity.cluster.is_some()))
     }
 
     pub(crate) async fn control_stages(&self, id: &str, action: &str) -> Result<StagesOut, ClientError> {

@@ -14,6 +14,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::publish::delta::Delta;
+use crate::publish::secrets::KeySearch;
 
 const QUEUED_PARTS: usize = 4;
 
@@ -37,7 +38,7 @@ pub(super) struct Sent {
 
 /// The body stays incomplete unless the whole source was read without a change, so the server commits nothing else.
 /// Without a `delta`, the source must be small enough to be held in memory.
-pub(super) fn start(source: Arc<Source>, delta: Option<Delta>) -> Upload {
+pub(super) fn start(source: Arc<Source>, delta: Option<Delta>, mut keys: KeySearch) -> Upload {
     let (parts, queue) = mpsc::channel::<(Vec<u8>, u64)>(QUEUED_PARTS);
     let (progress, sent) = watch::channel(Sent::default());
     let token = CancellationToken::new();
@@ -49,10 +50,11 @@ pub(super) fn start(source: Arc<Source>, delta: Option<Delta>) -> Upload {
             Some(Err(_)) | None => Err(io::Error::from(io::ErrorKind::BrokenPipe)),
         };
         if let Some(delta) = delta {
-            return delta.encode(&source, &runtime, enqueue);
+            return delta.encode(&source, &runtime, keys, enqueue);
         }
         let mut content = Vec::new();
         source.write(&mut content)?;
+        keys.feed(&content);
         let hash = ContentHash(blake3::hash(&content).into());
         if !content.is_empty() {
             enqueue(content, source.size_bytes()).map_err(TreeError::Output)?;

@@ -18,6 +18,7 @@ use tokio::task::JoinHandle;
 
 use crate::client::names::KnownChunks;
 use crate::publish::cache::Cache;
+use crate::publish::secrets::KeySearch;
 
 /// The data that a thread hashes and compresses at once.
 const BATCH_BYTES: usize = 512 << 10;
@@ -59,6 +60,7 @@ impl Delta {
         self,
         source: &Source,
         runtime: &Handle,
+        mut keys: KeySearch,
         mut send: impl FnMut(Vec<u8>, u64) -> io::Result<()>,
     ) -> Result<Option<ContentHash>, TreeError> {
         let contents = source.contents();
@@ -102,6 +104,7 @@ impl Delta {
             if let Some(whole) = &mut whole {
                 whole.update(&batch.data);
             }
+            keys.feed(&batch.data);
             let known = Arc::clone(&known);
             running.push_back(runtime.spawn_blocking(move || batch.encode(&known)));
             while running.len() > if is_last { 0 } else { threads }

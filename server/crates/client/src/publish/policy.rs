@@ -1,6 +1,7 @@
 //! `grapevine policy` and `grapevine rollout`. Internal.
 
 use grapevine_base::names::Name;
+use shared::wire::labels::Labels;
 use shared::wire::policy::Policy;
 use shared::wire::rest::FileOut;
 use shared::wire::staged::StagesOut;
@@ -15,6 +16,16 @@ impl Session {
     pub async fn policy(&self, name: &Name) -> Result<Option<Policy>, PublishError> {
         let id = self.policy_holder(name).await?;
         Ok(self.retry().run(async || self.client.policy(&id).await).await?)
+    }
+
+    /// Returns the selector of a confidential name.
+    ///
+    /// # Errors
+    /// Fails if a request fails or the name does not exist.
+    #[doc(hidden)]
+    pub async fn readers(&self, name: &Name) -> Result<Option<Labels>, PublishError> {
+        let id = self.policy_holder(name).await?;
+        Ok(self.retry().run(async || self.client.readers(&id).await).await?)
     }
 
     /// Sets or clears a name's policy, and returns it as it is stored.

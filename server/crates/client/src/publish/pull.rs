@@ -82,7 +82,8 @@ impl Session {
         if is_stream {
             return Ok((file, Pulled::Stream(content)));
         }
-        Ok((file, Pulled::Saved(save(content, destination, inner_name, stop).await?)))
+        let is_confidential = self.retry().run(async || self.client.readers(&file.id).await).await?.is_some();
+        Ok((file, Pulled::Saved(save(content, destination, inner_name, is_confidential, stop).await?)))
     }
 
     /// Resumes after transient failures. Writes block, because the command has nothing else to do meanwhile.
@@ -137,6 +138,7 @@ async fn save(
     content: File,
     destination: PathBuf,
     inner_name: Option<&str>,
+    is_confidential: bool,
     stop: impl Future<Output = ()>,
 ) -> Result<PathBuf, PublishError> {
     let is_archive = is_directory(&mut &content).map_err(TreeError::io("read the download for", &destination))?;
@@ -164,7 +166,7 @@ async fn save(
                 (true, _) => directory::unpack(&content, &destination, &token)?,
                 // Stopping would leave a part of the content.
                 (false, true) => file::overwrite(&content, &destination)?,
-                (false, false) => file::replace(&content, &destination, &token)?,
+                (false, false) => file::replace(&content, &destination, is_confidential, &token)?,
             }
             Ok(destination)
         }

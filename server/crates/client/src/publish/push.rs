@@ -17,6 +17,7 @@ use serde::de::DeserializeOwned;
 use shared::format::bytes;
 use shared::ids::ContentHash;
 use shared::wire::directory::MEDIA_TYPE;
+use shared::wire::labels::Labels;
 use shared::wire::names::PublishOut;
 use shared::wire::releases::DiffOut;
 use shared::wire::rest::FileOut;
@@ -31,6 +32,7 @@ use crate::publish::cache::Cache;
 use crate::publish::delta::Delta;
 use crate::publish::error::PublishError;
 use crate::publish::progress::Progress;
+use crate::publish::secrets::{KeySearch, warn_about_former_readers};
 use crate::publish::{Session, warn};
 
 /// The path that means standard input or output.
@@ -65,6 +67,8 @@ pub struct MoreOptions {
     pub message: Option<String>,
     /// The version that must be the latest, or 0 if the name must not exist.
     pub if_version: Option<u64>,
+    /// The labels that a machine needs to get the name. By default, the name keeps its readers.
+    pub readers: Option<Labels>,
 }
 
 /// A scanned source that may be published.
@@ -76,6 +80,7 @@ struct Prepared {
     cache: Option<Cache>,
     is_rescan: bool,
     terms: Terms,
+    keys: KeySearch,
     _spooled: Option<NamedTempFile>,
 }
 
@@ -104,6 +109,11 @@ impl Session {
     #[doc(hidden)] // internal
     pub async fn push_with(&self, options: PushOptions, more: MoreOptions) -> Result<PublishOut, PublishError> {
         let prepared = self.prepare(options, more).await?;
+        let readers = prepared.terms.readers.as_ref();
+        let former_readers = match prepared.before.as_ref().filter(|_| readers.is_some()) {
+            Some(before) => self.retry().run(async || self.client.readers(&before.id).await).await?,
+            None => None,
+        };
         let find_lost = async |hash| {
             let file = self.find_lost(&prepared.name, prepared.before.as_ref(), &prepared.source, hash).await?;
             Ok(file.map(|file| PublishOut { file, changed: true }))
@@ -111,6 +121,11 @@ impl Session {
         match self.send(&prepared, find_lost).await {
             // Without a hash, the server has verified the chunks.
             Ok((published, hash)) if hash.is_none_or(|it| it.to_string() == published.file.content_hash) => {
+                match readers {
+                    Some(readers) => self.warn_without_readers(readers).await,
+                    None => self.warn_about_keys(&prepared.keys, &prepared.name, Some(&published.file)).await,
+                }
+                former_readers.iter().zip(readers).for_each(|(before, now)| warn_about_former_readers(before, now));
                 Ok(published)
             }
             Ok(_) => Err(PublishError::Corrupted),
@@ -136,11 +151,15 @@ impl Session {
         }
         prepared.terms.is_dry_run = true;
         let (diff, _hash) = self.send(&prepared, async |_hash| Ok(None)).await?;
+        match &prepared.terms.readers {
+            Some(readers) => self.warn_without_readers(readers).await,
+            None => self.warn_about_keys(&prepared.keys, &prepared.name, prepared.before.as_ref()).await,
+        }
         Ok((prepared.name, diff))
     }
 
     async fn prepare(&self, options: PushOptions, more: MoreOptions) -> Result<Prepared, PublishError> {
-        let MoreOptions { scan, is_immediate, is_rescan, message, if_version } = more;
+        let MoreOptions { scan, is_immediate, is_rescan, message, if_version, readers } = more;
         let is_named = options.name.is_some();
         let name = options.name.clone().map_or_else(|| default_name(&options.path), Ok)?;
         let allow_kind_change = options.allow_kind_change;
@@ -157,14 +176,14 @@ impl Session {
             warn(&warning);
         }
         let cache = Cache::of(source.contents().root()).filter(|_| spooled.is_none());
-        let terms = Terms { is_immediate, is_dry_run: false, message, if_version };
-        Ok(Prepared { name, source, before, cache, is_rescan, terms, _spooled: spooled })
+        let terms = Terms { is_immediate, is_dry_run: false, message, if_version, readers };
+        Ok(Prepared { name, source, before, cache, is_rescan, terms, keys: KeySearch::default(), _spooled: spooled })
     }
 
     /// Uploads until the server responds or `find_lost` has a result. Also returns the content's hash, if it was computed.
     async fn send<T: DeserializeOwned>(
         &self,
-        Prepared { name, source, cache, is_rescan, terms, .. }: &Prepared,
+        Prepared { name, source, cache, is_rescan, terms, keys, .. }: &Prepared,
         find_lost: impl AsyncFn(Option<ContentHash>) -> Result<Option<T>, PublishError>,
     ) -> Result<(T, Option<ContentHash>), PublishError> {
         let mut retry = self.retry();
@@ -189,7 +208,8 @@ impl Session {
                 most_known = count;
             }
             let delta = known.map(|known| Delta { known, cache: cache.clone(), is_rescan: *is_rescan });
-            let Attempt { response, is_complete, hash, body_bytes } = self.upload(name, source, delta, terms).await?;
+            let Attempt { response, is_complete, hash, body_bytes } =
+                self.upload(name, source, delta, terms, keys).await?;
             sent_bytes += body_bytes;
             match response {
                 // The chunks are gone, for example because of a concurrent push.
@@ -232,12 +252,13 @@ impl Session {
         source: &Arc<Source>,
         delta: Option<Delta>,
         terms: &Terms,
+        keys: &KeySearch,
     ) -> Result<Attempt<T>, PublishError> {
         let total = source.size_bytes();
         let length = delta.is_none().then_some(total);
         let refers = delta.as_ref().is_some_and(|delta| !delta.known.hashes.is_empty());
         let copy_time = Duration::from_secs(if refers { total / MIN_COPY_BYTES_PER_S } else { 0 });
-        let Upload { body, mut sent, reader, guard } = body::start(Arc::clone(source), delta);
+        let Upload { body, mut sent, reader, guard } = body::start(Arc::clone(source), delta, keys.clone());
         let mut request = pin!(self.client.put(name, body, length, terms));
         let mut progress = Progress::new("uploading");
         let response = loop {

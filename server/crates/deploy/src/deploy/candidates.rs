@@ -26,6 +26,8 @@ pub(super) struct Candidates {
     names: BTreeMap<QualifiedName, Named>,
     /// The name under which each candidate is listed.
     files: HashMap<FileId, QualifiedName>,
+    /// Whether the machine may read each confidential file.
+    pub(super) confidential: HashMap<FileId, bool>,
 }
 
 #[derive(Debug, Default)]
@@ -59,6 +61,7 @@ pub(super) struct Goal {
     pub(super) content: ContentHash,
     pub(super) publisher: Publisher,
     pub(super) blob_dir: Arc<Path>,
+    pub(super) is_confidential: bool,
 }
 
 impl Goal {
@@ -76,7 +79,7 @@ impl Candidates {
         for (index, name) in deployments.iter().enumerate() {
             names.entry(name.clone()).or_default().outcomes.insert(index, None);
         }
-        Self { trust: Trust::default(), deployments, names, files: HashMap::new() }
+        Self { trust: Trust::default(), deployments, names, files: HashMap::new(), confidential: HashMap::new() }
     }
 
     pub(super) fn apply(&mut self, update: &Arc<FileUpdate>) -> bool {
@@ -111,8 +114,9 @@ impl Candidates {
 
     /// Makes the deployments of a version try again, if it is their goal. Returns the version in that case.
     pub(super) fn retry(&mut self, file: &FileId, revision: Revision) -> Option<Arc<FileUpdate>> {
-        let update = self.goal(self.deployments_of(file).next()?)?.update;
-        let is_goal = update.file == *file && Revision::of(&update) == revision;
+        let Goal { update, content, is_confidential, .. } = self.goal(self.deployments_of(file).next()?)?;
+        let is_goal = update.file == *file
+            && Revision::new(update.version, Some(content).filter(|_| !is_confidential)) == revision;
         let named = self.names.get_mut(self.files.get(file).filter(|_| is_goal)?)?;
         named.pushes += 1;
         named.outcomes.values_mut().for_each(|outcome| *outcome = None);
@@ -176,7 +180,8 @@ impl Candidates {
         let mut entries = Vec::new();
         for Named { files, outcomes, offer, progresses, .. } in self.names.values_mut() {
             let Some(file) = &offer.file else { continue };
-            offer.refresh_entry(files.get(file).map(|known| (&*known.update, known.blob_dir.is_some())));
+            let known = files.get(file).filter(|_| self.confidential.get(file) != Some(&false));
+            offer.refresh_entry(known.map(|known| (&*known.update, known.blob_dir.is_some())));
             entries.extend(offer.entry.clone());
             reports.extend(offer.report(progresses, outcomes.keys().copied()));
         }
@@ -212,6 +217,7 @@ impl Candidates {
             content: update.content?,
             publisher: publisher.clone(),
             blob_dir: blob_dir.clone()?,
+            is_confidential: self.confidential.contains_key(&update.file),
         };
         self.trust.accepts(publisher).then_some(goal)
     }

@@ -29,7 +29,9 @@ impl Offer {
     pub(super) fn refresh_entry(&mut self, known: Option<(&FileUpdate, bool)>) {
         let wanted = self.participant.candidate().zip(known).filter(|(candidate, (known, is_stored))| {
             // The base comes first, because it supplies most chunks. The promoted version takes the blob over.
-            let is_promoted = known.version > candidate.base && known.content == candidate.update.content;
+            // A confidential version has no content until its record is opened.
+            let may_be_same = known.content.is_none() || known.content == candidate.update.content;
+            let is_promoted = known.version > candidate.base && may_be_same;
             if *is_stored { known.version == candidate.base } else { is_promoted }
         });
         let entry = wanted.and_then(|(candidate, _)| candidate.transfer_entry()).map(Arc::new);

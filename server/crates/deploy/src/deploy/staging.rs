@@ -84,7 +84,7 @@ impl Releases {
         let index = base.filter(|base| base.attributes == attributes).and_then(|base| self.load_index(base));
         let base = base.map(|base| self.dir(base));
         let effective = Attributes { gid: attributes.gid.or_else(|| self.inherited_group()), ..attributes };
-        let plan = Plan::with_index(Content::new(blob.clone(), self.file_name(), effective)?, base.as_deref(), index)?;
+        let plan = Plan::with_index(self.content(blob.clone(), goal, effective)?, base.as_deref(), index)?;
         let copied_bytes = early.as_ref().map_or(0, EarlyCopy::copied_bytes);
         self.make_room(plan.needed_bytes().saturating_sub(copied_bytes), keep_free_bytes)?;
         let version = goal.update.version;
@@ -109,6 +109,13 @@ impl Releases {
         let seeded = self.link_shared(&release, target, false)?;
         warn_about_access(&self.content_path(&release), effective, target);
         Ok(Staged { release: goal.label(release), content, base: base.map(|base| (base, links)), seeded })
+    }
+
+    /// Other users cannot read a confidential release, unless the configured `mode` allows it.
+    fn content(&self, blob: Blob, goal: &Goal, attributes: Attributes) -> Result<Content, TreeError> {
+        let content = Content::new(blob, self.file_name(), attributes)?;
+        let is_private = goal.is_confidential && attributes.mode.is_none_or(|mode| mode & 0o004 == 0);
+        Ok(if is_private { content.closed_to_others() } else { content })
     }
 
     fn load_index(&self, release: &Release) -> Option<TreeIndex> {
@@ -183,7 +190,7 @@ impl Releases {
     /// Finds local changes to the published entries of `release`, which has the content of `goal`.
     pub(super) fn drift(&self, release: &Release, goal: &Goal, target: &Target) -> Result<Option<Drift>, DeployError> {
         let blob = directory::open(&goal.blob_dir, goal.content).map_err(io::Error::from)?;
-        let mut content = Content::new(blob, self.file_name(), release.attributes)?;
+        let mut content = self.content(blob, goal, release.attributes)?;
         if let Some(index) = self.load_index(release) {
             content.set_listing(index.listing);
         }

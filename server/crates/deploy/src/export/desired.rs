@@ -39,6 +39,8 @@ struct Entry {
     /// The signer of `update`, or else of the exported version.
     publisher: Publisher,
     is_held: bool,
+    /// For a confidential file, whether the machine may read it.
+    is_reader: Option<bool>,
     /// The first candidate path. `None` if the file claims no path.
     preferred: Option<ExportPath>,
     /// Number of candidates lost to older files.
@@ -51,6 +53,7 @@ pub(super) struct Goal {
     pub(super) update: Arc<FileUpdate>,
     pub(super) publisher: Publisher,
     pub(super) target: Target,
+    pub(super) is_confidential: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -101,10 +104,25 @@ impl Desired {
         }
         entry.update = Some(Arc::clone(update));
         self.dirty.insert(file.clone(), Trigger::Changed);
-        // A version without content leaves the previous export in place.
-        if update.deleted || update.manifest.is_some() {
-            let is_selected = !update.deleted && self.filter.wants(update);
-            self.set_preferred(file, is_selected.then(|| ExportPath::preferred(update)));
+        self.select(update);
+    }
+
+    /// `is_reader` is `None` if the file is not confidential.
+    pub(super) fn set_confidential(&mut self, file: &FileId, is_reader: Option<bool>) {
+        let entry = self.files.entry(file.clone()).or_default();
+        let has_changed = std::mem::replace(&mut entry.is_reader, is_reader) != is_reader;
+        if let Some(update) = entry.update.clone().filter(|_| has_changed && is_reader.is_some()) {
+            self.dirty.insert(file.clone(), Trigger::Changed);
+            self.select(&update);
+        }
+    }
+
+    /// Claims or releases a path. A version without content leaves the previous export in place.
+    fn select(&mut self, update: &FileUpdate) {
+        let is_reader = self.files.get(&update.file).and_then(|entry| entry.is_reader);
+        if update.deleted || update.manifest.is_some() || is_reader.is_some() {
+            let is_selected = !update.deleted && is_reader != Some(false) && self.filter.wants(update);
+            self.set_preferred(&update.file, is_selected.then(|| ExportPath::preferred(update)));
         }
     }
 
@@ -115,10 +133,18 @@ impl Desired {
         let target = match self.path(file) {
             _ if update.deleted => Target::Deleted,
             Some(path) if entry.is_held => Target::Present(path),
-            None if update.manifest.is_some() => Target::Excluded,
+            None if update.manifest.is_some() || entry.is_reader.is_some() => Target::Excluded,
             Some(_) | None => Target::Pending,
         };
-        Some(Goal { update, publisher: entry.publisher.clone(), target })
+        Some(Goal { update, publisher: entry.publisher.clone(), target, is_confidential: entry.is_reader.is_some() })
+    }
+
+    pub(super) fn is_forbidden(&self, file: &FileId) -> bool {
+        self.files.get(file).is_some_and(|entry| entry.is_reader == Some(false))
+    }
+
+    pub(super) fn is_confidential(&self, file: &FileId) -> bool {
+        self.files.get(file).is_some_and(|entry| entry.is_reader.is_some())
     }
 
     pub(super) fn blob_dirs(&self) -> Vec<Arc<Path>> {

@@ -73,14 +73,21 @@ impl ExportDir {
     }
 
     /// Applies `actions` durably, deleting only files whose hash is in `ours`. Returns the fingerprint of the file
-    /// written, if any.
-    pub(super) fn apply(&self, actions: &[Action], ours: &[String], blobs: &[Arc<Path>]) -> io::Result<Option<String>> {
+    /// written, if any. Other users cannot read a new file that `is_private`.
+    pub(super) fn apply(
+        &self,
+        actions: &[Action],
+        ours: &[String],
+        blobs: &[Arc<Path>],
+        is_private: bool,
+    ) -> io::Result<Option<String>> {
         let mut written = None;
         for action in actions {
             let (path, result) = match action {
-                Action::Write { copy, like } => {
-                    (&copy.path, self.write(copy, like.as_ref(), ours, blobs).map(|new| written = Some(new)))
-                }
+                Action::Write { copy, like } => (
+                    &copy.path,
+                    self.write(copy, like.as_ref(), ours, blobs, is_private).map(|new| written = Some(new)),
+                ),
                 Action::Move { from, to } => (to, self.rename(from, to, ours)),
                 Action::Remove(path) => {
                     (path, self.in_parent(path, |dir| atomic_replace::remove_or_preserve(dir, &path.name, ours)))
@@ -104,9 +111,10 @@ impl ExportDir {
         like: Option<&ExportPath>,
         ours: &[String],
         blobs: &[Arc<Path>],
+        is_private: bool,
     ) -> io::Result<String> {
         let (dir, name) = (self.make_dir(&copy.path.owner)?, &copy.path.name);
-        let written = self.stage(&dir, copy, like.unwrap_or(&copy.path), blobs).and_then(|staged| {
+        let written = self.stage(&dir, copy, like.unwrap_or(&copy.path), blobs, is_private).and_then(|staged| {
             atomic_replace::replace(&dir, name, ours)?;
             sync(&dir).map(|()| staged)
         });
@@ -119,10 +127,18 @@ impl ExportDir {
     }
 
     /// Writes a verified copy to [`TEMP_NAME`] with the attributes of `like`, and returns its fingerprint.
-    fn stage(&self, dir: &Dir, copy: &FileCopy, like: &ExportPath, blobs: &[Arc<Path>]) -> io::Result<String> {
+    fn stage(
+        &self,
+        dir: &Dir,
+        copy: &FileCopy,
+        like: &ExportPath,
+        blobs: &[Arc<Path>],
+        is_private: bool,
+    ) -> io::Result<String> {
         drop(dir.remove_file(TEMP_NAME));
-        // Some file systems have no hard links.
-        if let Some(blob) = self.linkable_blob(dir, &copy.content, blobs)?
+        // Every user can read a linked blob, and some file systems have no hard links.
+        if !is_private
+            && let Some(blob) = self.linkable_blob(dir, &copy.content, blobs)?
             && link_as_temp(&blob, dir).is_ok()
         {
             blob.sync_all()?;
@@ -132,7 +148,8 @@ impl ExportDir {
         check_free_space(&self.root.path.join(&copy.path.owner), blob.size_bytes(), self.options.keep_free_bytes)?;
         let has_model = self.root.dir.symlink_metadata(like.to_string()).is_ok_and(|found| found.is_file());
         // The content stays private until it has the old file's permissions.
-        let mode = if has_model { 0o600 } else { 0o666 };
+        let new_mode = if is_private { 0o660 } else { 0o666 };
+        let mode = if has_model { 0o600 } else { new_mode };
         let file =
             dir.open_with(TEMP_NAME, OpenOptions::new().read(true).write(true).create_new(true).mode(mode))?.into_std();
         copy_verified(&blob, &file, &copy.content, blobs)?;

@@ -147,7 +147,7 @@ impl Reconciler {
             found.clone()
         } else {
             self.begin(file, wanted.clone(), plan.needs_hook).await?;
-            self.apply(plan.actions, [recorded.hashes.clone(), vec![wanted.content.clone()]].concat()).await?
+            self.apply(file, plan.actions, [recorded.hashes.clone(), vec![wanted.content.clone()]].concat()).await?
         };
         let needs_hook = plan.needs_hook && self.has_hook;
         let fingerprint = fingerprint.filter(|_| !plan.has_drifted);
@@ -201,14 +201,15 @@ impl Reconciler {
         let recorded = self.load(&update.file, None).await?;
         let is_removed = recorded.paths().next().is_none()
             && recorded.record.as_ref().is_none_or(|record| record.publisher == publisher);
-        if is_removed || (!update.deleted && plan::is_retained(update, &recorded)) {
+        let may_stay = !update.deleted && !self.exporter.desired.lock().is_forbidden(&update.file);
+        if is_removed || (may_stay && plan::is_retained(update, &recorded)) {
             return Ok(());
         }
         // A change of directory adds attempts.
         self.current_dir().await?;
         let recorded = self.load(&update.file, None).await?;
         let observed = self.observe(&recorded, None).await?;
-        self.apply(plan::removal(&recorded, &observed), recorded.hashes).await?;
+        self.apply(&update.file, plan::removal(&recorded, &observed), recorded.hashes).await?;
         // The version stays on record, so that an older one cannot be exported later.
         let record = ExportRecord { version: update.version, publisher, is_done: false, copy: None, fingerprint: None };
         self.commit(&update.file, record).await
@@ -228,7 +229,7 @@ impl Reconciler {
         if let Some(ExportRecord { version, publisher, copy: Some(copy), .. }) = recorded.record {
             let copy = FileCopy { path: spare, ..copy };
             self.begin(file, copy.clone(), false).await?;
-            self.apply(actions, recorded.hashes).await?;
+            self.apply(file, actions, recorded.hashes).await?;
             let record = ExportRecord { version, publisher, is_done: false, copy: Some(copy), fingerprint: None };
             self.write(file, move |db, file| state::save(db, file, &record)).await?;
         }
@@ -242,10 +243,16 @@ impl Reconciler {
         blocking(move || dir.observe(&recorded, target.as_ref())).await?.map_err(ExportError::Write)
     }
 
-    async fn apply(&self, actions: Vec<Action>, ours: Vec<String>) -> Result<Option<String>, ExportError> {
+    async fn apply(
+        &self,
+        file: &FileId,
+        actions: Vec<Action>,
+        ours: Vec<String>,
+    ) -> Result<Option<String>, ExportError> {
         let Some(dir) = self.dir.clone() else { return Ok(None) };
         let blob_dirs = self.exporter.desired.lock().blob_dirs();
-        blocking(move || dir.apply(&actions, &ours, &blob_dirs)).await?.map_err(ExportError::Write)
+        let is_private = self.exporter.desired.lock().is_confidential(file);
+        blocking(move || dir.apply(&actions, &ours, &blob_dirs, is_private)).await?.map_err(ExportError::Write)
     }
 
     /// Loads a file's state. Attempts at paths that other files occupy are left for those files to resolve.

@@ -7,7 +7,7 @@ use grapevine_storage::store::deployments::DeploymentChanges;
 use grapevine_storage::store::metadata::FileRecord;
 use shared::ids::{FileId, PeerId, Version};
 use shared::wire::deploy_status::{DeployRequest, Details, Extended, LiveRelease, Outcome};
-use shared::wire::status::{FileReport, NameKey, Phase, Revision};
+use shared::wire::status::{FileReport, NameKey, Phase};
 use shared::wire::trial::FromServer;
 use tokio::sync::mpsc;
 
@@ -141,7 +141,7 @@ impl Roster {
 
     /// Asks the machines that have a result for a version to deploy it again if it failed or has drifted.
     pub(crate) fn request_retry(&mut self, record: &FileRecord) {
-        let revision = Revision::new(record.version, record.content);
+        let revision = self.index.revision(record);
         let Some(position) = self.index.position(&record.id, revision) else { return };
         let key = name_key(&record.owner, &record.name);
         for machine in self.machines.values_mut().filter(|machine| machine.info.deployments.contains(&key)) {

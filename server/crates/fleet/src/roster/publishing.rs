@@ -103,6 +103,7 @@ impl Roster {
             file,
             owner: update.owner.as_ref(),
             name: &update.name,
+            readers: self.index.readers(file),
             revision: Revision::of(update),
             size_bytes: update.size_bytes,
             slots: self.index.slots(file),
@@ -145,7 +146,13 @@ impl Roster {
                 self.publish_announcement(peer, machine, report, announced_ms);
             }
             let was_held = before.is_some_and(|phase| machine.holds(phase));
-            if let Some(event) = transfer_event(peer, report, was_held, machine.holds(report.phase)) {
+            if let Some(event) = transfer_event(
+                peer,
+                report,
+                was_held,
+                machine.holds(report.phase),
+                self.index.readers(&report.file).is_some(),
+            ) {
                 self.hub.emit_at(after(arrival.stored_after_ms), event);
             }
         }
@@ -227,11 +234,17 @@ impl Roster {
     }
 }
 
-fn transfer_event(peer: PeerId, report: &FileReport, was_held: bool, is_held: bool) -> Option<Event> {
+fn transfer_event(
+    peer: PeerId,
+    report: &FileReport,
+    was_held: bool,
+    is_held: bool,
+    is_confidential: bool,
+) -> Option<Event> {
     let (file, version, owner) = (report.file.clone(), report.revision.version, None);
     if is_held {
         let took_ms = report.arrival.and_then(|arrival| arrival.stored_after_ms).map(u64::from);
-        let has_content = report.revision != Revision::new(version, None);
+        let has_content = is_confidential || report.revision != Revision::new(version, None);
         return (has_content && !was_held).then_some(Event::ContentHeld { peer, file, version, took_ms, owner });
     }
     if let Some(reason) = report.error.clone() {

@@ -7,8 +7,9 @@ use grapevine_base::clock;
 use roaring::RoaringBitmap;
 use shared::ids::PeerId;
 use shared::wire::fleet::MachineState;
+use shared::wire::labels::Labels;
 use shared::wire::roster::MachineSource;
-use shared::wire::status::{Digests, FileReport, Hello, MachineInfo, Report};
+use shared::wire::status::{Digests, FileReport, Hello, MachineInfo, Phase, Report};
 
 use crate::machine::{Connected, Machine};
 use crate::roster::{MAX_MACHINES, Roster};
@@ -81,6 +82,10 @@ impl Roster {
             self.forget_predecessor(peer);
         }
         Ok((ticket, digests))
+    }
+
+    pub(crate) fn set_labels(&mut self, ticket: Ticket, labels: Labels) {
+        self.machines.get_mut(&ticket.peer).into_iter().for_each(|machine| machine.labels = Some(labels.clone()));
     }
 
     /// A peer without a data directory gets a new identity at each start. Removes the entry of its previous run.
@@ -164,8 +169,21 @@ impl Roster {
         self.hub.read(|overview| overview.files.get(file).filter(|view| view.version == revision.version)?.stored_ms)
     }
 
+    /// A peer of release 0.2.0 takes a control record for a version without content, and reports it as done.
+    fn corrected(&self, peer: PeerId, report: FileReport) -> FileReport {
+        let correct = || {
+            let machine = self.machines.get(&peer)?;
+            let exclusion = machine.exclusion(self.index.readers(&report.file))?;
+            let latest = self.index.latest(&report.file).filter(|it| it.version == report.revision.version)?;
+            Some(machine.deploys(latest.owner.as_ref(), &latest.name).then_some(exclusion))
+        };
+        let Some(error) = correct() else { return report };
+        FileReport { phase: if error.is_some() { Phase::DownloadFailed } else { Phase::Skipped }, error, ..report }
+    }
+
     pub(super) fn apply_files(&mut self, peer: PeerId, files: Vec<FileReport>, at_ms: u64) {
         for report in files {
+            let report = self.corrected(peer, report);
             self.note_result(peer, &report);
             let position = self.index.position(&report.file, report.revision);
             if let Some(position) = position {

@@ -44,7 +44,7 @@ impl Roster {
                 continue;
             }
             let unfinished = self.index.live() - done - skipped;
-            if machine.has_filter() {
+            if machine.has_filter() || machine.source == MachineSource::Legacy {
                 let expected = (unfinished - &incomplete).into_iter();
                 incomplete.extend(expected.filter(|position| self.is_expected(machine, *position)));
             } else {
@@ -67,7 +67,7 @@ impl Roster {
 
     fn is_expected(&self, machine: &Machine, position: u32) -> bool {
         machine.files.phase(position).is_some()
-            || self.index.latest_at(position).is_some_and(|file| machine.selects(file.owner.as_ref(), &file.name))
+            || self.index.latest_at(position).is_some_and(|file| machine.is_expected_for(file, &self.index))
     }
 
     /// Measures the time to done. Ignores versions from before the machine came online, whose age says nothing about

@@ -36,12 +36,20 @@ impl Roster {
     }
 
     /// Describes the machines that deploy the name `key`, with their reports about `rollout`.
-    pub(crate) fn observations(&mut self, key: NameKey, rollout: Option<(&FileId, RolloutId)>) -> Observations {
+    pub(crate) fn observations(
+        &mut self,
+        key: NameKey,
+        file: Option<&FileId>,
+        rollout: Option<RolloutId>,
+    ) -> Observations {
         self.refresh_names();
-        let deploying = || self.machines.iter().filter(|(_, machine)| machine.info.deployments.contains(&key));
+        let readers = file.and_then(|file| self.index.readers(file));
+        let takes_part =
+            |machine: &Machine| machine.info.deployments.contains(&key) && machine.exclusion(readers).is_none();
+        let deploying = || self.machines.iter().filter(|(_, machine)| takes_part(machine));
         let observe = |machine: &Machine| {
             let trials = machine.trials()?;
-            let report = rollout.and_then(|(file, wanted)| trials.reports.get(file).filter(|(id, _)| *id == wanted));
+            let report = file.and_then(|file| trials.reports.get(file)).filter(|(id, _)| Some(*id) == rollout);
             let progress = report.map(|(_, progress)| progress.clone());
             Some(Observation { name: machine.name.clone(), is_canary: trials.canary_for.contains(&key), progress })
         };
@@ -60,6 +68,7 @@ impl Roster {
                 && machine.is_online()
                 && machine.info.stores_content
                 && machine.selects(owner, &update.name)
+                && machine.exclusion(self.index.readers(&update.file)).is_none()
                 && !takes_part
         };
         self.machines.values().filter(is_unstaged).map(|machine| machine.name.clone()).collect()
@@ -88,10 +97,19 @@ impl Roster {
         }
     }
 
+    /// Returns whether the overlay has the version whose readers may see a candidate and its hashes.
+    pub(crate) fn knows_base(&self, Rollout { candidate, .. }: &Rollout) -> bool {
+        self.index.latest(&candidate.update.file).is_some_and(|latest| latest.version >= candidate.base)
+    }
+
     /// Sends every machine in a rollout its position, if that has changed.
     pub(crate) fn send_offers(&mut self, rollout: &Rollout, now_ms: u64) {
+        let file = &rollout.candidate.update.file;
         for id in rollout.trials.keys() {
-            if let Some(request) = rollout.offer(id, now_ms) {
+            let is_reader = |machine: &Machine| machine.exclusion(self.index.readers(file)).is_none();
+            let may_know = self.knows_base(rollout) && self.machines.get(id).is_some_and(is_reader);
+            let is_allowed = |request: &TrialRequest| may_know || matches!(request, TrialRequest::End { .. });
+            if let Some(request) = rollout.offer(id, now_ms).filter(is_allowed) {
                 self.send_trial_request(*id, request);
             }
         }

@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use crate::connection::tls_session::Session;
 use crate::connection::{Connection, WRITE_TIMEOUT, encrypt_if_tls, write_all};
 use crate::pki::certificates::Member;
+use crate::pki::clearance::Clearance;
 
 const CIPHERTEXT_BYTES: usize = 256 * 1024;
 /// Bytes of a file copied at a time. Estimated to fit in the CPU cache.
@@ -56,6 +57,11 @@ impl Bulk {
     /// Returns the authenticated remote identity, or `None` without TLS.
     pub fn member(&self) -> Option<Member> {
         self.session.as_ref().map(|session| session.member)
+    }
+
+    #[doc(hidden)]
+    pub fn clearance(&self) -> Clearance {
+        self.session.as_ref().map(|session| session.clearance()).unwrap_or_default()
     }
 
     /// Reads into `buffer`. Returns the byte count, or 0 at end of stream. Cancel safe.

@@ -5,9 +5,12 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rustls::{AlertDescription, CertificateError, Connection as Tls, Error};
+use shared::wire::labels::Labels;
 use shared::wire::revocations::RevocationList;
+use tokio::sync::watch;
 
-use crate::pki::certificates::{self, Member};
+use crate::pki::certificates::Member;
+use crate::pki::clearance::Clearance;
 use crate::pki::credentials::TlsContext;
 use crate::pki::revocations::Revocations;
 use crate::tls::validity;
@@ -29,6 +32,8 @@ pub(super) struct Session {
     revocations: Arc<Revocations>,
     /// Public key of the CA that was trusted during the handshake.
     authority: [u8; 32],
+    /// The labels that this end presented, and those that it has now.
+    labels: (Labels, watch::Receiver<Labels>),
 }
 
 impl Session {
@@ -40,14 +45,18 @@ impl Session {
         let member = Member::of(tls.peer_certificates().unwrap_or_default())?;
         // No limit is needed: ciphertext is drained immediately.
         tls.set_buffer_limit(None);
-        let (revocations, authority) = (Arc::clone(&tls_context.revocations), tls_context.authority);
-        Ok(Self { tls: Mutex::new(tls), member, revocations, authority })
+        let TlsContext { revocations, authority, labels, .. } = tls_context;
+        let revocations = Arc::clone(revocations);
+        Ok(Self { tls: Mutex::new(tls), member, revocations, authority: *authority, labels: labels.clone() })
     }
 
-    /// Fails if the local or remote machine was revoked, or the CA key was rotated.
+    /// Fails if the local or remote machine was revoked, the CA key was rotated or the local labels changed.
     pub(super) fn check(&self) -> io::Result<()> {
         if !self.revocations.trusts(&self.authority) {
             return Err(io::Error::other("the cluster's CA key was rotated"));
+        }
+        if *self.labels.1.borrow() != self.labels.0 {
+            return Err(io::Error::other("this machine's labels changed"));
         }
         if self.revocations.has_own() {
             return Err(io::Error::other("this machine was revoked from the cluster"));
@@ -64,8 +73,11 @@ impl Session {
         self.revocations.part(&self.member.machine)
     }
 
-    pub(super) fn is_api_member(&self) -> bool {
-        matches!(self.tls.lock().peer_certificates(), Some([_leaf, machine]) if certificates::has_api_role(machine))
+    pub(super) fn clearance(&self) -> Clearance {
+        match self.tls.lock().peer_certificates() {
+            Some([_leaf, machine]) => Clearance::of(machine),
+            _ => Clearance::default(),
+        }
     }
 
     pub(super) fn revocation_list(&self) -> Option<Arc<RevocationList>> {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use shared::ids::PeerId;
 use shared::wire::enrolment::{Invitation, InvitationOut, MemberOut, Role, Status};
+use shared::wire::labels::{LabelError, Labelled, Labels};
 
 use crate::dial::HostPort;
 use crate::pki::authority::{self, Authority};
@@ -38,8 +39,18 @@ pub fn invite(
 /// # Errors
 /// Fails if `dir` has no current CA key or the invitation cannot be stored.
 pub fn invite_with(dir: &Path, addr: &HostPort, terms: Terms) -> Result<Invitation, ClusterError> {
+    invite_labelled(dir, addr, terms, &Labels::default())
+}
+
+/// Like [`invite_with`], for machines that get `labels`. Internal.
+///
+/// # Errors
+/// Fails like [`invite_with`].
+#[doc(hidden)]
+pub fn invite_labelled(dir: &Path, addr: &HostPort, terms: Terms, labels: &Labels) -> Result<Invitation, ClusterError> {
     let (authority, cluster_dir, _lock) = lock_current_ca(dir)?;
-    let secret = authority.invitations().create(terms).map_err(|error| ClusterError::File(cluster_dir, error))?;
+    let secret =
+        authority.invitations().create(terms, labels).map_err(|error| ClusterError::File(cluster_dir, error))?;
     Ok(Invitation {
         place: addr.to_string(),
         cluster: authority.cluster().clone(),
@@ -53,6 +64,15 @@ pub fn invite_with(dir: &Path, addr: &HostPort, terms: Terms) -> Result<Invitati
 /// # Errors
 /// Fails if `dir` has no current CA key.
 pub fn invitations(dir: &Path) -> Result<Vec<InvitationOut>, ClusterError> {
+    Ok(labelled_invitations(dir)?.into_iter().map(|open| open.record).collect())
+}
+
+/// Like [`invitations`], with their labels. Internal.
+///
+/// # Errors
+/// Fails like [`invitations`].
+#[doc(hidden)]
+pub fn labelled_invitations(dir: &Path) -> Result<Vec<Labelled<InvitationOut>>, ClusterError> {
     let (authority, cluster_dir, _lock) = lock_current_ca(dir)?;
     authority.invitations().list().map_err(|error| ClusterError::File(cluster_dir, error))
 }
@@ -65,8 +85,9 @@ pub fn cancel(dir: &Path, id: &str) -> Result<InvitationOut, ClusterError> {
     let (authority, cluster_dir, _lock) = lock_current_ca(dir)?;
     let failed = |error| ClusterError::File(cluster_dir.clone(), error);
     let mut found = authority.invitations().list().map_err(failed)?;
-    found.retain(|invitation| has_prefix(&invitation.id, id));
-    let [invitation] = <[_; 1]>::try_from(found).map_err(|found| ClusterError::WhichInvitation(found.len()))?;
+    found.retain(|invitation| has_prefix(&invitation.record.id, id));
+    let [Labelled { record: invitation, .. }] =
+        <[_; 1]>::try_from(found).map_err(|found| ClusterError::WhichInvitation(found.len()))?;
     authority.invitations().cancel(&invitation.id).map_err(failed)?;
     Ok(invitation)
 }
@@ -82,6 +103,47 @@ fn has_prefix(id: &str, prefix: &str) -> bool {
 pub fn members(dir: &Path) -> Result<Vec<MemberOut>, ClusterError> {
     let (authority, cluster_dir, _lock) = lock_ca(dir)?;
     members_of(&authority).map_err(|error| ClusterError::File(cluster_dir, error))
+}
+
+/// Like [`members`], with their labels. Internal.
+///
+/// # Errors
+/// Fails like [`members`].
+#[doc(hidden)]
+pub fn labelled_members(dir: &Path) -> Result<Vec<Labelled<MemberOut>>, ClusterError> {
+    let (authority, cluster_dir, _lock) = lock_ca(dir)?;
+    let label = |record: MemberOut| Ok(Labelled { labels: authority.registry().labels(record.machine)?, record });
+    let members = members_of(&authority).and_then(|members| members.into_iter().map(label).collect());
+    members.map_err(|error| ClusterError::File(cluster_dir, error))
+}
+
+/// Adds labels to a member's next certificate, and returns all that it will have. Blocking. Internal.
+///
+/// # Errors
+/// Fails if `dir` has no current CA key, the machine is unknown or revoked, or the labels are too long.
+#[doc(hidden)]
+pub fn add_labels(dir: &Path, machine: PeerId, added: &Labels) -> Result<Labels, LabellingError> {
+    let (authority, cluster_dir, _lock) = lock_current_ca(dir)?;
+    let failed = |error| ClusterError::File(cluster_dir.clone(), error);
+    let record = authority.registry().find(machine).map_err(failed)?;
+    let record = record.ok_or_else(|| ClusterError::UnknownMachine(machine.short()))?;
+    if record.revoked || authority.revocation_list().map_err(failed)?.machines.contains(&machine) {
+        return Err(LabellingError::Revoked);
+    }
+    let labels = Labels::union([added, &authority.registry().labels(machine).map_err(failed)?])?;
+    authority.registry().upsert_labelled(machine, &record, Some(&labels)).map_err(failed)?;
+    Ok(labels)
+}
+
+#[doc(hidden)]
+#[derive(Debug, thiserror::Error)]
+pub enum LabellingError {
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
+    #[error(transparent)]
+    Labels(#[from] LabelError),
+    #[error("the machine was revoked; invite it again with --label")]
+    Revoked,
 }
 
 pub(super) fn members_of(authority: &Authority) -> io::Result<Vec<MemberOut>> {

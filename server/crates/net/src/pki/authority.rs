@@ -15,11 +15,12 @@ use rcgen::SigningKey as _;
 use rustls::pki_types::CertificateDer;
 use shared::ids::{ClusterName, PeerId};
 use shared::wire::enrolment::{self, Admission, Backup, EnrolmentResponse, JoinRequest, Renewal, Role};
-use shared::wire::revocations::RevocationList;
+use shared::wire::labels::Labels;
+use shared::wire::revocations::{RevocationList, SIGNATURE_BYTES};
 
 use crate::pki::certificates::{self, VALIDITY};
 use crate::pki::key_chain::{self, KEY};
-use crate::pki::member_registry::{MemberRecord, MemberRegistry};
+use crate::pki::member_registry::{self, MemberRecord, MemberRegistry};
 use crate::pki::open_invitations::{Invitations, Use};
 use crate::pki::revocations::{self, RevocationError};
 use crate::pki::signature_policy::{self, RESERVED_ID};
@@ -134,6 +135,7 @@ impl Authority {
         host: &str,
         invitation: String,
         ephemeral: bool,
+        labels: Option<&Labels>,
     ) -> io::Result<()> {
         // Operators choose machines to revoke by this name, so strip characters that could disguise it.
         let is_plain = |char: &char| char.is_ascii_alphanumeric() || "-._".contains(*char);
@@ -143,7 +145,7 @@ impl Authority {
         let now = clock::rfc3339(clock::now_ms());
         let record =
             MemberRecord { role, since: now.clone(), host, renewed: now, revoked: false, invitation, ephemeral };
-        self.0.registry.upsert(machine, &record)
+        self.0.registry.upsert_labelled(machine, &record, labels)
     }
 
     pub(super) fn registry(&self) -> &MemberRegistry {
@@ -216,7 +218,7 @@ impl Authority {
         if !verify_bound(&request.key, binding, &[], &request.signature) {
             return Err(AdmissionError::Uninvited);
         }
-        let Use { open, ephemeral } =
+        let Use { open, ephemeral, labels } =
             self.0.invitations.redeem(request, binding).map_err(internal_error)?.ok_or(AdmissionError::Uninvited)?;
         let list = self.revocation_list().map_err(internal_error)?;
         // Another CA machine may have revoked a user of this invitation, who could be returning with a new key.
@@ -227,7 +229,10 @@ impl Authority {
             }
         }
         let invitation = u128::from_be_bytes(request.invitation).to_string();
-        self.register(id, open.role, &request.host, invitation, ephemeral).map_err(internal_error)?;
+        // A key never loses a label, because an earlier proof of enrolment would bring it back.
+        let known = self.0.registry.labels(id).map_err(internal_error)?;
+        let labels = Labels::union([&known, &labels]).map_err(internal_error)?;
+        self.register(id, open.role, &request.host, invitation, ephemeral, Some(&labels)).map_err(internal_error)?;
         self.sign(open.role, request.key).map_err(internal_error)
     }
 
@@ -239,15 +244,18 @@ impl Authority {
         let machine = peer_id_of(&renewal.key);
         let _lock = self.check(machine)?;
         let registered = self.0.registry.find(machine).map_err(internal_error)?;
-        if !verify_bound(&renewal.key, binding, &[], &renewal.signature)
-            || (registered.is_none() && !self.has_admitted(renewal))
+        let attested = self.attested_labels(renewal);
+        if !verify_bound(&renewal.key, binding, &[], &renewal.signature) || (registered.is_none() && attested.is_none())
         {
             return Err(AdmissionError::Unknown);
         }
         let role = registered.as_ref().map_or(renewal.role, |record| record.role);
         let renewed = clock::rfc3339(clock::now_ms());
         let record = MemberRecord { renewed, ..registered.unwrap_or_else(|| MemberRecord::enrolled_elsewhere(role)) };
-        self.0.registry.upsert(machine, &record).map_err(internal_error)?;
+        // Another CA machine may have added labels, also after the backup from which this one was restored.
+        let known = self.0.registry.labels(machine).map_err(internal_error)?;
+        let labels = Labels::union(attested.iter().chain([&known])).unwrap_or(known);
+        self.0.registry.upsert_labelled(machine, &record, Some(&labels)).map_err(internal_error)?;
         self.sign(role, renewal.key).map_err(internal_error)
     }
 
@@ -276,18 +284,21 @@ impl Authority {
         if is_revoked { Err(AdmissionError::Revoked) } else { Ok(guard) }
     }
 
-    /// Verifies the request's proof of enrolment, which another machine with the same CA key may have signed.
-    fn has_admitted(&self, renewal: &Renewal) -> bool {
-        let standing = enrolment::standing(&self.0.cluster, &renewal.key, renewal.role);
-        let key = UnparsedPublicKey::new(&ED25519, self.public());
-        standing.is_ok_and(|standing| key.verify(&standing, &renewal.standing).is_ok())
+    /// Verifies the request's proof of enrolment, which another machine with the same CA key may have signed. The proof
+    /// is a signature followed by the labels that it covers.
+    fn attested_labels(&self, renewal: &Renewal) -> Option<Labels> {
+        let (signature, labels) = renewal.standing.split_at_checked(SIGNATURE_BYTES)?;
+        let standing = enrolment::standing(&self.0.cluster, &renewal.key, renewal.role).ok()?;
+        UnparsedPublicKey::new(&ED25519, self.public()).verify(&[&standing, labels].concat(), signature).ok()?;
+        Some(str::from_utf8(labels).ok()?.parse().unwrap_or_default())
     }
 
     /// Collects the CA key, members and revocations for a backup made by the machine `by`. Blocking.
     pub(super) fn back_up(&self, by: PeerId) -> io::Result<Backup> {
         self.sync_policy()?;
-        let members =
-            self.0.registry.all()?.into_iter().map(|(machine, record)| (machine, record.to_string())).collect();
+        let encode =
+            |(machine, record)| Ok((machine, member_registry::encode(&record, &self.0.registry.labels(machine)?)));
+        let members = self.0.registry.all()?.into_iter().map(encode).collect::<io::Result<_>>()?;
         let (cluster, key) = (self.0.cluster.clone(), key_chain::read(&self.0.dir)?);
         Ok(Backup { by, cluster, key, members, revoked: self.revocation_list()? })
     }
@@ -300,8 +311,9 @@ impl Authority {
         revoked: &BTreeMap<PeerId, MemberRecord>,
     ) -> io::Result<()> {
         let authority = Self::from_key(dir, &backup.cluster, key, backup.key.as_bytes())?;
-        for (machine, record) in &backup.members {
-            MemberRecord::parse(record).map_or(Ok(()), |record| authority.0.registry.upsert(*machine, &record))?;
+        for (machine, text) in &backup.members {
+            let Some(record) = MemberRecord::parse(text) else { continue };
+            authority.0.registry.upsert_labelled(*machine, &record, Some(&member_registry::parse_labels(text)))?;
         }
         revoked.iter().try_for_each(|(machine, record)| authority.0.registry.upsert(*machine, record))?;
         revocations::import(dir, &backup.cluster, &authority.public(), &backup.revoked)?;
@@ -313,24 +325,34 @@ impl Authority {
         key_chain::install(dir, backup.key.as_bytes())
     }
 
-    /// Issues a machine certificate and a proof of enrolment for the key `public`. Blocking.
+    /// Issues a machine certificate and a proof of enrolment for the key `public`, with its labels in the registry.
+    /// Blocking.
     pub(super) fn sign(&self, role: Role, public: [u8; 32]) -> io::Result<Admission> {
-        self.issue(role, public, self.requires_signatures()?).map_err(io::Error::other)
+        let labels = self.0.registry.labels(peer_id_of(&public))?;
+        self.issue(role, &labels, public, self.requires_signatures()?).map_err(io::Error::other)
     }
 
-    fn issue(&self, role: Role, public: [u8; 32], requires_signatures: bool) -> Result<Admission, rcgen::Error> {
+    fn issue(
+        &self,
+        role: Role,
+        labels: &Labels,
+        public: [u8; 32],
+        requires_signatures: bool,
+    ) -> Result<Admission, rcgen::Error> {
         let Inner { cluster, key, .. } = &*self.0;
         let until = SystemTime::now() + VALIDITY;
         let since_1970 = until.duration_since(UNIX_EPOCH).unwrap_or_default();
+        // Encoding cannot fail: every field is short.
+        let standing = enrolment::standing(cluster, &public, role).unwrap_or_default();
+        let listed = labels.to_string().into_bytes();
         Ok(Admission {
             until_ms: u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX),
             cluster: cluster.clone(),
             role,
             peers: Vec::new(),
-            certificate: certificates::machine(cluster, role, public, until, requires_signatures, key)?.pem(),
+            certificate: certificates::machine(cluster, (role, labels), public, until, requires_signatures, key)?.pem(),
             authority: certificates::authority(cluster, key)?.pem(),
-            // Encoding cannot fail: every field is short.
-            standing: key.pair().sign(&enrolment::standing(cluster, &public, role).unwrap_or_default())?,
+            standing: [key.pair().sign(&[standing, listed.clone()].concat())?, listed].concat(),
         })
     }
 }
@@ -340,6 +362,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::pki::credentials::machine_certificate;
     use crate::pki::enrolment::verify_response;
     use crate::pki::open_invitations::{Terms, join_request};
 
@@ -355,13 +378,31 @@ mod tests {
     #[test]
     fn invitation_limits_machines_but_allows_retries() {
         let (_dir, authority) = authority();
-        let secret = authority.invitations().create(Terms::new(Role::Peer, 2, HOUR)).unwrap();
+        let secret = authority.invitations().create(Terms::new(Role::Peer, 2, HOUR), &Labels::default()).unwrap();
         let [one, two, three] = [(); 3].map(|()| Key::generate().unwrap());
         let admit = |machine: &Key| authority.admit(&join_request(secret, machine, "web", b"here").unwrap(), b"here");
         for machine in [&one, &one, &two, &one, &two] {
             assert_eq!(admit(machine).unwrap().role, Role::Peer);
         }
         assert!(matches!(admit(&three), Err(AdmissionError::Uninvited)));
+    }
+
+    #[test]
+    fn labels_survive_renewal_elsewhere_and_cannot_be_claimed() {
+        let (dir, authority) = authority();
+        let labels: Labels = "role=db".parse().unwrap();
+        let secret = authority.invitations().create(Terms::new(Role::Peer, 1, HOUR), &labels).unwrap();
+        let key = Key::generate().unwrap();
+        let admission = authority.admit(&join_request(secret, &key, "db", b"here").unwrap(), b"here").unwrap();
+        let renew = |admission: &Admission| {
+            let renewed = authority.renew(&renewal_request(&key, admission, b"here").unwrap(), b"here")?;
+            Ok(certificates::labels(&machine_certificate(&renewed).unwrap()))
+        };
+        let claimed = Admission { standing: [&admission.standing, &b",role=web"[..]].concat(), ..admission.clone() };
+        assert_eq!(renew(&claimed).unwrap(), labels);
+        fs::remove_dir_all(dir.path().join(member_registry::DIR)).unwrap();
+        assert!(matches!(renew(&claimed), Err(AdmissionError::Unknown)));
+        assert_eq!(renew(&admission).unwrap(), labels);
     }
 
     #[test]
@@ -387,7 +428,7 @@ mod tests {
     #[test]
     fn replayed_stolen_or_expired_proofs_are_rejected() {
         let (_dir, authority) = authority();
-        let secret = authority.invitations().create(Terms::new(Role::Api, 1, HOUR)).unwrap();
+        let secret = authority.invitations().create(Terms::new(Role::Api, 1, HOUR), &Labels::default()).unwrap();
         let [own, others] = [(); 2].map(|()| Key::generate().unwrap());
         let application = |secret, key| join_request(secret, key, "web", b"here").unwrap();
         let right = application(secret, &own);
@@ -399,7 +440,8 @@ mod tests {
         {
             assert!(matches!(authority.admit(wrong, binding), Err(AdmissionError::Uninvited)));
         }
-        let late = authority.invitations().create(Terms::new(Role::Api, 1, Duration::ZERO)).unwrap();
+        let late =
+            authority.invitations().create(Terms::new(Role::Api, 1, Duration::ZERO), &Labels::default()).unwrap();
         assert!(authority.admit(&application(late, &own), b"here").is_err());
         assert!(authority.admit(&right, b"here").is_ok(), "failed attempts must not consume the invitation");
     }
@@ -407,7 +449,7 @@ mod tests {
     #[test]
     fn remote_revocation_cancels_remaining_invitation_uses() {
         let (dir, authority) = authority();
-        let secret = authority.invitations().create(Terms::new(Role::Peer, 3, HOUR)).unwrap();
+        let secret = authority.invitations().create(Terms::new(Role::Peer, 3, HOUR), &Labels::default()).unwrap();
         let [own, another] = [(); 2].map(|()| Key::generate().unwrap());
         let admit = |machine: &Key| authority.admit(&join_request(secret, machine, "web", b"here").unwrap(), b"here");
         admit(&own).unwrap();

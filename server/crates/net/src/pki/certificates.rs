@@ -23,6 +23,7 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
 use shared::ids::{ClusterName, PeerId};
 use shared::wire::enrolment::Role;
+use shared::wire::labels::Labels;
 use shared::wire::peer::Hello;
 use shared::wire::revocations::SIGNATURE_BYTES;
 
@@ -39,6 +40,8 @@ const ED25519_SIGNATURE_PREFIX: [u8; 10] = [0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 
 const CLOCK_SKEW: Duration = Duration::from_hours(24);
 /// Subject alternative name of machine certificates issued while signatures are required. Release 0.1.0 ignores it.
 const SIGNATURES_REQUIRED: &str = "signatures-required.grapevine";
+/// Begins the URI among a machine certificate's alternative names that lists its labels.
+const LABELS_PREFIX: &str = "grapevine-labels:";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeafKind {
@@ -101,7 +104,7 @@ pub(super) fn cross_signed_key(certificate: &CertificateDer<'_>, by: [u8; 32]) -
 /// Issues a machine certificate for the key `public` that expires at `until`.
 pub(super) fn machine(
     cluster: &ClusterName,
-    role: Role,
+    (role, labels): (Role, &Labels),
     public: [u8; 32],
     until: SystemTime,
     requires_signatures: bool,
@@ -113,6 +116,9 @@ pub(super) fn machine(
         Some(NameConstraints { permitted_subtrees: permitted_subtrees.collect(), excluded_subtrees: Vec::new() });
     if requires_signatures {
         params.subject_alt_names.push(SanType::DnsName(SIGNATURES_REQUIRED.try_into()?));
+    }
+    if !labels.is_empty() {
+        params.subject_alt_names.push(SanType::URI(format!("{LABELS_PREFIX}{labels}").try_into()?));
     }
     params.not_before = (SystemTime::now() - CLOCK_SKEW).into();
     params.not_after = until.into();
@@ -127,6 +133,15 @@ pub(crate) fn has_api_role(certificate: &CertificateDer<'_>) -> bool {
     parsed.add_parsable_certificates([certificate.clone()]);
     let Some(names) = parsed.roots.first().and_then(|machine| machine.name_constraints.as_ref()) else { return false };
     LeafKind::of(Role::Api).all(|kind| names.windows(kind.name().len()).any(|name| name == kind.name().as_bytes()))
+}
+
+/// Returns the labels of a verified machine certificate. A leaf's count for nothing, because the machine signs it.
+pub(crate) fn labels(certificate: &CertificateDer<'_>) -> Labels {
+    let find = || {
+        let parsed = webpki::EndEntityCert::try_from(certificate).ok()?;
+        parsed.valid_uri_names().find_map(|uri| uri.strip_prefix(LABELS_PREFIX))?.parse().ok()
+    };
+    find().unwrap_or_default()
 }
 
 /// Returns whether a machine certificate was issued while the cluster required signatures.
@@ -240,15 +255,22 @@ fn public_of(certificate: &ParsedCertificate<'_>) -> Result<[u8; 32], rustls::Er
 
 #[cfg(test)]
 mod tests {
+    use shared::wire::labels::MAX_BYTES;
+    use shared::wire::signed::MAX_CERTIFICATE_BYTES;
+
     use super::*;
 
     #[test]
-    fn api_role_is_read_from_name_constraints() {
+    fn labels_neither_grant_the_api_role_nor_overflow_a_signature() {
         let key = Key::generate().unwrap();
+        let names = "a=peer.grapevine,b=bridge.grapevine,c=";
+        let labels: Labels = format!("{names}{}", "x".repeat(MAX_BYTES - names.len())).parse().unwrap();
+        let cluster = "c".repeat(64).parse().unwrap();
         for role in Role::ALL {
-            let certificate =
-                machine(&ClusterName::default(), role, key.public(), SystemTime::now(), true, &key).unwrap();
+            let certificate = machine(&cluster, (role, &labels), key.public(), SystemTime::now(), true, &key).unwrap();
             assert_eq!(has_api_role(certificate.der()), role == Role::Api, "{role}");
+            assert_eq!(super::labels(certificate.der()), labels);
+            assert!(requires_signatures(certificate.der()) && certificate.der().len() <= MAX_CERTIFICATE_BYTES);
         }
     }
 }

@@ -17,6 +17,7 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig};
 use shared::ids::{ClusterName, ContentHash, PeerId};
 use shared::wire::enrolment::Admission;
+use shared::wire::labels::Labels;
 use shared::wire::receipts::Receipt;
 use shared::wire::revocations::RevocationList;
 use tokio::sync::watch;
@@ -91,6 +92,8 @@ pub(super) struct Machine {
     revocations: Arc<Revocations>,
     /// Recently dialled addresses that presented a certificate from an unknown CA.
     untrusted: watch::Sender<Vec<HostPort>>,
+    /// The labels of the current certificate.
+    pub(super) labels: watch::Sender<Labels>,
 }
 
 /// A machine's current certificate and the TLS configuration shared by its peers.
@@ -137,6 +140,8 @@ pub(crate) struct TlsContext {
     pub(crate) revocations: Arc<Revocations>,
     /// Public key of the issuing CA.
     pub(crate) authority: [u8; 32],
+    /// The labels that this configuration presents, and those that the machine has now.
+    pub(crate) labels: (Labels, watch::Receiver<Labels>),
 }
 
 impl fmt::Debug for Machine {
@@ -190,8 +195,16 @@ impl Machine {
         if certificates::requires_signatures(&tls.certificate) {
             revocations.require_signatures();
         }
-        let (cluster, tls) = (admission.cluster.clone(), Mutex::new(Arc::new(tls)));
-        Ok(Self { cluster, key, tls, revocations, untrusted: watch::Sender::default() })
+        let labels = watch::Sender::new(certificates::labels(&tls.certificate));
+        let tls = Mutex::new(Arc::new(tls));
+        Ok(Self {
+            cluster: admission.cluster.clone(),
+            key,
+            tls,
+            revocations,
+            untrusted: watch::Sender::default(),
+            labels,
+        })
     }
 
     pub(super) fn revocations(&self) -> &Arc<Revocations> {
@@ -217,8 +230,8 @@ impl Machine {
         self.tls().enrolment.as_ref().map(|(_config, authority)| authority.clone())
     }
 
-    /// Switches to renewed certificates. Connections under a previous CA key close on their next read or write.
-    /// Blocking.
+    /// Switches to renewed certificates. Connections under a previous CA key or with other labels close on their next
+    /// read or write. Blocking.
     ///
     /// # Errors
     /// Fails if the new certificates are unusable. The previous ones then stay in effect.
@@ -227,7 +240,9 @@ impl Machine {
         if certificates::requires_signatures(&tls.certificate) {
             self.revocations.require_signatures();
         }
+        let labels = certificates::labels(&tls.certificate);
         self.revocations.trust(tls.ca_key(), || *self.tls.lock() = tls)?;
+        self.labels.send_if_modified(|known| std::mem::replace(known, labels) != *known);
         // Previously untrusted peers may verify now.
         self.untrusted.send_replace(Vec::new());
         Ok(())
@@ -269,7 +284,16 @@ impl Machine {
         };
         let (revocations, server) = (Arc::clone(&self.revocations), server(&tls.server, PEER_ALPN, &[])?);
         let signer = receipt_signer::Signer::new(self.cluster.clone(), key.clone(), [own.der(), &tls.certificate]);
-        Ok(TlsContext { client: client.into(), server, enrolment, signer, revocations, authority: tls.authority })
+        let labels = (certificates::labels(&tls.certificate), self.labels.subscribe());
+        Ok(TlsContext {
+            client: client.into(),
+            server,
+            enrolment,
+            signer,
+            revocations,
+            authority: tls.authority,
+            labels,
+        })
     }
 }
 

@@ -8,6 +8,7 @@ use std::{fmt, fs, io};
 use grapevine_base::{clock, private_file};
 use shared::ids::PeerId;
 use shared::wire::enrolment::Role;
+use shared::wire::labels::Labels;
 
 use crate::pki::signature_policy::RESERVED_ID;
 
@@ -19,6 +20,8 @@ const LOCK: &str = "lock";
 const REVOKED: &str = "revoked";
 /// Field value that marks a record as ephemeral.
 const EPHEMERAL: &str = "ephemeral";
+/// Number of fields before the labels.
+const RECORD_FIELDS: usize = 7;
 
 /// An unrevoked member with the role `peer`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,6 +86,15 @@ impl MemberRecord {
     }
 }
 
+/// Appends the labels as a last field, which earlier releases ignore.
+pub(super) fn encode(record: &MemberRecord, labels: &Labels) -> String {
+    if labels.is_empty() { record.to_string() } else { format!("{record}\t{labels}") }
+}
+
+pub(super) fn parse_labels(text: &str) -> Labels {
+    text.split('\t').nth(RECORD_FIELDS).and_then(|labels| labels.parse().ok()).unwrap_or_default()
+}
+
 #[derive(Debug)]
 pub struct MemberRegistry(PathBuf);
 
@@ -91,13 +103,24 @@ impl MemberRegistry {
         Self(records_dir.join(DIR))
     }
 
-    /// Inserts or updates a machine's record. A revoked machine stays revoked. Blocking.
+    /// Inserts or updates a machine's record. It keeps its labels, and a revoked machine stays revoked.
     pub(super) fn upsert(&self, machine: PeerId, record: &MemberRecord) -> io::Result<()> {
+        self.upsert_labelled(machine, record, None)
+    }
+
+    /// Like [`Self::upsert`], and replaces the labels if any are given.
+    pub(super) fn upsert_labelled(
+        &self,
+        machine: PeerId,
+        record: &MemberRecord,
+        labels: Option<&Labels>,
+    ) -> io::Result<()> {
         fs::create_dir_all(&self.0)?;
         let _lock = private_file::lock(&self.0.join(LOCK))?;
         let revoked = record.revoked || self.find(machine)?.is_some_and(|before| before.revoked);
         let record = MemberRecord { revoked, ..record.clone() };
-        private_file::write(&self.0.join(machine.to_string()), record.to_string().as_bytes())
+        let labels = labels.cloned().map_or_else(|| self.labels(machine), Ok)?;
+        private_file::write(&self.0.join(machine.to_string()), encode(&record, &labels).as_bytes())
     }
 
     /// Returns when a record was last written. Each write renames a file, which updates the directory.
@@ -106,9 +129,18 @@ impl MemberRegistry {
     }
 
     pub(super) fn find(&self, machine: PeerId) -> io::Result<Option<MemberRecord>> {
+        Ok(MemberRecord::parse(&self.read(machine)?))
+    }
+
+    pub(super) fn labels(&self, machine: PeerId) -> io::Result<Labels> {
+        Ok(parse_labels(&self.read(machine)?))
+    }
+
+    /// Returns an empty text for an unknown machine.
+    fn read(&self, machine: PeerId) -> io::Result<String> {
         match fs::read_to_string(self.0.join(machine.to_string())) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            text => Ok(MemberRecord::parse(&text?)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+            text => text,
         }
     }
 

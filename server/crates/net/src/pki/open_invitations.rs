@@ -9,6 +9,7 @@ use grapevine_base::identity::{Key, peer_id_of};
 use grapevine_base::{clock, private_file};
 use shared::ids::PeerId;
 use shared::wire::enrolment::{self, InvitationOut, JoinRequest, OpenInvitation, Role};
+use shared::wire::labels::{Labelled, Labels};
 
 /// Directory of open invitations. Each remaining use is a file, claimed atomically by renaming it.
 pub const DIR: &str = "invitations";
@@ -43,6 +44,7 @@ impl Terms {
 pub(super) struct Use {
     pub(super) open: OpenInvitation,
     pub(super) ephemeral: bool,
+    pub(super) labels: Labels,
 }
 
 /// The MAC key and invitation ID derived from an invitation's secret.
@@ -94,13 +96,14 @@ impl Invitations {
     }
 
     /// Creates an invitation and returns its secret. Blocking.
-    pub(super) fn create(&self, Terms { role, uses, validity, ephemeral }: Terms) -> io::Result<[u8; 16]> {
+    pub(super) fn create(&self, terms: Terms, labels: &Labels) -> io::Result<[u8; 16]> {
+        let Terms { role, uses, validity, ephemeral } = terms;
         let mut secret = [0; 16];
         getrandom::fill(&mut secret)?;
         let proof = Proof::of(secret);
         let until_ms = clock::now_ms() + u64::try_from(validity.as_millis()).unwrap_or(u64::MAX);
         let open = OpenInvitation { proof_key: proof.key, role, until_ms };
-        let open = enrolment::write(&(open, ephemeral)).map_err(io::Error::other)?;
+        let open = enrolment::write(&(open, ephemeral, labels)).map_err(io::Error::other)?;
         fs::create_dir_all(&self.0)?;
         remove_expired(&self.0)?;
         if uses == UNLIMITED_USES {
@@ -117,7 +120,8 @@ impl Invitations {
     /// Returns the claimed use, or `None` if the invitation is invalid, expired or used up. Blocking.
     pub(super) fn redeem(&self, request: &JoinRequest, binding: &[u8]) -> io::Result<Option<Use>> {
         let machine = peer_id_of(&request.key).to_string();
-        for (path, Use { open, ephemeral }) in self.uses(request.invitation, &machine) {
+        for (path, stored) in self.uses(request.invitation, &machine) {
+            let open = &stored.open;
             let expected = blake3::Hash::from_bytes(prove(&open.proof_key, request.key, binding));
             // `blake3::Hash` compares in constant time.
             if expected != blake3::Hash::from_bytes(request.proof) || open.until_ms <= clock::now_ms() {
@@ -132,7 +136,7 @@ impl Invitations {
             match claimed {
                 // Another machine claimed this use first.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                taken => return taken.map(|()| Some(Use { open, ephemeral })),
+                taken => return taken.map(|()| Some(stored)),
             }
         }
         Ok(None)
@@ -145,19 +149,20 @@ impl Invitations {
     }
 
     /// Lists the invitations that are neither expired nor used up, soonest expiry first. Blocking.
-    pub(super) fn list(&self) -> io::Result<Vec<InvitationOut>> {
+    pub(super) fn list(&self) -> io::Result<Vec<Labelled<InvitationOut>>> {
         let describe = |(id, suffixes): (String, Vec<String>)| {
             let (claimed, unclaimed): (Vec<_>, Vec<_>) =
                 suffixes.into_iter().partition(|suffix| suffix.parse::<PeerId>().is_ok());
             let next = unclaimed.first()?;
-            let Use { open, ephemeral } = read(&self.0.join(format!("{id}-{next}")))?;
+            let Use { open, ephemeral, labels } = read(&self.0.join(format!("{id}-{next}")))?;
             let count = |uses: &[String]| u32::try_from(uses.len()).unwrap_or(u32::MAX);
             let (used, remaining) = (count(&claimed), (next != UNLIMITED).then(|| count(&unclaimed)));
             let (role, expires) = (open.role, clock::rfc3339(open.until_ms));
-            (open.until_ms > clock::now_ms()).then_some(InvitationOut { id, role, expires, used, remaining, ephemeral })
+            let record = InvitationOut { id, role, expires, used, remaining, ephemeral };
+            (open.until_ms > clock::now_ms()).then_some(Labelled { record, labels })
         };
         let mut invitations: Vec<_> = self.files()?.into_iter().filter_map(describe).collect();
-        invitations.sort_by(|one, other| one.expires.cmp(&other.expires));
+        invitations.sort_by(|one, other| one.record.expires.cmp(&other.record.expires));
         Ok(invitations)
     }
 
@@ -206,9 +211,11 @@ fn file_name(invitation: [u8; 16], suffix: &str) -> String {
 
 fn read(path: &Path) -> Option<Use> {
     let bytes = fs::read(path).ok()?;
-    // Release 0.1.0 stored no `ephemeral` flag.
-    let stored = enrolment::read(&bytes).or_else(|_short| enrolment::read(&bytes).map(|open| (open, false)));
-    stored.ok().map(|(open, ephemeral)| Use { open, ephemeral })
+    // Release 0.2.0 stored no labels, and release 0.1.0 no `ephemeral` flag either.
+    let unlabelled = || enrolment::read(&bytes).or_else(|_short| enrolment::read(&bytes).map(|open| (open, false)));
+    let stored = enrolment::read(&bytes)
+        .or_else(|_short| unlabelled().map(|(open, ephemeral)| (open, ephemeral, Labels::default())));
+    stored.ok().map(|(open, ephemeral, labels)| Use { open, ephemeral, labels })
 }
 
 fn remove_expired(dir: &Path) -> io::Result<()> {
@@ -236,11 +243,11 @@ mod tests {
         let invitations = Invitations::of(dir.path());
         let terms =
             Terms { role: Role::Peer, uses: UNLIMITED_USES, validity: Duration::from_hours(1), ephemeral: true };
-        let secret = invitations.create(terms).unwrap();
-        let expired = invitations.create(Terms { validity: Duration::ZERO, ..terms }).unwrap();
+        let secret = invitations.create(terms, &Labels::default()).unwrap();
+        let expired = invitations.create(Terms { validity: Duration::ZERO, ..terms }, &Labels::default()).unwrap();
         assert!((0..=MAX_USES).all(|_| redeem(&invitations, secret).unwrap().ephemeral));
         assert!(redeem(&invitations, expired).is_none());
-        let [listed] = invitations.list().unwrap().try_into().unwrap();
+        let [Labelled { record: listed, .. }] = invitations.list().unwrap().try_into().unwrap();
         assert_eq!((listed.used, listed.remaining), (MAX_USES + 1, None));
         invitations.cancel(&listed.id).unwrap();
         assert!(redeem(&invitations, secret).is_none());
@@ -252,7 +259,7 @@ mod tests {
         let invitations = Invitations(dir.path().to_owned());
         let open = OpenInvitation { proof_key: Proof::of(secret).key, role: Role::Peer, until_ms: u64::MAX };
         fs::write(dir.path().join(format!("{}-0", id_of(secret))), enrolment::write(&open).unwrap()).unwrap();
-        assert_eq!(invitations.list().unwrap()[0].remaining, Some(1));
+        assert_eq!(invitations.list().unwrap()[0].record.remaining, Some(1));
         assert!(!redeem(&invitations, secret).unwrap().ephemeral);
         assert!(redeem(&invitations, secret).is_none());
         assert_eq!(invitations.list().unwrap(), []);

@@ -57,7 +57,8 @@ pub fn rotate(dir: &Path) -> Result<Rotated, ClusterError> {
         }
         for machine in follow.iter().map(|member| member.machine) {
             let known = former.registry().find(machine)?.unwrap_or_else(|| MemberRecord::enrolled_elsewhere(Role::Api));
-            authority.registry().upsert(machine, &MemberRecord { revoked: false, ..known })?;
+            let labels = former.registry().labels(machine)?;
+            authority.registry().upsert_labelled(machine, &MemberRecord { revoked: false, ..known }, Some(&labels))?;
         }
         former.sync_policy()?;
         // Writing the key commits the rotation.
@@ -103,6 +104,7 @@ mod tests {
     use rustls::pki_types::CertificateDer;
     use shared::ids::ClusterName;
     use shared::wire::enrolment::Role;
+    use shared::wire::labels::Labels;
     use shared::wire::revocations::MAX_REVOKED;
 
     use super::*;
@@ -117,7 +119,10 @@ mod tests {
         let (dir, attacker) = (tempfile::tempdir().unwrap(), Key::generate().unwrap());
         init(dir.path(), &ClusterName::default()).unwrap();
         let (authority, cluster_dir, guard) = lock_ca(dir.path()).unwrap();
-        let secret = authority.invitations().create(Terms::new(Role::Peer, 1, Duration::from_hours(1))).unwrap();
+        let secret = authority
+            .invitations()
+            .create(Terms::new(Role::Peer, 1, Duration::from_hours(1)), &Labels::default())
+            .unwrap();
         drop(guard);
         let admission = authority.admit(&join_request(secret, &attacker, "web", b"here").unwrap(), b"here").unwrap();
         authority.revoke(attacker.peer()).unwrap();
@@ -140,7 +145,10 @@ mod tests {
         );
         let backup = authority.back_up(attacker.peer()).unwrap();
         assert!(has_revoked(&backup, attacker.peer()) && !has_revoked(&backup, authority.key().peer()));
-        let secret = authority.invitations().create(Terms::new(Role::Peer, 1, Duration::from_hours(1))).unwrap();
+        let secret = authority
+            .invitations()
+            .create(Terms::new(Role::Peer, 1, Duration::from_hours(1)), &Labels::default())
+            .unwrap();
         let again = authority.admit(&join_request(secret, &attacker, "web", b"here").unwrap(), b"here");
         assert!(matches!(again, Err(AdmissionError::Revoked)));
     }
@@ -157,10 +165,17 @@ mod tests {
         assert_eq!(newest_key(attacker.public(), &chain), attacker.public());
         let member = |by: &Key| {
             let until = SystemTime::now() + Duration::from_hours(1);
-            certificates::machine(&ClusterName::default(), Role::Api, attacker.public(), until, false, by)
-                .unwrap()
-                .der()
-                .clone()
+            certificates::machine(
+                &ClusterName::default(),
+                (Role::Api, &Labels::default()),
+                attacker.public(),
+                until,
+                false,
+                by,
+            )
+            .unwrap()
+            .der()
+            .clone()
         };
         for forged in [[signed(&attacker, &attacker), signed(&attacker, &second)], [member(&second), member(&first)]] {
             assert_eq!(newest_key(first.public(), &forged), first.public());

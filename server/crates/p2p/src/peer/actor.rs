@@ -35,6 +35,7 @@ use tokio::task::JoinHandle;
 use tracing::{error, warn};
 
 pub use crate::peer::actor::commands::Command;
+use crate::peer::confidential::{self, Confidential};
 use crate::peer::conn::{Conn, ConnContext, ConnEvent};
 use crate::peer::listener::{PeerAcceptor, PendingConnection};
 use crate::peer::observer::{Observer as _, Observers, PeerEndpoint};
@@ -42,6 +43,7 @@ use crate::peer::send_buffers::SendBuffers;
 use crate::peer::state::{Change, Journal, PersistedState, Record};
 use crate::peer::{PeerConfig, PeerError, dialling};
 use crate::transfer::events::{Listeners, Reporter};
+use crate::transfer::unsealer::Unsealer;
 use crate::transfer::{Transfer, candidates};
 
 mod commands;
@@ -95,6 +97,7 @@ pub struct Actor {
     revoked: Option<watch::Receiver<Option<Arc<RevocationList>>>>,
     /// Addresses used for certificate renewal, which also serve as bootstrap contacts.
     contacts: Option<watch::Receiver<Vec<HostPort>>>,
+    confidential: Confidential,
     observers: Observers,
     tasks: Tasks,
 }
@@ -108,6 +111,7 @@ enum Next {
     TrustChanged,
     /// The certificate renewal addresses changed.
     Contacts(Vec<HostPort>),
+    Confidential(confidential::Change),
     Wake,
     Killed,
 }
@@ -144,10 +148,8 @@ impl Actor {
         if let Some(verifier) = config.cluster.verifier() {
             observers.trust_changed(&verifier);
         }
-        observers.started(endpoint, &persisted.catalogue);
-        for signed in signatures.iter().filter(|_| me.uses_tls()) {
-            observers.signed(signed);
-        }
+        let loaded = (&persisted.catalogue, if me.uses_tls() { &signatures[..] } else { &[] });
+        let confidential = Confidential::load(endpoint, &config, fleet.is_some(), loaded, &observers);
         let is_origin = fleet.as_ref().is_some_and(|fleet| fleet.server() == endpoint.peer);
         let identity = Identity {
             peer: endpoint.peer,
@@ -192,6 +194,7 @@ impl Actor {
             clock_read: started_at,
             revoked,
             contacts,
+            confidential,
             observers,
             tasks,
         })
@@ -216,8 +219,11 @@ impl Actor {
             Listeners { reporter, on_download: Box::new(move |update, download| observers.download(update, download)) };
         let me = self.context.me.clone();
         let cluster = self.config.cluster.name();
-        let known: Vec<_> = self.node.catalogue().iter().filter(|update| has_content(update)).cloned().collect();
+        let known = self.node.catalogue().iter().map(|update| self.confidential.for_transfer(update));
+        let known: Vec<_> = known.filter(|update| has_content(update)).collect();
+        let store = config.depot.store.clone();
         let (transfer, end) = Transfer::start_with((me, cluster, faults), config, known, listeners, &self.tasks)?;
+        self.confidential.start(endpoint.peer, &self.config.cluster, &transfer, store, &self.tasks);
         self.context.transfer = Some(transfer);
         Ok(Some(end))
     }
@@ -271,6 +277,7 @@ impl Actor {
                 Next::Stored(seq) => self.feed(Input::Persisted { seq }),
                 Next::TrustChanged => self.apply_trust(),
                 Next::Contacts(contacts) => self.join_through(contacts),
+                Next::Confidential(change) => self.confidential.handle(change),
                 Next::Wake => self.feed(Input::Wake),
                 Next::Command(Some(command)) => {
                     if self.handle_commands(command, &mut commands) {
@@ -335,6 +342,7 @@ impl Actor {
             seq = next_value(stored) => Next::Stored(seq),
             _list = next_value(self.revoked.as_mut()) => Next::TrustChanged,
             contacts = next_value(self.contacts.as_mut()) => Next::Contacts(contacts),
+            change = self.confidential.next_change() => Next::Confidential(change),
             accepted = accept(&self.acceptor, &self.listener, self.accept_after) => match accepted {
                 Ok(pending) => {
                     self.accept_after = None;
@@ -450,7 +458,7 @@ impl Actor {
                     }
                     Output::Persist { seq, update } => self.store(seq, Record::unsigned(update)),
                     Output::PersistSigned { seq, signed } => {
-                        self.observers.signed(&signed);
+                        self.confidential.signed(&signed);
                         self.store(seq, Record::signed(&signed));
                     }
                     Output::Event(event) => self.emit(&event),
@@ -507,7 +515,12 @@ impl Actor {
             self.save_addrs_at.get_or_insert_with(|| tokio::time::Instant::now() + SAVE_ADDRS_DELAY);
         }
         if let Some(transfer) = &self.context.transfer {
-            notify_transfers(transfer, &self.node, event);
+            notify_transfers(transfer, &self.confidential.unsealer, &self.node, event);
+        }
+        if let NodeEvent::Applied { update, files } = event
+            && let Some(update) = self.confidential.apply(update)
+        {
+            return self.observers.observe(self.endpoint, &NodeEvent::Applied { update, files: *files });
         }
         self.observers.observe(self.endpoint, event);
     }
@@ -571,17 +584,17 @@ fn has_content(update: &FileUpdate) -> bool {
 }
 
 /// Forwards membership changes to the transfer task, which uses them to find blob sources.
-fn notify_transfers(transfer: &Transfer, node: &Node, event: &NodeEvent) {
-    match event {
-        NodeEvent::NeighbourUp { peer, addr, content: true } => {
-            // Behind a forwarded port, the dialled address works and the advertised one may not.
-            transfer.news().neighbour(*peer, Some(node.dialled_addr(*peer).unwrap_or(*addr)));
-        }
-        NodeEvent::NeighbourDown { peer, .. } => transfer.news().neighbour(*peer, None),
-        NodeEvent::Recorded { record } => transfer.news().told(record.peer, (!record.left).then_some(record.addr)),
-        NodeEvent::Unrecorded { peer } => transfer.news().told(*peer, None),
-        _ => {}
-    }
+fn notify_transfers(transfer: &Transfer, unsealer: &Unsealer, node: &Node, event: &NodeEvent) {
+    let (peer, addr, is_neighbour) = match event {
+        // Behind a forwarded port, the dialled address works and the advertised one may not.
+        NodeEvent::NeighbourUp { peer, addr, content: true } => (*peer, node.dialled_addr(*peer).or(Some(*addr)), true),
+        NodeEvent::NeighbourDown { peer, .. } => (*peer, None, true),
+        NodeEvent::Recorded { record } => (record.peer, (!record.left).then_some(record.addr), false),
+        NodeEvent::Unrecorded { peer } => (*peer, None, false),
+        _ => return,
+    };
+    unsealer.set_address(peer, addr, is_neighbour);
+    if is_neighbour { transfer.news().neighbour(peer, addr) } else { transfer.news().told(peer, addr) }
 }
 
 async fn accept(

@@ -14,12 +14,14 @@ use shared::wire::condition::Condition;
 use shared::wire::event::{Event, PeerState};
 use shared::wire::file_view::FileView;
 use shared::wire::overview::RestoredFiles;
+use shared::wire::seal::{Opening, Seal};
+use shared::wire::signed::Signature;
 use shared::wire::signed::SignedUpdate;
 use shared::wire::update::FileUpdate;
 
 use crate::peer::PeerError;
 use crate::peer::conditions::{self, ConditionChange, PeerConditions};
-use crate::peer::observer::{Observer, PeerEndpoint};
+use crate::peer::observer::{Observer, PeerEndpoint, Restriction};
 use crate::transfer::events::ContentEvent;
 
 /// Maximum already stored blobs reported as individual events. Above this, subscribers get a new snapshot.
@@ -162,6 +164,14 @@ impl Observer for OriginEventPublisher {
 
     fn state_was_damaged(&self, quarantined: &Path, cause: &PeerError) {
         self.0.state_was_damaged(quarantined, cause);
+    }
+
+    fn confidential(&self, update: &Arc<FileUpdate>, restriction: Option<&Restriction>) {
+        restriction.inspect(|restriction| self.1.heard_seal(update, &restriction.seal, None));
+    }
+
+    fn opened(&self, update: &Arc<FileUpdate>, (seal, opening): (&Seal, Opening), _signature: Option<&Signature>) {
+        self.1.heard_seal(update, seal, Some(opening));
     }
 
     fn content(&self, _at: PeerEndpoint, event: &ContentEvent) {

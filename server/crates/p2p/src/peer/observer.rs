@@ -12,7 +12,8 @@ use shared::gossip::signatures::Verifier;
 use shared::gossip::stats::Stats;
 use shared::ids::PeerId;
 use shared::wire::event::PeerState;
-use shared::wire::signed::SignedUpdate;
+use shared::wire::seal::{Opening, Seal};
+use shared::wire::signed::{Signature, SignedUpdate};
 use shared::wire::update::FileUpdate;
 
 use crate::peer::PeerError;
@@ -26,6 +27,15 @@ pub struct PeerEndpoint {
     pub addr: SocketAddr,
     /// Address that the listener is bound to.
     pub bound: SocketAddr,
+}
+
+/// Who may read a confidential version. Internal.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Restriction {
+    pub seal: Seal,
+    /// Why this machine may not, unless it may.
+    pub exclusion: Option<String>,
 }
 
 /// Receives each peer's events in order. Callbacks run on the peer's event loop and must not block.
@@ -46,6 +56,13 @@ pub trait Observer: Debug + Send + Sync {
     /// Called when the download of a version or candidate starts. Internal.
     #[doc(hidden)]
     fn download(&self, _update: &FileUpdate, _download: &Weak<dyn Download>) {}
+    /// Called before a confidential version is reported, which has no content then, and when the machine's labels
+    /// change. Called without a restriction for the update that ends the file's confidential versions. Internal.
+    #[doc(hidden)]
+    fn confidential(&self, _update: &Arc<FileUpdate>, _restriction: Option<&Restriction>) {}
+    /// Called with the content of a confidential version, and again for each later signature. Internal.
+    #[doc(hidden)]
+    fn opened(&self, _update: &Arc<FileUpdate>, _seal: (&Seal, Opening), _signature: Option<&Signature>) {}
     /// Called while signatures are required: before [`Self::started`], and after each revocation or CA key rotation.
     fn trust_changed(&self, _verifier: &Arc<dyn Verifier>) {}
     /// Called with the signature of a catalogue entry, after the entry itself was reported. A signature loaded at
@@ -92,6 +109,14 @@ impl Observer for Observers {
 
     fn download(&self, update: &FileUpdate, download: &Weak<dyn Download>) {
         self.0.iter().for_each(|observer| observer.download(update, download));
+    }
+
+    fn confidential(&self, update: &Arc<FileUpdate>, restriction: Option<&Restriction>) {
+        self.0.iter().for_each(|observer| observer.confidential(update, restriction));
+    }
+
+    fn opened(&self, update: &Arc<FileUpdate>, seal: (&Seal, Opening), signature: Option<&Signature>) {
+        self.0.iter().for_each(|observer| observer.opened(update, seal, signature));
     }
 
     fn trust_changed(&self, verifier: &Arc<dyn Verifier>) {

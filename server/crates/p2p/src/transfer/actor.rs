@@ -11,10 +11,11 @@ use grapevine_net::pki::credentials::Credentials;
 use grapevine_storage::blobs::damage::Inode;
 use shared::content::fetch::Fetcher;
 use shared::content::io::{Input, Output, RequestId, SourceId, State};
-use shared::ids::{ManifestHash, PeerId};
+use shared::ids::{FileId, ManifestHash, PeerId};
 use shared::rng::Rng;
 use shared::time::Instant;
 use shared::wire::content::{ContentHello, ContentMessage, Held, Run};
+use shared::wire::labels::Labels;
 use shared::wire::update::FileUpdate;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
@@ -23,6 +24,7 @@ use tokio::time::sleep_until;
 use tracing::debug;
 
 use crate::fault_injection::InjectedFaults;
+use crate::transfer::access::Access;
 use crate::transfer::actor::connections::is_excluded;
 use crate::transfer::actor::downloads::JobResult;
 use crate::transfer::actor::reachability::Reachability;
@@ -46,6 +48,7 @@ mod maintenance;
 mod reachability;
 mod removal;
 mod reports;
+mod restrictions;
 mod space;
 
 /// Capacity of the connection event queue. A full queue applies backpressure to remote peers.
@@ -77,6 +80,8 @@ pub(super) struct Actor {
     rng: Rng,
     fetcher: Fetcher,
     files: BlobRefs,
+    /// The selectors of the confidential files.
+    readers: BTreeMap<FileId, Labels>,
     inventory: Arc<BlobInventory>,
     contacts: Contacts,
     reachability: Reachability,
@@ -142,7 +147,8 @@ impl Actor {
         let inventory = Arc::new(BlobInventory::new(BlobDir::new(config.dir, config.depot)));
         let (up, down) = (Arc::clone(&config.rules.up), Arc::clone(&config.rules.down));
         let (token, known) = (tasks.token().clone(), Arc::clone(&inventory));
-        let context = Context { hello, credentials, faults, inventory: known, events, up, down, token };
+        let context =
+            Context { hello, credentials, faults, inventory: known, access: Arc::default(), events, up, down, token };
         Self {
             me,
             policy: config.rules,
@@ -156,6 +162,7 @@ impl Actor {
             rng: Rng::from_seed(seed),
             fetcher,
             files: BlobRefs::default(),
+            readers: BTreeMap::new(),
             inventory,
             contacts: Contacts::default(),
             reachability: Reachability::default(),
@@ -190,6 +197,10 @@ impl Actor {
 
     pub(super) fn mailbox(&self) -> Arc<Mailbox> {
         Arc::clone(&self.mailbox)
+    }
+
+    pub(super) fn access(&self) -> Arc<Access> {
+        Arc::clone(&self.context.access)
     }
 
     /// Runs until the peer stops, then waits for running disk jobs.
@@ -278,6 +289,9 @@ impl Actor {
     }
 
     fn apply_changes(&mut self, changes: PendingChanges) {
+        for (file, readers) in &changes.readers {
+            readers.iter().for_each(|readers| self.set_readers(file, readers));
+        }
         for (peer, addr) in changes.neighbours {
             self.on_neighbour_changed(peer, addr);
         }
@@ -294,6 +308,11 @@ impl Actor {
         }
         for update in changes.files.into_values() {
             self.on_file_changed(update);
+        }
+        // Only now, when such a file no longer refers to its confidential blob.
+        for (file, _) in changes.readers.iter().filter(|(_, readers)| readers.is_none()) {
+            self.readers.remove(file);
+            self.restrict_blobs_of(file);
         }
         self.report_already_stored();
     }
@@ -350,6 +369,7 @@ impl Actor {
         match message {
             ContentMessage::Interest { manifest } => self.on_interest(source, manifest),
             ContentMessage::NoInterest { manifest } => self.announcer.unsubscribe(source, manifest),
+            _ if self.is_restricted(source, &message) => {}
             ContentMessage::Have { manifest, held } => {
                 if self.previous.contains_key(&manifest) && held != Held::Runs(Vec::new()) {
                     self.offered.insert(manifest);
@@ -393,6 +413,10 @@ impl Actor {
         if !self.announcer.subscribe(source, manifest) {
             return self.close(source, "too many interests");
         }
+        if !self.may_know(source, manifest) {
+            let absent = ContentMessage::Have { manifest, held: Held::Runs(Vec::new()) };
+            return self.links.get(&source).into_iter().for_each(|link| link.send(absent.clone()));
+        }
         let is_complete = self.inventory.complete(manifest).is_some();
         let messages = if is_complete {
             self.announcer.unsubscribe(source, manifest);
@@ -409,9 +433,19 @@ impl Actor {
     /// Passes an input to the fetcher and executes its outputs.
     fn feed(&mut self, input: Input) {
         self.discount_suspension(tokio::time::Instant::now());
-        self.fetcher.handle(self.clock(), input);
-        while let Some(output) = self.fetcher.poll_output() {
-            self.execute(output);
+        let mut first = Some(input);
+        let mut inputs = Vec::new();
+        while let Some(input) = first.take().or_else(|| inputs.pop()) {
+            self.fetcher.handle(self.clock(), input);
+            while let Some(output) = self.fetcher.poll_output() {
+                match output {
+                    // Stands in for the answer of a peer that lacks the blob.
+                    Output::Interest { source, manifest } if !self.may_know(source, manifest) => {
+                        inputs.push(Input::Have { source, manifest, held: Held::Runs(Vec::new()) });
+                    }
+                    output => self.execute(output),
+                }
+            }
         }
     }
 

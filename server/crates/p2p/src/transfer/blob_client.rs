@@ -17,8 +17,10 @@ use shared::content::manifest::Manifest;
 use shared::ids::{ChunkHash, ClusterName, ManifestHash, PeerId};
 use shared::wire::content::frame::encode;
 use shared::wire::content::{ContentMessage, Held, MAX_ASKED_PAGES, MAX_RUNS, Run};
+use shared::wire::labels::Labels;
 use shared::wire::manifest::ManifestError;
 use shared::wire::receipts::Receipt;
+use shared::wire::seal::Opening;
 use tokio::time::timeout;
 
 use crate::fault_injection::InjectedFaults;
@@ -105,6 +107,42 @@ impl BlobClient {
             opened => opened?,
         };
         if found == peer { Ok(client) } else { Err(BlobClientError::Another) }
+    }
+
+    /// Keeps the client only if the peer may learn the hashes of a blob with one of these selectors. Internal.
+    ///
+    /// # Errors
+    /// Otherwise the peer counts as lacking the blob.
+    #[doc(hidden)]
+    pub fn cleared_for(self, selectors: &[Labels]) -> Result<Self, BlobClientError> {
+        let clearance = self.bulk.clearance();
+        if selectors.iter().any(|readers| clearance.may_read(readers)) { Ok(self) } else { Err(BlobClientError::Lacks) }
+    }
+
+    /// Requests the openings of control records. Returns those that the peer sends, unverified, by their positions.
+    pub(super) async fn openings(
+        &mut self,
+        digests: &[ManifestHash],
+    ) -> Result<Vec<(usize, Opening)>, BlobClientError> {
+        for (request, digest) in (0..).zip(digests) {
+            self.send(&ContentMessage::AskRoot { request, manifest: *digest }).await?;
+        }
+        let mut openings = Vec::new();
+        let mut unanswered = digests.len();
+        while unanswered > 0 {
+            match self.incoming.message().await? {
+                ContentMessage::Root { request, bytes } => {
+                    openings.extend(Opening::decode(&bytes.0).map(|opening| (request as usize, opening)));
+                }
+                ContentMessage::Refused { .. } => {}
+                other => {
+                    self.skip_message(other).await?;
+                    continue;
+                }
+            }
+            unanswered -= 1;
+        }
+        Ok(openings)
     }
 
     /// Downloads and verifies a manifest.

@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::fault_injection::InjectedFaults;
+use crate::transfer::access::Access;
 use crate::transfer::compression::Compression;
 use crate::transfer::inventory::BlobInventory;
 use crate::transfer::liveness::Liveness;
@@ -34,6 +35,7 @@ pub(super) struct Context {
     pub(super) credentials: Credentials,
     pub(super) faults: InjectedFaults,
     pub(super) inventory: Arc<BlobInventory>,
+    pub(super) access: Arc<Access>,
     pub(super) events: mpsc::Sender<Event>,
     /// Upload bandwidth limit.
     pub(super) up: Arc<Throttle>,
@@ -108,6 +110,8 @@ impl Context {
             responder: Responder {
                 peer,
                 inventory: Arc::clone(&self.inventory),
+                access: Arc::clone(&self.access),
+                clearance: bulk.clearance(),
                 credentials: self.credentials.clone(),
                 responses,
                 open: Arc::clone(&open),
@@ -119,6 +123,7 @@ impl Context {
         let abort = self.token.child_token();
         let mut link = Link {
             peer,
+            clearance: bulk.clearance(),
             dialled,
             outgoing,
             sent_requests: Arc::clone(&sent_requests),

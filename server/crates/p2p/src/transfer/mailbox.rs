@@ -8,6 +8,7 @@ use std::sync::Arc;
 use grapevine_net::connection::bulk::Detached;
 use parking_lot::Mutex;
 use shared::ids::{FileId, PeerId};
+use shared::wire::labels::Labels;
 use shared::wire::update::FileUpdate;
 use tokio::sync::Notify;
 
@@ -26,6 +27,8 @@ pub struct Mailbox {
 pub(super) struct PendingChanges {
     /// The latest version of each changed file.
     pub(super) files: BTreeMap<FileId, Arc<FileUpdate>>,
+    /// The selectors of confidential files. `None` marks a file that has none any more.
+    pub(super) readers: BTreeMap<FileId, Option<Labels>>,
     /// Addresses of neighbours that serve blobs. `None` marks a removal.
     pub(super) neighbours: BTreeMap<PeerId, Option<SocketAddr>>,
     /// Addresses of peers from the census. `None` marks a removal.
@@ -37,6 +40,11 @@ impl Mailbox {
     /// Posts a new version of a file.
     pub fn changed(&self, update: &Arc<FileUpdate>) {
         self.put(|pending| drop(pending.files.insert(update.file.clone(), Arc::clone(update))));
+    }
+
+    /// Posts who may read a file. Must precede its first version with content.
+    pub(crate) fn restrict(&self, file: &FileId, readers: Option<Labels>) {
+        self.put(|pending| drop(pending.readers.insert(file.clone(), readers)));
     }
 
     /// Posts the address of a neighbour that serves blobs, or `None` if it disconnected.

@@ -5,15 +5,18 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use grapevine_net::pki::clearance::Clearance;
 use grapevine_net::pki::credentials::Credentials;
 use parking_lot::Mutex;
 use shared::ids::{ManifestHash, PeerId};
 use shared::wire::content::{Blob, ContentMessage, MAX_OPEN_BYTES, MAX_OPEN_REQUESTS, Near, Refusal, Run};
 use shared::wire::manifest::MAX_CHUNK_BYTES;
 use shared::wire::receipts::Receipt;
+use shared::wire::seal::Opening;
 use tokio::sync::mpsc;
 use tracing::warn;
 
+use crate::transfer::access::Access;
 use crate::transfer::inventory::BlobInventory;
 use crate::transfer::local_blob::LocalBlob;
 use crate::transfer::session::LinkError;
@@ -27,6 +30,8 @@ pub(super) enum Response {
     Refused(u32, Refusal),
     /// The root of a manifest.
     Root(u32, Arc<LocalBlob>),
+    /// The opening of a control record, which is requested like a root.
+    Opening(u32, Opening),
     /// A range of manifest pages.
     Pages(u32, Arc<LocalBlob>, Run),
     /// A range of chunks. Chunks for which the requester sent base checksums are sent as deltas.
@@ -50,6 +55,8 @@ pub(super) struct Responder {
     /// The remote peer.
     pub(super) peer: PeerId,
     pub(super) inventory: Arc<BlobInventory>,
+    pub(super) access: Arc<Access>,
+    pub(super) clearance: Clearance,
     pub(super) credentials: Credentials,
     pub(super) responses: mpsc::Sender<Response>,
     pub(super) open: Arc<OpenRequests>,
@@ -75,6 +82,9 @@ impl OpenRequests {
 
 impl Responder {
     pub(super) fn root(&self, request: u32, manifest: ManifestHash) -> Result<(), LinkError> {
+        if let Some(opening) = self.access.opening(&self.clearance, manifest) {
+            return self.enqueue(request, Ok((0, Response::Opening(request, opening))));
+        }
         self.respond(request, manifest, |blob| Ok((0, Response::Root(request, blob))))
     }
 
@@ -120,7 +130,7 @@ impl Responder {
     async fn verify_and_sign(&self, name: ManifestHash) -> Result<Receipt, Refusal> {
         // The receipt is for the file that is stored now, which may have replaced an open one.
         self.inventory.close(name);
-        let blob = self.inventory.find(name).filter(|blob| blob.servable_runs().is_none()).ok_or(Refusal::Lacks)?;
+        let blob = self.find(name).filter(|blob| blob.servable_runs().is_none()).ok_or(Refusal::Lacks)?;
         let (content, shared) = (blob.manifest.content(), &self.inventory.blob_dir.shared_blobs);
         let sign = || self.credentials.receipt(content, blob.manifest.size_bytes()).ok_or(Refusal::NotAllowed);
         // A peer that cannot sign reads nothing.
@@ -151,9 +161,18 @@ impl Responder {
         manifest: ManifestHash,
         response: impl FnOnce(Arc<LocalBlob>) -> Result<(u64, Response), Refusal>,
     ) -> Result<(), LinkError> {
-        let found = self.inventory.find(manifest).ok_or(Refusal::Lacks);
-        let response =
-            found.and_then(response).and_then(|(bytes, response)| self.open.add(request, bytes).map(|()| response));
+        self.enqueue(request, self.find(manifest).ok_or(Refusal::Lacks).and_then(response))
+    }
+
+    /// Treats a blob that the remote peer may not read as absent. A restriction is set before its blob appears, and lifted
+    /// after it is removed, so the two checks cover both races.
+    fn find(&self, manifest: ManifestHash) -> Option<Arc<LocalBlob>> {
+        let is_permitted = || self.access.permits(&self.clearance, manifest);
+        is_permitted().then(|| self.inventory.find(manifest)).flatten().filter(|_| is_permitted())
+    }
+
+    fn enqueue(&self, request: u32, response: Result<(u64, Response), Refusal>) -> Result<(), LinkError> {
+        let response = response.and_then(|(bytes, response)| self.open.add(request, bytes).map(|()| response));
         let response = response.unwrap_or_else(|why| Response::Refused(request, why));
         self.responses.try_send(response).map_err(|_full| LinkError::TooManyRequests)
     }
@@ -165,6 +184,7 @@ impl Response {
         match self {
             Self::Refused(..) => None,
             Self::Root(request, _)
+            | Self::Opening(request, _)
             | Self::Pages(request, ..)
             | Self::Chunks(request, ..)
             | Self::AlreadySent(request, _)
@@ -183,6 +203,9 @@ impl Response {
                 let root =
                     blob.manifest.root().map(|bytes| ContentMessage::Root { request: *request, bytes: Blob(bytes) });
                 vec![or_refused(*request, root)]
+            }
+            Self::Opening(request, opening) => {
+                vec![ContentMessage::Root { request: *request, bytes: Blob(opening.encode()) }]
             }
             Self::Pages(request, blob, pages) => {
                 let page = |number: u32| {

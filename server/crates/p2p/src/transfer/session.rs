@@ -5,6 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use grapevine_net::pki::clearance::Clearance;
 use parking_lot::Mutex;
 use shared::content::delta;
 use shared::content::io::{RequestId, SourceId};
@@ -88,6 +89,7 @@ pub(super) fn hello(peer: PeerId, cluster: &ClusterName) -> ContentHello {
 pub(super) struct Link {
     /// The remote peer.
     pub(super) peer: PeerId,
+    pub(super) clearance: Clearance,
     /// The dialled address, or `None` for an incoming connection.
     pub(super) dialled: Option<SocketAddr>,
     pub(super) outgoing: mpsc::Sender<ContentMessage>,

@@ -28,6 +28,8 @@ pub struct SharedBlobs {
     pub(super) uplink: Arc<Uplink>,
     /// For an origin peer whose directory is only a cache, the store that fills it.
     pub(super) cache: Option<Store>,
+    /// For an origin peer, the store whose blobs it serves.
+    pub(crate) store: Option<Store>,
 }
 
 #[derive(Debug, Default)]
@@ -45,7 +47,7 @@ impl SharedBlobs {
 
     /// Returns the registry for the origin peer of `store`.
     pub(crate) fn for_origin(&self, store: &Store) -> Self {
-        Self { cache: store.is_shared().then(|| store.clone()), ..self.clone() }
+        Self { cache: store.is_shared().then(|| store.clone()), store: Some(store.clone()), ..self.clone() }
     }
 
     /// Registers a directory whose blobs other peers may hard-link.

@@ -12,11 +12,13 @@ use shared::wire::accounts::SessionRecord;
 use tracing::warn;
 
 use super::in_database::Records;
-use super::{AccountRegistry, AccountsError, SECRET_BYTES, SignedIn, is_valid};
+use super::{AccountRegistry, AccountsError, SECRET_BYTES, SignedIn, is_valid, scope};
 
 pub const FILE: &str = "sessions.json";
 /// Distinguishes a session ID from a token.
 pub const ID_PREFIX: &str = "gvs_";
+/// Precedes the ID of a scoped token in a record, so that a release that knows no scopes finds no token for it.
+const SCOPED_PREFIX: &str = "scoped:";
 const LIFETIME_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 /// At either limit, a sign-in ends the oldest session. The limit per token keeps one user from signing out the others.
 const MAX_SESSIONS: usize = 4096;
@@ -62,7 +64,10 @@ impl Sessions {
         let mut secret = [0; SECRET_BYTES];
         getrandom::fill(&mut secret)?;
         let id = format!("{ID_PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(secret));
-        let (key, token) = (key(&id), token.to_owned());
+        let key = key(&id);
+        let accounts = self.accounts.now()?;
+        let is_unlimited = accounts.is_none_or(|all| all.tokens.get(token).is_some_and(|it| !scope::is_scoped(it)));
+        let token = if is_unlimited { token.to_owned() } else { format!("{SCOPED_PREFIX}{token}") };
         self.change(move |records| insert(records, key, &token, clock::now_ms()))?;
         Ok(id)
     }
@@ -127,7 +132,8 @@ impl Session {
 
     fn token_id(&self) -> Option<String> {
         let records = self.sessions.records.lock();
-        records.get(&self.key).filter(|record| clock::now_ms() < record.expires_ms).map(|record| record.token.clone())
+        let record = records.get(&self.key).filter(|record| clock::now_ms() < record.expires_ms)?;
+        Some(record.token.trim_start_matches(SCOPED_PREFIX).to_owned())
     }
 }
 

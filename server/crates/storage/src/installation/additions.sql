@@ -49,3 +49,13 @@ CREATE TABLE IF NOT EXISTS rollout_notes (
     reason text,
     PRIMARY KEY (file, started_ms)
 );
+
+CREATE TABLE IF NOT EXISTS readers (
+    file text COLLATE "C" PRIMARY KEY,
+    owner text COLLATE "C" NOT NULL,
+    name text COLLATE "C" NOT NULL,
+    labels text NOT NULL,
+    version bigint NOT NULL,
+    salt text NOT NULL
+);
+CREATE INDEX IF NOT EXISTS readers_by_name ON readers (owner, name);

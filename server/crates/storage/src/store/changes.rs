@@ -247,6 +247,7 @@ impl StoreInner {
     ) -> Result<(), StoreError> {
         let (stamp, origin) = (self.tick(), self.key.peer());
         metadata::insert_version(connection, file, stamp, origin)?;
+        self.inherit_readers(connection, file)?;
         outbox::add(connection, Change { kind, file, stamp, origin, relay: origin, target: None })?;
         Ok(())
     }

@@ -54,7 +54,7 @@ impl Store {
     pub async fn receive_delta(&self, name: &QualifiedName, bytes_max: u64) -> Result<DeltaWriter, StoreError> {
         let known = self.known_chunks(name).await?;
         let blob = self.receive(bytes_max).await?;
-        let may_share = known.latest.is_some() && self.may_share().await?;
+        let may_share = known.latest.is_some() && self.are_hosts_upgraded().await?;
         let store = self.clone();
         Ok(DeltaWriter { store, known, short_chunks: HashMap::new(), blob, run: 0..0, may_share, is_sharing: false })
     }
@@ -65,7 +65,7 @@ impl Store {
     /// Fails if the content is pruned, missing or damaged.
     pub async fn stage_again(&self, file: &FileRecord) -> Result<StagedBlob, StoreError> {
         let mut blob = self.receive(file.size_bytes).await?;
-        let is_shared = file.size_bytes >= MIN_SHARED_BYTES && self.may_share().await?;
+        let is_shared = file.size_bytes >= MIN_SHARED_BYTES && self.are_hosts_upgraded().await?;
         if let Some(manifest) = self.manifest(file).await?.filter(|_| is_shared) {
             blob.repeat(&self.open_blob(file).await?, &Arc::new(manifest), 0..file.size_bytes).await?;
             return Ok(blob.finish_with(true).await?);
@@ -80,7 +80,12 @@ impl Store {
         Ok(blob.finish().await?)
     }
 
-    async fn may_share(&self) -> Result<bool, StoreError> {
+    /// Returns whether no host of release 0.2.0 is running, which knows neither layered blobs nor confidential names.
+    ///
+    /// # Errors
+    /// Fails on a database error.
+    #[doc(hidden)]
+    pub async fn are_hosts_upgraded(&self) -> Result<bool, StoreError> {
         let Some(host) = &self.inner.host else { return Ok(true) };
         Ok(host.objects.are_hosts_upgraded().await?)
     }

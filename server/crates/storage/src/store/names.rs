@@ -215,6 +215,19 @@ impl StoreInner {
         changed(connection, &file, ChangeKind::Uploaded, released)
     }
 
+    /// Adds a version although `latest` has the same content.
+    pub(super) fn publish_again(
+        &self,
+        connection: &dyn Sql,
+        latest: FileRecord,
+        precondition: &Precondition,
+        new: NewContent,
+    ) -> Result<Committed<Published>, StoreError> {
+        precondition.check(latest.version)?;
+        let (file, pruned) = self.replace(connection, latest, new)?;
+        changed(connection, &file, ChangeKind::Updated, pruned)
+    }
+
     /// Evaluates `precondition`, and returns whether `latest` already has `content`, here and on the peers. A retry
     /// whose first response was lost passes, although the version has advanced.
     fn is_repeat(

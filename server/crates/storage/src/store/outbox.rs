@@ -16,7 +16,7 @@ use crate::sql::{Row, Sql, column_error, encoding_error, json_list, to_column};
 use crate::sqlite::DbError;
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord, LatestVersion, count};
-use crate::store::{OutboxRow, Store};
+use crate::store::{OutboxRow, Store, readers};
 
 /// Files republished per transaction, so that other writes are not starved.
 const REPUBLISH_BATCH_SIZE: u32 = 500;
@@ -34,7 +34,11 @@ impl Store {
     /// Fails on a database error.
     pub async fn outbox_pending(&self, after: i64, limit: u32) -> Result<Vec<OutboxRow>, StoreError> {
         let relay = self.node();
-        Ok(self.db.read(move |connection| pending(connection, relay, after, limit)).await?)
+        let read = move |sql: &dyn Sql| {
+            let mut rows = pending(sql, relay, after, limit)?;
+            readers::seal(sql, &mut rows).map(|()| rows)
+        };
+        Ok(self.db.read(read).await?)
     }
 
     /// Atomically deletes events that the broker has confirmed.

@@ -120,6 +120,8 @@ impl StoreInner {
         connection: &dyn Sql,
         update: &FileUpdate,
     ) -> Result<Option<Vec<ContentHash>>, StoreError> {
+        let revealed = self.peer_seals.lock().reveal(update);
+        let update = revealed.as_ref().unwrap_or(update);
         metadata::lock_file(connection, &update.file)?;
         let state = metadata::file_state(connection, &update.file)?;
         let Some(mut file) = record(update, state.as_ref()) else { return Ok(None) };
@@ -132,6 +134,7 @@ impl StoreInner {
             }
             None => metadata::insert_file(connection, &file)?,
         }
+        self.adopt_readers(connection, &file.id)?;
         if self.origins(connection)?.contains(&update.origin) {
             metadata::insert_version(connection, &file, update.stamp, update.origin)?;
         } else {

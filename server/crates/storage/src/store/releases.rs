@@ -2,6 +2,7 @@
 
 use rusqlite::params;
 use shared::ids::FileId;
+use shared::wire::labels::Labels;
 use shared::wire::policy::Policy;
 use shared::wire::releases::Note;
 use shared::wire::staged::{Rollout, State};
@@ -11,12 +12,13 @@ use crate::sqlite::DbError;
 use crate::store::error::StoreError;
 use crate::store::metadata::FileRecord;
 use crate::store::status::FileScope;
-use crate::store::{Store, notes, rollouts};
+use crate::store::{Store, notes, readers, rollouts};
 
 #[derive(Debug)]
 pub struct Release {
     pub latest: FileRecord,
     pub policy: Option<Policy>,
+    pub readers: Option<Labels>,
     /// The open or aborted rollout on top of the latest version.
     pub rollout: Option<Rollout>,
     /// The note of `rollout`, or else of the latest version.
@@ -69,5 +71,6 @@ fn release(sql: &dyn Sql, latest: FileRecord) -> Result<Release, DbError> {
         Some(rollout) => notes::of_rollout(sql, rollout)?,
         None => notes::of_version(sql, &latest.id, latest.version)?,
     };
-    Ok(Release { policy: rollouts::policy(sql, &latest.id)?, latest, rollout, note })
+    let readers = readers::of_file(sql, &latest.id)?;
+    Ok(Release { policy: rollouts::policy(sql, &latest.id)?, readers, latest, rollout, note })
 }

@@ -2,6 +2,7 @@
 
 use grapevine_base::names::QualifiedName;
 use shared::ids::{ContentHash, FileId, UserId};
+use shared::wire::policy::Policy;
 use shared::wire::queue::ChangeKind;
 use shared::wire::releases::Note;
 use shared::wire::staged::{Rollout, State};
@@ -14,7 +15,8 @@ use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord};
 use crate::store::names::{Published, lock_named};
 use crate::store::precondition::{Precondition, Versions};
-use crate::store::{NewContent, Store, StoreInner, candidate_blob, lock_if_owner, notes, rollouts};
+use crate::store::readers::{Readers, ReadersError};
+use crate::store::{NewContent, Store, StoreInner, candidate_blob, lock_if_owner, notes, readers, rollouts};
 
 /// How to treat a policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,6 +35,8 @@ pub struct Intent {
     pub note: Note,
     /// The content of an open rollout that a conditional publication by name may replace.
     pub supersedes: Option<ContentHash>,
+    /// Only a publication by name can do more than inherit them.
+    pub readers: Readers,
 }
 
 #[derive(Debug)]
@@ -42,6 +46,7 @@ pub enum Publication {
     Candidate(Box<Rollout>, FileRecord),
     /// The file has a policy, and staging is impossible.
     Refused,
+    ReadersRefused(ReadersError),
 }
 
 impl Store {
@@ -61,13 +66,29 @@ impl Store {
         let object = self.store_object(&mut new.received).await?;
         self.change(object, move |inner, sql| {
             let latest = lock_named(sql, &name, 1)?.pop();
-            let publish = |new| inner.publish(sql, &name, &precondition, may_create, new);
+            let new_readers = match inner.changed_readers(sql, &name, latest.as_ref(), &intent.readers)? {
+                Ok(new_readers) => new_readers,
+                Err(error) => return Ok(Committed::unchanged(Publication::ReadersRefused(error))),
+            };
+            // A control record cannot change, so new readers need a new version.
+            let repeated = latest.clone().filter(|it| new_readers.is_some() && it.content == Some(new.received.hash));
+            let publish = |new| {
+                let committed = match repeated {
+                    Some(latest) => inner.publish_again(sql, latest, &precondition, new)?,
+                    None => inner.publish(sql, &name, &precondition, may_create, new)?,
+                };
+                new_readers.iter().try_for_each(|labels| readers::set(sql, &committed.value().file, labels))?;
+                Ok(committed)
+            };
             let Some(latest) = latest else { return noted(sql, publish(new)?, &intent.note) };
             // Two jobs that both expect the latest version must not replace each other's candidate.
             let expected = [Some(new.received.hash), intent.supersedes];
             let is_other = |open: Rollout| open.is_open() && !expected.contains(&open.candidate.update.content);
             if precondition.these != Versions::Any && rollouts::load(sql, &latest.id)?.is_some_and(is_other) {
                 return Err(StoreError::VersionMismatch { current: latest.version });
+            }
+            if new_readers.is_some() && applicable_policy(sql, &latest, &new, intent.staging)?.is_some() {
+                return Ok(Committed::unchanged(Publication::ReadersRefused(ReadersError::Staged)));
             }
             inner.stage_or(sql, &latest, &precondition, new, &intent, publish)
         })
@@ -90,6 +111,9 @@ impl Store {
         let object = self.store_object(&mut new.received).await?;
         self.change(object, move |inner, sql| {
             let latest = lock_if_owner(sql, &file, &user, &Precondition::ANY)?;
+            if readers::forbids_rename(sql, &latest, &new.name)? {
+                return Ok(Committed::unchanged(Publication::ReadersRefused(ReadersError::Renamed)));
+            }
             let previous = latest.clone();
             let replace = |new| {
                 let before = previous.version;
@@ -101,6 +125,16 @@ impl Store {
         })
         .await
     }
+}
+
+fn applicable_policy(
+    sql: &dyn Sql,
+    latest: &FileRecord,
+    new: &NewContent,
+    staging: Staging,
+) -> Result<Option<Policy>, StoreError> {
+    let is_staged = staging != Staging::Bypass && latest.content != Some(new.received.hash);
+    Ok(rollouts::policy(sql, &latest.id)?.filter(|_| is_staged))
 }
 
 /// Adds `note` to the version, if the transaction has created one.
@@ -138,9 +172,7 @@ impl StoreInner {
         Intent { staging, note, .. }: &Intent,
         publish: impl FnOnce(NewContent) -> Result<Committed<Published>, StoreError>,
     ) -> Result<Committed<Publication>, StoreError> {
-        let policy = rollouts::policy(sql, &latest.id)?;
-        let is_staged = *staging != Staging::Bypass && latest.content != Some(new.received.hash);
-        let Some(policy) = policy.filter(|_| is_staged) else {
+        let Some(policy) = applicable_policy(sql, latest, &new, *staging)? else {
             return self.end_rollout(sql, latest, noted(sql, publish(new)?, note)?);
         };
         precondition.check(latest.version)?;

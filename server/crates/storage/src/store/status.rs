@@ -1,8 +1,11 @@
 //! Looks up files for rollout status, which some callers may read for every owner.
 
+use std::collections::BTreeSet;
+
+use rusqlite::params;
 use shared::ids::{FileId, UserId, Version};
 
-use crate::sql::Sql;
+use crate::sql::{Sql, json_list};
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord};
 use crate::store::{Store, latest_if_visible, search};
@@ -44,6 +47,26 @@ impl Store {
             Ok((record, latest))
         };
         self.db.read(find).await
+    }
+
+    /// Returns the latest names of those `files` that `owner` has, or had until their deletion. Internal.
+    ///
+    /// # Errors
+    /// Fails on a database error.
+    #[doc(hidden)]
+    pub async fn names_of(&self, owner: UserId, files: BTreeSet<FileId>) -> Result<Vec<(FileId, String)>, StoreError> {
+        let read = move |sql: &dyn Sql| {
+            let select = format!(
+                "SELECT f.id, v.name FROM files f JOIN versions v ON v.file = f.id AND v.version = f.version
+                 WHERE f.owner || '' = ?2 AND f.id {}",
+                sql.pick(
+                    "IN (SELECT value FROM json_each(?1))",
+                    "= ANY (ARRAY (SELECT json_array_elements_text(?1::text::json)))"
+                )
+            );
+            sql.all(&select, params![json_list(files), owner.as_str()], |row| Ok((row.parsed(0)?, row.get(1)?)))
+        };
+        Ok(self.db.read(read).await?)
     }
 
     /// Returns the latest versions of up to `limit` files older than `after`, newest first. `name` must match exactly,

@@ -75,7 +75,7 @@ impl Warnings {
             (
                 &self.private,
                 "entries that only their owner can read",
-                "if the service runs as another user, run `chmod go+rX` on them or set the deployment's `owner`",
+                "if the service runs as another user, set the deployment's `owner`, or run `chmod go+rX` on those that are not secret",
             ),
             (&self.world_writable, "entries that every user of a machine can change", "run `chmod o-w` on them"),
         ];

@@ -21,6 +21,8 @@ pub struct Content {
     pub(super) single: Option<Entry>,
     /// The entries, if they have been read.
     pub(super) listing: Option<Listing>,
+    /// The permissions that files and directories lose.
+    pub(super) umask: u32,
 }
 
 impl Content {
@@ -30,12 +32,24 @@ impl Content {
     /// Fails if the blob cannot be read.
     pub fn new(blob: Blob, file_name: &OsStr, attributes: Attributes) -> Result<Self, TreeError> {
         if directory::is_directory(&mut blob.reader()).map_err(DirectoryError::Io)? {
-            return Ok(Self { blob, attributes, single: None, listing: None });
+            return Ok(Self { blob, attributes, single: None, listing: None, umask: 0 });
         }
         let kind = Kind::File { size_bytes: blob.size_bytes() };
         let mode = attributes.mode.unwrap_or(DEFAULT_FILE_MODE);
         let single = Some(Entry { path: file_name.as_bytes().to_vec(), mode, kind });
-        Ok(Self { blob, attributes, single, listing: None })
+        Ok(Self { blob, attributes, single, listing: None, umask: 0 })
+    }
+
+    /// Removes the permissions of other users from every entry.
+    #[must_use]
+    pub fn closed_to_others(self) -> Self {
+        let closed = Self { umask: 0o007, ..self };
+        Self { single: closed.single.as_ref().map(|entry| closed.masked(entry.clone())), ..closed }
+    }
+
+    fn masked(&self, entry: Entry) -> Entry {
+        let umask = if matches!(entry.kind, Kind::Symlink { .. }) { 0 } else { self.umask };
+        Entry { mode: entry.mode & !umask, ..entry }
     }
 
     /// Returns the entries and their stamps, if the content was unpacked.
@@ -53,7 +67,10 @@ impl Content {
         match (&self.listing, &self.single) {
             (Some(listing), _) => listing.entries().try_for_each(|listed| visit(&listed.entry, listed.offset)),
             (None, Some(entry)) => visit(entry, 0),
-            (None, None) => directory::read(self.blob.reader(), visit).map(drop),
+            (None, None) => {
+                directory::read(self.blob.reader(), |entry, offset| visit(&self.masked(entry.clone()), offset))
+                    .map(drop)
+            }
         }
     }
 
@@ -72,7 +89,12 @@ impl Content {
         }
         let read = |start| {
             let found = directory::read_entry(self.blob.reader(), start)?;
-            Ok::<_, DirectoryError>(found.map(|(entry, offset)| Listed { entry, start, offset, stamp: None }))
+            Ok::<_, DirectoryError>(found.map(|(entry, offset)| Listed {
+                entry: self.masked(entry),
+                start,
+                offset,
+                stamp: None,
+            }))
         };
         let mut rules = Rules::default();
         let mut start = read(0)?.ok_or(DirectoryError::NotMarked)?.end();

@@ -34,8 +34,14 @@ pub(super) fn overwrite(mut content: &File, destination: &Path) -> Result<(), Pu
     Ok(())
 }
 
-/// Creates or atomically replaces `destination`. A symlink stays, and its target is replaced.
-pub(super) fn replace(content: &File, destination: &Path, stop: &CancellationToken) -> Result<(), PublishError> {
+/// Creates or atomically replaces `destination`. A symlink stays, and its target is replaced. Only its owner can read
+/// a new file that `is_private`.
+pub(super) fn replace(
+    content: &File,
+    destination: &Path,
+    is_private: bool,
+    stop: &CancellationToken,
+) -> Result<(), PublishError> {
     let target = destination.canonicalize().unwrap_or_else(|_missing| destination.to_owned());
     let failed = TreeError::io("write", destination);
     let refused = |error| PublishError::Source(TreeError::io("replace", destination)(error));
@@ -45,7 +51,7 @@ pub(super) fn replace(content: &File, destination: &Path, stop: &CancellationTok
     };
     // The slow part comes before the content has a name that a crash would leave behind.
     content.sync_all().map_err(&failed)?;
-    let temp = name(content, &parent(&target), replaced.is_some()).map_err(&failed)?;
+    let temp = name(content, &parent(&target), is_private || replaced.is_some()).map_err(&failed)?;
     if let Some(replaced) = replaced {
         let remedy = "pull as a user who may set it, or delete the file first";
         attributes::copy(&replaced, temp.as_file(), remedy).map_err(refused)?;
@@ -88,7 +94,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut deleted = NamedTempFile::new_in(&dir).unwrap().into_file();
         deleted.write_all(b"content").unwrap();
-        replace(&deleted, &dir.path().join("saved"), &CancellationToken::new()).unwrap();
+        replace(&deleted, &dir.path().join("saved"), false, &CancellationToken::new()).unwrap();
         assert_eq!(fs::read(dir.path().join("saved")).unwrap(), b"content");
         assert_eq!(dir.path().read_dir().unwrap().count(), 1);
     }

@@ -135,9 +135,9 @@ impl Attempt<'_> {
     async fn prepare(&mut self, candidate: &Candidate, offer: &Offer) -> Result<(), DeployError> {
         let Some((blob_dir, content)) = offer.blob_dir.clone().zip(candidate.update.content) else { return Ok(()) };
         let blob_dir = blob_dir.map_err(DeployError::Download)?;
-        let staged = self
-            .stage(&Goal { update: Arc::new(candidate.update.clone()), content, publisher: None, blob_dir })
-            .await?;
+        let update = Arc::new(candidate.update.clone());
+        let is_confidential = self.deployer.candidates.lock().confidential.contains_key(&update.file);
+        let staged = self.stage(&Goal { update, content, publisher: None, blob_dir, is_confidential }).await?;
         let release = staged.release.clone();
         let trial =
             TrialRelease { rollout: candidate.rollout, base: candidate.base, release, step: TrialStep::Unpacked };

@@ -59,11 +59,12 @@ impl Reconciler {
     }
 }
 
-/// Selects a small file that is exported under its own name.
+/// Selects a small, public file that is exported under its own name.
 fn plain_copy(goal: Goal) -> Option<NewFile> {
     let Target::Present(path) = &goal.target else { return None };
     let copy = FileCopy { path: path.clone(), content: goal.update.content?.to_string() };
-    (goal.update.size_bytes <= MAX_FILE_BYTES && path.rename_reason(&goal.update).is_none()).then_some((goal, copy))
+    let is_small = goal.update.size_bytes <= MAX_FILE_BYTES;
+    (is_small && !goal.is_confidential && path.rename_reason(&goal.update).is_none()).then_some((goal, copy))
 }
 
 /// Keeps the files of which neither the ID nor the path is on record.

@@ -7,6 +7,7 @@ use grapevine_base::identity::Key;
 use shared::hybrid_clock::Stamp;
 use shared::ids::{ContentHash, ManifestHash, Version};
 use shared::wire::enrolment::Role;
+use shared::wire::labels::Labels;
 use tempfile::TempDir;
 
 use super::*;
@@ -126,7 +127,9 @@ fn only_machine_certificates_can_publish() {
     let (ca, key, name) = (Host::ca(), Key::generate().unwrap(), ClusterName::default());
     let (verifier, authority) = (ca.load().verifier().unwrap(), ca.authority());
     let expired = SystemTime::now() - Duration::from_hours(1);
-    let machine = |issuer: &Key| certificates::machine(&name, Role::Api, key.public(), expired, true, issuer);
+    let machine = |issuer: &Key| {
+        certificates::machine(&name, (Role::Api, &Labels::default()), key.public(), expired, true, issuer)
+    };
     for (certificate, expected) in [
         (machine(authority.key()), Ok(())),
         (machine(&ca.key()), Err(Refusal::UnknownSigner)),

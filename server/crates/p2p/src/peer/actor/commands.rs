@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::Input;
 use shared::gossip::node::Node;
 use shared::ids::PeerId;
@@ -45,8 +46,8 @@ impl Actor {
                     drop(reply.send(describe(&self.node)));
                     self.feed(Input::Measure);
                 }
-                Command::Known(reply) => drop(reply.send(self.node.catalogue().iter().cloned().collect())),
-                Command::Trusted(reply) => drop(reply.send(self.node.trusted_catalogue().iter().cloned().collect())),
+                Command::Known(reply) => drop(reply.send(self.public(self.node.catalogue()))),
+                Command::Trusted(reply) => drop(reply.send(self.public(self.node.trusted_catalogue()))),
                 Command::StaleSignatures(reply) => drop(reply.send(self.node.stale_signatures().cloned().collect())),
                 Command::HasCaughtUp(reply) => {
                     // The requester may have gone.
@@ -59,6 +60,10 @@ impl Actor {
             next = if handled < MAX_BATCH_MESSAGES { commands.try_recv().ok() } else { None };
         }
         false
+    }
+
+    fn public(&self, catalogue: &Catalogue) -> Vec<Arc<FileUpdate>> {
+        catalogue.iter().map(|update| self.confidential.public(update)).collect()
     }
 }
 

@@ -27,7 +27,7 @@ use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
 
 use crate::peer::conditions::{self, ConditionChange};
-use crate::peer::observer::{Observer, PeerEndpoint};
+use crate::peer::observer::{Observer, PeerEndpoint, Restriction};
 use crate::peer::status::StatusConfig;
 use crate::peer::status::disks::Directories;
 use crate::peer::status::file_status::{Download, FileStatus};
@@ -83,6 +83,8 @@ struct State {
     conditions: BTreeMap<Condition, String>,
     rejections: Option<Rejections>,
     deployments: Arc<Summary>,
+    /// The confidential files, each with the reason if the machine may not read it.
+    confidential: HashMap<FileId, Option<String>>,
 }
 
 impl Tracker {
@@ -245,21 +247,30 @@ impl Tracker {
         self.directories.deployment_disks().collect()
     }
 
-    fn initial_status(&self, update: &FileUpdate) -> FileStatus {
+    fn initial_status(&self, state: &State, update: &FileUpdate) -> FileStatus {
+        let confidential = state.confidential.get(&update.file);
+        let exclusion = confidential.and_then(Option::as_ref);
+        let has_content = (update.content.is_some() || confidential.is_some()) && !update.deleted;
         let download = match &self.follow {
             Some(follow) if !follow.wants(update) => Download::Skipped,
-            Some(_) if update.content.is_some() && !update.deleted => Download::Queued,
+            _ if exclusion.is_some() => Download::Skipped,
+            Some(_) if has_content => Download::Queued,
             Some(_) | None => Download::Finished,
         };
-        let needs_export = self.exports && (update.deleted || update.content.is_some());
+        let needs_export = self.exports && (update.deleted || has_content);
         let is_deployed = self.follow.as_ref().is_some_and(|follow| follow.deploys(update));
-        FileStatus::new(Revision::of(update), download, needs_export, is_deployed && !update.deleted)
+        let mut status =
+            FileStatus::new(state.revision(update), download, needs_export, is_deployed && !update.deleted);
+        if let Some(reason) = exclusion.filter(|_| is_deployed) {
+            status.interrupted(reason, true);
+        }
+        status
     }
 
     fn applied(&self, update: &FileUpdate) {
         let mut state = self.state.lock();
         let (from, hops) = state.received.take().unzip();
-        let mut status = self.initial_status(update);
+        let mut status = self.initial_status(&state, update);
         // The same version can be announced again with different metadata, without a new download.
         let is_skipped = |status: &FileStatus| status.phase() == Phase::Skipped;
         let known = state.files.get(&update.file);
@@ -272,8 +283,9 @@ impl Tracker {
     /// Modifies a file's status, unless the version has been superseded or is not wanted.
     fn modify(&self, update: &FileUpdate, change: impl FnOnce(&mut FileStatus)) {
         let mut state = self.state.lock();
+        let revision = state.revision(update);
         let Some(status) = state.files.get_mut(&update.file) else { return };
-        if status.revision == Revision::of(update) && status.phase() != Phase::Skipped {
+        if status.revision == revision && status.phase() != Phase::Skipped {
             change(status);
             state.renumber(&update.file);
             drop(state);
@@ -309,6 +321,11 @@ impl Tracker {
 }
 
 impl State {
+    /// The reports about a confidential version omit its hash, which not every server and machine may see.
+    fn revision(&self, update: &FileUpdate) -> Revision {
+        Revision::new(update.version, update.content.filter(|_| !self.confidential.contains_key(&update.file)))
+    }
+
     fn describe<'a>(&self, files: impl Iterator<Item = &'a FileId>) -> (usize, Vec<(FileId, String)>) {
         let (failed, in_progress): (Vec<_>, Vec<_>) = files
             .filter_map(|file| self.files.get_key_value(file))
@@ -384,7 +401,25 @@ impl Subscriber for Tracker {
 impl Observer for Tracker {
     fn started(&self, _at: PeerEndpoint, catalogue: &Catalogue) {
         let mut state = self.state.lock();
-        catalogue.iter().for_each(|update| state.insert(&update.file, self.initial_status(update)));
+        for update in catalogue.iter() {
+            let status = self.initial_status(&state, update);
+            state.insert(&update.file, status);
+        }
+    }
+
+    fn confidential(&self, update: &Arc<FileUpdate>, restriction: Option<&Restriction>) {
+        let mut state = self.state.lock();
+        let Some(Restriction { exclusion, .. }) = restriction else {
+            return drop(state.confidential.remove(&update.file));
+        };
+        let before = state.confidential.insert(update.file.clone(), exclusion.clone());
+        let is_reported = state.files.get(&update.file).is_some_and(|status| status.revision.version == update.version);
+        if is_reported && before.as_ref() != Some(exclusion) {
+            let status = self.initial_status(&state, update);
+            state.insert(&update.file, status);
+            drop(state);
+            self.notify(None);
+        }
     }
 
     fn observe(&self, at: PeerEndpoint, event: &NodeEvent) {

@@ -34,6 +34,9 @@ impl Actor {
     }
 
     pub(super) fn send(&mut self, source: SourceId, message: ContentMessage) {
+        if self.is_restricted(source, &message) {
+            return;
+        }
         let now = self.clock();
         if let Some(link) = self.links.get_mut(&source) {
             link.send_tracked(message, now);

@@ -136,6 +136,8 @@ impl Actor {
         let name = update.manifest;
         let before = self.files.blob_of(&update.file);
         let RefChange { added, released } = self.files.apply(Arc::clone(&update));
+        self.restrict_blobs_of(&update.file);
+        before.inspect(|before| self.restrict_blob(*before));
         // A promoted version is already known under a name that this peer may skip.
         let is_wanted = !update.deleted && self.policy.follow != Follow::Origin && self.policy.follow.wants(&update);
         if let Some(new) = added.or_else(|| name.filter(|name| is_wanted && self.is_absent(*name))) {

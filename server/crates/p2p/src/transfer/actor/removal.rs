@@ -26,6 +26,7 @@ impl Actor {
         for source in self.announcer.finish(name) {
             self.send(source, ContentMessage::Gone { manifest: name });
         }
+        self.context.access.restrict(name, None);
         self.delete_files(name, complete.map(|complete| complete.content));
     }
 

@@ -16,7 +16,7 @@ pub(super) struct Table {
 }
 
 /// In the order of their foreign keys.
-pub(super) const TABLES: [Table; 12] = [
+pub(super) const TABLES: [Table; 13] = [
     Table {
         name: "meta",
         columns: "key, value",
@@ -37,6 +37,7 @@ pub(super) const TABLES: [Table; 12] = [
     Table { name: "rollouts", columns: "file, state, is_active, due_ms, rollout", filter: "" },
     Table { name: "version_notes", columns: "file, version, note", filter: "" },
     Table { name: "rollout_notes", columns: "file, started_ms, base, content, size_bytes, note, reason", filter: "" },
+    Table { name: "readers", columns: "file, owner, name, labels, version, salt", filter: "" },
 ];
 
 impl Table {

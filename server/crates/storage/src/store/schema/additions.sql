@@ -55,3 +55,15 @@ CREATE TABLE IF NOT EXISTS rollout_notes (
     reason TEXT,
     PRIMARY KEY (file, started_ms)
 ) STRICT;
+
+-- The confidential files: the labels that their readers need, and the salt of the control record of `version`. A row
+-- outlives its file, so that the name stays confidential. Releases that would ignore this table refuse schema 3.
+CREATE TABLE IF NOT EXISTS readers (
+    file TEXT PRIMARY KEY,
+    owner TEXT NOT NULL,
+    name TEXT NOT NULL,
+    labels TEXT NOT NULL,
+    version INTEGER NOT NULL,
+    salt TEXT NOT NULL
+) STRICT;
+CREATE INDEX IF NOT EXISTS readers_by_name ON readers (owner, name);

@@ -1,0 +1,45 @@
+//! Decides which blobs and openings the other end of a transfer connection may know of.
+
+use std::collections::BTreeMap;
+
+use grapevine_net::pki::clearance::Clearance;
+use parking_lot::Mutex;
+use shared::ids::ManifestHash;
+use shared::wire::labels::Labels;
+use shared::wire::seal::{Opening, Seal};
+
+#[derive(Debug, Default)]
+pub(crate) struct Access {
+    /// The blobs that only confidential files refer to, with those files' selectors. Any one of them suffices.
+    restricted: Mutex<BTreeMap<ManifestHash, Vec<Labels>>>,
+    /// The opened control records, by their digests.
+    openings: Mutex<BTreeMap<ManifestHash, (Labels, Opening)>>,
+}
+
+impl Access {
+    pub(super) fn permits(&self, clearance: &Clearance, blob: ManifestHash) -> bool {
+        self.restricted.lock().get(&blob).is_none_or(|selectors| selectors.iter().any(|it| clearance.may_read(it)))
+    }
+
+    /// Without selectors, the blob is public.
+    pub(super) fn restrict(&self, blob: ManifestHash, selectors: Option<Vec<Labels>>) {
+        let mut restricted = self.restricted.lock();
+        match selectors {
+            Some(selectors) => restricted.insert(blob, selectors),
+            None => restricted.remove(&blob),
+        };
+    }
+
+    pub(super) fn opening(&self, clearance: &Clearance, digest: ManifestHash) -> Option<Opening> {
+        let openings = self.openings.lock();
+        openings.get(&digest).filter(|(readers, _)| clearance.may_read(readers)).map(|(_, opening)| *opening)
+    }
+
+    pub(crate) fn set_opening(&self, seal: &Seal, opening: Option<Opening>) {
+        let mut openings = self.openings.lock();
+        match opening {
+            Some(opening) => openings.insert(seal.digest, (seal.readers.clone(), opening)),
+            None => openings.remove(&seal.digest),
+        };
+    }
+}
