@@ -10,6 +10,7 @@ use clap::{Arg, ArgAction, CommandFactory};
 use grapevine_testbed::ports::free_ports;
 use grapevine_testbed::process::grapevine;
 use server::cli::Cli;
+use server::cli::access::{LabelFilter, LabelFlag, ReadersFlag, ScopeFlag};
 use server::cli::names::SourceFlags;
 use server::cli::releases::{AllFlag, ReleaseFlags};
 use server::cli::stages::NowFlag;
@@ -32,6 +33,10 @@ const SAMPLES: &[(&str, &str)] = &[
     ("cluster", "other"),
     ("config", "other.toml"),
     ("content", "*.conf"),
+    ("label", "role=db"),
+    ("labels", "role=db"),
+    ("readers", "role=db"),
+    ("scope", "web/*"),
     ("data-dir", "elsewhere"),
     ("database-url", "postgres://me:secret@other.example/other"),
     ("deploy", "ci/web=/srv/web"),
@@ -180,9 +185,20 @@ impl Flag {
         let added = match &action {
             Action::Released(_, added) if self.command == ["push"] => {
                 let release = added.get::<ReleaseFlags>().unwrap();
-                format!("{:?} {:?} {release:?}", added.get::<SourceFlags>().unwrap(), added.get::<NowFlag>().unwrap())
+                let readers = added.get::<ReadersFlag>().unwrap();
+                format!(
+                    "{:?} {:?} {release:?} {readers:?}",
+                    added.get::<SourceFlags>().unwrap(),
+                    added.get::<NowFlag>().unwrap()
+                )
             }
             Action::Released(_, added) if self.command == ["ls"] => format!("{:?}", added.get::<AllFlag>().unwrap()),
+            Action::Released(_, added) => match self.command.join(" ").as_str() {
+                "machines" | "cluster members" => format!("{:?}", added.get::<LabelFilter>().unwrap()),
+                "cluster invite" => format!("{:?}", added.get::<LabelFlag>().unwrap()),
+                "token create" => format!("{:?}", added.get::<ScopeFlag>().unwrap()),
+                _ => String::new(),
+            },
             _ => String::new(),
         };
         Ok(format!("{log_format:?} {action:?} {added}"))

@@ -23,6 +23,7 @@ use tempfile::TempDir;
 use crate::support::app::App;
 
 mod rollouts;
+mod secrets;
 mod tutorial;
 
 /// Runs before each block. Makes HTTP errors fatal and carries shell variables over from the previous block.

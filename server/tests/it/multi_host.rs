@@ -26,6 +26,7 @@ use shared::wire::rest::{FileOut, ReadyOut};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
+use crate::confidential::only_readers_get_a_name_through_its_whole_life;
 use crate::content::random_bytes;
 use crate::deployments::live_versions::live_versions_outlast_retention_and_restarts;
 use crate::releases::history_tells_who_published_what_and_how_it_went;
@@ -239,4 +240,10 @@ async fn staged_rollout_survives_the_loss_of_a_host() {
     let [mut a, b] = storage.two_hosts(&[]);
     other_host_finishes_the_rollout(&mut a, &b).await;
     storage.wait_until_tidy(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn confidential_names_work_on_shared_storage() {
+    let storage = Storage::new();
+    only_readers_get_a_name_through_its_whole_life(&storage.first_host(&[])).await;
 }

@@ -1,0 +1,26 @@
+//! The labels of machines.
+
+use grapevine_testbed::client::Workspace;
+use grapevine_testbed::fleet::{Fleet, cluster_command};
+
+use super::start;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn labels_are_listed_filtered_and_kept_by_renewal() {
+    let fleet = Fleet::cluster(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    let mut db = start(&fleet, "db-1", "role=db,env=prod", &[]).await;
+    let _web = start(&fleet, "web-1", "role=web,env=prod", &[]).await;
+    let machines = workspace.run("machines --label env=prod --label role=db");
+    assert!(machines.contains("env=prod,role=db") && !machines.contains("web-1"), "{machines}");
+    let members = cluster_command(fleet.server.dir(), &["members", "--label", "role=web"]);
+    assert!(members.lines().count() == 1 && members.contains("env=prod,role=web"), "{members}");
+
+    let ca = fleet.server.dir().display();
+    workspace.refuses(&format!("cluster label db-1 role=db --data-dir {}", db.dir().display()), "CA key");
+    assert!(workspace.expect(2, &format!("cluster label db-1 role --data-dir {ca}")).stderr.contains("KEY=VALUE"));
+    workspace.run(&format!("cluster label db-1 tier=gold --data-dir {ca}"));
+    db.stop();
+    cluster_command(db.dir(), &["renew", &fleet.server.addr]);
+    assert!(cluster_command(db.dir(), &["status"]).contains("env=prod,role=db,tier=gold"));
+}
