@@ -178,5 +178,5 @@ class Driver(ABC):
 
     def _record_memory(self, kib: dict[str, int], field: str) -> None:
         for host, job in self.daemons.items():
-            role = "peer" if host in self.hosts.receivers else "server"
+            role = "peer" if host in self.hosts.receivers or host in self.hosts.others else "server"
             kib[role] = max(kib.get(role, 0), job.memory_kib(field))

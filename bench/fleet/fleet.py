@@ -14,7 +14,7 @@ import tempfile
 from pathlib import Path
 
 from driver import Driver, Setup
-from grapevine_drivers import Cluster, Export, LinkedExport, Push
+from grapevine_drivers import Cluster, ConfidentialPush, Export, LinkedExport, Push
 from hosts import MAX_HOSTS, BenchmarkError, Hosts, isolate
 from measure import Fields, measure
 from other_drivers import CompressedRsync, Libtorrent, Rsync, Syncthing
@@ -24,6 +24,7 @@ DRIVERS: dict[str, type[Driver]] = {
     "grapevine": Export,
     "grapevine_links": LinkedExport,
     "push": Push,
+    "push_readers": ConfidentialPush,
     "rsync": Rsync,
     "rsync_z": CompressedRsync,
     "libtorrent": Libtorrent,
@@ -63,6 +64,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--binary", type=absolute, default=DEFAULT_BINARY, help="Grapevine binary (default: the release build)")
     add("--local-peers", type=int, default=0, metavar="N", help="value of `serve --peers` (default: 0)")
     add("-n", type=positive, default=8, help="number of receivers (default: 8)")
+    add("--others", type=int, default=0, metavar="N", help="further peers, which deploy another name (default: 0)")
     add("--mbit", type=float, default=100, help="rate of every link, or 0 for unlimited (default: 100)")
     add("--slow", type=float, metavar="MBIT", help="rate of the first receiver's link, if it differs")
     add("--rtt", type=float, default=0, metavar="MS", help="round-trip time to add between hosts")
@@ -81,10 +83,10 @@ def parse_arguments() -> argparse.Namespace:
 
     is_tree = args.update and not args.release
     args.files = args.files or (TREE_FILES if is_tree else 1)
-    if args.n >= MAX_HOSTS - args.release:
-        parser.error(f"-n must be less than {MAX_HOSTS - args.release}")
-    if min(args.local_peers, args.mbit, args.slow or 0, args.rtt) < 0:
-        parser.error("--local-peers, --mbit, --slow and --rtt must not be negative")
+    if args.n + args.others >= MAX_HOSTS - args.release:
+        parser.error(f"-n plus --others must be less than {MAX_HOSTS - args.release}")
+    if min(args.local_peers, args.others, args.mbit, args.slow or 0, args.rtt) < 0:
+        parser.error("--local-peers, --others, --mbit, --slow and --rtt must not be negative")
     if args.unchanged and not args.update:
         parser.error("--unchanged requires --update")
     if is_tree and args.kib:
@@ -144,10 +146,10 @@ def main() -> int:
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
     first_mbit = args.mbit if args.slow is None else args.slow
-    rates = [args.mbit, first_mbit] + [args.mbit] * (args.n - 1 + args.release)
+    rates = [args.mbit, first_mbit] + [args.mbit] * (args.n - 1 + args.others + args.release)
     try:
         isolate()
-        hosts = Hosts(rates, args.rtt, build_host=args.release)
+        hosts = Hosts(rates, args.rtt, build_host=args.release, others=args.others)
     except BenchmarkError as error:
         for tool in args.tools:
             report(tool, error)

@@ -4,7 +4,9 @@ import json
 import re
 import time
 from abc import abstractmethod
+from collections.abc import Sequence
 from pathlib import Path
+from typing import ClassVar
 
 from driver import SETTLE_S, Driver, Setup
 from hosts import Argument, BenchmarkError
@@ -14,10 +16,14 @@ PEER_PORT = 9001
 API = f"http://127.0.0.1:{API_PORT}"
 USER = "u"
 NAME = "source"
+READERS = "role=db"
 PARALLEL_UPLOADS = 16
 
 
 class Cluster(Driver):
+    # Flags of the receivers' invitations.
+    receiver_terms: ClassVar[Sequence[str]] = ()
+
     def __init__(self, setup: Setup) -> None:
         super().__init__(setup)
         self.client_flags = ["--user", USER]
@@ -39,7 +45,9 @@ class Cluster(Driver):
         self.start_daemon(0, binary, "serve", "--peers", self.setup.local_peers, *listen, *data)
         self.wait_for_port(0, API_PORT)
         for host in self.hosts.receivers:
-            self._start_peer(host)
+            self._start_peer(host, self.receiver_terms, self.peer_flags(host))
+        for host in self.hosts.others:
+            self._start_peer(host, [], ["--deploy", f"{USER}/other={self.out(host) / 'other'}"])
         self.wait_until(self._all_online)
         time.sleep(SETTLE_S)
         self.run_commands("client", {self.hosts.source: self.idle_client()})
@@ -55,21 +63,22 @@ class Cluster(Driver):
             raise BenchmarkError(f"`token create` printed no token: {output}")
         self.client_flags = ["--url", f"http://{self.hosts.ip(0)}:{API_PORT}", "--token", token[0]]
 
-    def _start_peer(self, host: int) -> None:
+    def _start_peer(self, host: int, terms: Sequence[str], flags: list[Argument]) -> None:
         binary, data = self.setup.binary, ("--data-dir", self.data(host))
         address = f"{self.hosts.ip(0)}:{PEER_PORT}"
-        output = self.hosts.run(0, binary, "cluster", "invite", "--address", address, "--data-dir", self.data(0))
+        invite = ["cluster", "invite", "--address", address, *terms]
+        output = self.hosts.run(0, binary, *invite, "--data-dir", self.data(0))
         invitation = re.search(r"gv1\.\S+", output)
         if invitation is None:
             raise BenchmarkError(f"`cluster invite` printed no invitation: {output}")
         self.hosts.run(host, binary, "cluster", "join", invitation[0], *data)
         identity: list[Argument] = ["--host", "0.0.0.0", "--port", PEER_PORT, "--machine-name", f"h{host}"]
-        self.start_daemon(host, binary, "peer", *identity, *data, *self.peer_flags(host))
+        self.start_daemon(host, binary, "peer", *identity, *data, *flags)
 
     def _all_online(self) -> bool:
         machines = json.loads(self.hosts.run(0, self.setup.binary, "machines", "--json", *self.client_flags))
         online = sum(machine["state"] == "online" for machine in machines)
-        return online == len(machines) >= len(self.hosts.receivers) + self.setup.local_peers
+        return online == len(machines) >= len(self.hosts.receivers) + len(self.hosts.others) + self.setup.local_peers
 
 
 class Export(Cluster):
@@ -104,6 +113,7 @@ class Push(Cluster):
     """`grapevine push --wait` publishes the payload, and the peers deploy it."""
 
     delivers_revisions = True
+    push_flags: ClassVar[Sequence[str]] = ()
 
     def peer_flags(self, host: int) -> list[Argument]:
         path = self.target(host) / self._published().relative_to(self.source)
@@ -114,7 +124,7 @@ class Push(Cluster):
         return [self.setup.binary, "ls", *self.client_flags]
 
     def deliver(self) -> list[float]:
-        flags = ["--name", NAME, *self.client_flags, "--wait", "5m"]
+        flags = ["--name", NAME, *self.client_flags, *self.push_flags, "--wait", "5m"]
         self.run_commands("client", {self.hosts.source: [self.setup.binary, "push", self._published(), *flags]})
         return []
 
@@ -122,3 +132,10 @@ class Push(Cluster):
         """A single file at the top of the payload is published as a file, without its directory."""
         files = self.setup.payload.files
         return files[0] if len(files) == 1 and files[0].parent == self.source else self.source
+
+
+class ConfidentialPush(Push):
+    """Only the receivers may read the name."""
+
+    receiver_terms = ("--label", READERS)
+    push_flags = ("--readers", READERS)

@@ -81,11 +81,14 @@ class Hosts:
     `mbit[i]` limits host i in both directions; 0 means unlimited. Call `isolate` first.
     """
 
-    def __init__(self, mbit: Sequence[float], rtt_ms: float, *, build_host: bool = False) -> None:
+    def __init__(self, mbit: Sequence[float], rtt_ms: float, *, build_host: bool = False, others: int = 0) -> None:
         self.all = range(len(mbit))
         self.build_host = build_host
         self.source = self.all[-1] if build_host else 0
-        self.receivers = self.all[1:-1] if build_host else self.all[1:]
+        peers = self.all[1:-1] if build_host else self.all[1:]
+        self.receivers = peers[: len(peers) - others]
+        # Machines that do not want the payload.
+        self.others = peers[len(peers) - others :]
         self._processes: list[Process] = []
         run("ip", "link", "add", "br0", "up", "type", "bridge")
         # A round trip leaves the bridge twice.

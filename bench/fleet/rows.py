@@ -37,6 +37,7 @@ ROWS = {
     "text": Row("-n 8 --text", "grapevine,push,rsync_z"),
     "slow-links": Row("-n 8 --mbit 5 --kib 8192", "grapevine,push,libtorrent"),
     "long-rtt": Row("-n 8 --rtt 80", "grapevine,push,libtorrent"),
+    "readers": Row("-n 8 --others 32 --mbit 50 --kib 32768", "push,push_readers"),
     "directory": Row("-n 3 --mbit 0 --kib 4 --files 2000", "push,rsync"),
     "update": Row("-n 3 --mbit 0 --update", "push,rsync"),
     "release-8k": Row(f"{RELEASE_UPDATE} --files 8000 --kib 15", "push,rsync"),
