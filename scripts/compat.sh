@@ -23,6 +23,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/compat/legacy.sh
 . scripts/compat/deployments.sh
 . scripts/compat/stages.sh
+. scripts/compat/confidential.sh
 
 TARGET=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 NEW=${BINARIES[new]}
@@ -63,6 +64,7 @@ run_scenarios() {
         upgrade_with_deployment
     fi
     staged_rollout
+    confidential_name
 }
 
 if [ $# = 0 ]; then set -- 0.1.0 0.2.0; fi
