@@ -8,6 +8,7 @@ use std::error::Error;
 use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use grapevine_net::tls::Trust;
@@ -21,7 +22,7 @@ use tokio::time::timeout;
 use uuid::{Builder, Uuid};
 
 use crate::broker::amqp::dead_letters::DeadLetters;
-use crate::broker::amqp::deliveries::AmqpDeliveries;
+use crate::broker::amqp::deliveries::{AmqpDeliveries, subscribe_briefly};
 use crate::broker::amqp::inspector::Inspector;
 use crate::broker::amqp::nodes::Nodes;
 pub use crate::broker::amqp::nodes::split_urls;
@@ -63,6 +64,8 @@ pub struct Amqp {
     alarm: Arc<watch::Sender<Option<String>>>,
     /// Shared by all connections, because a failure replaces the connection.
     sort_backoff: Arc<Mutex<sort_backoff::SortBackoff>>,
+    /// Whether the queue has lost quorum since the last subscription.
+    lost_quorum: Arc<AtomicBool>,
 }
 
 impl fmt::Debug for Amqp {
@@ -83,7 +86,7 @@ impl Amqp {
         match ShortString::try_new(queue) {
             Ok(queue) if !queue.as_str().is_empty() => {
                 let alarm = Arc::new(watch::Sender::new(None));
-                Ok(Self { nodes, queue, trust: None, alarm, sort_backoff: Arc::default() })
+                Ok(Self { nodes, queue, trust: None, alarm, sort_backoff: Arc::default(), lost_quorum: Arc::default() })
             }
             Ok(_) | Err(_) => Err(BrokerError::QueueName),
         }
@@ -181,6 +184,7 @@ impl Amqp {
     async fn diagnose(&self, connection: &Connection, error: BrokerError) -> BrokerError {
         let probe = async || with_timeout(PROBE_TIMEOUT, CONNECTING, connection.create_channel()).await.is_ok();
         if matches!(error, BrokerError::TimedOut { .. }) && probe().await {
+            self.lost_quorum.store(true, Ordering::Relaxed);
             return BrokerError::NoQuorum { queue: self.queue.to_string() };
         }
         error
@@ -203,6 +207,13 @@ impl Broker for Amqp {
 
     async fn subscribe(&self) -> Result<AmqpDeliveries, BrokerError> {
         let (node, (connection, channel)) = self.connect_any("grapevine bridge").await?;
+        // RabbitMQ can complete an abandoned subscription when the majority returns, and give it messages that nobody
+        // reads. A brief one takes at most one.
+        if self.lost_quorum.load(Ordering::Relaxed)
+            && let Err(error) = subscribe_briefly(self, &connection).await
+        {
+            return Err(self.leave_node(node, &connection, error).await);
+        }
         let prefetching = channel.basic_qos(PREFETCH, BasicQosOptions::default());
         request("setting the prefetch limit", prefetching).await?;
         let options = BasicConsumeOptions::default();
@@ -211,6 +222,7 @@ impl Broker for Amqp {
             Ok(consumer) => consumer,
             Err(error) => return Err(self.leave_node(node, &connection, error).await),
         };
+        self.lost_quorum.store(false, Ordering::Relaxed);
         Ok(AmqpDeliveries::new(self.clone(), node, connection, consumer))
     }
 

@@ -54,7 +54,7 @@ async fn cut_off(broker: Amqp, node: usize, connection: Connection) -> BrokerErr
 }
 
 /// Unlike a query, a subscription needs the majority. Closing its channel requeues any message that it gets.
-async fn subscribe_briefly(broker: &Amqp, connection: &Connection) -> Result<(), BrokerError> {
+pub(super) async fn subscribe_briefly(broker: &Amqp, connection: &Connection) -> Result<(), BrokerError> {
     let channel = request(SUBSCRIBING, connection.create_channel()).await?;
     request(SUBSCRIBING, channel.basic_qos(1, BasicQosOptions::default())).await?;
     let mut arguments = FieldTable::default();
