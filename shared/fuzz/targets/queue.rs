@@ -1,8 +1,9 @@
-//! Fuzzes the broker message parser. Every decoded event must round-trip.
+//! Fuzzes the broker message parser. Every decoded event, and the readers of a control record, must round-trip.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 use shared::wire::queue::FileEvent;
+use shared::wire::seal::Seal;
 use shared::wire::update::MAX_NAME_BYTES;
 
 fuzz_target!(|body: &[u8]| {
@@ -12,5 +13,8 @@ fuzz_target!(|body: &[u8]| {
     if let Some(update) = event.to_update() {
         assert!(update.name.len() <= MAX_NAME_BYTES);
         assert_eq!(update.file, event.file_id);
+        if let Some(seal) = Seal::of(&update) {
+            assert_eq!(seal.readers.to_string().parse(), Ok(seal.readers));
+        }
     }
 });

@@ -77,7 +77,7 @@ impl FromStr for Labels {
 
 impl fmt::Display for Labels {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&Vec::from_iter(self.0.iter().map(String::as_str)).join(","))
+        f.write_str(&self.0.iter().map(String::as_str).collect::<Vec<_>>().join(","))
     }
 }
 

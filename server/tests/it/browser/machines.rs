@@ -1,6 +1,7 @@
 //! The Machines view and the rollout table, with peers in separate processes.
 
 use grapevine_testbed::fleet::{FailingHook, Fleet};
+use grapevine_testbed::node::Node;
 use serde_json::json;
 use shared::wire::accounts::UserRole;
 use shared::wire::fleet::MachineState;
@@ -161,4 +162,20 @@ async fn sign_in_keeps_a_deep_link_and_an_alarm_names_another_owners_rollout() {
     let fits = "return [...document.querySelectorAll('header h1, .conditions li')]
                     .every(alarm => alarm.scrollWidth <= alarm.clientWidth)";
     browser.wait_until(fits).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn machines_show_their_labels_and_are_found_by_them() {
+    let fleet = Fleet::cluster(0, &[]);
+    let start = |(name, labels)| Node::peer(fleet.enrol(&["--label", labels]), name, &[]);
+    let _peers = [("db-1", "role=db,env=prod"), ("web-1", "role=web,env=prod")].map(start);
+    let browser = open(&fleet, "#machines").await;
+    browser.wait_for_count("table.machines th small", 2).await;
+    assert_accessible(&browser).await;
+    browser.screenshot("machine labels.png").await;
+    browser.find(".fleet [type='search']").await.send_keys("role=db").await.unwrap();
+    browser.wait_for_count(ROWS, 1).await;
+    browser
+        .wait_until("return document.querySelector('table.machines th small').innerText == 'env=prod, role=db'")
+        .await;
 }

@@ -385,19 +385,19 @@ pub(crate) async fn list_names(
     query: Result<Query<NamesQuery>, QueryRejection>,
 ) -> Result<Response<Body>, ApiError> {
     let Query(NamesQuery { limit, after, prefix, name }) = query?;
-    let (limit, prefix) = (pagination::limit(limit)?, prefix.map(|prefix| nfc(&prefix).into_owned()));
-    let mut files = match name {
-        Some(name) => match state.store.named(qualify(user, &name)?).await {
+    let limit = pagination::limit(limit)?;
+    let prefix = prefix.map(|prefix| nfc(&prefix).into_owned());
+    let mut files = if let Some(name) = name {
+        match state.store.named(qualify(user, &name)?).await {
             Err(StoreError::NotFound) => Vec::new(),
             found => Vec::from_iter(Some(found?).filter(|file| scope.has(file))),
-        },
-        None => {
-            let page = |last: Option<FileRecord>| {
-                let after = last.map(|last| last.name).or_else(|| after.clone()).unwrap_or_default();
-                state.store.names(user.clone(), prefix.clone().unwrap_or_default(), after, limit + 1)
-            };
-            scope.collect(limit + 1, page).await?
         }
+    } else {
+        let page = |last: Option<FileRecord>| {
+            let after = last.map(|last| last.name).or_else(|| after.clone()).unwrap_or_default();
+            state.store.names(user.clone(), prefix.clone().unwrap_or_default(), after, limit + 1)
+        };
+        scope.collect(limit + 1, page).await?
     };
     let link = pagination::paginate(&mut files, limit, |last: &FileRecord| {
         let rest = [("prefix", prefix.as_deref()), ("after", Some(last.name.as_str()))];

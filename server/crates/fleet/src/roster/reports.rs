@@ -85,7 +85,9 @@ impl Roster {
     }
 
     pub(crate) fn set_labels(&mut self, ticket: Ticket, labels: Labels) {
-        self.machines.get_mut(&ticket.peer).into_iter().for_each(|machine| machine.labels = Some(labels.clone()));
+        if let Some(machine) = self.machines.get_mut(&ticket.peer) {
+            machine.labels = Some(labels);
+        }
     }
 
     /// A peer without a data directory gets a new identity at each start. Removes the entry of its previous run.

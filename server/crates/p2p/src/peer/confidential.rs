@@ -103,7 +103,9 @@ impl Confidential {
         } else {
             observers.started(at, &catalogue.iter().map(|record| this.public(record)).collect());
         }
-        signatures.iter().for_each(|signed| this.signed(signed));
+        for signed in signatures {
+            this.signed(signed);
+        }
         // Without the file, the openings are requested again.
         let bytes = path.as_ref().filter(|_| !sealed.is_empty()).and_then(|path| fs::read(path).ok());
         let entries = bytes.iter().flat_map(|bytes| bytes.as_chunks::<ENTRY_BYTES>().0);

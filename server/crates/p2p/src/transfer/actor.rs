@@ -290,7 +290,9 @@ impl Actor {
 
     fn apply_changes(&mut self, changes: PendingChanges) {
         for (file, readers) in &changes.readers {
-            readers.iter().for_each(|readers| self.set_readers(file, readers));
+            if let Some(readers) = readers {
+                self.set_readers(file, readers);
+            }
         }
         for (peer, addr) in changes.neighbours {
             self.on_neighbour_changed(peer, addr);
