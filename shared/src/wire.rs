@@ -4,6 +4,8 @@
 //! readers and writers before accepting it.
 
 pub mod accounts;
+#[doc(hidden)]
+pub mod advert;
 pub mod backup;
 pub mod broadcast;
 pub mod census;
@@ -43,6 +45,8 @@ pub mod peer;
 pub mod peer_view;
 #[doc(hidden)]
 pub mod policy;
+#[doc(hidden)]
+pub mod prefetch;
 pub mod queue;
 pub mod receipts;
 #[doc(hidden)]
@@ -63,6 +67,8 @@ pub mod stream;
 #[doc(hidden)]
 pub mod trial;
 pub mod update;
+#[doc(hidden)]
+pub mod zone;
 
 // Names from release 0.1.0.
 #[doc(hidden)]

@@ -4,8 +4,9 @@
 use std::fmt::Debug;
 
 use libfuzzer_sys::fuzz_target;
+use shared::wire::prefetch::FromServer;
 use shared::wire::status::Message;
-use shared::wire::trial::{FromMachine, FromServer};
+use shared::wire::trial::FromMachine;
 
 fuzz_target!(|frame: &[u8]| {
     check::<FromMachine>(frame);

@@ -87,6 +87,8 @@ pub struct Census {
     last_published: Option<Instant>,
     /// The first active view change since the last published record.
     changed: Option<PendingChange>,
+    /// Whether the first record is published after the shortest interval.
+    is_prompt: bool,
     serial: u64,
     last_published_applied: Option<u64>,
 }
@@ -117,9 +119,14 @@ impl Census {
             last_sweep: None,
             last_published: None,
             changed: None,
+            is_prompt: false,
             serial: 0,
             last_published_applied: None,
         }
+    }
+
+    pub(super) fn make_prompt(&mut self) {
+        self.is_prompt = true;
     }
 
     /// Whether the census is enabled.
@@ -170,7 +177,8 @@ impl Census {
     /// moves later as more peers join.
     pub fn next_due(&self, applied: u64) -> Option<Instant> {
         let counters_changed = self.last_published_applied != Some(applied);
-        let interval = self.publish_interval();
+        let is_early = self.is_prompt && self.last_published.is_none();
+        let interval = if is_early { self.config.shortest } else { self.publish_interval() };
         let neighbours = self
             .changed
             .map(|PendingChange { at, delay_permille }| at + interval.saturating_mul(delay_permille) / 1000);

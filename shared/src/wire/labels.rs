@@ -29,6 +29,10 @@ impl Labels {
         self.0.is_empty()
     }
 
+    pub fn iter(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(String::as_str)
+    }
+
     pub fn has_all(&self, selector: &Self) -> bool {
         self.0.is_superset(&selector.0)
     }
@@ -77,7 +81,7 @@ impl FromStr for Labels {
 
 impl fmt::Display for Labels {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0.iter().map(String::as_str).collect::<Vec<_>>().join(","))
+        f.write_str(&self.iter().collect::<Vec<_>>().join(","))
     }
 }
 

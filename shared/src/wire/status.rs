@@ -110,7 +110,7 @@ pub struct MachineInfo {
 
 /// A hash of an owner and a name, so that every deployment fits in one frame however long the names are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NameKey([u8; 16]);
+pub struct NameKey(pub(super) [u8; 16]);
 
 impl NameKey {
     /// `name` must be in Unicode normalisation form C.

@@ -160,6 +160,14 @@ impl Node {
         self.rt.deadlines.put(Deadline::Record, due.into_iter().chain(self.census.next_sweep()).min());
     }
 
+    /// Publishes the first census record within a second of joining, because other peers find sources by it. Internal.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_prompt_record(mut self) -> Self {
+        self.census.make_prompt();
+        self
+    }
+
     /// Publishes a final census record that marks this node as having left, unless its ID may still be in use.
     pub(super) fn publish_departure(&mut self) {
         let is_probing = self.claim.held_until().is_some_and(|until| self.rt.now < until);
