@@ -19,6 +19,8 @@ pub mod sent_chunks;
 #[doc(hidden)] // internal
 pub mod sharing;
 #[doc(hidden)] // internal
+pub mod swarm;
+#[doc(hidden)] // internal
 pub mod tree_index;
 
 // Names from release 0.1.0.

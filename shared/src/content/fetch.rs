@@ -19,6 +19,8 @@
 //! - A source is disconnected after 2 s of silence, banned temporarily for corrupt data, and put in backoff below a
 //!   quarter of the median throughput. Its requests are reassigned at once. An idle, much faster source also takes over
 //!   overdue requests.
+//! - In a zone, a transfer uses sources in other zones only after a delay without data from its own, and only for chunks
+//!   that no nearby source has.
 //! - A transfer without a source is reported, retries discovery indefinitely with backoff, and yields its slot to
 //!   queued transfers.
 //!
@@ -33,6 +35,7 @@ use crate::content::fetch::sources::Ban;
 use crate::content::fetch::transfer::Transfer;
 use crate::content::io::{Input, Output, RequestId, SourceId};
 use crate::content::manifest::Manifest;
+use crate::content::swarm::{MIN_RELAYS, MIN_SWARM_BYTES};
 use crate::ids::{ManifestHash, PeerId};
 use crate::rng::Rng;
 use crate::time::Instant;
@@ -48,11 +51,7 @@ mod source;
 mod sources;
 mod throughput;
 mod transfer;
-
-/// Sources besides stores that a peer should have: as many as it has neighbours beside the origin.
-const MIN_RELAYS: usize = 4;
-/// Less data does not justify further connections.
-const MIN_SWARM_BYTES: u64 = 4 << 20;
+mod zones;
 
 /// The download scheduler of one peer.
 #[derive(Debug)]
@@ -70,6 +69,8 @@ pub struct Fetcher {
     bans: BTreeMap<PeerId, Ban>,
     /// Open connections to banned peers, unused until the ban expires.
     banned_sources: BTreeMap<SourceId, PeerId>,
+    /// The sources in this peer's zone. `None` without a zone.
+    nearby: Option<BTreeSet<SourceId>>,
     free_bytes: u64,
     /// The driver's download limit in bytes per second.
     rate_limit: Option<u64>,
@@ -94,6 +95,7 @@ impl Fetcher {
             last_request: 0,
             bans: BTreeMap::new(),
             banned_sources: BTreeMap::new(),
+            nearby: None,
             free_bytes: u64::MAX,
             rate_limit: None,
             requested_bytes: 0,
@@ -151,6 +153,7 @@ impl Fetcher {
             [
                 transfer.seek.map(|(at, _)| at),
                 transfer.repeats_held_until(),
+                transfer.crossing_deadline(),
                 transfer.wait_deadline().filter(|_| transfer.open == 0),
             ]
         });
@@ -185,6 +188,19 @@ impl Fetcher {
         let missing_bytes = active.map(|transfer| transfer.missing_bytes).fold(0, u64::saturating_add);
         let relays = self.sources.values().filter(|source| !source.is_store).count();
         if missing_bytes < MIN_SWARM_BYTES { 0 } else { MIN_RELAYS.saturating_sub(relays) }
+    }
+
+    /// Returns the transfers that have started. Internal.
+    #[doc(hidden)]
+    pub fn active(&self) -> impl Iterator<Item = ManifestHash> {
+        self.active.iter().copied()
+    }
+
+    /// Returns whether `source` has advertised any chunk of a transfer. Internal.
+    #[doc(hidden)]
+    pub fn is_offered_by(&self, source: SourceId, name: ManifestHash) -> bool {
+        let offer = self.transfers.get(&name).and_then(|transfer| transfer.availability.get(&source));
+        offer.is_some_and(|offer| offer.has.count() > 0)
     }
 
     /// Returns the runs of chunks that a transfer has stored locally.

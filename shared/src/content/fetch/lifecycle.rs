@@ -73,6 +73,7 @@ impl Fetcher {
         }
         if let Some(transfer) = self.transfers.get_mut(&name) {
             transfer.download_bytes = transfer.missing_bytes;
+            transfer.restart_zone_wait(self.now);
         }
         self.verify_if_complete(name);
         self.fill_all();
@@ -198,12 +199,7 @@ impl Fetcher {
         }
         let is_manifest_complete = transfer.manifest.as_ref().map(Manifest::is_whole);
         transfer.phase = if is_manifest_complete.is_none() { Phase::Root } else { Phase::Pages };
-        for source in self.sources.keys() {
-            if !transfer.availability.contains_key(source) {
-                transfer.interested(*source, self.now);
-                self.outputs.push_back(Output::Interest { source: *source, manifest: name });
-            }
-        }
+        self.subscribe_all(name);
         self.set_state(name, State::Fetching);
         if is_manifest_complete == Some(true) {
             self.find_local_chunks(name);

@@ -51,7 +51,7 @@ impl Transfer {
     fn pick(&self, source: SourceId, allowed: impl Fn(u32) -> u64, max_bytes: u64, rng: &mut Rng) -> Option<Run> {
         let offer = self.availability.get(&source)?;
         let open =
-            |index| offer.has.word(index) & !self.have.word(index) & !self.requested.word(index) & allowed(index);
+            |index| self.offered(offer, index) & !self.have.word(index) & !self.requested.word(index) & allowed(index);
         let is_open = |chunk: u32| open(chunk / u64::BITS) & (1 << (chunk % u64::BITS)) != 0;
         let is_shared = self.sent_by_store.count() > 0 || self.availability.values().any(|offer| offer.relays);
         let first = match offer.cursor {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::content::fetch::Fetcher;
 use crate::content::fetch::picker::{MAX_RUN_BYTES, NextRequest};
 use crate::content::fetch::requests::{Request, RequestKind};
+use crate::content::fetch::source::Source;
 use crate::content::fetch::transfer::{Phase, Repeats, Transfer};
 use crate::content::io::SourceId;
 use crate::ids::ManifestHash;
@@ -52,11 +53,12 @@ impl Fetcher {
         window: u64,
         is_saturated: bool,
     ) -> Option<(ManifestHash, NextRequest)> {
-        let is_store = self.sources.get(&source)?.is_store;
+        let Source { is_store, peer, .. } = *self.sources.get(&source)?;
         // An attempt that finds no chunks marks the source as exhausted for that transfer.
         loop {
             let candidates = self.active.iter().filter_map(|name| {
                 let transfer = self.transfers.get(name)?;
+                let is_store = is_store || transfer.is_gateway(source, peer);
                 let is_urgent = transfer.download_bytes.saturating_mul(self.active.len() as u64) <= URGENT_BYTES;
                 let window = if is_saturated && transfer.open > 0 { 0 } else { window };
                 let max_bytes = if is_urgent { URGENT_BYTES } else { window };

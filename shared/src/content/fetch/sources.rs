@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::backoff::Backoff;
 use crate::content::fetch::Fetcher;
 use crate::content::fetch::source::{BackoffReason, Source};
-use crate::content::fetch::transfer::{Phase, Repeats, Transfer};
+use crate::content::fetch::transfer::{Repeats, Transfer};
 use crate::content::io::{NoSourceReason, Output, SourceFault, SourceId, State};
 use crate::ids::{ManifestHash, PeerId};
 use crate::time::Instant;
@@ -43,11 +43,8 @@ impl Fetcher {
             return;
         }
         self.sources.insert(source, Source::new(peer, self.now));
-        for name in &self.active {
-            if let Some(transfer) = self.transfers.get_mut(name) {
-                transfer.interested(source, self.now);
-                self.outputs.push_back(Output::Interest { source, manifest: *name });
-            }
+        for name in self.active.clone() {
+            self.subscribe(name, source);
         }
     }
 
@@ -70,7 +67,8 @@ impl Fetcher {
     /// Records the chunks a source advertises and fills its request window.
     pub(super) fn on_have(&mut self, source: SourceId, manifest: ManifestHash, held: &Held) {
         if let Some((transfer, connection)) = self.transfers.get_mut(&manifest).zip(self.sources.get_mut(&source))
-            && let Some(response_time) = transfer.on_have(source, connection.is_store, held, self.now)
+            && let is_store = (connection.is_store || transfer.is_gateway(source, connection.peer))
+            && let Some(response_time) = transfer.on_have(source, is_store, held, self.now)
         {
             connection.record_round_trip(response_time);
         }
@@ -93,6 +91,7 @@ impl Fetcher {
     /// Removes a source and reassigns its requests.
     pub(super) fn drop_source(&mut self, source: SourceId) {
         self.banned_sources.remove(&source);
+        self.nearby.as_mut().map(|nearby| nearby.remove(&source));
         let Some(connection) = self.sources.remove(&source) else { return };
         for request in connection.open {
             self.end_request(request);
@@ -195,6 +194,7 @@ impl Fetcher {
             self.fill_all();
         }
         for name in self.active.iter().copied().collect::<Vec<_>>() {
+            self.update_crossing(name);
             self.look_for_sources(name);
         }
         if self.waiting.next_retry().is_some_and(|at| at <= now) {
@@ -204,11 +204,7 @@ impl Fetcher {
 
     /// Reports whether a transfer has a usable source, and starts discovery if not.
     fn look_for_sources(&mut self, name: ManifestHash) {
-        let Some(transfer) = self.transfers.get(&name) else { return };
-        match transfer.phase {
-            Phase::Root | Phase::Pages | Phase::Chunks => {}
-            Phase::Waiting | Phase::LocalLookup | Phase::Checking => return,
-        }
+        let Some(transfer) = self.transfers.get(&name).filter(|it| it.needs_sources()) else { return };
         if transfer.open > 0 {
             return self.found(name);
         }
@@ -218,7 +214,7 @@ impl Fetcher {
             self.resume_slow(&usable);
             return self.found(name);
         }
-        if transfer.wait_deadline().is_none_or(|until| until <= self.now) {
+        if !transfer.awaits_zone() && transfer.wait_deadline().is_none_or(|until| until <= self.now) {
             self.seek(name);
         }
     }
@@ -255,14 +251,9 @@ impl Fetcher {
         if at <= self.now {
             transfer.seek = Some((self.now + DISCOVERY_BACKOFF.delay(times, &mut self.rng), times + 1));
             // Ask again: these sources may have acquired the missing chunks since.
-            for source in self.sources.keys() {
-                if transfer.can_fetch_from(*source) {
-                    continue;
-                }
-                if !transfer.availability.contains_key(source) {
-                    transfer.interested(*source, self.now);
-                }
-                self.outputs.push_back(Output::Interest { source: *source, manifest: name });
+            let lacking = self.sources.keys().copied().filter(|source| !transfer.can_fetch_from(*source));
+            for source in lacking.collect::<Vec<_>>() {
+                self.subscribe(name, source);
             }
             self.outputs.push_back(Output::Seek { manifest: name });
         }

@@ -7,7 +7,8 @@ use crate::content::bitset::{BitSet, next_set_wrapping, word_masks};
 use crate::content::fetch::queue::Ticket;
 use crate::content::io::{SourceId, State};
 use crate::content::manifest::Manifest;
-use crate::ids::ContentHash;
+use crate::content::swarm::Position;
+use crate::ids::{ContentHash, PeerId};
 use crate::time::Instant;
 use crate::wire::content::{Held, Run};
 use crate::wire::manifest::MAX_CHUNKS;
@@ -47,6 +48,8 @@ pub(super) struct Transfer {
     /// Chunks that a store is known to have sent to other peers.
     pub(super) sent_by_store: BitSet,
     pub(super) repeats: Repeats,
+    /// `None` without a zone, and until the transfer starts.
+    pub(super) crossing: Option<Crossing>,
     /// Bytes that were missing after the search for local chunks.
     pub(super) download_bytes: u64,
     /// A random tie-breaker, so that peers work on different blobs of similar size.
@@ -86,11 +89,28 @@ pub(super) enum Repeats {
     Allowed,
 }
 
+/// When a transfer may use the sources in other zones.
+#[derive(Debug)]
+pub(super) struct Crossing {
+    pub(super) position: Position,
+    /// When a nearby source last sent or advertised missing data.
+    pub(super) waiting_since: Instant,
+    pub(super) is_open: bool,
+}
+
+impl Crossing {
+    pub(super) fn deadline(&self) -> Instant {
+        self.waiting_since + self.position.crossing_delay
+    }
+}
+
 /// The chunks of a blob that one source has advertised.
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct Availability {
     pub(super) has: BitSet,
+    /// The source is in another zone.
+    pub(super) is_remote: bool,
     /// The source has the whole blob.
     pub(super) is_whole: bool,
     /// The source first advertised only part of the blob, so it is downloading too.
@@ -128,6 +148,7 @@ impl Transfer {
             relayed: BitSet::default(),
             sent_by_store: BitSet::default(),
             repeats: Repeats::NotNeededYet,
+            crossing: None,
             download_bytes: size_bytes,
             rank,
             seek: None,
@@ -161,9 +182,10 @@ impl Transfer {
     }
 
     /// Records that this peer subscribed to the chunk availability of `source`.
-    pub(super) fn interested(&mut self, source: SourceId, now: Instant) {
+    pub(super) fn interested(&mut self, source: SourceId, is_remote: bool, now: Instant) {
         let offer = Availability {
             has: BitSet::default(),
+            is_remote,
             is_whole: false,
             relays: false,
             lacks_manifest: false,
@@ -209,6 +231,9 @@ impl Transfer {
             if is_useful && offer.relays {
                 offer.last_progress = now;
             }
+            if let Some(crossing) = self.crossing.as_mut().filter(|_| is_useful && !offer.is_remote) {
+                crossing.waiting_since = now;
+            }
             offer.has.insert_run(run);
             if offer.relays && !is_store {
                 self.relayed.insert_run(run);
@@ -231,6 +256,7 @@ impl Transfer {
 
     /// Discards a source's availability data.
     pub(super) fn remove_source(&mut self, source: SourceId) {
+        self.reconsider_sources();
         if self.availability.remove(&source).is_some_and(|offer| offer.relays) {
             let before = std::mem::take(&mut self.relayed);
             let runs = self.availability.values().filter(|offer| offer.relays).flat_map(|offer| offer.has.runs());
@@ -248,6 +274,7 @@ impl Transfer {
         for chunk in chunks {
             offer.has.remove(*chunk);
         }
+        self.reconsider_sources();
     }
 
     /// Records that the store `source` declined a request for `asked`, because it has sent `runs` to other peers.
@@ -280,9 +307,7 @@ impl Transfer {
                 self.missing_bytes += self.len_bytes(chunk);
             }
         }
-        for offer in self.availability.values_mut() {
-            (offer.is_exhausted, offer.is_unsent_exhausted) = (false, false);
-        }
+        self.reconsider_sources();
     }
 
     /// Marks chunks as requested, tracking duplicate requests.
@@ -307,9 +332,50 @@ impl Transfer {
     /// Makes an undelivered chunk available to request from any source.
     pub(super) fn release(&mut self, chunk: u32) {
         self.clear_request(chunk);
+        self.reconsider_sources();
+    }
+
+    /// Makes every source worth asking again, because a chunk is missing anew or has lost a source.
+    fn reconsider_sources(&mut self) {
         for offer in self.availability.values_mut() {
-            (offer.is_exhausted, offer.is_unsent_exhausted) = (false, false);
+            offer.is_exhausted = false;
+            offer.is_unsent_exhausted = false;
         }
+    }
+
+    pub(super) fn needs_sources(&self) -> bool {
+        matches!(self.phase, Phase::Root | Phase::Pages | Phase::Chunks)
+    }
+
+    /// Returns whether the transfer relies on its own zone alone.
+    pub(super) fn awaits_zone(&self) -> bool {
+        self.crossing.as_ref().is_some_and(|crossing| !crossing.is_open)
+    }
+
+    /// A gateway is its zone's store: its uplink should carry every chunk once before it repeats any.
+    pub(super) fn is_gateway(&self, source: SourceId, peer: PeerId) -> bool {
+        let is_nearby = || self.availability.get(&source).is_some_and(|offer| !offer.is_remote);
+        self.crossing.as_ref().is_some_and(|crossing| crossing.position.gateway == Some(peer)) && is_nearby()
+    }
+
+    pub(super) fn crossing_deadline(&self) -> Option<Instant> {
+        self.crossing.as_ref().filter(|crossing| !crossing.is_open).map(Crossing::deadline)
+    }
+
+    pub(super) fn restart_zone_wait(&mut self, now: Instant) {
+        if let Some(crossing) = &mut self.crossing {
+            crossing.waiting_since = now;
+        }
+    }
+
+    /// Returns a word of the chunks that may be requested from a source.
+    pub(super) fn offered(&self, offer: &Availability, index: u32) -> u64 {
+        let advertised = offer.has.word(index);
+        if !offer.is_remote {
+            return advertised;
+        }
+        let nearby = self.availability.values().filter(|other| !other.is_remote);
+        nearby.fold(advertised, |left, other| left & !other.has.word(index))
     }
 
     pub(super) fn repeats_held_until(&self) -> Option<Instant> {
@@ -326,7 +392,8 @@ impl Transfer {
     }
 
     pub(super) fn has(&self, source: SourceId, chunk: u32) -> bool {
-        self.availability.get(&source).is_some_and(|offer| offer.has.contains(chunk))
+        let is_offered = |offer| self.offered(offer, chunk / u64::BITS) & (1 << (chunk % u64::BITS)) != 0;
+        self.availability.get(&source).is_some_and(is_offered)
     }
 
     /// Returns whether `source` has data needed in the current phase.
@@ -334,7 +401,7 @@ impl Transfer {
         let Some(offer) = self.availability.get(&source) else { return false };
         match self.phase {
             Phase::Root | Phase::Pages => offer.has_manifest(),
-            Phase::Chunks => self.next(0, |index| offer.has.word(index) & !self.have.word(index)).is_some(),
+            Phase::Chunks => self.next(0, |index| self.offered(offer, index) & !self.have.word(index)).is_some(),
             Phase::Waiting | Phase::LocalLookup | Phase::Checking => false,
         }
     }
