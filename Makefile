@@ -1,5 +1,5 @@
 # Entry points; the logic is in scripts/.
-.PHONY: help setup build run install uninstall package dev lint check test test-package compat fuzz soak bench bench-fleet bench-rollouts bench-shared bench-report fix clean
+.PHONY: help setup build run install uninstall package dev lint check test test-package compat fuzz soak bench bench-fleet bench-zones bench-rollouts bench-shared bench-report fix clean
 
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 RELEASE := $(TARGET)/release/grapevine
@@ -67,6 +67,9 @@ bench: ## benchmark the codec, merging, reconciliation and the simulator
 
 bench-fleet: build ## compare delivery to many machines with other tools (needs root): make bench-fleet ROWS="baseline update" REPEAT=3
 	@scripts/bench-fleet.sh --repeat $(or $(REPEAT),1) $(ROWS)
+
+bench-zones: ## simulate the delivery of 1 GiB to 1,000 machines in five zones
+	@cargo test --release -p shared --test it thousand_machines_in_five_zones -- --ignored --nocapture
 
 bench-rollouts: build ## compare staged rollouts with Nomad (needs root, and micromamba or NOMAD=BINARY): make bench-rollouts REPEAT=3
 	@scripts/bench-rollouts.sh --repeat $(or $(REPEAT),3)

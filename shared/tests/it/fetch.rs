@@ -13,6 +13,7 @@ use shared::time::Instant;
 use crate::seeds::seeds;
 
 mod content;
+mod fleets;
 mod net;
 mod random_inputs;
 mod swarm;

@@ -13,12 +13,14 @@ use shared::ids::{ManifestHash, PeerId};
 use shared::rng::Rng;
 use shared::time::Instant;
 use shared::wire::content::frame::{encode, read};
-use shared::wire::content::{Blob, ContentMessage, Held};
+use shared::wire::content::{Blob, ContentMessage, Held, Run};
 
+use self::zones::{Member, Zones};
 use super::content::Content;
 
 mod driver;
 mod serving;
+mod zones;
 
 /// A fault injected into a simulated peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,16 +71,21 @@ pub(super) struct Node {
     /// Outstanding chunk requests.
     open: BTreeMap<RequestId, (SourceId, ManifestHash, BTreeSet<u32>)>,
     is_gone: bool,
-    /// Set for a store.
+    is_store: bool,
+    /// Set for a store, and for a node in a zone.
     sent_chunks: Option<SentChunks>,
+    /// The earliest pending [`Event::Wake`].
+    wake_at: Option<Instant>,
+    /// Set for a node that plans its connections from the census.
+    member: Option<Member>,
 }
 
 /// One end of a connection.
 struct Link {
     other: usize,
     remote_id: SourceId,
-    /// The blobs the remote end subscribed to, and the chunks advertised to it so far.
-    advertised: BTreeMap<ManifestHash, BitSet>,
+    /// The blobs the remote end subscribed to, and the chunks still to be advertised to it.
+    unadvertised: BTreeMap<ManifestHash, Vec<Run>>,
     advertise_pending: bool,
     /// Chunks the remote end has requested.
     queue: VecDeque<(RequestId, ManifestHash, u32)>,
@@ -105,6 +112,8 @@ enum Event {
     Advertise { node: usize, source: SourceId },
     Connect(usize, usize),
     Fail(usize),
+    Plan { node: usize, is_periodic: bool },
+    Dialled(usize, usize),
 }
 
 /// The simulated peers and their event queue.
@@ -121,6 +130,7 @@ pub(super) struct Net {
     answers: VecDeque<Input>,
     /// Whether `Output::Seek` connects the node to a random new peer.
     pub(super) discovery: bool,
+    pub(super) zones: Zones,
 }
 
 impl Net {
@@ -143,7 +153,10 @@ impl Net {
                 seeks: 0,
                 open: BTreeMap::new(),
                 is_gone: false,
+                is_store: false,
                 sent_chunks: None,
+                wake_at: None,
+                member: None,
             }
         };
         Self {
@@ -157,6 +170,7 @@ impl Net {
             sources: 0,
             answers: VecDeque::new(),
             discovery: false,
+            zones: Zones::default(),
         }
     }
 
@@ -170,6 +184,7 @@ impl Net {
 
     /// Makes `node` announce itself as a store on the connections that open from now on.
     pub(super) fn make_store(&mut self, node: usize) {
+        self.nodes[node].is_store = true;
         self.nodes[node].sent_chunks = Some(SentChunks::default());
     }
 
@@ -182,6 +197,9 @@ impl Net {
     pub(super) fn want(&mut self, node: usize, manifest: ManifestHash) {
         let Content { hash: content, size_bytes, .. } = self.contents[&manifest];
         self.feed(node, Input::Want { manifest, content, size_bytes, is_near: false });
+        if self.nodes[node].member.is_some() {
+            self.plan(node, true);
+        }
     }
 
     /// Cancels a download, keeping the chunks already received.
@@ -204,7 +222,7 @@ impl Net {
             let link = Link {
                 other,
                 remote_id,
-                advertised: BTreeMap::new(),
+                unadvertised: BTreeMap::new(),
                 advertise_pending: false,
                 queue: VecDeque::new(),
                 remote_chunks: BTreeMap::new(),
@@ -214,8 +232,11 @@ impl Net {
         for (node, other, source) in [(a, b, here), (b, a, remote_id)] {
             let peer = self.nodes[other].peer;
             self.feed(node, Input::SourceUp { source, peer });
-            if self.nodes[other].sent_chunks.is_some() {
+            if self.nodes[other].is_store {
                 self.feed(node, Input::IsStore { source });
+            }
+            if self.zone(node).is_some() && self.zone(node) == self.zone(other) {
+                self.drive(node, |fetcher, now| fetcher.mark_as_nearby(now, source));
             }
         }
     }
@@ -273,9 +294,13 @@ impl Net {
     fn dispatch(&mut self, event: Event) {
         match event {
             Event::Wake(node) => {
+                if self.nodes[node].wake_at.take_if(|at| *at <= self.now).is_none() {
+                    return;
+                }
                 if self.nodes[node].fetcher.next_wake().is_some_and(|at| at <= self.now) {
                     self.feed(node, Input::Wake);
                 }
+                self.schedule_wake(node);
             }
             Event::Message { node, source, bytes } => self.receive_message(node, source, &bytes),
             Event::Arrives { node, source, arrival } => self.arrive(node, source, &arrival),
@@ -283,12 +308,15 @@ impl Net {
                 if self.nodes[node].links.remove(&source).is_some() {
                     self.nodes[node].open.retain(|_, (asked, _, _)| *asked != source);
                     self.feed(node, Input::SourceDown { source });
+                    self.request_plan(node);
                 }
             }
             Event::Send(node) => self.send(node),
             Event::Advertise { node, source } => self.advertise(node, source),
             Event::Connect(a, b) => self.connect(a, b),
             Event::Fail(node) => self.trigger_fault(node),
+            Event::Plan { node, is_periodic } => self.plan(node, is_periodic),
+            Event::Dialled(node, other) => self.finish_dial(node, other),
         }
     }
 
@@ -350,11 +378,11 @@ impl Net {
         let count = |contents: &BTreeMap<ManifestHash, Content>, name| contents[&name].count();
         match message {
             ContentMessage::Interest { manifest } => {
-                link.advertised.insert(manifest, BitSet::default());
+                link.unadvertised.insert(manifest, Vec::new());
                 self.advertise_initial(node, source, manifest);
             }
             ContentMessage::NoInterest { manifest } => {
-                link.advertised.remove(&manifest);
+                link.unadvertised.remove(&manifest);
             }
             ContentMessage::Have { manifest, held } => {
                 let remote_chunks = link.remote_chunks.entry(manifest).or_default();

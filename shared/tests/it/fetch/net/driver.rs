@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use shared::content::bitset::BitSet;
+use shared::content::fetch::Fetcher;
 use shared::content::io::{Input, Output, RequestId, SourceId};
 use shared::ids::{ChunkHash, ManifestHash};
+use shared::time::Instant;
 use shared::wire::content::{ContentMessage, HAVE_EVERY_MS, MAX_OPEN_BYTES, Run};
 use shared::wire::manifest::MAX_CHUNK_BYTES;
 
@@ -38,8 +40,12 @@ impl Net {
         node.holds.entry(manifest).or_default().insert_run(run);
         let mut subscribers = Vec::new();
         for (source, link) in &mut node.links {
-            if link.advertised.contains_key(&manifest) && !link.advertise_pending {
-                link.advertise_pending = true;
+            let Some(runs) = link.unadvertised.get_mut(&manifest) else { continue };
+            match runs.last_mut().filter(|last| last.end() == run.first) {
+                Some(last) => last.count += run.count,
+                None => runs.push(run),
+            }
+            if !std::mem::replace(&mut link.advertise_pending, true) {
                 subscribers.push(*source);
             }
         }
@@ -50,11 +56,14 @@ impl Net {
     }
 
     pub(super) fn feed(&mut self, number: usize, input: Input) {
+        self.drive(number, |fetcher, now| fetcher.handle(now, input));
+    }
+
+    pub(super) fn drive(&mut self, number: usize, call: impl FnOnce(&mut Fetcher, Instant)) {
         if self.nodes[number].is_gone {
             return;
         }
-        let now = self.now;
-        self.nodes[number].fetcher.handle(now, input);
+        call(&mut self.nodes[number].fetcher, self.now);
         let outputs: Vec<_> = std::iter::from_fn(|| self.nodes[number].fetcher.poll_output()).collect();
         for output in outputs {
             self.execute(number, output);
@@ -62,8 +71,15 @@ impl Net {
         if let Some(answer) = self.answers.pop_front() {
             return self.feed(number, answer);
         }
-        if let Some(at) = self.nodes[number].fetcher.next_wake() {
-            assert!(at > now, "fetcher busy-loops: its next deadline is not in the future");
+        self.schedule_wake(number);
+    }
+
+    pub(super) fn schedule_wake(&mut self, number: usize) {
+        let node = &mut self.nodes[number];
+        let Some(at) = node.fetcher.next_wake().filter(|_| !node.is_gone) else { return };
+        assert!(at > self.now, "fetcher busy-loops: its next deadline is not in the future");
+        if node.wake_at.is_none_or(|pending| at < pending) {
+            node.wake_at = Some(at);
             self.schedule(at, Event::Wake(number));
         }
     }
@@ -108,6 +124,7 @@ impl Net {
                 assert_eq!(*holds, self.contents[&manifest].count(), "verification started with chunks missing");
                 self.answers.push_back(Input::Checked { manifest, is_right: true });
             }
+            Output::Seek { .. } if self.nodes[number].member.is_some() => self.search(number),
             Output::Seek { .. } => {
                 self.nodes[number].seeks += 1;
                 let others: Vec<_> = (0..self.nodes.len()).filter(|other| !self.is_connected(number, *other)).collect();

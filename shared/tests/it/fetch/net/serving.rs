@@ -64,7 +64,8 @@ impl Net {
             Misbehaviour::Corrupts { one_of } => self.rng.below(one_of) > 0,
             _ => true,
         };
-        let (free, at) = (node.sends_until, node.sends_until + self.latency);
+        let free = node.sends_until;
+        let at = self.cross_zones([number, other], len, free) + self.latency;
         self.schedule(
             at,
             Event::Arrives { node: other, source: there, arrival: Arrival { request, manifest, chunk, is_right } },
@@ -73,42 +74,37 @@ impl Net {
     }
 
     pub(super) fn advertise_initial(&mut self, node: usize, source: SourceId, manifest: ManifestHash) {
-        if !self.nodes[node].holds.contains_key(&manifest) {
-            let held = Held::Runs(Vec::new());
-            return self.send_message(node, source, &ContentMessage::Have { manifest, held });
-        }
-        self.advertise(node, source);
+        let runs: Vec<_> = self.nodes[node].holds.get(&manifest).into_iter().flat_map(BitSet::runs).collect();
+        self.send_have(node, source, manifest, &runs);
     }
 
     /// Advertises the chunks gained since the last advertisement.
     pub(super) fn advertise(&mut self, number: usize, source: SourceId) {
         let Some(link) = self.nodes[number].links.get_mut(&source) else { return };
         link.advertise_pending = false;
-        let mut messages = Vec::new();
-        let names: Vec<_> = link.advertised.keys().copied().collect();
-        for manifest in names {
-            let Some(holds) = self.nodes[number].holds.get(&manifest) else { continue };
-            let link = &self.nodes[number].links[&source];
-            let advertised = &link.advertised[&manifest];
-            if holds.count() == self.contents[&manifest].count() {
-                if link.advertised[&manifest].count() < holds.count() || advertised.count() == 0 {
-                    messages.push((manifest, Held::All, holds.clone()));
-                }
-                continue;
-            }
-            let mut added = BitSet::default();
-            for chunk in holds.runs().flat_map(|run| run.first..run.end()).filter(|chunk| !advertised.contains(*chunk))
-            {
-                added.insert(chunk);
-            }
-            let runs: Vec<_> = added.runs().collect();
-            for runs in runs.chunks(MAX_RUNS) {
-                messages.push((manifest, Held::Runs(runs.to_vec()), holds.clone()));
+        let pending = link.unadvertised.iter_mut().filter(|(_, runs)| !runs.is_empty());
+        for (manifest, mut runs) in pending.map(|(name, runs)| (*name, std::mem::take(runs))).collect::<Vec<_>>() {
+            runs.sort_unstable();
+            runs.dedup_by(|next, run| {
+                let is_adjacent = next.first <= run.end();
+                run.count = run.count.max(if is_adjacent { next.end() - run.first } else { 0 });
+                is_adjacent
+            });
+            if self.nodes[number].holds.contains_key(&manifest) {
+                self.send_have(number, source, manifest, &runs);
             }
         }
-        for (manifest, held, holds) in messages {
-            self.send_message(number, source, &ContentMessage::Have { manifest, held });
-            self.nodes[number].links.get_mut(&source).unwrap().advertised.insert(manifest, holds);
+    }
+
+    fn send_have(&mut self, node: usize, source: SourceId, manifest: ManifestHash, runs: &[Run]) {
+        let holds = self.nodes[node].holds.get(&manifest);
+        let parts = match runs {
+            _ if holds.is_some_and(|holds| holds.count() == self.contents[&manifest].count()) => vec![Held::All],
+            [] => vec![Held::Runs(Vec::new())],
+            _ => runs.chunks(MAX_RUNS).map(|runs| Held::Runs(runs.to_vec())).collect(),
+        };
+        for held in parts {
+            self.send_message(node, source, &ContentMessage::Have { manifest, held });
         }
     }
 }
