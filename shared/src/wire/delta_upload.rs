@@ -1,6 +1,6 @@
 //! The body of a delta upload: a series of records that refer to chunks the server already has.
 //!
-//! Each record is a tag byte and one big-endian field. Only literals, plain or compressed, are followed by data.
+//! Each record is a tag byte and one big-endian field. Only literals and the manifest are followed by data.
 
 use crate::ids::{ChunkHash, ContentHash};
 
@@ -13,10 +13,18 @@ const LITERAL: u8 = 2;
 const KNOWN: u8 = 3;
 const COMPRESSED: u8 = 4;
 const END_OF_CHUNKS: u8 = 5;
+const MANIFEST: u8 = 6;
 
 /// The header with which a server's list of chunks says that it accepts [`Extended`] records. Internal.
 #[doc(hidden)]
 pub const EXTENDED_HEADER: &str = "x-delta-extended";
+/// The header with which that list says that machines would prefetch an upload that has an [`Extended::Manifest`].
+/// Internal.
+#[doc(hidden)]
+pub const PREFETCH_HEADER: &str = "x-delta-prefetch";
+/// Maximum size of an [`Extended::Manifest`]: more than 200,000 chunks. Internal.
+#[doc(hidden)]
+pub const MAX_MANIFEST_BYTES: usize = 8 << 20;
 /// Maximum size of a compressed literal, both before and after decompression. Internal.
 #[doc(hidden)]
 pub const MAX_COMPRESSED_BYTES: usize = 1 << 20;
@@ -32,15 +40,19 @@ pub enum Extended<'a> {
     /// The content is complete, and its chunks have this [`chunks_digest`]. Unlike the content's hash, that can be
     /// computed without reading the unchanged chunks.
     EndOfChunks([u8; 32]),
+    /// Announces the content's manifest, as [`Manifest::to_bytes`](crate::content::manifest::Manifest::to_bytes) encodes it.
+    Manifest(Vec<u8>),
 }
 
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
-    #[error("a delta record begins with the byte {0}, but the tags are 0 to {END_OF_CHUNKS}")]
+    #[error("a delta record begins with the byte {0}, but the tags are 0 to {MANIFEST}")]
     Tag(u8),
     #[error("a compressed delta record has {0} bytes, but must have 1 to {MAX_COMPRESSED_BYTES}")]
     Length(u64),
+    #[error("the manifest in a delta has {0} bytes, but must have 1 to {MAX_MANIFEST_BYTES}")]
+    ManifestLength(u64),
 }
 
 /// Returns the BLAKE3 hash of the concatenated hashes of a blob's chunks. Internal.
@@ -77,8 +89,8 @@ pub struct Decoder {
     /// The part of a tag and its field that has arrived.
     head: Vec<u8>,
     literal_left: u64,
-    /// The length of the compressed literal that is arriving, and the part that has.
-    compressed: Option<(usize, Vec<u8>)>,
+    /// The tag and length of the compressed literal or manifest that is arriving, and the part that has.
+    buffered: Option<(u8, usize, Vec<u8>)>,
 }
 
 impl Record<'_> {
@@ -100,9 +112,10 @@ impl Extended<'_> {
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Basic(record) => record.encode(out),
-            Self::Compressed(frame) => {
-                out.extend([COMPRESSED].into_iter().chain((frame.len() as u64).to_be_bytes()));
-                out.extend_from_slice(frame);
+            Self::Compressed(data) | Self::Manifest(data) => {
+                out.push(if matches!(self, Self::Manifest(_)) { MANIFEST } else { COMPRESSED });
+                out.extend((data.len() as u64).to_be_bytes());
+                out.extend_from_slice(data);
             }
             Self::EndOfChunks(digest) => out.extend([END_OF_CHUNKS].into_iter().chain(*digest)),
         }
@@ -120,6 +133,7 @@ impl Decoder {
             Ok(Some(Extended::Basic(record))) => Ok(Some(record)),
             Ok(Some(Extended::Compressed(_))) | Err(Malformed::Length(_)) => Err(UnknownRecord(COMPRESSED)),
             Ok(Some(Extended::EndOfChunks(_))) => Err(UnknownRecord(END_OF_CHUNKS)),
+            Ok(Some(Extended::Manifest(_))) | Err(Malformed::ManifestLength(_)) => Err(UnknownRecord(MANIFEST)),
             Err(Malformed::Tag(tag)) => Err(UnknownRecord(tag)),
         }
     }
@@ -127,14 +141,14 @@ impl Decoder {
     /// Like [`Self::next`], for all records. Internal.
     ///
     /// # Errors
-    /// Fails on an undefined tag, or a compressed literal beyond the limit.
+    /// Fails on an undefined tag, or a compressed literal or manifest beyond its limit.
     #[doc(hidden)]
     pub fn next_extended<'a>(&mut self, input: &mut &'a [u8]) -> Result<Option<Extended<'a>>, Malformed> {
         while !input.is_empty() {
-            if let Some((len, frame)) = &mut self.compressed {
-                frame.extend_from_slice(input.split_off(..input.len().min(*len - frame.len())).unwrap_or_default());
-                let complete = self.compressed.take_if(|(len, frame)| frame.len() == *len);
-                return Ok(complete.map(|(_, frame)| Extended::Compressed(frame)));
+            if let Some((tag, len, data)) = &mut self.buffered {
+                data.extend_from_slice(input.split_off(..input.len().min(*len - data.len())).unwrap_or_default());
+                let record = if *tag == MANIFEST { Extended::Manifest } else { Extended::Compressed };
+                return Ok(self.buffered.take_if(|(_, len, data)| data.len() == *len).map(|(.., data)| record(data)));
             }
             if self.literal_left > 0 {
                 let data = input.split_off(..input.len().min(self.literal_left.try_into().unwrap_or(usize::MAX)));
@@ -149,16 +163,20 @@ impl Decoder {
                     self.literal_left = u64::from_be_bytes(number);
                     None
                 }
-                (COMPRESSED, Ok(number), _) => {
+                (COMPRESSED | MANIFEST, Ok(number), _) => {
                     let declared = u64::from_be_bytes(number);
-                    let len = usize::try_from(declared).ok().filter(|len| (1..=MAX_COMPRESSED_BYTES).contains(len));
-                    self.compressed = Some((len.ok_or(Malformed::Length(declared))?, Vec::new()));
+                    let (limit, error) = match tag {
+                        MANIFEST => (MAX_MANIFEST_BYTES, Malformed::ManifestLength(declared)),
+                        _ => (MAX_COMPRESSED_BYTES, Malformed::Length(declared)),
+                    };
+                    let len = usize::try_from(declared).ok().filter(|len| (1..=limit).contains(len));
+                    self.buffered = Some((tag, len.ok_or(error)?, Vec::new()));
                     None
                 }
                 (KNOWN, _, Ok(hash)) => Some(Extended::Basic(Record::Known(ChunkHash(hash)))),
                 (END, _, Ok(hash)) => Some(Extended::Basic(Record::End(ContentHash(hash)))),
                 (END_OF_CHUNKS, _, Ok(digest)) => Some(Extended::EndOfChunks(digest)),
-                (END..=END_OF_CHUNKS, ..) => continue,
+                (END..=MANIFEST, ..) => continue,
                 _ => return Err(Malformed::Tag(tag)),
             };
             self.head.clear();

@@ -31,8 +31,13 @@ pub struct Reader<'a> {
 impl Blob {
     /// Wraps a file that holds, or will hold, a whole blob.
     pub fn plain(file: File) -> io::Result<Self> {
-        let layout = Layout::whole(String::new(), file.metadata()?.len());
-        Ok(Self::new(layout, Arc::new(file), Vec::new()))
+        let size_bytes = file.metadata()?.len();
+        Ok(Self::growing(file, size_bytes))
+    }
+
+    /// Like [`Self::plain`], for a file that has not reached its length.
+    pub fn growing(file: File, size_bytes: u64) -> Self {
+        Self::new(Layout::whole(String::new(), size_bytes), Arc::new(file), Vec::new())
     }
 
     pub(crate) fn new(layout: Layout, own: Arc<File>, others: Vec<Arc<File>>) -> Self {

@@ -32,6 +32,8 @@ pub(crate) struct KnownChunks {
     pub(crate) hashes: Vec<[u8; 32]>,
     /// Whether the server accepts [`delta_upload::Extended`] records.
     pub(crate) is_extended: bool,
+    /// Whether machines would download the content during its upload, given its manifest.
+    pub(crate) is_prefetched: bool,
 }
 
 /// How an upload is published.
@@ -159,7 +161,8 @@ impl Client {
     pub(crate) async fn known_chunks(&self, name: &Name) -> Result<KnownChunks, ClientError> {
         let response = self.fetch(Method::GET, &format!("/chunks/{}", encode(name)), STALL_TIMEOUT).await?;
         let is_extended = response.headers.contains_key(delta_upload::EXTENDED_HEADER);
-        Ok(KnownChunks { hashes: response.body.as_chunks().0.to_vec(), is_extended })
+        let is_prefetched = response.headers.contains_key(delta_upload::PREFETCH_HEADER);
+        Ok(KnownChunks { hashes: response.body.as_chunks().0.to_vec(), is_extended, is_prefetched })
     }
 
     /// Starts downloading a version at `offset`. Returns the response and the offset at which it begins, which is 0 if

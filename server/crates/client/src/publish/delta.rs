@@ -9,15 +9,21 @@ use std::sync::Arc;
 
 use grapevine_tree::TreeError;
 use grapevine_tree::pack::Source;
-use shared::content::rechunker::{Piece, Rechunker};
+use grapevine_tree::pack::contents::Reader;
+use shared::content::manifest::{ChunkLocation, Manifest};
+use shared::content::rechunker::{Piece, Rechunker, manifest_of};
+use shared::content::sharing::{self, Match, Matches};
 use shared::ids::{ChunkHash, ContentHash};
-use shared::wire::delta_upload::{Extended, MAX_COMPRESSED_BYTES, Record, chunks_digest};
+use shared::wire::delta_upload::{Extended, MAX_COMPRESSED_BYTES, MAX_MANIFEST_BYTES, Record, chunks_digest};
+use shared::wire::listing::Listing;
 use shared::wire::manifest::Chunk;
+use shared::wire::prefetch::MIN_NEW_BYTES;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use crate::client::names::KnownChunks;
 use crate::publish::cache::Cache;
+use crate::publish::progress::Progress;
 use crate::publish::secrets::KeySearch;
 
 /// The data that a thread hashes and compresses at once.
@@ -28,22 +34,48 @@ const SAMPLE_BYTES: usize = 16 << 10;
 /// The fastest of zstd's regular levels.
 const COMPRESSION_LEVEL: i32 = 1;
 
+/// The source is hashed before its upload only if it must be read for at least this fraction anyway.
+const HASH_FIRST_DIVISOR: u64 = 4;
+
 #[derive(Debug)]
 pub(super) struct Delta {
-    pub(super) known: KnownChunks,
-    pub(super) cache: Option<Cache>,
-    /// Whether the cache is only written.
-    pub(super) is_rescan: bool,
+    pub(super) known: Arc<KnownChunks>,
+    /// The cache, and the files' stamps from before they were read.
+    remembered: Option<(Cache, Listing)>,
+    /// Whether the upload ends with the content's hash, which takes a read of every byte. An older server needs it; a
+    /// newer one then verifies its own copy.
+    needs_hash: bool,
+    /// An earlier manifest, and the parts of the source that it still describes.
+    base: Option<(Manifest, Matches)>,
+    /// Whether `base` is the source's own manifest.
+    is_hashed: bool,
+}
+
+/// One pass over a source.
+struct Pass<'a> {
+    source: &'a Source,
+    runtime: &'a Handle,
+    base: Option<&'a (Manifest, Matches)>,
+    /// `None` if no records are needed.
+    known: Option<&'a Arc<KnownChunks>>,
+    /// Whether the chunks of `base` need not be hashed again when they are read.
+    trusts_base: bool,
 }
 
 /// Consecutive chunks, with the data of those that were read.
 #[derive(Debug, Default)]
 struct Batch {
-    /// Each chunk's length, and its hash if that is known and the chunk was not read.
-    chunks: Vec<(usize, Option<ChunkHash>)>,
+    chunks: Vec<BatchChunk>,
     data: Vec<u8>,
     /// The position in the source that the batch reaches.
     end: u64,
+}
+
+#[derive(Debug)]
+struct BatchChunk {
+    len: usize,
+    hash: Option<ChunkHash>,
+    is_read: bool,
 }
 
 #[derive(Debug)]
@@ -54,6 +86,28 @@ struct Encoded {
 }
 
 impl Delta {
+    /// Consults the cache, unless `is_rescan`. Hashes the whole source if that lets machines download during the upload.
+    /// Blocking.
+    pub(super) fn plan(
+        source: &Source,
+        runtime: &Handle,
+        known: KnownChunks,
+        cache: Option<Cache>,
+        is_rescan: bool,
+        mut keys: KeySearch,
+    ) -> Result<Self, TreeError> {
+        let size_bytes = source.size_bytes();
+        let needs_hash = is_rescan || !known.is_extended;
+        let index = cache.as_ref().filter(|_| !needs_hash).and_then(Cache::load);
+        let remembered = cache.map(|cache| (cache, source.contents().listing()));
+        let base = index.map(|index| (source.contents().matches(&index), index)).map(|(all, it)| (it.manifest, all));
+        let matches = base.iter().filter(|_| !known.hashes.is_empty()).flat_map(|(_, matches)| matches.as_slice());
+        let changed_bytes = size_bytes - matches.map(|found| found.len).sum::<u64>();
+        let is_hashed = known.is_prefetched && changed_bytes >= MIN_NEW_BYTES.max(size_bytes / HASH_FIRST_DIVISOR);
+        let base = if is_hashed { Some(hash_source(source, runtime, &mut keys)?) } else { base };
+        Ok(Self { known: Arc::new(known), remembered, needs_hash, base, is_hashed })
+    }
+
     /// Passes each part of the body, with the position in the source that it reaches, to `send`. Sends the end record only
     /// if the source has not changed. Returns the content's hash if that had to be computed. Blocking.
     pub(super) fn encode(
@@ -63,91 +117,149 @@ impl Delta {
         mut keys: KeySearch,
         mut send: impl FnMut(Vec<u8>, u64) -> io::Result<()>,
     ) -> Result<Option<ContentHash>, TreeError> {
-        let contents = source.contents();
-        let size_bytes = source.size_bytes();
+        let manifest = self.base.as_ref().filter(|_| self.is_hashed).map(|(manifest, _)| manifest);
         let mut head = Vec::new();
-        Record::Size(size_bytes).encode(&mut head);
+        Record::Size(source.size_bytes()).encode(&mut head);
+        if let Some(bytes) = manifest.and_then(|manifest| self.announcement(manifest)) {
+            Extended::Manifest(bytes).encode(&mut head);
+        }
         send(head, 0).map_err(TreeError::Output)?;
 
-        // The content's hash takes a read of every byte. An older server needs it; a newer one then verifies its own copy.
-        let mut whole = (self.is_rescan || !self.known.is_extended).then(blake3::Hasher::new);
-        let remembered = self.cache.as_ref().map(|cache| (cache, contents.listing()));
-        let index = self.cache.as_ref().filter(|_| whole.is_none()).and_then(Cache::load);
-        let base = index.map(|index| (contents.matches(&index), index.manifest));
-        let mut rechunker = Rechunker::new(size_bytes, base.as_ref().map(|(matches, manifest)| (manifest, matches)));
-        let mut reader = contents.reader();
-        let known = Arc::new(self.known);
+        let mut whole = (self.needs_hash && !self.is_hashed).then(blake3::Hasher::new);
+        let inspect = |data: &[u8]| {
+            if !self.is_hashed {
+                whole.as_mut().map(|whole| whole.update(data));
+                keys.feed(data);
+            }
+        };
+        let pass =
+            Pass { source, runtime, base: self.base.as_ref(), known: Some(&self.known), trusts_base: self.is_hashed };
+        let chunks = pass.run(inspect, &mut send)?;
+
+        let hash = manifest.map(Manifest::content).or(whole.map(|whole| ContentHash(whole.finalize().into())));
+        let by_chunks = || Extended::EndOfChunks(chunks_digest(chunks.iter().map(|chunk| chunk.hash)));
+        let mut end = Vec::new();
+        let by_hash = hash.filter(|_| self.needs_hash).map(|hash| Extended::Basic(Record::End(hash)));
+        by_hash.unwrap_or_else(by_chunks).encode(&mut end);
+        send(end, source.size_bytes()).map_err(TreeError::Output)?;
+        if let Some((cache, listing)) = &self.remembered {
+            cache.save(&chunks, listing);
+        }
+        Ok(hash)
+    }
+
+    /// Returns the encoded manifest, unless it is too large or the upload too small for machines to gain from it.
+    fn announcement(&self, manifest: &Manifest) -> Option<Vec<u8>> {
+        let is_new = |chunk: &ChunkLocation| !self.known.contains(chunk.hash);
+        let new_bytes: u64 = sharing::chunks(manifest).filter(is_new).map(|chunk| u64::from(chunk.len_bytes)).sum();
+        manifest.to_bytes().filter(|bytes| new_bytes >= MIN_NEW_BYTES && bytes.len() <= MAX_MANIFEST_BYTES)
+    }
+}
+
+/// Returns the source's manifest, as a base that matches all of it. Blocking.
+fn hash_source(source: &Source, runtime: &Handle, keys: &mut KeySearch) -> Result<(Manifest, Matches), TreeError> {
+    let mut whole = blake3::Hasher::new();
+    let mut progress = Progress::new("hashing");
+    let inspect = |data: &[u8]| {
+        whole.update(data);
+        keys.feed(data);
+    };
+    let show = |_records, done| {
+        progress.set_bytes(done, source.size_bytes());
+        Ok(())
+    };
+    let chunks = Pass { source, runtime, base: None, known: None, trusts_base: false }.run(inspect, show)?;
+    let scanned = manifest_of(&chunks, ContentHash(whole.finalize().into())).ok();
+    let manifest = scanned.and_then(|scanned| Manifest::from_bytes(scanned.name, &scanned.bytes));
+    let too_large = || TreeError::io("hash", source.contents().root())(io::Error::from(io::ErrorKind::FileTooLarge));
+    let mut matches = Matches::default();
+    matches.push(Match { to: 0, from: 0, len: source.size_bytes() });
+    Ok((manifest.ok_or_else(too_large)?, matches))
+}
+
+impl Pass<'_> {
+    /// Passes the data that is read to `inspect` and the records to `send`. Returns all chunks, unless the source has
+    /// changed. Blocking.
+    fn run(
+        &self,
+        mut inspect: impl FnMut(&[u8]),
+        mut send: impl FnMut(Vec<u8>, u64) -> io::Result<()>,
+    ) -> Result<Vec<Chunk>, TreeError> {
+        let size_bytes = self.source.size_bytes();
+        let mut rechunker = Rechunker::new(size_bytes, self.base.map(|(manifest, matches)| (manifest, matches)));
+        let mut reader = self.source.contents().reader();
         let threads = std::thread::available_parallelism().map_or(1, NonZero::get).min(MAX_THREADS);
         let mut running: VecDeque<JoinHandle<Encoded>> = VecDeque::new();
         let mut chunks = Vec::new();
         loop {
-            let mut batch = Batch::default();
-            while batch.data.len() < BATCH_BYTES {
-                let offset = rechunker.offset();
-                let start = batch.data.len();
-                match rechunker.next(|buffer, at| reader.read_exact_at(buffer, at))? {
-                    None => break,
-                    Some(Piece::Known(chunk)) if known.contains(chunk.hash) => {
-                        batch.chunks.push((chunk.len_bytes as usize, Some(chunk.hash)));
-                        continue;
-                    }
-                    Some(Piece::Known(chunk)) => {
-                        batch.data.resize(start + chunk.len_bytes as usize, 0);
-                        reader.read_exact_at(batch.data.get_mut(start..).unwrap_or_default(), offset)?;
-                    }
-                    Some(Piece::Read(bytes)) => batch.data.extend_from_slice(bytes),
-                }
-                batch.chunks.push((batch.data.len() - start, None));
-            }
-            batch.end = rechunker.offset();
+            let batch = self.read_batch(&mut rechunker, &mut reader)?;
             let is_last = batch.end == size_bytes;
-            if let Some(whole) = &mut whole {
-                whole.update(&batch.data);
-            }
-            keys.feed(&batch.data);
-            let known = Arc::clone(&known);
-            running.push_back(runtime.spawn_blocking(move || batch.encode(&known)));
+            inspect(&batch.data);
+            let known = self.known.cloned();
+            running.push_back(self.runtime.spawn_blocking(move || batch.encode(known.as_deref())));
             while running.len() > if is_last { 0 } else { threads }
                 && let Some(oldest) = running.pop_front()
             {
-                let encoded = runtime.block_on(oldest).map_err(|error| TreeError::Output(error.into()))?;
+                let encoded = self.runtime.block_on(oldest).map_err(|error| TreeError::Output(error.into()))?;
                 chunks.extend(encoded.chunks);
                 send(encoded.records, encoded.end).map_err(TreeError::Output)?;
             }
             if is_last {
-                break;
+                return self.source.check_unchanged().map(|()| chunks);
             }
         }
+    }
 
-        source.check_unchanged()?;
-        let hash = whole.map(|whole| ContentHash(whole.finalize().into()));
-        let by_chunks = || Extended::EndOfChunks(chunks_digest(chunks.iter().map(|chunk| chunk.hash)));
-        let mut end = Vec::new();
-        hash.map_or_else(by_chunks, |hash| Extended::Basic(Record::End(hash))).encode(&mut end);
-        send(end, size_bytes).map_err(TreeError::Output)?;
-        if let Some((cache, listing)) = remembered {
-            cache.save(&chunks, &listing);
+    fn read_batch(&self, rechunker: &mut Rechunker<'_>, reader: &mut Reader<'_>) -> Result<Batch, TreeError> {
+        let mut batch = Batch::default();
+        while batch.data.len() < BATCH_BYTES {
+            let offset = rechunker.offset();
+            let start = batch.data.len();
+            let hash = match rechunker.next(|buffer, at| reader.read_exact_at(buffer, at))? {
+                None => break,
+                Some(Piece::Known(chunk)) if self.known.is_some_and(|known| known.contains(chunk.hash)) => {
+                    batch.chunks.push(BatchChunk {
+                        len: chunk.len_bytes as usize,
+                        hash: Some(chunk.hash),
+                        is_read: false,
+                    });
+                    continue;
+                }
+                Some(Piece::Known(chunk)) => {
+                    batch.data.resize(start + chunk.len_bytes as usize, 0);
+                    reader.read_exact_at(batch.data.get_mut(start..).unwrap_or_default(), offset)?;
+                    self.trusts_base.then_some(chunk.hash)
+                }
+                Some(Piece::Read(bytes)) => {
+                    batch.data.extend_from_slice(bytes);
+                    None
+                }
+            };
+            batch.chunks.push(BatchChunk { len: batch.data.len() - start, hash, is_read: true });
         }
-        Ok(hash)
+        batch.end = rechunker.offset();
+        Ok(batch)
     }
 }
 
 impl Batch {
-    fn encode(self, known: &KnownChunks) -> Encoded {
+    fn encode(self, known: Option<&KnownChunks>) -> Encoded {
         let mut encoded = Encoded { chunks: Vec::new(), records: Vec::new(), end: self.end };
         let mut literal = 0..0;
-        for (len, unread) in self.chunks {
-            let data = literal.end..literal.end + if unread.is_some() { 0 } else { len };
-            let hash = unread.unwrap_or_else(|| ChunkHash(blake3::hash(part(&self.data, &data)).into()));
+        for BatchChunk { len, hash, is_read } in self.chunks {
+            let data = literal.end..literal.end + if is_read { len } else { 0 };
+            let hash = hash.unwrap_or_else(|| ChunkHash(blake3::hash(part(&self.data, &data)).into()));
             encoded.chunks.push(Chunk { hash, len_bytes: u32::try_from(len).unwrap_or(u32::MAX) });
-            if known.contains(hash) {
+            if let Some(known) = known.filter(|known| known.contains(hash)) {
                 encode_literal(part(&self.data, &literal), known.is_extended, &mut encoded.records);
                 Record::Known(hash).encode(&mut encoded.records);
                 literal.start = data.end;
             }
             literal.end = data.end;
         }
-        encode_literal(part(&self.data, &literal), known.is_extended, &mut encoded.records);
+        if let Some(known) = known {
+            encode_literal(part(&self.data, &literal), known.is_extended, &mut encoded.records);
+        }
         encoded
     }
 }

@@ -22,6 +22,7 @@ use shared::wire::names::PublishOut;
 use shared::wire::releases::DiffOut;
 use shared::wire::rest::FileOut;
 use tempfile::NamedTempFile;
+use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
@@ -199,6 +200,7 @@ impl Session {
             let known = known.map(|known| KnownChunks {
                 hashes: if may_refer { known.hashes } else { Vec::new() },
                 is_extended: may_extend && known.is_extended,
+                is_prefetched: may_extend && known.is_prefetched && !terms.is_dry_run,
             });
             let count = known.as_ref().map_or(0, |known| known.hashes.len());
             let is_extended = known.as_ref().is_some_and(|known| known.is_extended);
@@ -207,7 +209,10 @@ impl Session {
                 retry = self.retry();
                 most_known = count;
             }
-            let delta = known.map(|known| Delta { known, cache: cache.clone(), is_rescan: *is_rescan });
+            let delta = match known {
+                Some(known) => Some(plan_delta(source, known, cache.clone(), *is_rescan, keys.clone()).await?),
+                None => None,
+            };
             let Attempt { response, is_complete, hash, body_bytes } =
                 self.upload(name, source, delta, terms, keys).await?;
             sent_bytes += body_bytes;
@@ -279,6 +284,20 @@ impl Session {
             Err(error) => Err(PublishError::Source(error)),
         }
     }
+}
+
+/// Runs before the request, because hashing a large source takes longer than a server waits for a body.
+async fn plan_delta(
+    source: &Arc<Source>,
+    known: KnownChunks,
+    cache: Option<Cache>,
+    is_rescan: bool,
+    keys: KeySearch,
+) -> Result<Delta, PublishError> {
+    let source = Arc::clone(source);
+    let runtime = Handle::current();
+    let plan = move || Delta::plan(&source, &runtime, known, cache, is_rescan, keys);
+    spawn_blocking(plan).await?.map_err(PublishError::Source)
 }
 
 /// `latest` is 0 if the name does not exist.

@@ -106,11 +106,16 @@ impl Cache {
 
     /// Waits until the whole blob is cached.
     pub(crate) async fn fetch(self: &Arc<Self>, hash: ContentHash, size_bytes: u64) -> Result<(), BlobError> {
-        self.touch(hash);
-        match self.download_unless(hash, |cache| cache.blobs.fault(hash, size_bytes).is_none()) {
+        match self.follow(hash, size_bytes) {
             Some(mut arrival) => Arrival::wait(&mut arrival, |_| false).await.map(drop),
             None => Ok(()),
         }
+    }
+
+    /// Joins or starts the download of a blob, unless it is cached.
+    pub(crate) fn follow(self: &Arc<Self>, hash: ContentHash, size_bytes: u64) -> Option<watch::Receiver<Arrival>> {
+        self.touch(hash);
+        self.download_unless(hash, |cache| cache.blobs.fault(hash, size_bytes).is_none())
     }
 
     /// Joins or starts a download. `is_cached` runs under the lock, so it sees a download that has just finished.

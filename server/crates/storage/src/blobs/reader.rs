@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures_util::{Stream, stream};
 use grapevine_base::error_chain::explain;
 use grapevine_blob::{Blob, directory};
+use shared::content::bitset::BitSet;
 use shared::content::manifest::{ChunkLocation, Manifest};
 use shared::ids::{ChunkHash, ContentHash, ManifestHash};
 use tokio::sync::watch;
@@ -31,13 +32,15 @@ pub struct BlobRange {
     pub part: Range<u64>,
 }
 
-/// The state of a blob that is being downloaded from the shared bucket.
+/// The state of a blob that is arriving from the shared bucket or from a client. Its data is unverified. Internal.
+#[doc(hidden)]
 #[derive(Debug, Clone, Default)]
-pub(super) struct Arrival {
-    /// The incomplete blob and its manifest, once the download has begun.
-    pub(super) opened: Option<(Blob, Arc<Manifest>)>,
-    /// Length of the part of the blob that is complete.
-    pub(super) bytes: u64,
+pub struct Arrival {
+    /// The incomplete blob and its manifest, once it has begun to arrive.
+    pub opened: Option<(Blob, Arc<Manifest>)>,
+    /// Length of the part of the blob that is complete, apart from the `skipped` chunks.
+    pub bytes: u64,
+    pub skipped: Arc<BitSet>,
     pub(super) result: Option<Result<(), Arc<BlobError>>>,
 }
 

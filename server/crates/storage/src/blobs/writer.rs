@@ -12,16 +12,19 @@ use std::{io, thread};
 use bytes::Bytes;
 use grapevine_blob::{Blob, directory};
 use sha2::{Digest as _, Sha256};
+use shared::content::bitset::BitSet;
 use shared::content::manifest::Manifest;
 use shared::content::scanner::{Scanned, Scanner};
 use shared::content::sharing::Match;
 use shared::ids::ContentHash;
 use tempfile::NamedTempFile;
+use tokio::sync::watch;
 use tokio::task::{self, JoinHandle};
 
 use crate::blobs::disk_space::DiskSpace;
 use crate::blobs::error::BlobError;
 use crate::blobs::objects::Objects;
+use crate::blobs::reader::Arrival;
 use crate::blobs::sharing::{Completed, Sharing};
 use crate::blobs::staged::Temporary;
 use crate::blobs::upload::Upload;
@@ -72,6 +75,7 @@ struct PartialFile {
     /// The last background sync. Its result must be checked, because the kernel reports a write error only once.
     sync: Option<thread::JoinHandle<io::Result<()>>>,
     next_sync_bytes: u64,
+    arrival: Option<watch::Sender<Arrival>>,
 }
 
 /// Running BLAKE3 hashes of the blob and its chunks.
@@ -128,6 +132,7 @@ impl BlobWriter {
             is_uploaded: false,
             sync: None,
             next_sync_bytes: SYNC_BYTES,
+            arrival: None,
         };
         let work = Some(Work::Idle(partial, Box::default()));
         Ok(Self {
@@ -150,6 +155,21 @@ impl BlobWriter {
         self.upload = Some(Upload::new(objects, read, self.bytes_max));
         self.work = Some(Work::Idle(partial, hashes));
         Ok(self)
+    }
+
+    /// Lets others read the blob as it is written, apart from the `skipped` chunks.
+    pub(crate) async fn watch(
+        &mut self,
+        manifest: Arc<Manifest>,
+        skipped: BitSet,
+    ) -> Result<watch::Receiver<Arrival>, BlobError> {
+        let (mut partial, hashes) = self.wait_idle().await?;
+        let file = partial.file.as_file().try_clone().map_err(BlobError::io("open a temporary file"))?;
+        let opened = Some((Blob::growing(file, manifest.size_bytes()), manifest));
+        let (sender, receiver) = watch::channel(Arrival { opened, skipped: Arc::new(skipped), ..Arrival::default() });
+        partial.arrival = Some(sender);
+        self.work = Some(Work::Idle(partial, hashes));
+        Ok(receiver)
     }
 
     /// Appends `piece`, waiting for the previous buffer if the current one is full. Not cancel safe: discard `self` if
@@ -278,6 +298,9 @@ impl PartialFile {
             }
             self.ends_in_hole = is_hole || (self.ends_in_hole && piece.is_empty());
             self.size_bytes = self.size_bytes.saturating_add(piece.len() as u64);
+        }
+        if let Some(arrival) = &self.arrival {
+            arrival.send_modify(|arrival| arrival.bytes = self.size_bytes);
         }
         if self.is_uploaded {
             return self.extend_over_hole();

@@ -8,12 +8,13 @@ use grapevine_blob::{Blob, sharing};
 use shared::content::manifest::Manifest;
 use shared::ids::{ContentHash, ManifestHash};
 use shared::wire::update::FileUpdate;
+use tokio::sync::watch;
 use tokio::task;
 use tracing::warn;
 
 use crate::blobs::damage::{BlobFault, Inode};
 use crate::blobs::error::BlobError;
-use crate::blobs::reader::{BlobRange, BlobReader};
+use crate::blobs::reader::{Arrival, BlobRange, BlobReader};
 use crate::blobs::writer::{BlobWriter, StagedBlob};
 use crate::blobs::{TEMP_DIR, manifests};
 use crate::store::Store;
@@ -116,6 +117,12 @@ impl Store {
             Some(host) => host.cache.fetch(content, size_bytes).await,
             None => Ok(()),
         }
+    }
+
+    /// Starts the download of [`Self::cache_blob`], if one is needed, and returns its progress. Internal.
+    #[doc(hidden)]
+    pub fn follow_blob(&self, content: ContentHash, size_bytes: u64) -> Option<watch::Receiver<Arrival>> {
+        self.inner.host.as_ref()?.cache.follow(content, size_bytes)
     }
 
     /// Postpones the eviction of a cached blob, because a peer is reading it.

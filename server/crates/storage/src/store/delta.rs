@@ -8,10 +8,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
 use grapevine_base::names::QualifiedName;
-use shared::content::sharing::MIN_SHARED_BYTES;
+use shared::content::bitset::BitSet;
+use shared::content::manifest::Manifest;
+use shared::content::sharing::{MIN_SHARED_BYTES, chunks};
 use shared::ids::ChunkHash;
+use shared::wire::prefetch::MIN_NEW_BYTES;
+use tokio::sync::watch;
 
 use crate::blobs::error::BlobError;
+use crate::blobs::reader::Arrival;
 use crate::blobs::writer::{BlobWriter, StagedBlob};
 use crate::store::Store;
 use crate::store::error::StoreError;
@@ -100,6 +105,25 @@ impl DeltaWriter {
     pub fn received_bytes(&self) -> u64 {
         let run = self.run_bytes();
         self.blob.received_bytes() + (run.end - run.start)
+    }
+
+    /// Lets the origin peer serve the new chunks as they arrive, unless they are too few. Those of the latest version are
+    /// left out, because they may not be written at all.
+    #[doc(hidden)]
+    pub async fn watch(&mut self, manifest: Manifest) -> Result<Option<watch::Receiver<Arrival>>, DeltaError> {
+        let mut skipped = BitSet::default();
+        let mut new_bytes = 0;
+        for (number, chunk) in (0..).zip(chunks(&manifest)) {
+            if self.known.chunks.get(&chunk.hash).is_some_and(|(holder, _)| holder.version.is_some()) {
+                skipped.insert(number);
+            } else {
+                new_bytes += u64::from(chunk.len_bytes);
+            }
+        }
+        if new_bytes < MIN_NEW_BYTES {
+            return Ok(None);
+        }
+        Ok(Some(self.blob.watch(Arc::new(manifest), skipped).await?))
     }
 
     pub async fn write(&mut self, bytes: Bytes) -> Result<(), DeltaError> {

@@ -112,6 +112,25 @@ impl Store {
         Ok(self.db.read(move |sql| of_file(sql, &file)).await?)
     }
 
+    /// Returns the selector that a publication would get if it were committed now. `latest` is the name's version.
+    ///
+    /// # Errors
+    /// Fails on a database error.
+    #[doc(hidden)]
+    pub async fn expected_readers(
+        &self,
+        name: QualifiedName,
+        latest: Option<FileRecord>,
+        wanted: Readers,
+    ) -> Result<Result<Option<Labels>, ReadersError>, StoreError> {
+        let inner = Arc::clone(&self.inner);
+        let read = move |sql: &dyn Sql| match inner.changed_readers(sql, &name, latest.as_ref(), &wanted)? {
+            Ok(None) => Ok::<_, DbError>(Ok(stored(sql, &name, latest.as_ref())?.map(|(_, labels)| labels))),
+            changed => Ok(changed),
+        };
+        Ok(self.db.read(read).await?)
+    }
+
     /// Returns the selector of each file that has a version with `content`. That of a public file is empty.
     ///
     /// # Errors
@@ -156,10 +175,7 @@ impl StoreInner {
         if matches!(wanted, Readers::Inherit) && on_peers.is_none() {
             return Ok(Ok(None));
         }
-        let key = params![latest.map_or("", |latest| latest.id.as_str()), name.owner.as_str(), name.name.as_str()];
-        let select = concat!("SELECT version, labels", applicable!());
-        let stored: Option<(Version, Labels)> =
-            sql.optional(select, key, |row| Ok((Version(row.unsigned(0)?), row.parsed(1)?)))?;
+        let stored = stored(sql, name, latest)?;
         let current = on_peers.into_iter().chain(stored.clone()).max_by_key(|(version, _)| *version).map(|it| it.1);
         // A new version inherits only what the catalogue has.
         let keep = |current: Labels| Ok(stored.is_none_or(|(_, labels)| labels != current).then_some(current));
@@ -213,6 +229,17 @@ impl StoreInner {
             params![file.id.as_str(), file.owner.as_str(), nfc(&file.name), to_column(file.version.0), salt],
         )
     }
+}
+
+/// Returns the selector that a new version of the name inherits, and the version that has it now.
+fn stored(
+    sql: &dyn Sql,
+    name: &QualifiedName,
+    latest: Option<&FileRecord>,
+) -> Result<Option<(Version, Labels)>, DbError> {
+    let key = params![latest.map_or("", |latest| latest.id.as_str()), name.owner.as_str(), name.name.as_str()];
+    let select = concat!("SELECT version, labels", applicable!());
+    sql.optional(select, key, |row| Ok((Version(row.unsigned(0)?), row.parsed(1)?)))
 }
 
 /// Sets the readers of a version that the transaction has added.
