@@ -194,7 +194,8 @@ pub fn describe_policy(policy: &Policy) -> String {
         count => format!("tolerates {}", counted(count.into(), "failure")),
     };
     let soak = seconds(policy.soak_ms.div_ceil(1000));
-    format!("stages {}; at most {} at once, {soak} soak, {failures}", stage_list(policy), policy.max_parallel)
+    let zones = if policy.one_zone_at_a_time { " and in one zone" } else { "" };
+    format!("stages {}; at most {} at once{zones}, {soak} soak, {failures}", stage_list(policy), policy.max_parallel)
 }
 
 pub fn stage_list(policy: &Policy) -> String {

@@ -65,6 +65,8 @@ pub mod status;
 pub mod trace;
 mod values;
 pub mod watch;
+#[doc(hidden)]
+pub mod zone;
 
 const GLOBAL_OPTIONS: &str = "Global options";
 const DEFAULT_URL: &str = "http://127.0.0.1:8000";
@@ -118,12 +120,14 @@ pub enum Command {
         grapevine serve\n  \
         grapevine serve --data-dir /var/lib/grapevine --port 8080 --peers 1\n  \
         grapevine serve --amqp-url amqp://guest:guest@127.0.0.1:5672/%2f")]
+    #[command(args = added::args::<zone::ZoneFlag>())]
     Serve(Box<Serve>),
     /// Run a standalone gossip peer.
     #[command(after_help = "Examples:\n  \
         grapevine peer --port 9101 --peer 127.0.0.1:9001\n  \
         grapevine peer --port 9101 --peer 127.0.0.1:9001 --data-dir data --export out\n  \
         grapevine peer --port 0 --peer 127.0.0.1:9001 --data-dir data --deploy ci/site=/srv/site --once")]
+    #[command(args = added::args::<zone::ZoneFlag>())]
     Peer(Peer),
     /// Run a standalone bridge that forwards updates from RabbitMQ to the peers.
     #[command(after_help = "Examples:\n  grapevine bridge --peer 127.0.0.1:9001 --peer 127.0.0.1:9002")]

@@ -252,7 +252,7 @@ fn run_async(command: Command, added: &Added) -> anyhow::Result<()> {
         let ignore_sighup = matches!(command, Command::Serve(_) | Command::Peer(_) | Command::Bridge(_));
         let signals = || StopSignals::take(ignore_sighup).context("failed to install signal handlers");
         match command {
-            Command::Serve(flags) => serve::run(*flags, signals()?, open_files, transfer_runtime).await,
+            Command::Serve(flags) => serve::run(*flags, added, signals()?, open_files, transfer_runtime).await,
             Command::Peer(flags) => peer::run(flags, added, signals()?, transfer_runtime).await,
             Command::Bridge(flags) => bridge::run(flags, signals()?).await,
             Command::Watch(flags) => client::run_watch(flags, signals()?).await,

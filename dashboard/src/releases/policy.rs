@@ -13,6 +13,7 @@ pub struct PolicyText {
     pub max_failures: String,
     /// In seconds.
     pub soak: String,
+    pub one_zone_at_a_time: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -32,6 +33,7 @@ impl PolicyText {
             max_parallel: policy.max_parallel.to_string(),
             max_failures: policy.max_failures.to_string(),
             soak: Duration::from_millis(policy.soak_ms).as_secs_f64().to_string(),
+            one_zone_at_a_time: policy.one_zone_at_a_time,
         }
     }
 
@@ -46,6 +48,7 @@ impl PolicyText {
             max_parallel: count(&self.max_parallel)?,
             max_failures: count(&self.max_failures)?,
             soak_ms: u64::try_from(soak.as_millis()).unwrap_or(u64::MAX),
+            one_zone_at_a_time: self.one_zone_at_a_time,
         };
         Ok(policy.validated()?)
     }
@@ -60,10 +63,12 @@ mod tests {
         let text = PolicyText {
             stages: "1, 25 %,PAUSE".to_owned(),
             soak: "1.5 s".to_owned(),
+            one_zone_at_a_time: true,
             ..PolicyText::of(&Policy::default())
         };
         let policy = text.parse().unwrap();
         assert_eq!((stage_list(&policy).as_str(), policy.soak_ms), ("1, 25%, pause, 100%", 1500));
+        assert!(policy.one_zone_at_a_time);
         assert_eq!(PolicyText::of(&policy).parse(), Ok(policy));
         for soak in ["", "-1", "2m", "NaN"] {
             assert_eq!(PolicyText { soak: soak.to_owned(), ..text.clone() }.parse(), Err(FormError::Soak));

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use clap::builder::BoolishValueParser;
 use clap::{Args, Subcommand};
 use grapevine_base::flag_values::duration;
 use grapevine_base::names::Name;
@@ -28,6 +29,10 @@ pub struct PolicyFlags {
     /// How long each machine must stay healthy before another one starts.
     #[arg(long, value_name = "DURATION", value_parser = duration, env = "GRAPEVINE_POLICY_SOAK")]
     pub soak: Option<Duration>,
+    /// Never have machines of two zones in their trial at once. `--one-zone-at-a-time=false` lifts that.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true",
+        value_parser = BoolishValueParser::new(), hide_possible_values = true, env = "GRAPEVINE_POLICY_ONE_ZONE_AT_A_TIME")]
+    pub one_zone_at_a_time: Option<bool>,
     /// Remove the policy, so that a push reaches all machines at once.
     #[arg(long, env = "GRAPEVINE_POLICY_CLEAR")]
     pub clear: bool,
@@ -68,7 +73,11 @@ pub struct NowFlag {
 
 impl PolicyFlags {
     pub(crate) fn has_changes(&self) -> bool {
-        !self.stages.is_empty() || self.max_parallel.is_some() || self.max_failures.is_some() || self.soak.is_some()
+        !self.stages.is_empty()
+            || self.max_parallel.is_some()
+            || self.max_failures.is_some()
+            || self.soak.is_some()
+            || self.one_zone_at_a_time.is_some()
     }
 
     pub(crate) fn applied_to(&self, policy: Policy) -> Policy {
@@ -76,6 +85,7 @@ impl PolicyFlags {
             max_parallel: self.max_parallel.unwrap_or(policy.max_parallel),
             max_failures: self.max_failures.unwrap_or(policy.max_failures),
             soak_ms: self.soak.map_or(policy.soak_ms, |soak| u64::try_from(soak.as_millis()).unwrap_or(u64::MAX)),
+            one_zone_at_a_time: self.one_zone_at_a_time.unwrap_or(policy.one_zone_at_a_time),
             stages: if self.stages.is_empty() { policy.stages } else { self.stages.clone() },
         }
     }

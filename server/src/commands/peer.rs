@@ -36,6 +36,7 @@ use crate::assets::DASHBOARD;
 use crate::cli::added::Added;
 use crate::cli::deploy;
 use crate::cli::peer::Peer;
+use crate::cli::zone::ZoneFlag;
 use crate::commands::data_dir::lock;
 use crate::commands::once::{self, Once, OnceError};
 use crate::commands::{
@@ -71,9 +72,11 @@ pub(super) async fn run(flags: Peer, added: &Added, mut signals: StopSignals, ru
     };
     let deployer = start_deployer(&flags, added, &tasks)?;
     let policy = policy(&flags);
+    let depot = SharedBlobs::default();
+    depot.zoning().set(added.get::<ZoneFlag>()?.zone);
     let transfer = flags.data_dir.as_ref().map(|dir| TransferConfig {
         dir: dir.join("contents"),
-        depot: SharedBlobs::default(),
+        depot,
         rules: policy.clone(),
         runtime,
     });

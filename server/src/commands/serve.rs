@@ -40,8 +40,10 @@ use tracing::{info, warn};
 
 use crate::assets::DASHBOARD;
 use crate::backup::recovery::{self, Recovery};
+use crate::cli::added::Added;
 use crate::cli::limits::LimitFlags;
 use crate::cli::serve::Serve;
+use crate::cli::zone::ZoneFlag;
 use crate::commands::data_dir::lock;
 use crate::commands::shared_storage::Checked;
 use crate::commands::{
@@ -56,6 +58,7 @@ const STORE_CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(
     mut flags: Serve,
+    added: &Added,
     mut signals: StopSignals,
     open_files: u64,
     transfers: Handle,
@@ -75,9 +78,7 @@ pub(super) async fn run(
     // Bind first, so that clients connecting during startup wait instead of being refused.
     let listener = listen(SocketAddr::new(flags.host, flags.port)).await?;
     let _lock = lock(&flags.data_dir)?;
-    let (data_dir, export_dir) = (Some(flags.data_dir.clone()), flags.contents.export.clone());
-    let host = Host { data_dir, export_dir, https: certificate.clone() };
-    let monitor = service::start_monitor("serve", &flags.ops, host, &tasks).await?;
+    let monitor = service::start_monitor("serve", &flags.ops, host(&flags, certificate.clone()), &tasks).await?;
     let hub = Hub::new(MAX_OVERVIEW_FILES, !flags.no_bridge);
     // The integrity check of a large catalogue is slow and safe to abandon on shutdown.
     let Some(store) = unless_stopped(&mut signals, open_store(&flags, storage, &hub)).await.transpose()? else {
@@ -90,14 +91,15 @@ pub(super) async fn run(
     let limits = limits(&flags, open_files, &hub);
     let config = supervisor_config(&flags, cluster, &store, transfers);
     let supervisor = start_supervisor(&flags, config, &store, (open_files, is_restored), &hub, &tasks).await?;
+    supervisor.shared_blobs().zoning().set(added.get::<ZoneFlag>()?.zone);
     let started = unless_stopped(&mut signals, supervisor.begin(flags.peers, &hub, &tasks)).await.transpose();
     let Some(()) = started.context("failed to start the local peers")? else {
         ShutdownSequence { bridge: None, supervisor, tasks, store }.run().await;
         return Ok(());
     };
     if is_restored {
-        let (store, supervisor, hub) = (store.clone(), supervisor.clone(), hub.clone());
-        Recovery { data_dir: flags.data_dir.clone(), store, supervisor, hub }.start(&tasks);
+        let data_dir = flags.data_dir.clone();
+        Recovery { data_dir, store: store.clone(), supervisor: supervisor.clone(), hub: hub.clone() }.start(&tasks);
     } else {
         reconcile_with_peers(&store, &supervisor).await;
     }
@@ -131,6 +133,10 @@ pub(super) async fn run(
     drop(tokio::task::spawn_blocking(move || lab.stop()).await);
     ShutdownSequence { bridge, supervisor, tasks, store }.run().await;
     Ok(())
+}
+
+fn host(flags: &Serve, https: Option<ServerCertificate>) -> Host {
+    Host { data_dir: Some(flags.data_dir.clone()), export_dir: flags.contents.export.clone(), https }
 }
 
 fn http_config(flags: Serve, limits: Limits, uses_tls: bool) -> HttpConfig {

@@ -7,6 +7,7 @@ use crate::ids::PeerId;
 use crate::wire::policy::Policy;
 use crate::wire::staged::{Pause, Rollout, State, Trial, TrialState};
 use crate::wire::trial::{Candidate, Order, Progress, TrialRequest};
+use crate::wire::zone::Zone;
 
 /// How often an idle rollout records that it is being stepped, and which machines are online.
 pub const HEARTBEAT_MS: u64 = 2000;
@@ -27,6 +28,7 @@ pub struct Observations {
 pub struct Observation {
     pub name: String,
     pub is_canary: bool,
+    pub zone: Option<Zone>,
     /// Its latest report about this rollout.
     pub progress: Option<Progress>,
 }
@@ -76,6 +78,9 @@ impl Rollout {
                 self.trials.entry(*id).or_insert_with(|| Trial::new(&observation.name, observation.is_canary, now_ms));
             }
             let Some(trial) = self.trials.get_mut(id) else { continue };
+            if trial.is_waiting() {
+                trial.zone.clone_from(&observation.zone);
+            }
             // The second case covers a machine that only this host hears.
             if is_heartbeat || now_ms.saturating_sub(trial.heard_ms) >= 2 * HEARTBEAT_MS {
                 trial.heard_ms = now_ms;
@@ -146,19 +151,27 @@ impl Rollout {
             return;
         }
         let seed = self.candidate.rollout.to_be_bytes();
+        let is_by_zone = self.policy.one_zone_at_a_time;
+        let mut open_zone = self.trials.values().find(|trial| trial.holds_slot()).map(|trial| trial.zone.clone());
         let waiting = self.trials.iter_mut().filter(|(_, trial)| trial.is_waiting() && trial.is_present(now_ms));
         let mut waiting: Vec<_> = waiting.collect();
         waiting.sort_by_cached_key(|(id, trial)| {
-            (!trial.is_canary, *blake3::Hasher::new().update(&seed).update(&id.0).finalize().as_bytes())
+            (
+                !trial.is_canary,
+                trial.zone.clone().filter(|_| is_by_zone),
+                *blake3::Hasher::new().update(&seed).update(&id.0).finalize().as_bytes(),
+            )
         });
         let is_ready = |id: &PeerId, trial: &Trial| {
             // A machine that has restarted prepares again.
             let progress = observations.online.get(id).and_then(|observation| observation.progress.as_ref());
             trial.state == TrialState::Ready && matches!(progress, Some(Progress::Ready { .. } | Progress::Failed(_)))
         };
-        let is_canary_late = waiting.iter().any(|(id, trial)| trial.is_canary && !is_ready(id, trial));
+        // The rest of one zone must not overtake another zone's canary.
+        let is_canary_late = waiting.iter().any(|(id, trial)| trial.is_canary && (is_by_zone || !is_ready(id, trial)));
         let ready =
             waiting.into_iter().filter(|(id, trial)| is_ready(id, trial) && (trial.is_canary || !is_canary_late));
+        let ready = ready.filter(|(_, it)| !is_by_zone || *open_zone.get_or_insert_with(|| it.zone.clone()) == it.zone);
         ready.take(wanted).for_each(|(_, trial)| trial.grant(self.policy.soak_ms, now_ms));
     }
 

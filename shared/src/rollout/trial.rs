@@ -13,6 +13,7 @@ impl Trial {
         Self {
             name: name.to_owned(),
             is_canary,
+            zone: None,
             state: TrialState::Preparing,
             attempt: 0,
             heard_ms: now_ms,

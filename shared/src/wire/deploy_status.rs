@@ -11,6 +11,7 @@ use crate::wire::rest::FileOut;
 use crate::wire::status::{
     MAX_DEPLOYMENTS, MAX_ITEMS, MAX_NAME_BYTES, Message, Report, Revision, ServerMessage, StatusError, limit,
 };
+use crate::wire::zone::Zone;
 
 /// Explains why a machine with [`DeployCondition::UnknownName`] is skipped in a rollout. Clients show such machines.
 pub const UNKNOWN_NAME_DETAIL: &str = "deploys a name that has not been published; see `grapevine machines`";
@@ -42,6 +43,7 @@ pub struct Details {
     /// The release of each deployment that has one.
     pub live: Vec<LiveRelease>,
     pub disks: Vec<Disk>,
+    pub zone: Option<Zone>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -59,7 +61,7 @@ pub struct Disk {
     pub size_bytes: u64,
 }
 
-/// A machine in the roster, with its disks and labels.
+/// A machine in the roster, with its disks, labels and zone.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MachineDetailsOut {
     #[serde(flatten)]
@@ -71,6 +73,10 @@ pub struct MachineDetailsOut {
     #[serde(default)]
     #[schema(value_type = Vec<String>)]
     pub labels: Labels,
+    /// `null` if the machine has no zone, or has not reported since the server started.
+    #[serde(default)]
+    #[schema(value_type = Option<String>)]
+    pub zone: Option<Zone>,
 }
 
 /// How a version fared on the machines that deploy its name. Others were still busy when it was superseded.
@@ -160,7 +166,7 @@ impl Message for DeployReport {
     const KINDS: u8 = 1;
 
     fn check(&self) -> Result<(), StatusError> {
-        let Self::Details(Details { live, disks }) = self;
+        let Self::Details(Details { live, disks, .. }) = self;
         limit("release list", live.len(), MAX_DEPLOYMENTS)?;
         limit("disk list", disks.len(), MAX_ITEMS)?;
         disks.iter().try_for_each(|disk| limit("disk name", disk.directory.len(), MAX_NAME_BYTES))
@@ -196,7 +202,7 @@ mod tests {
     fn largest_details_fit_in_a_frame() {
         let release = LiveRelease { file: "f".repeat(FileId::MAX_BYTES).parse().unwrap(), version: Version(1 << 52) };
         let disk = Disk { directory: "d".repeat(MAX_NAME_BYTES), free_bytes: u64::MAX, size_bytes: u64::MAX };
-        let details = Details { live: vec![release; MAX_DEPLOYMENTS], disks: vec![disk; MAX_ITEMS] };
+        let details = Details { live: vec![release; MAX_DEPLOYMENTS], disks: vec![disk; MAX_ITEMS], zone: None };
         let frame = FromMachine::Added(DeployReport::Details(details)).encode().unwrap();
         assert!(frame.len() <= MAX_FRAME_BYTES);
         assert_eq!(Report::decode(&frame), Ok(None));

@@ -21,6 +21,8 @@ pub struct Policy {
     pub max_failures: u32,
     /// How long a machine must stay healthy before the next one starts.
     pub soak_ms: u64,
+    /// Whether all machines that are in their trial must be in one zone.
+    pub one_zone_at_a_time: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,7 +57,13 @@ pub enum PolicyError {
 
 impl Default for Policy {
     fn default() -> Self {
-        Self { stages: vec![Stage::Machines(1), Stage::ALL], max_parallel: 1, max_failures: 0, soak_ms: 10_000 }
+        Self {
+            stages: vec![Stage::Machines(1), Stage::ALL],
+            max_parallel: 1,
+            max_failures: 0,
+            soak_ms: 10_000,
+            one_zone_at_a_time: false,
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use crate::ids::{PeerId, Version};
 use crate::wire::names::{PublishOut, PushReport};
 use crate::wire::policy::Policy;
 use crate::wire::trial::Candidate;
+use crate::wire::zone::Zone;
 
 /// Times are Unix milliseconds on the database's clock.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +55,8 @@ pub enum Pause {
 pub struct Trial {
     pub name: String,
     pub is_canary: bool,
+    #[serde(default)]
+    pub zone: Option<Zone>,
     pub state: TrialState,
     /// Number of grants so far.
     pub attempt: u32,

@@ -11,6 +11,7 @@ use shared::wire::policy::{Policy, Stage};
 use shared::wire::staged::{Rollout, State, TrialState};
 use shared::wire::trial::{Candidate, Failure, Progress, TrialRequest};
 use shared::wire::update::FileUpdate;
+use shared::wire::zone::Zone;
 
 const TICK_MS: u64 = 200;
 const RELOAD_MS: u64 = 1000;
@@ -204,7 +205,8 @@ impl World {
             while let Some((_, progress)) = link.reports.pop_front_if(|(at_ms, _)| *at_ms <= now_ms) {
                 link.reported = Some(progress);
             }
-            let observation = Observation { name: String::new(), is_canary: false, progress: link.reported.clone() };
+            let progress = link.reported.clone();
+            let observation = Observation { name: String::new(), is_canary: false, zone: zone(machine.id), progress };
             observations.online.insert(machine.id, observation);
         }
         self.rollout.step(&observations, now_ms);
@@ -264,6 +266,8 @@ impl World {
             self.step_machines();
             let is_in_trial = |machine: &&Machine| matches!(machine.runs, Runs::Trial { .. });
             assert!(self.machines.iter().filter(is_in_trial).count() <= self.rollout.policy.max_parallel as usize);
+            let zones: BTreeSet<_> = self.machines.iter().filter(is_in_trial).map(|machine| zone(machine.id)).collect();
+            assert!(zones.len() <= 1 || !self.rollout.policy.one_zone_at_a_time, "trials in {zones:?}");
             let all_run =
                 |runs| self.machines.iter().all(|machine| machine.runs == runs && machine.dead_until_ms <= self.now_ms);
             match self.rollout.state {
@@ -277,16 +281,22 @@ impl World {
     }
 }
 
+/// Two zones, and some machines without one.
+fn zone(machine: PeerId) -> Option<Zone> {
+    ["", "a", "b"][usize::from(machine.0[0]) % 3].parse().ok()
+}
+
 fn policy(max_parallel: u32, max_failures: u32) -> Policy {
     let stages = vec![Stage::Machines(1), Stage::Percent(50), Stage::Pause, Stage::ALL];
-    Policy { stages, max_parallel, max_failures, soak_ms: 3000 }
+    Policy { stages, max_parallel, max_failures, soak_ms: 3000, one_zone_at_a_time: false }
 }
 
 #[test]
 fn trials_stay_within_their_limit_and_the_fleet_converges_despite_faults() {
     let mut promotions = 0;
     for seed in 0..300 {
-        let limits = policy([1, 2, 4][seed % 3], [0, 2, 12, 12][seed % 4]);
+        let limits =
+            Policy { one_zone_at_a_time: seed % 5 < 2, ..policy([1, 2, 4][seed % 3], [0, 2, 12, 12][seed % 4]) };
         let mut world = World::new(seed as u64, 12, limits, |rng| rng.below(20) == 0);
         println!("seed {seed}");
         promotions += u32::from(matches!(world.run(Some(40)), State::Promoted(_)));

@@ -4,6 +4,7 @@ use shared::hybrid_clock::Stamp;
 use shared::ids::{PeerId, Version};
 use shared::wire::deploy_status::{DeployReport, DeployRequest, Details, Disk, Extended, LiveRelease};
 use shared::wire::fleet::MachineCondition;
+use shared::wire::prefetch::{Upload, Uploads};
 use shared::wire::status::{
     Arrival, DigestKey, FileReport, Hello, MAX_FRAME_BYTES, MAX_ITEMS, MAX_NAME_BYTES, MAX_TEXT_BYTES, MachineInfo,
     Message, NameKey, Phase, Progress, Rejections, Report, Revision, ServerMessage, StatusError, pages,
@@ -80,16 +81,18 @@ fn corpus_has_every_status_message() {
     let progress = trial::Progress::Failed(Failure { is_reverted: true, expired: Some(1), reason: "late".to_owned() });
     let join = TrialReport::Join { canary_for: info().deployments };
     let trials = [join, TrialReport::Trial { file: "f".parse().unwrap(), rollout: 7, progress }];
-    check_all("report", extended(extended(released, [DeployReport::Details(Details { live, disks })]), trials));
+    let details = DeployReport::Details(Details { live, disks, zone: "eu-1".parse().ok() });
+    check_all("report", extended(extended(released, [details]), trials));
     let refused = ServerMessage::Refused { reason: "full".to_owned() };
     let released = [ServerMessage::Welcome { server: PEER }, ServerMessage::Sync(digests), refused];
     let update = FileUpdate::injected("f".parse().unwrap(), Version(2), Stamp(3), PEER);
     let retry = DeployRequest::Retry { file: update.file.clone(), revision };
     let end = TrialRequest::End { file: update.file.clone(), rollout: 7, has_moved_on: true };
+    let uploads = Uploads::InProgress(vec![Upload { number: 1, update: update.clone(), readers: "a=b".parse().ok() }]);
     let candidate = Box::new(Candidate { rollout: 7, base: Version(1), update });
     let order = Order::Try { attempt: 1, is_confirmed: false };
     let offer = TrialRequest::Offer { candidate, order, remaining_ms: 9000, soak_ms: 2000 };
-    check_all("server", extended(extended(released, [retry]), [offer, end]));
+    check_all("server", extended(extended(extended(released, [retry]), [offer, end]), [uploads]));
 }
 
 fn extended<R, A>(released: impl IntoIterator<Item = R>, added: impl IntoIterator<Item = A>) -> Vec<Extended<R, A>> {

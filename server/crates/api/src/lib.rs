@@ -13,6 +13,7 @@ pub mod min_rate;
 pub mod monitor;
 pub mod ops;
 pub mod peer_ui;
+mod prefetch;
 mod probe;
 pub mod public_url;
 mod readiness;

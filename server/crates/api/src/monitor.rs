@@ -136,7 +136,7 @@ impl Monitor {
                 self.0.requests.collect(&mut out);
                 metrics::server::collect_bridge(&state.hub, &mut out);
                 metrics::server::collect_fleet(state.swarm.fleet(), &mut out);
-                metrics::peers::collect(totals, policy, &mut out);
+                metrics::peers::collect(totals, policy, state.swarm.shared_blobs().zoning(), &mut out);
             }
             Some(Components::Peer { status, totals, policy, .. }) => {
                 let files = status.unfinished();
@@ -146,7 +146,7 @@ impl Monitor {
                     out.add(&families::DISK_FREE, &[&disk.directory], disk.free_bytes);
                     out.add(&families::DISK_SIZE, &[&disk.directory], disk.size_bytes);
                 }
-                metrics::peers::collect(totals, policy, &mut out);
+                metrics::peers::collect(totals, policy, &status.zoning(), &mut out);
             }
             Some(Components::Bridge(hub)) => metrics::server::collect_bridge(hub, &mut out),
         }

@@ -1,5 +1,7 @@
 //! Describes staged rollouts in the API.
 
+use std::time::Duration;
+
 use axum::http::StatusCode;
 use grapevine_base::clock;
 use grapevine_fleet::LegacyProbes;
@@ -13,6 +15,10 @@ use shared::wire::status::NameKey;
 
 use crate::AppState;
 use crate::error::ApiError;
+
+/// For this long after the server starts, publishing waits for the machines to reconnect. They may know names and
+/// versions that a restored catalogue lacks.
+pub(crate) const STARTUP_WINDOW: Duration = Duration::from_secs(10);
 
 /// Decides how an upload treats its name's policy.
 pub(crate) fn mode(state: &AppState, name: NameKey, file: Option<&FileId>, is_immediate: bool) -> Staging {

@@ -24,7 +24,8 @@ const MAX_CONDITIONS: usize = 20;
 /// # Errors
 /// Fails if `out` cannot be written.
 pub fn print(machines: Vec<MachineOut>, json: bool, out: &mut impl Write) -> io::Result<()> {
-    let without_disks = |machine| MachineDetailsOut { machine, disks: Vec::new(), labels: Labels::default() };
+    let without_disks =
+        |machine| MachineDetailsOut { machine, disks: Vec::new(), labels: Labels::default(), zone: None };
     print_details(machines.into_iter().map(without_disks).collect(), json, out)
 }
 
@@ -45,7 +46,8 @@ pub fn print_details(mut machines: Vec<MachineDetailsOut>, json: bool, out: &mut
         (machine.state, machine.files_failed == 0 && machine.conditions.is_empty(), machine.rejected_updates == 0)
     });
     let labels = if machines.iter().all(|machine| machine.labels.is_empty()) { "" } else { "LABELS" };
-    let header = ["NAME", "STATE", "LAST SEEN", "ID", "ADDRESS", "VERSION", "FREE", "BEHIND", labels, "NOTES"];
+    let zone = if machines.iter().all(|machine| machine.zone.is_none()) { "" } else { "ZONE" };
+    let header = ["NAME", "STATE", "LAST SEEN", "ID", "ADDRESS", "VERSION", "FREE", "BEHIND", zone, labels, "NOTES"];
     let now = Timestamp::now();
     let rows = [header.map(str::to_owned)].into_iter().chain(machines.iter().map(|machine| row(machine, now)));
     align(rows).iter().try_for_each(|line| writeln!(out, "{line}"))?;
@@ -132,7 +134,7 @@ fn find<'a>(machines: &'a [MachineOut], name: &str) -> Result<&'a MachineOut, St
     Err(format!("{problem}; did you mean {}?", names.join(" or ")))
 }
 
-fn row(MachineDetailsOut { machine, disks, labels }: &MachineDetailsOut, now: Timestamp) -> [String; 10] {
+fn row(MachineDetailsOut { machine, disks, labels, zone }: &MachineDetailsOut, now: Timestamp) -> [String; 11] {
     let or_dash = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
     let ago =
         |time: Timestamp| format!("{} ago", format::age(now.duration_since(time).as_secs().try_into().unwrap_or(0)));
@@ -145,6 +147,7 @@ fn row(MachineDetailsOut { machine, disks, labels }: &MachineDetailsOut, now: Ti
         or_dash(machine.version.clone()),
         or_dash(describe_disks(disks).or_else(|| machine.free_bytes.map(format::bytes))),
         or_dash(machine.files_behind.map(|count| count.to_string())),
+        zone.as_ref().map(ToString::to_string).unwrap_or_default(),
         labels.to_string(),
         notes(machine),
     ]

@@ -169,14 +169,16 @@ pub fn progress(name: &str, stages: &StagesOut) -> String {
 /// Describes a policy as the flags that set it.
 pub fn describe_policy(name: &str, policy: Option<&Policy>) -> String {
     let name = printable(name);
-    let Some(Policy { stages, max_parallel, max_failures, soak_ms }) = policy else {
+    let Some(Policy { stages, max_parallel, max_failures, soak_ms, one_zone_at_a_time }) = policy else {
         return format!("{name}: no policy; a push reaches all machines at once");
     };
     let stages = stages.iter().map(Stage::to_string).collect::<Vec<_>>().join(",");
     let units = [(3_600_000, "h"), (60_000, "m"), (1000, "s")];
     let (size, unit) = units.into_iter().find(|(size, _)| soak_ms >= size && soak_ms % size == 0).unwrap_or((1, "ms"));
     let soak = soak_ms / size;
-    format!("{name}: --stages {stages} --max-parallel {max_parallel} --max-failures {max_failures} --soak {soak}{unit}")
+    let limits = format!("--max-parallel {max_parallel} --max-failures {max_failures}");
+    let zones = if *one_zone_at_a_time { " --one-zone-at-a-time" } else { "" };
+    format!("{name}: --stages {stages} {limits} --soak {soak}{unit}{zones}")
 }
 
 fn list(names: &[String]) -> String {

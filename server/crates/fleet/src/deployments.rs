@@ -12,6 +12,7 @@ use grapevine_storage::store::releases::Release;
 use shared::ids::PeerId;
 use shared::wire::deploy_status::Disk;
 use shared::wire::release_status::{ReleaseMachine, ReleaseState};
+use shared::wire::zone::Zone;
 use tokio::time::sleep;
 use tracing::debug;
 
@@ -79,5 +80,10 @@ impl Fleet {
     #[doc(hidden)]
     pub fn disks(&self, machine: PeerId) -> Vec<Disk> {
         self.0.roster.lock().machines().get(&machine).map(|machine| machine.disks.clone()).unwrap_or_default()
+    }
+
+    #[doc(hidden)]
+    pub fn zone(&self, machine: PeerId) -> Option<Zone> {
+        self.0.roster.lock().machines().get(&machine)?.zone.clone()
     }
 }

@@ -13,6 +13,8 @@ pub mod session;
 mod shared_roster;
 mod staging;
 pub mod store;
+#[doc(hidden)]
+pub mod uploads;
 mod versions;
 
 use std::io;
@@ -48,6 +50,7 @@ pub use crate::roster::releases::Listed;
 pub use crate::roster::summary::FleetSummary;
 use crate::roster::{MAX_MACHINES, Roster};
 use crate::store::{Loaded, Store, StoreError};
+use crate::uploads::Arriving;
 
 const RECONNECTION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -96,6 +99,8 @@ struct Inner {
     /// Wakes the task that drives staged rollouts.
     rollouts_changed: Notify,
     candidates: watch::Sender<Vec<Arc<FileUpdate>>>,
+    uploads: watch::Sender<Arriving>,
+    last_upload: AtomicU64,
     connections: Semaphore,
     refused_reports: AtomicU64,
     started: Instant,
@@ -129,6 +134,8 @@ impl Fleet {
             changes: watch::Sender::new(()),
             rollouts_changed: Notify::new(),
             candidates: watch::Sender::default(),
+            uploads: watch::Sender::default(),
+            last_upload: AtomicU64::new(0),
             connections: Semaphore::new(config.max_connections.min(MAX_MACHINES)),
             refused_reports: AtomicU64::new(0),
             started: Instant::now(),

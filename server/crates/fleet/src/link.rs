@@ -1,6 +1,7 @@
 //! A status connection: length-delimited messages over a peer connection.
 
 use std::io;
+use std::net::SocketAddr;
 
 use bytes::{Bytes, BytesMut};
 use grapevine_net::connection::bulk::Bulk;
@@ -35,6 +36,7 @@ pub enum LinkError {
 #[derive(Debug)]
 pub struct Link {
     connection: Bulk,
+    remote: SocketAddr,
     codec: LengthDelimitedCodec,
     received: BytesMut,
 }
@@ -42,7 +44,19 @@ pub struct Link {
 impl Link {
     fn new(connection: Connection) -> io::Result<Self> {
         let codec = LengthDelimitedCodec::builder().max_frame_length(MAX_FRAME_BYTES).new_codec();
-        Ok(Self { connection: connection.detach()?.attach()?, codec, received: BytesMut::new() })
+        let remote = connection.remote();
+        Ok(Self { connection: connection.detach()?.attach()?, remote, codec, received: BytesMut::new() })
+    }
+
+    #[doc(hidden)]
+    pub fn remote(&self) -> SocketAddr {
+        self.remote
+    }
+
+    /// Returns the peer at the other end, if its certificate says so. It may be any of a server's peers.
+    #[doc(hidden)]
+    pub fn peer(&self) -> Option<PeerId> {
+        self.connection.member().map(|member| member.peer)
     }
 
     /// Connects to a server and returns its ID. In a cluster, only a member with the `api` role is a server.

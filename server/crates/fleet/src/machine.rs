@@ -16,6 +16,7 @@ use shared::wire::roster::{MachineSource, StoredMachine};
 use shared::wire::status::{MachineInfo, NameKey, Phase};
 use shared::wire::trial::{FromServer, Order, Progress, RolloutId};
 use shared::wire::update::FileUpdate;
+use shared::wire::zone::Zone;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -50,6 +51,7 @@ pub(crate) struct Machine {
     /// The versions of each deployed file that the machine runs.
     pub(crate) live: BTreeMap<FileId, BTreeSet<Version>>,
     pub(crate) disks: Vec<Disk>,
+    pub(crate) zone: Option<Zone>,
     /// The entry most recently sent to the event stream.
     pub(crate) published: Option<MachineView>,
 }
@@ -113,6 +115,7 @@ impl Machine {
             files: FileStates::default(),
             live: BTreeMap::new(),
             disks: Vec::new(),
+            zone: None,
             published: None,
         }
     }

@@ -11,6 +11,7 @@ use shared::ids::PeerId;
 use shared::wire::deploy_status::{DeployReport, Details, Extended};
 use shared::wire::fleet::MachineState;
 use shared::wire::labels::Labels;
+use shared::wire::prefetch::{self, Uploads};
 use shared::wire::status::{Digests, Hello, MAX_DEPLOYMENTS, OFFLINE_AFTER, Report, ServerMessage};
 use shared::wire::trial::{FromMachine, FromServer};
 use tokio::sync::mpsc;
@@ -141,14 +142,25 @@ async fn receive_reports(
     }
     let (sender, mut requests) = mpsc::channel(MAX_DEPLOYMENTS);
     let member = member.map(|(member, labels)| (member.machine, labels));
+    let peer = hello.peer;
     let (session, digests) = Session::open(fleet, hello, Some(remote.ip()), member, sender)?;
     link.send(&ServerMessage::Sync(digests)).await?;
     let mut heard_at = Instant::now();
+    let mut uploads = fleet.uploads();
+    let mut sent_uploads = Vec::new();
     loop {
         let message = tokio::select! {
             message = receive(link, OFFLINE_AFTER.saturating_sub(heard_at.elapsed())) => message?,
             Some(request) = requests.recv() => {
                 link.send(&request).await?;
+                continue;
+            }
+            Ok(()) = uploads.changed() => {
+                let wanted = fleet.uploads_for(peer);
+                if wanted != sent_uploads {
+                    sent_uploads.clone_from(&wanted);
+                    link.send(&prefetch::FromServer::Added(Uploads::InProgress(wanted))).await?;
+                }
                 continue;
             }
         };
@@ -162,6 +174,7 @@ async fn receive_reports(
             }
             Extended::Released(Extended::Added(DeployReport::Details(details))) => {
                 session.set_details(details)?;
+                uploads.mark_changed();
                 continue;
             }
         };

@@ -26,6 +26,7 @@ use tokio::task::JoinHandle;
 use crate::fault_injection::InjectedFaults;
 use crate::peer::actor::{Actor, Command};
 use crate::peer::conn::Traffic;
+use crate::peer::downloads::Downloads;
 use crate::peer::interner::Interner;
 use crate::peer::observer::{Observer as _, Observers, PeerEndpoint};
 use crate::peer::state::{Identity, PersistedState};
@@ -40,6 +41,7 @@ mod confidential;
 pub mod conn;
 mod delivery;
 mod dialling;
+mod downloads;
 pub mod event_publisher;
 pub mod interner;
 pub mod known_files;
@@ -256,13 +258,23 @@ pub async fn spawn_reporting(
     }
     let faults = config.faults.clone();
     let is_origin = config.transfer.as_ref().is_some_and(|transfer| transfer.rules.follow == Follow::Origin);
-    let served = status.fleet.as_ref().filter(|_| is_origin).map(Fleet::candidates);
-    let candidates = served.or_else(|| status.deployments.as_ref().map(ExportResults::candidates));
+    let own_fleet = status.fleet.as_ref().filter(|_| is_origin);
+    let candidates =
+        own_fleet.map(Fleet::candidates).or_else(|| status.deployments.as_ref().map(ExportResults::candidates));
     let actor =
         Actor::with_fleet(listener, config, persisted, signatures, observers, tasks.clone(), status.fleet.clone())?;
     let credentials = actor.credentials();
-    let handle = run(Box::new(actor), candidates, tasks.clone())?;
-    let reporter = tracker.clone().map(|tracker| status::start(tracker, status, credentials, faults, &tasks));
+    let (handle, downloads) = run(Box::new(actor), tasks.clone())?;
+    if let Some(Downloads { transfer, .. }) = &downloads {
+        if let Some(entries) = candidates {
+            transfer.follow_candidates(entries, &tasks);
+        }
+        if let Some(fleet) = own_fleet {
+            transfer.serve_uploads(fleet, &tasks);
+        }
+    }
+    let reporter =
+        tracker.clone().map(|tracker| status::start(tracker, status, credentials, faults, downloads, &tasks));
     Ok(PeerHandle { reporter, tracker, ..handle })
 }
 
@@ -277,22 +289,16 @@ pub fn start(
     observers: Observers,
     tasks: Tasks,
 ) -> Result<PeerHandle, PeerError> {
-    run(Box::new(Actor::new(listener, config, persisted, observers, tasks.clone())?), None, tasks)
+    run(Box::new(Actor::new(listener, config, persisted, observers, tasks.clone())?), tasks).map(|(handle, _)| handle)
 }
 
 /// Takes a box because a future reserves space for every move of the actor: four times 4 KiB.
-fn run(
-    mut actor: Box<Actor>,
-    candidates: Option<watch::Receiver<Vec<Arc<FileUpdate>>>>,
-    tasks: Tasks,
-) -> Result<PeerHandle, PeerError> {
+fn run(mut actor: Box<Actor>, tasks: Tasks) -> Result<(PeerHandle, Option<Downloads>), PeerError> {
     let (commands, inbox) = mpsc::channel(COMMAND_QUEUE);
     let stored = actor.watch_journal();
     let transfer = actor.begin_transfers()?;
-    if let Some((transfer, entries)) = actor.transfer().zip(candidates) {
-        transfer.follow_candidates(entries, &tasks);
-    }
+    let downloads = actor.downloads();
     let PeerEndpoint { peer: id, addr, bound: _ } = actor.place();
     let actor = tasks.spawn(actor.run(inbox));
-    Ok(PeerHandle { id, addr, commands, tasks, actor, transfer, reporter: None, tracker: None, stored })
+    Ok((PeerHandle { id, addr, commands, tasks, actor, transfer, reporter: None, tracker: None, stored }, downloads))
 }

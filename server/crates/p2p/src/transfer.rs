@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use grapevine_base::shutdown::Tasks;
+use grapevine_fleet::Fleet;
 use grapevine_net::connection::{Connection, HELLO_TIMEOUT};
 use grapevine_net::pki::credentials::Credentials;
 use shared::ids::ClusterName;
@@ -31,9 +32,11 @@ use crate::transfer::shared_blobs::SharedBlobs;
 pub use grapevine_base::throttle;
 pub use grapevine_base::transfer_policy::{Follow, TransferPolicy};
 
-mod access;
+pub(crate) mod access;
 mod actor;
+pub(crate) mod advert;
 mod announce;
+mod arrivals;
 pub mod blob_client;
 mod blob_dir;
 mod blob_file;
@@ -61,6 +64,8 @@ pub(crate) mod unsealer;
 mod uplink;
 mod verifier;
 mod writer;
+#[doc(hidden)]
+pub mod zoning;
 
 /// Maximum incoming transfer connections per peer. Further ones are closed, and their peers try elsewhere or retry.
 /// Several times the neighbour count, to leave capacity for non-neighbours searching for a blob.
@@ -139,6 +144,12 @@ impl Transfer {
         tasks.spawn(
             tasks.token().clone().run_until_cancelled_owned(candidates::forward(entries, Arc::clone(&self.mailbox))),
         );
+    }
+
+    /// Serves the uploads that `fleet` announces as they arrive, until `tasks` is cancelled.
+    pub(crate) fn serve_uploads(&self, fleet: &Fleet, tasks: &Tasks) {
+        let forward = arrivals::forward_uploads(fleet.server(), fleet.uploads(), Arc::clone(&self.mailbox));
+        tasks.spawn(tasks.token().clone().run_until_cancelled_owned(forward));
     }
 
     /// Returns the mailbox for notifying the transfer task of file and peer changes.

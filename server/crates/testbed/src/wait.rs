@@ -45,7 +45,7 @@ pub async fn wait_for_content(path: &Path, content: impl AsRef<[u8]>) {
 }
 
 /// Blocks until `is_ready` returns true.
-pub(crate) fn wait_for(what: &str, is_ready: impl Fn() -> bool) {
+pub fn wait_for(what: &str, is_ready: impl Fn() -> bool) {
     let deadline = Instant::now() + START_LIMIT;
     while !is_ready() {
         assert!(Instant::now() < deadline, "timed out after {START_LIMIT:?} waiting for {what}");

@@ -21,6 +21,7 @@ pub(super) fn form(page: NamePage, is_open: RwSignal<bool>) -> AnyView {
     let max_parallel = RwSignal::new(initial.max_parallel);
     let max_failures = RwSignal::new(initial.max_failures);
     let soak = RwSignal::new(initial.soak);
+    let is_by_zone = RwSignal::new(initial.one_zone_at_a_time);
     let error = RwSignal::new(String::new());
     let store = move |policy: Option<Policy>| {
         let done =
@@ -36,6 +37,7 @@ pub(super) fn form(page: NamePage, is_open: RwSignal<bool>) -> AnyView {
             max_parallel: max_parallel.get_untracked(),
             max_failures: max_failures.get_untracked(),
             soak: soak.get_untracked(),
+            one_zone_at_a_time: is_by_zone.get_untracked(),
         };
         match entered.parse() {
             Ok(policy) => store(Some(policy)),
@@ -48,6 +50,15 @@ pub(super) fn form(page: NamePage, is_open: RwSignal<bool>) -> AnyView {
             {text_field("At once", "policy-parallel", max_parallel)}
             {text_field("Failures allowed", "policy-failures", max_failures)}
             {text_field("Soak in seconds", "policy-soak", soak)}
+            <label>
+                <input
+                    type="checkbox"
+                    id="policy-zones"
+                    prop:checked=move || is_by_zone.get()
+                    on:change=move |_| is_by_zone.update(|is_set| *is_set = !*is_set)
+                />
+                " One zone at a time"
+            </label>
             <button type="submit" class="primary">"Save"</button>
             <button type="button" hidden=!has_policy on:click=click(move |_| store(None))>"Clear the policy"</button>
             <p class="error" role="alert" data-testid="policy-error">{text(move || error.get())}</p>

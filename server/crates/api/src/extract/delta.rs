@@ -4,18 +4,21 @@ use axum::body::{Body, Bytes};
 use axum::http::HeaderMap;
 use futures_util::StreamExt as _;
 use grapevine_base::names::QualifiedName;
+use grapevine_fleet::uploads::Announcement;
 use grapevine_storage::blobs::writer::StagedBlob;
 use grapevine_storage::store::delta::{DeltaError, DeltaWriter};
+use grapevine_storage::store::readers::Readers;
 use shared::content::manifest::Manifest;
 use shared::content::sharing::chunks;
-use shared::ids::ContentHash;
+use shared::ids::{ContentHash, ManifestHash};
 use shared::wire::delta_upload::{Decoder, Extended, MAX_COMPRESSED_BYTES, Record, chunks_digest};
+use shared::wire::manifest::Root;
 use tokio::task::spawn_blocking;
 
-use crate::AppState;
 use crate::error::ApiError;
 use crate::extract::multipart::read_with_timeout;
 use crate::headers::content;
+use crate::{AppState, prefetch};
 
 /// Shorter literals are copied, because a slice would keep its whole network buffer in memory.
 const MIN_SHARED_BYTES: usize = 32 << 10;
@@ -23,7 +26,13 @@ const MIN_SHARED_BYTES: usize = 32 << 10;
 /// The content assembled so far.
 struct Assembly<'a> {
     state: &'a AppState,
+    name: &'a QualifiedName,
+    /// `None` if the content is not going to be published.
+    readers: Option<&'a Readers>,
     blob: DeltaWriter,
+    /// The manifest that the client has announced.
+    manifest: Option<ManifestHash>,
+    announcement: Option<Announcement>,
     /// Whether any of it is new to the server.
     has_literals: bool,
     is_started: bool,
@@ -38,17 +47,28 @@ enum End {
 }
 
 /// Stages the content that the body describes, and verifies it against the end record. To keep an interrupted upload,
-/// the caller must outlive the connection.
+/// the caller must outlive the connection. With `readers`, machines may prefetch the content.
 pub(crate) async fn receive(
     state: &AppState,
     name: &QualifiedName,
+    readers: Option<&Readers>,
     headers: &HeaderMap,
     body: Body,
-) -> Result<StagedBlob, ApiError> {
+) -> Result<(StagedBlob, Option<Announcement>), ApiError> {
     let blob = state.store.receive_delta(name, state.config.max_upload_bytes).await?;
-    let mut assembly = Assembly { state, blob, has_literals: false, is_started: false, end: None };
+    let mut assembly = Assembly {
+        state,
+        name,
+        readers,
+        blob,
+        manifest: None,
+        announcement: None,
+        has_literals: false,
+        is_started: false,
+        end: None,
+    };
     let read = assembly.read(headers, body).await;
-    let Assembly { blob, has_literals, .. } = assembly;
+    let Assembly { blob, manifest, announcement, has_literals, .. } = assembly;
     if let Err(error @ (ApiError::BrokenBody(_) | ApiError::TooSlow)) = read {
         // An attempt that has only repeated known chunks must not replace the one that supplied them.
         if has_literals {
@@ -63,7 +83,13 @@ pub(crate) async fn receive(
     let expected = read?;
     // A client that has read all of its content also repairs the server's copy.
     let staged = blob.finish(matches!(expected, End::Chunks(_))).await?;
-    if expected.describes(&staged) { Ok(staged) } else { Err(ApiError::DigestMismatch("the hash in the end record")) }
+    if !expected.describes(&staged) {
+        return Err(ApiError::DigestMismatch("the hash in the end record"));
+    }
+    if manifest.is_some_and(|manifest| manifest != staged.manifest.name) {
+        return Err(ApiError::DigestMismatch("the manifest record"));
+    }
+    Ok((staged, announcement))
 }
 
 impl End {
@@ -109,6 +135,7 @@ impl Assembly<'_> {
             Extended::Basic(Record::Size(bytes)) => {
                 self.state.store.admit(bytes.saturating_sub(self.blob.base_bytes())).await?;
             }
+            Extended::Manifest(bytes) => self.announce(&bytes).await?,
             Extended::Basic(Record::Literal(data)) => {
                 let is_short = data.len() < MIN_SHARED_BYTES;
                 self.write(if is_short { Bytes::copy_from_slice(data) } else { piece.slice_ref(data) }).await?;
@@ -118,6 +145,23 @@ impl Assembly<'_> {
             Extended::Basic(Record::End(hash)) => self.end = Some(End::Hash(hash)),
             Extended::EndOfChunks(digest) => self.end = Some(End::Chunks(digest)),
             _ => return Err(bad_request(&"the delta has an unsupported record")),
+        }
+        Ok(())
+    }
+
+    async fn announce(&mut self, bytes: &[u8]) -> Result<(), ApiError> {
+        if self.manifest.is_some() || self.blob.received_bytes() > 0 {
+            return Err(bad_request(&"the manifest record must precede the content, and only once"));
+        }
+        let manifest = Manifest::root_of(bytes).and_then(|root| Manifest::from_bytes(Root::name(root), bytes));
+        let manifest = manifest.ok_or_else(|| bad_request(&"the manifest record is malformed"))?;
+        let bytes_max = self.state.config.max_upload_bytes;
+        if manifest.size_bytes() > bytes_max {
+            return Err(ApiError::TooLarge(bytes_max));
+        }
+        self.manifest = Some(manifest.name());
+        if let Some(readers) = self.readers {
+            self.announcement = prefetch::announce(self.state, self.name, readers, manifest, &mut self.blob).await?;
         }
         Ok(())
     }

@@ -111,6 +111,8 @@ families! {
         "Bytes received on transfer connections, without TLS overhead.";
     SENT_BYTES: Counter "grapevine_transfer_sent_bytes_total" [] PEERS
         "Bytes sent on transfer connections, without TLS overhead.";
+    CROSS_ZONE_BYTES: Counter "grapevine_transfer_cross_zone_bytes_total" ["direction"] PEERS
+        "File content sent to or received from peers in other zones, after compression.";
     SOURCES_DROPPED: Counter "grapevine_transfer_sources_dropped_total" [] PEERS
         "Peers dropped as download sources, for example after sending corrupt data.";
     PEER_FILES: Gauge "grapevine_peer_files" ["state"] STANDALONE_PEERS

@@ -2,10 +2,11 @@
 
 use grapevine_p2p::peer::totals::PeerTotals;
 use grapevine_p2p::transfer::TransferPolicy;
+use grapevine_p2p::transfer::zoning::Zoning;
 
 use crate::metrics::{Snapshot, families};
 
-pub(crate) fn collect(totals: &PeerTotals, policy: &TransferPolicy, out: &mut Snapshot) {
+pub(crate) fn collect(totals: &PeerTotals, policy: &TransferPolicy, zoning: &Zoning, out: &mut Snapshot) {
     let totals = totals.read();
     out.add(&families::NEIGHBOURS, &[], totals.neighbours);
     out.add(&families::UPDATES_APPLIED, &[], totals.applied);
@@ -22,4 +23,6 @@ pub(crate) fn collect(totals: &PeerTotals, policy: &TransferPolicy, out: &mut Sn
     out.add(&families::SOURCES_DROPPED, &[], totals.sources_dropped);
     out.add(&families::RECEIVED_BYTES, &[], policy.down.transferred_bytes());
     out.add(&families::SENT_BYTES, &[], policy.up.transferred_bytes());
+    out.add(&families::CROSS_ZONE_BYTES, &["received"], zoning.received_bytes());
+    out.add(&families::CROSS_ZONE_BYTES, &["sent"], zoning.sent_bytes());
 }

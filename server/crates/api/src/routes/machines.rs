@@ -142,7 +142,7 @@ fn matches(machine: &MachineOut, search: &str) -> bool {
         || (search.len() >= MIN_ID_PREFIX && machine.id.to_string().starts_with(search))
 }
 
-/// Adds the disks and labels. Removes condition details, which can name any file, unless the caller may see all files.
+/// Adds the disks, labels and zone. Removes condition details, which can name any file, unless the caller may see all files.
 fn describe(state: &AppState, mut machine: MachineOut, identity: Option<&SignedIn>) -> MachineDetailsOut {
     if !sees_all_files(identity) {
         machine.conditions.iter_mut().for_each(|condition| condition.detail.clear());
@@ -150,6 +150,7 @@ fn describe(state: &AppState, mut machine: MachineOut, identity: Option<&SignedI
     MachineDetailsOut {
         disks: state.swarm.fleet().disks(machine.id),
         labels: state.swarm.fleet().labels(machine.id),
+        zone: state.swarm.fleet().zone(machine.id),
         machine,
     }
 }

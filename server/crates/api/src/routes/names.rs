@@ -1,7 +1,5 @@
 //! Routes to publish, download, list and delete the caller's files by name.
 
-use std::time::Duration;
-
 use axum::Json;
 use axum::body::Body;
 use axum::extract::rejection::QueryRejection;
@@ -11,6 +9,7 @@ use axum::http::{HeaderMap, Response, StatusCode, header};
 use axum::response::IntoResponse as _;
 use grapevine_base::names::QualifiedName;
 use grapevine_base::unicode::nfc;
+use grapevine_fleet::uploads::Announcement;
 use grapevine_storage::blobs::writer::{StagedBlob, UNCOMPUTED_SHA256};
 use grapevine_storage::store::NewContent;
 use grapevine_storage::store::error::StoreError;
@@ -43,10 +42,6 @@ use crate::routes::diffs;
 use crate::routes::download::{VersionQuery, download_file};
 use crate::routes::files::{describe_latest, insert_header, respond_staged, run_to_completion, subject};
 use crate::{AppState, etag, staging};
-
-/// For this long after the server starts, publishing waits for the machines to reconnect. They may know names and
-/// versions that a restored catalogue lacks.
-const STARTUP_WINDOW: Duration = Duration::from_secs(10);
 
 /// Query parameters for publishing.
 #[derive(Debug, Deserialize, IntoParams)]
@@ -148,10 +143,10 @@ async fn receive_and_publish(
     let note = publisher.note(message.as_deref())?;
     let supersedes = supersedes.as_deref().map(str::parse).transpose()?;
     let declared = raw::media_type(&headers)?;
-    let received = if declared.eq_ignore_ascii_case(delta_upload::MEDIA_TYPE) {
-        delta::receive(&state, &name, &headers, body).await?
+    let (received, announcement) = if declared.eq_ignore_ascii_case(delta_upload::MEDIA_TYPE) {
+        delta::receive(&state, &name, (!dry_run).then_some(&readers), &headers, body).await?
     } else {
-        raw::receive(&state, &headers, body).await?
+        (raw::receive(&state, &headers, body).await?, None)
     };
     // The latest version was validated when it was published.
     let is_repeat = allow_empty && is_latest_directory(&state, &name, &received).await;
@@ -182,7 +177,9 @@ async fn receive_and_publish(
         supersedes,
         readers,
     };
-    commit(&state, target, new, note).await
+    let response = commit(&state, target, new, note).await?;
+    announcement.into_iter().for_each(Announcement::committed);
+    Ok(response)
 }
 
 /// Publishes content or begins its staged rollout. Must not be cancelled.
@@ -195,9 +192,13 @@ pub(crate) async fn commit(
     let Target { name, precondition, may_create, is_immediate, supersedes, readers } = target;
     prepare_change(state).await;
     let file = state.store.named(name.clone()).await.ok().map(|file| file.id);
-    let intent =
-        Intent { staging: staging::mode(state, name.key(), file.as_ref(), is_immediate), note, supersedes, readers };
-    match state.store.publish_staged(name, precondition, may_create, new, intent).await.map_err(ApiError::from) {
+    let staging = staging::mode(state, name.key(), file.as_ref(), is_immediate);
+    let intent = Intent { staging, note, supersedes, readers: readers.clone() };
+    let publication = state.store.publish_staged(name.clone(), precondition, may_create, new, intent).await;
+    if let Readers::Set(labels) | Readers::Exactly(labels) | Readers::Within(labels) = &readers {
+        state.swarm.fleet().restrict_uploads(&name, labels);
+    }
+    match publication.map_err(ApiError::from) {
         Ok(Publication::Version(published)) => Ok(respond(state, &published, is_immediate).await),
         Ok(Publication::Candidate(rollout, file)) => Ok(respond_staged(state, &rollout, &file)),
         Ok(Publication::Refused) => Err(staging::refusal()),
@@ -225,7 +226,7 @@ async fn check_confidentiality(state: &AppState, readers: &Readers) -> Result<()
 
 /// Waits until the catalogue has what the machines have reported: newer versions, and live ones that must not be pruned.
 pub(crate) async fn prepare_change(state: &AppState) {
-    state.swarm.fleet().wait_for_reconnection(STARTUP_WINDOW).await;
+    state.swarm.fleet().wait_for_reconnection(staging::STARTUP_WINDOW).await;
     state.swarm.fleet().record_deployments().await;
 }
 
@@ -276,7 +277,8 @@ pub(crate) async fn respond(
     params(("name" = String, Path, description = "The name, which may contain slashes")),
     responses(
         (status = 200, description = "The hashes", body = Vec<u8>, content_type = "application/octet-stream",
-            headers(("x-delta-extended" = String, description = "`1`: a delta may contain records of types 4 and 5"))),
+            headers(("x-delta-extended" = String, description = "`1`: a delta may contain records of types 4 and 5"),
+            ("x-delta-prefetch" = String, description = "`1`: machines would prefetch a delta with a record of type 6"))),
         (status = 401, description = "Authentication required"),
         (status = 422, description = "The name is invalid"),
     ))]
@@ -285,10 +287,12 @@ pub(crate) async fn list_chunks(
     Caller(user): Caller,
     Path(name): Path<String>,
 ) -> Result<Response<Body>, ApiError> {
-    let known = state.store.known_chunks(&qualify(user, &name)?).await?;
+    let name = qualify(user, &name)?;
+    let known = state.store.known_chunks(&name).await?;
+    let prefetch = state.swarm.fleet().would_prefetch(&name).then_some([(delta_upload::PREFETCH_HEADER, "1")]);
     let mut hashes: Vec<_> = known.hashes().map(|hash| hash.0).collect();
     hashes.sort_unstable();
-    Ok(([(delta_upload::EXTENDED_HEADER, "1")], hashes.into_flattened()).into_response())
+    Ok(([(delta_upload::EXTENDED_HEADER, "1")], prefetch, hashes.into_flattened()).into_response())
 }
 
 /// Download a file by name

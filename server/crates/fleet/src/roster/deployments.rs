@@ -37,13 +37,14 @@ impl Roster {
     pub(crate) fn set_details(
         &mut self,
         ticket: Ticket,
-        Details { live, disks }: Details,
+        Details { live, disks, zone }: Details,
         requests: &mpsc::Sender<FromServer>,
     ) -> Result<(), Refusal> {
         let machine = self.machines.get_mut(&ticket.peer).ok_or(Refusal::Replaced)?;
         let open = machine.connection.as_mut().filter(|open| open.number == ticket.number).ok_or(Refusal::Replaced)?;
         open.requests = Some(requests.clone());
         machine.disks = disks;
+        machine.zone = zone;
         let mut now: BTreeMap<FileId, BTreeSet<Version>> = BTreeMap::new();
         for LiveRelease { file, version } in live {
             now.entry(file).or_default().insert(version);

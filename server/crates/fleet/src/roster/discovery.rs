@@ -6,6 +6,7 @@ use std::time::Duration;
 use grapevine_net::pki::member_registry::EnrolledPeer;
 use shared::gossip::census::short_id;
 use shared::ids::PeerId;
+use shared::wire::advert::Advert;
 use shared::wire::census::Record;
 use shared::wire::fleet::MachineState;
 use shared::wire::roster::MachineSource;
@@ -53,7 +54,7 @@ impl Roster {
         let kept = machine.is_online().then_some(machine.info.addr);
         let addr = self.neighbours.get(&id).copied().or(kept).unwrap_or(record.addr);
         self.names_changed |= machine.info.addr != addr;
-        let version = record.version.to_string();
+        let version = Advert::split(&record.version).0.to_owned();
         machine.set_info(MachineInfo { version, addr, neighbours, patterns: None, ..machine.info.clone() });
         // A legacy peer is permanent unless a probe shows that it has no data directory.
         machine.info.ephemeral &= !(is_legacy && machine.info.stores_content);

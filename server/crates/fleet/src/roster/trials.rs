@@ -51,7 +51,8 @@ impl Roster {
             let trials = machine.trials()?;
             let report = file.and_then(|file| trials.reports.get(file)).filter(|(id, _)| Some(*id) == rollout);
             let progress = report.map(|(_, progress)| progress.clone());
-            Some(Observation { name: machine.name.clone(), is_canary: trials.canary_for.contains(&key), progress })
+            let is_canary = trials.canary_for.contains(&key);
+            Some(Observation { name: machine.name.clone(), is_canary, zone: machine.zone.clone(), progress })
         };
         let online = deploying().filter_map(|(id, machine)| Some((*id, observe(machine)?))).collect();
         Observations { deploying: deploying().count(), online }

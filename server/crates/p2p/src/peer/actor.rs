@@ -27,7 +27,6 @@ use shared::wire::json_lines::Line;
 use shared::wire::peer::PeerMessage;
 use shared::wire::revocations::RevocationList;
 use shared::wire::signed::SignedUpdate;
-use shared::wire::status::SERVER_SUFFIX;
 use shared::wire::update::FileUpdate;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
@@ -37,13 +36,13 @@ use tracing::{error, warn};
 pub use crate::peer::actor::commands::Command;
 use crate::peer::confidential::{self, Confidential};
 use crate::peer::conn::{Conn, ConnContext, ConnEvent};
+use crate::peer::downloads::{self, Downloads};
 use crate::peer::listener::{PeerAcceptor, PendingConnection};
 use crate::peer::observer::{Observer as _, Observers, PeerEndpoint};
 use crate::peer::send_buffers::SendBuffers;
 use crate::peer::state::{Change, Journal, PersistedState, Record};
 use crate::peer::{PeerConfig, PeerError, dialling};
 use crate::transfer::events::{Listeners, Reporter};
-use crate::transfer::unsealer::Unsealer;
 use crate::transfer::{Transfer, candidates};
 
 mod commands;
@@ -157,12 +156,13 @@ impl Actor {
             durable: persisted.journal.is_some(),
             content: config.transfer.is_some(),
             began_ms: clock::now_ms(),
-            version: [env!("CARGO_PKG_VERSION"), if is_origin { SERVER_SUFFIX } else { "" }].concat(),
+            version: downloads::advert(&config, fleet.is_some()).tag(env!("CARGO_PKG_VERSION"), is_origin),
         };
         let gossip = Config { cluster: config.cluster.name().clone(), ..config.gossip.clone() };
         let original = gossip.original && !me.uses_tls();
         let node = Node::new(identity, gossip, persisted.catalogue, getrandom::u64()?, Instant::START);
         let node = if me.uses_tls() { node.with_signatures(signatures) } else { node };
+        let node = if config.transfer.is_some() { node.with_prompt_record() } else { node };
         let (events, inbox) = mpsc::channel(EVENT_QUEUE);
         let (open, drained) = mpsc::channel(1);
         let started_at = tokio::time::Instant::now();
@@ -228,8 +228,8 @@ impl Actor {
         Ok(Some(end))
     }
 
-    pub(super) fn transfer(&self) -> Option<Transfer> {
-        self.context.transfer.clone()
+    pub(super) fn downloads(&self) -> Option<Downloads> {
+        Some(Downloads { transfer: self.context.transfer.clone()?, unsealer: Arc::clone(&self.confidential.unsealer) })
     }
 
     /// Watches the last persisted sequence number. `None` without a journal.
@@ -515,7 +515,7 @@ impl Actor {
             self.save_addrs_at.get_or_insert_with(|| tokio::time::Instant::now() + SAVE_ADDRS_DELAY);
         }
         if let Some(transfer) = &self.context.transfer {
-            notify_transfers(transfer, &self.confidential.unsealer, &self.node, event);
+            downloads::notify(transfer, &self.confidential.unsealer, &self.node, event);
         }
         if let NodeEvent::Applied { update, files } = event
             && let Some(update) = self.confidential.apply(update)
@@ -581,20 +581,6 @@ impl Actor {
 /// Whether an update adds or removes a blob. Injected updates do neither.
 fn has_content(update: &FileUpdate) -> bool {
     update.manifest.is_some() || update.deleted || update.owner.is_some()
-}
-
-/// Forwards membership changes to the transfer task, which uses them to find blob sources.
-fn notify_transfers(transfer: &Transfer, unsealer: &Unsealer, node: &Node, event: &NodeEvent) {
-    let (peer, addr, is_neighbour) = match event {
-        // Behind a forwarded port, the dialled address works and the advertised one may not.
-        NodeEvent::NeighbourUp { peer, addr, content: true } => (*peer, node.dialled_addr(*peer).or(Some(*addr)), true),
-        NodeEvent::NeighbourDown { peer, .. } => (*peer, None, true),
-        NodeEvent::Recorded { record } => (record.peer, (!record.left).then_some(record.addr), false),
-        NodeEvent::Unrecorded { peer } => (*peer, None, false),
-        _ => return,
-    };
-    unsealer.set_address(peer, addr, is_neighbour);
-    if is_neighbour { transfer.news().neighbour(peer, addr) } else { transfer.news().told(peer, addr) }
 }
 
 async fn accept(

@@ -4,10 +4,9 @@
 //! first without content. If the machine is a reader and wants the name, the content follows once the record is opened.
 
 use std::collections::BTreeMap;
-use std::fs::{self, Permissions};
+use std::fs;
 use std::future::pending;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use grapevine_base::private_file;
@@ -26,6 +25,7 @@ use tracing::warn;
 
 use crate::peer::PeerConfig;
 use crate::peer::observer::{Observer as _, Observers, PeerEndpoint, Restriction};
+use crate::transfer::access::close_to_others;
 use crate::transfer::unsealer::{Opened, Unsealer};
 use crate::transfer::{Follow, Transfer};
 
@@ -265,14 +265,6 @@ impl Confidential {
             let encode = |it: &Entry| Some([it.restriction.seal.digest.0.to_vec(), it.opening?.encode()].concat());
             bytes.send_replace(self.files.values().filter_map(encode).flatten().collect());
         }
-    }
-}
-
-/// A data directory that the operator created may be open to every user. Blocks briefly.
-fn close_to_others(blob_dir: &Path) {
-    let close = || fs::set_permissions(blob_dir, Permissions::from_mode(fs::metadata(blob_dir)?.mode() & 0o7770));
-    if let Err(error) = fs::create_dir_all(blob_dir).and_then(|()| close()) {
-        warn!(%error, "failed to close {} to other users, who may read confidential names", blob_dir.display());
     }
 }
 

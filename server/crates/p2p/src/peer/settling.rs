@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use crate::peer::PeerHandle;
 use crate::peer::actor::Command;
 use crate::peer::status::tracker::Tracker;
+use crate::transfer::zoning::Zoning;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -77,6 +78,11 @@ impl PeerStatus {
     #[doc(hidden)]
     pub fn deploy_conditions(&self) -> Vec<DeployCondition> {
         self.0.as_ref().map(|tracker| tracker.deploy_conditions()).unwrap_or_default()
+    }
+
+    #[doc(hidden)]
+    pub fn zoning(&self) -> Arc<Zoning> {
+        self.0.as_ref().map(|tracker| Arc::clone(&tracker.zoning)).unwrap_or_default()
     }
 
     /// Measures the file systems that hold releases. Blocking.

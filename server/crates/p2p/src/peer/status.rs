@@ -16,6 +16,7 @@ use grapevine_net::pki::credentials::Credentials;
 use tokio::task::JoinHandle;
 
 use crate::fault_injection::InjectedFaults;
+use crate::peer::downloads::Downloads;
 use crate::peer::status::sender::Sender;
 use crate::peer::status::tracker::Tracker;
 
@@ -44,9 +45,11 @@ pub(crate) fn start(
     config: StatusConfig,
     credentials: Credentials,
     faults: InjectedFaults,
+    downloads: Option<Downloads>,
     tasks: &Tasks,
 ) -> JoinHandle<()> {
-    let (sender, token) = (Sender { tracker, credentials, faults }, tasks.token().clone());
+    let sender = Sender { tracker, credentials, faults, downloads };
+    let token = tasks.token().clone();
     // Connect before returning, so that a started peer is always in its server's roster.
     let local = config.fleet.as_ref().map(|fleet| sender.clone().report_locally(fleet.clone()));
     let remote = servers::report(sender, config.servers, config.fleet.as_ref().map(Fleet::server));

@@ -1,12 +1,16 @@
 //! Decides which blobs and openings the other end of a transfer connection may know of.
 
 use std::collections::BTreeMap;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::Path;
 
 use grapevine_net::pki::clearance::Clearance;
 use parking_lot::Mutex;
 use shared::ids::ManifestHash;
 use shared::wire::labels::Labels;
 use shared::wire::seal::{Opening, Seal};
+use tracing::warn;
 
 #[derive(Debug, Default)]
 pub(crate) struct Access {
@@ -41,5 +45,13 @@ impl Access {
             Some(opening) => openings.insert(seal.digest, (seal.readers.clone(), opening)),
             None => openings.remove(&seal.digest),
         };
+    }
+}
+
+/// A data directory that the operator created may be open to every user. Blocks briefly.
+pub(crate) fn close_to_others(blob_dir: &Path) {
+    let close = || fs::set_permissions(blob_dir, Permissions::from_mode(fs::metadata(blob_dir)?.mode() & 0o7770));
+    if let Err(error) = fs::create_dir_all(blob_dir).and_then(|()| close()) {
+        warn!(%error, "failed to close {} to other users, who may read confidential names", blob_dir.display());
     }
 }

@@ -11,12 +11,14 @@ use grapevine_net::pki::credentials::Credentials;
 use grapevine_storage::blobs::damage::Inode;
 use shared::content::fetch::Fetcher;
 use shared::content::io::{Input, Output, RequestId, SourceId, State};
+use shared::content::swarm::Directory;
 use shared::ids::{FileId, ManifestHash, PeerId};
 use shared::rng::Rng;
 use shared::time::Instant;
 use shared::wire::content::{ContentHello, ContentMessage, Held, Run};
 use shared::wire::labels::Labels;
 use shared::wire::update::FileUpdate;
+use shared::wire::zone::ZoneId;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::task::coop::consume_budget;
@@ -27,6 +29,8 @@ use crate::fault_injection::InjectedFaults;
 use crate::transfer::access::Access;
 use crate::transfer::actor::connections::is_excluded;
 use crate::transfer::actor::downloads::JobResult;
+use crate::transfer::actor::planning::Schedule;
+use crate::transfer::actor::prefetch::Prefetches;
 use crate::transfer::actor::reachability::Reachability;
 use crate::transfer::announce::{self, Announcer};
 use crate::transfer::blob_dir::BlobDir;
@@ -38,13 +42,15 @@ use crate::transfer::inventory::BlobInventory;
 use crate::transfer::mailbox::{Mailbox, PendingChanges};
 use crate::transfer::session::{Event, Link};
 use crate::transfer::space_budget::SpaceBudget;
-use crate::transfer::{Follow, MAX_INBOUND_CONNECTIONS, TransferConfig, TransferPolicy};
+use crate::transfer::{Follow, MAX_INBOUND_CONNECTIONS, TransferConfig, TransferPolicy, advert};
 
 mod cache;
 mod connections;
 mod corruption;
 mod downloads;
 mod maintenance;
+mod planning;
+mod prefetch;
 mod reachability;
 mod removal;
 mod reports;
@@ -84,6 +90,11 @@ pub(super) struct Actor {
     readers: BTreeMap<FileId, Labels>,
     inventory: Arc<BlobInventory>,
     contacts: Contacts,
+    directory: Directory,
+    /// The zone within which downloads prefer to stay.
+    zone: Option<ZoneId>,
+    schedule: Schedule,
+    prefetches: Prefetches,
     reachability: Reachability,
     links: BTreeMap<SourceId, Link>,
     inbound_permits: Arc<Semaphore>,
@@ -141,9 +152,13 @@ impl Actor {
         tasks: Tasks,
     ) -> Self {
         let (events, inbox) = mpsc::channel(EVENT_QUEUE);
-        let (me, now) = (hello.peer, tokio::time::Instant::now());
+        let me = hello.peer;
+        let now = tokio::time::Instant::now();
         config.depot.uplink.register(me, config.rules.follow == Follow::Origin);
         let fetcher = Fetcher::new(me, seed, Instant::START).with_rate_limit(config.rules.down.limit());
+        let zone = config.depot.zoning().id();
+        let fetcher = if zone.is_some() { fetcher.in_zone() } else { fetcher };
+        let directory = Directory::new(me, advert::describe(&config.rules, zone, &Labels::default()));
         let inventory = Arc::new(BlobInventory::new(BlobDir::new(config.dir, config.depot)));
         let (up, down) = (Arc::clone(&config.rules.up), Arc::clone(&config.rules.down));
         let (token, known) = (tasks.token().clone(), Arc::clone(&inventory));
@@ -165,6 +180,10 @@ impl Actor {
             readers: BTreeMap::new(),
             inventory,
             contacts: Contacts::default(),
+            directory,
+            zone,
+            schedule: Schedule::default(),
+            prefetches: Prefetches::default(),
             reachability: Reachability::default(),
             links: BTreeMap::new(),
             inbound_permits: Arc::new(Semaphore::new(MAX_INBOUND_CONNECTIONS)),
@@ -207,6 +226,7 @@ impl Actor {
     pub(super) async fn run(mut self, known: Vec<Arc<FileUpdate>>) {
         let token = self.tasks.token().clone();
         token.run_until_cancelled(self.work(known)).await;
+        self.cancel_prefetches();
         while self.jobs.join_next().await.is_some() {}
         self.inventory.blob_dir.shared_blobs.uplink.unregister(self.me);
     }
@@ -248,7 +268,7 @@ impl Actor {
         } else {
             self.contacts.next_due(|peer| is_excluded(&self.links, &self.fetcher, peer))
         };
-        let due = [fetcher, waiting, dial, self.announcer.next_due(), self.progress.next_due()];
+        let due = [fetcher, waiting, dial, self.schedule.due_at, self.announcer.next_due(), self.progress.next_due()];
         due.into_iter().flatten().chain([self.maintenance_at]).min().unwrap_or(self.maintenance_at)
     }
 
@@ -262,6 +282,8 @@ impl Actor {
                 self.dial(peer, addr);
             }
         }
+        self.yield_prefetched_space();
+        self.plan_if_due(now);
         for (source, message) in self.announcer.due(now) {
             self.send(source, message);
         }
@@ -297,8 +319,15 @@ impl Actor {
         for (peer, addr) in changes.neighbours {
             self.on_neighbour_changed(peer, addr);
         }
-        for (peer, addr) in changes.others {
-            self.contacts.set_other(peer, addr);
+        for (peer, record) in changes.others {
+            self.contacts.set_other(peer, record.map(|(addr, _)| addr));
+            match record {
+                Some((_, advert)) => self.directory.insert(peer, advert),
+                None => self.directory.remove(peer),
+            }
+        }
+        for (peer, addr) in changes.routes {
+            self.contacts.set_route(peer, addr);
         }
         for connection in changes.connections {
             let Ok(permit) = Arc::clone(&self.inbound_permits).try_acquire_owned() else { continue };
@@ -316,7 +345,11 @@ impl Actor {
             self.readers.remove(file);
             self.restrict_blobs_of(file);
         }
+        for (server, uploads) in changes.uploads {
+            self.set_uploads(server, uploads);
+        }
         self.report_already_stored();
+        self.request_plan();
     }
 
     fn handle_events(&mut self, event: Event) {
@@ -332,7 +365,9 @@ impl Actor {
             Event::Up { source, link } => self.on_connected(source, link),
             Event::DialFailed { peer, reason } => {
                 debug!(%peer, reason, "failed to open a transfer connection");
-                self.contacts.lost(peer, reason, &mut self.rng);
+                self.contacts.dial_failed(peer, reason, &mut self.rng);
+                self.schedule.dial_failed();
+                self.request_plan();
             }
             Event::Message { source, message } => self.handle_message(source, message),
             Event::Received { source, request, bytes, chunk } => {
@@ -354,6 +389,7 @@ impl Actor {
                 }
                 self.feed(Input::Chunk { source, request, chunk: received.number, is_right: received.is_valid });
             }
+            Event::Arrived { blob, runs } => self.on_arrived(blob, runs),
             Event::DiskFailed { manifest, error } => self.disk_failed(manifest, &error),
             Event::Down { source, reason } => {
                 if let Some(link) = self.links.remove(&source) {
@@ -361,6 +397,7 @@ impl Actor {
                     self.contacts.lost(link.peer, explain(&reason), &mut self.rng);
                     self.announcer.closed(source);
                     self.feed(Input::SourceDown { source });
+                    self.request_plan();
                 }
             }
         }
@@ -411,6 +448,9 @@ impl Actor {
     }
 
     fn on_interest(&mut self, source: SourceId, manifest: ManifestHash) {
+        if self.links.get_mut(&source).is_some_and(|link| std::mem::take(&mut link.is_passive)) {
+            self.request_plan();
+        }
         self.check_cached(manifest);
         if !self.announcer.subscribe(source, manifest) {
             return self.close(source, "too many interests");
@@ -434,11 +474,16 @@ impl Actor {
 
     /// Passes an input to the fetcher and executes its outputs.
     fn feed(&mut self, input: Input) {
+        self.drive(|fetcher, now| fetcher.handle(now, input));
+    }
+
+    /// Calls the fetcher and executes its outputs.
+    fn drive(&mut self, call: impl FnOnce(&mut Fetcher, Instant)) {
         self.discount_suspension(tokio::time::Instant::now());
-        let mut first = Some(input);
+        let now = self.clock();
+        call(&mut self.fetcher, now);
         let mut inputs = Vec::new();
-        while let Some(input) = first.take().or_else(|| inputs.pop()) {
-            self.fetcher.handle(self.clock(), input);
+        loop {
             while let Some(output) = self.fetcher.poll_output() {
                 match output {
                     // Stands in for the answer of a peer that lacks the blob.
@@ -448,6 +493,8 @@ impl Actor {
                     output => self.execute(output),
                 }
             }
+            let Some(input) = inputs.pop() else { return };
+            self.fetcher.handle(self.clock(), input);
         }
     }
 
@@ -484,6 +531,9 @@ impl Actor {
 
     fn on_state_changed(&mut self, manifest: ManifestHash, state: State) {
         let now = tokio::time::Instant::now();
+        if state == State::Fetching {
+            self.request_plan();
+        }
         let reason = match state {
             State::Waiting | State::Checking | State::Fetching => None,
             State::NoRoom => Some(NO_SPACE.to_owned()),

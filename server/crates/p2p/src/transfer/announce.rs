@@ -51,6 +51,10 @@ impl Announcer {
         self.interested.get(&source).is_some_and(|interests| !interests.is_empty())
     }
 
+    pub(super) fn is_subscribed(&self, source: SourceId, manifest: ManifestHash) -> bool {
+        self.interested.get(&source).is_some_and(|interests| interests.contains_key(&manifest))
+    }
+
     pub(super) fn has_subscribers(&self, manifest: ManifestHash) -> bool {
         self.interested.values().any(|interests| interests.contains_key(&manifest))
     }

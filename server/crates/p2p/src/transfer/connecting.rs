@@ -13,6 +13,7 @@ use shared::content::io::SourceId;
 use shared::ids::PeerId;
 use shared::wire::content::frame::encode;
 use shared::wire::content::{ACCEPTS_ZSTD, ContentHello, ContentMessage, FIRST_BYTE, IS_STORE};
+use shared::wire::zone::ZoneId;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -28,6 +29,7 @@ use crate::transfer::responder::{OpenRequests, RESPONSE_QUEUE, Responder};
 use crate::transfer::session::{Event, Link, LinkError, OUTGOING_QUEUE, SentRequests};
 use crate::transfer::throttle::Throttle;
 use crate::transfer::writer::Writer;
+use crate::transfer::zoning::Meter;
 
 #[derive(Debug, Clone)]
 pub(super) struct Context {
@@ -86,9 +88,11 @@ impl Context {
 
     /// Returns the features to announce to `peer`. Compression would only cost time within one process.
     fn features(&self, peer: PeerId) -> ContentMessage {
-        let uplink = &self.inventory.blob_dir.shared_blobs.uplink;
+        let shared = &self.inventory.blob_dir.shared_blobs;
+        let uplink = &shared.uplink;
         let zstd = if uplink.is_local(peer) { 0 } else { ACCEPTS_ZSTD };
-        ContentMessage::Features { bits: zstd | if uplink.is_store_for(self.hello.peer, peer) { IS_STORE } else { 0 } }
+        let store = if uplink.is_store_for(self.hello.peer, peer) { IS_STORE } else { 0 };
+        ContentMessage::Features { bits: zstd | store | ZoneId::to_bits(shared.zoning().id()) }
     }
 
     /// Runs a connection after its handshake.
@@ -103,6 +107,7 @@ impl Context {
         let (responses, response_queue) = mpsc::channel(RESPONSE_QUEUE);
         let (open, sent_requests) = (Arc::new(OpenRequests::default()), Arc::new(SentRequests::default()));
         let accepts_zstd = Arc::default();
+        let meter = Arc::new(Meter::new(self.inventory.blob_dir.shared_blobs.zoning()));
         let reader = Reader {
             source,
             incoming,
@@ -112,6 +117,7 @@ impl Context {
                 inventory: Arc::clone(&self.inventory),
                 access: Arc::clone(&self.access),
                 clearance: bulk.clearance(),
+                meter: Arc::clone(&meter),
                 credentials: self.credentials.clone(),
                 responses,
                 open: Arc::clone(&open),
@@ -131,6 +137,8 @@ impl Context {
             opened_at: Instant::now(),
             liveness: Liveness::default(),
             features: Some(self.features(peer)),
+            remote_features: 0,
+            is_passive: false,
         };
         if dialled.is_some() {
             link.announce_features();
@@ -147,6 +155,7 @@ impl Context {
             open,
             up: self.up,
             compression: Compression::new(accepts_zstd),
+            meter,
             out: Vec::new(),
         };
         let reason = tokio::select! {

@@ -6,14 +6,20 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use grapevine_net::connection::bulk::Detached;
+use grapevine_storage::blobs::reader::Arrival;
 use parking_lot::Mutex;
 use shared::ids::{FileId, PeerId};
+use shared::wire::advert::Advert;
 use shared::wire::labels::Labels;
+use shared::wire::prefetch::Upload;
 use shared::wire::update::FileUpdate;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 /// Maximum queued connections; further ones are closed. Matches the listener's handshake limit.
 const MAX_QUEUED_CONNECTIONS: usize = 64;
+
+/// All uploads that a server is receiving. Only its own origin peer can follow their arrival.
+pub(crate) type Uploads = Vec<(Upload, Option<watch::Receiver<Arrival>>)>;
 
 /// Coalesces changes until the transfer actor collects them.
 #[derive(Debug, Default)]
@@ -31,8 +37,11 @@ pub(super) struct PendingChanges {
     pub(super) readers: BTreeMap<FileId, Option<Labels>>,
     /// Addresses of neighbours that serve blobs. `None` marks a removal.
     pub(super) neighbours: BTreeMap<PeerId, Option<SocketAddr>>,
-    /// Addresses of peers from the census. `None` marks a removal.
-    pub(super) others: BTreeMap<PeerId, Option<SocketAddr>>,
+    /// Addresses and adverts of peers from the census. `None` marks a removal.
+    pub(super) others: BTreeMap<PeerId, Option<(SocketAddr, Option<Advert>)>>,
+    /// Addresses through which status connections have reached servers. `None` marks a removal.
+    pub(super) routes: BTreeMap<PeerId, Option<SocketAddr>>,
+    pub(super) uploads: BTreeMap<PeerId, Uploads>,
     pub(super) connections: Vec<Detached>,
 }
 
@@ -56,9 +65,23 @@ impl Mailbox {
 
     /// Posts the address of a peer from the census, or `None` if it left.
     pub fn told(&self, peer: PeerId, addr: Option<SocketAddr>) {
+        self.recorded(peer, addr.map(|addr| (addr, None)));
+    }
+
+    pub(crate) fn recorded(&self, peer: PeerId, record: Option<(SocketAddr, Option<Advert>)>) {
         self.put(|pending| {
-            pending.others.insert(peer, addr);
+            pending.others.insert(peer, record);
         });
+    }
+
+    pub(crate) fn route(&self, peer: PeerId, addr: Option<SocketAddr>) {
+        self.put(|pending| {
+            pending.routes.insert(peer, addr);
+        });
+    }
+
+    pub(crate) fn uploads(&self, server: PeerId, uploads: Uploads) {
+        self.put(|pending| drop(pending.uploads.insert(server, uploads)));
     }
 
     /// Queues an incoming connection, or closes it if the queue is full.

@@ -11,6 +11,7 @@ use shared::content::io::{RequestId, SourceId};
 use shared::content::manifest::ChunkLocation;
 use shared::ids::ChunkHash;
 use shared::wire::content::{ACCEPTS_ZSTD, ContentMessage, Run};
+use shared::wire::zone::ZoneId;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
@@ -53,6 +54,7 @@ impl Reader {
     }
 
     async fn handle_message(&mut self, message: ContentMessage) -> Result<(), LinkError> {
+        self.responder.meter.received(message.follow_bytes());
         match message {
             ContentMessage::Chunks { len_bytes, request, chunks } => {
                 match self.sent_requests.match_response(RequestId(request), chunks, len_bytes, Encoding::Plain)? {
@@ -81,6 +83,7 @@ impl Reader {
             }
             ContentMessage::Features { bits } => {
                 self.accepts_zstd.store(bits & ACCEPTS_ZSTD != 0, Ordering::Relaxed);
+                self.responder.meter.set_remote_zone(ZoneId::from_bits(bits));
                 self.emit(Event::Message { source: self.source, message }).await
             }
             ContentMessage::Unknown { len_bytes, .. } => self.incoming.skip(len_bytes).await,

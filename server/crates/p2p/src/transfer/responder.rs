@@ -20,6 +20,7 @@ use crate::transfer::access::Access;
 use crate::transfer::inventory::BlobInventory;
 use crate::transfer::local_blob::LocalBlob;
 use crate::transfer::session::LinkError;
+use crate::transfer::zoning::Meter;
 
 /// Capacity of the response queue: one response per open request, and as many refusals.
 pub(super) const RESPONSE_QUEUE: usize = 2 * MAX_OPEN_REQUESTS;
@@ -57,6 +58,7 @@ pub(super) struct Responder {
     pub(super) inventory: Arc<BlobInventory>,
     pub(super) access: Arc<Access>,
     pub(super) clearance: Clearance,
+    pub(super) meter: Arc<Meter>,
     pub(super) credentials: Credentials,
     pub(super) responses: mpsc::Sender<Response>,
     pub(super) open: Arc<OpenRequests>,
@@ -111,7 +113,7 @@ impl Responder {
                 return Err(Refusal::Lacks);
             }
             let uplink = &self.inventory.blob_dir.shared_blobs.uplink;
-            if let Err(sent) = uplink.send(self.peer, manifest, chunks, is_unsent_only) {
+            if let Err(sent) = uplink.send((self.peer, self.meter.is_nearby()), manifest, chunks, is_unsent_only) {
                 return Ok((0, Response::AlreadySent(request, sent)));
             }
             // Queued delta base checksums also count towards the limit.

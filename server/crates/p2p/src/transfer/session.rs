@@ -35,6 +35,8 @@ pub(super) enum Event {
     Message { source: SourceId, message: ContentMessage },
     /// Chunk data arrived. `chunk` is set if the data completed a chunk.
     Received { source: SourceId, request: RequestId, bytes: u32, chunk: Option<Received> },
+    /// The server's store has received more of an incomplete blob, and these chunks are verified.
+    Arrived { blob: Arc<LocalBlob>, runs: Vec<Run> },
     /// Received data could not be written to disk.
     DiskFailed { manifest: ManifestHash, error: io::Error },
     /// The connection closed.
@@ -99,6 +101,10 @@ pub(super) struct Link {
     pub(super) liveness: Liveness,
     /// This peer's features, until they are sent.
     pub(super) features: Option<ContentMessage>,
+    /// The bits of the remote peer's features.
+    pub(super) remote_features: u32,
+    /// Whether the remote peer has ignored a blob that it advertises, and has not asked for any since.
+    pub(super) is_passive: bool,
 }
 
 impl Link {

@@ -18,6 +18,7 @@ use crate::transfer::blob_file::BlobFile;
 use crate::transfer::damage_reports::DamageReports;
 use crate::transfer::uplink::Uplink;
 use crate::transfer::verifier::Verifier;
+use crate::transfer::zoning::Zoning;
 
 /// Registry of the blob directories and active downloads in this process. Clones share state.
 #[derive(Debug, Clone, Default)]
@@ -26,6 +27,7 @@ pub struct SharedBlobs {
     pub(super) damage: Arc<DamageReports>,
     pub(super) verifier: Arc<Verifier>,
     pub(super) uplink: Arc<Uplink>,
+    zoning: Arc<Zoning>,
     /// For an origin peer whose directory is only a cache, the store that fills it.
     pub(super) cache: Option<Store>,
     /// For an origin peer, the store whose blobs it serves.
@@ -48,6 +50,11 @@ impl SharedBlobs {
     /// Returns the registry for the origin peer of `store`.
     pub(crate) fn for_origin(&self, store: &Store) -> Self {
         Self { cache: store.is_shared().then(|| store.clone()), store: Some(store.clone()), ..self.clone() }
+    }
+
+    #[doc(hidden)]
+    pub fn zoning(&self) -> &Arc<Zoning> {
+        &self.zoning
     }
 
     /// Registers a directory whose blobs other peers may hard-link.

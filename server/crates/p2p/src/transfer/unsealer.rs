@@ -38,9 +38,10 @@ type Wanted = (Arc<FileUpdate>, Seal);
 #[derive(Debug, Default)]
 pub(crate) struct Unsealer {
     wanted: Mutex<BTreeMap<FileId, Wanted>>,
-    /// Addresses from the census, and those of neighbours, which take precedence.
+    /// Addresses from the census, of neighbours and of status connections. The later ones take precedence.
     census: Mutex<BTreeMap<PeerId, SocketAddr>>,
     neighbours: Mutex<BTreeMap<PeerId, SocketAddr>>,
+    routes: Mutex<BTreeMap<PeerId, SocketAddr>>,
     has_more: Notify,
     is_finished: Notify,
 }
@@ -56,11 +57,11 @@ impl Unsealer {
     }
 
     pub(crate) fn set_address(&self, peer: PeerId, addr: Option<SocketAddr>, is_neighbour: bool) {
-        let mut addresses = if is_neighbour { &self.neighbours } else { &self.census }.lock();
-        match addr {
-            Some(addr) => addresses.insert(peer, addr),
-            None => addresses.remove(&peer),
-        };
+        set(if is_neighbour { &self.neighbours } else { &self.census }, peer, addr);
+    }
+
+    pub(crate) fn set_route(&self, peer: PeerId, addr: Option<SocketAddr>) {
+        set(&self.routes, peer, addr);
     }
 
     /// Sends each wanted record's opening to `opened`, once. Never returns.
@@ -115,6 +116,7 @@ impl Unsealer {
     fn next_peers(&self, me: PeerId, unasked: &mut Vec<PeerId>, rng: &mut Rng) -> Vec<(PeerId, SocketAddr, bool)> {
         let mut addresses = self.census.lock().clone();
         addresses.extend(self.neighbours.lock().iter());
+        addresses.extend(self.routes.lock().iter());
         addresses.remove(&me);
         if unasked.is_empty() {
             unasked.extend(addresses.keys());
@@ -178,4 +180,11 @@ impl Unsealer {
             permit.send((Arc::clone(record), opening));
         }
     }
+}
+
+fn set(addresses: &Mutex<BTreeMap<PeerId, SocketAddr>>, peer: PeerId, addr: Option<SocketAddr>) {
+    match addr {
+        Some(addr) => addresses.lock().insert(peer, addr),
+        None => addresses.lock().remove(&peer),
+    };
 }

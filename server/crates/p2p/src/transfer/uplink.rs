@@ -14,8 +14,9 @@ pub(super) struct Uplink(Mutex<Inner>);
 #[derive(Debug, Default)]
 struct Inner {
     peers: BTreeSet<PeerId>,
-    /// The peer that serves the server's store, and when it started.
-    origin: Option<(PeerId, std::time::Instant)>,
+    /// The peer that serves the server's store.
+    origin: Option<PeerId>,
+    started_at: Option<std::time::Instant>,
     sent_to_remote: SentChunks,
     sent_to_local: SentChunks,
 }
@@ -25,7 +26,7 @@ impl Uplink {
         let mut inner = self.0.lock();
         inner.peers.insert(peer);
         if is_origin {
-            inner.origin = Some((peer, inner.origin.map_or_else(std::time::Instant::now, |(_, since)| since)));
+            inner.origin = Some(peer);
         }
     }
 
@@ -44,22 +45,26 @@ impl Uplink {
     /// Whether the peer `me` presents itself to `other` as a store. Within the process, only the origin does.
     pub(super) fn is_store_for(&self, me: PeerId, other: PeerId) -> bool {
         let inner = self.0.lock();
-        inner.origin.is_some_and(|(origin, _)| origin == me || !inner.peers.contains(&other))
+        inner.origin.is_some_and(|origin| origin == me || !inner.peers.contains(&other))
     }
 
-    /// Records that `peer` is sent `chunks`. Does nothing in a process without a store.
+    /// Records that `peer` is sent `chunks`. A process without a store does so only for a peer that `is_nearby`,
+    /// whose gateway it may be.
     ///
     /// # Errors
     /// With `is_unsent_only`, returns the blob's sent chunks if they include any of `chunks`.
     pub(super) fn send(
         &self,
-        peer: PeerId,
+        (peer, is_nearby): (PeerId, bool),
         manifest: ManifestHash,
         chunks: Run,
         is_unsent_only: bool,
     ) -> Result<(), Vec<Run>> {
         let inner = &mut *self.0.lock();
-        let Some((_, since)) = inner.origin else { return Ok(()) };
+        if inner.origin.is_none() && !is_nearby {
+            return Ok(());
+        }
+        let since = *inner.started_at.get_or_insert_with(std::time::Instant::now);
         let sent = if inner.peers.contains(&peer) { &mut inner.sent_to_local } else { &mut inner.sent_to_remote };
         let now = Instant::START + since.elapsed();
         if is_unsent_only {

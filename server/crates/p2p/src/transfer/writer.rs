@@ -18,6 +18,7 @@ use crate::transfer::local_blob::LocalBlob;
 use crate::transfer::responder::{OpenRequests, Response};
 use crate::transfer::session::{LinkError, SentRequests};
 use crate::transfer::throttle::Throttle;
+use crate::transfer::zoning::Meter;
 
 /// Chunk data up to this size is buffered with its header, which saves a system call.
 const MAX_INLINE_BYTES: u64 = 16 * 1024;
@@ -38,6 +39,7 @@ pub(super) struct Writer {
     /// Upload bandwidth limit.
     pub(super) up: Arc<Throttle>,
     pub(super) compression: Compression,
+    pub(super) meter: Arc<Meter>,
     pub(super) out: Vec<u8>,
 }
 
@@ -84,6 +86,7 @@ impl Writer {
     }
 
     fn buffer_message(&mut self, message: &ContentMessage) -> Result<(), LinkError> {
+        self.meter.sent(message.follow_bytes());
         self.out.extend(encode(message)?);
         Ok(())
     }

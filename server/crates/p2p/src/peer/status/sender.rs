@@ -10,13 +10,16 @@ use grapevine_fleet::session::Session;
 use grapevine_net::connection::HELLO_TIMEOUT;
 use grapevine_net::dial::wildcard_to_loopback;
 use grapevine_net::pki::credentials::Credentials;
+use shared::ids::PeerId;
 use shared::rng::Rng;
 use shared::wire::deploy_status::{DeployReport, Details, Extended, FromMachine};
+use shared::wire::prefetch::{FromServer, Uploads};
 use shared::wire::status::{Digests, HEARTBEAT, Hello, MachineInfo, OFFLINE_AFTER, Report, ServerMessage, pages};
-use shared::wire::trial::{self, FromServer, TrialReport};
+use shared::wire::trial::{self, TrialReport};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::fault_injection::InjectedFaults;
+use crate::peer::downloads::{Downloads, ServerSource};
 use crate::peer::status::disks::DiskMonitor;
 use crate::peer::status::tracker::{Lifecycle, Tracker};
 
@@ -29,11 +32,12 @@ pub(super) struct Sender {
     pub(super) tracker: Arc<Tracker>,
     pub(super) credentials: Credentials,
     pub(super) faults: InjectedFaults,
+    pub(super) downloads: Option<Downloads>,
 }
 
 /// The connection to a server.
 enum Channel {
-    Remote(Link),
+    Remote(Link, Option<ServerSource>),
     /// The server in this process, and its pending request to synchronise.
     Local(Session, Option<Digests>),
 }
@@ -41,7 +45,7 @@ enum Channel {
 impl Channel {
     async fn send(&mut self, mut report: Report) -> Result<(), LinkError> {
         match self {
-            Self::Remote(link) => link.send(&report).await,
+            Self::Remote(link, _) => link.send(&report).await,
             Self::Local(session, request) => {
                 if let Report::Info(info) = &mut report {
                     info.addr = wildcard_to_loopback(info.addr);
@@ -55,7 +59,7 @@ impl Channel {
 
     async fn send_details(&mut self, details: Details) -> Result<(), LinkError> {
         match self {
-            Self::Remote(link) => link.send(&FromMachine::Added(DeployReport::Details(details))).await,
+            Self::Remote(link, _) => link.send(&FromMachine::Added(DeployReport::Details(details))).await,
             Self::Local(session, _) => {
                 session.set_details(details).map_err(|refusal| LinkError::Refused(refusal.to_string()))
             }
@@ -64,7 +68,7 @@ impl Channel {
 
     /// Sends those of `reports` that are not in `sent`. A server's own peers have no deployments.
     async fn send_trials(&mut self, reports: Vec<TrialReport>, sent: &mut Vec<TrialReport>) -> Result<(), LinkError> {
-        let Self::Remote(link) = self else { return Ok(()) };
+        let Self::Remote(link, _) = self else { return Ok(()) };
         for report in reports.iter().filter(|report| !sent.contains(report)) {
             link.send(&trial::FromMachine::Added(report.clone())).await?;
         }
@@ -75,14 +79,19 @@ impl Channel {
     /// Waits for the server's next request to synchronise, and passes other requests to `tracker`. Cancel safe.
     async fn sync_request(&mut self, tracker: &Tracker) -> Result<Digests, LinkError> {
         match self {
-            Self::Remote(link) => loop {
-                let message: FromServer = link.receive().await?;
-                let message = match message {
-                    Extended::Added(request) => {
+            Self::Remote(link, source) => loop {
+                let message = match link.receive::<FromServer>().await? {
+                    Extended::Added(Uploads::InProgress(uploads)) => {
+                        if let Some(source) = source {
+                            source.prefetch(uploads);
+                        }
+                        continue;
+                    }
+                    Extended::Released(Extended::Added(request)) => {
                         tracker.handle_trial(request);
                         continue;
                     }
-                    Extended::Released(message) => message,
+                    Extended::Released(Extended::Released(message)) => message,
                 };
                 match message {
                     Extended::Added(request) => tracker.handle(request),
@@ -120,13 +129,16 @@ impl Sender {
     /// Reports to a remote server until the connection fails or the peer stops running.
     pub(super) async fn report_remotely(
         &mut self,
-        mut link: Link,
+        (mut link, server): (Link, PeerId),
         on_accepted: impl FnOnce(),
     ) -> Result<(), LinkError> {
         let hello = self.hello(self.measure_disks().await.least_free_bytes());
         let info = hello.info.clone();
         link.send(&Report::Hello(hello)).await?;
-        let mut channel = Channel::Remote(link);
+        let connected =
+            |downloads: Downloads| downloads.connected(server, link.peer().unwrap_or(server), link.remote());
+        let source = self.downloads.clone().map(connected);
+        let mut channel = Channel::Remote(link, source);
         let digests =
             timeout(HELLO_TIMEOUT, channel.sync_request(&self.tracker)).await.map_err(std::io::Error::from)??;
         on_accepted();
@@ -184,7 +196,11 @@ impl Sender {
                 rejections = self.tracker.rejections();
             }
             // Read after the changes, so that the live releases are never older than a result that was sent.
-            let details = self.tracker.live_releases().map(|live| Details { live, disks: monitor.disks.clone() });
+            let details = self.tracker.live_releases().map(|live| Details {
+                live,
+                disks: monitor.disks.clone(),
+                zone: self.tracker.zoning.zone().cloned(),
+            });
             if let Some(details) = details.filter(|details| sent_details.as_ref() != Some(details)) {
                 channel.send_details(sent_details.insert(details).clone()).await?;
             }
@@ -196,7 +212,7 @@ impl Sender {
             if sent_info.as_ref() != Some(&info) {
                 channel.send(Report::Info(sent_info.insert(info).clone())).await?;
             }
-            if matches!(channel, Channel::Remote(_)) {
+            if matches!(channel, Channel::Remote(..)) {
                 sleep(BATCH_PAUSE).await;
             }
             tokio::select! {

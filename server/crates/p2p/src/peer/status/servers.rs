@@ -83,7 +83,7 @@ async fn keep_connected(
                     (failures, rejections) = (0, 0);
                     info!("[Status] reporting to server {} at {addr}", id.short());
                 };
-                let result = Box::pin(sender.report_remotely(link, on_accepted)).await;
+                let result = Box::pin(sender.report_remotely((link, id), on_accepted)).await;
                 connected.send_if_modified(|connected| connected.remove(&id));
                 result
             }

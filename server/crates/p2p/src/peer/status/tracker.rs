@@ -34,6 +34,7 @@ use crate::peer::status::file_status::{Download, FileStatus};
 use crate::peer::{PeerConfig, PeerError};
 use crate::transfer::Follow;
 use crate::transfer::events::{ContentEvent, is_disk_problem};
+use crate::transfer::zoning::Zoning;
 
 /// Maximum number of announced servers that a peer reports to.
 const MAX_SERVERS: usize = 16;
@@ -45,6 +46,7 @@ pub(crate) struct Tracker {
     pub(super) cluster: Cluster,
     pub(super) incarnation: u64,
     pub(super) directories: Arc<Directories>,
+    pub(crate) zoning: Arc<Zoning>,
     deployments: Option<ExportResults>,
     /// The part of the description that never changes.
     description: MachineInfo,
@@ -123,6 +125,7 @@ impl Tracker {
             cluster: peer.cluster.clone(),
             incarnation: getrandom::u64()?,
             directories: Arc::new(directories),
+            zoning: peer.transfer.as_ref().map(|transfer| Arc::clone(transfer.depot.zoning())).unwrap_or_default(),
             deployments: status.deployments.clone(),
             description,
             follow: policy.map(|policy| policy.follow.clone()),

@@ -5,11 +5,13 @@ use std::time::Duration;
 use grapevine_base::error_chain::explain;
 use grapevine_storage::blobs::error::BlobError;
 use shared::ids::ManifestHash;
+use shared::wire::prefetch::MIN_NEW_BYTES;
 use tokio::time::Instant;
 use tracing::debug;
 
 use crate::transfer::actor::Actor;
 use crate::transfer::actor::downloads::JobResult;
+use crate::transfer::arrivals;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Delay before retrying a blob that the bucket lacks or has damaged, since an attempt may download all of it.
@@ -27,7 +29,7 @@ impl Actor {
         }
     }
 
-    /// Starts caching a missing blob if a peer is waiting for it.
+    /// Starts caching a missing blob if a peer is waiting for it. The chunks of a large one are served as they arrive.
     pub(super) fn fill_cache(&mut self, name: ManifestHash) {
         let Some(store) = &self.inventory.blob_dir.shared_blobs.cache else { return };
         if self.caching.contains_key(&name)
@@ -40,7 +42,12 @@ impl Actor {
         let Some((content, size_bytes)) = update.and_then(|update| Some((update.content?, update.size_bytes))) else {
             return;
         };
-        let (store, token) = (store.clone(), self.tasks.token().clone());
+        let store = store.clone();
+        let token = self.tasks.token().clone();
+        if let Some(arrival) = (size_bytes >= MIN_NEW_BYTES).then(|| store.follow_blob(content, size_bytes)).flatten() {
+            let follow = arrivals::follow(name, arrival, self.context.events.clone());
+            self.tasks.spawn(token.clone().run_until_cancelled_owned(follow));
+        }
         self.caching.insert(name, None);
         self.jobs.spawn(async move {
             let cached = token.run_until_cancelled(store.cache_blob(content, size_bytes)).await;
@@ -52,6 +59,9 @@ impl Actor {
         let delay = if matches!(result, Err(BlobError::Bad(_))) { BAD_BLOB_DELAY } else { RETRY_DELAY };
         self.caching.insert(name, Some(Instant::now() + delay));
         if let Err(error) = result {
+            if self.inventory.partial(name).is_some() {
+                self.inventory.remove(name);
+            }
             // The store raises a condition for each cause.
             return debug!(error = explain(error), manifest = %name, "failed to cache a blob for a peer");
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use shared::content::fetch::Fetcher;
 use shared::content::io::{Input, SourceFault, SourceId};
-use shared::ids::{ManifestHash, PeerId};
+use shared::ids::PeerId;
 use shared::wire::content::{ContentMessage, IS_STORE};
 use tracing::debug;
 
@@ -18,8 +18,6 @@ use crate::transfer::session::Link;
 const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 /// Two connections to one peer that open within this time count as simultaneous dials.
 const SIMULTANEOUS_WITHIN: Duration = Duration::from_secs(2);
-/// A peer with this many connections dials no further relays.
-const MAX_LINKS_FOR_RELAYS: usize = 16;
 
 impl Actor {
     pub(super) fn next_source(&mut self) -> SourceId {
@@ -76,9 +74,7 @@ impl Actor {
     pub(super) fn on_connected(&mut self, source: SourceId, link: Link) {
         let peer = link.peer;
         debug!(%peer, "transfer connection opened");
-        if link.dialled.is_some() {
-            self.contacts.reached(peer);
-        }
+        self.contacts.reached(peer, link.dialled.is_some());
         let dialler = |link: &Link| if link.dialled.is_some() { self.me } else { link.peer };
         let replaces =
             |old: &Link| dialler(&link) <= dialler(old) || old.opened_at + SIMULTANEOUS_WITHIN < link.opened_at;
@@ -96,11 +92,15 @@ impl Actor {
     pub(super) fn on_features(&mut self, source: SourceId, bits: u32) {
         if let Some(link) = self.links.get_mut(&source) {
             link.announce_features();
+            link.remote_features = bits;
         }
         if bits & IS_STORE != 0 {
             self.feed(Input::IsStore { source });
-            self.add_relays();
         }
+        if self.is_nearby(bits) {
+            self.drive(|fetcher, now| fetcher.mark_as_nearby(now, source));
+        }
+        self.request_plan();
     }
 
     pub(super) fn close(&mut self, source: SourceId, reason: &str) {
@@ -132,35 +132,8 @@ impl Actor {
             link.close(&fault.to_string());
         }
         self.announcer.closed(source);
+        self.request_plan();
         self.report(ContentEvent::Left { peer, fault });
-    }
-
-    /// Dials the origin and other peers when no connected peer has a blob. Does nothing while neighbours are being
-    /// dialled.
-    pub(super) fn seek(&mut self, manifest: ManifestHash) {
-        let Some(origin) = self.files.referring_to(manifest).next().map(|update| update.origin) else { return };
-        if self.contacts.is_dialling_neighbours() {
-            return;
-        }
-        let exclude = |peer| is_excluded(&self.links, &self.fetcher, peer);
-        let found = self.contacts.seek(origin, exclude, &mut self.rng);
-        for (peer, addr) in found {
-            self.dial(peer, addr);
-        }
-    }
-
-    /// Dials further peers if too few of the neighbours can relay a large download. A server's peers never do,
-    /// because most of their downloads come from its own store.
-    pub(super) fn add_relays(&mut self) {
-        let uplink = &self.inventory.blob_dir.shared_blobs.uplink;
-        if uplink.has_store() {
-            return;
-        }
-        let wanted = self.fetcher.missing_relays().min(MAX_LINKS_FOR_RELAYS.saturating_sub(self.links.len()));
-        let exclude = |peer| is_excluded(&self.links, &self.fetcher, peer) || uplink.is_local(peer);
-        for (peer, addr) in self.contacts.more(wanted, exclude, &mut self.rng) {
-            self.dial(peer, addr);
-        }
     }
 }
 

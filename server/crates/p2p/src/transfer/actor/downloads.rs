@@ -133,6 +133,7 @@ impl Actor {
         if update.deleted || update.manifest.is_none() {
             self.report(ContentEvent::Gone(Arc::clone(&update)));
         }
+        self.adopt_prefetch(&update);
         let name = update.manifest;
         let before = self.files.blob_of(&update.file);
         let RefChange { added, released } = self.files.apply(Arc::clone(&update));
@@ -156,7 +157,7 @@ impl Actor {
     }
 
     /// Returns whether a blob is neither stored nor being downloaded.
-    fn is_absent(&self, name: ManifestHash) -> bool {
+    pub(super) fn is_absent(&self, name: ManifestHash) -> bool {
         self.inventory.complete(name).is_none()
             && !self.stalled.contains_key(&name)
             && self.fetcher.rest_bytes(name).is_none()
@@ -289,6 +290,9 @@ impl Actor {
 
     /// Verifies a fully downloaded blob.
     pub(super) fn verify(&mut self, name: ManifestHash) {
+        if self.prefetches.defer_verification(name) {
+            return;
+        }
         let Some(blob) = self.inventory.partial(name) else { return };
         self.run_disk_job(blob.manifest.size_bytes(), move |blob_dir| {
             JobResult::Verified(name, verify_blob(blob_dir, &blob))
@@ -370,7 +374,6 @@ impl Actor {
             self.announcer.add_chunks(name, run, Instant::now());
         }
         self.feed(Input::Present { manifest: name, runs });
-        self.add_relays();
     }
 
     fn on_verified(&mut self, name: ManifestHash, verdict: Verdict) {
@@ -429,6 +432,7 @@ impl Actor {
 
     /// Suspends a download after a disk error and schedules a retry.
     pub(super) fn disk_failed(&mut self, name: ManifestHash, error: &io::Error) {
+        self.cancel_prefetch(name);
         if self.retry_at.contains_key(&name) || self.files.referring_to(name).next().is_none() {
             return;
         }

@@ -41,13 +41,16 @@ impl Actor {
         if self.fetcher.is_idle() {
             return self.close_idle(now);
         }
-        self.add_relays();
+        self.request_plan();
         let partials = self.update_space_budget(now);
-        self.reclaim_space(&partials);
+        if !self.yield_prefetched_space() {
+            self.reclaim_space(&partials);
+        }
         for blob in self.inventory.all_partial() {
             let name = blob.manifest.name();
             if blob.manifest.size_bytes() >= MIN_CHECKPOINT_BYTES
                 && blob.servable_runs().is_some()
+                && self.prefetches.upload(name).is_none()
                 && self.busy_blobs.insert(name)
             {
                 self.spawn_disk_job(move |blob_dir| JobResult::Checkpointed(name, blob_dir.checkpoint(&blob)));

@@ -37,9 +37,7 @@ impl Actor {
         self.reachability.failed_checks = checks;
         // Brief stalls are normal in a swarm and must not send every peer to the origin.
         for origin in origins.iter().filter(|_| checks > 1) {
-            if let Some(addr) = self.contacts.retry(*origin, now) {
-                self.dial(*origin, addr);
-            }
+            self.dial_origin(*origin, now);
         }
         let detail = origins.first().filter(|_| checks >= REPORT_AFTER_CHECKS).map(|origin| self.describe(*origin));
         if detail != self.reachability.reported {
@@ -58,7 +56,7 @@ impl Actor {
     }
 
     fn describe(&self, origin: PeerId) -> String {
-        let problem = match self.contacts.addr(origin) {
+        let problem = match self.contacts.announced(origin) {
             Some(addr) => format!("at {addr} ({})", self.contacts.failure(origin).unwrap_or("no response")),
             None => "(its address is unknown; link it to the overlay with `serve --peer HOST:PORT`)".to_owned(),
         };

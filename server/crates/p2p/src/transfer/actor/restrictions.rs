@@ -37,7 +37,7 @@ impl Actor {
 
     /// Returns `None` for a public file, and no selector for the candidate of a file that is not known yet.
     #[expect(clippy::option_option, reason = "collects into a blob's restriction")]
-    fn selector(&self, update: &FileUpdate) -> Option<Option<&Labels>> {
+    pub(super) fn selector(&self, update: &FileUpdate) -> Option<Option<&Labels>> {
         let base = candidate_of(update);
         let readers = self.readers.get(base.as_ref().unwrap_or(&update.file));
         let is_unknown = base.is_some_and(|base| self.files.blob_of(&base).is_none());
