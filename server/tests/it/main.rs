@@ -69,6 +69,7 @@ mod staged;
 mod status_cli;
 mod stream;
 mod support;
+mod swarm;
 mod trace;
 mod ui;
 mod upload_integrity;

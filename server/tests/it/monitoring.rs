@@ -23,15 +23,15 @@ use crate::support::app::assert_problem;
 mod prometheus;
 
 /// The address of an operations listener.
-struct Ops(String);
+pub(crate) struct Ops(String);
 
 impl Ops {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let [port] = free_ports();
         Self(format!("127.0.0.1:{port}"))
     }
 
-    fn flags(&self) -> [&str; 2] {
+    pub(crate) fn flags(&self) -> [&str; 2] {
         ["--ops-listen", &self.0]
     }
 
@@ -56,7 +56,7 @@ impl Ops {
     }
 
     /// Returns the value of each series.
-    async fn metrics(&self) -> BTreeMap<String, f64> {
+    pub(crate) async fn metrics(&self) -> BTreeMap<String, f64> {
         let text = self.text("/metrics").await;
         let samples = text.lines().filter(|line| !line.starts_with('#')).map(|line| line.rsplit_once(' ').unwrap());
         samples.map(|(series, value)| (series.to_owned(), value.parse().unwrap())).collect()

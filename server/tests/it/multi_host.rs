@@ -32,6 +32,7 @@ use crate::deployments::live_versions::live_versions_outlast_retention_and_resta
 use crate::releases::history_tells_who_published_what_and_how_it_went;
 use crate::staged::faults::other_host_finishes_the_rollout;
 use crate::support::app::assert_problem;
+use crate::swarm::prefetch::prefetched_content_goes_live_only_after_its_commit;
 
 /// An empty database and bucket, which servers reach through proxies.
 struct Storage {
@@ -246,4 +247,10 @@ async fn staged_rollout_survives_the_loss_of_a_host() {
 async fn confidential_names_work_on_shared_storage() {
     let storage = Storage::new();
     only_readers_get_a_name_through_its_whole_life(&storage.first_host(&[])).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn prefetching_works_on_shared_storage() {
+    let storage = Storage::new();
+    prefetched_content_goes_live_only_after_its_commit(&storage.first_host(&[])).await;
 }

@@ -4,13 +4,16 @@ use std::fs;
 
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
-use grapevine_testbed::wait::eventually;
+use grapevine_testbed::process::applied;
+use grapevine_testbed::proxy::Interruption;
+use grapevine_testbed::wait::{eventually, wait_for};
 use reqwest::Method;
 use shared::wire::condition::Condition;
 use shared::wire::fleet::RolloutState;
 use shared::wire::rest::{FileOut, ReadyOut};
 
 use crate::multi_host::{Storage, begin_upload, download, random_bytes};
+use crate::swarm::partial_bytes;
 
 /// More than one multipart part.
 const LARGE: usize = 9 << 20;
@@ -39,6 +42,23 @@ async fn cold_host_seeds_peers_and_clients_with_one_download() {
     b.wait_for_rollout(&file, |rollout| rollout.done as usize == peers.len()).await;
     let read = storage.bucket_proxy.response_bytes() - before;
     assert!((content.len()..content.len() * 12 / 10).contains(&usize::try_from(read).unwrap()), "read {read} bytes");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cold_host_serves_chunks_as_they_arrive_and_survives_a_broken_download() {
+    let storage = Storage::new();
+    let host = storage.first_host(&[]);
+    let content = random_bytes(1, LARGE);
+    let file = host.upload("large", &content).await;
+    fs::remove_file(cached(&host, &file)).unwrap();
+    host.server.process().wait_for_log(applied(&file.id));
+    let interruption = storage.bucket_proxy.interrupt("GET", Interruption::Response(LARGE / 4 * 3));
+    let peer = host.peer("web", &[]);
+    interruption.meanwhile(|| {
+        wait_for("the peer has half of the blob", || partial_bytes(&peer) >= LARGE as u64 / 2);
+        assert!(!cached(&host, &file).exists());
+    });
+    peer.wait_for_file(&file, &content);
 }
 
 #[tokio::test(flavor = "multi_thread")]
