@@ -14,7 +14,7 @@ import tempfile
 from pathlib import Path
 
 from driver import Driver, Setup
-from grapevine_drivers import Cluster, ConfidentialPush, Export, LinkedExport, Push
+from grapevine_drivers import Cluster, ConfidentialPush, Export, LinkedExport, Newcomers, Push
 from hosts import MAX_HOSTS, BenchmarkError, Hosts, isolate
 from measure import Fields, measure
 from other_drivers import CompressedRsync, Libtorrent, Rsync, Syncthing
@@ -25,6 +25,7 @@ DRIVERS: dict[str, type[Driver]] = {
     "grapevine_links": LinkedExport,
     "push": Push,
     "push_readers": ConfidentialPush,
+    "newcomers": Newcomers,
     "rsync": Rsync,
     "rsync_z": CompressedRsync,
     "libtorrent": Libtorrent,
@@ -67,6 +68,8 @@ def parse_arguments() -> argparse.Namespace:
     add("--others", type=int, default=0, metavar="N", help="further peers, which deploy another name (default: 0)")
     add("--mbit", type=float, default=100, help="rate of every link, or 0 for unlimited (default: 100)")
     add("--slow", type=float, metavar="MBIT", help="rate of the first receiver's link, if it differs")
+    add("--zones", type=int, default=0, metavar="N", help="spread the peers over N zones apart from the server")
+    add("--wan-mbit", type=float, default=40, metavar="MBIT", help="rate of each zone's link, or 0 (default: 40)")
     add("--rtt", type=float, default=0, metavar="MS", help="round-trip time to add between hosts")
     add("--files", type=positive, help=f"number of files (default: 1, or {TREE_FILES} with --update)")
     add("--kib", type=positive, help=f"size of each file (default: {DEFAULT_KIB})")
@@ -85,8 +88,8 @@ def parse_arguments() -> argparse.Namespace:
     args.files = args.files or (TREE_FILES if is_tree else 1)
     if args.n + args.others >= MAX_HOSTS - args.release:
         parser.error(f"-n plus --others must be less than {MAX_HOSTS - args.release}")
-    if min(args.local_peers, args.others, args.mbit, args.slow or 0, args.rtt) < 0:
-        parser.error("--local-peers, --others, --mbit, --slow and --rtt must not be negative")
+    if min(args.local_peers, args.others, args.mbit, args.slow or 0, args.rtt, args.zones, args.wan_mbit) < 0:
+        parser.error("numbers of peers and zones, rates and --rtt must not be negative")
     if args.unchanged and not args.update:
         parser.error("--unchanged requires --update")
     if is_tree and args.kib:
@@ -96,8 +99,12 @@ def parse_arguments() -> argparse.Namespace:
     if not args.scratch.is_dir():
         parser.error(f"--scratch: {args.scratch} is not a directory")
     for tool in args.tools:
-        if (args.update or args.release or args.rounds > 1) and not DRIVERS[tool].delivers_revisions:
-            parser.error(f"the {tool} driver does not support --update, --release or --rounds")
+        if (args.update or args.rounds > 1) and not DRIVERS[tool].delivers_revisions:
+            parser.error(f"the {tool} driver does not support --update or --rounds")
+        if args.release and not (DRIVERS[tool].delivers_revisions or DRIVERS[tool] is Libtorrent):
+            parser.error(f"the {tool} driver does not support --release")
+        if DRIVERS[tool] is Newcomers and args.others <= Newcomers.HOLDERS:
+            parser.error(f"the {tool} driver needs --others above {Newcomers.HOLDERS}")
         if issubclass(DRIVERS[tool], Cluster) and not args.binary.is_file():
             parser.error(f"{args.binary} not found; run `make build` or pass --binary")
     return args
@@ -120,7 +127,7 @@ def run_tool(tool: str, hosts: Hosts, args: argparse.Namespace) -> Fields:
                 rounds=args.rounds,
                 update=args.update,
                 unchanged=args.unchanged,
-                mbit=args.mbit,
+                mbit=min(filter(None, (args.mbit, args.wan_mbit if args.zones else 0)), default=0),
                 timeout_s=args.timeout,
             )
         finally:
@@ -149,7 +156,7 @@ def main() -> int:
     rates = [args.mbit, first_mbit] + [args.mbit] * (args.n - 1 + args.others + args.release)
     try:
         isolate()
-        hosts = Hosts(rates, args.rtt, build_host=args.release, others=args.others)
+        hosts = Hosts(rates, args.rtt, build_host=args.release, others=args.others, zones=args.zones, wan_mbit=args.wan_mbit)
     except BenchmarkError as error:
         for tool in args.tools:
             report(tool, error)

@@ -1,6 +1,7 @@
 """Drivers for Grapevine: a TLS cluster with the server on host 0 and one peer on each receiver."""
 
 import json
+import random
 import re
 import time
 from abc import abstractmethod
@@ -44,14 +45,20 @@ class Cluster(Driver):
         listen = "--host" if self.hosts.build_host else "--peer-host", "0.0.0.0"
         self.start_daemon(0, binary, "serve", "--peers", self.setup.local_peers, *listen, *data)
         self.wait_for_port(0, API_PORT)
-        for host in self.hosts.receivers:
-            self._start_peer(host, self.receiver_terms, self.peer_flags(host))
-        for host in self.hosts.others:
-            self._start_peer(host, [], ["--deploy", f"{USER}/other={self.out(host) / 'other'}"])
+        # Machines that start together tend to become neighbours.
+        for host in random.Random(1).sample(self._first_peers(), len(self._first_peers())):
+            self._enrol(host)
+            self._start_peer(host)
         self.wait_until(self._all_online)
         time.sleep(SETTLE_S)
         self.run_commands("client", {self.hosts.source: self.idle_client()})
         self.idle_kib["client"] = self.peak_kib.pop("client")
+
+    def _first_peers(self) -> list[int]:
+        return [*self.hosts.receivers, *self.hosts.others]
+
+    def _wants_payload(self, host: int) -> bool:
+        return host in self.hosts.receivers
 
     def _create_account(self) -> None:
         """A server that other hosts can reach authenticates its clients."""
@@ -63,22 +70,29 @@ class Cluster(Driver):
             raise BenchmarkError(f"`token create` printed no token: {output}")
         self.client_flags = ["--url", f"http://{self.hosts.ip(0)}:{API_PORT}", "--token", token[0]]
 
-    def _start_peer(self, host: int, terms: Sequence[str], flags: list[Argument]) -> None:
-        binary, data = self.setup.binary, ("--data-dir", self.data(host))
+    def _enrol(self, host: int) -> None:
+        binary = self.setup.binary
+        terms = self.receiver_terms if self._wants_payload(host) else []
         address = f"{self.hosts.ip(0)}:{PEER_PORT}"
         invite = ["cluster", "invite", "--address", address, *terms]
         output = self.hosts.run(0, binary, *invite, "--data-dir", self.data(0))
         invitation = re.search(r"gv1\.\S+", output)
         if invitation is None:
             raise BenchmarkError(f"`cluster invite` printed no invitation: {output}")
-        self.hosts.run(host, binary, "cluster", "join", invitation[0], *data)
+        self.hosts.run(host, binary, "cluster", "join", invitation[0], "--data-dir", self.data(host))
+
+    def _start_peer(self, host: int, *extra: Argument) -> None:
+        other: list[Argument] = ["--deploy", f"{USER}/other={self.out(host) / 'other'}"]
+        flags = self.peer_flags(host) if self._wants_payload(host) else other
+        if zone := self.hosts.zone_of.get(host):
+            flags += ["--zone", f"z{zone}"]
         identity: list[Argument] = ["--host", "0.0.0.0", "--port", PEER_PORT, "--machine-name", f"h{host}"]
-        self.start_daemon(host, binary, "peer", *identity, *data, *flags)
+        self.start_daemon(host, self.setup.binary, "peer", *identity, "--data-dir", self.data(host), *flags, *extra)
 
     def _all_online(self) -> bool:
         machines = json.loads(self.hosts.run(0, self.setup.binary, "machines", "--json", *self.client_flags))
         online = sum(machine["state"] == "online" for machine in machines)
-        return online == len(machines) >= len(self.hosts.receivers) + len(self.hosts.others) + self.setup.local_peers
+        return online == len(machines) >= len(self._first_peers()) + self.setup.local_peers
 
 
 class Export(Cluster):
@@ -139,3 +153,33 @@ class ConfidentialPush(Push):
 
     receiver_terms = ("--label", READERS)
     push_flags = ("--readers", READERS)
+
+
+class Newcomers(Push):
+    """The server is down, and two of the other machines have the payload. The receivers then start for the first time."""
+
+    delivers_revisions = False
+    HOLDERS = 2
+
+    def start(self) -> None:
+        super().start()
+        super().deliver()
+        for host in self.hosts.receivers:
+            self._enrol(host)
+        server = self.daemons.pop(0).process
+        server.kill()
+        server.wait()
+        time.sleep(SETTLE_S)
+
+    def deliver(self) -> list[float]:
+        contacts = random.Random(1)
+        for host in self.hosts.receivers:
+            contact = contacts.choice(self.hosts.others[self.HOLDERS :])
+            self._start_peer(host, "--peer", f"{self.hosts.ip(contact)}:{PEER_PORT}")
+        return self.wait_for_files()
+
+    def _first_peers(self) -> list[int]:
+        return [*self.hosts.others]
+
+    def _wants_payload(self, host: int) -> bool:
+        return host in self.hosts.receivers or host in self.hosts.others[: self.HOLDERS]

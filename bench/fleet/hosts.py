@@ -63,25 +63,37 @@ def isolate() -> None:
 
 @dataclass(frozen=True)
 class Traffic:
-    """Bytes that each host has sent and received, including packet headers."""
+    """Bytes that each host has sent and received, and that have entered each zone, including packet headers."""
 
     sent: list[int]
     received: list[int]
+    entered: list[int]
 
     def since(self, earlier: "Traffic") -> "Traffic":
         return Traffic(
             [now - then for now, then in zip(self.sent, earlier.sent, strict=True)],
             [now - then for now, then in zip(self.received, earlier.received, strict=True)],
+            [now - then for now, then in zip(self.entered, earlier.entered, strict=True)],
         )
 
 
 class Hosts:
     """Host 0 runs the server. It is also the source, unless `build_host` makes the last host the source.
 
-    `mbit[i]` limits host i in both directions; 0 means unlimited. Call `isolate` first.
+    `mbit[i]` limits host i in both directions; 0 means unlimited. With `zones`, the peers are spread over that many
+    further bridges, each behind a link of `wan_mbit`. Call `isolate` first.
     """
 
-    def __init__(self, mbit: Sequence[float], rtt_ms: float, *, build_host: bool = False, others: int = 0) -> None:
+    def __init__(
+        self,
+        mbit: Sequence[float],
+        rtt_ms: float,
+        *,
+        build_host: bool = False,
+        others: int = 0,
+        zones: int = 0,
+        wan_mbit: float = 0,
+    ) -> None:
         self.all = range(len(mbit))
         self.build_host = build_host
         self.source = self.all[-1] if build_host else 0
@@ -91,6 +103,10 @@ class Hosts:
         self.others = peers[len(peers) - others :]
         self._processes: list[Process] = []
         run("ip", "link", "add", "br0", "up", "type", "bridge")
+        self._zones = range(1, zones + 1)
+        self.zone_of = {host: self._zones[host % zones] for host in peers if zones}
+        for zone in self._zones:
+            self._add_zone(zone, wan_mbit)
         # A round trip leaves the bridge twice.
         delay_line = DelayLine(rtt_ms / 2 / 1000) if rtt_ms else None
         for host, rate in enumerate(mbit):
@@ -143,7 +159,11 @@ class Hosts:
         counters = {name.strip(): values.split() for name, values in rows}
         # These are the bridge's ends of the links, which receive what the hosts send.
         ports = [counters[f"v{host}"] for host in self.all]
-        return Traffic(sent=[int(port[0]) for port in ports], received=[int(port[8]) for port in ports])
+        return Traffic(
+            sent=[int(port[0]) for port in ports],
+            received=[int(port[8]) for port in ports],
+            entered=[int(counters[f"w{zone}"][8]) for zone in self._zones],
+        )
 
     @staticmethod
     def _enter(host: int) -> list[str]:
@@ -163,12 +183,24 @@ class Hosts:
             self.run(host, "sh", "-c", "echo 16 > /proc/sys/net/ipv4/tcp_min_tso_segs")
         else:
             run("ip", "link", "add", port, "type", "veth", "peer", "name", "eth0", "netns", namespace)
-        run("ip", "link", "set", port, "master", "br0", "up")
+        run("ip", "link", "set", port, "master", f"br{self.zone_of.get(host, 0)}", "up")
         run("ip", "-n", namespace, "address", "add", f"{self.ip(host)}/24", "dev", "eth0")
         run("ip", "-n", namespace, "link", "set", "eth0", "up")
         run("ip", "-n", namespace, "link", "set", "lo", "up")
 
+    @staticmethod
+    def _add_zone(zone: int, mbit: float) -> None:
+        run("ip", "link", "add", f"br{zone}", "up", "type", "bridge")
+        run("ip", "link", "add", f"w{zone}", "type", "veth", "peer", "name", f"x{zone}")
+        for port, bridge in ((f"w{zone}", "br0"), (f"x{zone}", f"br{zone}")):
+            run("ip", "link", "set", port, "master", bridge, "up")
+            if mbit:
+                run(*limit_command(port, mbit))
+
     def _limit(self, host: int, mbit: float) -> None:
-        limit = ["root", "tbf", "rate", f"{mbit}mbit", "burst", "128k", "latency", "50ms"]
-        run("tc", "qdisc", "add", "dev", f"v{host}", *limit)
-        self.run(host, "tc", "qdisc", "add", "dev", "eth0", *limit)
+        run(*limit_command(f"v{host}", mbit))
+        self.run(host, *limit_command("eth0", mbit))
+
+
+def limit_command(device: str, mbit: float) -> list[str]:
+    return ["tc", "qdisc", "add", "dev", device, "root", "tbf", "rate", f"{mbit}mbit", "burst", "128k", "latency", "50ms"]

@@ -74,11 +74,14 @@ def deliver(driver: Driver, timeout_s: int) -> Fields:
         "wall_s": wall_s,
         "cpu_s": cpu_s,
         "source_copies": traffic.sent[hosts.source] / size_bytes,
+        "server_copies": traffic.sent[0] / size_bytes,
         "copies_per_receiver": sum(traffic.sent) / size_bytes / len(received),
         "mean_received_bytes": round(statistics.mean(received)),
         "max_received_bytes": max(received),
         **io,
     }
+    if traffic.entered:
+        fields["zone_copies"] = max(traffic.entered) / size_bytes
     if finished:
         fields["median_host_s"] = statistics.median_low(finished) - start
     return fields

@@ -65,13 +65,13 @@ class Libtorrent(Driver):
 
     def deliver(self) -> list[float]:
         torrent = self.setup.root / "source.torrent"
-        self._send(0, "seed", torrent, self.source)
-        self._receive(0)
+        self._send(self.hosts.source, "seed", torrent, self.source)
+        self._receive(self.hosts.source)
         for host in self.hosts.receivers:
             self._send(host, "download", torrent, self.out(host))
         time.sleep(self.CONNECT_DELAY_S)
         for host in self.hosts.receivers:
-            self._send(host, "connect", *map(self.hosts.ip, range(host)))
+            self._send(host, "connect", *map(self.hosts.ip, [self.hosts.source, *range(1, host)]))
         return [self._receive(host) for host in self.hosts.receivers]
 
     def _send(self, host: int, *command: str | Path) -> None:

@@ -28,6 +28,11 @@ class Row:
 
 RELEASE_UPDATE = "-n 3 --mbit 0 --release --update --rounds 3"
 ROWS = {
+    "build-host": Row("-n 8 --release", "push,libtorrent"),
+    "few-alone": Row("-n 5 --release --kib 32768", "push"),
+    "few-of-many": Row("-n 5 --others 55 --release --kib 32768", "push"),
+    "zones": Row("-n 18 --zones 3 --mbit 1000 --wan-mbit 40 --release --kib 32768", "push,libtorrent"),
+    "newcomers": Row("-n 5 --others 80 --kib 1024", "newcomers"),
     "baseline": Row("-n 8", "grapevine,push,libtorrent,syncthing,rsync"),
     "local-peers": Row("-n 8 --local-peers 5", "grapevine,push"),
     "many-machines": Row("-n 24 --mbit 50 --kib 32768", "grapevine,push,libtorrent"),
@@ -57,6 +62,8 @@ COLUMNS = {
     "Time / link limit": "{times_link_limit:.2f}",
     "CPU (s)": "{cpu_s:.2f}",
     "Source copies": "{source_copies:.2f}",
+    "Server copies": "{server_copies:.2f}",
+    "Copies into a zone": "{zone_copies:.2f}",
     "Received (bytes)": "{max_received_bytes:,.0f}",
     "Rewritten files": "{rewritten_files:,.0f}",
     "Server growth (%)": "{server_growth_percent:.2f}",
