@@ -24,6 +24,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/compat/deployments.sh
 . scripts/compat/stages.sh
 . scripts/compat/confidential.sh
+. scripts/compat/zones.sh
 
 TARGET=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 NEW=${BINARIES[new]}
@@ -65,6 +66,7 @@ run_scenarios() {
     fi
     staged_rollout
     confidential_name
+    zoned_fleet
 }
 
 if [ $# = 0 ]; then set -- 0.1.0 0.2.0; fi
