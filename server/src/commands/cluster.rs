@@ -99,7 +99,7 @@ fn invite(flags: &Invite, labels: &LabelFlag) -> anyhow::Result<()> {
     let invited = admin::invite_labelled(&flags.directory.data_dir, &address, terms, &labels);
     writeln!(Output::default(), "grapevine cluster join {}", EncodedInvitation(invited.map_err(BadInput::from)?))?;
     let is_listening = address.addr().is_none_or(|addr| TcpStream::connect_timeout(&addr, CONNECT_TIMEOUT).is_ok());
-    let missing = if is_listening { "" } else { ", where no peer is listening yet" };
+    let missing = if is_listening { "" } else { ", which does not respond from this machine" };
     // Use stderr so that stdout contains only the runnable command.
     let mut stderr = std::io::stderr();
     writeln!(

@@ -17,7 +17,7 @@ pub struct Zone(String);
 pub struct ZoneId(u32);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a zone has 1 to {MAX_BYTES} letters, digits, `.`, `_` and `-`, such as eu-west-1a")]
+#[error("a zone has 1 to {MAX_BYTES} ASCII letters, digits, `.`, `_` and `-`, such as eu-west-1a")]
 pub struct InvalidZone;
 
 impl Zone {

@@ -66,7 +66,7 @@ async fn one_copy_enters_a_zone_and_another_machine_replaces_its_gateway() {
 async fn staged_rollout_tries_one_zone_at_a_time() {
     let fleet = Fleet::open(0, &[]);
     let app = App::new(&fleet);
-    app.workspace.refuses("peer --zone eu/west", "a zone has 1 to 63 letters");
+    app.workspace.refuses("peer --zone eu/west", "a zone has 1 to 63 ASCII letters");
     let mut machines = Vec::new();
     for name in ["a1", "b1", "a2", "b2"] {
         machines.push(app.deployer(name, &["--zone", &name[..1]]).await);

@@ -50,10 +50,16 @@ impl Actor {
             let name = blob.manifest.name();
             if blob.manifest.size_bytes() >= MIN_CHECKPOINT_BYTES
                 && blob.servable_runs().is_some()
-                && self.prefetches.upload(name).is_none()
                 && self.busy_blobs.insert(name)
             {
-                self.spawn_disk_job(move |blob_dir| JobResult::Checkpointed(name, blob_dir.checkpoint(&blob)));
+                // A prefetch is never resumed, but syncing it now shortens its commit.
+                let is_prefetch = self.prefetches.upload(name).is_some();
+                self.spawn_disk_job(move |blob_dir| {
+                    JobResult::Checkpointed(
+                        name,
+                        if is_prefetch { blob.file.sync() } else { blob_dir.checkpoint(&blob) },
+                    )
+                });
             }
         }
     }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use grapevine_storage::blobs::reader::Arrival;
 use shared::content::io::Input;
+use shared::format::printable;
 use shared::ids::{ManifestHash, PeerId};
 use shared::wire::content::Run;
 use shared::wire::prefetch::Upload;
@@ -15,7 +16,7 @@ use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::DropGuard;
-use tracing::debug;
+use tracing::info;
 
 use crate::transfer::actor::Actor;
 use crate::transfer::events::NO_SPACE;
@@ -86,7 +87,7 @@ impl Actor {
             token.drop_guard()
         });
         if follower.is_none() {
-            debug!(manifest = %name, "prefetching an upload");
+            info!(size_bytes, "[P2P] prefetching {} during its upload", printable(&upload.update.name));
             if upload.readers.is_some() {
                 access::close_to_others(&self.inventory.blob_dir.dir());
             }
