@@ -32,7 +32,12 @@ impl Roster {
             // Two hosts may see different addresses, so an address alone never causes a write.
             let differs =
                 |listed: &StoredMachine| MachineInfo { addr: own.info.addr, ..listed.info.clone() } != own.info;
-            if listed.is_none_or(|listed| machine.connection.is_some() && differs(listed)) {
+            // A machine may report for the first time and stop between two exchanges.
+            let is_first_report = |listed: &StoredMachine| {
+                listed.source == MachineSource::Unreported && own.source == MachineSource::Remote
+            };
+            if listed.is_none_or(|listed| is_first_report(listed) || (machine.connection.is_some() && differs(listed)))
+            {
                 changes.insert(*id, RosterEntry { at_ms: later_than(entry), machine: Some(own) });
             }
         }
@@ -56,6 +61,9 @@ impl Roster {
                     && known.source != MachineSource::Local
                     && description(known).info != listed.info =>
             {
+                if known.source == MachineSource::Unreported {
+                    known.source = listed.source;
+                }
                 known.member = listed.member;
                 known.set_info(listed.info.clone());
             }

@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use grapevine_net::pki::member_registry::EnrolledPeer;
 use shared::gossip::close_reason;
 use shared::gossip::close_reason::Refusal::RevokedSigner;
 use shared::gossip::signatures::Verifier;
@@ -13,6 +14,8 @@ use shared::wire::broadcast::Source;
 use shared::wire::census::Record;
 use shared::wire::condition::Condition;
 use shared::wire::fleet::{MachineState, RolloutMachine, RolloutState};
+use shared::wire::installation::SharedRoster;
+use shared::wire::roster::MachineSource;
 use shared::wire::signed::SignedUpdate;
 use shared::wire::status::{Arrival, DigestKey, Digests, FileReport, Hello, MachineInfo, Phase, Report};
 
@@ -374,4 +377,18 @@ fn origin_rejections_raise_a_condition_until_they_stop() {
     assert_eq!(active().unwrap().detail, expected);
     server.publish_origin_rejections(Instant::now() + rejections::CLEAR_AFTER);
     assert_eq!(active(), None);
+}
+
+#[test]
+fn other_hosts_learn_of_a_machine_that_reported_only_between_two_exchanges() {
+    let [mut first, mut second] = [(); 2].map(|()| roster(Loaded::default()));
+    first.set_enrolled(vec![EnrolledPeer { machine: PEER, name: "vm".to_owned(), ephemeral: false }]);
+    let mut shared = first.merge(&SharedRoster::new());
+    second.merge(&shared);
+    let (ticket, _) = join(&mut first, Vec::new());
+    first.disconnect(ticket, MachineState::Stopped);
+    shared.extend(first.merge(&shared));
+    assert!(second.merge(&shared).is_empty() && first.merge(&shared).is_empty());
+    let machine = &second.machines()[&PEER];
+    assert_eq!((machine.source, machine.info.name.as_str()), (MachineSource::Remote, "web"));
 }
