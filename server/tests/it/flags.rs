@@ -14,6 +14,7 @@ use server::cli::access::{LabelFilter, LabelFlag, ReadersFlag, ScopeFlag};
 use server::cli::names::SourceFlags;
 use server::cli::releases::{AllFlag, ReleaseFlags};
 use server::cli::stages::NowFlag;
+use server::cli::zone::ZoneFlag;
 use server::config::{self, Action, ConfigError, Invocation};
 use tempfile::NamedTempFile;
 
@@ -99,6 +100,8 @@ const SAMPLES: &[(&str, &str)] = &[
     ("user-header", "remote-user"),
     ("version", "7"),
     ("wait", "2m"),
+    ("zone", "eu-1"),
+    ("one-zone-at-a-time", "true"),
 ];
 /// Flags that require another flag.
 const COMPANIONS: &[(&str, [&str; 2])] = &[
@@ -195,6 +198,7 @@ impl Flag {
             Action::Released(_, added) if self.command == ["ls"] => format!("{:?}", added.get::<AllFlag>().unwrap()),
             Action::Released(_, added) => match self.command.join(" ").as_str() {
                 "machines" | "cluster members" => format!("{:?}", added.get::<LabelFilter>().unwrap()),
+                "serve" | "peer" => format!("{:?}", added.get::<ZoneFlag>().unwrap()),
                 "cluster invite" => format!("{:?}", added.get::<LabelFlag>().unwrap()),
                 "token create" => format!("{:?}", added.get::<ScopeFlag>().unwrap()),
                 _ => String::new(),
