@@ -156,7 +156,9 @@ def main() -> int:
     rates = [args.mbit, first_mbit] + [args.mbit] * (args.n - 1 + args.others + args.release)
     try:
         isolate()
-        hosts = Hosts(rates, args.rtt, build_host=args.release, others=args.others, zones=args.zones, wan_mbit=args.wan_mbit)
+        hosts = Hosts(
+            rates, args.rtt, build_host=args.release, others=args.others, zones=args.zones, wan_mbit=args.wan_mbit
+        )
     except BenchmarkError as error:
         for tool in args.tools:
             report(tool, error)

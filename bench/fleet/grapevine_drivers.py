@@ -156,7 +156,7 @@ class ConfidentialPush(Push):
 
 
 class Newcomers(Push):
-    """The server is down, and two of the other machines have the payload. The receivers then start for the first time."""
+    """The receivers first start while the server is down, and two of the other machines have the payload."""
 
     delivers_revisions = False
     HOLDERS = 2

@@ -203,4 +203,18 @@ class Hosts:
 
 
 def limit_command(device: str, mbit: float) -> list[str]:
-    return ["tc", "qdisc", "add", "dev", device, "root", "tbf", "rate", f"{mbit}mbit", "burst", "128k", "latency", "50ms"]
+    return [
+        "tc",
+        "qdisc",
+        "add",
+        "dev",
+        device,
+        "root",
+        "tbf",
+        "rate",
+        f"{mbit}mbit",
+        "burst",
+        "128k",
+        "latency",
+        "50ms",
+    ]
