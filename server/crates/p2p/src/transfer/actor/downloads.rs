@@ -367,7 +367,9 @@ impl Actor {
         let servable = blob.servable_runs().unwrap_or_default();
         if is_new {
             let download = Arc::downgrade(&blob) as _;
-            self.files.referring_to(name).for_each(|update| (self.listeners.on_download)(update, &download));
+            let prefetched = self.prefetches.upload(name).map(|upload| &upload.update);
+            let updates = self.files.referring_to(name).map(Arc::as_ref).chain(prefetched);
+            updates.for_each(|update| (self.listeners.on_download)(update, &download));
         }
         self.inventory.insert_partial(blob);
         for run in servable {

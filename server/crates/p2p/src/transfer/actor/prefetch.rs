@@ -1,6 +1,6 @@
 //! Downloads, or at the origin peer serves, the content of uploads that are not committed yet.
 //!
-//! A client only claims such content's hash. It therefore stays a partial download that no observer hears of, until a
+//! A client only claims such content's hash. It therefore stays a partial download that no event reports, until a
 //! version refers to the same manifest.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -117,9 +117,6 @@ impl Actor {
         }
         if self.prefetches.running.remove(&name).is_some_and(|prefetch| prefetch.is_complete) {
             self.verify(name);
-        }
-        if let Some(blob) = self.inventory.partial(name).filter(|_| self.policy.follow != Follow::Origin) {
-            (self.listeners.on_download)(update, &(Arc::downgrade(&blob) as _));
         }
     }
 
