@@ -45,7 +45,8 @@ mixed_overlay() {
     eventually test ! -e first-export/alice/deleted.txt
     eventually logged bridge "[Bridge] forwarded event: $id -> v2"
 
-    eventually grep -q "$id.*v2" watch.log
+    # Since 0.3.0, watch prints names instead of IDs.
+    eventually grep -qE "($id|alice/data.bin).*v2" watch.log
     if ! is_legacy; then
         eventually responds "/files/$id/rollout" '.complete and .done == 2'
     elif [ "$2" = new ]; then
