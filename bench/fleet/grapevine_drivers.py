@@ -169,6 +169,7 @@ class Newcomers(Push):
         server = self.daemons.pop(0).process
         server.kill()
         server.wait()
+        # Its neighbours replace their links, which nothing can report without a server.
         time.sleep(SETTLE_S)
 
     def deliver(self) -> list[float]:

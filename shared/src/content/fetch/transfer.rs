@@ -335,7 +335,7 @@ impl Transfer {
         self.reconsider_sources();
     }
 
-    /// Makes every source worth asking again, because a chunk is missing anew or has lost a source.
+    /// Marks no source as exhausted, because a chunk is missing again or has lost a source.
     fn reconsider_sources(&mut self) {
         for offer in self.availability.values_mut() {
             offer.is_exhausted = false;

@@ -146,7 +146,7 @@ impl Contacts {
         waiting.map(|(_, failure)| failure.retry_at).min()
     }
 
-    /// Ends a peer's backoff, unless it is only known to have dialled this one.
+    /// Records a new connection. Only an outgoing one ends the peer's backoff.
     pub(super) fn reached(&mut self, peer: PeerId, was_dialled: bool) {
         if was_dialled {
             self.dialling.remove(&peer);

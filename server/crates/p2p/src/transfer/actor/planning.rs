@@ -18,7 +18,7 @@ use crate::transfer::actor::connections::is_excluded;
 
 /// Minimum time between plans, each of which scans the census once per active download.
 const PLAN_INTERVAL: Duration = Duration::from_millis(50);
-/// Planning takes at most the reciprocal of this share of the time.
+/// The pause after a plan is at least this many times as long as the plan took.
 const PLAN_PAUSE_FACTOR: u32 = 10;
 /// After this many failed dials, the next plan waits for [`FAILURE_PAUSE`]. A firewall may refuse every peer.
 const MAX_FAILED_DIALS: u32 = 8;
@@ -66,7 +66,7 @@ impl Actor {
         self.schedule.started_at = self.fetcher.active().map(started_at).collect();
         for (name, started_at) in self.schedule.started_at.clone() {
             let Some((origin, plan)) = self.plan(name, started_at, now) else { continue };
-            // Later downloads need not wait for them again.
+            // Later downloads need not wait for these peers to show interest.
             for link in self.links.values_mut().filter(|link| plan.overtaken.contains(&link.peer)) {
                 link.is_passive = true;
             }
