@@ -51,8 +51,10 @@ parts! {
     /// Loads the Machines view.
     machines: |session| view! { <Machines session=session /> }.into_any();
     /// Loads the dialog that reviews content before it is published.
+    #[doc(hidden)] // internal
     publish: crate::pages::publish::dialogs;
     /// Loads the Releases view.
+    #[doc(hidden)] // internal
     releases: crate::pages::releases::view;
     /// Loads the Simulator view.
     simulator: |session| view! { <Simulator session=session /> }.into_any();

@@ -9,6 +9,7 @@
     clippy::missing_panics_doc,
     reason = "test support"
 )]
+#![doc(hidden)]
 
 pub mod client;
 pub mod fleet;

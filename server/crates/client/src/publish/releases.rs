@@ -14,6 +14,7 @@ use crate::publish::Session;
 use crate::publish::error::PublishError;
 use crate::publish::owner::Access;
 
+#[doc(hidden)] // internal
 impl Session {
     /// Returns the versions of `name`, newest first. Admins and viewers can give any `OWNER/NAME`.
     pub async fn versions(self, name: Name) -> Result<Vec<VersionOut>, PublishError> {

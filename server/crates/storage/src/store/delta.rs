@@ -51,6 +51,7 @@ pub struct DeltaWriter {
     is_sharing: bool,
 }
 
+#[doc(hidden)] // internal
 impl Store {
     /// Starts receiving a delta upload to `name` of at most `bytes_max` bytes.
     ///
