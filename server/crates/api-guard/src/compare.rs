@@ -2,20 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use crate::facts::Describer;
-use crate::render::{Names, UNNAMED};
+use crate::facts::{Describer, keyword, subject};
+use crate::render::UNNAMED;
 use crate::snapshot::Snapshot;
-use crate::source::Workspace;
+use crate::source::{Reach, Workspace};
 
 /// Returns one message for each breaking change.
 pub(crate) fn breaking_changes(released: &Snapshot, workspace: &Workspace) -> Vec<String> {
-    let mut names = Names::new();
-    for (path, namespace) in released.entries.keys() {
-        if let Some(target) = workspace.resolve_public(path, *namespace) {
-            names.entry(target).or_insert_with(|| path.clone());
-        }
-    }
-    let describer = Describer::new(workspace, &names);
+    let names = released.names_in(workspace);
+    let describer = Describer::new(workspace, &names, Reach::Hidden);
     let current = Snapshot::describing(&describer, &names);
     let mut changes = Vec::new();
     for (key @ (name, namespace), entry) in &released.entries {
@@ -65,15 +60,4 @@ fn differences(path: &str, released: &BTreeSet<String>, current: &BTreeSet<Strin
     });
     changes.extend(added.iter().map(|fact| format!("{path}: added `{fact}`")));
     changes
-}
-
-fn keyword(fact: &str) -> &str {
-    fact.split([' ', '<', '(']).next().unwrap_or(fact)
-}
-
-/// Returns the words that say which member a fact is about, such as `fn len`, to pair its old and new form.
-fn subject(fact: &str) -> Vec<&str> {
-    let head = if keyword(fact) == "impl" { None } else { fact.split(['<', '(', ':', '{', '=']).next() };
-    let words = head.unwrap_or(fact).split_whitespace();
-    words.filter(|word| !["const", "async", "required", "provided"].contains(word)).collect()
 }

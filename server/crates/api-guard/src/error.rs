@@ -10,9 +10,15 @@ pub enum GuardError {
     #[error("cannot parse line {0} of the snapshot; restore the file from version control")]
     Snapshot(usize),
     #[error(
-        "released Rust items have changed:\n\n{}\n\nRestore them and extend beside them, as \"Compatibility\" in \
-         CONTRIBUTING.md describes. Do not edit the snapshot.",
+        "released Rust items have changed:\n\n{}\n\nKeep them as they were in the crate's `released` module, as \
+         \"Compatibility\" in CONTRIBUTING.md describes. Do not edit the snapshot.",
         .0.join("\n")
     )]
     Incompatible(Vec<String>),
+    #[error(
+        "new Rust items are visible to other crates:\n\n{}\n\nMake each one private or `pub(crate)`. If another crate \
+         needs it, mark it or its module `#[doc(hidden)] // internal`. Do not edit the snapshot.",
+        .0.join("\n")
+    )]
+    Visible(Vec<String>),
 }

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use syn::{Field, Fields, Generics, ImplItem, Item, ItemEnum, ItemImpl, ItemStruct, ItemTrait, TraitItem};
+use syn::{Attribute, Field, Fields, Generics, ImplItem, Item, ItemEnum, ItemImpl, ItemStruct, ItemTrait, TraitItem};
 
 use crate::generated::has;
 use crate::render::{Names, Scope, enclose};
@@ -20,19 +20,21 @@ pub(crate) struct Description {
 pub(crate) struct Describer<'a> {
     workspace: &'a Workspace,
     names: &'a Names,
+    /// Members with a lower reach are left out.
+    least: Reach,
     mentioned: RefCell<Vec<Target>>,
     /// The members of each definition's impl blocks, from the whole workspace.
     impls: BTreeMap<Target, Description>,
 }
 
 impl<'a> Describer<'a> {
-    pub(crate) fn new(workspace: &'a Workspace, names: &'a Names) -> Self {
-        let mut describer = Self { workspace, names, mentioned: RefCell::default(), impls: BTreeMap::new() };
-        let is_public = |target| workspace.definitions(target).iter().any(|(reach, _)| *reach == Reach::Public);
+    pub(crate) fn new(workspace: &'a Workspace, names: &'a Names, least: Reach) -> Self {
+        let mut describer = Self { workspace, names, least, mentioned: RefCell::default(), impls: BTreeMap::new() };
+        let is_public = |target| workspace.definitions(target).iter().any(|(reach, _)| reach.is_public());
         let mut blocks = Vec::new();
         for (path, module) in &workspace.modules {
-            for block in &module.impls {
-                blocks.push((implementation(describer.scope(path), block), describer.mentioned.take()));
+            for block in module.impls.iter().filter(|block| Reach::inherited(&block.attrs) >= least) {
+                blocks.push((implementation(describer.scope(path), block, least), describer.mentioned.take()));
             }
         }
         for ((header, facts), mentioned) in &blocks {
@@ -50,7 +52,7 @@ impl<'a> Describer<'a> {
         match target {
             Target::Item { module, .. } => {
                 for (_, item) in self.workspace.definitions(target) {
-                    description.facts.extend(definition(self.scope(module), target, item));
+                    description.facts.extend(definition(self.scope(module), target, item, self.least));
                 }
             }
             Target::Module(_) => drop(description.facts.insert("mod".to_owned())),
@@ -66,16 +68,16 @@ impl<'a> Describer<'a> {
     }
 }
 
-fn definition(mut scope: Scope<'_>, target: &Target, item: &Item) -> Vec<String> {
+fn definition(mut scope: Scope<'_>, target: &Target, item: &Item, least: Reach) -> Vec<String> {
     let mut header = |keyword: &str, generics: &Generics| {
         let (parameters, bounds) = scope.declare(generics, 'T');
         scope.self_type = scope.name(target) + &parameters;
         vec![format!("{keyword}{parameters}{bounds}")]
     };
     match item {
-        Item::Struct(item) => [header("struct", &item.generics), structure(&scope, item)].concat(),
-        Item::Enum(item) => [header("enum", &item.generics), enumeration(&scope, item)].concat(),
-        Item::Trait(item) => [header("trait", &item.generics), trait_members(&scope, item)].concat(),
+        Item::Struct(item) => [header("struct", &item.generics), structure(&scope, item, least)].concat(),
+        Item::Enum(item) => [header("enum", &item.generics), enumeration(&scope, item, least)].concat(),
+        Item::Trait(item) => [header("trait", &item.generics), trait_members(&scope, item, least)].concat(),
         Item::Type(item) => vec![format!("{} = {}", header("type", &item.generics).concat(), scope.ty(&item.ty))],
         Item::Fn(item) => vec![scope.signature(&item.sig, "")],
         Item::Const(item) => vec![format!("const: {}", scope.ty(&item.ty))],
@@ -84,8 +86,8 @@ fn definition(mut scope: Scope<'_>, target: &Target, item: &Item) -> Vec<String>
     }
 }
 
-fn structure(scope: &Scope<'_>, item: &ItemStruct) -> Vec<String> {
-    let is_public = |(_, field): &(usize, &Field)| Reach::of(&field.vis) == Reach::Public;
+fn structure(scope: &Scope<'_>, item: &ItemStruct, least: Reach) -> Vec<String> {
+    let is_public = |(_, field): &(usize, &Field)| Reach::of(&field.vis, &field.attrs) >= least;
     let public = fields(&item.fields).filter(is_public);
     let mut facts: Vec<_> = public.map(|each| format!("field {}", field(scope, each))).collect();
     if !has(&item.attrs, "non_exhaustive") && facts.len() == fields(&item.fields).count() {
@@ -94,11 +96,12 @@ fn structure(scope: &Scope<'_>, item: &ItemStruct) -> Vec<String> {
     facts
 }
 
-fn enumeration(scope: &Scope<'_>, item: &ItemEnum) -> Vec<String> {
+fn enumeration(scope: &Scope<'_>, item: &ItemEnum, least: Reach) -> Vec<String> {
     let mut facts = Vec::from_iter((!has(&item.attrs, "non_exhaustive")).then(|| "exhaustive".to_owned()));
-    for variant in item.variants.iter().filter(|variant| !is_test(&variant.attrs)) {
+    for variant in item.variants.iter().filter(|variant| is_included(&variant.attrs, least)) {
         let name = &variant.ident;
-        let members: BTreeSet<_> = fields(&variant.fields).map(|each| field(scope, each)).collect();
+        let included = fields(&variant.fields).filter(|(_, field)| is_included(&field.attrs, least));
+        let members: BTreeSet<_> = included.map(|each| field(scope, each)).collect();
         let value = enclose(" = ", variant.discriminant.as_ref().map(|(_, value)| scope.constant(value)), "");
         if has(&variant.attrs, "non_exhaustive") {
             facts.push(format!("variant {name} {{ .. }}{value}"));
@@ -108,6 +111,11 @@ fn enumeration(scope: &Scope<'_>, item: &ItemEnum) -> Vec<String> {
         }
     }
     facts
+}
+
+/// Returns whether a member that is as public as its parent is described.
+fn is_included(attributes: &[Attribute], least: Reach) -> bool {
+    Reach::inherited(attributes) >= least && !is_test(attributes)
 }
 
 fn fields(fields: &Fields) -> impl Iterator<Item = (usize, &Field)> {
@@ -127,12 +135,12 @@ fn shape(fields: &Fields, content: &str) -> String {
     }
 }
 
-fn trait_members(scope: &Scope<'_>, item: &ItemTrait) -> Vec<String> {
+fn trait_members(scope: &Scope<'_>, item: &ItemTrait, least: Reach) -> Vec<String> {
     let members = item.items.iter().filter_map(|member| match member {
-        TraitItem::Fn(member) if !is_test(&member.attrs) => {
+        TraitItem::Fn(member) if is_included(&member.attrs, least) => {
             Some((member.default.is_some(), scope.signature(&member.sig, &format!(" {}", member.sig.ident))))
         }
-        TraitItem::Const(member) => {
+        TraitItem::Const(member) if is_included(&member.attrs, least) => {
             Some((member.default.is_some(), format!("const {}: {}", member.ident, scope.ty(&member.ty))))
         }
         TraitItem::Type(member) => {
@@ -149,7 +157,7 @@ fn trait_members(scope: &Scope<'_>, item: &ItemTrait) -> Vec<String> {
 }
 
 /// Returns the definitions that the block's header names, starting with the one it belongs to, and its facts.
-fn implementation(mut scope: Scope<'_>, block: &ItemImpl) -> (Vec<Target>, Vec<String>) {
+fn implementation(mut scope: Scope<'_>, block: &ItemImpl, least: Reach) -> (Vec<Target>, Vec<String>) {
     if block.trait_.is_some() {
         // Eliding lifetimes makes `impl<'de> Deserialize<'de>` equal to the derive.
         scope.parameters.extend(block.generics.lifetimes().map(|each| (each.lifetime.to_string(), String::new())));
@@ -169,7 +177,7 @@ fn implementation(mut scope: Scope<'_>, block: &ItemImpl) -> (Vec<Target>, Vec<S
         None if is_plain && bounds.is_empty() => String::new(),
         None => format!("impl{parameters} {ty}{bounds}"),
     };
-    let is_public = |visibility, attributes| Reach::of(visibility) == Reach::Public && !is_test(attributes);
+    let is_public = |visibility, attributes| Reach::of(visibility, attributes) >= least && !is_test(attributes);
     let members = block.items.iter().filter_map(|member| match member {
         ImplItem::Fn(member) if is_public(&member.vis, &member.attrs) => {
             Some(scope.signature(&member.sig, &format!(" {}", member.sig.ident)))
@@ -188,4 +196,15 @@ fn implementation(mut scope: Scope<'_>, block: &ItemImpl) -> (Vec<Target>, Vec<S
 fn without_lifetimes(ty: &str) -> &str {
     let split = ty.split_once('<').filter(|(_, list)| list.split(", ").all(|argument| argument.starts_with("'t")));
     split.map_or(ty, |(name, _)| name)
+}
+
+pub(crate) fn keyword(fact: &str) -> &str {
+    fact.split([' ', '<', '(']).next().unwrap_or(fact)
+}
+
+/// Returns the words that say which member a fact is about, such as `fn len`, to pair its old and new form.
+pub(crate) fn subject(fact: &str) -> Vec<&str> {
+    let head = if keyword(fact) == "impl" { None } else { fact.split(['<', '(', ':', '{', '=']).next() };
+    let words = head.unwrap_or(fact).split_whitespace();
+    words.filter(|word| !["const", "async", "required", "provided"].contains(word)).collect()
 }

@@ -62,5 +62,6 @@ fn props(component: &ItemFn) -> Item {
         let ty = &input.ty;
         Some(quote!(pub #name: #ty))
     });
-    parse_quote!(#visibility struct #name #generics { #(#fields),* })
+    let docs = component.attrs.iter().filter(|attribute| attribute.path().is_ident("doc"));
+    parse_quote!(#(#docs)* #visibility struct #name #generics { #(#fields),* })
 }

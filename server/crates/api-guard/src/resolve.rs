@@ -19,6 +19,15 @@ pub(crate) enum Target {
     External(String),
 }
 
+impl Target {
+    pub(crate) fn namespace(&self) -> Namespace {
+        match self {
+            Self::Item { namespace, .. } => *namespace,
+            Self::Module(_) | Self::External(_) => Namespace::Type,
+        }
+    }
+}
+
 /// The lookups in progress. Imports can be cyclic, as in `use glob::glob`.
 type Stack<'a> = &'a [(&'a str, &'a str, Namespace)];
 
@@ -35,16 +44,11 @@ impl Workspace {
 
     /// Resolves `path` as another crate would.
     pub(crate) fn resolve_public(&self, path: &str, namespace: Namespace) -> Option<Target> {
-        let Some((parent, name)) = path.rsplit_once("::") else {
-            return self.modules.contains_key(path).then(|| Target::Module(path.to_owned()));
-        };
-        let Target::Module(module) = self.resolve_public(parent, Namespace::Type)? else { return None };
-        let (target, reach) = self.lookup(&module, name, namespace, &[])?;
-        (reach == Reach::Public).then_some(target)
+        self.resolve_from_outside(path, namespace, Reach::Hidden)
     }
 
-    /// Returns each public path with its target.
-    pub(crate) fn public_paths(&self) -> BTreeSet<(String, Target)> {
+    /// Returns each path whose segments all have at least the reach `least`, with its target.
+    pub(crate) fn paths(&self, least: Reach) -> BTreeSet<(String, Target)> {
         let crates = self.modules.keys().filter(|module| !module.contains("::"));
         let mut pending: Vec<_> = crates.map(|name| (name.clone(), vec![name.clone()])).collect();
         let mut paths = BTreeSet::new();
@@ -52,7 +56,8 @@ impl Workspace {
             let modules = ancestors.last().map(|module| self.globbed(module)).unwrap_or_default();
             for name in modules.iter().flat_map(|module| self.declared_names(module)) {
                 let path = format!("{parent}::{name}");
-                let targets = [Namespace::Type, Namespace::Value].map(|space| self.resolve_public(&path, space));
+                let targets =
+                    [Namespace::Type, Namespace::Value].map(|space| self.resolve_from_outside(&path, space, least));
                 for target in targets.into_iter().flatten() {
                     if let Target::Module(module) = &target
                         && !ancestors.contains(module)
@@ -82,6 +87,23 @@ impl Workspace {
             }
         }
         found
+    }
+
+    fn resolve_from_outside(&self, path: &str, namespace: Namespace, least: Reach) -> Option<Target> {
+        let (target, reach) = match path.rsplit_once("::") {
+            Some((parent, name)) => match self.resolve_from_outside(parent, Namespace::Type, least)? {
+                Target::Module(module) => self.lookup(&module, name, namespace, &[])?,
+                Target::Item { .. } | Target::External(_) => return None,
+            },
+            None => self.module_target(path.to_owned(), Reach::Visible)?,
+        };
+        (reach >= least).then_some(target)
+    }
+
+    /// Lowers the reach with which a module is declared if the module's own file hides it.
+    fn module_target(&self, path: String, declared: Reach) -> Option<(Target, Reach)> {
+        let reach = if self.modules.get(&path)?.is_hidden { declared.min(Reach::Hidden) } else { declared };
+        Some((Target::Module(path), reach))
     }
 
     fn declared_names(&self, module: &str) -> impl Iterator<Item = &String> {
@@ -116,16 +138,16 @@ impl Workspace {
         let (mut target, mut reach) = match self.lookup(module, first, namespace_before(rest), stack) {
             // After `use anyhow::anyhow`, the first segment of `anyhow::Error` is still the crate.
             Some((Target::External(found), _)) if !rest.is_empty() && found == format!("{first}::{first}") => {
-                (Target::External(first.clone()), Reach::Public)
+                (Target::External(first.clone()), Reach::Visible)
             }
             Some(found) => found,
-            None if self.modules.contains_key(first) => (Target::Module(first.clone()), Reach::Public),
-            None => (Target::External(first.clone()), Reach::Public),
+            None if self.modules.contains_key(first) => (Target::Module(first.clone()), Reach::Visible),
+            None => (Target::External(first.clone()), Reach::Visible),
         };
         while let Some((name, tail)) = rest.split_first() {
             (target, reach) = match target {
                 Target::Module(module) => self.lookup(&module, name, namespace_before(tail), stack)?,
-                Target::External(parent) => (Target::External(format!("{parent}::{name}")), Reach::Public),
+                Target::External(parent) => (Target::External(format!("{parent}::{name}")), Reach::Visible),
                 Target::Item { .. } => break,
             };
             rest = tail;
@@ -141,14 +163,14 @@ impl Workspace {
             _ => None,
         };
         if let Some(module) = relative {
-            return Some((Target::Module(module.to_owned()), Reach::Public));
+            return Some((Target::Module(module.to_owned()), Reach::Visible));
         }
         let key = (module, name, namespace);
         let scope = self.modules.get(module).filter(|_| !stack.contains(&key))?;
         let stack = [stack, &[key]].concat();
         let target = Target::Item { module: module.to_owned(), name: name.to_owned(), namespace };
         match self.definitions(&target).first() {
-            Some((reach, Item::Mod(_))) => return Some((Target::Module(format!("{module}::{name}")), *reach)),
+            Some((reach, Item::Mod(_))) => return self.module_target(format!("{module}::{name}"), *reach),
             Some((reach, item)) => return Some((self.renamed_struct(module, item, &stack).unwrap_or(target), *reach)),
             None => {}
         }
@@ -180,7 +202,7 @@ impl Workspace {
         let (target, ..) = self.walk(module, &path, Namespace::Type, stack)?;
         let (_, Item::Struct(item)) = self.definitions(&target).first()? else { return None };
         let has_constructor = !matches!(item.fields, Fields::Named(_))
-            && item.fields.iter().all(|field| Reach::of(&field.vis) == Reach::Public);
+            && item.fields.iter().all(|field| Reach::of(&field.vis, &field.attrs).is_public());
         (item.generics.params.is_empty() && !has_constructor).then_some(target)
     }
 }

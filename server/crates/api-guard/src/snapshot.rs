@@ -8,7 +8,7 @@ use crate::error::GuardError;
 use crate::facts::Describer;
 use crate::render::{Names, UNNAMED};
 use crate::resolve::Target;
-use crate::source::{Namespace, Workspace};
+use crate::source::{Namespace, Reach, Workspace};
 
 #[derive(Default)]
 pub(crate) struct Snapshot {
@@ -23,9 +23,8 @@ pub(crate) struct Entry {
 }
 
 impl Snapshot {
-    pub(crate) fn of(workspace: &Workspace, internal: &[String]) -> Self {
-        let mut paths = workspace.public_paths();
-        paths.retain(|(path, _)| !internal.iter().any(|root| format!("{path}::").starts_with(&format!("{root}::"))));
+    pub(crate) fn of(workspace: &Workspace) -> Self {
+        let paths = workspace.paths(Reach::Hidden);
         let mut names = Names::new();
         for (path, target) in &paths {
             let is_home = match target {
@@ -36,13 +35,24 @@ impl Snapshot {
                 names.insert(target.clone(), path.clone());
             }
         }
-        let mut snapshot = Self::describing(&Describer::new(workspace, &names), &names);
+        let mut snapshot = Self::describing(&Describer::new(workspace, &names, Reach::Hidden), &names);
         for (path, target) in paths {
             if let Some(name) = names.get(&target).filter(|name| **name != path) {
-                snapshot.entries.entry((name.clone(), namespace(&target))).or_default().aliases.insert(path);
+                snapshot.entries.entry((name.clone(), target.namespace())).or_default().aliases.insert(path);
             }
         }
         snapshot
+    }
+
+    /// Returns the released name of each definition in `workspace` that has one.
+    pub(crate) fn names_in(&self, workspace: &Workspace) -> Names {
+        let mut names = Names::new();
+        for (path, namespace) in self.entries.keys() {
+            if let Some(target) = workspace.resolve_public(path, *namespace) {
+                names.entry(target).or_insert_with(|| path.clone());
+            }
+        }
+        names
     }
 
     /// Describes the named definitions, and those without a name that their facts lead to.
@@ -57,16 +67,9 @@ impl Snapshot {
                 (Some(path), _) | (None, Target::Module(path) | Target::External(path)) => path.clone(),
                 (None, Target::Item { name, .. }) => format!("{UNNAMED}{name}"),
             };
-            snapshot.entries.entry((path, namespace(&target))).or_default().facts.extend(description.facts);
+            snapshot.entries.entry((path, target.namespace())).or_default().facts.extend(description.facts);
         }
         snapshot
-    }
-}
-
-fn namespace(target: &Target) -> Namespace {
-    match target {
-        Target::Item { namespace, .. } => *namespace,
-        Target::Module(_) | Target::External(_) => Namespace::Type,
     }
 }
 

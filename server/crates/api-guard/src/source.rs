@@ -25,6 +25,8 @@ pub(crate) struct Module {
     pub(crate) definitions: BTreeMap<(String, Namespace), Vec<(Reach, Item)>>,
     pub(crate) imports: Vec<Import>,
     pub(crate) impls: Vec<ItemImpl>,
+    /// Whether its file starts with `#![doc(hidden)]`.
+    pub(crate) is_hidden: bool,
 }
 
 pub(crate) struct Import {
@@ -44,16 +46,30 @@ pub(crate) enum Namespace {
 pub(crate) enum Reach {
     Private,
     Restricted,
-    Public,
+    /// `pub`, but `#[doc(hidden)]`.
+    Hidden,
+    /// `pub`, and shown in the documentation.
+    Visible,
 }
 
 impl Reach {
-    pub(crate) fn of(visibility: &Visibility) -> Self {
+    pub(crate) fn of(visibility: &Visibility, attributes: &[Attribute]) -> Self {
         match visibility {
             Visibility::Inherited => Self::Private,
             Visibility::Restricted(_) => Self::Restricted,
-            Visibility::Public(_) => Self::Public,
+            Visibility::Public(_) => Self::inherited(attributes),
         }
+    }
+
+    /// Returns the reach of something that is as public as its parent, such as a variant or a trait's method.
+    pub(crate) fn inherited(attributes: &[Attribute]) -> Self {
+        let lists = attributes.iter().filter(|attribute| attribute.path().is_ident("doc"));
+        let mut words = lists.flat_map(|list| list.meta.require_list()).flat_map(|list| list.tokens.clone());
+        if words.any(|word| word.to_string() == "hidden") { Self::Hidden } else { Self::Visible }
+    }
+
+    pub(crate) fn is_public(self) -> bool {
+        self >= Self::Hidden
     }
 }
 
@@ -99,6 +115,7 @@ impl Loader {
     /// `dir` holds the files of the module's children.
     fn file(&mut self, module: &str, file: &Path, dir: &Path) -> Result<(), GuardError> {
         let parsed = read(file, syn::parse_file)?;
+        self.module(module).is_hidden = Reach::inherited(&parsed.attrs) == Reach::Hidden;
         self.items(module, if is_test(&parsed.attrs) { Vec::new() } else { parsed.items }, file, dir)
     }
 
@@ -109,7 +126,8 @@ impl Loader {
             match &mut item {
                 Item::Mod(child) => self.child(module, child, file, dir)?,
                 Item::Use(import) => {
-                    flatten(&import.tree, Vec::new(), Reach::of(&import.vis), &mut self.module(module).imports);
+                    let reach = Reach::of(&import.vis, &import.attrs);
+                    flatten(&import.tree, Vec::new(), reach, &mut self.module(module).imports);
                 }
                 Item::Macro(call) => {
                     if let Some(name) = &call.ident {
@@ -157,7 +175,8 @@ impl Module {
             _ => return,
         };
         let key = (name.unraw().to_string(), namespace);
-        self.definitions.entry(key).or_default().push((Reach::of(visibility), item));
+        let reach = Reach::of(visibility, attributes(&item));
+        self.definitions.entry(key).or_default().push((reach, item));
     }
 }
 

@@ -1,8 +1,6 @@
-//! Changes that the guard accepts.
+//! Changes that break no released item.
 
-use grapevine_api_guard::snapshot;
-
-use crate::fixture::{assert_accepted, workspace};
+use crate::fixture::assert_accepted;
 
 #[test]
 fn additions() {
@@ -114,11 +112,4 @@ fn generated_code_is_written_out() {
          macro_rules! id { ($name:ident) => { #[derive(Debug, Deserialize)] pub struct $name(pub u8); } } id!(Id);",
         "use std::fmt; pub struct Id(pub u8); impl fmt::Debug for Id {} impl<'de> serde::Deserialize<'de> for Id {}",
     );
-}
-
-#[test]
-fn internal_paths_are_left_out() {
-    let root = workspace("pub mod inner { pub fn f() {} } pub fn inner_peace() {}");
-    let text = snapshot(root.path(), &["a::inner".to_owned()]).unwrap();
-    assert_eq!(text.lines().skip(1).collect::<Vec<_>>(), ["value a::inner_peace", "  fn()"]);
 }

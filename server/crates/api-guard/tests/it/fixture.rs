@@ -21,9 +21,14 @@ pub(crate) fn workspace(source: &str) -> TempDir {
     root
 }
 
+pub(crate) fn compare(before: &str, after: &str) -> Result<(), GuardError> {
+    check(workspace(after).path(), &snapshot(workspace(before).path()).unwrap())
+}
+
+/// Returns the breaking changes.
 fn changes(before: &str, after: &str) -> String {
-    match check(workspace(after).path(), &snapshot(workspace(before).path(), &[]).unwrap()) {
-        Ok(()) => String::new(),
+    match compare(before, after) {
+        Ok(()) | Err(GuardError::Visible(_)) => String::new(),
         Err(GuardError::Incompatible(changes)) => changes.join("\n"),
         Err(error) => panic!("{error}"),
     }

@@ -1,4 +1,4 @@
-//! Checks this source tree against the snapshot of each release.
+//! Checks this source tree against the released items.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -24,16 +24,16 @@ fn copy_source(from: &Path, to: &Path) -> Vec<PathBuf> {
     }
 }
 
+/// Returns the items of release 0.2.0, followed by those that 0.3.0 made visible.
+fn snapshot() -> String {
+    let paths = ["0.2.0", "0.3.0"].map(|release| root().join(format!("server/tests/fixtures/{release}/rust-api.txt")));
+    paths.map(|path| fs::read_to_string(path).unwrap()).concat()
+}
+
 #[test]
 fn released_rust_items_are_unchanged() {
-    let releases = fs::read_dir(root().join("server/tests/fixtures")).unwrap();
-    let paths: Vec<_> =
-        releases.map(|release| release.unwrap().path().join("rust-api.txt")).filter(|path| path.exists()).collect();
-    assert!(!paths.is_empty(), "no release has a rust-api.txt");
-    for path in paths {
-        if let Err(error) = check(root(), &fs::read_to_string(&path).unwrap()) {
-            panic!("{}: {error}", path.display());
-        }
+    if let Err(error) = check(root(), &snapshot()) {
+        panic!("{error}");
     }
 }
 
@@ -48,8 +48,7 @@ fn a_field_added_to_a_released_struct_is_rejected() {
         fs::write(file, text.replace(OPENING, &format!("{OPENING} pub priority: u8,"))).unwrap();
     }
 
-    let snapshot = fs::read_to_string(root().join("server/tests/fixtures/0.2.0/rust-api.txt")).unwrap();
-    let message = check(copy.path(), &snapshot).unwrap_err().to_string();
+    let message = check(copy.path(), &snapshot()).unwrap_err().to_string();
     assert!(message.contains("::FileUpdate: added `field priority: u8`"), "{message}");
     assert!(message.contains("\"Compatibility\" in CONTRIBUTING.md"), "{message}");
 }
