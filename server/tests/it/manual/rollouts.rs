@@ -1,4 +1,4 @@
-//! Runs the guide to staged rollouts with one deploying peer, whose commands always succeed.
+//! Runs the examples of rollouts with one deploying peer, whose commands always succeed.
 
 use std::fs;
 
@@ -10,7 +10,7 @@ use crate::manual::{Machine, examples};
 async fn rollout_examples_promote_abort_and_bypass() {
     let machine = Machine::new();
     let [api, local, _origin] = free_ports();
-    let [promote, config, start, control, bypass] = examples("docs/ROLLOUTS.md", &[]);
+    let [_status, promote, config, start, control, bypass, _list, _forget] = examples("docs/ROLLOUTS.md", &[]);
     let _server = machine.serve(api, local);
     machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api} GRAPEVINE_USER=ci"));
     machine.run("mkdir site && echo one >site/page && grapevine push ./site --name web/site");
