@@ -126,9 +126,8 @@ impl Machine {
 #[tokio::test]
 async fn quick_start_exports_an_upload() {
     let (machine, [api, local, _origin]) = (Machine::new(), free_ports());
-    let [run, upload, test, export, status] = examples("README.md", &[(8000, api), (9001, local), (9201, 0)]);
-    machine.run(&run);
-    machine.run(&test);
+    let [make, upload, export] = examples("README.md", &[(8000, api), (9001, local), (9201, 0)]);
+    machine.run(&make);
     let server = machine.serve(api, local);
     machine.run("mkdir docs && cp README.md docs");
     let uploaded = machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api}\n{upload}"));
@@ -136,7 +135,7 @@ async fn quick_start_exports_an_upload() {
     server.wait_for_log(HOLDS);
     let _peer = machine.start(&export, HOLDS);
     machine.wait_for_file("machine-files/alice/README.md", &machine.read("README.md")).await;
-    machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api}\n{status}"));
+    machine.run(&format!("grapevine status README.md --wait 30s --url http://127.0.0.1:{api}"));
 }
 
 #[tokio::test]
