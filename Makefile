@@ -78,7 +78,7 @@ bench-shared: build ## benchmark servers on PostgreSQL and S3; with OLDER=BINARY
 	@scripts/test-setup.sh
 	@AWS_LC_SYS_NO_JITTER_ENTROPY=0 cargo bench -p grapevine-backends --bench shared_storage -- "$(abspath $(RELEASE))" $(abspath $(OLDER))
 
-bench-report: build ## benchmark the overlay over TCP and update docs/BENCHMARKS.md (25 minutes; needs node, and root and nft for partitions)
+bench-report: build ## benchmark the overlay over TCP and write target/bench-report/report.md (25 minutes; needs node, and root and nft for partitions)
 	@node scripts/bench-report.mjs $(RUNS)
 
 fix: ## format the code and apply clippy's fixes

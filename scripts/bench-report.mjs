@@ -1,4 +1,4 @@
-// Measures the overlay and writes docs/BENCHMARKS.md from it.
+// Measures the overlay over loopback and writes the report TARGET/bench-report/report.md.
 //
 //   node scripts/bench-report.mjs            measures everything (some 25 minutes), then writes
 //   node scripts/bench-report.mjs RUN...     measures only these (names below), and writes with what others found before
@@ -179,16 +179,15 @@ function origin() {
 }
 
 function write() {
-  const page = join(root, "docs", "BENCHMARKS.md");
-  const [kept] = readFileSync(page, "utf8").split("## Loopback benchmarks");
-  const text = `${kept}## Loopback benchmarks
+  const page = join(results, "report.md");
+  const text = `# Loopback benchmarks
 
-\`make bench-report\` generates the rest of this page from the latest results. Unless noted, each figure comes from one run over
-loopback, with one process per peer and 100-byte updates. The runs used this hardware and these commits:
+Unless noted, each figure comes from one run over loopback, with one process per peer and 100-byte updates. The runs used this
+hardware and these commits:
 
 ${origin()}
 
-### Update propagation
+## Update propagation
 
 \`grapevine bench gossip --nodes N --phases idle,alone,streams --rest 30\` (\`--rest 60\` for 128 peers)
 
@@ -198,23 +197,23 @@ it, because absolute times depend mostly on the machine. *Last delivery* is the 
 
 ${flows()}
 
-### Faults and recovery
+## Faults and recovery
 
 ${faults()}
 
 The \`split\` phase needs root, \`nft\` and its own network namespace:
 \`unshare -n sh -c "ip link set lo up; grapevine bench gossip …"\`.
 
-### Content transfer
+## Content transfer
 
 \`grapevine bench content --nodes N --size SIZE\`
 
-Transfer times are medians of three runs, without fsync. Receivers hash each byte twice: once to verify its chunk on arrival,
-and once to verify the whole file, whose hash cannot be derived from the hashes of content-defined chunks.
+Transfer times are medians of three runs, without fsync. Receivers verify each chunk on arrival. They hash the whole
+file again only if it has at most 16 MiB.
 
 ${contents()}
 
-### Simulation
+## Simulation
 
 \`grapevine simulate --peers 1000 --scenario S --runs 5\`
 
@@ -225,7 +224,7 @@ means over all updates. The overlay tests of the \`shared\` crate set the bounds
 ${simulated()}
 `;
   writeFileSync(page, text);
-  console.log("docs/BENCHMARKS.md: written");
+  console.log(`${page}: written`);
 }
 
 const asked = process.argv.slice(2);

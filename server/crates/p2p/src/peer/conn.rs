@@ -35,8 +35,7 @@ use crate::transfer::Transfer;
 
 /// Send queue size above which a link is busy.
 const BUSY_BYTES: usize = 128 * 1024;
-/// Send queue size above which a link is congested. A stalled neighbour may cost each peer up to 8 MiB
-/// (docs/BENCHMARKS.md).
+/// Send queue size above which a link is congested. A stalled neighbour may cost each peer up to 8 MiB.
 const CONGESTED_BYTES: usize = 4 << 20;
 /// Send queue limit: the congestion threshold plus the largest outstanding responses.
 const FULL_BYTES: usize = 8 << 20;
