@@ -139,7 +139,7 @@ groups:
           summary: A staged rollout on {{ $labels.instance }} was aborted
           description: >-
             Search the server's log for `[Rollout]` to find the name, then run `grapevine status NAME` for the
-            reason. The next push to the name clears the alert. See /docs/troubleshooting#aborted-or-stuck-rollouts.
+            reason. The next push or rollback clears the alert. See /docs/troubleshooting#aborted-or-stuck-rollouts.
 
       # The metric excludes the soak and intended pauses, but not the time to download the candidate.
       - alert: GrapevineStagedRolloutStuck
