@@ -35,26 +35,24 @@ use shared::ids::ClusterName;
 use shared::wire::enrolment::Role;
 use shared::wire::lab::LabConfig;
 use tokio::net::TcpListener;
-use tokio::runtime::Runtime;
 use tracing::warn;
 
+use crate::args::concurrency::Concurrency;
+use crate::args::contents::{ContentFlags, ContentSelection};
+use crate::args::fsck::Fsck;
+use crate::args::peer::Peer;
+use crate::args::serve::Serve;
+use crate::args::setup::Config as ConfigCommand;
+use crate::args::simulate::Simulate;
+use crate::args::{CaFlags, Command, OverlayFlags};
 use crate::backup::error::BackupError;
-use crate::cli::added::Added;
-use crate::cli::concurrency::Concurrency;
-use crate::cli::contents::{ContentFlags, ContentSelection};
-use crate::cli::fsck::Fsck;
-use crate::cli::setup::Config as ConfigCommand;
-use crate::cli::simulate::Simulate;
-use crate::cli::{CaFlags, Command, OverlayFlags};
 use crate::commands::data_dir::lock;
+use crate::commands::runtime::{block_on, block_on_one_thread, with_transfer_threads};
 use crate::config::ConfigError;
 use crate::fsck::{self, FsckError};
-use crate::logging::LogOutput;
 use crate::output::Output;
 
 mod accounts;
-#[doc(hidden)]
-pub mod added;
 mod backup;
 mod bridge;
 mod client;
@@ -67,21 +65,18 @@ mod membership;
 mod names;
 pub mod once;
 mod peer;
+#[doc(hidden)] // internal
+pub mod rollout;
+mod runtime;
 mod serve;
 mod service;
 mod setup;
 mod shared_storage;
-#[doc(hidden)]
-pub mod stages;
 
 /// Maximum number of files whose replicas the event bus tracks. At about 1 KiB per file, this uses up to 100 MiB.
 const MAX_OVERVIEW_FILES: u32 = 100_000;
-/// Worker threads for blob I/O. Not tuned: one per core of a small machine.
-const TRANSFER_THREADS: usize = 2;
 /// Time allowed for tasks to stop after the peers have left the overlay.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to wait at exit for blocked file system calls before abandoning them.
-const BLOCKED_IO_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A usage or configuration error. The process exits with status 2.
 #[derive(Debug, thiserror::Error)]
@@ -183,39 +178,50 @@ fn port_in_use_hint(error: &std::io::Error) -> &'static str {
     }
 }
 
-pub fn log_output(command: &Command) -> LogOutput {
-    match command {
-        Command::Bench(Bench::Child(_)) => LogOutput::Nowhere,
-        _ => LogOutput::Terminal,
-    }
-}
-
 /// Runs a command to completion.
 ///
 /// # Errors
 /// Returns [`BadInput`] for usage and configuration errors, and other error types for runtime failures.
-pub fn run(command: Command) -> anyhow::Result<()> {
-    run_with(command, &Added::default())
-}
-
-/// Like [`run`], with the flags that [`Command`] has no field for. Internal.
-#[doc(hidden)]
-pub fn run_with(command: Command, added: &Added) -> anyhow::Result<()> {
+#[doc(hidden)] // internal
+pub fn execute(command: Command) -> anyhow::Result<()> {
     if let Some(dir) = command.administered_dir() {
         data_dir::act_as_owner(dir)?;
     }
     match command {
-        Command::Concurrency(flags) => run_lab(&flags),
-        Command::Simulate(flags) => Ok(run_simulation(&flags)?),
-        Command::Fsck(flags) => run_fsck(&flags),
+        Command::Push(flags) => block_on(names::push(flags)),
+        Command::Pull(flags) => block_on(names::pull(flags)),
+        Command::Ls(flags) => block_on(names::list(flags)),
+        Command::History(flags) => block_on(names::history(flags)),
+        Command::Diff(flags) => block_on(names::diff(flags)),
+        Command::Rm(flags) => block_on(names::remove(flags)),
+        Command::Status(flags) => block_on(client::run_status(flags)),
+        Command::Policy(flags) => block_on(rollout::policy(flags)),
+        Command::Rollout(command) => block_on(rollout::control(command)),
+        Command::Promote(flags) => block_on(names::promote(flags)),
+        Command::Rollback(flags) => block_on(names::roll_back(flags)),
+        Command::Machines(flags) => block_on(client::run_machines(flags)),
+        Command::Watch(flags) => block_on(client::run_watch(flags)),
+        Command::Trace(flags) => block_on(client::run_trace(flags)),
+        Command::Serve(flags) => run_server(*flags),
+        Command::Peer(flags) => run_peer(flags),
+        Command::Bridge(flags) => block_on(async { bridge::run(flags, service_signals()?).await }),
+        Command::Cluster(command) => block_on(cluster::run(command)),
+        Command::User(command) => accounts::run_user(command),
+        Command::Token(command) => accounts::run_token(command),
         Command::Backup(flags) => backup::back_up(&flags),
         Command::Restore(flags) => backup::restore(&flags),
+        Command::Fsck(flags) => run_fsck(&flags),
+        Command::Migrate(flags) => block_on(shared_storage::migrate(flags)),
+        Command::Republish(flags) => block_on(client::run_republish(flags)),
         Command::Config(ConfigCommand::Check(flags)) => setup::check_config(&flags),
         Command::Completions(flags) => setup::print_completions(&flags),
         Command::Man(flags) => setup::write_man_pages(&flags),
-        Command::User(command) => accounts::run_user(command),
-        Command::Token(command) => accounts::run_token(command, added),
-        command => run_async(command, added),
+        Command::Concurrency(flags) => run_lab(&flags),
+        Command::Simulate(flags) => Ok(run_simulation(&flags)?),
+        Command::Bench(Bench::Child(flags)) if !flags.has_several() => {
+            block_on_one_thread(run_bench(Bench::Child(flags)))
+        }
+        Command::Bench(command) => block_on(run_bench(command)),
     }
 }
 
@@ -224,76 +230,25 @@ fn bad_flag(error: impl std::fmt::Display) -> anyhow::Error {
     BadInput::Publish(PublishError::Refused(error.to_string())).into()
 }
 
-fn run_async(command: Command, added: &Added) -> anyhow::Result<()> {
-    match &command {
-        Command::Serve(flags) => warn_about_patterns(&flags.contents),
-        Command::Peer(flags) => warn_about_patterns(&flags.contents),
-        _ => {}
-    }
+fn run_server(flags: Serve) -> anyhow::Result<()> {
+    warn_about_patterns(&flags.contents);
     let open_files = rlimit::raise_limit();
-    let mut runtime = match command {
-        // A peer runs as a single task, so moving it between threads would only add overhead.
-        Command::Peer(_) => tokio::runtime::Builder::new_current_thread(),
-        Command::Bench(Bench::Child(ref child)) if !child.has_several() => {
-            tokio::runtime::Builder::new_current_thread()
-        }
-        _ => tokio::runtime::Builder::new_multi_thread(),
-    };
-    let runtime = runtime.enable_all().build().context("failed to start the async runtime")?;
-    let transfers = match &command {
-        Command::Serve(_) => Some(build_transfer_runtime()?),
-        Command::Peer(flags) if flags.data_dir.is_some() => Some(build_transfer_runtime()?),
-        _ => None,
-    };
-    // Commands without a transfer runtime never use this handle.
-    let transfer_runtime = transfers.as_ref().unwrap_or(&runtime).handle().clone();
-    let result = runtime.block_on(async {
-        // Install signal handlers before starting any component, so that shutdown is always graceful.
-        let ignore_sighup = matches!(command, Command::Serve(_) | Command::Peer(_) | Command::Bridge(_));
-        let signals = || StopSignals::take(ignore_sighup).context("failed to install signal handlers");
-        match command {
-            Command::Serve(flags) => serve::run(*flags, added, signals()?, open_files, transfer_runtime).await,
-            Command::Peer(flags) => peer::run(flags, added, signals()?, transfer_runtime).await,
-            Command::Bridge(flags) => bridge::run(flags, signals()?).await,
-            Command::Watch(flags) => client::run_watch(flags, signals()?).await,
-            Command::Bench(flags) => run_bench(flags).await,
-            Command::Republish(flags) => client::run_republish(flags).await,
-            Command::Push(flags) => names::push(flags, added.get()?, added.get()?, added.get()?, added.get()?).await,
-            Command::Pull(flags) => names::pull(flags).await,
-            Command::Ls(flags) => names::list(flags, added.get()?).await,
-            Command::Rm(flags) => names::remove(flags).await,
-            Command::History(flags) => names::history(flags).await,
-            Command::Rollback(flags) => names::roll_back(flags).await,
-            Command::Status(flags) => client::run_status(flags).await,
-            Command::Machines(flags) => client::run_machines(flags, added).await,
-            Command::Way(flags) => client::run_trace(flags).await,
-            Command::Migrate(flags) => shared_storage::migrate(flags).await,
-            Command::Cluster(command) => cluster::run(command, added).await,
-            Command::Concurrency(_)
-            | Command::Simulate(_)
-            | Command::Fsck(_)
-            | Command::Backup(_)
-            | Command::Restore(_)
-            | Command::Config(_)
-            | Command::Completions(_)
-            | Command::Man(_)
-            | Command::User(_)
-            | Command::Token(_) => Ok(()),
-        }
-    });
-    // A hung file system or a long startup read must not block process exit.
-    runtime.shutdown_timeout(BLOCKED_IO_TIMEOUT);
-    if let Some(transfers) = transfers {
-        transfers.shutdown_timeout(BLOCKED_IO_TIMEOUT);
-    }
-    result
+    with_transfer_threads(|transfers| {
+        block_on(async { serve::run(flags, service_signals()?, open_files, transfers).await })
+    })
 }
 
-/// Builds a separate runtime for blob transfers, so that disk I/O cannot delay gossip.
-fn build_transfer_runtime() -> anyhow::Result<Runtime> {
-    let mut builder = tokio::runtime::Builder::new_multi_thread();
-    let builder = builder.worker_threads(TRANSFER_THREADS).thread_name("contents").enable_all();
-    builder.build().context("failed to start the file transfer threads")
+fn run_peer(flags: Peer) -> anyhow::Result<()> {
+    warn_about_patterns(&flags.contents);
+    let stores_files = flags.data_dir.is_some();
+    // A peer runs as a single task, so moving it between threads would only add overhead.
+    let run = |transfers| block_on_one_thread(async { peer::run(flags, service_signals()?, transfers).await });
+    if stores_files { with_transfer_threads(|transfers| run(Some(transfers))) } else { run(None) }
+}
+
+/// Services call this before they start any component, so that shutdown is always graceful.
+fn service_signals() -> anyhow::Result<StopSignals> {
+    StopSignals::take(true).context("failed to install signal handlers")
 }
 
 fn run_fsck(flags: &Fsck) -> anyhow::Result<()> {
@@ -433,3 +388,6 @@ fn start_scrub(flags: &ContentFlags, data_dir: &Path, blobs: &SharedBlobs, store
 fn check_exposure(host: IpAddr, is_allowed: bool) -> Result<(), BadInput> {
     if host.is_loopback() || is_allowed { Ok(()) } else { Err(BadInput::Exposed(host)) }
 }
+
+#[doc(hidden)]
+pub use crate::released::commands::*;

@@ -11,20 +11,16 @@ use std::path::{Path, PathBuf};
 use clap::builder::{BoolishValueParser, Resettable};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
-use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches, Subcommand as _};
+use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches};
 use grapevine_base::secret::redact;
 use grapevine_base::text::unquote;
 use grapevine_client::endpoint::Endpoint;
 
-use crate::cli::added::Added;
-use crate::cli::added_commands::AddedCommand;
-use crate::cli::cluster_label::AddLabels;
-use crate::cli::setup::Config;
-use crate::cli::{self, Cli, URL_FLAG};
+use crate::args::setup::Config;
+use crate::args::{self, Cli, URL_FLAG, help};
 use crate::config::file::{ConfigFile, Setting};
 use crate::config::keys::{DATA_DIR, arg_name, dotted};
 use crate::config::lines::Lines;
-use crate::logging::LogFormat;
 
 mod file;
 mod keys;
@@ -37,29 +33,13 @@ const SERVICE_SCHEMES: [&str; 3] = ["tcp://", "udp://", "sctp://"];
 /// A command that reads every top-level key and requires no argument.
 const TOP_LEVEL_READER: &str = "fsck";
 
+/// What the arguments, the environment and the configuration file ask for.
+#[doc(hidden)] // internal
 #[derive(Debug)]
-pub struct Settings {
+pub struct Invocation {
     pub cli: Cli,
     /// Messages to log once logging is initialised.
     pub notes: Vec<String>,
-}
-
-/// Everything that the arguments ask for. Internal.
-#[doc(hidden)]
-#[derive(Debug)]
-pub struct Invocation {
-    config: Option<PathBuf>,
-    pub log_format: LogFormat,
-    pub notes: Vec<String>,
-    pub action: Action,
-}
-
-#[doc(hidden)]
-#[derive(Debug)]
-pub enum Action {
-    Released(Box<cli::Command>, Added),
-    Added(Box<AddedCommand>),
-    Label(AddLabels),
 }
 
 /// An error loading the configuration. Every variant except [`ConfigError::Help`] displays as one line.
@@ -90,22 +70,8 @@ pub enum ConfigError {
 ///
 /// # Errors
 /// Fails if any source is invalid or the user requested help.
-pub fn read(
-    args: impl IntoIterator<Item = OsString>,
-    variable: impl Fn(&str) -> Option<OsString>,
-) -> Result<Settings, ConfigError> {
-    let Invocation { config, log_format, notes, action } = read_all(args, variable)?;
-    match action {
-        Action::Released(command, _) => Ok(Settings { cli: Cli { config, log_format, command: *command }, notes }),
-        Action::Added(_) | Action::Label(_) => {
-            Err(ConfigError::Flags("this command is available only in the grapevine binary".to_owned()))
-        }
-    }
-}
-
-/// Like [`read`], and also accepts the commands and flags that [`Settings`] has no place for. Internal.
-#[doc(hidden)]
-pub fn read_all(
+#[doc(hidden)] // internal
+pub fn load(
     args: impl IntoIterator<Item = OsString>,
     variable: impl Fn(&str) -> Option<OsString>,
 ) -> Result<Invocation, ConfigError> {
@@ -137,7 +103,7 @@ pub fn check(
     file.command_tables(&root).map(check_table).collect()
 }
 
-/// Like [`read`], but returns the message for missing arguments as the inner error.
+/// Like [`load`], but returns the message for missing arguments as the inner error.
 fn parse(
     args: &[OsString],
     variable: &dyn Fn(&str) -> Option<OsString>,
@@ -164,54 +130,38 @@ fn parse(
         Err(error) => {
             return match error.kind() {
                 // Render help from the definition that still has its environment variables, so they are listed.
-                ErrorKind::DisplayHelp => {
-                    Err(ConfigError::Help(definition.try_get_matches_from(args).err().unwrap_or(error)))
+                ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+                    let help = help::with_headings(definition).try_get_matches_from(args).err();
+                    Err(ConfigError::Help(help.filter(|help| help.kind() == error.kind()).unwrap_or(error)))
                 }
-                ErrorKind::DisplayVersion | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
-                    Err(ConfigError::Help(error))
-                }
+                ErrorKind::DisplayVersion => Err(ConfigError::Help(error)),
                 ErrorKind::MissingRequiredArgument => Ok(Err(layers.format_error(error, &command))),
                 _ => Err(ConfigError::Flags(layers.format_error(error, &command))),
             };
         }
     };
-    let invalid = |error| ConfigError::Flags(layers.format_error(error, &command));
-    let config = matches.get_one::<PathBuf>("config").cloned();
-    let action = if matches.subcommand_name().is_some_and(AddedCommand::has_subcommand) {
-        let mut added = AddedCommand::from_arg_matches(&matches).map_err(invalid)?;
-        let server = &mut added.common().server;
-        cli::proxy::choose(&mut server.url, &server.client, innermost(&matches), variable)
-            .map_err(ConfigError::Flags)?;
-        added.contradiction().map_or(Ok(()), |message| Err(ConfigError::Flags(message)))?;
-        Action::Added(Box::new(added))
-    } else if let Some(matches) = AddLabels::selected(&matches) {
-        Action::Label(AddLabels::from_arg_matches(matches).map_err(invalid)?)
-    } else {
-        let mut released = cli::Command::from_arg_matches(&matches).map_err(invalid)?;
-        complete(&mut released, &matches, &layers, config.as_deref())?;
-        Action::Released(Box::new(released), Added::new(innermost(&matches).clone()))
-    };
-    let log_format = matches.get_one("log_format").copied().unwrap_or(LogFormat::Human);
-    Ok(Ok(Invocation { config, log_format, notes: layers.notes(&definition, &matches), action }))
+    let mut cli =
+        Cli::from_arg_matches(&matches).map_err(|error| ConfigError::Flags(layers.format_error(error, &command)))?;
+    complete(&mut cli, &matches, &layers)?;
+    Ok(Ok(Invocation { cli, notes: layers.notes(&definition, &matches) }))
 }
 
 /// Fills the fields that clap cannot, and checks the combination of flags.
 fn complete(
-    command: &mut cli::Command,
+    Cli { command, config, .. }: &mut Cli,
     matches: &ArgMatches,
     layers: &Layers<'_>,
-    config: Option<&Path>,
 ) -> Result<(), ConfigError> {
     apply_url_flag(command, matches)?;
-    cli::proxy::apply(command, innermost(matches), layers.variable).map_err(ConfigError::Flags)?;
+    args::proxy::apply(command, innermost(matches), layers.variable).map_err(ConfigError::Flags)?;
     match command {
-        cli::Command::Serve(serve) => {
+        args::Command::Serve(serve) => {
             serve.keep_versions_given = layers.is_given(matches, "keep-versions");
             serve.amqp_url = amqp_urls(matches);
         }
-        cli::Command::Bridge(bridge) => bridge.amqp_url = amqp_urls(matches).unwrap_or_default(),
-        cli::Command::Peer(peer) => peer.content_given = layers.is_given(matches, "content"),
-        cli::Command::Config(Config::Check(check)) => check.file = check.file.take().or(config.map(Path::to_owned)),
+        args::Command::Bridge(bridge) => bridge.amqp_url = amqp_urls(matches).unwrap_or_default(),
+        args::Command::Peer(peer) => peer.content_given = layers.is_given(matches, "content"),
+        args::Command::Config(Config::Check(check)) => check.file = check.file.take().or(config.clone()),
         _ => {}
     }
     command.contradiction().map_or(Ok(()), |message| Err(ConfigError::Flags(message)))
@@ -227,11 +177,11 @@ fn amqp_urls(matches: &ArgMatches) -> Option<String> {
 }
 
 /// Lets `--url` stand in for a positional URL. clap cannot give one argument both forms.
-fn apply_url_flag(command: &mut cli::Command, matches: &ArgMatches) -> Result<(), ConfigError> {
+fn apply_url_flag(command: &mut args::Command, matches: &ArgMatches) -> Result<(), ConfigError> {
     let (url, matches) = match (command, matches.subcommand()) {
-        (cli::Command::Watch(flags), Some((_, matches))) => (&mut flags.url, matches),
-        (cli::Command::Way(flags), Some((_, matches))) => (&mut flags.url, matches),
-        (cli::Command::Republish(flags), Some((_, matches))) => (&mut flags.url, matches),
+        (args::Command::Watch(flags), Some((_, matches))) => (&mut flags.url, matches),
+        (args::Command::Trace(flags), Some((_, matches))) => (&mut flags.url, matches),
+        (args::Command::Republish(flags), Some((_, matches))) => (&mut flags.url, matches),
         _ => return Ok(()),
     };
     if let Some(flag) = matches.get_one::<Endpoint>(URL_FLAG) {
@@ -435,6 +385,9 @@ fn is_secret(command: &Command, flag: &str) -> bool {
     command.get_arguments().any(|arg| arg_name(arg) == flag && arg.is_hide_env_values_set())
         || command.get_subcommands().any(|child| is_secret(child, flag))
 }
+
+#[doc(hidden)]
+pub use crate::released::config::*;
 
 #[cfg(test)]
 mod tests;

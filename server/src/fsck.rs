@@ -375,6 +375,5 @@ fn files_in(dir: &Path) -> Result<Vec<PathBuf>, BlobError> {
     Ok(paths)
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::is_data_dir as is_data;
+pub use crate::released::fsck::*;

@@ -1,16 +1,16 @@
 //! The `grapevine` binary: command line, configuration, and the [`commands`] that connect the library crates.
 
+#[doc(hidden)] // internal
+pub mod args;
 pub mod assets;
 pub mod backup;
-pub mod cli;
 pub mod commands;
-mod compat;
 pub mod config;
 pub mod fsck;
 pub mod init;
 pub mod logging;
 pub mod output;
+mod released;
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{commands as app, compat::*, logging as telemetry};
+pub use crate::released::paths::*;

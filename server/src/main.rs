@@ -8,8 +8,8 @@ use grapevine_base::secret;
 use grapevine_client::publish::rollout::TooFewMachines;
 use grapevine_client::status::Incomplete;
 use server::commands::once::OnceError;
-use server::commands::stages::StagesError;
-use server::config::{self, Action, ConfigError, Invocation};
+use server::commands::rollout::RolloutError;
+use server::config::{self, ConfigError, Invocation};
 use server::{commands, init, logging, output};
 use tracing::info;
 
@@ -25,30 +25,20 @@ fn main() -> ExitCode {
             }
         }
     }
-    let Invocation { log_format, notes, action, .. } =
-        match config::read_all(std::env::args_os(), |name| std::env::var_os(name)) {
-            Ok(settings) => settings,
-            Err(ConfigError::Help(error)) => {
-                // clap chooses stdout or stderr. Ignore write errors: the terminal may be closed.
-                drop(error.print());
-                return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(BAD_INPUT));
-            }
-            Err(error) => return fail(&error.into(), BAD_INPUT),
-        };
-    let log_output = match &action {
-        Action::Released(command, _) => commands::log_output(command),
-        Action::Added(_) | Action::Label(_) => logging::LogOutput::Terminal,
+    let Invocation { cli, notes } = match config::load(std::env::args_os(), |name| std::env::var_os(name)) {
+        Ok(invocation) => invocation,
+        Err(ConfigError::Help(error)) => {
+            // clap chooses stdout or stderr. Ignore write errors: the terminal may be closed.
+            drop(error.print());
+            return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(BAD_INPUT));
+        }
+        Err(error) => return fail(&error.into(), BAD_INPUT),
     };
-    logging::start(log_format, std::env::var_os("NO_COLOR").as_deref(), log_output);
+    logging::start(cli.log_format, std::env::var_os("NO_COLOR").as_deref(), cli.command.log_output());
     for note in notes {
         info!("{note}");
     }
-    let result = match action {
-        Action::Released(command, added) => commands::run_with(*command, &added),
-        Action::Added(command) => commands::added::run(*command),
-        Action::Label(flags) => commands::added::label(&flags),
-    };
-    match result {
+    match commands::execute(cli.command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if output::is_stdout_closed(&error) => ExitCode::SUCCESS,
         // The address may appear later in the boot, and a service manager does not retry after bad input.
@@ -57,7 +47,7 @@ fn main() -> ExitCode {
         Err(error) if error.is::<TooFewMachines>() => fail(&error, Incomplete::TimedOut.exit_status()),
         Err(error) => {
             let of_rollout = error.downcast_ref().copied().map(Incomplete::exit_status);
-            let of_rollout = of_rollout.or(error.downcast_ref().map(StagesError::exit_status));
+            let of_rollout = of_rollout.or(error.downcast_ref().map(RolloutError::exit_status));
             fail(&error, of_rollout.or(error.downcast_ref().map(OnceError::exit_status)).unwrap_or(1))
         }
     }

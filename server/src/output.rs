@@ -36,6 +36,5 @@ pub fn is_stdout_closed(error: &anyhow::Error) -> bool {
     inner.any(|inner| inner.downcast_ref::<StdoutClosed>().is_some())
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::is_stdout_closed as ended;
+pub use crate::released::output::*;

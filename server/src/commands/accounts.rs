@@ -13,9 +13,7 @@ use grapevine_storage::store::startup::CATALOGUE_FILE;
 use shared::format::printable;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::cli::access::ScopeFlag;
-use crate::cli::accounts::{Token, User};
-use crate::cli::added::Added;
+use crate::args::accounts::{Token, User};
 use crate::commands::{BadInput, shared_storage};
 use crate::config::packaged;
 use crate::output::Output;
@@ -62,13 +60,12 @@ pub(super) fn run_user(command: User) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(super) fn run_token(command: Token, added: &Added) -> anyhow::Result<()> {
+pub(super) fn run_token(command: Token) -> anyhow::Result<()> {
     let (mut out, (_runtime, at)) = (Output::default(), open(command.data_dir())?);
     match command {
         Token::Create(flags) => {
-            let ScopeFlag { scope } = added.get()?;
             let token =
-                create_scoped_token(&at, &flags.name, flags.read_only, flags.expires, scope).map_err(classify)?;
+                create_scoped_token(&at, &flags.name, flags.read_only, flags.expires, flags.scope).map_err(classify)?;
             writeln!(out, "{token}")?;
         }
         Token::Revoke(flags) => {

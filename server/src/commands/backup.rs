@@ -7,9 +7,9 @@ use grapevine_base::{clock, private_file};
 use shared::format::{self, counted};
 use shared::wire::backup::BackupManifest;
 
+use crate::args::backup::{Backup, Restore};
 use crate::backup::error::{BackupError, Damage};
 use crate::backup::{create, restore, verify};
-use crate::cli::backup::{Backup, Restore};
 use crate::commands::BadInput;
 use crate::commands::data_dir::lock;
 use crate::commands::shared_storage::refuse_linked;

@@ -7,7 +7,7 @@ use grapevine_pipeline::bridge::{self, BridgeConfig};
 use shared::wire::enrolment::Role;
 use tokio::sync::watch;
 
-use crate::cli::bridge::Bridge;
+use crate::args::bridge::Bridge;
 use crate::commands::{SHUTDOWN_TIMEOUT, amqp, membership, service};
 
 pub(super) async fn run(flags: Bridge, mut signals: StopSignals) -> anyhow::Result<()> {

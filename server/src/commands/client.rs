@@ -1,5 +1,6 @@
 //! The commands that connect to a running server.
 
+use anyhow::Context as _;
 use grapevine_base::shutdown::{StopSignals, Tasks};
 use grapevine_client::client::routes::RolloutQuery;
 use grapevine_client::error::ClientError;
@@ -11,15 +12,14 @@ use grapevine_client::{machines, republish, trace, watch};
 use shared::wire::staged::WithStages;
 use tokio::time::Instant;
 
-use crate::cli::access::LabelFilter;
-use crate::cli::added::Added;
-use crate::cli::machines::{MachineAction, Machines};
-use crate::cli::republish::Republish;
-use crate::cli::status::Status;
-use crate::cli::trace::Trace;
-use crate::cli::watch::Watch;
+use crate::args::machines::{MachineAction, Machines};
+use crate::args::republish::Republish;
+use crate::args::status::Status;
+use crate::args::trace::Trace;
+use crate::args::watch::Watch;
 use crate::commands::connection::{client, stop_signal};
-use crate::commands::{BadInput, load_trust_roots, stages};
+use crate::commands::rollout::{RolloutError, follow, verdict};
+use crate::commands::{BadInput, load_trust_roots};
 use crate::output::Output;
 
 pub(super) async fn run_status(flags: Status) -> anyhow::Result<()> {
@@ -35,9 +35,9 @@ pub(super) async fn run_status(flags: Status) -> anyhow::Result<()> {
             if version.is_none()
                 && let Some(mut staged) = Staged::after(&client, &rollout, remaining()).await?
             {
-                stages::follow(&mut staged, &client, remaining().wait).await?;
+                follow(&mut staged, &client, remaining().wait).await?;
                 let machines = staged.machines(&client).await;
-                if let Some(verdict) = stages::verdict(&staged, wait.is_some()) {
+                if let Some(verdict) = verdict(&staged, wait.is_some()) {
                     let mut out = Output::default();
                     // A closed pipe must not hide the verdict.
                     drop(if json {
@@ -56,7 +56,7 @@ pub(super) async fn run_status(flags: Status) -> anyhow::Result<()> {
             tokio::select! {
                 report = Report::follow(&client, rollout, remaining()) => report?,
                 // The wait for the stages has taken over the signals.
-                () = stop_signal(), if was_staged => return Err(stages::StagesError::Interrupted.into()),
+                () = stop_signal(), if was_staged => return Err(RolloutError::Interrupted.into()),
             }
         }
         None => Report::of_all(&client, query).await?,
@@ -69,14 +69,13 @@ pub(super) async fn run_status(flags: Status) -> anyhow::Result<()> {
     }
 }
 
-pub(super) async fn run_machines(flags: Machines, added: &Added) -> anyhow::Result<()> {
+pub(super) async fn run_machines(flags: Machines) -> anyhow::Result<()> {
     let client = client(flags.server)?;
     let mut out = Output::default();
     match flags.action {
         None => {
-            let filter: LabelFilter = added.get()?;
             let mut listed = client.machine_details().await?;
-            listed.retain(|machine| filter.matches(&machine.labels));
+            listed.retain(|machine| flags.label.iter().all(|selector| machine.labels.has_all(selector)));
             machines::print_details(listed, flags.json, &mut out)?;
             if !flags.json {
                 machines::print_server_rejections(&client, &mut out).await?;
@@ -91,7 +90,8 @@ pub(super) async fn run_machines(flags: Machines, added: &Added) -> anyhow::Resu
     Ok(())
 }
 
-pub(super) async fn run_watch(flags: Watch, mut signals: StopSignals) -> anyhow::Result<()> {
+pub(super) async fn run_watch(flags: Watch) -> anyhow::Result<()> {
+    let mut signals = StopSignals::take(false).context("failed to install signal handlers")?;
     let tasks = Tasks::default();
     let token = tasks.token().clone();
     tasks.spawn(async move {

@@ -21,12 +21,10 @@ use grapevine_net::pki::rotation::{self, Rotated};
 use grapevine_net::pki::{self, renewal};
 use shared::ids::PeerId;
 use shared::wire::enrolment::{InvitationOut, Role, Status};
-use shared::wire::labels::Labelled;
+use shared::wire::labels::{Labelled, Labels};
 use shared::wire::receipts::ReceiptsOut;
 
-use crate::cli::access::LabelFlag;
-use crate::cli::added::Added;
-use crate::cli::cluster::{
+use crate::args::cluster::{
     Backup, Cancel, Cluster as Command, DataDirFlag, Init, Invitations, Invite, Join, Renew, Restore, Revoke,
     Status as StatusFlags, Verify,
 };
@@ -37,7 +35,7 @@ use crate::commands::{BadInput, bad_flag};
 use crate::config::packaged;
 use crate::output::Output;
 
-pub(super) mod members;
+mod members;
 mod require_signatures;
 
 /// A member that has not renewed for this long (twice the renewal interval) is probably offline or unreachable.
@@ -51,15 +49,16 @@ const DEFAULT_PEER_PORT: u16 = 9001;
 /// A documentation address (RFC 5737, section 3), used only for a route lookup. No packets are sent to it.
 const ROUTE_LOOKUP_ADDR: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
 
-pub(super) async fn run(command: Command, added: &Added) -> anyhow::Result<()> {
+pub(super) async fn run(command: Command) -> anyhow::Result<()> {
     match command {
         Command::Init(flags) => init(&flags),
-        Command::Invite(flags) => invite(&flags, &added.get()?),
+        Command::Invite(flags) => invite(&flags),
         Command::Invitations(flags) => invitations(&flags),
         Command::Cancel(flags) => cancel(&flags),
         Command::Join(flags) => join(flags).await,
         Command::Status(flags) => status(&flags),
-        Command::Members(flags) => members::list(&flags, &added.get()?),
+        Command::Members(flags) => members::list(&flags),
+        Command::Label(flags) => members::label(&flags),
         Command::Revoke(flags) => revoke(&flags),
         Command::Backup(flags) => back_up(&flags),
         Command::Restore(flags) => restore(flags),
@@ -92,8 +91,8 @@ fn init(Init { name, allow_unsigned, directory }: &Init) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn invite(flags: &Invite, labels: &LabelFlag) -> anyhow::Result<()> {
-    let labels = labels.labels().map_err(bad_flag)?;
+fn invite(flags: &Invite) -> anyhow::Result<()> {
+    let labels = Labels::union(&flags.label).map_err(bad_flag)?;
     let address = flags.address.clone().map_or_else(guess_own_address, Ok)?;
     let terms = Terms { role: flags.role, uses: flags.uses, validity: flags.expires, ephemeral: flags.ephemeral };
     let invited = admin::invite_labelled(&flags.directory.data_dir, &address, terms, &labels);

@@ -7,8 +7,8 @@ use grapevine_client::publish::Session;
 use grapevine_client::publish::error::PublishError;
 use grapevine_client::publish::owner::Access;
 
-use crate::cli::ServerFlags;
-use crate::cli::names::NameFlags;
+use crate::args::ServerFlags;
+use crate::args::names::NameFlags;
 use crate::commands::{BadInput, load_trust_roots};
 
 pub(super) fn client(flags: ServerFlags) -> anyhow::Result<Client> {

@@ -30,7 +30,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use crate::cli::cluster::{DATA_DIR, JoinFlags};
+use crate::args::cluster::{DATA_DIR, JoinFlags};
 use crate::commands::BadInput;
 use crate::commands::data_dir::lock;
 

@@ -13,37 +13,43 @@ use grapevine_client::publish::{Session, print};
 use grapevine_client::stages::Staged;
 use grapevine_client::status::Incomplete;
 use grapevine_tree::pack::ScanOptions;
+use shared::wire::labels::Labels;
 use shared::wire::names::{PublishOut, PushReport};
 use shared::wire::releases::DiffOut;
 use shared::wire::staged::{StagesOut, WithStages};
 use tokio::time::Instant;
 use tracing::warn;
 
-use crate::cli::access::ReadersFlag;
-use crate::cli::names::{History, List, Pull, Push, Remove, Rollback, SourceFlags, WaitFlags};
-use crate::cli::releases::{AllFlag, DiffFlags, PromoteFlags, ReleaseFlags};
-use crate::cli::stages::NowFlag;
+use crate::args::names::{Diff, History, List, Promote, Pull, Remove, Rollback, WaitFlags};
+use crate::args::push::Push;
+use crate::commands::bad_flag;
 use crate::commands::connection::{address, classify, session, stop_signal};
-use crate::commands::{bad_flag, stages};
+use crate::commands::rollout::{RolloutError, follow, verdict};
 use crate::output::Output;
 
-pub(super) async fn push(
-    flags: Push,
-    SourceFlags { exclude_from, follow_links, rescan }: SourceFlags,
-    NowFlag { now }: NowFlag,
-    ReleaseFlags { message, dry_run, if_version }: ReleaseFlags,
-    readers: ReadersFlag,
-) -> anyhow::Result<()> {
-    let Push { path, name, exclude, allow_empty, allow_kind_change, waiting, common } = flags;
-    let readers = readers.readers().map_err(bad_flag)?;
+pub(super) async fn push(flags: Push) -> anyhow::Result<()> {
+    let Push { path, name, waiting, common, .. } = flags;
+    let readers = Some(Labels::union(&flags.readers).map_err(bad_flag)?).filter(|readers| !readers.is_empty());
     let (session, name) = match name {
         Some(name) => address(&common, name, Access::Publish).await.map(|(session, name)| (session, Some(name)))?,
         None => (session(&common)?, None),
     };
-    let options = PushOptions { path, name, excludes: exclude, allow_empty, allow_kind_change };
-    let scan = ScanOptions { exclude_from, follow_links };
-    let more = MoreOptions { scan, is_immediate: now, is_rescan: rescan, message, if_version, readers };
-    if dry_run {
+    let options = PushOptions {
+        path,
+        name,
+        excludes: flags.exclude,
+        allow_empty: flags.allow_empty,
+        allow_kind_change: flags.allow_kind_change,
+    };
+    let more = MoreOptions {
+        scan: ScanOptions { exclude_from: flags.exclude_from, follow_links: flags.follow_links },
+        is_immediate: flags.now,
+        is_rescan: flags.rescan,
+        message: flags.message,
+        if_version: flags.if_version,
+        readers,
+    };
+    if flags.dry_run {
         let (name, diff) = session.preview(options, more).await.map_err(classify)?;
         return show_diff(&name, &diff, common.json);
     }
@@ -51,8 +57,8 @@ pub(super) async fn push(
     report_either(&session, published, waiting, common.json).await
 }
 
-pub(super) async fn promote(flags: PromoteFlags) -> anyhow::Result<()> {
-    let PromoteFlags { source, target, version, message, waiting, common } = flags;
+pub(super) async fn promote(flags: Promote) -> anyhow::Result<()> {
+    let Promote { source, target, version, message, waiting, common } = flags;
     let given = source.to_string();
     let (reader, source) = address(&common, source, Access::Existing).await?;
     // If the source names its owner, a target with the same beginning is that owner's too, even if it is new.
@@ -65,7 +71,7 @@ pub(super) async fn promote(flags: PromoteFlags) -> anyhow::Result<()> {
     report_either(&session, promoted.map_err(classify)?, waiting, common.json).await
 }
 
-pub(super) async fn diff(DiffFlags { name, from, to, common }: DiffFlags) -> anyhow::Result<()> {
+pub(super) async fn diff(Diff { name, from, to, common }: Diff) -> anyhow::Result<()> {
     let (session, name) = address(&common, name, Access::Existing).await?;
     let [from, to] = [from, to].map(|version| version.map(|version| version.0));
     show_diff(&name, &session.diff(&name, from, to).await.map_err(classify)?, common.json)
@@ -101,8 +107,8 @@ async fn report_staged(
         drop(writeln!(io::stderr(), "started a staged rollout; follow it with `grapevine status {name} --wait 1h`"));
     }
     let started = Instant::now();
-    let followed = stages::follow(&mut staged, &session.client, waiting.wait).await;
-    let verdict = followed.err().or_else(|| stages::verdict(&staged, true).filter(|_| waiting.wait.is_some()));
+    let followed = follow(&mut staged, &session.client, waiting.wait).await;
+    let verdict = followed.err().or_else(|| verdict(&staged, true).filter(|_| waiting.wait.is_some()));
     if let Some(wait) = waiting.wait.filter(|_| verdict.is_none()) {
         published.file.version = staged.stages.version;
         let waiting = WaitFlags { wait: Some(wait.saturating_sub(started.elapsed())), ..waiting };
@@ -171,7 +177,7 @@ async fn wait_and_report(
     let waited = tokio::select! {
         waited = session.wait(&published.file, query, quorum) => waited.map_err(anyhow::Error::from),
         // The wait for the stages has taken over the signals.
-        () = stop_signal(), if stages.is_some() => Err(stages::StagesError::Interrupted.into()),
+        () = stop_signal(), if stages.is_some() => Err(RolloutError::Interrupted.into()),
     };
     let rollout =
         match waited {
@@ -225,7 +231,7 @@ pub(super) async fn pull(Pull { name, dest, version, common }: Pull) -> anyhow::
     }?)
 }
 
-pub(super) async fn list(List { prefix, common }: List, AllFlag { all }: AllFlag) -> anyhow::Result<()> {
+pub(super) async fn list(List { prefix, all, common }: List) -> anyhow::Result<()> {
     let mut out = Output::default();
     if all {
         let files = session(&common)?.list_all(prefix.as_deref().unwrap_or_default()).await?;

@@ -32,11 +32,8 @@ use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tracing::info;
 
+use crate::args::peer::Peer;
 use crate::assets::DASHBOARD;
-use crate::cli::added::Added;
-use crate::cli::deploy;
-use crate::cli::peer::Peer;
-use crate::cli::zone::ZoneFlag;
 use crate::commands::data_dir::lock;
 use crate::commands::once::{self, Once, OnceError};
 use crate::commands::{
@@ -44,7 +41,7 @@ use crate::commands::{
     service, start_exporter, start_scrub, transfer_policy,
 };
 
-pub(super) async fn run(flags: Peer, added: &Added, mut signals: StopSignals, runtime: Handle) -> anyhow::Result<()> {
+pub(super) async fn run(flags: Peer, mut signals: StopSignals, transfers: Option<Handle>) -> anyhow::Result<()> {
     let tasks = Tasks::default();
     let data_dir = flags.data_dir.as_deref();
     if let Some(dir) = data_dir.filter(|dir| dir.join(CATALOGUE_FILE).exists()) {
@@ -70,11 +67,11 @@ pub(super) async fn run(flags: Peer, added: &Added, mut signals: StopSignals, ru
         Some(dir) => start_exporter(&flags.contents, flags.contents.export_links, dir, &tasks).await?,
         None => None,
     };
-    let deployer = start_deployer(&flags, added, &tasks)?;
+    let deployer = start_deployer(&flags, &tasks);
     let policy = policy(&flags);
     let depot = SharedBlobs::default();
-    depot.zoning().set(added.get::<ZoneFlag>()?.zone);
-    let transfer = flags.data_dir.as_ref().map(|dir| TransferConfig {
+    depot.zoning().set(flags.zone.clone());
+    let transfer = data_dir.zip(transfers).map(|(dir, runtime)| TransferConfig {
         dir: dir.join("contents"),
         depot,
         rules: policy.clone(),
@@ -115,11 +112,10 @@ pub(super) async fn run(flags: Peer, added: &Added, mut signals: StopSignals, ru
     Ok(outcome?)
 }
 
-fn start_deployer(flags: &Peer, added: &Added, tasks: &Tasks) -> anyhow::Result<Option<Arc<Deployer>>> {
-    let targets = deploy::targets(&flags.deploy, added).map_err(anyhow::Error::msg)?;
+fn start_deployer(flags: &Peer, tasks: &Tasks) -> Option<Arc<Deployer>> {
     // A single run is gone before a repeated push could reach it.
     let options = Options { keep_free_bytes: flags.contents.keep_free, is_one_run: flags.once };
-    Ok((!targets.is_empty()).then(|| Deployer::start_with(targets, options, tasks)))
+    (!flags.deploy.is_empty()).then(|| Deployer::start_with(flags.deploy.clone(), options, tasks))
 }
 
 fn peer_config(flags: &Peer, cluster: Cluster, transfer: Option<TransferConfig>) -> PeerConfig {
@@ -213,7 +209,7 @@ fn policy(flags: &Peer) -> TransferPolicy {
     }
     let wants_others = flags.content_given || flags.contents.export.is_some() || flags.contents.on_held.is_some();
     let rest = Box::new(if wants_others { policy.follow } else { Follow::Nothing });
-    let names = flags.deploy.iter().map(|deployment| deployment.name.clone()).collect();
+    let names = flags.deploy.iter().map(|target| target.deployment.name.clone()).collect();
     TransferPolicy { follow: Follow::Deploying { names, rest }, ..policy }
 }
 

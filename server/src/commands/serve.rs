@@ -38,12 +38,10 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
+use crate::args::limits::LimitFlags;
+use crate::args::serve::Serve;
 use crate::assets::DASHBOARD;
 use crate::backup::recovery::{self, Recovery};
-use crate::cli::added::Added;
-use crate::cli::limits::LimitFlags;
-use crate::cli::serve::Serve;
-use crate::cli::zone::ZoneFlag;
 use crate::commands::data_dir::lock;
 use crate::commands::shared_storage::Checked;
 use crate::commands::{
@@ -58,7 +56,6 @@ const STORE_CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(
     mut flags: Serve,
-    added: &Added,
     mut signals: StopSignals,
     open_files: u64,
     transfers: Handle,
@@ -91,7 +88,7 @@ pub(super) async fn run(
     let limits = limits(&flags, open_files, &hub);
     let config = supervisor_config(&flags, cluster, &store, transfers);
     let supervisor = start_supervisor(&flags, config, &store, (open_files, is_restored), &hub, &tasks).await?;
-    supervisor.shared_blobs().zoning().set(added.get::<ZoneFlag>()?.zone);
+    supervisor.shared_blobs().zoning().set(flags.zone.clone());
     let started = unless_stopped(&mut signals, supervisor.begin(flags.peers, &hub, &tasks)).await.transpose();
     let Some(()) = started.context("failed to start the local peers")? else {
         ShutdownSequence { bridge: None, supervisor, tasks, store }.run().await;
@@ -436,7 +433,7 @@ mod tests {
     use clap::Parser as _;
 
     use super::*;
-    use crate::cli::{Cli, Command};
+    use crate::args::{Cli, Command};
 
     fn limits_of(args: &[&str], open_files: u64) -> (Limits, Hub) {
         let args = ["grapevine", "serve"].iter().chain(args);

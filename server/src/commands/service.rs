@@ -8,7 +8,7 @@ use sd_notify::NotifyState;
 use tokio::net::TcpListener;
 use tracing::{info, warn};
 
-use crate::cli::OpsFlags;
+use crate::args::OpsFlags;
 use crate::commands::BadInput;
 
 /// Creates the process's monitor, and starts the operations listener if there is an address for it.

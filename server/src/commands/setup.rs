@@ -6,8 +6,8 @@ use std::path::Path;
 use anyhow::Context as _;
 use clap::{Command, CommandFactory as _};
 
-use crate::cli::Cli;
-use crate::cli::setup::{Check, Completions, Man};
+use crate::args::Cli;
+use crate::args::setup::{Check, Completions, Man};
 use crate::commands::BadInput;
 use crate::config::{self, packaged};
 use crate::output::Output;

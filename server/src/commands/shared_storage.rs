@@ -21,7 +21,7 @@ use shared::format::counted;
 use shared::ids::ClusterName;
 use tracing::info;
 
-use crate::cli::shared_storage::{Migrate, SecretUrl, SharedStorageFlags, StorageUrls};
+use crate::args::shared_storage::{Migrate, SecretUrl, SharedStorageFlags, StorageUrls};
 use crate::commands::BadInput;
 use crate::commands::data_dir::lock;
 use crate::output::Output;

@@ -2,7 +2,7 @@
 
 use clap::{Arg, Command, CommandFactory as _};
 
-use crate::cli::Cli;
+use crate::args::Cli;
 
 /// The one flag that may appear at the top level although it is not global.
 pub(super) const DATA_DIR: &str = "data-dir";

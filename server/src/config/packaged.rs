@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use super::ConfigError;
-use crate::cli::cluster;
+use crate::args::cluster;
 
 pub const CONFIG_FILE: &str = "/etc/grapevine/grapevine.toml";
 const DATA_DIR: &str = "/var/lib/grapevine";

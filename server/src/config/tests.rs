@@ -4,17 +4,17 @@ use std::io::Write;
 
 use super::*;
 
-fn read_with(file: &str, flags: &[&str], variables: &[(&str, &str)]) -> Result<Settings, ConfigError> {
+fn read_with(file: &str, flags: &[&str], variables: &[(&str, &str)]) -> Result<Invocation, ConfigError> {
     let mut config = tempfile::NamedTempFile::new().unwrap();
     config.write_all(file.as_bytes()).unwrap();
     let path = config.path().to_str().unwrap().to_owned();
     let args = ["grapevine", "serve", "--config", &path].into_iter().chain(flags.iter().copied());
     let variable = |name: &str| variables.iter().find(|(known, _)| *known == name).map(|(_, value)| value.into());
-    read(args.map(OsString::from), variable)
+    load(args.map(OsString::from), variable)
 }
 
 fn port(file: &str, flags: &[&str], variables: &[(&str, &str)]) -> u16 {
-    let cli::Command::Serve(serve) = read_with(file, flags, variables).unwrap().cli.command else {
+    let args::Command::Serve(serve) = read_with(file, flags, variables).unwrap().cli.command else {
         panic!("expected the serve command")
     };
     serve.port
@@ -40,8 +40,8 @@ fn way_is_an_alias_of_trace() {
         writeln!(config, "[{table}]\nuser = 'alice'").unwrap();
         let args = ["grapevine", command, "--config", config.path().to_str().unwrap()];
         let variable = |name: &str| (name == "GRAPEVINE_FILE").then(|| OsString::from("plan.txt"));
-        let settings = read(args.map(OsString::from), variable).unwrap();
-        let cli::Command::Way(flags) = settings.cli.command else { panic!("expected the trace command") };
+        let settings = load(args.map(OsString::from), variable).unwrap();
+        let args::Command::Trace(flags) = settings.cli.command else { panic!("expected the trace command") };
         assert_eq!(flags.file, "plan.txt");
         assert_eq!(flags.user.unwrap().as_str(), "alice");
     }
@@ -57,8 +57,8 @@ fn file_key_keeps_positional_arguments_in_order() {
         (&["other.txt", "http://127.0.0.1:8100"][..], "other.txt", "127.0.0.1:8100"),
     ] {
         let args = ["grapevine", "trace", "--config", config.path().to_str().unwrap()];
-        let settings = read(args.iter().chain(positional).map(OsString::from), |_: &str| None).unwrap();
-        let cli::Command::Way(flags) = settings.cli.command else { panic!("expected the trace command") };
+        let settings = load(args.iter().chain(positional).map(OsString::from), |_: &str| None).unwrap();
+        let args::Command::Trace(flags) = settings.cli.command else { panic!("expected the trace command") };
         assert_eq!((flags.file.as_str(), flags.url.authority.as_str()), (file, authority));
     }
 }
@@ -78,9 +78,9 @@ fn url_on_the_command_line_overrides_variable_and_file() {
     ] {
         let line = format!("grapevine {line} --config {}", config.path().display());
         let variable = |name: &str| (name == "GRAPEVINE_URL").then(|| variable.into());
-        let url = match read(line.split(' ').map(OsString::from), variable).unwrap().cli.command {
-            cli::Command::Watch(flags) => flags.url,
-            cli::Command::Machines(flags) => flags.server.url,
+        let url = match load(line.split(' ').map(OsString::from), variable).unwrap().cli.command {
+            args::Command::Watch(flags) => flags.url,
+            args::Command::Machines(flags) => flags.server.url,
             other => panic!("unexpected command {other:?}"),
         };
         assert_eq!(url.authority, expected, "{line}");
@@ -127,7 +127,7 @@ fn wrong_types_and_repeated_keys_are_rejected() {
 fn explicit_keep_versions_differs_from_the_default() {
     let given = |file, flags: &[&str], value| {
         let settings = read_with(file, flags, &[("GRAPEVINE_KEEP_VERSIONS", value)]).unwrap();
-        matches!(settings.cli.command, cli::Command::Serve(serve) if serve.keep_versions_given)
+        matches!(settings.cli.command, args::Command::Serve(serve) if serve.keep_versions_given)
     };
     assert!(!given("", &[], ""));
     assert!(given("", &["--keep-versions=10"], "") && given("", &[], "10"));
@@ -169,13 +169,13 @@ fn stray_spaces_and_home_are_corrected() {
     let deploy = "name = 'ci/site '\npath = ' $HOME/absent-live '\nmode = ' 0644'\nreload = ['echo', ' a ']";
     writeln!(config, "[peer]\nport = ' 1'\ndata-dir = ' /absent '\n[[peer.deploy]]\n{deploy}").unwrap();
     let args = ["grapevine", "peer", "--config", config.path().to_str().unwrap()];
-    let cli::Command::Peer(peer) = read(args.map(OsString::from), |_| None).unwrap().cli.command else {
+    let args::Command::Peer(peer) = load(args.map(OsString::from), |_| None).unwrap().cli.command else {
         panic!("expected the peer command")
     };
     assert_eq!((peer.port, peer.data_dir), (1, Some("/absent".into())));
-    assert_eq!(peer.deploy[0].name.to_string(), "ci/site");
-    assert_eq!(peer.deploy[0].path, std::env::home_dir().unwrap().join("absent-live"));
-    assert_eq!(peer.deploy[0].reload.as_ref().unwrap().args, [" a "]);
+    assert_eq!(peer.deploy[0].deployment.name.to_string(), "ci/site");
+    assert_eq!(peer.deploy[0].deployment.path, std::env::home_dir().unwrap().join("absent-live"));
+    assert_eq!(peer.deploy[0].deployment.reload.as_ref().unwrap().args, [" a "]);
 }
 
 #[test]
@@ -216,15 +216,15 @@ fn kubernetes_service_links_are_ignored_and_logged() {
     let link = ("GRAPEVINE_PORT", "tcp://10.0.0.7:8000");
     let others = [("GRAPEVINE_SERVICE_HOST", "10.0.0.7"), ("GRAPEVINE_PORT_8000_TCP", "tcp://10.0.0.7:8000")];
     let variables = [link, ("GRAPEVINE_PEER_PORT", "tcp://10.0.0.8:9001"), others[0], others[1]];
-    let Settings { cli, notes } = read_with("", &[], &variables).unwrap();
-    let cli::Command::Serve(serve) = cli.command else { panic!("expected the serve command") };
+    let Invocation { cli, notes } = read_with("", &[], &variables).unwrap();
+    let args::Command::Serve(serve) = cli.command else { panic!("expected the serve command") };
     assert_eq!((serve.port, serve.peer_port), (8000, 9001));
     assert_eq!(notes.len(), 2, "{notes:?}");
     assert!(notes.iter().any(|note| note.starts_with("GRAPEVINE_PORT=tcp://10.0.0.7:8000 is ")), "{notes:?}");
     assert_eq!(port("[serve]\nport = 8100", &[], &[link]), 8100);
     // Commands that do not read the variable log nothing about it.
     let variable = |name: &str| (name == link.0).then(|| link.1.into());
-    let watch = read(["grapevine", "watch"].map(OsString::from), variable).unwrap();
+    let watch = load(["grapevine", "watch"].map(OsString::from), variable).unwrap();
     assert_eq!(watch.notes, [""; 0]);
     assert!(read_with("", &[], &[("GRAPEVINE_PORT", "http://10.0.0.7")]).is_err());
 }

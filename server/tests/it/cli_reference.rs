@@ -1,11 +1,12 @@
 //! Checks that `docs/CLI.md` matches the clap definition. Set `GRAPEVINE_UPDATE_DOCS=1` to regenerate it.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::{env, fs};
 
 use clap::builder::StyledStr;
 use clap::{Arg, ArgAction, Command, CommandFactory};
-use server::cli::Cli;
+use server::args::{Cli, help};
 
 const REGENERATE: &str = "GRAPEVINE_UPDATE_DOCS=1 cargo test -p server --test it cli_reference";
 
@@ -55,8 +56,55 @@ fn argument_row(arg: &Arg) -> String {
     format!("| {} |", cells.map(|cell| cell.replace('|', "\\|")).join(" | "))
 }
 
+fn link(path: &str) -> String {
+    format!("[`{}`](#{})", path.trim_start_matches("grapevine "), path.replace(' ', "-"))
+}
+
+fn command_table(heading: &str, path: &str, commands: &[&Command]) -> String {
+    let row = |child: &&Command| {
+        format!("| {} | {} |", link(&format!("{path} {}", child.get_name())), sentence(child.get_about()))
+    };
+    table(&[heading, "Description"], &commands.iter().map(row).collect::<Vec<_>>())
+}
+
+/// The command under which each flag's row first appeared.
+type Described = BTreeMap<String, String>;
+
+/// Appends one table per help heading. A flag that an earlier command shares is a link to that command.
+fn render_arguments(command: &Command, path: &str, described: &mut Described, blocks: &mut Vec<String>) {
+    let mut tables: Vec<(Option<&str>, Vec<String>)> = Vec::new();
+    let mut shared: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for arg in command.get_arguments() {
+        let heading = arg.get_help_heading();
+        let is_inherited = heading == Some("Global options") && path.contains(' ');
+        if is_inherited || arg.is_hide_set() || matches!(arg.get_action(), ArgAction::Help | ArgAction::Version) {
+            continue;
+        }
+        let row = argument_row(arg);
+        let first = described.entry(row.clone()).or_insert_with(|| path.to_owned());
+        if let Some(name) = arg.get_long()
+            && first != path
+        {
+            shared.entry(first.clone()).or_default().push(format!("`--{name}`"));
+        } else if let Some((_, rows)) = tables.iter_mut().find(|(known, _)| *known == heading) {
+            rows.push(row);
+        } else {
+            tables.push((heading, vec![row]));
+        }
+    }
+    // Arguments without a heading belong directly under the command's.
+    tables.sort_by_key(|(heading, _)| heading.is_some());
+    blocks.extend(
+        shared.iter().map(|(first, flags)| format!("Flags shared with {}: {}.", link(first), flags.join(", "))),
+    );
+    for (heading, rows) in tables {
+        blocks.extend(heading.map(|heading| format!("### {heading}")));
+        blocks.push(table(&["Argument", "Variable", "Default", "Description"], &rows));
+    }
+}
+
 /// Appends the Markdown blocks for `command` and its visible subcommands.
-fn render(command: &Command, path: &str, blocks: &mut Vec<String>) {
+fn render(command: &Command, path: &str, described: &mut Described, blocks: &mut Vec<String>) {
     let depth = path.matches(' ').count();
     blocks.push(format!("{} {path}", if depth < 2 { "##" } else { "###" }));
     blocks.push(sentence(command.get_long_about().or(command.get_about())));
@@ -65,29 +113,12 @@ fn render(command: &Command, path: &str, blocks: &mut Vec<String>) {
 
     let children: Vec<_> =
         command.get_subcommands().filter(|child| !child.is_hide_set() && child.get_name() != "help").collect();
-    if !children.is_empty() {
-        let anchor = path.replace(' ', "-");
-        let row = |child: &&Command| {
-            let name = child.get_name();
-            format!("| [`{name}`](#{anchor}-{name}) | {} |", sentence(child.get_about()))
-        };
-        blocks.push(table(&["Command", "Description"], &children.iter().map(row).collect::<Vec<_>>()));
+    if depth == 0 {
+        blocks.extend(help::groups(command).iter().map(|(heading, group)| command_table(heading, path, group)));
+    } else if !children.is_empty() {
+        blocks.push(command_table("Command", path, &children));
     }
-
-    // One table per help heading. Global options appear only under the root command.
-    let mut args: Vec<&Arg> = command
-        .get_arguments()
-        .filter(|arg| !arg.is_hide_set() && !matches!(arg.get_action(), ArgAction::Help | ArgAction::Version))
-        .filter(|arg| depth == 0 || arg.get_help_heading() != Some("Global options"))
-        .collect();
-    while let Some(first) = args.first().copied() {
-        let heading = first.get_help_heading();
-        let rows: Vec<_> =
-            args.iter().copied().filter(|arg| arg.get_help_heading() == heading).map(argument_row).collect();
-        args.retain(|arg| arg.get_help_heading() != heading);
-        blocks.extend(heading.map(|heading| format!("### {heading}")));
-        blocks.push(table(&["Argument", "Environment variable", "Default", "Description"], &rows));
-    }
+    render_arguments(command, path, described, blocks);
 
     let after_help = command.get_after_help().unwrap().to_string();
     let (notes, examples) = after_help.split_once("Examples:\n").unwrap();
@@ -95,7 +126,7 @@ fn render(command: &Command, path: &str, blocks: &mut Vec<String>) {
     blocks.push(format!("{notes}Examples:\n\n```sh\n{}\n```", examples.join("\n")));
 
     for child in children {
-        render(child, &format!("{path} {}", child.get_name()), blocks);
+        render(child, &format!("{path} {}", child.get_name()), described, blocks);
     }
 }
 
@@ -108,7 +139,7 @@ fn cli_reference_is_up_to_date() {
         format!("This page is generated from the help text by `{REGENERATE}`."),
         INTRODUCTION.to_owned(),
     ];
-    render(&root, "grapevine", &mut blocks);
+    render(&root, "grapevine", &mut Described::new(), &mut blocks);
     let expected = blocks.join("\n\n") + "\n";
 
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/CLI.md");

@@ -73,7 +73,7 @@ fn administrative_commands_inherit_the_data_directory() {
         ] {
             let args = ["grapevine"].into_iter().chain(line.split(' ')).map(OsString::from);
             let variable = |name: &str| (name == "GRAPEVINE_CONFIG").then(|| file.path().into());
-            let parsed = format!("{:?}", server::config::read(args, variable).unwrap().cli).replace("Some(", "");
+            let parsed = format!("{:?}", server::config::load(args, variable).unwrap().cli).replace("Some(", "");
             let expected = if expected.is_empty() { "None".to_owned() } else { format!("{expected:?}") };
             assert!(parsed.contains(&format!("data_dir: {expected}")), "{config}: {parsed}");
         }

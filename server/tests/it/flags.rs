@@ -9,13 +9,8 @@ use clap::builder::PossibleValue;
 use clap::{Arg, ArgAction, CommandFactory};
 use grapevine_testbed::ports::free_ports;
 use grapevine_testbed::process::grapevine;
-use server::cli::Cli;
-use server::cli::access::{LabelFilter, LabelFlag, ReadersFlag, ScopeFlag};
-use server::cli::names::SourceFlags;
-use server::cli::releases::{AllFlag, ReleaseFlags};
-use server::cli::stages::NowFlag;
-use server::cli::zone::ZoneFlag;
-use server::config::{self, Action, ConfigError, Invocation};
+use server::args::Cli;
+use server::config::{self, ConfigError};
 use tempfile::NamedTempFile;
 
 mod value_formats;
@@ -184,28 +179,8 @@ impl Flag {
         let later = |name: &str| self.later.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str());
         let value =
             |name: &str| variable.filter(|_| name == self.variable()).or_else(|| later(name)).map(OsString::from);
-        let Invocation { log_format, action, .. } = config::read_all(all, value)?;
-        let added = match &action {
-            Action::Released(_, added) if self.command == ["push"] => {
-                let release = added.get::<ReleaseFlags>().unwrap();
-                let readers = added.get::<ReadersFlag>().unwrap();
-                format!(
-                    "{:?} {:?} {release:?} {readers:?}",
-                    added.get::<SourceFlags>().unwrap(),
-                    added.get::<NowFlag>().unwrap()
-                )
-            }
-            Action::Released(_, added) if self.command == ["ls"] => format!("{:?}", added.get::<AllFlag>().unwrap()),
-            Action::Released(_, added) => match self.command.join(" ").as_str() {
-                "machines" | "cluster members" => format!("{:?}", added.get::<LabelFilter>().unwrap()),
-                "serve" | "peer" => format!("{:?}", added.get::<ZoneFlag>().unwrap()),
-                "cluster invite" => format!("{:?}", added.get::<LabelFlag>().unwrap()),
-                "token create" => format!("{:?}", added.get::<ScopeFlag>().unwrap()),
-                _ => String::new(),
-            },
-            _ => String::new(),
-        };
-        Ok(format!("{log_format:?} {action:?} {added}"))
+        let Cli { log_format, command, .. } = config::load(all, value)?.cli;
+        Ok(format!("{log_format:?} {command:?}"))
     }
 
     fn read_with_file(&self, value: &str) -> Result<String, ConfigError> {

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use grapevine_base::flag_values::{count, seconds, size, size_in};
 
 /// Subcommands of `grapevine bench`.
-#[derive(Debug, Subcommand)]
+#[derive(Debug, Clone, Subcommand)]
 pub enum Bench {
     /// Measure gossip latency, throughput and fault recovery over loopback TCP.
     ///
@@ -63,37 +63,37 @@ pub struct BenchGossip {
     #[arg(long, default_value = "40", value_name = "DURATION", value_parser = seconds, env = "GRAPEVINE_BENCH_REST")]
     pub rest: Duration,
     /// Duration of the `idle` phase. The default spans several of the longest heartbeat intervals.
-    #[arg(long, default_value = "20", value_name = "DURATION", value_parser = seconds, env = "GRAPEVINE_BENCH_IDLE")]
+    #[arg(long, default_value = "20", value_name = "DURATION", value_parser = seconds, env = "GRAPEVINE_BENCH_IDLE", help_heading = "Phases")]
     pub idle: Duration,
     /// Updates sent by a fixed peer in the `alone` phase. Random peers then send the same number.
-    #[arg(long, default_value_t = 40, value_name = "N", value_parser = count(1..=100_000), env = "GRAPEVINE_BENCH_ROUNDS")]
+    #[arg(long, default_value_t = 40, value_name = "N", value_parser = count(1..=100_000), env = "GRAPEVINE_BENCH_ROUNDS", help_heading = "Phases")]
     pub rounds: usize,
     /// Updates per burst in the `streams` phase.
-    #[arg(long, default_value_t = 10_000, value_name = "N", value_parser = count(1..=1_000_000), env = "GRAPEVINE_BENCH_BURST")]
+    #[arg(long, default_value_t = 10_000, value_name = "N", value_parser = count(1..=1_000_000), env = "GRAPEVINE_BENCH_BURST", help_heading = "Phases")]
     pub burst: usize,
     /// Maximum updates in flight in the `streams` and `versions` phases.
-    #[arg(long, default_value_t = 64, value_name = "N", value_parser = count(1..=100_000), env = "GRAPEVINE_BENCH_WINDOW")]
+    #[arg(long, default_value_t = 64, value_name = "N", value_parser = count(1..=100_000), env = "GRAPEVINE_BENCH_WINDOW", help_heading = "Phases")]
     pub window: usize,
     /// How long one process is paused in the `stop` phase.
-    #[arg(long, default_value = "10", value_name = "DURATION", value_parser = seconds, env = "GRAPEVINE_BENCH_STOP")]
+    #[arg(long, default_value = "10", value_name = "DURATION", value_parser = seconds, env = "GRAPEVINE_BENCH_STOP", help_heading = "Phases")]
     pub stop: Duration,
     /// Updates per second in the `stop` phase.
-    #[arg(long, default_value_t = 100, value_name = "N", value_parser = count(1..=100_000), env = "GRAPEVINE_BENCH_STOP_RATE")]
+    #[arg(long, default_value_t = 100, value_name = "N", value_parser = count(1..=100_000), env = "GRAPEVINE_BENCH_STOP_RATE", help_heading = "Phases")]
     pub stop_rate: usize,
     /// Percentage of processes killed at once in the `kill` phase.
-    #[arg(long, default_value_t = 30, value_name = "PERCENT", value_parser = count(1..=99), env = "GRAPEVINE_BENCH_KILL")]
+    #[arg(long, default_value_t = 30, value_name = "PERCENT", value_parser = count(1..=99), env = "GRAPEVINE_BENCH_KILL", help_heading = "Phases")]
     pub kill: usize,
     /// Repetitions of the `kill` phase, with consecutive seeds. Killed processes restart between runs.
-    #[arg(long, default_value_t = 1, value_name = "N", value_parser = count(1..=1000), env = "GRAPEVINE_BENCH_RUNS")]
+    #[arg(long, default_value_t = 1, value_name = "N", value_parser = count(1..=1000), env = "GRAPEVINE_BENCH_RUNS", help_heading = "Phases")]
     pub runs: usize,
     /// Duration of the network partition in the `split` phase.
-    #[arg(long, default_value = "60", value_name = "DURATION", value_parser = seconds, env = "GRAPEVINE_BENCH_SPLIT")]
+    #[arg(long, default_value = "60", value_name = "DURATION", value_parser = seconds, env = "GRAPEVINE_BENCH_SPLIT", help_heading = "Phases")]
     pub split: Duration,
     /// Updates sent in the `versions` phase, round-robin over 10,000 files.
-    #[arg(long, default_value_t = 1_000_000, value_name = "N", value_parser = count(1..=100_000_000), env = "GRAPEVINE_BENCH_VERSIONS")]
+    #[arg(long, default_value_t = 1_000_000, value_name = "N", value_parser = count(1..=100_000_000), env = "GRAPEVINE_BENCH_VERSIONS", help_heading = "Phases")]
     pub versions: usize,
     /// Duration of the CPU load in the `busy` phase.
-    #[arg(long, default_value = "600", value_name = "DURATION", value_parser = seconds, env = "GRAPEVINE_BENCH_BUSY")]
+    #[arg(long, default_value = "600", value_name = "DURATION", value_parser = seconds, env = "GRAPEVINE_BENCH_BUSY", help_heading = "Phases")]
     pub busy: Duration,
     /// Random seed.
     #[arg(long, default_value_t = 1, value_name = "S", env = "GRAPEVINE_BENCH_SEED")]
@@ -232,7 +232,7 @@ pub enum System {
 }
 
 /// Arguments of `grapevine bench child`.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub struct BenchChild {
     /// System under test.
     #[arg(long)]

@@ -11,16 +11,14 @@ use shared::ids::PeerId;
 use shared::wire::enrolment::MemberOut;
 use shared::wire::labels::{Labelled, Labels};
 
-use crate::cli::access::LabelFilter;
-use crate::cli::cluster::Members;
-use crate::cli::cluster_label::AddLabels;
+use crate::args::cluster::{Label, Members};
 use crate::commands::{BadInput, bad_flag};
 use crate::output::Output;
 
-pub(super) fn list(Members { json, directory }: &Members, filter: &LabelFilter) -> anyhow::Result<()> {
+pub(super) fn list(Members { json, label, directory }: &Members) -> anyhow::Result<()> {
     let mut out = Output::default();
     let mut members = admin::labelled_members(&directory.data_dir).map_err(BadInput::from)?;
-    members.retain(|member| filter.matches(&member.labels));
+    members.retain(|member| label.iter().all(|selector| member.labels.has_all(selector)));
     if *json {
         return Ok(writeln!(out, "{}", serde_json::to_string(&members)?)?);
     }
@@ -32,7 +30,7 @@ pub(super) fn list(Members { json, directory }: &Members, filter: &LabelFilter) 
     Ok(())
 }
 
-pub(in crate::commands) fn label(AddLabels { machine, labels, directory }: &AddLabels) -> anyhow::Result<()> {
+pub(super) fn label(Label { machine, labels, directory }: &Label) -> anyhow::Result<()> {
     let dir = &directory.data_dir;
     let id = find(dir, machine)?;
     let all = admin::add_labels(dir, id, labels).map_err(|error| match error {

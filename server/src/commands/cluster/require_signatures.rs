@@ -10,7 +10,7 @@ use grapevine_net::pki::{self, Cluster, admin};
 use shared::format::printable;
 use shared::wire::enrolment::MemberOut;
 
-use crate::cli::cluster::RequireSignatures;
+use crate::args::cluster::RequireSignatures;
 use crate::commands::BadInput;
 use crate::commands::data_dir::lock;
 use crate::output::Output;

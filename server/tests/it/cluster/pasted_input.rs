@@ -89,7 +89,7 @@ fn misplaced_secrets_are_not_echoed() {
         }
     }
     assert_hidden("token revoke gvt_0123456789ab_wrapped", SECRET);
-    let settings = server::config::read(["grapevine", "serve", "--amqp-url", &url].map(OsString::from), |_| None);
+    let settings = server::config::load(["grapevine", "serve", "--amqp-url", &url].map(OsString::from), |_| None);
     assert!(!format!("{:?}", settings.unwrap()).contains(SECRET));
 }
 

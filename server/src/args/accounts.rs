@@ -1,0 +1,142 @@
+//! The flags of `grapevine user` and `grapevine token`.
+
+use std::path::Path;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use grapevine_base::flag_values::period;
+use grapevine_base::name_filter::{FilterError, NameFilter};
+use shared::ids::UserId;
+use shared::wire::accounts::UserRole;
+
+use crate::args::cluster::DataDirFlag;
+use crate::args::values::one_of;
+
+/// Subcommands of `grapevine user`.
+#[derive(Debug, Clone, Subcommand)]
+pub enum User {
+    /// Add a user. Once the first user exists, the API requires authentication.
+    #[command(after_help = "Examples:\n  \
+        grapevine user add alice --role admin\n  \
+        grapevine user add bob")]
+    Add(AddUser),
+    /// Change a user's role. Their tokens remain valid.
+    #[command(after_help = "Examples:\n  grapevine user change bob --role viewer")]
+    Change(ChangeUser),
+    /// Remove a user and revoke their tokens. Their files are kept.
+    #[command(after_help = "Examples:\n  grapevine user remove bob")]
+    Remove(RemoveUser),
+    /// List users and their roles.
+    #[command(after_help = "Examples:\n  grapevine user list")]
+    List(DataDirFlag),
+}
+
+/// Subcommands of `grapevine token`.
+#[derive(Debug, Clone, Subcommand)]
+pub enum Token {
+    /// Create an API token for a user. The token is printed once and cannot be retrieved later.
+    #[command(after_help = "Examples:\n  grapevine token create alice --read-only --expires 90d\n  \
+        grapevine token create ci --scope 'web/*'")]
+    Create(CreateToken),
+    /// Revoke an API token.
+    #[command(after_help = "Examples:\n  grapevine token revoke 3f9a1c07b2e4")]
+    Revoke(RevokeToken),
+    /// List API tokens without their secrets.
+    #[command(after_help = "Examples:\n  grapevine token list")]
+    List(DataDirFlag),
+}
+
+impl User {
+    pub fn data_dir(&self) -> &Path {
+        let directory = match self {
+            Self::Add(flags) => &flags.directory,
+            Self::Change(flags) => &flags.directory,
+            Self::Remove(flags) => &flags.directory,
+            Self::List(directory) => directory,
+        };
+        &directory.data_dir
+    }
+}
+
+impl Token {
+    pub fn data_dir(&self) -> &Path {
+        let directory = match self {
+            Self::Create(flags) => &flags.directory,
+            Self::Revoke(flags) => &flags.directory,
+            Self::List(directory) => directory,
+        };
+        &directory.data_dir
+    }
+}
+
+/// Arguments of `grapevine user add`.
+#[derive(Debug, Clone, Args)]
+pub struct AddUser {
+    /// Name of the new user.
+    #[arg(env = "GRAPEVINE_USER_NAME")]
+    pub name: UserId,
+    /// User role: admin (full access), user (upload and share files), viewer (observe server activity) or monitor
+    /// (health checks only).
+    #[arg(long, default_value_t = UserRole::User, value_parser = one_of(UserRole::ALL), env = "GRAPEVINE_USER_ROLE")]
+    pub role: UserRole,
+    #[command(flatten)]
+    pub directory: DataDirFlag,
+}
+
+/// Arguments of `grapevine user change`.
+#[derive(Debug, Clone, Args)]
+pub struct ChangeUser {
+    /// Name of the user to change.
+    #[arg(env = "GRAPEVINE_USER_NAME")]
+    pub name: UserId,
+    /// New role. See `grapevine user add --help` for the roles.
+    #[arg(long, value_parser = one_of(UserRole::ALL), env = "GRAPEVINE_USER_ROLE")]
+    pub role: UserRole,
+    #[command(flatten)]
+    pub directory: DataDirFlag,
+}
+
+/// Arguments of `grapevine user remove`.
+#[derive(Debug, Clone, Args)]
+pub struct RemoveUser {
+    /// Name of the user to remove.
+    #[arg(env = "GRAPEVINE_USER_NAME")]
+    pub name: UserId,
+    #[command(flatten)]
+    pub directory: DataDirFlag,
+}
+
+/// Arguments of `grapevine token create`.
+#[derive(Debug, Clone, Args)]
+pub struct CreateToken {
+    /// User that the token authenticates.
+    #[arg(env = "GRAPEVINE_TOKEN_NAME")]
+    pub name: UserId,
+    /// Restrict the token to read-only requests.
+    #[arg(long, env = "GRAPEVINE_TOKEN_READ_ONLY")]
+    pub read_only: bool,
+    /// Token lifetime, e.g. 30m, 12h or 90d. By default, the token is valid until revoked.
+    #[arg(long, value_name = "DURATION", value_parser = period, env = "GRAPEVINE_TOKEN_EXPIRES")]
+    pub expires: Option<Duration>,
+    /// Limit the token to the user's names that match a pattern, such as 'web/*' (repeatable). It can then only
+    /// publish, wait, pull and roll back.
+    // The key and the variable for `name` already mean the user.
+    #[arg(long, visible_alias = "name", value_name = "GLOB", value_parser = pattern, env = "GRAPEVINE_TOKEN_SCOPE")]
+    pub scope: Vec<String>,
+    #[command(flatten)]
+    pub directory: DataDirFlag,
+}
+
+/// Arguments of `grapevine token revoke`.
+#[derive(Debug, Clone, Args)]
+pub struct RevokeToken {
+    /// Token ID from `token list`, or the full token.
+    #[arg(env = "GRAPEVINE_TOKEN_ID", hide_env_values = true)]
+    pub id: String,
+    #[command(flatten)]
+    pub directory: DataDirFlag,
+}
+
+fn pattern(text: &str) -> Result<String, FilterError> {
+    NameFilter::parse(text).map(|_| text.to_owned())
+}

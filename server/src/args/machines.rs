@@ -1,0 +1,35 @@
+//! The flags of `grapevine machines`.
+
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand};
+use shared::wire::labels::Labels;
+
+use crate::args::ServerFlags;
+
+/// Arguments of `grapevine machines`. Flags other than the filter are global, so that they also work after a subcommand.
+#[derive(Debug, Clone, Args)]
+#[command(mut_args(|arg| if arg.get_id() == "label" { arg } else { arg.global(true) }))]
+pub struct Machines {
+    /// Print JSON: an array of machines, or the machine that was forgotten.
+    #[arg(long, env = "GRAPEVINE_MACHINES_JSON")]
+    pub json: bool,
+    /// List only the machines that have this label (repeatable).
+    #[arg(long, value_name = "KEY=VALUE", env = "GRAPEVINE_LABEL")]
+    pub label: Vec<Labels>,
+    #[command(flatten)]
+    pub server: ServerFlags,
+    #[command(subcommand)]
+    pub action: Option<MachineAction>,
+}
+
+#[derive(Debug, Clone, Subcommand)]
+pub enum MachineAction {
+    /// Remove an offline or stopped machine from the roster, so that rollouts no longer wait for it. It is listed again
+    /// if it reconnects.
+    #[command(after_help = "Examples:\n  grapevine machines forget web-3")]
+    Forget {
+        /// The machine's full name, its ID, or a unique ID prefix of at least four digits.
+        #[arg(value_name = "NAME", value_parser = NonEmptyStringValueParser::new(), env = "GRAPEVINE_MACHINES_NAME")]
+        name: String,
+    },
+}

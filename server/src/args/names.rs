@@ -1,0 +1,161 @@
+//! The flags of the commands that work with names: `pull`, `ls`, `rm`, `history`, `rollback`, `diff` and `promote`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use grapevine_base::flag_values::{duration, path};
+use grapevine_base::names::Name;
+use grapevine_client::publish::pull::is_stdout;
+use grapevine_client::publish::rollout::Quorum;
+use shared::ids::Version;
+
+use crate::args::values::{DEFAULT_WAIT, message, version};
+use crate::args::{CONNECTION, ServerFlags};
+
+const WAITING: &str = "Waiting";
+
+/// Options shared by the commands that work with names.
+#[derive(Debug, Clone, Args)]
+pub struct NameFlags {
+    /// Print the result as JSON.
+    #[arg(long, env = "GRAPEVINE_JSON")]
+    pub json: bool,
+    /// How long to retry a request after a connection failure or a temporary server error. 0 disables retries.
+    #[arg(long, default_value = "15", value_name = "DURATION", value_parser = duration, env = "GRAPEVINE_RETRY_FOR", help_heading = CONNECTION)]
+    pub retry_for: Duration,
+    #[command(flatten)]
+    pub server: ServerFlags,
+}
+
+/// Options for waiting until a published version has reached the machines.
+#[derive(Debug, Clone, Args)]
+pub struct WaitFlags {
+    /// Wait until every expected machine is done, for up to DURATION (5m if omitted). Ends early once machines keep
+    /// failing and no other is in progress.
+    #[arg(long, value_name = "DURATION", value_parser = duration, num_args = 0..=1, default_missing_value = DEFAULT_WAIT,
+        env = "GRAPEVINE_WAIT", help_heading = WAITING)]
+    pub wait: Option<Duration>,
+    /// Succeed as soon as this many of the expected machines are done, such as 95% or 3.
+    #[arg(long, value_name = "SHARE", env = "GRAPEVINE_MIN", help_heading = WAITING)]
+    pub min: Option<Quorum>,
+    /// Count a machine that is too old to report as done once it has the content.
+    #[arg(long, env = "GRAPEVINE_ACCEPT_LEGACY", help_heading = WAITING)]
+    pub accept_legacy: bool,
+}
+
+impl WaitFlags {
+    pub(crate) fn validation_error(&self) -> Option<String> {
+        (self.min.is_some() && self.wait.is_none()).then(|| "--min requires --wait".to_owned())
+    }
+}
+
+/// Arguments of `grapevine pull`.
+#[derive(Debug, Clone, Args)]
+pub struct Pull {
+    /// Name to download or, for an admin, `OWNER/NAME`.
+    #[arg(value_name = "NAME", env = "GRAPEVINE_PULL_NAME")]
+    pub name: Name,
+    /// Where to save it, or `-` for standard output. Defaults to the last segment of NAME. A file replaces an existing
+    /// file; a directory needs a new or empty directory.
+    #[arg(value_name = "DEST", value_parser = path(), env = "GRAPEVINE_PULL_DEST")]
+    pub dest: Option<PathBuf>,
+    /// Version to download. Defaults to the latest.
+    #[arg(long, value_name = "N", value_parser = version, env = "GRAPEVINE_PULL_VERSION")]
+    pub version: Option<Version>,
+    #[command(flatten)]
+    pub common: NameFlags,
+}
+
+impl Pull {
+    pub(crate) fn validation_error(&self) -> Option<String> {
+        let is_stream = self.dest.as_deref().is_some_and(is_stdout);
+        (is_stream && self.common.json).then(|| "--json cannot share standard output with the content".to_owned())
+    }
+}
+
+/// Arguments of `grapevine ls`.
+#[derive(Debug, Clone, Args)]
+pub struct List {
+    /// List only names that begin with this text.
+    #[arg(value_name = "PREFIX", env = "GRAPEVINE_LS_PREFIX")]
+    pub prefix: Option<String>,
+    /// List every name that you may see, as `OWNER/NAME`. Admins and viewers see those of all owners.
+    #[arg(long, env = "GRAPEVINE_LS_ALL")]
+    pub all: bool,
+    #[command(flatten)]
+    pub common: NameFlags,
+}
+
+/// Arguments of `grapevine rm`.
+#[derive(Debug, Clone, Args)]
+pub struct Remove {
+    /// Name to delete or, for an admin, `OWNER/NAME`.
+    #[arg(value_name = "NAME", env = "GRAPEVINE_RM_NAME")]
+    pub name: Name,
+    #[command(flatten)]
+    pub common: NameFlags,
+}
+
+/// Arguments of `grapevine history`.
+#[derive(Debug, Clone, Args)]
+pub struct History {
+    /// Name whose versions to list or, for an admin or a viewer, `OWNER/NAME`.
+    #[arg(value_name = "NAME", env = "GRAPEVINE_HISTORY_NAME")]
+    pub name: Name,
+    #[command(flatten)]
+    pub common: NameFlags,
+}
+
+/// Arguments of `grapevine rollback`.
+#[derive(Debug, Clone, Args)]
+pub struct Rollback {
+    /// Name to roll back or, for an admin, `OWNER/NAME`.
+    #[arg(value_name = "NAME", env = "GRAPEVINE_ROLLBACK_NAME")]
+    pub name: Name,
+    /// Version whose content to publish. Defaults to the newest one that was deployed without failures and differs
+    /// from the latest.
+    #[arg(long, value_name = "N", value_parser = version, env = "GRAPEVINE_ROLLBACK_TO")]
+    pub to: Option<Version>,
+    #[command(flatten)]
+    pub waiting: WaitFlags,
+    #[command(flatten)]
+    pub common: NameFlags,
+}
+
+/// Arguments of `grapevine diff`.
+#[derive(Debug, Clone, Args)]
+pub struct Diff {
+    /// Name whose versions to compare or, for an admin, `OWNER/NAME`.
+    #[arg(value_name = "NAME", env = "GRAPEVINE_DIFF_NAME")]
+    pub name: Name,
+    /// The old version. Defaults to the one before TO.
+    #[arg(value_name = "FROM", value_parser = version, allow_negative_numbers = true, env = "GRAPEVINE_DIFF_FROM")]
+    pub from: Option<Version>,
+    /// The new version. Defaults to the candidate of an open or aborted staged rollout, or else the latest version.
+    #[arg(value_name = "TO", value_parser = version, allow_negative_numbers = true, env = "GRAPEVINE_DIFF_TO")]
+    pub to: Option<Version>,
+    #[command(flatten)]
+    pub common: NameFlags,
+}
+
+/// Arguments of `grapevine promote`.
+#[derive(Debug, Clone, Args)]
+pub struct Promote {
+    /// Name whose content to publish or, for an admin, `OWNER/NAME`.
+    #[arg(value_name = "SOURCE", env = "GRAPEVINE_PROMOTE_SOURCE")]
+    pub source: Name,
+    /// Name to publish it under or, for an admin, `OWNER/NAME`.
+    #[arg(value_name = "TARGET", env = "GRAPEVINE_PROMOTE_TARGET")]
+    pub target: Name,
+    /// Version of SOURCE to publish. Defaults to the latest.
+    #[arg(long, value_name = "N", value_parser = version, env = "GRAPEVINE_PROMOTE_VERSION")]
+    pub version: Option<Version>,
+    /// Message for the history, of at most 1,000 bytes. Defaults to that of the version.
+    #[arg(short, long, value_name = "TEXT", value_parser = message, allow_hyphen_values = true, env = "GRAPEVINE_MESSAGE")]
+    pub message: Option<String>,
+    #[command(flatten)]
+    pub waiting: WaitFlags,
+    #[command(flatten)]
+    pub common: NameFlags,
+}

@@ -1,0 +1,43 @@
+//! The flags of `grapevine status`.
+
+use std::time::Duration;
+
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
+use grapevine_base::flag_values::duration;
+use shared::ids::Version;
+
+use crate::args::ServerFlags;
+use crate::args::values::{DEFAULT_WAIT, version};
+
+/// Arguments of `grapevine status`.
+#[derive(Debug, Clone, Args)]
+pub struct Status {
+    /// File ID, name or `OWNER/NAME`. If the owner has several files with that name, use the ID. Defaults to all
+    /// visible files.
+    #[arg(value_name = "FILE", value_parser = NonEmptyStringValueParser::new(), env = "GRAPEVINE_STATUS_FILE")]
+    pub file: Option<String>,
+    /// Wait for completion, for up to DURATION (5m if omitted). The wait continues through failures, which machines may
+    /// retry, and server restarts. With FILE it stays on one version; without, it includes later uploads.
+    #[arg(long, value_name = "DURATION", value_parser = duration, num_args = 0..=1, default_missing_value = DEFAULT_WAIT,
+        env = "GRAPEVINE_STATUS_WAIT")]
+    pub wait: Option<Duration>,
+    /// Version of FILE to check. Defaults to the latest.
+    #[arg(long, value_name = "N", value_parser = version, env = "GRAPEVINE_STATUS_VERSION")]
+    pub version: Option<Version>,
+    /// Count a machine that is too old to report as done once it has the content. Its export and hook results stay
+    /// unknown.
+    #[arg(long, env = "GRAPEVINE_ACCEPT_LEGACY")]
+    pub accept_legacy: bool,
+    /// Print JSON: the rollout of FILE, or an array with the counts of every file.
+    #[arg(long, env = "GRAPEVINE_STATUS_JSON")]
+    pub json: bool,
+    #[command(flatten)]
+    pub server: ServerFlags,
+}
+
+impl Status {
+    pub(crate) fn validation_error(&self) -> Option<String> {
+        (self.version.is_some() && self.file.is_none()).then(|| "--version requires a FILE".to_owned())
+    }
+}

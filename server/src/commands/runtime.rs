@@ -1,0 +1,38 @@
+//! The async runtimes that commands run on.
+
+use std::time::Duration;
+
+use anyhow::Context as _;
+use grapevine_base::rlimit;
+use tokio::runtime::{Builder, Handle};
+
+/// Worker threads for blob I/O. Not tuned: one per core of a small machine.
+const TRANSFER_THREADS: usize = 2;
+/// How long to wait at exit for blocked calls, so that a hung file system cannot keep the process alive.
+const BLOCKED_IO_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) fn block_on(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    run(Builder::new_multi_thread(), command)
+}
+
+pub(super) fn block_on_one_thread(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    run(Builder::new_current_thread(), command)
+}
+
+fn run(mut builder: Builder, command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    rlimit::raise_limit();
+    let runtime = builder.enable_all().build().context("failed to start the async runtime")?;
+    let result = runtime.block_on(command);
+    runtime.shutdown_timeout(BLOCKED_IO_TIMEOUT);
+    result
+}
+
+/// Gives `command` a separate runtime for blob transfers, so that disk I/O cannot delay gossip.
+pub(super) fn with_transfer_threads(command: impl FnOnce(Handle) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let mut builder = Builder::new_multi_thread();
+    let builder = builder.worker_threads(TRANSFER_THREADS).thread_name("contents").enable_all();
+    let runtime = builder.build().context("failed to start the file transfer threads")?;
+    let result = command(runtime.handle().clone());
+    runtime.shutdown_timeout(BLOCKED_IO_TIMEOUT);
+    result
+}
