@@ -24,6 +24,7 @@ mod damage;
 mod damaged_records;
 mod database_files;
 mod deployments;
+mod documented_commands;
 mod durability;
 mod early_builds;
 mod encryption;
