@@ -13,6 +13,8 @@ const INVITATION: &str =
     "gv1.DjEyNy4wLjAuMTo5MTAxBGhvbWXJrhVjA9lg22eVSaTMwA6Qc5IAoYPr90ew3VL-sbliF_BeDVr6snMjJevQdVTeSHY";
 /// What an example with `--config` may leave to its file.
 const CONFIG: &str = "[peer]\nport = 0\ndata-dir = 'data'";
+/// The container image sets `GRAPEVINE_DATA_DIR`.
+const IN_CONTAINER: &str = "--data-dir=/var/lib/grapevine";
 /// Its strings that begin with `grapevine` are signature contexts.
 const NOT_A_GUIDE: &str = "PROTOCOL.md";
 
@@ -29,7 +31,8 @@ fn arguments(line: &str) -> Option<Vec<String>> {
         _ => word.trim_end_matches(')').to_owned(),
     };
     let own = words[start..].iter().take_while(|word| !word.starts_with(['|', '&', '>', '<']));
-    Some(own.map(|word| value(word)).collect())
+    let is_peer_container = words[0] == "docker" && words[start + 1] == "peer";
+    Some(own.map(|word| value(word)).chain(is_peer_container.then(|| IN_CONTAINER.to_owned())).collect())
 }
 
 /// Prose may name a command without the arguments that it needs.
