@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use shared::format::printable;
 use shared::wire::policy::{Policy, Stage};
 use shared::wire::release_status::{ReleaseMachine, ReleaseOut, ReleaseState};
-use shared::wire::staged::{StagesOut, StagesState};
+use shared::wire::rollout::{StagesOut, StagesState};
 
 use crate::fleet::fold;
 use crate::format::{counted, seconds};

@@ -56,12 +56,12 @@ pub mod releases;
 pub mod replica_view;
 pub mod rest;
 pub mod revocations;
+#[doc(hidden)]
+pub mod rollout;
 pub mod roster;
 #[doc(hidden)]
 pub mod seal;
 pub mod signed;
-#[doc(hidden)]
-pub mod staged;
 pub mod status;
 pub mod stream;
 #[doc(hidden)]

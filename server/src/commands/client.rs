@@ -9,7 +9,7 @@ use grapevine_client::stages::Staged;
 use grapevine_client::status::Report;
 use grapevine_client::watch::Style;
 use grapevine_client::{machines, republish, trace, watch};
-use shared::wire::staged::WithStages;
+use shared::wire::rollout::WithStages;
 use tokio::time::Instant;
 
 use crate::args::machines::{MachineAction, Machines};

@@ -16,7 +16,7 @@ use grapevine_tree::pack::ScanOptions;
 use shared::wire::labels::Labels;
 use shared::wire::names::{PublishOut, PushReport};
 use shared::wire::releases::DiffOut;
-use shared::wire::staged::{StagesOut, WithStages};
+use shared::wire::rollout::{StagesOut, WithStages};
 use tokio::time::Instant;
 use tracing::warn;
 

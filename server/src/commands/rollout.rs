@@ -9,7 +9,7 @@ use grapevine_client::publish::owner::Access;
 use grapevine_client::publish::print;
 use grapevine_client::stages::{self, Staged};
 use grapevine_client::status::Incomplete;
-use shared::wire::staged::StagesState;
+use shared::wire::rollout::StagesState;
 
 use crate::args::rollout::{PolicyFlags, Rollout, RolloutFlags};
 use crate::commands::connection::{address, classify, stop_signal};

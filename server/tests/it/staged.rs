@@ -9,7 +9,7 @@ use grapevine_testbed::process::write_script;
 use grapevine_testbed::wait::eventually;
 use shared::wire::fleet::MachineState;
 use shared::wire::rest::FileOut;
-use shared::wire::staged::{StagesOut, StagesState};
+use shared::wire::rollout::{StagesOut, StagesState};
 
 mod control;
 pub(crate) mod faults;

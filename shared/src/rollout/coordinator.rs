@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::format::truncated;
 use crate::ids::PeerId;
 use crate::wire::policy::Policy;
-use crate::wire::staged::{Pause, Rollout, State, Trial, TrialState};
+use crate::wire::rollout::{Pause, Rollout, State, Trial, TrialState};
 use crate::wire::trial::{Candidate, Order, Progress, TrialRequest};
 use crate::wire::zone::Zone;
 

@@ -1,6 +1,6 @@
 //! The server's state transitions for one machine in a rollout.
 
-use crate::wire::staged::{Lease, Trial, TrialState};
+use crate::wire::rollout::{Lease, Trial, TrialState};
 use crate::wire::trial::{Failure, Progress};
 
 /// Time after which a machine that no server hears is gone. Covers a heartbeat, a short restart and a reconnection.

@@ -9,7 +9,7 @@ use crate::ids::PeerId;
 use crate::wire::labels::Labels;
 use crate::wire::policy::Policy;
 use crate::wire::releases::Note;
-use crate::wire::staged::{StagesOut, StagesState};
+use crate::wire::rollout::{StagesOut, StagesState};
 
 /// A name and the machines that deploy it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

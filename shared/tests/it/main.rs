@@ -15,7 +15,7 @@ mod hostile;
 mod json_lines;
 mod overlay;
 mod replay;
+mod rollout;
 mod seeds;
-mod staged;
 mod status;
 mod wire;

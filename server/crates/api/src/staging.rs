@@ -10,7 +10,7 @@ use grapevine_storage::store::staging::Staging;
 use shared::format::printable;
 use shared::ids::FileId;
 use shared::wire::fleet::{RolloutCounts, RolloutMachine, RolloutOut, RolloutState};
-use shared::wire::staged::{Pause, Rollout, StagesOut, StagesState, State, Trial, TrialState};
+use shared::wire::rollout::{Pause, Rollout, StagesOut, StagesState, State, Trial, TrialState};
 use shared::wire::status::NameKey;
 
 use crate::AppState;

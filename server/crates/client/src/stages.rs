@@ -7,7 +7,7 @@ use shared::format::{counted, printable};
 use shared::wire::fleet::{RolloutMachine, RolloutOut, RolloutState};
 use shared::wire::policy::{Policy, Stage};
 use shared::wire::rest::FileOut;
-use shared::wire::staged::{StagesOut, StagesState};
+use shared::wire::rollout::{StagesOut, StagesState};
 use tokio::time::sleep;
 
 use crate::client::Client;

@@ -44,9 +44,9 @@ mod prune;
 mod releases;
 #[doc(hidden)]
 pub mod shared_paths;
-mod staging;
 mod status;
 mod symlinks;
+mod unpack;
 mod worker;
 
 /// Number of deployments that may use the disk at once, each on a thread.

@@ -8,10 +8,10 @@ pub mod link;
 mod machine;
 mod names;
 mod rollout;
+mod rollout_driver;
 mod roster;
 pub mod session;
 mod shared_roster;
-mod staging;
 pub mod store;
 #[doc(hidden)]
 pub mod uploads;

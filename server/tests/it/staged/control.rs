@@ -10,7 +10,7 @@ use reqwest::{Method, StatusCode};
 use rustix::process::{Pid, Signal, kill_process};
 use shared::wire::fleet::{MachineState, RolloutOut};
 use shared::wire::rest::FileOut;
-use shared::wire::staged::{CandidateOut, StagesState, WithStages};
+use shared::wire::rollout::{CandidateOut, StagesState, WithStages};
 
 use crate::content::random_bytes;
 use crate::staged::Web;

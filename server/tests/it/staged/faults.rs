@@ -6,7 +6,7 @@ use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::wait::eventually;
 use shared::wire::fleet::MachineState;
-use shared::wire::staged::StagesState;
+use shared::wire::rollout::StagesState;
 
 use crate::staged::Web;
 

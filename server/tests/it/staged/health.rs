@@ -4,7 +4,7 @@ use std::fs;
 
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::wait::eventually;
-use shared::wire::staged::StagesState;
+use shared::wire::rollout::StagesState;
 
 use crate::staged::Web;
 

@@ -6,7 +6,7 @@ use dashboard::{format, route, views};
 use leptos::prelude::*;
 use shared::ids::FileId;
 use shared::wire::release_status::ReleaseOut;
-use shared::wire::staged::StagesState;
+use shared::wire::rollout::StagesState;
 
 use super::state::NamePage;
 use super::{changes, history, policy};

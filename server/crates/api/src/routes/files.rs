@@ -19,7 +19,7 @@ use serde::Deserialize;
 use shared::ids::UserId;
 use shared::wire::names::PublishOut;
 use shared::wire::rest::{FileOrder, FileOut};
-use shared::wire::staged::{CandidateOut, Rollout};
+use shared::wire::rollout::{CandidateOut, Rollout};
 use utoipa::{IntoParams, ToSchema};
 
 use crate::error::ApiError;

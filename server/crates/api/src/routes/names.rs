@@ -27,7 +27,7 @@ use shared::wire::names::PublishOut;
 use shared::wire::queue::ChangeKind;
 use shared::wire::releases::Note;
 use shared::wire::rest::FileOut;
-use shared::wire::staged::CandidateOut;
+use shared::wire::rollout::CandidateOut;
 use tokio::task::spawn_blocking;
 use utoipa::IntoParams;
 

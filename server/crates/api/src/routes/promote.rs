@@ -12,7 +12,7 @@ use shared::ids::Version;
 use shared::wire::directory::MEDIA_TYPE;
 use shared::wire::names::PublishOut;
 use shared::wire::releases::{Note, Origin, PromoteIn};
-use shared::wire::staged::CandidateOut;
+use shared::wire::rollout::CandidateOut;
 
 use crate::error::ApiError;
 use crate::extract::json::JsonBody;

@@ -7,7 +7,7 @@ use axum::http::{Response, StatusCode};
 use axum::response::IntoResponse as _;
 use serde::Deserialize;
 use shared::wire::policy::Policy;
-use shared::wire::staged::{Rollout, StagesOut};
+use shared::wire::rollout::{Rollout, StagesOut};
 use utoipa::ToSchema;
 
 use crate::error::ApiError;
@@ -144,7 +144,7 @@ pub(crate) async fn control(
     let id = file.id.clone();
     let (rollout, _) = run_to_completion(&state, async move { store.change_rollout(id, change).await }).await?;
     state.swarm.fleet().wake_rollouts();
-    let is_aborted = matches!((action, &rollout.state), (Action::Abort, shared::wire::staged::State::Aborted(_)));
+    let is_aborted = matches!((action, &rollout.state), (Action::Abort, shared::wire::rollout::State::Aborted(_)));
     if !(rollout.is_open() || is_aborted) {
         return Err(not_open());
     }

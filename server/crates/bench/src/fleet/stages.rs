@@ -8,7 +8,7 @@ use grapevine_base::names::name_key;
 use serde::Serialize;
 use shared::ids::Version;
 use shared::wire::policy::{Policy, Stage};
-use shared::wire::staged::{StagesOut, StagesState};
+use shared::wire::rollout::{StagesOut, StagesState};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 

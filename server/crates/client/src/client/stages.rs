@@ -6,7 +6,7 @@ use shared::wire::identity::IdentityOut;
 use shared::wire::labels::Labels;
 use shared::wire::policy::Policy;
 use shared::wire::release_status::ReleaseOut;
-use shared::wire::staged::StagesOut;
+use shared::wire::rollout::StagesOut;
 
 use crate::client::routes::percent_encode;
 use crate::client::{Client, REQUEST_TIMEOUT};

@@ -4,7 +4,7 @@ use grapevine_base::names::Name;
 use shared::wire::labels::Labels;
 use shared::wire::policy::Policy;
 use shared::wire::rest::FileOut;
-use shared::wire::staged::StagesOut;
+use shared::wire::rollout::StagesOut;
 
 use crate::publish::Session;
 use crate::publish::error::PublishError;

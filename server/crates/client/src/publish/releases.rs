@@ -8,7 +8,7 @@ use shared::wire::deploy_status::VersionOut;
 use shared::wire::fleet::RolloutOut;
 use shared::wire::names::PublishOut;
 use shared::wire::releases::{DiffOut, PromoteIn};
-use shared::wire::staged::StagesState;
+use shared::wire::rollout::StagesState;
 
 use crate::publish::Session;
 use crate::publish::error::PublishError;

@@ -1,4 +1,4 @@
-//! The steps of one deployment: stage, check, swap, reload, and restore after a failure.
+//! The steps of one deployment: unpack, check, swap, reload, and restore after a failure.
 //!
 //! A release is recorded as pending before the symlink moves, and as live after its reload. A restart repeats the steps
 //! in between, so commands run at least once.
@@ -24,7 +24,7 @@ use crate::deploy::attempt::trial::TrialMemory;
 use crate::deploy::candidates::Goal;
 use crate::deploy::error::{DeployError, command_message};
 use crate::deploy::releases::{Releases, linked_release};
-use crate::deploy::staging::Staged;
+use crate::deploy::unpack::Unpacked;
 use crate::deploy::{Deployer, Program, Target};
 use crate::hook::failure::HookFailure;
 use crate::hook::{Hook, HookArgs, Step};
@@ -107,9 +107,9 @@ impl Attempt<'_> {
         if let Some(rejected) = self.state.rejected.as_ref().filter(is_current) {
             return Err(DeployError::Rejected(rejected.message.clone()));
         }
-        let staged = self.stage(goal).await?;
-        self.check(&staged, goal).await?;
-        self.activate(staged.release.clone(), Some(staged)).await
+        let unpacked = self.unpack(goal).await?;
+        self.check(&unpacked, goal).await?;
+        self.activate(unpacked.release.clone(), Some(unpacked)).await
     }
 
     /// Keeps the live release, which has the content of `goal`, unless it has drifted and was pushed again.
@@ -146,36 +146,36 @@ impl Attempt<'_> {
         if is_more_trusted { Ok(()) } else { Err(DeployError::Outdated(live.version)) }
     }
 
-    async fn stage(&mut self, goal: &Goal) -> Result<Arc<Staged>, DeployError> {
+    async fn unpack(&mut self, goal: &Goal) -> Result<Arc<Unpacked>, DeployError> {
         let goal = goal.clone();
         let base = self.live().or_else(|| self.state.releases.pending.clone());
         let keep_free_bytes = self.deployer.options.keep_free_bytes;
         let early_copies = Arc::clone(&self.deployer.early_copies);
         let index = self.index;
-        let stage = move |releases: &Releases, target: &Target| {
+        let unpack = move |releases: &Releases, target: &Target| {
             // A crash may have left a partial release.
             releases.prune()?;
             let early = early_copies.take(index, goal.update.manifest);
-            let staged = releases.stage(&goal, base.as_ref(), early, target, keep_free_bytes)?;
-            // Staging may have dropped the previous release.
-            Ok((staged, releases.load()?))
+            let unpacked = releases.unpack(&goal, base.as_ref(), early, target, keep_free_bytes)?;
+            // Unpacking may have dropped the previous release.
+            Ok((unpacked, releases.load()?))
         };
-        let (staged, reloaded) = self.on_disk(stage).await?;
+        let (unpacked, reloaded) = self.on_disk(unpack).await?;
         self.state = reloaded;
-        Ok(Arc::new(staged))
+        Ok(Arc::new(unpacked))
     }
 
     /// Runs the check, and cancels it once the version is superseded, deleted or distrusted.
-    async fn check(&self, staged: &Arc<Staged>, goal: &Goal) -> Result<(), DeployError> {
+    async fn check(&self, unpacked: &Arc<Unpacked>, goal: &Goal) -> Result<(), DeployError> {
         let is_superseded =
             || self.deployer.candidates.lock().goal(self.index).is_none_or(|now| now.update != goal.update);
         let mut changed = self.deployer.candidates.lock().subscribe(self.index);
         let cancel =
             self.shutdown.run_until_cancelled(async { while !is_superseded() && changed.changed().await.is_ok() {} });
         let program = self.target.deployment.check.as_ref();
-        let result = self.run_command(Step::Check, program, &staged.release, cancel).await;
+        let result = self.run_command(Step::Check, program, &unpacked.release, cancel).await;
         if program.is_some() {
-            self.protect_base(staged).await?;
+            self.protect_base(unpacked).await?;
         }
         let is_cancelled = is_superseded() || self.shutdown.is_cancelled();
         let result = if is_cancelled {
@@ -183,10 +183,10 @@ impl Attempt<'_> {
         } else {
             result.map_err(|failure| DeployError::Command(Step::Check, failure))
         };
-        let staged = Arc::clone(staged);
+        let unpacked = Arc::clone(unpacked);
         let finish = move |releases: &Releases, target: &Target| match result {
-            Ok(()) => releases.seal(&staged, target),
-            Err(error) => staged.unseed().and(Err(error)),
+            Ok(()) => releases.seal(&unpacked, target),
+            Err(error) => unpacked.unseed().and(Err(error)),
         };
         self.on_disk(finish).await
     }
@@ -194,15 +194,15 @@ impl Attempt<'_> {
     /// Makes `release` live, or restores the live one if the reload or the health check fails.
     /// A release with no predecessor stays linked,
     /// because its service may need it in order to start.
-    async fn activate(&mut self, release: Release, staged: Option<Arc<Staged>>) -> Result<(), DeployError> {
+    async fn activate(&mut self, release: Release, unpacked: Option<Arc<Unpacked>>) -> Result<(), DeployError> {
         let earlier = self.live().filter(|live| live.dir != release.dir);
         if self.state.releases.pending.as_ref() != Some(&release) {
             self.save(self.state.with_pending(Some(release.clone()))).await?;
         }
         let Err((step, failure)) = self.start(&release).await? else { return self.confirm(release, earlier).await };
         let Some(earlier) = earlier else { return Err(DeployError::Command(step, failure)) };
-        if let Some(staged) = staged
-            && let Err(error) = self.protect_base(&staged).await
+        if let Some(unpacked) = unpacked
+            && let Err(error) = self.protect_base(&unpacked).await
         {
             warn!("[Deploy] {}", error.message());
         }
@@ -314,9 +314,9 @@ impl Attempt<'_> {
         result.map_err(|failure| failure.relative_to(&dir))
     }
 
-    async fn protect_base(&self, staged: &Arc<Staged>) -> Result<(), DeployError> {
-        let staged = Arc::clone(staged);
-        self.on_disk(move |releases, _| releases.protect_base(&staged)).await
+    async fn protect_base(&self, unpacked: &Arc<Unpacked>) -> Result<(), DeployError> {
+        let unpacked = Arc::clone(unpacked);
+        self.on_disk(move |releases, _| releases.protect_base(&unpacked)).await
     }
 
     fn live(&self) -> Option<Release> {

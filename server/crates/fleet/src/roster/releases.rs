@@ -8,7 +8,7 @@ use grapevine_storage::store::metadata::FileRecord;
 use shared::ids::PeerId;
 use shared::wire::deploy_status::DeployCondition;
 use shared::wire::release_status::{ReleaseMachine, ReleaseState};
-use shared::wire::staged::{Rollout, Trial, TrialState};
+use shared::wire::rollout::{Rollout, Trial, TrialState};
 
 use crate::LegacyProbes;
 use crate::machine::Machine;

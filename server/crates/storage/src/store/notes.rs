@@ -8,7 +8,7 @@ use rusqlite::params;
 use shared::format::printable;
 use shared::ids::{FileId, Version};
 use shared::wire::releases::{AbortedOut, Note};
-use shared::wire::staged::{Rollout, State};
+use shared::wire::rollout::{Rollout, State};
 
 use crate::sql::{Row, Sql, column_error, encoding_error, to_column};
 use crate::sqlite::DbError;

@@ -5,7 +5,7 @@ use shared::ids::FileId;
 use shared::wire::labels::Labels;
 use shared::wire::policy::Policy;
 use shared::wire::releases::Note;
-use shared::wire::staged::{Rollout, State};
+use shared::wire::rollout::{Rollout, State};
 
 use crate::sql::{Row, Sql};
 use crate::sqlite::DbError;

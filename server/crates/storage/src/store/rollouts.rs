@@ -5,7 +5,7 @@ use serde::de::DeserializeOwned;
 use shared::ids::{FileId, UserId};
 use shared::wire::policy::Policy;
 use shared::wire::queue::ChangeKind;
-use shared::wire::staged::{Pause, Rollout, State};
+use shared::wire::rollout::{Pause, Rollout, State};
 
 use crate::sql::{Row, Sql, column_error, encoding_error, to_column};
 use crate::sqlite::DbError;

@@ -5,7 +5,7 @@ use shared::ids::{ContentHash, FileId, UserId};
 use shared::wire::policy::Policy;
 use shared::wire::queue::ChangeKind;
 use shared::wire::releases::Note;
-use shared::wire::staged::{Rollout, State};
+use shared::wire::rollout::{Rollout, State};
 use shared::wire::trial::Candidate;
 use shared::wire::update::FileUpdate;
 

@@ -18,7 +18,7 @@ use crate::deploy::attempt::Attempt;
 use crate::deploy::candidates::Goal;
 use crate::deploy::error::{DeployError, command_message};
 use crate::deploy::offer::Offer;
-use crate::deploy::staging::Staged;
+use crate::deploy::unpack::Unpacked;
 use crate::hook::Step;
 
 /// A soak has about this many health checks, at intervals within the two limits.
@@ -29,7 +29,7 @@ pub(in crate::deploy) const MAX_INTERVAL: Duration = Duration::from_secs(2);
 /// A worker's in-memory state for the latest rollout.
 #[derive(Debug, Default)]
 pub(in crate::deploy) struct TrialMemory {
-    staged: Option<Arc<Staged>>,
+    unpacked: Option<Arc<Unpacked>>,
     last_attempt: u32,
     /// The rollout that the deployment has left for good.
     left: RolloutId,
@@ -60,7 +60,7 @@ impl Attempt<'_> {
         let Some(trial) = self.state.trial.clone() else { return Ok(false) };
         let newer = goal.filter(|goal| goal.update.file != trial.release.file || goal.update.version > trial.base);
         let stop = match trial.step {
-            TrialStep::Unpacked if newer.is_none() && self.memory.trial.staged.is_some() => return Ok(false),
+            TrialStep::Unpacked if newer.is_none() && self.memory.trial.unpacked.is_some() => return Ok(false),
             TrialStep::Unpacked => return self.drop_trial().await.map(|()| false),
             TrialStep::Trying => Stop::Failed("the peer restarted during its trial".to_owned()),
             TrialStep::Confirmed { attempt } => {
@@ -137,12 +137,12 @@ impl Attempt<'_> {
         let blob_dir = blob_dir.map_err(DeployError::Download)?;
         let update = Arc::new(candidate.update.clone());
         let is_confidential = self.deployer.candidates.lock().confidential.contains_key(&update.file);
-        let staged = self.stage(&Goal { update, content, publisher: None, blob_dir, is_confidential }).await?;
-        let release = staged.release.clone();
+        let unpacked = self.unpack(&Goal { update, content, publisher: None, blob_dir, is_confidential }).await?;
+        let release = unpacked.release.clone();
         let trial =
             TrialRelease { rollout: candidate.rollout, base: candidate.base, release, step: TrialStep::Unpacked };
         self.save(State { trial: Some(trial.clone()), ..self.state.clone() }).await?;
-        self.memory.trial.staged = Some(staged);
+        self.memory.trial.unpacked = Some(unpacked);
         if self.memory.trial.last_attempt == 0 {
             self.report_trial(&trial, Progress::Ready { budget_ms: self.target.budget_ms() });
         }
@@ -176,18 +176,19 @@ impl Attempt<'_> {
     /// Succeeds once the candidate has been healthy throughout the soak, and the server has accepted that.
     async fn run_trial(&mut self, grant: Grant, candidate: &Candidate, offer: &Offer) -> Result<(), Stop> {
         // The service may have written to a linked file while the candidate waited.
-        let waiting = self.memory.trial.staged.clone().ok_or(Stop::Aborted)?;
+        let waiting = self.memory.trial.unpacked.clone().ok_or(Stop::Aborted)?;
         if self.on_disk(move |_, _| waiting.has_base_changed()).await? {
             self.prepare(candidate, offer).await?;
         }
-        let (trial, staged) = self.state.trial.clone().zip(self.memory.trial.staged.clone()).ok_or(Stop::Aborted)?;
+        let (trial, unpacked) =
+            self.state.trial.clone().zip(self.memory.trial.unpacked.clone()).ok_or(Stop::Aborted)?;
         let attempt = grant.attempt;
         let release = &trial.release;
         let check = self.target.deployment.check.as_ref();
         let checked = self.run_command(Step::Check, check, release, self.stopped(&trial, attempt)).await;
-        self.protect_base(&staged).await?;
+        self.protect_base(&unpacked).await?;
         self.proceed(&trial, attempt, checked.map_err(|failure| command_message(Step::Check, &failure)))?;
-        self.on_disk(move |releases, target| releases.seal(&staged, target)).await?;
+        self.on_disk(move |releases, target| releases.seal(&unpacked, target)).await?;
         let trying = TrialRelease { step: TrialStep::Trying, ..trial.clone() };
         self.save(State { trial: Some(trying), ..self.state.clone() }).await?;
         self.proceed(&trial, attempt, Ok(()))?;
@@ -280,8 +281,8 @@ impl Attempt<'_> {
         if let Some(progress) = progress(!is_linked) {
             self.report_trial(trial, progress);
         }
-        if let Some(staged) = self.memory.trial.staged.as_ref().filter(|_| is_linked)
-            && let Err(error) = self.protect_base(staged).await
+        if let Some(unpacked) = self.memory.trial.unpacked.as_ref().filter(|_| is_linked)
+            && let Err(error) = self.protect_base(unpacked).await
         {
             warn!("[Deploy] {}", error.message());
         }
@@ -310,7 +311,7 @@ impl Attempt<'_> {
     }
 
     async fn drop_trial(&mut self) -> Result<(), DeployError> {
-        self.memory.trial.staged = None;
+        self.memory.trial.unpacked = None;
         self.state.trial = None;
         self.save_revert().await
     }
@@ -324,7 +325,7 @@ impl Attempt<'_> {
 
     fn leave(&mut self, trial: &TrialRelease, progress: Progress) {
         self.memory.trial.left = trial.rollout;
-        self.memory.trial.staged = None;
+        self.memory.trial.unpacked = None;
         self.report_trial(trial, progress);
     }
 

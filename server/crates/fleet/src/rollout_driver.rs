@@ -11,7 +11,7 @@ use grapevine_storage::store::error::StoreError;
 use shared::format::printable;
 use shared::ids::{FileId, PeerId};
 use shared::rollout::coordinator::Observations;
-use shared::wire::staged::{Rollout, State};
+use shared::wire::rollout::{Rollout, State};
 use shared::wire::status::NameKey;
 use shared::wire::trial::{RolloutId, TrialRequest};
 use shared::wire::update::FileUpdate;

@@ -8,7 +8,7 @@ use shared::rng::Rng;
 use shared::rollout::coordinator::{Observation, Observations};
 use shared::rollout::participant::{Participant, Verdict};
 use shared::wire::policy::{Policy, Stage};
-use shared::wire::staged::{Rollout, State, TrialState};
+use shared::wire::rollout::{Rollout, State, TrialState};
 use shared::wire::trial::{Candidate, Failure, Progress, TrialRequest};
 use shared::wire::update::FileUpdate;
 use shared::wire::zone::Zone;

@@ -29,7 +29,7 @@ use crate::stored_blob;
 
 /// A release that has been unpacked, and is not live yet.
 #[derive(Debug)]
-pub(super) struct Staged {
+pub(super) struct Unpacked {
     pub(super) release: Release,
     /// Stays readable if a newer version replaces it.
     content: Content,
@@ -39,14 +39,14 @@ pub(super) struct Staged {
     seeded: Vec<PathBuf>,
 }
 
-impl Staged {
+impl Unpacked {
     pub(super) fn has_base_changed(&self) -> Result<bool, DeployError> {
         let Some((base, links)) = &self.base else { return Ok(false) };
         Ok(links.have_changed(&self.content, base)?)
     }
 }
 
-impl Staged {
+impl Unpacked {
     /// Removes what a rejected first release has put in the shared directory, so that the next one supplies it.
     pub(super) fn unseed(&self) -> Result<(), DeployError> {
         for path in self.seeded.iter().filter(|_| self.base.is_none()) {
@@ -58,20 +58,20 @@ impl Staged {
 
 impl Releases {
     /// Unpacks `goal` into a new release and syncs it. `base` supplies the unchanged files.
-    pub(super) fn stage(
+    pub(super) fn unpack(
         &self,
         goal: &Goal,
         base: Option<&Release>,
         early: Option<EarlyCopy>,
         target: &Target,
         keep_free_bytes: Option<u64>,
-    ) -> Result<Staged, DeployError> {
+    ) -> Result<Unpacked, DeployError> {
         let blob = stored_blob::open_verifying(&goal.blob_dir, goal.content, goal.update.manifest)?;
-        let staged = self.stage_blob(&blob, goal, base, early, target, keep_free_bytes);
-        if blob.is_corrupt() { Err(stored_blob::quarantine(&goal.blob_dir, goal.content).into()) } else { staged }
+        let unpacked = self.unpack_blob(&blob, goal, base, early, target, keep_free_bytes);
+        if blob.is_corrupt() { Err(stored_blob::quarantine(&goal.blob_dir, goal.content).into()) } else { unpacked }
     }
 
-    fn stage_blob(
+    fn unpack_blob(
         &self,
         blob: &Blob,
         goal: &Goal,
@@ -79,7 +79,7 @@ impl Releases {
         early: Option<EarlyCopy>,
         target: &Target,
         keep_free_bytes: Option<u64>,
-    ) -> Result<Staged, DeployError> {
+    ) -> Result<Unpacked, DeployError> {
         let attributes = target.deployment.attributes;
         let index = base.filter(|base| base.attributes == attributes).and_then(|base| self.load_index(base));
         let base = base.map(|base| self.dir(base));
@@ -108,7 +108,7 @@ impl Releases {
         }
         let seeded = self.link_shared(&release, target, false)?;
         warn_about_access(&self.content_path(&release), effective, target);
-        Ok(Staged { release: goal.label(release), content, base: base.map(|base| (base, links)), seeded })
+        Ok(Unpacked { release: goal.label(release), content, base: base.map(|base| (base, links)), seeded })
     }
 
     /// Other users cannot read a confidential release, unless the configured `mode` allows it.
@@ -159,16 +159,16 @@ impl Releases {
     }
 
     /// Undoes what a command of the new release has written to its base through hard links.
-    pub(super) fn protect_base(&self, staged: &Staged) -> Result<(), DeployError> {
-        let Some((base, links)) = &staged.base else { return Ok(()) };
+    pub(super) fn protect_base(&self, unpacked: &Unpacked) -> Result<(), DeployError> {
+        let Some((base, links)) = &unpacked.base else { return Ok(()) };
         let displaced = displaced_path(base);
-        let restored = links.restore(&staged.content, [base, &self.dir(&staged.release), &displaced])?;
+        let restored = links.restore(&unpacked.content, [base, &self.dir(&unpacked.release), &displaced])?;
         if let Some(first) = restored.first() {
             warn!(
                 "[Deploy] restored {} in {} that changed through a hard link from v{}, such as {}; the changes are in {}",
                 counted(restored.len() as u64, "file"),
                 base.display(),
-                staged.release.version,
+                unpacked.release.version,
                 printable(&first.to_string_lossy()),
                 displaced.display()
             );
@@ -177,7 +177,11 @@ impl Releases {
     }
 
     /// Accepts a release as its check has left it. Later changes are drift.
-    pub(super) fn seal(&self, Staged { release, content, .. }: &Staged, target: &Target) -> Result<(), DeployError> {
+    pub(super) fn seal(
+        &self,
+        Unpacked { release, content, .. }: &Unpacked,
+        target: &Target,
+    ) -> Result<(), DeployError> {
         let is_untouched = target.deployment.check.is_none() && target.shared.is_empty();
         let inventory = match content.listing().filter(|_| is_untouched) {
             Some(listing) => Inventory::of(listing),
