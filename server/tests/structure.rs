@@ -32,7 +32,10 @@ fn assert_none(problem: &str, violates: impl Fn(&str, &str) -> bool) {
 fn paths_after(prefix: &str, code: &str) -> Vec<String> {
     let path =
         |text: &str| text.split(|c: char| !c.is_alphanumeric() && c != '_' && c != ':').next().unwrap().to_owned();
-    let code: String = code.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+    // Keeping a released item's path is no dependency on it.
+    let is_import =
+        |line: &&str| !line.trim_start().starts_with("//") && !line.starts_with("pub use crate::released::");
+    let code: String = code.lines().filter(is_import).collect();
     let mut paths = Vec::new();
     for rest in code.split(prefix).skip(1) {
         let stem = path(rest);
@@ -98,8 +101,14 @@ fn peer_traffic_goes_through_the_connection_module() {
 #[test]
 fn serialised_types_are_in_wire() {
     // Besides the formats: the IDs inside them, and `--json` reports.
-    let allowed =
-        ["shared/src/wire", "shared/src/ids", "shared/src/hybrid_clock", "shared/src/sim/", "server/crates/bench"];
+    let allowed = [
+        "shared/src/wire",
+        "shared/src/released",
+        "shared/src/ids",
+        "shared/src/hybrid_clock",
+        "shared/src/sim/",
+        "server/crates/bench",
+    ];
     assert_none("Serialize is derived outside shared::wire", |path, code| {
         path.contains("/src/")
             && !allowed.iter().any(|prefix| path.starts_with(prefix))

@@ -11,6 +11,7 @@ pub mod format;
 pub mod gossip;
 pub mod hybrid_clock;
 pub mod ids;
+mod released;
 pub mod rng;
 #[doc(hidden)]
 pub mod rollout;

@@ -63,6 +63,8 @@ pub mod roster;
 pub mod seal;
 pub mod signed;
 pub mod status;
+#[doc(hidden)] // internal
+pub mod status_message;
 pub mod stream;
 #[doc(hidden)]
 pub mod trial;

@@ -4,13 +4,12 @@
 use std::fmt::Debug;
 
 use libfuzzer_sys::fuzz_target;
-use shared::wire::prefetch::FromServer;
 use shared::wire::status::Message;
-use shared::wire::trial::FromMachine;
+use shared::wire::status_message::{ToMachine, ToServer};
 
 fuzz_target!(|frame: &[u8]| {
-    check::<FromMachine>(frame);
-    check::<FromServer>(frame);
+    check::<ToServer>(frame);
+    check::<ToMachine>(frame);
 });
 
 fn check<M: Message + PartialEq + Debug>(frame: &[u8]) {

@@ -6,7 +6,8 @@ use crate::format::truncated;
 use crate::ids::PeerId;
 use crate::wire::policy::Policy;
 use crate::wire::rollout::{Pause, Rollout, State, Trial, TrialState};
-use crate::wire::trial::{Candidate, Order, Progress, TrialRequest};
+use crate::wire::status_message::ToMachine;
+use crate::wire::trial::{Candidate, Offer, Order, Progress, RolloutEnd};
 use crate::wire::zone::Zone;
 
 /// How often an idle rollout records that it is being stepped, and which machines are online.
@@ -201,11 +202,11 @@ impl Rollout {
     }
 
     /// Returns what to tell a machine, even if it has reported nothing, as after a restart.
-    pub fn offer(&self, machine: &PeerId, now_ms: u64) -> Option<TrialRequest> {
+    pub fn offer(&self, machine: &PeerId, now_ms: u64) -> Option<ToMachine> {
         let trial = self.trials.get(machine)?;
         let end = || {
             let file = self.candidate.update.file.clone();
-            TrialRequest::End { file, rollout: self.candidate.rollout, has_moved_on: false }
+            ToMachine::End(RolloutEnd { file, rollout: self.candidate.rollout, has_moved_on: false })
         };
         if !self.is_open() {
             return (self.is_undone() && trial.may_run_candidate()).then(end);
@@ -219,7 +220,7 @@ impl Rollout {
             TrialState::Confirmed => (Order::Try { attempt, is_confirmed: true }, 0),
             TrialState::Failed { .. } | TrialState::Reverted => return Some(end()),
         };
-        let candidate = Box::new(self.candidate.clone());
-        Some(TrialRequest::Offer { candidate, order, remaining_ms, soak_ms: self.policy.soak_ms })
+        let candidate = self.candidate.clone();
+        Some(ToMachine::Offer(Box::new(Offer { candidate, order, remaining_ms, soak_ms: self.policy.soak_ms })))
     }
 }

@@ -1,6 +1,6 @@
 //! A machine's side of a rollout: what its servers allow. Requests may be repeated, and arrive in any order.
 
-use crate::wire::trial::{Candidate, Order, RolloutId, TrialRequest};
+use crate::wire::trial::{Candidate, Offer, Order, RolloutEnd, RolloutId};
 
 /// The newest rollout of one name. Times are milliseconds on the machine's monotonic clock.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -53,29 +53,25 @@ impl Participant {
         }
     }
 
-    pub fn receive(&mut self, request: TrialRequest, now_ms: u64) {
-        let rollout = match &request {
-            TrialRequest::Offer { candidate, .. } => candidate.rollout,
-            TrialRequest::End { rollout, .. } => *rollout,
-        };
-        self.recall(rollout);
-        if rollout < self.rollout {
+    pub fn receive_offer(&mut self, Offer { candidate, order, remaining_ms, soak_ms }: Offer, now_ms: u64) {
+        self.recall(candidate.rollout);
+        if candidate.rollout < self.rollout {
             return;
         }
-        match request {
-            TrialRequest::End { has_moved_on, .. } => {
-                self.end = self.end.max(Some(if has_moved_on { End::MovedOn } else { End::Aborted }));
-            }
-            TrialRequest::Offer { candidate, order, remaining_ms, soak_ms } => {
-                self.candidate = Some(*candidate);
-                // A repeated grant must not extend the deadline.
-                if let Order::Try { attempt, is_confirmed } = order
-                    && self.grant.is_none_or(|known| known.order() < order)
-                {
-                    let deadline_ms = (!is_confirmed).then(|| now_ms.saturating_add(remaining_ms));
-                    self.grant = Some(Grant { attempt, deadline_ms, soak_ms });
-                }
-            }
+        self.candidate = Some(candidate);
+        // A repeated grant must not extend the deadline.
+        if let Order::Try { attempt, is_confirmed } = order
+            && self.grant.is_none_or(|known| known.order() < order)
+        {
+            let deadline_ms = (!is_confirmed).then(|| now_ms.saturating_add(remaining_ms));
+            self.grant = Some(Grant { attempt, deadline_ms, soak_ms });
+        }
+    }
+
+    pub fn receive_end(&mut self, end: &RolloutEnd) {
+        self.recall(end.rollout);
+        if end.rollout == self.rollout {
+            self.end = self.end.max(Some(if end.has_moved_on { End::MovedOn } else { End::Aborted }));
         }
     }
 

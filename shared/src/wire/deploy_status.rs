@@ -1,4 +1,4 @@
-//! Status messages about deployments, and the corresponding types of the REST API. Internal.
+//! What status messages say about deployments, and the corresponding types of the REST API. Internal.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -8,35 +8,10 @@ use crate::wire::fleet::MachineOut;
 use crate::wire::labels::Labels;
 use crate::wire::releases::{AbortedOut, Note};
 use crate::wire::rest::FileOut;
-use crate::wire::status::{
-    MAX_DEPLOYMENTS, MAX_ITEMS, MAX_NAME_BYTES, Message, Report, Revision, ServerMessage, StatusError, limit,
-};
 use crate::wire::zone::Zone;
 
 /// Explains why a machine with [`DeployCondition::UnknownName`] is skipped in a rollout. Clients show such machines.
 pub const UNKNOWN_NAME_DETAIL: &str = "deploys a name that has not been published; see `grapevine machines`";
-
-/// A message of the status protocol. The added kinds are numbered after those of release 0.2.0, which ignores them.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Extended<R, A> {
-    Released(R),
-    Added(A),
-}
-
-pub type FromMachine = Extended<Report, DeployReport>;
-pub type FromServer = Extended<ServerMessage, DeployRequest>;
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum DeployReport {
-    /// Replaces the machine's details. A machine that sends them also understands [`DeployRequest`].
-    Details(Details),
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum DeployRequest {
-    /// The version was pushed again. The machine retries it or repairs its release, and then reports on the file.
-    Retry { file: FileId, revision: Revision },
-}
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Details {
@@ -128,83 +103,5 @@ impl DeployCondition {
             Self::Drift => "deployment_drift",
             Self::Unhealthy => "deployment_unhealthy",
         }
-    }
-}
-
-impl<R: Message, A: Message> Message for Extended<R, A> {
-    const KINDS: u8 = R::KINDS + A::KINDS;
-
-    fn check(&self) -> Result<(), StatusError> {
-        match self {
-            Self::Released(message) => message.check(),
-            Self::Added(message) => message.check(),
-        }
-    }
-
-    fn encode(&self) -> Result<Vec<u8>, StatusError> {
-        match self {
-            Self::Released(message) => message.encode(),
-            Self::Added(message) => {
-                let mut frame = message.encode()?;
-                frame.iter_mut().take(1).for_each(|kind| *kind += R::KINDS);
-                Ok(frame)
-            }
-        }
-    }
-
-    fn decode(frame: &[u8]) -> Result<Option<Self>, StatusError> {
-        match frame.split_first() {
-            Some((kind, rest)) if (R::KINDS..Self::KINDS).contains(kind) => {
-                Ok(A::decode(&[&[kind - R::KINDS], rest].concat())?.map(Self::Added))
-            }
-            _ => Ok(R::decode(frame)?.map(Self::Released)),
-        }
-    }
-}
-
-impl Message for DeployReport {
-    const KINDS: u8 = 1;
-
-    fn check(&self) -> Result<(), StatusError> {
-        let Self::Details(Details { live, disks, .. }) = self;
-        limit("release list", live.len(), MAX_DEPLOYMENTS)?;
-        limit("disk list", disks.len(), MAX_ITEMS)?;
-        disks.iter().try_for_each(|disk| limit("disk name", disk.directory.len(), MAX_NAME_BYTES))
-    }
-}
-
-impl Message for DeployRequest {
-    const KINDS: u8 = 1;
-
-    fn check(&self) -> Result<(), StatusError> {
-        Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::wire::status::MAX_FRAME_BYTES;
-
-    #[test]
-    fn added_kinds_follow_the_released_ones_which_ignore_them() {
-        let retry = DeployRequest::Retry { file: "f".parse().unwrap(), revision: Revision::new(Version(2), None) };
-        let frame = FromServer::Added(retry.clone()).encode().unwrap();
-        assert_eq!(frame, [3, 1, b'f', 2, 0, 0, 0, 0, 0, 0, 0, 0]);
-        assert_eq!(ServerMessage::decode(&frame), Ok(None));
-        assert_eq!(FromServer::decode(&frame), Ok(Some(Extended::Added(retry))));
-        let heartbeat = Report::Heartbeat.encode().unwrap();
-        assert_eq!(FromMachine::decode(&heartbeat), Ok(Some(Extended::Released(Report::Heartbeat))));
-        assert_eq!(FromMachine::decode(&[FromMachine::KINDS]), Ok(None));
-    }
-
-    #[test]
-    fn largest_details_fit_in_a_frame() {
-        let release = LiveRelease { file: "f".repeat(FileId::MAX_BYTES).parse().unwrap(), version: Version(1 << 52) };
-        let disk = Disk { directory: "d".repeat(MAX_NAME_BYTES), free_bytes: u64::MAX, size_bytes: u64::MAX };
-        let details = Details { live: vec![release; MAX_DEPLOYMENTS], disks: vec![disk; MAX_ITEMS], zone: None };
-        let frame = FromMachine::Added(DeployReport::Details(details)).encode().unwrap();
-        assert!(frame.len() <= MAX_FRAME_BYTES);
-        assert_eq!(Report::decode(&frame), Ok(None));
     }
 }

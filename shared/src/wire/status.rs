@@ -1,15 +1,5 @@
-//! Messages of the status protocol, with which a machine reports to a server.
-//!
-//! ```text
-//! machine                          server
-//!    FIRST_BYTE              ──►
-//!                            ◄──   Welcome
-//!    Hello                   ──►
-//!                            ◄──   Sync
-//!    Files …, Synced         ──►
-//!    Files, Info, Heartbeat  ──►
-//!    Goodbye                 ──►
-//! ```
+//! The framing, limits and basic fields of the status protocol, with which a machine reports to a server. The messages
+//! are in `status_message`.
 //!
 //! A frame is a 32-bit big-endian length and a postcard-encoded message, whose first byte is its kind. Receivers ignore
 //! unknown kinds and trailing bytes, so later versions can append both.
@@ -45,34 +35,6 @@ pub const MAX_ITEMS: usize = 32;
 pub const MAX_DEPLOYMENTS: usize = 256;
 /// Number of buckets into which files are hashed, so that a reconnecting machine resends only those that differ.
 pub const BUCKETS: usize = 64;
-
-/// A message from a machine to a server.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Report {
-    Hello(Hello),
-    /// Replaces the machine's description.
-    Info(MachineInfo),
-    /// Replaces the status of the listed files.
-    Files(Vec<FileReport>),
-    /// Ends the response to [`ServerMessage::Sync`]. Bit `n` is set if every file of bucket `n` was sent.
-    Synced {
-        buckets: u64,
-    },
-    Heartbeat,
-    /// The machine is shutting down gracefully.
-    Goodbye,
-}
-
-/// A message from a server to a machine.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ServerMessage {
-    /// Identifies the server, which a machine may know by several addresses.
-    Welcome { server: PeerId },
-    /// Requests the files of every bucket whose digest differs from the server's.
-    Sync(Digests),
-    /// The server is closing the connection.
-    Refused { reason: String },
-}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
@@ -239,7 +201,7 @@ impl DigestKey {
 
 /// An order-independent checksum of a machine's file states for each bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Digests(Vec<u64>);
+pub struct Digests(pub(super) Vec<u64>);
 
 impl Default for Digests {
     fn default() -> Self {
@@ -313,68 +275,5 @@ pub trait Message: Serialize + DeserializeOwned {
     }
 }
 
-impl Message for Report {
-    const KINDS: u8 = 6;
-
-    fn check(&self) -> Result<(), StatusError> {
-        match self {
-            Self::Hello(Hello { info, .. }) | Self::Info(info) => check_info(info),
-            Self::Files(files) => files.iter().try_for_each(|file| {
-                limit("error text", file.error.as_ref().map_or(0, String::len), MAX_TEXT_BYTES)?;
-                limit("source list", file.progress.as_ref().map_or(0, |progress| progress.sources.len()), MAX_ITEMS)
-            }),
-            Self::Synced { .. } | Self::Heartbeat | Self::Goodbye => Ok(()),
-        }
-    }
-}
-
-impl Message for ServerMessage {
-    const KINDS: u8 = 3;
-
-    fn check(&self) -> Result<(), StatusError> {
-        match self {
-            Self::Welcome { .. } => Ok(()),
-            Self::Sync(digests) => limit("digest list", digests.0.len(), BUCKETS),
-            Self::Refused { reason } => limit("reason", reason.len(), MAX_TEXT_BYTES),
-        }
-    }
-}
-
-fn check_info(info: &MachineInfo) -> Result<(), StatusError> {
-    let patterns = info.patterns.as_deref().unwrap_or_default();
-    limit("machine name", info.name.len(), MAX_NAME_BYTES)?;
-    limit("software version", info.version.len(), MAX_NAME_BYTES)?;
-    limit("neighbour list", info.neighbours.len(), MAX_ITEMS)?;
-    limit("condition list", info.conditions.len(), MAX_ITEMS)?;
-    limit("rejection reason", info.rejections.as_ref().map_or(0, |latest| latest.reason.len()), MAX_TEXT_BYTES)?;
-    limit("deployment list", info.deployments.len(), MAX_DEPLOYMENTS)?;
-    limit("pattern list", patterns.len(), MAX_ITEMS)?;
-    patterns.iter().try_for_each(|pattern| limit("pattern", pattern.len(), MAX_TEXT_BYTES))?;
-    info.conditions.iter().try_for_each(|condition| {
-        limit("condition code", condition.name.len(), MAX_NAME_BYTES)?;
-        limit("condition detail", condition.detail.len(), MAX_TEXT_BYTES)
-    })
-}
-
-pub(super) fn limit(what: &'static str, len: usize, max: usize) -> Result<(), StatusError> {
-    if len <= max { Ok(()) } else { Err(StatusError::Limit { what, len, max }) }
-}
-
-/// Splits `files` into [`Report::Files`] messages that each fit in a frame.
-pub fn pages(files: impl IntoIterator<Item = FileReport>) -> impl Iterator<Item = Report> {
-    // An upper bound: the fixed-size fields take less than 128 bytes.
-    let size = |report: &FileReport| {
-        let sources = report.progress.as_ref().map_or(0, |progress| progress.sources.len());
-        128 + report.file.as_str().len() + report.error.as_ref().map_or(0, String::len) + 33 * sources
-    };
-    let mut files = files.into_iter().peekable();
-    std::iter::from_fn(move || {
-        let first = files.next()?;
-        let (mut bytes, mut page) = (size(&first), vec![first]);
-        while let Some(report) = files.next_if(|report| bytes + size(report) <= MAX_FRAME_BYTES) {
-            bytes += size(&report);
-            page.push(report);
-        }
-        Some(Report::Files(page))
-    })
-}
+#[doc(hidden)]
+pub use crate::released::status::*;

@@ -9,7 +9,8 @@ use shared::rollout::coordinator::{Observation, Observations};
 use shared::rollout::participant::{Participant, Verdict};
 use shared::wire::policy::{Policy, Stage};
 use shared::wire::rollout::{Rollout, State, TrialState};
-use shared::wire::trial::{Candidate, Failure, Progress, TrialRequest};
+use shared::wire::status_message::ToMachine;
+use shared::wire::trial::{Candidate, Failure, Progress, RolloutEnd};
 use shared::wire::update::FileUpdate;
 use shared::wire::zone::Zone;
 
@@ -43,7 +44,7 @@ enum Runs {
 #[derive(Debug, Default)]
 struct Link {
     down_until_ms: u64,
-    requests: VecDeque<(u64, TrialRequest)>,
+    requests: VecDeque<(u64, ToMachine)>,
     reports: VecDeque<(u64, Progress)>,
     /// The latest report that the host has received.
     reported: Option<Progress>,
@@ -214,11 +215,10 @@ impl World {
             self.rollout.state = State::Promoted(Version(2));
         }
         let has_moved_on = matches!(self.rollout.state, State::Promoted(_));
-        let end =
-            TrialRequest::End { file: self.rollout.candidate.update.file.clone(), rollout: ROLLOUT, has_moved_on };
+        let end = RolloutEnd { file: self.rollout.candidate.update.file.clone(), rollout: ROLLOUT, has_moved_on };
         for machine in self.machines.iter_mut().filter(|machine| observations.online.contains_key(&machine.id)) {
             let has_not_left = machine.links[host].reported.as_ref().is_some_and(|known| *known != Progress::Ended);
-            let ending = (has_not_left && !self.rollout.is_open()).then(|| end.clone());
+            let ending = (has_not_left && !self.rollout.is_open()).then(|| ToMachine::End(end.clone()));
             let request = self.rollout.offer(&machine.id, now_ms).or(ending);
             let at_ms = now_ms + self.rng.below(1500);
             machine.links[host].requests.extend(request.map(|request| (at_ms, request)));
@@ -231,7 +231,11 @@ impl World {
         for machine in self.machines.iter_mut().filter(|machine| machine.dead_until_ms <= now_ms) {
             for link in &mut machine.links {
                 while let Some((_, request)) = link.requests.pop_front_if(|(at_ms, _)| *at_ms <= now_ms) {
-                    machine.participant.receive(request, now_ms);
+                    match request {
+                        ToMachine::Offer(offer) => machine.participant.receive_offer(*offer, now_ms),
+                        ToMachine::End(end) => machine.participant.receive_end(&end),
+                        other => panic!("{other:?} is not about a rollout"),
+                    }
                 }
             }
             // Gossip takes its own time.

@@ -1,15 +1,18 @@
 //! The encoding and limits of the status protocol. The fuzz corpus doubles as its snapshot.
 
+use std::fmt::Debug;
+
 use shared::hybrid_clock::Stamp;
-use shared::ids::{PeerId, Version};
-use shared::wire::deploy_status::{DeployReport, DeployRequest, Details, Disk, Extended, LiveRelease};
+use shared::ids::{FileId, PeerId, Version};
+use shared::wire::deploy_status::{Details, Disk, LiveRelease};
 use shared::wire::fleet::MachineCondition;
-use shared::wire::prefetch::{Upload, Uploads};
+use shared::wire::prefetch::{MAX_UPLOADS, Upload};
 use shared::wire::status::{
-    Arrival, DigestKey, FileReport, Hello, MAX_FRAME_BYTES, MAX_ITEMS, MAX_NAME_BYTES, MAX_TEXT_BYTES, MachineInfo,
-    Message, NameKey, Phase, Progress, Rejections, Report, Revision, ServerMessage, StatusError, pages,
+    Arrival, DigestKey, FileReport, Hello, MAX_DEPLOYMENTS, MAX_FRAME_BYTES, MAX_ITEMS, MAX_NAME_BYTES, MAX_TEXT_BYTES,
+    MachineInfo, Message, NameKey, Phase, Progress, Rejections, Report, Revision, ServerMessage, StatusError,
 };
-use shared::wire::trial::{self, Candidate, Failure, Order, TrialReport, TrialRequest};
+use shared::wire::status_message::{ToMachine, ToServer, pages};
+use shared::wire::trial::{self, Candidate, Failure, Offer, Order, RolloutEnd, TrialReport};
 use shared::wire::update::FileUpdate;
 
 use crate::corpus::check;
@@ -56,62 +59,104 @@ fn file(sources: usize, error_bytes: usize) -> FileReport {
     }
 }
 
-fn check_all<M: Message + PartialEq + std::fmt::Debug>(direction: &str, messages: Vec<M>) {
+fn details(releases: usize, disks: usize) -> ToServer {
+    let release = LiveRelease { file: "f".repeat(FileId::MAX_BYTES).parse().unwrap(), version: Version(1 << 52) };
+    let disk = Disk { directory: "d".repeat(MAX_NAME_BYTES), free_bytes: u64::MAX, size_bytes: u64::MAX };
+    ToServer::Details(Details { live: vec![release; releases], disks: vec![disk; disks], zone: None })
+}
+
+fn failed_trial(reason: String) -> ToServer {
+    let progress = trial::Progress::Failed(Failure { is_reverted: true, expired: Some(1), reason });
+    ToServer::Trial(TrialReport { file: "f".parse().unwrap(), rollout: 7, progress })
+}
+
+fn upload() -> Upload {
+    let update = FileUpdate::injected("f".parse().unwrap(), Version(2), Stamp(3), PEER);
+    Upload { number: 1, update, readers: "a=b".parse().ok() }
+}
+
+fn offer(update: FileUpdate) -> ToMachine {
+    let candidate = Candidate { rollout: 7, base: Version(1), update };
+    let order = Order::Try { attempt: 1, is_confirmed: false };
+    ToMachine::Offer(Box::new(Offer { candidate, order, remaining_ms: 9000, soak_ms: 2000 }))
+}
+
+/// Checks one message of each kind, in order, against the corpus and against `Old`, the type of Grapevine 0.2.0.
+fn check_all<M: Message + PartialEq + Debug, Old: Message + Into<M>>(direction: &str, messages: Vec<M>) {
     assert_eq!(messages.len(), usize::from(M::KINDS));
-    for message in messages {
+    for (kind, message) in (0..).zip(messages) {
         let frame = message.encode().unwrap();
-        check("status", &format!("{direction}-{}", frame[0]), &frame);
+        check("status", &format!("{direction}-{kind}"), &frame);
+        let old = Old::decode(&frame).unwrap().map(Into::into);
+        assert_eq!(old.as_ref(), (kind < Old::KINDS).then_some(&message));
         assert_eq!(M::decode(&[&frame[..], b"later fields"].concat()), Ok(Some(message)));
         assert!(M::decode(&frame[..frame.len() - 1]).is_err());
     }
-    assert_eq!(M::decode(&[M::KINDS, 1, 2]), Ok(None));
+    for kind in M::KINDS..128 {
+        assert_eq!(M::decode(&[kind, 1, 2]), Ok(None));
+    }
+    assert!(M::decode(&[128, 1, 2]).is_err());
 }
 
 #[test]
-fn corpus_has_every_status_message() {
-    let hello = Report::Hello(Hello { cluster: "prod".parse().unwrap(), peer: PEER, incarnation: 9, info: info() });
-    let file = file(1, 4);
-    let revision = file.revision;
-    let synced = Report::Synced { buckets: 5 };
-    let digests = [(DigestKey::new(&file.file, file.revision), file.phase)].into_iter().collect();
-    let files = Report::Files(vec![file]);
-    let released = [hello, Report::Info(info()), files, synced, Report::Heartbeat, Report::Goodbye];
-    let live = vec![LiveRelease { file: "f".parse().unwrap(), version: revision.version }];
+fn corpus_has_every_message_to_a_server() {
+    let live = vec![LiveRelease { file: "f".parse().unwrap(), version: Version::MAX }];
     let disks = vec![Disk { directory: "data".to_owned(), free_bytes: 1, size_bytes: 2 }];
-    let progress = trial::Progress::Failed(Failure { is_reverted: true, expired: Some(1), reason: "late".to_owned() });
-    let join = TrialReport::Join { canary_for: info().deployments };
-    let trials = [join, TrialReport::Trial { file: "f".parse().unwrap(), rollout: 7, progress }];
-    let details = DeployReport::Details(Details { live, disks, zone: "eu-1".parse().ok() });
-    check_all("report", extended(extended(released, [details]), trials));
-    let refused = ServerMessage::Refused { reason: "full".to_owned() };
-    let released = [ServerMessage::Welcome { server: PEER }, ServerMessage::Sync(digests), refused];
-    let update = FileUpdate::injected("f".parse().unwrap(), Version(2), Stamp(3), PEER);
-    let retry = DeployRequest::Retry { file: update.file.clone(), revision };
-    let end = TrialRequest::End { file: update.file.clone(), rollout: 7, has_moved_on: true };
-    let uploads = Uploads::InProgress(vec![Upload { number: 1, update: update.clone(), readers: "a=b".parse().ok() }]);
-    let candidate = Box::new(Candidate { rollout: 7, base: Version(1), update });
-    let order = Order::Try { attempt: 1, is_confirmed: false };
-    let offer = TrialRequest::Offer { candidate, order, remaining_ms: 9000, soak_ms: 2000 };
-    check_all("server", extended(extended(extended(released, [retry]), [offer, end]), [uploads]));
+    let messages = vec![
+        ToServer::Hello(Hello { cluster: "prod".parse().unwrap(), peer: PEER, incarnation: 9, info: info() }),
+        ToServer::Info(info()),
+        ToServer::Files(vec![file(1, 4)]),
+        ToServer::Synced { buckets: 5 },
+        ToServer::Heartbeat,
+        ToServer::Goodbye,
+        ToServer::Details(Details { live, disks, zone: "eu-1".parse().ok() }),
+        ToServer::Join { canary_for: info().deployments },
+        failed_trial("late".to_owned()),
+    ];
+    check_all::<_, Report>("report", messages);
 }
 
-fn extended<R, A>(released: impl IntoIterator<Item = R>, added: impl IntoIterator<Item = A>) -> Vec<Extended<R, A>> {
-    released.into_iter().map(Extended::Released).chain(added.into_iter().map(Extended::Added)).collect()
+#[test]
+fn corpus_has_every_message_to_a_machine() {
+    let FileReport { file, revision, phase, .. } = file(1, 4);
+    let messages = vec![
+        ToMachine::Welcome { server: PEER },
+        ToMachine::Sync([(DigestKey::new(&file, revision), phase)].into_iter().collect()),
+        ToMachine::Refused { reason: "full".to_owned() },
+        ToMachine::Retry { file: file.clone(), revision },
+        offer(upload().update),
+        ToMachine::End(RolloutEnd { file, rollout: 7, has_moved_on: true }),
+        ToMachine::Uploads(vec![upload()]),
+    ];
+    check_all::<_, ServerMessage>("server", messages);
+}
+
+fn assert_oversized<M: Message + Debug>(message: &M) {
+    let decoded = M::decode(&postcard::to_stdvec(message).unwrap());
+    assert!(matches!(decoded, Err(StatusError::Limit { .. })), "{decoded:?}");
 }
 
 #[test]
 fn oversized_fields_are_rejected() {
-    let reports = [
-        Report::Info(MachineInfo { name: "n".repeat(MAX_NAME_BYTES + 1), ..info() }),
-        Report::Info(MachineInfo { neighbours: vec![PEER; MAX_ITEMS + 1], ..info() }),
-        Report::Info(MachineInfo { rejections: Some(rejections(MAX_TEXT_BYTES + 1)), ..info() }),
-        Report::Files(vec![file(MAX_ITEMS + 1, 0)]),
-        Report::Files(vec![file(0, MAX_TEXT_BYTES + 1)]),
-    ];
-    for report in reports {
-        let decoded = Report::decode(&postcard::to_stdvec(&report).unwrap());
-        assert!(matches!(decoded, Err(StatusError::Limit { .. })), "{decoded:?}");
-    }
+    let long_text = || "t".repeat(MAX_TEXT_BYTES + 1);
+    assert_oversized(&ToServer::Info(MachineInfo { name: "n".repeat(MAX_NAME_BYTES + 1), ..info() }));
+    assert_oversized(&ToServer::Info(MachineInfo { neighbours: vec![PEER; MAX_ITEMS + 1], ..info() }));
+    assert_oversized(&ToServer::Info(MachineInfo { rejections: Some(rejections(MAX_TEXT_BYTES + 1)), ..info() }));
+    assert_oversized(&ToServer::Files(vec![file(MAX_ITEMS + 1, 0)]));
+    assert_oversized(&ToServer::Files(vec![file(0, MAX_TEXT_BYTES + 1)]));
+    assert_oversized(&details(MAX_DEPLOYMENTS + 1, 0));
+    assert_oversized(&details(0, MAX_ITEMS + 1));
+    assert_oversized(&ToServer::Join { canary_for: info().deployments.repeat(MAX_DEPLOYMENTS + 1) });
+    assert_oversized(&failed_trial(long_text()));
+    assert_oversized(&offer(FileUpdate { name: long_text(), ..upload().update }));
+    assert_oversized(&ToMachine::Uploads(vec![upload(); MAX_UPLOADS + 1]));
+    assert_oversized(&Report::Files(vec![file(MAX_ITEMS + 1, 0)]));
+    assert_oversized(&ServerMessage::Refused { reason: long_text() });
+}
+
+#[test]
+fn largest_details_fit_in_a_frame() {
+    assert!(details(MAX_DEPLOYMENTS, MAX_ITEMS).encode().unwrap().len() <= MAX_FRAME_BYTES);
 }
 
 #[test]
@@ -119,9 +164,8 @@ fn pages_fit_in_frames_and_lose_nothing() {
     for report in [file(0, 0), file(MAX_ITEMS, MAX_TEXT_BYTES)] {
         let mut count = 0;
         for page in pages(vec![report; 2000]) {
-            assert!(page.encode().unwrap().len() <= MAX_FRAME_BYTES);
-            let Report::Files(files) = page else { panic!("{page:?}") };
-            count += files.len();
+            count += page.len();
+            assert!(ToServer::Files(page).encode().unwrap().len() <= MAX_FRAME_BYTES);
         }
         assert_eq!(count, 2000);
     }

@@ -20,7 +20,8 @@ use shared::wire::deploy_state::TrialRelease;
 use shared::wire::deployment::Attributes;
 use shared::wire::signed::SignedUpdate;
 use shared::wire::status::{NameKey, Revision};
-use shared::wire::trial::{Progress, RolloutId, TrialReport, TrialRequest};
+use shared::wire::status_message::ToServer;
+use shared::wire::trial::{Offer, Progress, RolloutEnd, RolloutId};
 use shared::wire::update::FileUpdate;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
@@ -236,9 +237,10 @@ impl Deployer {
         if self.options.is_one_run {
             return;
         }
-        let (reports, entries) = candidates.trials();
-        let join = TrialReport::Join { canary_for: self.canary_for.clone() };
-        self.results.set_trials(std::iter::once(join).chain(reports).collect(), entries);
+        let (reports, wanted) = candidates.trials();
+        let join = ToServer::Join { canary_for: self.canary_for.clone() };
+        self.results
+            .set_trials(std::iter::once(join).chain(reports.into_iter().map(ToServer::Trial)).collect(), wanted);
     }
 
     fn set_progress(&self, index: usize, file: &FileId, rollout: RolloutId, progress: Progress) {
@@ -259,8 +261,8 @@ impl Deployer {
 
     /// Records the directory that has a candidate's content, or why it cannot be downloaded.
     #[doc(hidden)]
-    pub fn merge_candidate(&self, entry: &FileUpdate, blob_dir: Result<Arc<Path>, String>) {
-        self.candidates.lock().downloaded(entry, blob_dir);
+    pub fn merge_candidate(&self, candidate: &FileUpdate, blob_dir: Result<Arc<Path>, String>) {
+        self.candidates.lock().downloaded(candidate, blob_dir);
     }
 
     /// Starts to unpack the content of `update`, which is a version or a candidate, while it arrives.
@@ -327,7 +329,11 @@ impl Requests for Deployer {
         candidates.retry(file, revision).inspect(|update| self.results.publish_retry(update, false)).is_some()
     }
 
-    fn request_trial(&self, request: TrialRequest) {
-        self.change_trials(|candidates| candidates.receive(request, self.now_ms()));
+    fn offer(&self, offer: Offer) {
+        self.change_trials(|candidates| candidates.receive_offer(offer, self.now_ms()));
+    }
+
+    fn end_rollout(&self, end: RolloutEnd) {
+        self.change_trials(|candidates| candidates.receive_end(&end));
     }
 }

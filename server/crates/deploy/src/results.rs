@@ -8,7 +8,8 @@ use parking_lot::Mutex;
 use shared::ids::FileId;
 use shared::wire::deploy_status::{DeployCondition, LiveRelease};
 use shared::wire::status::Revision;
-use shared::wire::trial::{TrialReport, TrialRequest};
+use shared::wire::status_message::ToServer;
+use shared::wire::trial::{Offer, RolloutEnd};
 use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
 
@@ -30,10 +31,11 @@ pub trait Subscriber: Debug + Send + Sync {
 }
 
 /// Acts on the requests of servers.
-pub(crate) trait Requests: Debug + Send + Sync {
+pub trait Requests: Debug + Send + Sync {
     /// Retries a version and repairs its drift. Returns whether a result will follow.
     fn retry(&self, file: &FileId, revision: Revision) -> bool;
-    fn request_trial(&self, request: TrialRequest);
+    fn offer(&self, offer: Offer);
+    fn end_rollout(&self, end: RolloutEnd);
 }
 
 /// The state of all deployments.
@@ -50,7 +52,7 @@ struct State {
     /// Detail of the `ExportDrift` condition, kept for peers that start later.
     drift: Option<String>,
     summary: Option<Arc<Summary>>,
-    trials: Vec<TrialReport>,
+    trials: Vec<ToServer>,
     candidates: watch::Sender<Vec<Arc<FileUpdate>>>,
     /// The export directory, or the releases' directory of each deployment.
     directories: Vec<PathBuf>,
@@ -77,42 +79,31 @@ impl ExportResults {
         self.0.lock().directories.clone()
     }
 
-    /// Asks the deployer to retry a version and to repair its drift. Returns whether a result will follow.
-    #[doc(hidden)]
-    pub fn retry(&self, file: &FileId, revision: Revision) -> bool {
-        self.deployer().is_some_and(|deployer| deployer.retry(file, revision))
-    }
-
-    #[doc(hidden)]
-    pub fn request_trial(&self, request: TrialRequest) {
-        if let Some(deployer) = self.deployer() {
-            deployer.request_trial(request);
-        }
+    /// Returns the deployer, if these are its results and it is running.
+    #[doc(hidden)] // internal
+    pub fn deployer(&self) -> Option<Arc<dyn Requests>> {
+        self.0.lock().deployer.as_ref()?.upgrade()
     }
 
     /// Returns what servers must know about this machine's part in staged rollouts.
     #[doc(hidden)]
-    pub fn trial_reports(&self) -> Vec<TrialReport> {
+    pub fn trial_reports(&self) -> Vec<ToServer> {
         self.0.lock().trials.clone()
     }
 
-    /// Watches the transfer entries of the candidates that the deployer wants.
+    /// Watches the candidates that the deployer wants.
     #[doc(hidden)]
     pub fn candidates(&self) -> watch::Receiver<Vec<Arc<FileUpdate>>> {
         self.0.lock().candidates.subscribe()
     }
 
-    pub(crate) fn set_trials(&self, trials: Vec<TrialReport>, entries: Vec<Arc<FileUpdate>>) {
+    pub(crate) fn set_trials(&self, trials: Vec<ToServer>, candidates: Vec<Arc<FileUpdate>>) {
         let mut state = self.0.lock();
-        state.candidates.send_if_modified(|known| std::mem::replace(known, entries) != *known);
+        state.candidates.send_if_modified(|known| std::mem::replace(known, candidates) != *known);
         if state.trials != trials {
             state.trials = trials;
             state.subscribers().for_each(|subscriber| subscriber.trials_changed());
         }
-    }
-
-    fn deployer(&self) -> Option<Arc<dyn Requests>> {
-        self.0.lock().deployer.as_ref()?.upgrade()
     }
 
     pub(crate) fn set_deployer(&self, deployer: &Arc<impl Requests + 'static>) {

@@ -7,6 +7,7 @@ mod file_states;
 pub mod link;
 mod machine;
 mod names;
+mod released;
 mod rollout;
 mod rollout_driver;
 mod roster;

@@ -10,7 +10,8 @@ use grapevine_net::dial::{HostPort, Resolver};
 use grapevine_net::pki::credentials::Credentials;
 use shared::format::printable;
 use shared::ids::PeerId;
-use shared::wire::status::{FIRST_BYTE, MAX_FRAME_BYTES, Message, ServerMessage, StatusError};
+use shared::wire::status::{FIRST_BYTE, MAX_FRAME_BYTES, Message, StatusError};
+use shared::wire::status_message::ToMachine;
 use tokio::time::timeout;
 use tokio_util::codec::{Decoder as _, Encoder as _, LengthDelimitedCodec};
 
@@ -74,9 +75,9 @@ impl Link {
         connection.write_all(&[FIRST_BYTE]).await?;
         let mut link = Self::new(connection)?;
         match timeout(HELLO_TIMEOUT, link.receive()).await.map_err(io::Error::from)? {
-            Ok(ServerMessage::Welcome { server }) => Ok((link, server)),
-            Ok(ServerMessage::Refused { reason }) => Err(LinkError::Refused(reason)),
-            Ok(ServerMessage::Sync(_)) | Err(_) => Err(LinkError::NotAServer),
+            Ok(ToMachine::Welcome { server }) => Ok((link, server)),
+            Ok(ToMachine::Refused { reason }) => Err(LinkError::Refused(reason)),
+            Ok(_) | Err(_) => Err(LinkError::NotAServer),
         }
     }
 

@@ -14,7 +14,8 @@ use shared::wire::fleet::{MachineOut, MachineState, MachineView};
 use shared::wire::labels::Labels;
 use shared::wire::roster::{MachineSource, StoredMachine};
 use shared::wire::status::{MachineInfo, NameKey, Phase};
-use shared::wire::trial::{FromServer, Order, Progress, RolloutId};
+use shared::wire::status_message::ToMachine;
+use shared::wire::trial::{Order, Progress, RolloutId};
 use shared::wire::update::FileUpdate;
 use shared::wire::zone::Zone;
 use tokio::sync::mpsc;
@@ -65,8 +66,10 @@ pub(crate) struct Connected {
     pub(crate) syncing: Option<RoaringBitmap>,
     /// If a report was dropped because its version had no position, the index's next position at that time.
     pub(crate) dropped_at: Option<u32>,
-    /// Set once the machine has sent its details, which shows that it understands requests.
-    pub(crate) requests: Option<mpsc::Sender<FromServer>>,
+    /// Leads to the machine. `None` for a local peer, which has no deployments.
+    pub(crate) requests: Option<mpsc::Sender<ToMachine>>,
+    /// Whether the machine has sent its details, which shows that it understands requests.
+    pub(crate) has_details: bool,
     /// The files that the machine was asked to retry, and has not reported since.
     pub(crate) retrying: BTreeSet<FileId>,
     /// `None` unless the machine takes part in staged rollouts.
@@ -80,6 +83,13 @@ pub(crate) struct Trials {
     pub(crate) reports: BTreeMap<FileId, (RolloutId, Progress)>,
     /// The latest order that was sent for each file, or `None` for the rollout's end.
     pub(crate) sent: BTreeMap<FileId, (RolloutId, Option<Order>)>,
+}
+
+impl Connected {
+    /// Returns `false` if the machine does not understand requests or its queue is full.
+    pub(crate) fn request(&self, request: ToMachine) -> bool {
+        self.has_details && self.requests.as_ref().is_some_and(|requests| requests.try_send(request).is_ok())
+    }
 }
 
 impl Machine {
@@ -166,7 +176,7 @@ impl Machine {
     }
 
     pub(crate) fn reports_details(&self) -> bool {
-        self.connection.as_ref().is_some_and(|open| open.requests.is_some())
+        self.connection.as_ref().is_some_and(|open| open.has_details)
     }
 
     pub(crate) fn trials(&self) -> Option<&Trials> {

@@ -13,7 +13,8 @@ use shared::ids::{FileId, PeerId};
 use shared::rollout::coordinator::Observations;
 use shared::wire::rollout::{Rollout, State};
 use shared::wire::status::NameKey;
-use shared::wire::trial::{RolloutId, TrialRequest};
+use shared::wire::status_message::ToMachine;
+use shared::wire::trial::{RolloutEnd, RolloutId};
 use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -52,7 +53,7 @@ impl Fleet {
         self.0.rollouts_changed.notify_one();
     }
 
-    /// Watches the transfer entries of the open rollouts' candidates, which the origin peer must serve.
+    /// Watches the open rollouts' candidates, which the origin peer must serve.
     #[doc(hidden)]
     pub fn candidates(&self) -> watch::Receiver<Vec<Arc<FileUpdate>>> {
         self.0.candidates.subscribe()
@@ -91,9 +92,8 @@ impl Fleet {
             stepped.push((rollout, now_ms));
         }
         let open = stepped.iter().filter(|(rollout, _)| rollout.is_open() && self.0.roster.lock().knows_base(rollout));
-        let entries: Vec<_> =
-            open.filter_map(|(rollout, _)| rollout.candidate.transfer_entry().map(Arc::new)).collect();
-        self.0.candidates.send_if_modified(|known| std::mem::replace(known, entries) != *known);
+        let candidates: Vec<_> = open.map(|(rollout, _)| Arc::new(rollout.candidate.update.clone())).collect();
+        self.0.candidates.send_if_modified(|known| std::mem::replace(known, candidates) != *known);
         for (rollout, now_ms) in &stepped {
             self.0.roster.lock().send_offers(rollout, *now_ms);
         }
@@ -125,7 +125,8 @@ impl Fleet {
         let has_moved_on = stored.is_some_and(|stored| !stored.is_undone() && latest > stored.candidate.base);
         let mut roster = self.0.roster.lock();
         for machine in machines {
-            roster.send_trial_request(machine, TrialRequest::End { file: file.clone(), rollout, has_moved_on });
+            roster
+                .send_trial_request(machine, ToMachine::End(RolloutEnd { file: file.clone(), rollout, has_moved_on }));
         }
         Ok(())
     }

@@ -8,12 +8,10 @@ use grapevine_base::error_chain::explain;
 use grapevine_net::connection::{Connection, HELLO_TIMEOUT};
 use grapevine_net::pki::certificates::{LeafKind, Member};
 use shared::ids::PeerId;
-use shared::wire::deploy_status::{DeployReport, Details, Extended};
 use shared::wire::fleet::MachineState;
 use shared::wire::labels::Labels;
-use shared::wire::prefetch::{self, Uploads};
-use shared::wire::status::{Digests, Hello, MAX_DEPLOYMENTS, OFFLINE_AFTER, Report, ServerMessage};
-use shared::wire::trial::{FromMachine, FromServer};
+use shared::wire::status::{Digests, Hello, MAX_DEPLOYMENTS, OFFLINE_AFTER};
+use shared::wire::status_message::{ToMachine, ToServer};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};
@@ -32,7 +30,6 @@ const RESUME_GRACE: Duration = Duration::from_millis(100);
 pub struct Session {
     fleet: Fleet,
     ticket: Ticket,
-    requests: mpsc::Sender<FromServer>,
 }
 
 impl Session {
@@ -41,8 +38,7 @@ impl Session {
     /// # Errors
     /// Fails if the peer has the server's own identity.
     pub fn local(fleet: &Fleet, hello: Hello) -> Result<(Self, Digests), Refusal> {
-        // Local peers have no deployments, so nothing receives their requests.
-        Self::open(fleet, hello, None, None, mpsc::channel(1).0)
+        Self::open(fleet, hello, None, None, None)
     }
 
     fn open(
@@ -50,32 +46,29 @@ impl Session {
         hello: Hello,
         remote: Option<IpAddr>,
         member: Option<(PeerId, Labels)>,
-        requests: mpsc::Sender<FromServer>,
+        requests: Option<mpsc::Sender<ToMachine>>,
     ) -> Result<(Self, Digests), Refusal> {
         let (member, labels) = member.unzip();
         let connect = |roster: &mut Roster| {
             let connected = roster.connect(hello, remote, member);
-            connected.inspect(|(ticket, _)| roster.set_labels(*ticket, labels.unwrap_or_default()))
+            connected.inspect(|(ticket, _)| roster.set_link(*ticket, labels.unwrap_or_default(), requests))
         };
         let (ticket, digests) = fleet.update(connect)?;
-        Ok((Self { fleet: fleet.clone(), ticket, requests }, digests))
+        Ok((Self { fleet: fleet.clone(), ticket }, digests))
     }
 
-    /// # Errors
-    /// Fails if the session has been replaced.
-    #[doc(hidden)]
-    pub fn set_details(&self, details: Details) -> Result<(), Refusal> {
-        self.fleet.update(|roster| roster.set_details(self.ticket, details, &self.requests))
-    }
-
-    /// Applies a report. Returns digests if the machine must synchronise again.
+    /// Applies a message. Returns digests if the machine must synchronise again.
     ///
     /// # Errors
-    /// Fails if the session has been replaced or the report is out of sequence.
-    pub fn report(&self, report: Report) -> Result<Option<Digests>, Refusal> {
-        match report {
-            Report::Heartbeat => self.fleet.0.roster.lock().report(self.ticket, report),
-            report => self.fleet.update(|roster| roster.report(self.ticket, report)),
+    /// Fails if the session has been replaced or the message is out of sequence.
+    #[doc(hidden)] // internal
+    pub fn handle(&self, message: ToServer) -> Result<Option<Digests>, Refusal> {
+        match message {
+            ToServer::Heartbeat => self.fleet.0.roster.lock().report(self.ticket, message),
+            ToServer::Join { .. } | ToServer::Trial(_) => {
+                self.fleet.0.roster.lock().report(self.ticket, message).inspect(|_| self.fleet.wake_rollouts())
+            }
+            message => self.fleet.update(|roster| roster.report(self.ticket, message)),
         }
     }
 }
@@ -120,7 +113,7 @@ pub(crate) async fn serve(fleet: Fleet, connection: Connection) {
         _ => debug!("[Fleet] status connection from {remote} ended: {reason}"),
     }
     // The machine may have disconnected.
-    drop(link.send(&ServerMessage::Refused { reason }).await);
+    drop(link.send(&ToMachine::Refused { reason }).await);
 }
 
 async fn receive_reports(
@@ -130,8 +123,8 @@ async fn receive_reports(
     member: Option<(Member, Labels)>,
 ) -> Result<(), SessionError> {
     let _permit = fleet.0.connections.try_acquire().map_err(|_exhausted| SessionError::Busy)?;
-    link.send(&ServerMessage::Welcome { server: fleet.server() }).await?;
-    let Extended::Released(Extended::Released(Report::Hello(hello))) = receive(link, HELLO_TIMEOUT).await? else {
+    link.send(&ToMachine::Welcome { server: fleet.server() }).await?;
+    let ToServer::Hello(hello) = receive(link, HELLO_TIMEOUT).await? else {
         return Err(Refusal::OutOfSequence.into());
     };
     if let Some(mismatch) = member.as_ref().and_then(|(member, _)| member.disagrees(hello.peer, LeafKind::Peer)) {
@@ -143,8 +136,8 @@ async fn receive_reports(
     let (sender, mut requests) = mpsc::channel(MAX_DEPLOYMENTS);
     let member = member.map(|(member, labels)| (member.machine, labels));
     let peer = hello.peer;
-    let (session, digests) = Session::open(fleet, hello, Some(remote.ip()), member, sender)?;
-    link.send(&ServerMessage::Sync(digests)).await?;
+    let (session, digests) = Session::open(fleet, hello, Some(remote.ip()), member, Some(sender))?;
+    link.send(&ToMachine::Sync(digests)).await?;
     let mut heard_at = Instant::now();
     let mut uploads = fleet.uploads();
     let mut sent_uploads = Vec::new();
@@ -159,28 +152,18 @@ async fn receive_reports(
                 let wanted = fleet.uploads_for(peer);
                 if wanted != sent_uploads {
                     sent_uploads.clone_from(&wanted);
-                    link.send(&prefetch::FromServer::Added(Uploads::InProgress(wanted))).await?;
+                    link.send(&ToMachine::Uploads(wanted)).await?;
                 }
                 continue;
             }
         };
         heard_at = Instant::now();
-        let report = match message {
-            Extended::Released(Extended::Released(report)) => report,
-            Extended::Added(report) => {
-                fleet.0.roster.lock().report_trial(session.ticket, report)?;
-                fleet.wake_rollouts();
-                continue;
-            }
-            Extended::Released(Extended::Added(DeployReport::Details(details))) => {
-                session.set_details(details)?;
-                uploads.mark_changed();
-                continue;
-            }
-        };
-        let is_last = report == Report::Goodbye;
-        if let Some(digests) = session.report(report)? {
-            link.send(&ServerMessage::Sync(digests)).await?;
+        if matches!(message, ToServer::Details(_)) {
+            uploads.mark_changed();
+        }
+        let is_last = message == ToServer::Goodbye;
+        if let Some(digests) = session.handle(message)? {
+            link.send(&ToMachine::Sync(digests)).await?;
         }
         if is_last {
             return Ok(());
@@ -188,7 +171,7 @@ async fn receive_reports(
     }
 }
 
-async fn receive(link: &mut Link, limit: Duration) -> Result<FromMachine, SessionError> {
+async fn receive(link: &mut Link, limit: Duration) -> Result<ToServer, SessionError> {
     for limit in [limit, RESUME_GRACE] {
         if let Ok(report) = timeout(limit, link.receive()).await {
             return Ok(report?);

@@ -109,9 +109,9 @@ impl Observer for Deployer {
 
     fn candidate_content(&self, event: &ContentEvent) {
         match event {
-            ContentEvent::Stored(entries, dir) | ContentEvent::Kept(entries, dir) => {
-                for entry in entries {
-                    self.merge_candidate(entry, Ok(Arc::clone(dir)));
+            ContentEvent::Stored(candidates, dir) | ContentEvent::Kept(candidates, dir) => {
+                for candidate in candidates {
+                    self.merge_candidate(candidate, Ok(Arc::clone(dir)));
                 }
             }
             ContentEvent::Failed { update, reason } => self.merge_candidate(update, Err(reason.clone())),

@@ -266,8 +266,8 @@ pub async fn spawn_reporting(
     let credentials = actor.credentials();
     let (handle, downloads) = run(Box::new(actor), tasks.clone())?;
     if let Some(Downloads { transfer, .. }) = &downloads {
-        if let Some(entries) = candidates {
-            transfer.follow_candidates(entries, &tasks);
+        if let Some(candidates) = candidates {
+            transfer.follow_candidates(candidates, &tasks);
         }
         if let Some(fleet) = own_fleet {
             transfer.serve_uploads(fleet, &tasks);

@@ -40,8 +40,8 @@ mod arrivals;
 pub mod blob_client;
 mod blob_dir;
 mod blob_file;
-mod blob_refs;
-pub(crate) mod candidates;
+mod blob_record;
+mod blob_table;
 mod compression;
 mod connecting;
 mod contacts;
@@ -113,7 +113,8 @@ impl Transfer {
         reporter: Reporter,
         tasks: &Tasks,
     ) -> Result<(Self, JoinHandle<()>), getrandom::Error> {
-        let listeners = Listeners { reporter, on_download: Box::new(|_, _| {}) };
+        let listeners =
+            Listeners { reporter, candidate_reporter: Reporter(Arc::new(drop)), on_download: Box::new(|_, _| {}) };
         Self::start_with((me, cluster, faults), config, known, listeners, tasks)
     }
 
@@ -139,11 +140,15 @@ impl Transfer {
         }
     }
 
-    /// Fetches and serves the `entries` of candidates too, until `tasks` is cancelled.
-    pub(crate) fn follow_candidates(&self, entries: watch::Receiver<Vec<Arc<FileUpdate>>>, tasks: &Tasks) {
-        tasks.spawn(
-            tasks.token().clone().run_until_cancelled_owned(candidates::forward(entries, Arc::clone(&self.mailbox))),
-        );
+    /// Fetches and serves the candidates of staged rollouts too, until `tasks` is cancelled.
+    pub(crate) fn follow_candidates(&self, mut candidates: watch::Receiver<Vec<Arc<FileUpdate>>>, tasks: &Tasks) {
+        let mailbox = Arc::clone(&self.mailbox);
+        candidates.mark_changed();
+        tasks.spawn(tasks.token().clone().run_until_cancelled_owned(async move {
+            while candidates.changed().await.is_ok() {
+                mailbox.candidates(candidates.borrow_and_update().clone());
+            }
+        }));
     }
 
     /// Serves the uploads that `fleet` announces as they arrive, until `tasks` is cancelled.

@@ -17,13 +17,13 @@ use grapevine_net::pki::credentials::Credentials;
 use shared::backoff::Backoff;
 use shared::ids::{PeerId, Version};
 use shared::rng::Rng;
-use shared::wire::deploy_status::{self, DeployReport, Details, Extended};
+use shared::wire::deploy_status::Details;
 use shared::wire::rest::FileOut;
 use shared::wire::status::{
-    self, Arrival, DigestKey, Digests, FileReport, HEARTBEAT, Hello, MachineInfo, NameKey, Phase, Report, Revision,
-    ServerMessage,
+    Arrival, DigestKey, Digests, FileReport, HEARTBEAT, Hello, MachineInfo, NameKey, Phase, Revision,
 };
-use shared::wire::trial::{FromMachine, FromServer, Order, Progress, TrialReport, TrialRequest};
+use shared::wire::status_message::{ToMachine, ToServer, pages};
+use shared::wire::trial::{Offer, Order, Progress, TrialReport};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::BenchError;
@@ -51,14 +51,15 @@ impl Catalogue {
         Ok(Self { digests: files.iter().map(|(key, report)| (*key, report.phase)).collect(), files })
     }
 
-    fn reports_in(&self, buckets: u64) -> impl Iterator<Item = Report> + Send {
-        status::pages(self.files.iter().filter(move |(key, _)| key.is_in(buckets)).map(|(_, report)| report.clone()))
+    fn reports_in(&self, buckets: u64) -> impl Iterator<Item = ToServer> + Send {
+        pages(self.files.iter().filter(move |(key, _)| key.is_in(buckets)).map(|(_, report)| report.clone()))
+            .map(ToServer::Files)
     }
 }
 
 pub(super) struct Machine {
     credentials: Credentials,
-    hello: Report,
+    hello: ToServer,
     is_deploying: bool,
     rng: Rng,
     /// Consecutive failed connections.
@@ -93,7 +94,7 @@ impl Machine {
         };
         let mut rng = Rng::from_seed(key.public().first_chunk().copied().map_or(0, u64::from_le_bytes));
         let hello = Hello { cluster: cluster.name().clone(), peer: key.peer(), incarnation: rng.any(), info };
-        Ok(Self { credentials, hello: Report::Hello(hello), is_deploying, rng, failures: 0 })
+        Ok(Self { credentials, hello: ToServer::Hello(hello), is_deploying, rng, failures: 0 })
     }
 
     pub(super) fn id(&self) -> PeerId {
@@ -113,44 +114,44 @@ impl Machine {
         let (mut link, _) = Link::dial(server, &self.credentials).await?;
         link.send(&self.hello).await?;
         if self.is_deploying {
-            link.send(&deploy_status::FromMachine::Added(DeployReport::Details(Details::default()))).await?;
-            link.send(&FromMachine::Added(TrialReport::Join { canary_for: Vec::new() })).await?;
+            link.send(&ToServer::Details(Details::default())).await?;
+            link.send(&ToServer::Join { canary_for: Vec::new() }).await?;
         }
         let mut pending: Option<(Instant, TrialReport)> = None;
         loop {
             let interval = self.rng.duration(HEARTBEAT * 9 / 10, HEARTBEAT * 11 / 10);
             let interval =
                 pending.as_ref().map_or(interval, |(due, _)| interval.min(due.duration_since(Instant::now())));
-            let Ok(message) = timeout(interval, link.receive::<FromServer>()).await else {
+            let Ok(message) = timeout(interval, link.receive()).await else {
                 match pending.take_if(|(due, _)| *due <= Instant::now()) {
-                    Some((_, report)) => link.send(&FromMachine::Added(report)).await?,
-                    None => link.send(&Report::Heartbeat).await?,
+                    Some((_, report)) => link.send(&ToServer::Trial(report)).await?,
+                    None => link.send(&ToServer::Heartbeat).await?,
                 }
                 continue;
             };
             match message? {
-                Extended::Released(Extended::Released(ServerMessage::Sync(digests))) => {
+                ToMachine::Sync(digests) => {
                     self.failures = 0;
                     let buckets = catalogue.digests.difference(&digests);
-                    for report in catalogue.reports_in(buckets).chain([Report::Synced { buckets }]) {
+                    for report in catalogue.reports_in(buckets).chain([ToServer::Synced { buckets }]) {
                         link.send(&report).await?;
                     }
                 }
-                Extended::Released(_) => {}
-                Extended::Added(request) => pending = response_to(request),
+                ToMachine::Offer(offer) => pending = response_to(*offer),
+                ToMachine::End(_) => pending = None,
+                _ => {}
             }
         }
     }
 }
 
 /// Returns the next report about a rollout, and when it is due.
-fn response_to(request: TrialRequest) -> Option<(Instant, TrialReport)> {
-    let TrialRequest::Offer { candidate, order, soak_ms, .. } = request else { return None };
+fn response_to(Offer { candidate, order, soak_ms, .. }: Offer) -> Option<(Instant, TrialReport)> {
     let (delay_ms, progress) = match order {
         Order::Prepare => (0, Progress::Ready { budget_ms: 0 }),
         Order::Try { attempt, is_confirmed: false } => (soak_ms, Progress::Healthy { attempt }),
         Order::Try { is_confirmed: true, .. } => return None,
     };
-    let report = TrialReport::Trial { file: candidate.update.file, rollout: candidate.rollout, progress };
+    let report = TrialReport { file: candidate.update.file, rollout: candidate.rollout, progress };
     Some((Instant::now() + Duration::from_millis(delay_ms), report))
 }

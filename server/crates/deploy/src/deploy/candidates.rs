@@ -9,10 +9,11 @@ use base64::prelude::BASE64_STANDARD;
 use grapevine_base::names::QualifiedName;
 use shared::gossip::trust::{Publisher, Trust};
 use shared::ids::{ContentHash, FileId, Version};
+use shared::rollout::participant::Participant;
 use shared::wire::deployment::Release;
 use shared::wire::signed::SignedUpdate;
 use shared::wire::status::Revision;
-use shared::wire::trial::{Progress, RolloutId, TrialReport, TrialRequest};
+use shared::wire::trial::{self, Progress, RolloutEnd, RolloutId, TrialReport};
 use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
 
@@ -42,6 +43,18 @@ struct Named {
     progresses: Progresses,
     /// Wakes the workers of the name.
     changed: watch::Sender<()>,
+}
+
+impl Named {
+    /// Applies a server's message about a rollout of `file`.
+    fn receive(&mut self, file: FileId, apply: impl FnOnce(&mut Participant)) {
+        let before = self.offer.participant.rollout();
+        apply(&mut self.offer.participant);
+        if self.offer.participant.rollout() != before {
+            self.offer.file = Some(file);
+        }
+        self.changed.send_replace(());
+    }
 }
 
 type Outcome = (Arc<FileUpdate>, Result<(), String>);
@@ -124,32 +137,26 @@ impl Candidates {
         Some(update)
     }
 
-    pub(super) fn receive(&mut self, request: TrialRequest, now_ms: u64) {
-        let (named, file) = match &request {
-            TrialRequest::Offer { candidate, .. } => {
-                (name_of(&candidate.update).and_then(|name| self.names.get_mut(&name)), candidate.update.file.clone())
-            }
-            TrialRequest::End { file, .. } => {
-                // The catalogue no longer has a deleted file, and after a restart there may be no offer.
-                let name = self.files.get(file);
-                let is_meant =
-                    |(key, named): &(&_, &mut Named)| named.offer.file.as_ref() == Some(file) || name == Some(*key);
-                (self.names.iter_mut().find(is_meant).map(|(_, named)| named), file.clone())
-            }
-        };
-        let Some(Named { offer, changed, .. }) = named else { return };
-        let before = offer.participant.rollout();
-        offer.participant.receive(request, now_ms);
-        if offer.participant.rollout() != before {
-            offer.file = Some(file);
+    pub(super) fn receive_offer(&mut self, offer: trial::Offer, now_ms: u64) {
+        if let Some(named) = name_of(&offer.candidate.update).and_then(|name| self.names.get_mut(&name)) {
+            named.receive(offer.candidate.update.file.clone(), |participant| participant.receive_offer(offer, now_ms));
         }
-        changed.send_replace(());
+    }
+
+    pub(super) fn receive_end(&mut self, end: &RolloutEnd) {
+        // The catalogue does not have a deleted file, and after a restart there may be no offer.
+        let name = self.files.get(&end.file);
+        let is_meant =
+            |(key, named): &(&_, &mut Named)| named.offer.file.as_ref() == Some(&end.file) || name == Some(*key);
+        if let Some((_, named)) = self.names.iter_mut().find(is_meant) {
+            named.receive(end.file.clone(), |participant| participant.receive_end(end));
+        }
     }
 
     /// Records the download of a candidate's content.
-    pub(super) fn downloaded(&mut self, entry: &FileUpdate, blob_dir: Result<Arc<Path>, String>) {
-        let named = name_of(entry).and_then(|name| self.names.get_mut(&name));
-        if let Some(named) = named.filter(|named| named.offer.entry.as_deref() == Some(entry)) {
+    pub(super) fn downloaded(&mut self, candidate: &FileUpdate, blob_dir: Result<Arc<Path>, String>) {
+        let named = name_of(candidate).and_then(|name| self.names.get_mut(&name));
+        if let Some(named) = named.filter(|named| named.offer.wanted.as_deref() == Some(candidate)) {
             named.offer.blob_dir = Some(blob_dir);
             named.changed.send_replace(());
         }
@@ -174,18 +181,18 @@ impl Candidates {
         named.progresses.0.insert(index, (rollout, progress));
     }
 
-    /// Returns the reports about all rollouts, and the transfer entries of the candidates that are wanted.
+    /// Returns the reports about all rollouts, and the candidates that are wanted.
     pub(super) fn trials(&mut self) -> (Vec<TrialReport>, Vec<Arc<FileUpdate>>) {
         let mut reports = Vec::new();
-        let mut entries = Vec::new();
+        let mut wanted = Vec::new();
         for Named { files, outcomes, offer, progresses, .. } in self.names.values_mut() {
             let Some(file) = &offer.file else { continue };
             let known = files.get(file).filter(|_| self.confidential.get(file) != Some(&false));
-            offer.refresh_entry(known.map(|known| (&*known.update, known.blob_dir.is_some())));
-            entries.extend(offer.entry.clone());
+            offer.refresh_wanted(known.map(|known| (&*known.update, known.blob_dir.is_some())));
+            wanted.extend(offer.wanted.clone());
             reports.extend(offer.report(progresses, outcomes.keys().copied()));
         }
-        (reports, entries)
+        (reports, wanted)
     }
 
     pub(super) fn offer(&self, index: usize) -> Offer {

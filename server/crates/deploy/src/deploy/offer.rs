@@ -14,9 +14,9 @@ pub(super) struct Offer {
     pub(super) participant: Participant,
     /// The file that the rollout is about.
     pub(super) file: Option<FileId>,
-    /// The transfer entry of the candidate, while its content is wanted.
-    pub(super) entry: Option<Arc<FileUpdate>>,
-    /// The directory that has the entry's blob, or why it cannot be downloaded.
+    /// The candidate, while its content is wanted.
+    pub(super) wanted: Option<Arc<FileUpdate>>,
+    /// The directory that has its blob, or why it cannot be downloaded.
     pub(super) blob_dir: Option<Result<Arc<Path>, String>>,
 }
 
@@ -26,7 +26,7 @@ pub(super) struct Progresses(pub(super) BTreeMap<usize, (RolloutId, Progress)>);
 
 impl Offer {
     /// Decides whether the content is wanted, given the catalogue's entry for the file and whether that is stored.
-    pub(super) fn refresh_entry(&mut self, known: Option<(&FileUpdate, bool)>) {
+    pub(super) fn refresh_wanted(&mut self, known: Option<(&FileUpdate, bool)>) {
         let wanted = self.participant.candidate().zip(known).filter(|(candidate, (known, is_stored))| {
             // The base comes first, because it supplies most chunks. The promoted version takes the blob over.
             // A confidential version has no content until its record is opened.
@@ -34,9 +34,9 @@ impl Offer {
             let is_promoted = known.version > candidate.base && may_be_same;
             if *is_stored { known.version == candidate.base } else { is_promoted }
         });
-        let entry = wanted.and_then(|(candidate, _)| candidate.transfer_entry()).map(Arc::new);
-        if entry != self.entry {
-            self.entry = entry;
+        let wanted = wanted.map(|(candidate, _)| Arc::new(candidate.update.clone()));
+        if wanted != self.wanted {
+            self.wanted = wanted;
             self.blob_dir = None;
         }
     }
@@ -58,6 +58,6 @@ impl Offer {
             (Progress::Ready { .. }, Progress::Ready { .. }) => a.max(b),
             _ => a.min(b),
         };
-        Some(TrialReport::Trial { file, rollout, progress: deployments.map(progress_of).reduce(slowest)? })
+        Some(TrialReport { file, rollout, progress: deployments.map(progress_of).reduce(slowest)? })
     }
 }

@@ -6,14 +6,12 @@ use grapevine_base::names::name_key;
 use grapevine_storage::store::deployments::DeploymentChanges;
 use grapevine_storage::store::metadata::FileRecord;
 use shared::ids::{FileId, PeerId, Version};
-use shared::wire::deploy_status::{DeployRequest, Details, Extended, LiveRelease, Outcome};
+use shared::wire::deploy_status::{Details, LiveRelease, Outcome};
 use shared::wire::status::{FileReport, NameKey, Phase};
-use shared::wire::trial::FromServer;
-use tokio::sync::mpsc;
+use shared::wire::status_message::ToMachine;
 
 use crate::machine::Machine;
 use crate::roster::Roster;
-use crate::roster::reports::{Refusal, Ticket};
 
 /// The rows of the catalogue that are out of date.
 #[derive(Debug, Default)]
@@ -33,16 +31,8 @@ impl Roster {
         }
     }
 
-    /// Replaces a machine's details. `requests` leads to its connection.
-    pub(crate) fn set_details(
-        &mut self,
-        ticket: Ticket,
-        Details { live, disks, zone }: Details,
-        requests: &mpsc::Sender<FromServer>,
-    ) -> Result<(), Refusal> {
-        let machine = self.machines.get_mut(&ticket.peer).ok_or(Refusal::Replaced)?;
-        let open = machine.connection.as_mut().filter(|open| open.number == ticket.number).ok_or(Refusal::Replaced)?;
-        open.requests = Some(requests.clone());
+    pub(super) fn set_details(&mut self, peer: PeerId, Details { live, disks, zone }: Details) {
+        let Some(machine) = self.machines.get_mut(&peer) else { return };
         machine.disks = disks;
         machine.zone = zone;
         let mut now: BTreeMap<FileId, BTreeSet<Version>> = BTreeMap::new();
@@ -52,11 +42,10 @@ impl Roster {
         let before = std::mem::replace(&mut machine.live, now);
         let files = before.keys().chain(machine.live.keys());
         for file in files.filter(|file| before.get(*file) != machine.live.get(*file)) {
-            self.unrecorded.live.insert((ticket.peer, file.clone()));
+            self.unrecorded.live.insert((peer, file.clone()));
             let versions = machine.live.get(file).into_iter().flatten();
             self.unrecorded.outcomes.extend(versions.map(|version| (file.clone(), *version)));
         }
-        Ok(())
     }
 
     /// Notes a result for a deployed name. This is the only source of live versions for peers of release 0.2.0.
@@ -148,10 +137,8 @@ impl Roster {
         for machine in self.machines.values_mut().filter(|machine| machine.info.deployments.contains(&key)) {
             let has_result = matches!(machine.files.phase(position), Some(Phase::Done | Phase::ExportFailed));
             let Some(open) = machine.connection.as_mut().filter(|_| has_result) else { continue };
-            let request =
-                Extended::Released(Extended::Added(DeployRequest::Retry { file: record.id.clone(), revision }));
             // If the queue is full, the machine keeps its present result.
-            if open.requests.as_ref().is_some_and(|requests| requests.try_send(request).is_ok()) {
+            if open.request(ToMachine::Retry { file: record.id.clone(), revision }) {
                 open.retrying.insert(record.id.clone());
             }
         }

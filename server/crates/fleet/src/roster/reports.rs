@@ -9,9 +9,11 @@ use shared::ids::PeerId;
 use shared::wire::fleet::MachineState;
 use shared::wire::labels::Labels;
 use shared::wire::roster::MachineSource;
-use shared::wire::status::{Digests, FileReport, Hello, MachineInfo, Phase, Report};
+use shared::wire::status::{Digests, FileReport, Hello, MachineInfo, Phase};
+use shared::wire::status_message::{ToMachine, ToServer};
+use tokio::sync::mpsc;
 
-use crate::machine::{Connected, Machine};
+use crate::machine::{Connected, Machine, Trials};
 use crate::roster::{MAX_MACHINES, Roster};
 
 /// Precision of a stored `last_seen` time after a server crash. Heartbeats cause one write per interval.
@@ -33,8 +35,8 @@ pub enum Refusal {
 /// Identifies one status connection.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Ticket {
-    pub(super) peer: PeerId,
-    pub(super) number: u64,
+    peer: PeerId,
+    number: u64,
     /// The connection's source address. `None` for a local peer.
     remote: Option<IpAddr>,
 }
@@ -72,6 +74,7 @@ impl Roster {
             syncing: Some(RoaringBitmap::new()),
             dropped_at: None,
             requests: None,
+            has_details: false,
             retrying: BTreeSet::new(),
             trials: None,
         });
@@ -84,9 +87,13 @@ impl Roster {
         Ok((ticket, digests))
     }
 
-    pub(crate) fn set_labels(&mut self, ticket: Ticket, labels: Labels) {
-        if let Some(machine) = self.machines.get_mut(&ticket.peer) {
+    /// Completes [`Self::connect`] with what only the connection knows.
+    pub(crate) fn set_link(&mut self, ticket: Ticket, labels: Labels, requests: Option<mpsc::Sender<ToMachine>>) {
+        if let Some(machine) = self.machines.get_mut(&ticket.peer)
+            && let Some(open) = &mut machine.connection
+        {
             machine.labels = Some(labels);
+            open.requests = requests;
         }
     }
 
@@ -115,35 +122,41 @@ impl Roster {
     }
 
     /// Applies a report. Returns digests if the machine must synchronise again.
-    pub(crate) fn report(&mut self, ticket: Ticket, report: Report) -> Result<Option<Digests>, Refusal> {
+    pub(crate) fn report(&mut self, ticket: Ticket, report: ToServer) -> Result<Option<Digests>, Refusal> {
         let peer = ticket.peer;
         let now_ms = clock::now_ms();
         let machine = self.machines.get_mut(&peer).ok_or(Refusal::Replaced)?;
         let open = machine.connection.as_mut().filter(|open| open.number == ticket.number).ok_or(Refusal::Replaced)?;
         let previous_ms = machine.last_seen_ms.replace(now_ms).unwrap_or(0);
         match report {
-            Report::Hello(_) => return Err(Refusal::OutOfSequence),
-            Report::Info(info) => self.set_info(ticket, info),
-            Report::Files(files) => self.apply_files(peer, files, now_ms),
-            Report::Synced { buckets } => {
+            ToServer::Hello(_) => return Err(Refusal::OutOfSequence),
+            ToServer::Info(info) => self.set_info(ticket, info),
+            ToServer::Files(files) => self.apply_files(peer, files, now_ms),
+            ToServer::Synced { buckets } => {
                 let reported = open.syncing.take().ok_or(Refusal::OutOfSequence)?;
                 if buckets != 0 {
                     machine.files.end_sync(&self.index, buckets, &reported);
                     self.touch(peer);
                 }
             }
-            Report::Heartbeat => {
+            ToServer::Heartbeat => {
                 // Dropped reports may concern versions that have been indexed since.
                 let next = self.index.next_position();
                 if open.syncing.is_none() && open.dropped_at.take_if(|then| *then != next).is_some() {
                     open.syncing = Some(RoaringBitmap::new());
                     return Ok(Some(machine.files.begin_sync(&self.index)));
                 }
-                if previous_ms / LAST_SEEN_INTERVAL_MS != now_ms / LAST_SEEN_INTERVAL_MS {
-                    self.mark_unsaved(peer);
-                }
             }
-            Report::Goodbye => self.disconnect(ticket, MachineState::Stopped),
+            ToServer::Goodbye => self.disconnect(ticket, MachineState::Stopped),
+            ToServer::Details(details) => {
+                open.has_details = true;
+                self.set_details(peer, details);
+            }
+            ToServer::Join { canary_for } => open.trials = Some(Trials { canary_for, ..Trials::default() }),
+            ToServer::Trial(report) => open.trials.as_mut().ok_or(Refusal::OutOfSequence)?.record(report),
+        }
+        if previous_ms / LAST_SEEN_INTERVAL_MS != now_ms / LAST_SEEN_INTERVAL_MS {
+            self.mark_unsaved(peer);
         }
         Ok(None)
     }

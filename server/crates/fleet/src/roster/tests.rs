@@ -17,7 +17,8 @@ use shared::wire::fleet::{MachineState, RolloutMachine, RolloutState};
 use shared::wire::installation::SharedRoster;
 use shared::wire::roster::MachineSource;
 use shared::wire::signed::SignedUpdate;
-use shared::wire::status::{Arrival, DigestKey, Digests, FileReport, Hello, MachineInfo, Phase, Report};
+use shared::wire::status::{Arrival, DigestKey, Digests, FileReport, Hello, MachineInfo, Phase};
+use shared::wire::status_message::ToServer;
 
 use super::*;
 use crate::roster::reports::{Refusal, Ticket};
@@ -57,8 +58,8 @@ fn synchronise(roster: &mut Roster, ticket: Ticket, theirs: &Digests, mut files:
     let buckets = theirs.difference(&files.iter().map(|report| (key(report), report.phase)).collect());
     files.retain(|report| key(report).is_in(buckets));
     let sent = files.len();
-    roster.report(ticket, Report::Files(files)).unwrap();
-    roster.report(ticket, Report::Synced { buckets }).unwrap();
+    roster.report(ticket, ToServer::Files(files)).unwrap();
+    roster.report(ticket, ToServer::Synced { buckets }).unwrap();
     sent
 }
 
@@ -102,7 +103,7 @@ fn rollouts_match_the_machine_after_random_changes_restarts_and_data_loss() {
                 3..20 => {
                     let (phase, state) = rng.pick(phases).unwrap();
                     let report = report(&update(file, (*version - rng.below(2)).max(1)), phase);
-                    server.report(ticket, Report::Files(vec![report.clone()])).unwrap();
+                    server.report(ticket, ToServer::Files(vec![report.clone()])).unwrap();
                     held.insert(file, (report, state));
                 }
                 _ => {}
@@ -151,7 +152,7 @@ fn entries_cover_the_fleet_only_with_every_reported_version() {
         assert!(!server.is_covered_by(&updates[..count]), "{count}");
         server.register(update, true);
     }
-    let digests = server.report(ticket, Report::Heartbeat).unwrap().unwrap();
+    let digests = server.report(ticket, ToServer::Heartbeat).unwrap().unwrap();
     synchronise(&mut server, ticket, &digests, files);
     assert!(server.is_covered_by(&updates) && !server.is_covered_by(&updates[1..]));
 }
@@ -183,7 +184,7 @@ fn machine_with_a_forged_version_is_not_done() {
         // From a lagging local peer.
         server.register(&forged, true);
         for (held, state) in [(&forged, RolloutState::Failed), (&genuine, RolloutState::Done)] {
-            server.report(ticket, Report::Files(vec![report(held, Phase::Done)])).unwrap();
+            server.report(ticket, ToServer::Files(vec![report(held, Phase::Done)])).unwrap();
             assert_eq!(row(&mut server, &genuine).state, state);
             server.publish();
             let view = server.hub.read(|overview| overview.files[&genuine.file].clone());
@@ -219,11 +220,11 @@ fn reports_far_ahead_of_the_server_are_requested_again() {
     let (mut server, updates) = (roster(Loaded::default()), (0..300).map(|file| update(file, 1)).collect::<Vec<_>>());
     let files: Vec<_> = updates.iter().map(|update| report(update, Phase::Done)).collect();
     let ticket = join(&mut server, files.clone()).0;
-    assert_eq!(server.report(ticket, Report::Heartbeat), Ok(None));
+    assert_eq!(server.report(ticket, ToServer::Heartbeat), Ok(None));
     for update in &updates {
         server.register(update, true);
     }
-    let digests = server.report(ticket, Report::Heartbeat).unwrap().unwrap();
+    let digests = server.report(ticket, ToServer::Heartbeat).unwrap().unwrap();
     synchronise(&mut server, ticket, &digests, files);
     assert_eq!(server.list()[0].files_behind, Some(0));
 }
@@ -243,11 +244,11 @@ fn same_version_with_other_content_is_a_failure() {
 fn reconnection_replaces_a_connection_but_a_clone_does_not() {
     let mut server = roster(Loaded::default());
     let (old, new) = (join(&mut server, Vec::new()).0, join(&mut server, Vec::new()).0);
-    assert_eq!(server.report(old, Report::Heartbeat), Err(Refusal::Replaced));
+    assert_eq!(server.report(old, ToServer::Heartbeat), Err(Refusal::Replaced));
     server.disconnect(old, MachineState::Offline);
     let clone = Hello { incarnation: 2, ..hello(PEER, "clone", 2) };
     assert_eq!(connect(&mut server, clone).unwrap_err(), Refusal::Duplicate);
-    assert_eq!(server.report(new, Report::Heartbeat), Ok(None));
+    assert_eq!(server.report(new, ToServer::Heartbeat), Ok(None));
     assert_eq!(server.list()[0].addr, "127.0.0.1:1".parse().ok());
 }
 
@@ -329,7 +330,7 @@ fn overview_keeps_remote_progress_for_recent_files_only() {
     let ticket = join(&mut server, Vec::new()).0;
     for update in (0..100).map(|file| update(file, 1)) {
         server.register(&update, true);
-        server.report(ticket, Report::Files(vec![report(&update, Phase::Done)])).unwrap();
+        server.report(ticket, ToServer::Files(vec![report(&update, Phase::Done)])).unwrap();
     }
     server.publish();
     let files = server.hub.read(|overview| overview.files.clone());
@@ -358,7 +359,7 @@ fn rejection_names_its_sender_where_known() {
     for (id, name) in [(other, "db"), (SERVER, "the server"), (unknown, &unknown.short())] {
         let sender = Some((id, (Ipv4Addr::LOCALHOST, 7).into()));
         let rejections = Some(Rejections { count: 5, sender, reason: "two\nlines".to_owned() });
-        server.report(ticket, Report::Info(MachineInfo { rejections, ..hello(PEER, "web", 1).info })).unwrap();
+        server.report(ticket, ToServer::Info(MachineInfo { rejections, ..hello(PEER, "web", 1).info })).unwrap();
         let listed: Vec<_> = server.list().into_iter().map(|out| (out.rejected_updates, out.last_rejection)).collect();
         assert_eq!(listed, [(5, Some(format!("from {name} (127.0.0.1:7): two lines"))), (0, None)]);
     }

@@ -5,36 +5,29 @@ use std::collections::BTreeMap;
 use grapevine_base::names::name_key;
 use shared::ids::{FileId, PeerId};
 use shared::rollout::coordinator::{Observation, Observations};
-use shared::wire::deploy_status::Extended;
 use shared::wire::rollout::Rollout;
 use shared::wire::roster::MachineSource;
 use shared::wire::status::{MAX_DEPLOYMENTS, NameKey};
-use shared::wire::trial::{Progress, RolloutId, TrialReport, TrialRequest};
+use shared::wire::status_message::ToMachine;
+use shared::wire::trial::{Progress, RolloutId, TrialReport};
 use shared::wire::update::FileUpdate;
 
 use crate::machine::{Machine, Trials};
 use crate::roster::Roster;
-use crate::roster::reports::{Refusal, Ticket};
+
+impl Trials {
+    pub(super) fn record(&mut self, TrialReport { file, rollout, progress }: TrialReport) {
+        let reports = &mut self.reports;
+        if reports.len() >= MAX_DEPLOYMENTS && !reports.contains_key(&file) {
+            // Only a name that has moved to another file can cause this, so the oldest rollout is over.
+            let oldest = reports.iter().min_by_key(|(_, (rollout, _))| *rollout).map(|(file, _)| file.clone());
+            reports.retain(|file, _| Some(file) != oldest.as_ref());
+        }
+        reports.insert(file, (rollout, progress));
+    }
+}
 
 impl Roster {
-    pub(crate) fn report_trial(&mut self, ticket: Ticket, report: TrialReport) -> Result<(), Refusal> {
-        let machine = self.machines.get_mut(&ticket.peer).ok_or(Refusal::Replaced)?;
-        let open = machine.connection.as_mut().filter(|open| open.number == ticket.number).ok_or(Refusal::Replaced)?;
-        match report {
-            TrialReport::Join { canary_for } => open.trials = Some(Trials { canary_for, ..Trials::default() }),
-            TrialReport::Trial { file, rollout, progress } => {
-                let reports = &mut open.trials.as_mut().ok_or(Refusal::OutOfSequence)?.reports;
-                if reports.len() >= MAX_DEPLOYMENTS && !reports.contains_key(&file) {
-                    // Only a name that has moved to another file can cause this, so the oldest rollout is over.
-                    let oldest = reports.iter().min_by_key(|(_, (rollout, _))| *rollout).map(|(file, _)| file.clone());
-                    reports.retain(|file, _| Some(file) != oldest.as_ref());
-                }
-                reports.insert(file, (rollout, progress));
-            }
-        }
-        Ok(())
-    }
-
     /// Describes the machines that deploy the name `key`, with their reports about `rollout`.
     pub(crate) fn observations(
         &mut self,
@@ -109,26 +102,31 @@ impl Roster {
         for id in rollout.trials.keys() {
             let is_reader = |machine: &Machine| machine.exclusion(self.index.readers(file)).is_none();
             let may_know = self.knows_base(rollout) && self.machines.get(id).is_some_and(is_reader);
-            let is_allowed = |request: &TrialRequest| may_know || matches!(request, TrialRequest::End { .. });
+            let is_allowed = |request: &ToMachine| may_know || matches!(request, ToMachine::End(_));
             if let Some(request) = rollout.offer(id, now_ms).filter(is_allowed) {
                 self.send_trial_request(*id, request);
             }
         }
     }
 
-    pub(crate) fn send_trial_request(&mut self, machine: PeerId, request: TrialRequest) {
+    /// Sends an offer or the end of a rollout, unless the machine has it already.
+    pub(crate) fn send_trial_request(&mut self, machine: PeerId, request: ToMachine) {
         let Some(open) = self.machines.get_mut(&machine).and_then(|machine| machine.connection.as_mut()) else {
             return;
         };
-        let Some((trials, requests)) = open.trials.as_mut().zip(open.requests.as_ref()) else { return };
         let (file, position) = match &request {
-            TrialRequest::Offer { candidate, order, .. } => {
-                (candidate.update.file.clone(), (candidate.rollout, Some(*order)))
+            ToMachine::Offer(offer) => {
+                (offer.candidate.update.file.clone(), (offer.candidate.rollout, Some(offer.order)))
             }
-            TrialRequest::End { file, rollout, .. } => (file.clone(), (*rollout, None)),
+            ToMachine::End(end) => (end.file.clone(), (end.rollout, None)),
+            _ => return,
         };
+        let is_due = open.trials.as_ref().is_some_and(|trials| trials.sent.get(&file) != Some(&position));
         // If the queue is full, the next step sends it.
-        if trials.sent.get(&file) != Some(&position) && requests.try_send(Extended::Added(request)).is_ok() {
+        if is_due
+            && open.request(request)
+            && let Some(trials) = &mut open.trials
+        {
             trials.sent.insert(file, position);
         }
     }

@@ -42,8 +42,8 @@ use crate::peer::observer::{Observer as _, Observers, PeerEndpoint};
 use crate::peer::send_buffers::SendBuffers;
 use crate::peer::state::{Change, Journal, PersistedState, Record};
 use crate::peer::{PeerConfig, PeerError, dialling};
+use crate::transfer::Transfer;
 use crate::transfer::events::{Listeners, Reporter};
-use crate::transfer::{Transfer, candidates};
 
 mod commands;
 mod trust;
@@ -209,14 +209,15 @@ impl Actor {
         let observers = self.observers.clone();
         let endpoint = self.endpoint;
         let faults = self.config.faults.clone();
-        let reporter = Reporter(Arc::new(move |event| {
-            let [of_files, of_candidates] = candidates::split(event);
-            of_files.inspect(|event| observers.content(endpoint, event));
-            of_candidates.inspect(|event| observers.candidate_content(event));
-        }));
+        let reporter = Reporter(Arc::new(move |event| observers.content(endpoint, &event)));
         let observers = self.observers.clone();
-        let listeners =
-            Listeners { reporter, on_download: Box::new(move |update, download| observers.download(update, download)) };
+        let candidate_reporter = Reporter(Arc::new(move |event| observers.candidate_content(&event)));
+        let observers = self.observers.clone();
+        let listeners = Listeners {
+            reporter,
+            candidate_reporter,
+            on_download: Box::new(move |update, download| observers.download(update, download)),
+        };
         let me = self.context.me.clone();
         let cluster = self.config.cluster.name();
         let known = self.node.catalogue().iter().map(|update| self.confidential.for_transfer(update));

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
+use std::sync::Arc;
 
 use grapevine_net::pki::clearance::Clearance;
 use parking_lot::Mutex;
@@ -12,10 +13,19 @@ use shared::wire::labels::Labels;
 use shared::wire::seal::{Opening, Seal};
 use tracing::warn;
 
+/// Who may know of a blob.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) enum Readers {
+    #[default]
+    Everyone,
+    /// The machines that match one of these selectors. Nobody, if there is none.
+    AnyOf(Arc<[Labels]>),
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Access {
-    /// The blobs that only confidential files refer to, with those files' selectors. Any one of them suffices.
-    restricted: Mutex<BTreeMap<ManifestHash, Vec<Labels>>>,
+    /// The selectors of the blobs that are not for [`Readers::Everyone`].
+    restricted: Mutex<BTreeMap<ManifestHash, Arc<[Labels]>>>,
     /// The opened control records, by their digests.
     openings: Mutex<BTreeMap<ManifestHash, (Labels, Opening)>>,
 }
@@ -25,12 +35,11 @@ impl Access {
         self.restricted.lock().get(&blob).is_none_or(|selectors| selectors.iter().any(|it| clearance.may_read(it)))
     }
 
-    /// Without selectors, the blob is public.
-    pub(super) fn restrict(&self, blob: ManifestHash, selectors: Option<Vec<Labels>>) {
+    pub(super) fn set_readers(&self, blob: ManifestHash, readers: Readers) {
         let mut restricted = self.restricted.lock();
-        match selectors {
-            Some(selectors) => restricted.insert(blob, selectors),
-            None => restricted.remove(&blob),
+        match readers {
+            Readers::AnyOf(selectors) => restricted.insert(blob, selectors),
+            Readers::Everyone => restricted.remove(&blob),
         };
     }
 

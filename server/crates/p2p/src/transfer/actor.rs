@@ -1,53 +1,55 @@
-//! The transfer event loop. It passes events to [`Fetcher::handle`] and performs the resulting I/O. Disk operations are
-//! in [`downloads`].
+//! The transfer event loop. It passes events to [`Fetcher::handle`] and performs the resulting I/O. What it knows
+//! about each blob is in the [`BlobTable`], and disk operations are in [`downloads`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
 use grapevine_base::shutdown::Tasks;
 use grapevine_net::pki::credentials::Credentials;
-use grapevine_storage::blobs::damage::Inode;
 use shared::content::fetch::Fetcher;
 use shared::content::io::{Input, Output, RequestId, SourceId, State};
 use shared::content::swarm::Directory;
-use shared::ids::{FileId, ManifestHash, PeerId};
+use shared::ids::{ManifestHash, PeerId};
 use shared::rng::Rng;
 use shared::time::Instant;
 use shared::wire::content::{ContentHello, ContentMessage, Held, Run};
 use shared::wire::labels::Labels;
 use shared::wire::update::FileUpdate;
 use shared::wire::zone::ZoneId;
-use tokio::sync::{Semaphore, mpsc};
-use tokio::task::JoinSet;
+use tokio::sync::mpsc;
 use tokio::task::coop::consume_budget;
 use tokio::time::sleep_until;
 use tracing::debug;
 
 use crate::fault_injection::InjectedFaults;
 use crate::transfer::access::Access;
-use crate::transfer::actor::connections::is_excluded;
-use crate::transfer::actor::downloads::JobResult;
+use crate::transfer::actor::connections::{Connections, is_excluded};
+use crate::transfer::actor::downloads::Commits;
+use crate::transfer::actor::jobs::Jobs;
+use crate::transfer::actor::maintenance::Maintenance;
 use crate::transfer::actor::planning::Schedule;
-use crate::transfer::actor::prefetch::Prefetches;
+use crate::transfer::actor::prefetch::AnnouncedUploads;
 use crate::transfer::actor::reachability::Reachability;
+use crate::transfer::actor::space::Space;
 use crate::transfer::announce::{self, Announcer};
 use crate::transfer::blob_dir::BlobDir;
-use crate::transfer::blob_refs::BlobRefs;
+use crate::transfer::blob_record::{Purpose, Stall, Timer};
+use crate::transfer::blob_table::BlobTable;
 use crate::transfer::connecting::Context;
 use crate::transfer::contacts::Contacts;
-use crate::transfer::events::{Listeners, NO_SPACE, Progress, is_disk_problem};
+use crate::transfer::events::{Listeners, Progress};
 use crate::transfer::inventory::BlobInventory;
 use crate::transfer::mailbox::{Mailbox, PendingChanges};
 use crate::transfer::session::{Event, Link};
-use crate::transfer::space_budget::SpaceBudget;
-use crate::transfer::{Follow, MAX_INBOUND_CONNECTIONS, TransferConfig, TransferPolicy, advert};
+use crate::transfer::{Follow, TransferConfig, TransferPolicy, advert};
 
 mod cache;
 mod connections;
 mod corruption;
 mod downloads;
+mod jobs;
 mod maintenance;
 mod planning;
 mod prefetch;
@@ -66,8 +68,6 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 /// A gap this long between event loop iterations, which normally run every [`MAINTENANCE_INTERVAL`], means that the
 /// process was suspended.
 const SUSPEND_THRESHOLD: Duration = Duration::from_millis(1500);
-/// Delay before a download is reported as stalled, to allow time for connecting.
-const STALL_REPORT_DELAY: Duration = Duration::from_secs(2);
 
 /// Owns a peer's downloads and transfer connections.
 #[derive(Debug)]
@@ -85,59 +85,25 @@ pub(super) struct Actor {
     ran_at: tokio::time::Instant,
     rng: Rng,
     fetcher: Fetcher,
-    files: BlobRefs,
-    /// The selectors of the confidential files.
-    readers: BTreeMap<FileId, Labels>,
+    blobs: BlobTable,
     inventory: Arc<BlobInventory>,
     contacts: Contacts,
     directory: Directory,
     /// The zone within which downloads prefer to stay.
     zone: Option<ZoneId>,
     schedule: Schedule,
-    prefetches: Prefetches,
+    uploads: AnnouncedUploads,
     reachability: Reachability,
     links: BTreeMap<SourceId, Link>,
-    inbound_permits: Arc<Semaphore>,
-    last_source: u64,
+    connections: Connections,
     announcer: Announcer,
     progress: Progress,
-    /// Start time and reason of each stalled download. The time is cleared once the stall is reported.
-    stalled: BTreeMap<ManifestHash, (Option<tokio::time::Instant>, String)>,
-    /// Previous versions whose chunks each download can reuse.
-    previous: BTreeMap<ManifestHash, Vec<ManifestHash>>,
-    /// Pending downloads for which a peer has offered at least one chunk.
-    offered: BTreeSet<ManifestHash>,
-    /// Blobs that the origin peer awaits from the server's store, with the inode of any corrupt copy. At other
-    /// peers, corrupt copies that could not be moved.
-    missing: BTreeMap<ManifestHash, Option<Inode>>,
-    /// Blobs being downloaded from shared storage or, with a time, waiting for another attempt.
-    caching: BTreeMap<ManifestHash, Option<tokio::time::Instant>>,
-    /// Files whose blobs were found on disk and have not been reported yet.
-    already_stored: Vec<Arc<FileUpdate>>,
-    /// Disk jobs running on the blocking pool.
-    jobs: JoinSet<JobResult>,
-    /// Results of disk jobs that ran in the event loop. They wait until the fetcher's outputs are drained.
-    inline_results: Vec<JobResult>,
-    /// Earliest time for the next such job.
-    inline_from: tokio::time::Instant,
-    /// Complete blobs waiting to be synced and renamed.
-    commit_queue: Vec<ManifestHash>,
-    /// Verified blobs held back because the commit queue is full.
-    verified: Vec<ManifestHash>,
-    is_committing: bool,
-    /// Earliest time for the next manifest rebuild. `None` while one is running.
-    rebuild_at: Option<tokio::time::Instant>,
-    busy_blobs: BTreeSet<ManifestHash>,
-    /// Retry times of downloads suspended by a disk error.
-    retry_at: BTreeMap<ManifestHash, tokio::time::Instant>,
-    maintenance_at: tokio::time::Instant,
-    busy_at: tokio::time::Instant,
-    space: SpaceBudget,
-    space_checked_at: Option<tokio::time::Instant>,
-    /// Position of the periodic scan over complete blobs.
-    scan_cursor: ManifestHash,
-    /// Position of the periodic scan over blobs that the origin peer lacks.
-    missing_cursor: ManifestHash,
+    /// Purposes whose blobs were found on disk and have not been reported yet.
+    already_stored: Vec<Purpose>,
+    jobs: Jobs,
+    commits: Commits,
+    maintenance: Maintenance,
+    space: Space,
 }
 
 impl Actor {
@@ -162,8 +128,9 @@ impl Actor {
         let inventory = Arc::new(BlobInventory::new(BlobDir::new(config.dir, config.depot)));
         let (up, down) = (Arc::clone(&config.rules.up), Arc::clone(&config.rules.down));
         let (token, known) = (tasks.token().clone(), Arc::clone(&inventory));
-        let context =
-            Context { hello, credentials, faults, inventory: known, access: Arc::default(), events, up, down, token };
+        let blobs = BlobTable::default();
+        let access = Arc::clone(&blobs.access);
+        let context = Context { hello, credentials, faults, inventory: known, access, events, up, down, token };
         Self {
             me,
             policy: config.rules,
@@ -176,41 +143,23 @@ impl Actor {
             ran_at: now,
             rng: Rng::from_seed(seed),
             fetcher,
-            files: BlobRefs::default(),
-            readers: BTreeMap::new(),
+            blobs,
+            jobs: Jobs::new(Arc::clone(&inventory), now),
             inventory,
             contacts: Contacts::default(),
             directory,
             zone,
             schedule: Schedule::default(),
-            prefetches: Prefetches::default(),
+            uploads: AnnouncedUploads::new(),
             reachability: Reachability::default(),
             links: BTreeMap::new(),
-            inbound_permits: Arc::new(Semaphore::new(MAX_INBOUND_CONNECTIONS)),
-            last_source: 0,
+            connections: Connections::new(now),
             announcer: Announcer::default(),
             progress: Progress::default(),
-            stalled: BTreeMap::new(),
-            previous: BTreeMap::new(),
-            offered: BTreeSet::new(),
-            missing: BTreeMap::new(),
-            caching: BTreeMap::new(),
             already_stored: Vec::new(),
-            jobs: JoinSet::new(),
-            inline_results: Vec::new(),
-            inline_from: now,
-            commit_queue: Vec::new(),
-            verified: Vec::new(),
-            is_committing: false,
-            rebuild_at: Some(now),
-            busy_blobs: BTreeSet::new(),
-            retry_at: BTreeMap::new(),
-            maintenance_at: now,
-            space: SpaceBudget::Unlimited,
-            space_checked_at: None,
-            scan_cursor: ManifestHash([0; 32]),
-            missing_cursor: ManifestHash([0; 32]),
-            busy_at: now,
+            commits: Commits::default(),
+            maintenance: Maintenance::new(now),
+            space: Space::default(),
         }
     }
 
@@ -227,7 +176,7 @@ impl Actor {
         let token = self.tasks.token().clone();
         token.run_until_cancelled(self.work(known)).await;
         self.cancel_prefetches();
-        while self.jobs.join_next().await.is_some() {}
+        while self.jobs.running.join_next().await.is_some() {}
         self.inventory.blob_dir.shared_blobs.uplink.unregister(self.me);
     }
 
@@ -238,13 +187,13 @@ impl Actor {
             tokio::select! {
                 changes = self.mailbox.next() => self.apply_changes(changes),
                 Some(event) = self.inbox.recv() => self.handle_events(event),
-                Some(done) = self.jobs.join_next() => {
+                Some(done) = self.jobs.running.join_next() => {
                     // The runtime has already reported any panic.
                     if let Ok(done) = done {
                         self.on_job_done(done);
                     }
                 }
-                () = consume_budget(), if !self.inline_results.is_empty() => self.handle_inline_results(),
+                () = consume_budget(), if !self.jobs.inline_results.is_empty() => self.handle_inline_results(),
                 () = sleep_until(wake_at) => self.feed(Input::Wake),
             }
             self.context.faults.thawed(&self.me).await;
@@ -254,22 +203,21 @@ impl Actor {
 
     /// Handles the current results. Those that they cause wait for the next iteration, so other events are not starved.
     fn handle_inline_results(&mut self) {
-        for done in std::mem::take(&mut self.inline_results) {
+        for done in std::mem::take(&mut self.jobs.inline_results) {
             self.on_job_done(done);
         }
     }
 
     fn wake_at(&self) -> tokio::time::Instant {
         let fetcher = self.fetcher.next_wake().map(|at| self.clock_origin + (at - Instant::START));
-        let waiting =
-            self.stalled.values().filter_map(|(since, _)| since.map(|since| since + STALL_REPORT_DELAY)).min();
+        let blobs = self.blobs.next_deadline();
         let dial = if self.fetcher.is_idle() {
             None
         } else {
             self.contacts.next_due(|peer| is_excluded(&self.links, &self.fetcher, peer))
         };
-        let due = [fetcher, waiting, dial, self.schedule.due_at, self.announcer.next_due(), self.progress.next_due()];
-        due.into_iter().flatten().chain([self.maintenance_at]).min().unwrap_or(self.maintenance_at)
+        let due = [fetcher, blobs, dial, self.schedule.due_at, self.announcer.next_due(), self.progress.next_due()];
+        due.into_iter().flatten().fold(self.maintenance.due_at, Ord::min)
     }
 
     /// Runs after every event: performs any dials, announcements, reports and maintenance that are due.
@@ -277,7 +225,7 @@ impl Actor {
         let now = tokio::time::Instant::now();
         self.discount_suspension(now);
         if !self.fetcher.is_idle() {
-            self.busy_at = now;
+            self.connections.busy_at = now;
             for (peer, addr) in self.contacts.due(now, |peer| is_excluded(&self.links, &self.fetcher, peer)) {
                 self.dial(peer, addr);
             }
@@ -288,8 +236,15 @@ impl Actor {
             self.send(source, message);
         }
         self.report_progress(now);
-        if now >= self.maintenance_at {
-            self.maintenance_at = now + MAINTENANCE_INTERVAL;
+        while let Some((name, timer)) = self.blobs.pop_due(now) {
+            match timer {
+                Timer::ReportStall => self.report_stall(name),
+                Timer::Retry if self.policy.follow == Follow::Origin => self.fill_cache(name),
+                Timer::Retry => self.restart_download(name),
+            }
+        }
+        if now >= self.maintenance.due_at {
+            self.maintenance.due_at = now + MAINTENANCE_INTERVAL;
             self.close_dead();
             self.check_origins(now);
             self.run_maintenance(now);
@@ -313,7 +268,7 @@ impl Actor {
     fn apply_changes(&mut self, changes: PendingChanges) {
         for (file, readers) in &changes.readers {
             if let Some(readers) = readers {
-                self.set_readers(file, readers);
+                self.blobs.restrict(file, readers);
             }
         }
         for (peer, addr) in changes.neighbours {
@@ -330,7 +285,7 @@ impl Actor {
             self.contacts.set_route(peer, addr);
         }
         for connection in changes.connections {
-            let Ok(permit) = Arc::clone(&self.inbound_permits).try_acquire_owned() else { continue };
+            let Ok(permit) = Arc::clone(&self.connections.inbound_permits).try_acquire_owned() else { continue };
             let serve = self.context.clone().accept(self.next_source(), connection);
             self.tasks.spawn(async move {
                 serve.await;
@@ -338,12 +293,15 @@ impl Actor {
             });
         }
         for update in changes.files.into_values() {
-            self.on_file_changed(update);
+            self.on_purpose_changed(Purpose::Version(update));
+        }
+        // After the versions, so that a promoted version takes its candidate's blob over.
+        if let Some(candidates) = changes.candidates {
+            self.set_candidates(candidates);
         }
         // Only now, when such a file no longer refers to its confidential blob.
         for (file, _) in changes.readers.iter().filter(|(_, readers)| readers.is_none()) {
-            self.readers.remove(file);
-            self.restrict_blobs_of(file);
+            self.blobs.unrestrict(file);
         }
         for (server, uploads) in changes.uploads {
             self.set_uploads(server, uploads);
@@ -410,8 +368,8 @@ impl Actor {
             ContentMessage::NoInterest { manifest } => self.announcer.unsubscribe(source, manifest),
             _ if self.is_restricted(source, &message) => {}
             ContentMessage::Have { manifest, held } => {
-                if self.previous.contains_key(&manifest) && held != Held::Runs(Vec::new()) {
-                    self.offered.insert(manifest);
+                if held != Held::Runs(Vec::new()) && self.blobs.activity(manifest).previous.is_some() {
+                    self.blobs.update(manifest, |activity| activity.is_offered = true);
                 }
                 self.feed(Input::Have { source, manifest, held });
             }
@@ -534,25 +492,13 @@ impl Actor {
         if state == State::Fetching {
             self.request_plan();
         }
-        let reason = match state {
+        let stall = match state {
             State::Waiting | State::Checking | State::Fetching => None,
-            State::NoRoom => Some(NO_SPACE.to_owned()),
-            State::NoSource(lack) => Some(lack.to_string()),
+            State::NoRoom => Some(Stall::NoSpace),
+            State::NoSource(reason) => Some(Stall::NoSource(reason)),
             State::Done => return self.on_complete(manifest),
             State::Failed(failure) => return self.on_failed(manifest, &explain(&failure)),
         };
-        match reason {
-            None => drop(self.stalled.remove(&manifest)),
-            Some(reason) => match self.stalled.get_mut(&manifest) {
-                // Report a stall again when its cause moves to or from the disk.
-                Some((since, known)) => {
-                    if is_disk_problem(known) != is_disk_problem(&reason) {
-                        since.get_or_insert(now);
-                    }
-                    *known = reason;
-                }
-                None => drop(self.stalled.insert(manifest, (Some(now), reason))),
-            },
-        }
+        self.blobs.update(manifest, |activity| activity.set_stall(stall, now));
     }
 }

@@ -82,6 +82,8 @@ type OnDownload = dyn Fn(&FileUpdate, &Weak<dyn grapevine_blob::Download>) + Sen
 /// Receives the events of a transfer task, and each download once its file is open.
 pub(crate) struct Listeners {
     pub(crate) reporter: Reporter,
+    /// Receives the events about candidates instead, which must not be exported or listed.
+    pub(crate) candidate_reporter: Reporter,
     pub(crate) on_download: Box<OnDownload>,
 }
 

@@ -33,6 +33,8 @@ pub struct Mailbox {
 pub(super) struct PendingChanges {
     /// The latest version of each changed file.
     pub(super) files: BTreeMap<FileId, Arc<FileUpdate>>,
+    /// All wanted candidates, if they have changed.
+    pub(super) candidates: Option<Vec<Arc<FileUpdate>>>,
     /// The selectors of confidential files. `None` marks a file that has none any more.
     pub(super) readers: BTreeMap<FileId, Option<Labels>>,
     /// Addresses of neighbours that serve blobs. `None` marks a removal.
@@ -49,6 +51,10 @@ impl Mailbox {
     /// Posts a new version of a file.
     pub fn changed(&self, update: &Arc<FileUpdate>) {
         self.put(|pending| drop(pending.files.insert(update.file.clone(), Arc::clone(update))));
+    }
+
+    pub(super) fn candidates(&self, candidates: Vec<Arc<FileUpdate>>) {
+        self.put(|pending| pending.candidates = Some(candidates));
     }
 
     /// Posts who may read a file. Must precede its first version with content.

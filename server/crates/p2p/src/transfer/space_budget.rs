@@ -8,11 +8,15 @@ use shared::format::bytes;
 use crate::transfer::TransferPolicy;
 use crate::transfer::events::NO_SPACE;
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(super) enum SpaceBudget {
+    #[default]
     Unlimited,
     Disk(FreeSpace),
-    Quota { quota_bytes: u64, used_bytes: u64 },
+    Quota {
+        quota_bytes: u64,
+        used_bytes: u64,
+    },
 }
 
 impl SpaceBudget {

@@ -12,10 +12,9 @@ use grapevine_net::dial::wildcard_to_loopback;
 use grapevine_net::pki::credentials::Credentials;
 use shared::ids::PeerId;
 use shared::rng::Rng;
-use shared::wire::deploy_status::{DeployReport, Details, Extended, FromMachine};
-use shared::wire::prefetch::{FromServer, Uploads};
-use shared::wire::status::{Digests, HEARTBEAT, Hello, MachineInfo, OFFLINE_AFTER, Report, ServerMessage, pages};
-use shared::wire::trial::{self, TrialReport};
+use shared::wire::deploy_status::Details;
+use shared::wire::status::{Digests, HEARTBEAT, Hello, MachineInfo, OFFLINE_AFTER};
+use shared::wire::status_message::{ToMachine, ToServer, pages};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::fault_injection::InjectedFaults;
@@ -43,34 +42,25 @@ enum Channel {
 }
 
 impl Channel {
-    async fn send(&mut self, mut report: Report) -> Result<(), LinkError> {
+    async fn send(&mut self, mut report: ToServer) -> Result<(), LinkError> {
         match self {
             Self::Remote(link, _) => link.send(&report).await,
             Self::Local(session, request) => {
-                if let Report::Info(info) = &mut report {
+                if let ToServer::Info(info) = &mut report {
                     info.addr = wildcard_to_loopback(info.addr);
                 }
-                let digests = session.report(report).map_err(|refusal| LinkError::Refused(refusal.to_string()))?;
+                let digests = session.handle(report).map_err(|refusal| LinkError::Refused(refusal.to_string()))?;
                 *request = digests.or(request.take());
                 Ok(())
             }
         }
     }
 
-    async fn send_details(&mut self, details: Details) -> Result<(), LinkError> {
-        match self {
-            Self::Remote(link, _) => link.send(&FromMachine::Added(DeployReport::Details(details))).await,
-            Self::Local(session, _) => {
-                session.set_details(details).map_err(|refusal| LinkError::Refused(refusal.to_string()))
-            }
-        }
-    }
-
     /// Sends those of `reports` that are not in `sent`. A server's own peers have no deployments.
-    async fn send_trials(&mut self, reports: Vec<TrialReport>, sent: &mut Vec<TrialReport>) -> Result<(), LinkError> {
+    async fn send_trials(&mut self, reports: Vec<ToServer>, sent: &mut Vec<ToServer>) -> Result<(), LinkError> {
         let Self::Remote(link, _) = self else { return Ok(()) };
         for report in reports.iter().filter(|report| !sent.contains(report)) {
-            link.send(&trial::FromMachine::Added(report.clone())).await?;
+            link.send(report).await?;
         }
         *sent = reports;
         Ok(())
@@ -80,24 +70,18 @@ impl Channel {
     async fn sync_request(&mut self, tracker: &Tracker) -> Result<Digests, LinkError> {
         match self {
             Self::Remote(link, source) => loop {
-                let message = match link.receive::<FromServer>().await? {
-                    Extended::Added(Uploads::InProgress(uploads)) => {
+                match link.receive().await? {
+                    ToMachine::Sync(digests) => break Ok(digests),
+                    ToMachine::Refused { reason } => break Err(LinkError::Refused(reason)),
+                    ToMachine::Welcome { .. } => break Err(LinkError::NotAServer),
+                    ToMachine::Retry { file, revision } => tracker.retry(&file, revision),
+                    ToMachine::Offer(offer) => drop(tracker.deployer().inspect(|deployer| deployer.offer(*offer))),
+                    ToMachine::End(end) => drop(tracker.deployer().inspect(|deployer| deployer.end_rollout(end))),
+                    ToMachine::Uploads(uploads) => {
                         if let Some(source) = source {
                             source.prefetch(uploads);
                         }
-                        continue;
                     }
-                    Extended::Released(Extended::Added(request)) => {
-                        tracker.handle_trial(request);
-                        continue;
-                    }
-                    Extended::Released(Extended::Released(message)) => message,
-                };
-                match message {
-                    Extended::Added(request) => tracker.handle(request),
-                    Extended::Released(ServerMessage::Sync(digests)) => break Ok(digests),
-                    Extended::Released(ServerMessage::Refused { reason }) => break Err(LinkError::Refused(reason)),
-                    Extended::Released(ServerMessage::Welcome { .. }) => break Err(LinkError::NotAServer),
                 }
             },
             Self::Local(_, request) => match request.take() {
@@ -134,7 +118,7 @@ impl Sender {
     ) -> Result<(), LinkError> {
         let hello = self.hello(self.measure_disks().await.least_free_bytes());
         let info = hello.info.clone();
-        link.send(&Report::Hello(hello)).await?;
+        link.send(&ToServer::Hello(hello)).await?;
         let connected =
             |downloads: Downloads| downloads.connected(server, link.peer().unwrap_or(server), link.remote());
         let source = self.downloads.clone().map(connected);
@@ -186,10 +170,10 @@ impl Sender {
             match lifecycle {
                 Lifecycle::Running => {}
                 Lifecycle::Standby => break,
-                Lifecycle::Left => return channel.send(Report::Goodbye).await,
+                Lifecycle::Left => return channel.send(ToServer::Goodbye).await,
             }
             if heartbeat_at <= Instant::now() {
-                channel.send(Report::Heartbeat).await?;
+                channel.send(ToServer::Heartbeat).await?;
                 let jitter = rng.duration(Duration::ZERO, 2 * HEARTBEAT_JITTER);
                 heartbeat_at = Instant::now() + HEARTBEAT.saturating_sub(HEARTBEAT_JITTER) + jitter;
                 monitor.measure().await;
@@ -202,7 +186,7 @@ impl Sender {
                 zone: self.tracker.zoning.zone().cloned(),
             });
             if let Some(details) = details.filter(|details| sent_details.as_ref() != Some(details)) {
-                channel.send_details(sent_details.insert(details).clone()).await?;
+                channel.send(ToServer::Details(sent_details.insert(details).clone())).await?;
             }
             // A server sends requests only to a machine whose details it has.
             if sent_details.is_some() {
@@ -210,7 +194,7 @@ impl Sender {
             }
             let info = self.tracker.info(monitor.least_free_bytes(), rejections.clone());
             if sent_info.as_ref() != Some(&info) {
-                channel.send(Report::Info(sent_info.insert(info).clone())).await?;
+                channel.send(ToServer::Info(sent_info.insert(info).clone())).await?;
             }
             if matches!(channel, Channel::Remote(..)) {
                 sleep(BATCH_PAUSE).await;
@@ -229,10 +213,10 @@ impl Sender {
         let mut cursor = 0;
         let (buckets, files) = self.tracker.compare(digests, &mut cursor);
         for page in pages(files.into_iter().filter_map(|file| self.tracker.report(&file))) {
-            channel.send(page).await?;
+            channel.send(ToServer::Files(page)).await?;
             tokio::task::yield_now().await;
         }
-        channel.send(Report::Synced { buckets }).await?;
+        channel.send(ToServer::Synced { buckets }).await?;
         Ok(cursor)
     }
 
@@ -240,7 +224,7 @@ impl Sender {
         let last = self.tracker.last_change();
         while *cursor < last {
             for page in pages(self.tracker.changes(cursor)) {
-                channel.send(page).await?;
+                channel.send(ToServer::Files(page)).await?;
             }
         }
         Ok(())

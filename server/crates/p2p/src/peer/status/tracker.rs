@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use grapevine_base::names::QualifiedName;
-use grapevine_deploy::results::{ExportResults, Subscriber, Summary};
+use grapevine_deploy::results::{ExportResults, Requests, Subscriber, Summary};
 use grapevine_net::pki::Cluster;
 use parking_lot::Mutex;
 use shared::format::truncated;
@@ -15,14 +15,14 @@ use shared::gossip::io::NodeEvent;
 use shared::gossip::stats::Stats;
 use shared::ids::{FileId, PeerId, Version};
 use shared::wire::condition::Condition;
-use shared::wire::deploy_status::{DeployCondition, DeployRequest, Disk, LiveRelease};
+use shared::wire::deploy_status::{DeployCondition, Disk, LiveRelease};
 use shared::wire::event::PeerState;
 use shared::wire::fleet::MachineCondition;
 use shared::wire::status::{
     DigestKey, Digests, FileReport, MAX_ITEMS, MAX_NAME_BYTES, MAX_TEXT_BYTES, MachineInfo, Phase, Progress,
     Rejections, Revision, SERVER_SUFFIX,
 };
-use shared::wire::trial::{TrialReport, TrialRequest};
+use shared::wire::status_message::ToServer;
 use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
 
@@ -165,19 +165,19 @@ impl Tracker {
         if self.deployments.is_some() { self.state.lock().deployments.live.clone() } else { Some(Vec::new()) }
     }
 
-    /// Returns the machine's part in staged rollouts, beginning with [`TrialReport::Join`] if it has deployments.
-    pub(super) fn trial_reports(&self) -> Vec<TrialReport> {
+    /// Returns the machine's part in staged rollouts, beginning with [`ToServer::Join`] if it has deployments.
+    pub(super) fn trial_reports(&self) -> Vec<ToServer> {
         self.deployments.as_ref().map(ExportResults::trial_reports).unwrap_or_default()
     }
 
-    pub(super) fn handle_trial(&self, request: TrialRequest) {
-        self.deployments.as_ref().inspect(|deployments| deployments.request_trial(request));
+    pub(super) fn deployer(&self) -> Option<Arc<dyn Requests>> {
+        self.deployments.as_ref()?.deployer()
     }
 
-    /// Acts on a server's request, and makes sure that a report on the file follows.
-    pub(super) fn handle(&self, DeployRequest::Retry { file, revision }: DeployRequest) {
-        if !self.deployments.as_ref().is_some_and(|deployments| deployments.retry(&file, revision)) {
-            self.state.lock().renumber(&file);
+    /// Retries a version, and makes sure that a report on the file follows.
+    pub(super) fn retry(&self, file: &FileId, revision: Revision) {
+        if !self.deployer().is_some_and(|deployer| deployer.retry(file, revision)) {
+            self.state.lock().renumber(file);
             self.changed.send_replace(());
         }
     }

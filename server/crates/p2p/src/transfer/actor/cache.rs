@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use crate::transfer::actor::Actor;
-use crate::transfer::actor::downloads::JobResult;
+use crate::transfer::actor::jobs::JobResult;
 use crate::transfer::arrivals;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -32,13 +32,12 @@ impl Actor {
     /// Starts caching a missing blob if a peer is waiting for it. The chunks of a large one are served as they arrive.
     pub(super) fn fill_cache(&mut self, name: ManifestHash) {
         let Some(store) = &self.inventory.blob_dir.shared_blobs.cache else { return };
-        if self.caching.contains_key(&name)
-            || !self.missing.contains_key(&name)
-            || !self.announcer.has_subscribers(name)
-        {
+        let activity = self.blobs.activity(name);
+        let is_due = activity.missing.is_some() && !activity.is_caching && activity.retry_at.is_none();
+        if !is_due || !self.announcer.has_subscribers(name) {
             return;
         }
-        let update = self.files.referring_to(name).next();
+        let update = self.blobs.updates(name).next();
         let Some((content, size_bytes)) = update.and_then(|update| Some((update.content?, update.size_bytes))) else {
             return;
         };
@@ -48,8 +47,8 @@ impl Actor {
             let follow = arrivals::follow(name, arrival, self.context.events.clone());
             self.tasks.spawn(token.clone().run_until_cancelled_owned(follow));
         }
-        self.caching.insert(name, None);
-        self.jobs.spawn(async move {
+        self.blobs.update(name, |activity| activity.is_caching = true);
+        self.jobs.running.spawn(async move {
             let cached = token.run_until_cancelled(store.cache_blob(content, size_bytes)).await;
             JobResult::Cached(name, cached.unwrap_or(Err(BlobError::Interrupted)))
         });
@@ -57,7 +56,10 @@ impl Actor {
 
     pub(super) fn on_cached(&mut self, name: ManifestHash, result: &Result<(), BlobError>) {
         let delay = if matches!(result, Err(BlobError::Bad(_))) { BAD_BLOB_DELAY } else { RETRY_DELAY };
-        self.caching.insert(name, Some(Instant::now() + delay));
+        self.blobs.update(name, |activity| {
+            activity.is_caching = false;
+            activity.retry_at = Some(Instant::now() + delay);
+        });
         if let Err(error) = result {
             if self.inventory.partial(name).is_some() {
                 self.inventory.remove(name);
@@ -66,19 +68,15 @@ impl Actor {
             return debug!(error = explain(error), manifest = %name, "failed to cache a blob for a peer");
         }
         // The new file may have the inode number of a corrupt predecessor.
-        if self.missing.remove(&name).is_some() {
+        if self.blobs.update(name, |activity| activity.missing.take()).is_some() {
             self.start_download(name, Vec::new());
             self.report_already_stored();
         }
     }
 
-    /// Retries failed downloads, and keeps the blobs that peers are reading from being evicted.
-    pub(super) fn tend_cache(&mut self, now: Instant) {
+    /// Keeps the blobs that peers are reading from being evicted.
+    pub(super) fn keep_served_cached(&self) {
         let Some(store) = &self.inventory.blob_dir.shared_blobs.cache else { return };
         self.inventory.take_served().into_iter().for_each(|content| store.keep_cached(content));
-        let due: Vec<_> = self.caching.extract_if(.., |_, retry_at| retry_at.is_some_and(|at| at <= now)).collect();
-        for (name, _) in due {
-            self.fill_cache(name);
-        }
     }
 }

@@ -2,14 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use shared::content::fetch::Fetcher;
 use shared::content::io::{Input, SourceFault, SourceId};
 use shared::ids::PeerId;
 use shared::wire::content::{ContentMessage, IS_STORE};
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
 use tracing::debug;
 
+use crate::transfer::MAX_INBOUND_CONNECTIONS;
 use crate::transfer::actor::Actor;
 use crate::transfer::events::ContentEvent;
 use crate::transfer::session::Link;
@@ -19,10 +23,24 @@ const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 /// Two connections to one peer that open within this time count as simultaneous dials.
 const SIMULTANEOUS_WITHIN: Duration = Duration::from_secs(2);
 
+#[derive(Debug)]
+pub(super) struct Connections {
+    pub(super) inbound_permits: Arc<Semaphore>,
+    last_source: u64,
+    /// When a download was last pending.
+    pub(super) busy_at: Instant,
+}
+
+impl Connections {
+    pub(super) fn new(now: Instant) -> Self {
+        Self { inbound_permits: Arc::new(Semaphore::new(MAX_INBOUND_CONNECTIONS)), last_source: 0, busy_at: now }
+    }
+}
+
 impl Actor {
     pub(super) fn next_source(&mut self) -> SourceId {
-        self.last_source += 1;
-        SourceId(self.last_source)
+        self.connections.last_source += 1;
+        SourceId(self.connections.last_source)
     }
 
     pub(super) fn dial(&mut self, peer: PeerId, addr: SocketAddr) {
@@ -112,8 +130,8 @@ impl Actor {
     }
 
     /// Closes outgoing connections that neither side is using.
-    pub(super) fn close_idle(&mut self, now: tokio::time::Instant) {
-        if now < self.busy_at + IDLE_TIMEOUT {
+    pub(super) fn close_idle(&mut self, now: Instant) {
+        if now < self.connections.busy_at + IDLE_TIMEOUT {
             return;
         }
         let idle = self

@@ -8,8 +8,9 @@ use tracing::warn;
 
 use crate::transfer::Follow;
 use crate::transfer::actor::Actor;
-use crate::transfer::actor::downloads::JobResult;
+use crate::transfer::actor::jobs::JobResult;
 use crate::transfer::blob_dir::CompleteBlob;
+use crate::transfer::blob_record::{List, Missing};
 use crate::transfer::events::{ContentEvent, DOWNLOADING_AGAIN};
 
 /// Corruption reports are ignored while this many blobs are being rechecked or checkpointed.
@@ -18,11 +19,11 @@ const MAX_INSPECTIONS: usize = 64;
 impl Actor {
     /// Rechecks a chunk on disk after a peer reported it as corrupt.
     pub(super) fn inspect_chunk(&mut self, name: ManifestHash, chunk: u32) {
-        if self.busy_blobs.len() >= MAX_INSPECTIONS || !self.busy_blobs.insert(name) {
+        if self.blobs.list(List::Busy).take(MAX_INSPECTIONS).count() == MAX_INSPECTIONS || !self.mark_busy(name) {
             return;
         }
         let inventory = Arc::clone(&self.inventory);
-        self.spawn_disk_job(move |blob_dir| {
+        self.jobs.spawn(move |blob_dir| {
             // An unreadable chunk counts as corrupt.
             if let Some(blob) = inventory.find(name).filter(|blob| blob.has(chunk))
                 && !blob.file.verify_chunk(&blob.manifest, chunk).unwrap_or(false)
@@ -55,14 +56,12 @@ impl Actor {
         let path = self.inventory.blob_dir.complete_path(blob.content);
         warn!("{} is corrupt on disk and is not served until it is repaired", path.display());
         if self.policy.follow == Follow::Origin {
-            self.missing.insert(name, Some(inode));
-            self.report(ContentEvent::Damaged {
-                updates: self.files.referring_to(name).cloned().collect(),
-                read: inode,
-            });
+            self.blobs.update(name, |activity| activity.missing = Some(Missing::Corrupt(inode)));
+            // The store must learn of a damaged candidate too.
+            self.report(ContentEvent::Damaged { updates: self.blobs.updates(name).collect(), read: inode });
         } else if let Err(error) = self.inventory.blob_dir.reopen_as_partial(name, blob.content) {
             warn!(%error, "failed to salvage the intact chunks of {}", path.display());
-            self.missing.insert(name, Some(inode));
+            self.blobs.update(name, |activity| activity.missing = Some(Missing::Corrupt(inode)));
         }
         self.download_again(name, "is corrupt");
     }
@@ -74,7 +73,7 @@ impl Actor {
         if self.policy.follow != Follow::Origin {
             let reason =
                 format!("the copy in {} {problem}; {DOWNLOADING_AGAIN}", self.inventory.blob_dir.dir().display());
-            self.report_files(name, |update| ContentEvent::Waits { update, reason: reason.clone() });
+            self.report_purposes(name, |update| ContentEvent::Waits { update, reason: reason.clone() });
         }
         self.start_download(name, Vec::new());
     }

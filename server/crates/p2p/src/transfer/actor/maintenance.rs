@@ -1,19 +1,18 @@
-//! Periodic transfer maintenance: retries, checkpoints, and scans for missing blobs and manifests.
+//! Periodic transfer maintenance: checkpoints, and scans for missing blobs and manifests.
 
-use std::ops::Bound;
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
 use grapevine_storage::blobs::damage::BlobFault;
 use grapevine_storage::blobs::error::BlobError;
 use shared::ids::ManifestHash;
-use shared::wire::content::ContentMessage;
 use tokio::time::Instant;
 use tracing::warn;
 
 use crate::transfer::Follow;
 use crate::transfer::actor::Actor;
-use crate::transfer::actor::downloads::JobResult;
+use crate::transfer::actor::jobs::JobResult;
+use crate::transfer::blob_record::List;
 
 /// Minimum blob size for checkpointing. Smaller blobs are cheaper to download again.
 const MIN_CHECKPOINT_BYTES: u64 = 8 << 20;
@@ -22,18 +21,29 @@ const REBUILD_BACKOFF: Duration = Duration::from_mins(1);
 /// Number of stored blobs, and of missing blobs, checked per second. A batch takes a few milliseconds.
 const SCAN_BATCH: usize = 1000;
 
+#[derive(Debug)]
+pub(super) struct Maintenance {
+    pub(super) due_at: Instant,
+    /// Earliest time for the next manifest rebuild. `None` while one is running.
+    rebuild_at: Option<Instant>,
+    /// Position of the scan over complete blobs.
+    scan_cursor: ManifestHash,
+    /// Position of the scan over the blobs that the origin peer lacks.
+    missing_cursor: Option<ManifestHash>,
+}
+
+impl Maintenance {
+    pub(super) fn new(now: Instant) -> Self {
+        Self { due_at: now, rebuild_at: Some(now), scan_cursor: ManifestHash([0; 32]), missing_cursor: None }
+    }
+}
+
 impl Actor {
-    /// Runs periodic work: retries, scans for missing blobs, the free space check and checkpoints.
+    /// Runs periodic work: scans for missing blobs, the free space check and checkpoints.
     pub(super) fn run_maintenance(&mut self, now: Instant) {
-        let due: Vec<_> = self.retry_at.iter().filter(|(_, at)| **at <= now).map(|(name, _)| *name).collect();
-        for name in due {
-            let previous = self.previous.remove(&name).unwrap_or_default();
-            self.retry_at.remove(&name);
-            self.start_download(name, previous);
-        }
         if self.policy.follow == Follow::Origin {
             self.scan_for_added();
-            self.tend_cache(now);
+            self.keep_served_cached();
         }
         self.collect_damage_reports();
         self.scan_for_missing(now);
@@ -50,11 +60,11 @@ impl Actor {
             let name = blob.manifest.name();
             if blob.manifest.size_bytes() >= MIN_CHECKPOINT_BYTES
                 && blob.servable_runs().is_some()
-                && self.busy_blobs.insert(name)
+                && self.mark_busy(name)
             {
                 // A prefetch is never resumed, but syncing it now shortens its commit.
-                let is_prefetch = self.prefetches.upload(name).is_some();
-                self.spawn_disk_job(move |blob_dir| {
+                let is_prefetch = self.blobs.prefetch(name).is_some();
+                self.jobs.spawn(move |blob_dir| {
                     JobResult::Checkpointed(
                         name,
                         if is_prefetch { blob.file.sync() } else { blob_dir.checkpoint(&blob) },
@@ -66,9 +76,9 @@ impl Actor {
 
     /// Checks whether the store has added the next batch of the blobs that the origin peer lacks.
     fn scan_for_added(&mut self) {
-        let range = (Bound::Excluded(self.missing_cursor), Bound::Unbounded);
-        let batch: Vec<_> = self.missing.range(range).take(SCAN_BATCH).map(|(name, _)| *name).collect();
-        self.missing_cursor = batch.last().copied().unwrap_or(ManifestHash([0; 32]));
+        let batch: Vec<_> =
+            self.blobs.list_after(List::Missing, self.maintenance.missing_cursor).take(SCAN_BATCH).collect();
+        self.maintenance.missing_cursor = batch.last().copied();
         for name in batch {
             self.start_download(name, Vec::new());
         }
@@ -76,16 +86,16 @@ impl Actor {
 
     /// Checks the next batch of blobs for deleted or truncated files and missing manifests.
     fn scan_for_missing(&mut self, now: Instant) {
-        let batch = self.inventory.complete_after(self.scan_cursor, SCAN_BATCH);
-        self.scan_cursor = batch.last().map_or(ManifestHash([0; 32]), |(name, _)| *name);
+        let batch = self.inventory.complete_after(self.maintenance.scan_cursor, SCAN_BATCH);
+        self.maintenance.scan_cursor = batch.last().map_or(ManifestHash([0; 32]), |(name, _)| *name);
         for (name, complete) in batch {
             if self.inventory.blob_dir.find(complete.content, complete.size_bytes).is_none() {
                 self.download_again(name, "is missing or has the wrong size");
-            } else if self.rebuild_at.is_some_and(|at| at <= now)
+            } else if self.maintenance.rebuild_at.is_some_and(|at| at <= now)
                 && self.inventory.blob_dir.lacks_manifest(name, complete)
             {
-                self.rebuild_at = None;
-                self.spawn_disk_job(move |blob_dir| {
+                self.maintenance.rebuild_at = None;
+                self.jobs.spawn(move |blob_dir| {
                     JobResult::ManifestRebuilt(name, blob_dir.rebuild_manifest(complete.content))
                 });
             }
@@ -94,19 +104,11 @@ impl Actor {
 
     pub(super) fn on_manifest_rebuilt(&mut self, name: ManifestHash, result: &Result<(), BlobError>) {
         let now = Instant::now();
-        self.rebuild_at = Some(if result.is_ok() { now } else { now + REBUILD_BACKOFF });
+        self.maintenance.rebuild_at = Some(if result.is_ok() { now } else { now + REBUILD_BACKOFF });
         let Err(error) = result else { return };
         warn!(error = explain(error), manifest = %name, "failed to rebuild a blob's missing manifest");
         if let (BlobError::Bad(BlobFault::Bytes { read }), Some(blob)) = (error, self.inventory.complete(name)) {
             self.on_corrupt(name, blob, *read);
-        }
-    }
-
-    /// Removes a blob from the inventory and notifies subscribed peers.
-    pub(super) fn withdraw(&mut self, name: ManifestHash) {
-        self.inventory.remove(name);
-        for source in self.announcer.finish(name) {
-            self.send(source, ContentMessage::Gone { manifest: name });
         }
     }
 }

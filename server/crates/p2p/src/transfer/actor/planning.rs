@@ -168,12 +168,9 @@ impl Actor {
 
     /// Returns the origin of a download, and the query for the peers that want it too.
     fn query(&self, name: ManifestHash) -> Option<(PeerId, Query)> {
-        let prefetched = self.prefetches.upload(name).map(|upload| (&upload.update, upload.readers.as_ref()));
-        let (update, readers) = prefetched.or_else(|| {
-            let update = self.files.referring_to(name).find(|update| self.policy.follow.wants(update))?;
-            Some((&**update, self.selector(update).flatten()))
-        })?;
+        let purpose = self.blobs.purposes(name).iter().find(|purpose| self.policy.follow.wants(purpose.update()))?;
+        let update = purpose.update();
         let key = update.owner.as_ref().map(|owner| name_key(owner, &update.name));
-        Some((update.origin, Query::new(key, &nfc(&update.name), readers)))
+        Some((update.origin, Query::new(key, &nfc(&update.name), self.blobs.selector(purpose))))
     }
 }

@@ -7,7 +7,8 @@ use tokio::time::Instant;
 
 use crate::transfer::actor::Actor;
 use crate::transfer::actor::connections::is_excluded;
-use crate::transfer::events::{ContentEvent, is_disk_problem};
+use crate::transfer::blob_record::List;
+use crate::transfer::events::ContentEvent;
 
 /// Consecutive checks, one per second, after which the condition is raised. Outlasts an address change or a restart.
 const REPORT_AFTER_CHECKS: u32 = 10;
@@ -48,8 +49,8 @@ impl Actor {
 
     /// Returns the unconnected origins of the downloads that no connected peer can serve.
     fn missing_origins(&self) -> BTreeSet<PeerId> {
-        let stalled = self.stalled.iter().filter(|(_, (_, reason))| !is_disk_problem(reason)).take(MAX_EXAMINED);
-        let files = stalled.filter_map(|(name, _)| self.files.referring_to(*name).next());
+        let stalled = self.blobs.list(List::NoSource).take(MAX_EXAMINED);
+        let files = stalled.filter_map(|name| self.blobs.updates(name).next());
         let mut origins: BTreeSet<PeerId> = files.map(|update| update.origin).collect();
         origins.retain(|origin| *origin != self.me && !is_excluded(&self.links, &self.fetcher, *origin));
         origins

@@ -3,31 +3,43 @@
 use shared::content::io::Input;
 use shared::ids::{ContentHash, ManifestHash};
 use shared::wire::content::ContentMessage;
-use tokio::time::Instant;
 use tracing::warn;
 
 use crate::transfer::Follow;
 use crate::transfer::actor::Actor;
-use crate::transfer::actor::downloads::JobResult;
+use crate::transfer::actor::jobs::JobResult;
+use crate::transfer::blob_dir::CompleteBlob;
+use crate::transfer::blob_record::Activity;
 
 impl Actor {
-    /// Cancels and deletes a blob unless a file still refers to it.
+    /// Cancels and deletes a blob unless it still has a purpose.
     pub(super) fn release_blob(&mut self, name: ManifestHash) {
-        if self.files.referring_to(name).next().is_some() {
+        if self.blobs.is_needed(name) {
             return;
         }
-        self.missing.remove(&name);
+        self.blobs.update(name, |activity| activity.missing = None);
         self.feed(Input::Forget { manifest: name });
         self.clear_download_state(name);
-        for previous in self.previous.remove(&name).unwrap_or_default() {
+        self.release_previous(name, Vec::new());
+        let complete = self.withdraw(name);
+        self.blobs.forget(name);
+        self.delete_files(name, complete.map(|complete| complete.content));
+    }
+
+    /// Ends a blob's pending download, and releases its previous versions and `others`.
+    pub(super) fn release_previous(&mut self, name: ManifestHash, others: Vec<ManifestHash>) {
+        for previous in others.into_iter().chain(self.blobs.update(name, Activity::take_previous)) {
             self.release_blob(previous);
         }
+    }
+
+    /// Removes a blob from the inventory and notifies subscribed peers. Returns its complete file, if that is unused.
+    pub(super) fn withdraw(&mut self, name: ManifestHash) -> Option<CompleteBlob> {
         let complete = self.inventory.remove(name);
         for source in self.announcer.finish(name) {
             self.send(source, ContentMessage::Gone { manifest: name });
         }
-        self.context.access.restrict(name, None);
-        self.delete_files(name, complete.map(|complete| complete.content));
+        complete
     }
 
     /// Deletes a blob's complete and partial files.
@@ -38,7 +50,7 @@ impl Actor {
         }
         match self.inventory.blob_dir.stage_removal(name, content) {
             Ok(trash) if trash.is_empty() => {}
-            Ok(trash) => self.spawn_disk_job(move |_blob_dir| {
+            Ok(trash) => self.jobs.spawn(move |_blob_dir| {
                 // Leftovers are removed at the next start.
                 for path in trash {
                     drop(grapevine_blob::directory::remove(&path));
@@ -51,9 +63,8 @@ impl Actor {
 
     /// Clears a blob's progress, retry and pending commit state.
     pub(super) fn clear_download_state(&mut self, name: ManifestHash) {
-        self.stalled.remove(&name);
-        self.retry_at.remove(&name);
-        self.commit_queue.retain(|other| *other != name);
-        self.progress.end(name, Instant::now());
+        self.end_progress(name);
+        self.blobs.update(name, |activity| activity.retry_at = None);
+        self.commits.queue.retain(|other| *other != name);
     }
 }

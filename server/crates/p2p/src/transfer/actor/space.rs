@@ -8,16 +8,24 @@ use shared::wire::content::ContentMessage;
 use tokio::time::Instant;
 
 use crate::transfer::actor::Actor;
+use crate::transfer::blob_record::{List, Stall};
 use crate::transfer::events::NO_SPACE;
 use crate::transfer::space_budget::SpaceBudget;
 
 /// The disk space that each partial file occupies.
 type PartialSizes = BTreeMap<ManifestHash, u64>;
 
+/// The latest measurement of the space that downloads may use.
+#[derive(Debug, Default)]
+pub(super) struct Space {
+    budget: SpaceBudget,
+    pub(super) checked_at: Option<Instant>,
+}
+
 impl Actor {
     /// Measures the partial files and the space left, and passes both to the fetcher.
     pub(super) fn update_space_budget(&mut self, now: Instant) -> PartialSizes {
-        self.space_checked_at = Some(now);
+        self.space.checked_at = Some(now);
         let mut partials = self.inventory.blob_dir.partial_sizes();
         // Block counts miss compressed data and files that a commit has just renamed.
         for blob in self.inventory.all_partial() {
@@ -33,32 +41,37 @@ impl Actor {
             self.fetcher.set_allocated(*name, *bytes);
         }
         let used_bytes = partials.values().copied().fold(self.inventory.size_bytes(), u64::saturating_add);
-        self.space = SpaceBudget::measure(&self.inventory.blob_dir.dir(), &self.policy, used_bytes);
-        self.feed(Input::Room { bytes: self.space.available_bytes() });
+        self.space.budget = SpaceBudget::measure(&self.inventory.blob_dir.dir(), &self.policy, used_bytes);
+        self.feed(Input::Room { bytes: self.space.budget.available_bytes() });
         partials
     }
 
-    /// Adds the current figures to the reason for a stall, if that is lack of space.
-    pub(super) fn explain_stall(&self, name: ManifestHash, reason: &str) -> String {
-        match self.fetcher.space_needed(name).filter(|_| reason == NO_SPACE) {
-            Some(needed_bytes) => self.space.explain(&self.inventory.blob_dir.dir(), needed_bytes),
-            None => reason.to_owned(),
+    /// Returns the reason for a stall, with the current figures if that is lack of space.
+    pub(super) fn explain_stall(&self, name: ManifestHash, stall: Stall) -> String {
+        match (stall, self.fetcher.space_needed(name)) {
+            (Stall::NoSpace, Some(needed_bytes)) => {
+                self.space.budget.explain(&self.inventory.blob_dir.dir(), needed_bytes)
+            }
+            (Stall::NoSpace, None) => NO_SPACE.to_owned(),
+            (Stall::NoSource(reason), _) => reason.to_string(),
         }
     }
 
     /// Deletes the least valuable kind of data that lets a waiting download continue.
     pub(super) fn reclaim_space(&mut self, partials: &PartialSizes) {
-        let is_short = self.stalled.values().any(|(_, reason)| reason == NO_SPACE);
-        if is_short && !self.evict_abandoned(partials) && !self.evict_paused(partials) {
+        if self.blobs.has_any(List::NoSpace) && !self.evict_abandoned(partials) && !self.evict_paused(partials) {
             self.evict_previous(partials);
         }
-        self.offered.clear();
+        for name in self.blobs.list(List::Offered).collect::<Vec<_>>() {
+            self.blobs.update(name, |activity| activity.is_offered = false);
+        }
     }
 
     /// Deletes partial files that belong to no download. Returns whether there were any.
     fn evict_abandoned(&mut self, partials: &PartialSizes) -> bool {
-        let is_abandoned =
-            |name: &&ManifestHash| !self.previous.contains_key(*name) && self.inventory.partial(**name).is_none();
+        let is_abandoned = |name: &&ManifestHash| {
+            self.blobs.activity(**name).previous.is_none() && self.inventory.partial(**name).is_none()
+        };
         let abandoned: Vec<_> = partials.keys().filter(is_abandoned).collect();
         for name in &abandoned {
             self.delete_files(**name, None);
@@ -72,11 +85,11 @@ impl Actor {
         let mut paused: Vec<_> = partials
             .iter()
             .filter_map(|(name, bytes)| Some((self.fetcher.space_needed(*name)?, *name, *bytes)))
-            .filter(|(needed, _, bytes)| *needed > self.space.available_bytes() && *bytes > 0)
+            .filter(|(needed, _, bytes)| *needed > self.space.budget.available_bytes() && *bytes > 0)
             .collect();
         paused.sort_unstable();
         let Some(((needed, ..), others)) = paused.split_first() else { return false };
-        let mut shortfall = i128::from(*needed) - self.space.balance();
+        let mut shortfall = i128::from(*needed) - self.space.budget.balance();
         let first_evicted = others.iter().rposition(|(.., bytes)| {
             shortfall -= i128::from(*bytes);
             shortfall <= 0
@@ -86,8 +99,7 @@ impl Actor {
             self.feed(Input::Forget { manifest: *name });
             self.withdraw(*name);
             self.delete_files(*name, None);
-            let previous = self.previous.remove(name).unwrap_or_default();
-            self.start_download(*name, previous);
+            self.restart_download(*name);
         }
         true
     }
@@ -95,32 +107,33 @@ impl Actor {
     /// Deletes previous versions early if they and the new version do not both fit, starting with incomplete ones.
     /// Queries all connected peers first, and deletes only once one offers part of the new version.
     fn evict_previous(&mut self, partials: &PartialSizes) {
-        let (mut balance, mut to_query, mut to_evict) = (self.space.balance(), Vec::new(), Vec::new());
-        for (name, previous) in &self.previous {
-            let needed = i128::from(self.fetcher.space_needed(*name).unwrap_or_default());
+        let (mut balance, mut to_query, mut to_evict) = (self.space.budget.balance(), Vec::new(), Vec::new());
+        for name in self.blobs.list(List::Downloading) {
+            let activity = self.blobs.activity(name);
+            let needed = i128::from(self.fetcher.space_needed(name).unwrap_or_default());
             if needed <= balance.max(0) {
                 balance -= needed;
                 continue;
             }
             // A running download reads its previous versions.
-            if self.inventory.partial(*name).is_some() && !self.stalled.contains_key(name) {
+            if self.inventory.partial(name).is_some() && activity.stall.is_none() {
                 continue;
             }
-            let unused = previous.iter().filter(|old| self.files.referring_to(**old).next().is_none());
+            let unused = activity.previous.iter().flatten().filter(|old| !self.blobs.is_needed(**old));
             let incomplete = unused.clone().filter_map(|old| Some((*old, *partials.get(old)?)));
             let complete = unused.filter_map(|old| Some((*old, self.inventory.complete(*old)?.size_bytes)));
             let (mut rest, mut evicted) = (balance - needed, Vec::new());
             for (old, bytes) in incomplete.chain(complete) {
                 if rest < 0 {
                     rest += i128::from(bytes);
-                    evicted.push((*name, old));
+                    evicted.push((name, old));
                 }
             }
-            if rest >= 0 && self.offered.contains(name) {
+            if rest >= 0 && activity.is_offered {
                 balance = rest;
                 to_evict.extend(evicted);
             } else if rest >= 0 {
-                to_query.extend(self.links.keys().map(|source| (*source, *name)));
+                to_query.extend(self.links.keys().map(|source| (*source, name)));
             }
         }
         for (source, manifest) in to_query {
@@ -130,7 +143,7 @@ impl Actor {
             if let Some(blob) = self.inventory.partial(name) {
                 blob.close_bases();
             }
-            self.previous.entry(name).or_default().retain(|other| *other != old);
+            self.blobs.update(name, |activity| activity.previous.get_or_insert_default().retain(|other| *other != old));
             self.release_blob(old);
         }
     }

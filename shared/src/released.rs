@@ -1,0 +1,3 @@
+//! Released items that the product does not use. Each converts into or calls its current counterpart.
+
+pub(crate) mod status;

@@ -1,0 +1,152 @@
+//! The messages of the status protocol, in one enum for each direction.
+//!
+//! ```text
+//! machine                          server
+//!    FIRST_BYTE              ──►
+//!                            ◄──   Welcome
+//!    Hello                   ──►
+//!                            ◄──   Sync
+//!    Files …, Synced         ──►
+//!    Files, Info, Heartbeat  ──►
+//!    Goodbye                 ──►
+//! ```
+//!
+//! A variant's position is its kind on the wire, so a new message goes last and raises [`Message::KINDS`].
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{FileId, PeerId};
+use crate::wire::deploy_status::Details;
+use crate::wire::prefetch::{MAX_UPLOADS, Upload};
+use crate::wire::status::{
+    BUCKETS, Digests, FileReport, Hello, MAX_DEPLOYMENTS, MAX_FRAME_BYTES, MAX_ITEMS, MAX_NAME_BYTES, MAX_TEXT_BYTES,
+    MachineInfo, Message, NameKey, Revision, StatusError,
+};
+use crate::wire::trial::{Offer, Progress, RolloutEnd, TrialReport};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ToServer {
+    Hello(Hello),
+    /// Replaces the machine's description.
+    Info(MachineInfo),
+    /// Replaces the status of the listed files.
+    Files(Vec<FileReport>),
+    /// Ends the response to [`ToMachine::Sync`]. Bit `n` is set if every file of bucket `n` was sent.
+    Synced {
+        buckets: u64,
+    },
+    Heartbeat,
+    /// The machine is shutting down gracefully.
+    Goodbye,
+    /// Replaces the machine's details, and shows that it understands [`ToMachine::Retry`] and [`ToMachine::Uploads`].
+    Details(Details),
+    /// The machine takes part in staged rollouts, and goes first for the listed names.
+    Join {
+        canary_for: Vec<NameKey>,
+    },
+    Trial(TrialReport),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ToMachine {
+    /// Identifies the server, which a machine may know by several addresses.
+    Welcome {
+        server: PeerId,
+    },
+    /// Requests the files of every bucket whose digest differs from the server's.
+    Sync(Digests),
+    /// The server is closing the connection.
+    Refused {
+        reason: String,
+    },
+    /// The version was pushed again. The machine retries it or repairs its release, and then reports on the file.
+    Retry {
+        file: FileId,
+        revision: Revision,
+    },
+    Offer(Box<Offer>),
+    End(RolloutEnd),
+    /// Replaces the list of uploads that the machine may prefetch.
+    Uploads(Vec<Upload>),
+}
+
+impl Message for ToServer {
+    const KINDS: u8 = 9;
+
+    fn check(&self) -> Result<(), StatusError> {
+        match self {
+            Self::Hello(Hello { info, .. }) | Self::Info(info) => check_info(info),
+            Self::Files(files) => files.iter().try_for_each(|file| {
+                limit("error text", file.error.as_ref().map_or(0, String::len), MAX_TEXT_BYTES)?;
+                limit("source list", file.progress.as_ref().map_or(0, |progress| progress.sources.len()), MAX_ITEMS)
+            }),
+            Self::Details(Details { live, disks, .. }) => {
+                limit("release list", live.len(), MAX_DEPLOYMENTS)?;
+                limit("disk list", disks.len(), MAX_ITEMS)?;
+                disks.iter().try_for_each(|disk| limit("disk name", disk.directory.len(), MAX_NAME_BYTES))
+            }
+            Self::Join { canary_for } => limit("canary list", canary_for.len(), MAX_DEPLOYMENTS),
+            Self::Trial(TrialReport { progress: Progress::Failed(failure), .. }) => {
+                limit("failure reason", failure.reason.len(), MAX_TEXT_BYTES)
+            }
+            Self::Synced { .. } | Self::Heartbeat | Self::Goodbye | Self::Trial(_) => Ok(()),
+        }
+    }
+}
+
+impl Message for ToMachine {
+    const KINDS: u8 = 7;
+
+    fn check(&self) -> Result<(), StatusError> {
+        match self {
+            Self::Sync(digests) => limit("digest list", digests.0.len(), BUCKETS),
+            Self::Refused { reason } => limit("reason", reason.len(), MAX_TEXT_BYTES),
+            Self::Offer(offer) => limit("file name", offer.candidate.update.name.len(), MAX_TEXT_BYTES),
+            Self::Uploads(uploads) => {
+                limit("upload list", uploads.len(), MAX_UPLOADS)?;
+                uploads.iter().try_for_each(|upload| limit("file name", upload.update.name.len(), MAX_TEXT_BYTES))
+            }
+            Self::Welcome { .. } | Self::Retry { .. } | Self::End(_) => Ok(()),
+        }
+    }
+}
+
+fn check_info(info: &MachineInfo) -> Result<(), StatusError> {
+    let patterns = info.patterns.as_deref().unwrap_or_default();
+    limit("machine name", info.name.len(), MAX_NAME_BYTES)?;
+    limit("software version", info.version.len(), MAX_NAME_BYTES)?;
+    limit("neighbour list", info.neighbours.len(), MAX_ITEMS)?;
+    limit("condition list", info.conditions.len(), MAX_ITEMS)?;
+    limit("rejection reason", info.rejections.as_ref().map_or(0, |latest| latest.reason.len()), MAX_TEXT_BYTES)?;
+    limit("deployment list", info.deployments.len(), MAX_DEPLOYMENTS)?;
+    limit("pattern list", patterns.len(), MAX_ITEMS)?;
+    patterns.iter().try_for_each(|pattern| limit("pattern", pattern.len(), MAX_TEXT_BYTES))?;
+    info.conditions.iter().try_for_each(|condition| {
+        limit("condition code", condition.name.len(), MAX_NAME_BYTES)?;
+        limit("condition detail", condition.detail.len(), MAX_TEXT_BYTES)
+    })
+}
+
+fn limit(what: &'static str, len: usize, max: usize) -> Result<(), StatusError> {
+    if len <= max { Ok(()) } else { Err(StatusError::Limit { what, len, max }) }
+}
+
+/// Splits `files` into lists that each fit in one [`ToServer::Files`].
+pub fn pages(files: impl IntoIterator<Item = FileReport>) -> impl Iterator<Item = Vec<FileReport>> {
+    // An upper bound: the fixed-size fields take less than 128 bytes.
+    let size = |report: &FileReport| {
+        let sources = report.progress.as_ref().map_or(0, |progress| progress.sources.len());
+        128 + report.file.as_str().len() + report.error.as_ref().map_or(0, String::len) + 33 * sources
+    };
+    let mut files = files.into_iter().peekable();
+    std::iter::from_fn(move || {
+        let first = files.next()?;
+        let mut bytes = size(&first);
+        let mut page = vec![first];
+        while let Some(report) = files.next_if(|report| bytes + size(report) <= MAX_FRAME_BYTES) {
+            bytes += size(&report);
+            page.push(report);
+        }
+        Some(page)
+    })
+}
