@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use clap::builder::TypedValueParser as _;
 use grapevine_base::flag_values::{path, seconds};
-use grapevine_p2p::deploy::shared_paths::SharedPath;
-use grapevine_p2p::deploy::{Deployment, Program, Target};
-use grapevine_p2p::export::hook::executable;
+use grapevine_deploy::deploy::shared_paths::SharedPath;
+use grapevine_deploy::deploy::{Deployment, Program, Target};
+use grapevine_deploy::hook::executable;
 use shared::wire::deployment::Attributes;
 use shared::wire::status::MAX_DEPLOYMENTS;
 use toml::{Table, Value};

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use clap::Args;
 use grapevine_base::flag_values::{path, seconds};
+use grapevine_deploy::deploy::Target;
 use grapevine_net::dial::HostPort;
-use grapevine_p2p::deploy::Target;
 use shared::ids::{FileId, Version};
 use shared::wire::zone::Zone;
 

@@ -6,9 +6,9 @@ use std::str::FromStr;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use grapevine_base::text::unquote;
+use grapevine_deploy::hook::executable;
 use grapevine_net::dial::HostPort;
 use grapevine_net::pki::open_invitations::{MAX_USES, UNLIMITED_USES};
-use grapevine_p2p::export::hook::executable;
 use grapevine_pipeline::broker::amqp::split_urls;
 use ipnet::IpNet;
 use lapin::types::ShortString;

@@ -8,10 +8,10 @@ use std::{fs, io};
 
 use grapevine_api::middleware::audit;
 use grapevine_base::identity::IDENTITY_FILE;
+use grapevine_deploy::export;
 use grapevine_fleet::store::ROSTER_FILE;
 use grapevine_net::pki::{self, open_invitations};
 use grapevine_net::tls::self_signed;
-use grapevine_p2p::export;
 use grapevine_storage::accounts;
 use grapevine_storage::store::startup::CATALOGUE_FILE;
 

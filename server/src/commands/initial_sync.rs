@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use grapevine_api::monitor::Monitor;
-use grapevine_p2p::deploy::Deployer;
+use grapevine_deploy::deploy::Deployer;
 use grapevine_p2p::peer::PeerHandle;
 use tokio::time::sleep;
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use grapevine_p2p::deploy::Deployer;
+use grapevine_deploy::deploy::Deployer;
 use grapevine_p2p::peer::PeerHandle;
 use grapevine_p2p::peer::settling::Unfinished;
 use shared::format::{counted, printable};

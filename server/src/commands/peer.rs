@@ -12,9 +12,10 @@ use grapevine_api::{HttpConfig, listener};
 use grapevine_base::events::Hub;
 use grapevine_base::log_lines::Line;
 use grapevine_base::shutdown::{StopSignals, Tasks};
+use grapevine_base::transfer_policy::{Follow, TransferPolicy};
+use grapevine_deploy::deploy::{Deployer, Options};
+use grapevine_deploy::export::Exporter;
 use grapevine_net::pki::{Cluster, host_name};
-use grapevine_p2p::deploy::{Deployer, Options};
-use grapevine_p2p::export::Exporter;
 use grapevine_p2p::peer::event_publisher::EventPublisher;
 use grapevine_p2p::peer::known_files::KnownFiles;
 use grapevine_p2p::peer::log::PeerLoggers;
@@ -23,8 +24,8 @@ use grapevine_p2p::peer::observer::Observers;
 use grapevine_p2p::peer::status::StatusConfig;
 use grapevine_p2p::peer::totals::PeerTotals;
 use grapevine_p2p::peer::{self, PeerConfig, PeerHandle};
+use grapevine_p2p::transfer::TransferConfig;
 use grapevine_p2p::transfer::shared_blobs::SharedBlobs;
-use grapevine_p2p::transfer::{Follow, TransferConfig, TransferPolicy};
 use grapevine_storage::blobs::BlobStore;
 use grapevine_storage::store::startup::CATALOGUE_FILE;
 use shared::wire::enrolment::Role;
@@ -115,7 +116,7 @@ pub(super) async fn run(flags: Peer, mut signals: StopSignals, transfers: Option
 fn start_deployer(flags: &Peer, tasks: &Tasks) -> Option<Arc<Deployer>> {
     // A single run is gone before a repeated push could reach it.
     let options = Options { keep_free_bytes: flags.contents.keep_free, is_one_run: flags.once };
-    (!flags.deploy.is_empty()).then(|| Deployer::start_with(flags.deploy.clone(), options, tasks))
+    (!flags.deploy.is_empty()).then(|| Deployer::spawn(flags.deploy.clone(), options, tasks))
 }
 
 fn peer_config(flags: &Peer, cluster: Cluster, transfer: Option<TransferConfig>) -> PeerConfig {

@@ -7,8 +7,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use grapevine_blob::directory;
+use grapevine_deploy::export;
 use grapevine_fleet::store::{ROSTER_FILE, member_names};
-use grapevine_p2p::export;
 use grapevine_p2p::peer::state;
 use grapevine_storage::blobs::{BlobStore, DAMAGED_DIR, hashes_in, move_non_directory};
 use grapevine_storage::sqlite::quarantine::quarantine;

@@ -243,8 +243,8 @@ pub mod peer {
     use std::path::PathBuf;
     use std::time::Duration;
 
+    use grapevine_deploy::deploy::{Deployment, Target};
     use grapevine_net::dial::HostPort;
-    use grapevine_p2p::deploy::{Deployment, Target};
     use shared::ids::{FileId, Version};
 
     use crate::args::cluster::JoinFlags;

@@ -144,9 +144,9 @@ pub mod dial {
     };
 }
 pub mod export {
-    pub use grapevine_p2p::export::{ExportConfig, ExportError, Exporter, STATE_FILE as STATE, check, start};
+    pub use grapevine_deploy::export::{ExportConfig, ExportError, Exporter, STATE_FILE as STATE, check, start};
     pub mod program {
-        pub use grapevine_p2p::export::hook::Hook as Program;
+        pub use grapevine_deploy::hook::Hook as Program;
     }
 }
 pub mod fault_injection {

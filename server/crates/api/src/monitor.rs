@@ -6,9 +6,9 @@ use std::sync::{Arc, OnceLock};
 
 use grapevine_base::clock;
 use grapevine_base::events::Hub;
+use grapevine_base::transfer_policy::TransferPolicy;
 use grapevine_p2p::peer::settling::PeerStatus;
 use grapevine_p2p::peer::totals::PeerTotals;
-use grapevine_p2p::transfer::TransferPolicy;
 use parking_lot::Mutex;
 use shared::wire::condition::{Condition, Severity};
 use shared::wire::deploy_status::DeployCondition;

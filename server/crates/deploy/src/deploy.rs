@@ -143,14 +143,8 @@ pub struct Deployer {
 
 impl Deployer {
     /// Starts the deployments, which run until `tasks` is cancelled. The caller registers the result as an observer.
-    pub fn start(deployments: Vec<Deployment>, keep_free_bytes: Option<u64>, tasks: &Tasks) -> Arc<Self> {
-        let targets = deployments.into_iter().map(Target::from).collect();
-        Self::start_with(targets, Options { keep_free_bytes, ..Options::default() }, tasks)
-    }
-
-    /// Like [`Self::start`], with all settings. Internal.
-    #[doc(hidden)]
-    pub fn start_with(targets: Vec<Target>, options: Options, tasks: &Tasks) -> Arc<Self> {
+    #[doc(hidden)] // internal
+    pub fn spawn(targets: Vec<Target>, options: Options, tasks: &Tasks) -> Arc<Self> {
         let names: Vec<_> = targets.iter().map(|target| target.deployment.name.clone()).collect();
         let links: Arc<[PathBuf]> = targets.iter().map(|target| target.deployment.path.clone()).collect();
         let dirs: Vec<_> = links.iter().map(|link| releases_path(link)).collect();

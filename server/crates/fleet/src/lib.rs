@@ -121,11 +121,6 @@ impl Fleet {
         Ok(fleet)
     }
 
-    /// Starts an empty roster that is not stored.
-    pub fn in_memory(config: FleetConfig, hub: Hub, tasks: &Tasks) -> Self {
-        Self::start(config, None, Loaded::default(), hub, tasks)
-    }
-
     fn start(config: FleetConfig, store: Option<Store>, loaded: Loaded, hub: Hub, tasks: &Tasks) -> Self {
         let fleet = Self(Arc::new(Inner {
             roster: Mutex::new(Roster::new(hub, config.server, loaded)),

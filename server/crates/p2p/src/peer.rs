@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use grapevine_base::identity::{Key, KeyError};
 use grapevine_base::shutdown::Tasks;
+use grapevine_base::transfer_policy::Follow;
+use grapevine_deploy::results::ExportResults;
 use grapevine_fleet::Fleet;
 use grapevine_net::dial::{HostPort, Resolver};
 use grapevine_net::pki::Cluster;
@@ -16,7 +18,6 @@ use shared::gossip::config::Config;
 use shared::gossip::io::JournalSeq;
 use shared::ids::{FileId, PeerId, Version};
 use shared::wire::rest::PeerSaysOut;
-use shared::wire::signed::SignedUpdate;
 use shared::wire::update::FileUpdate;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc::error::SendError;
@@ -30,9 +31,8 @@ use crate::peer::downloads::Downloads;
 use crate::peer::interner::Interner;
 use crate::peer::observer::{Observer as _, Observers, PeerEndpoint};
 use crate::peer::state::{Identity, PersistedState};
+use crate::peer::status::StatusConfig;
 use crate::peer::status::tracker::Tracker;
-use crate::peer::status::{ExportResults, StatusConfig};
-use crate::transfer::Follow;
 use crate::transfer::TransferConfig;
 
 pub mod actor;
@@ -157,11 +157,6 @@ impl PeerHandle {
         drop(self.commands.send(Command::Publish(update.into())).await);
     }
 
-    /// Like [`PeerHandle::publish`], for a signed update. The peer verifies it if signatures are required.
-    pub async fn publish_signed(&self, signed: Arc<SignedUpdate>) {
-        drop(self.commands.send(Command::PublishSigned(signed)).await);
-    }
-
     pub(crate) fn commands(&self) -> mpsc::Sender<Command> {
         self.commands.clone()
     }
@@ -221,19 +216,6 @@ async fn join(task: Option<JoinHandle<()>>) {
 ///
 /// # Errors
 /// Fails if the state cannot be read or [`start`] fails.
-pub async fn spawn(
-    listener: TcpListener,
-    config: PeerConfig,
-    observers: Observers,
-    tasks: &Tasks,
-) -> Result<PeerHandle, PeerError> {
-    spawn_reporting(listener, config, StatusConfig::default(), observers, tasks).await
-}
-
-/// Like [`spawn`], for a peer that sends or accepts status reports.
-///
-/// # Errors
-/// See [`spawn`].
 pub async fn spawn_reporting(
     listener: TcpListener,
     config: PeerConfig,
@@ -302,3 +284,6 @@ fn run(mut actor: Box<Actor>, tasks: Tasks) -> Result<(PeerHandle, Option<Downlo
     let actor = tasks.spawn(actor.run(inbox));
     Ok((PeerHandle { id, addr, commands, tasks, actor, transfer, reporter: None, tracker: None, stored }, downloads))
 }
+
+#[doc(hidden)]
+pub use crate::released::peer::*;

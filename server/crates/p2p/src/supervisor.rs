@@ -10,9 +10,11 @@ use std::{fs, io};
 
 use grapevine_base::events::Hub;
 use grapevine_base::shutdown::Tasks;
-use grapevine_fleet::{Fleet, FleetConfig};
+use grapevine_base::transfer_policy::{Follow, TransferPolicy};
+use grapevine_deploy::export::Exporter;
+use grapevine_fleet::Fleet;
 use grapevine_net::dial::{HostPort, hairpin, wildcard_to_loopback};
-use grapevine_net::pki::{Cluster, host_name};
+use grapevine_net::pki::Cluster;
 use grapevine_storage::store::Store;
 use grapevine_tree::remove::remove_tree;
 use shared::gossip::config::Config;
@@ -25,7 +27,6 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 use tracing::warn;
 
-use crate::export::Exporter;
 use crate::fault_injection::FaultInjection;
 use crate::fleet_feed::probe_legacy_peers;
 use crate::peer::event_publisher::{EventPublisher, OriginEventPublisher};
@@ -36,8 +37,8 @@ use crate::peer::observer::{Observer, Observers};
 use crate::peer::status::StatusConfig;
 use crate::peer::totals::PeerTotals;
 use crate::peer::{self, PeerConfig, PeerError, PeerHandle, listener};
+use crate::transfer::TransferConfig;
 use crate::transfer::shared_blobs::SharedBlobs;
-use crate::transfer::{Follow, TransferConfig, TransferPolicy};
 
 mod origin;
 mod startup;
@@ -136,15 +137,9 @@ enum Command {
 }
 
 impl Supervisor {
-    /// Starts a supervisor with no peers. `exporter` is notified of the files that its peers store.
-    pub fn new(config: SupervisorConfig, exporter: Option<Arc<Exporter>>, hub: Hub, tasks: &Tasks) -> Self {
-        let server = config.contents.as_ref().map_or(PeerId([0; 32]), |contents| contents.store.key().peer());
-        let fleet = Fleet::in_memory(FleetConfig::new(server, config.cluster.clone()), hub.clone(), tasks);
-        Self::with_fleet(config, exporter, hub, fleet, host_name(), None, tasks)
-    }
-
-    /// Like [`Supervisor::new`], with peers that report to `fleet` under `machine_name`. `advertise` is the external
-    /// address of the first port; the following ports map to the following external ports.
+    /// Starts a supervisor with no peers. They report to `fleet` under `machine_name`, and notify `exporter` of the files
+    /// that they store. `advertise` is the external address of the first port; the following ports map to the following
+    /// external ports.
     pub fn with_fleet(
         config: SupervisorConfig,
         exporter: Option<Arc<Exporter>>,

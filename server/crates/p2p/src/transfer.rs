@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use grapevine_base::shutdown::Tasks;
+use grapevine_base::transfer_policy;
 use grapevine_fleet::Fleet;
 use grapevine_net::connection::{Connection, HELLO_TIMEOUT};
 use grapevine_net::pki::credentials::Credentials;
@@ -24,13 +25,10 @@ use tokio::time::timeout;
 use crate::fault_injection::InjectedFaults;
 use crate::transfer::access::Access;
 use crate::transfer::actor::Actor;
-use crate::transfer::events::{Listeners, Reporter};
+use crate::transfer::events::Listeners;
 use crate::transfer::mailbox::Mailbox;
 use crate::transfer::session::LinkError;
 use crate::transfer::shared_blobs::SharedBlobs;
-
-pub use grapevine_base::throttle;
-pub use grapevine_base::transfer_policy::{Follow, TransferPolicy};
 
 pub(crate) mod access;
 mod actor;
@@ -52,7 +50,7 @@ mod file_io;
 mod inventory;
 mod liveness;
 mod local_blob;
-mod mailbox;
+pub(crate) mod mailbox;
 mod reader;
 mod recv_buffer;
 mod responder;
@@ -76,7 +74,7 @@ pub struct TransferConfig {
     pub dir: PathBuf,
     /// Blobs of other peers in this process that can be hard-linked.
     pub depot: SharedBlobs,
-    pub rules: TransferPolicy,
+    pub rules: transfer_policy::TransferPolicy,
     pub runtime: Handle,
 }
 
@@ -103,22 +101,7 @@ pub async fn decline(connection: Connection) {
 impl Transfer {
     /// Starts serving and downloading blobs, beginning with the files in `known`, until `tasks` is cancelled. The
     /// returned task completes after its last disk write.
-    ///
-    /// # Errors
-    /// Fails if system randomness is unavailable.
-    pub fn start(
-        (me, cluster, faults): (Credentials, &ClusterName, InjectedFaults),
-        config: TransferConfig,
-        known: Vec<Arc<FileUpdate>>,
-        reporter: Reporter,
-        tasks: &Tasks,
-    ) -> Result<(Self, JoinHandle<()>), getrandom::Error> {
-        let listeners =
-            Listeners { reporter, candidate_reporter: Reporter(Arc::new(drop)), on_download: Box::new(|_, _| {}) };
-        Self::start_with((me, cluster, faults), config, known, listeners, tasks)
-    }
-
-    pub(crate) fn start_with(
+    pub(crate) fn spawn(
         (me, cluster, faults): (Credentials, &ClusterName, InjectedFaults),
         config: TransferConfig,
         known: Vec<Arc<FileUpdate>>,
@@ -162,3 +145,6 @@ impl Transfer {
         &self.mailbox
     }
 }
+
+#[doc(hidden)]
+pub use crate::released::transfer::*;

@@ -1,7 +1,7 @@
 //! Gossip and transfer metrics, added up over the peers of a process.
 
+use grapevine_base::transfer_policy::TransferPolicy;
 use grapevine_p2p::peer::totals::PeerTotals;
-use grapevine_p2p::transfer::TransferPolicy;
 use grapevine_p2p::transfer::zoning::Zoning;
 
 use crate::metrics::{Snapshot, families};

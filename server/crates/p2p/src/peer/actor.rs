@@ -223,7 +223,7 @@ impl Actor {
         let known = self.node.catalogue().iter().map(|update| self.confidential.for_transfer(update));
         let known: Vec<_> = known.filter(|update| has_content(update)).collect();
         let store = config.depot.store.clone();
-        let (transfer, end) = Transfer::start_with((me, cluster, faults), config, known, listeners, &self.tasks)?;
+        let (transfer, end) = Transfer::spawn((me, cluster, faults), config, known, listeners, &self.tasks)?;
         self.confidential.start(endpoint.peer, &self.config.cluster, &transfer, store, &self.tasks);
         self.context.transfer = Some(transfer);
         Ok(Some(end))

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use grapevine_base::private_file;
 use grapevine_base::shutdown::Tasks;
+use grapevine_base::transfer_policy::Follow;
 use grapevine_net::pki::Cluster;
 use grapevine_storage::store::Store;
 use shared::gossip::catalogue::Catalogue;
@@ -25,9 +26,9 @@ use tracing::warn;
 
 use crate::peer::PeerConfig;
 use crate::peer::observer::{Observer as _, Observers, PeerEndpoint, Restriction};
+use crate::transfer::Transfer;
 use crate::transfer::access::close_to_others;
 use crate::transfer::unsealer::{Opened, Unsealer};
-use crate::transfer::{Follow, Transfer};
 
 /// Lets a reader use and serve its blobs after a restart without a server. Each entry is a digest and its opening.
 const OPENINGS_FILE: &str = "openings";

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use grapevine_base::transfer_policy::{Follow, TransferPolicy};
 use shared::gossip::io::NodeEvent;
 use shared::gossip::node::Node;
 use shared::ids::PeerId;
@@ -11,7 +12,7 @@ use shared::wire::prefetch::Upload;
 
 use crate::peer::PeerConfig;
 use crate::transfer::unsealer::Unsealer;
-use crate::transfer::{self, Transfer, TransferPolicy};
+use crate::transfer::{self, Transfer};
 
 #[derive(Debug, Clone)]
 pub(crate) struct Downloads {
@@ -57,7 +58,7 @@ impl Drop for ServerSource {
 pub(super) fn advert(config: &PeerConfig, is_on_server: bool) -> Advert {
     let Some(transfer) = &config.transfer else { return Advert::default() };
     let labels = config.cluster.labels().map(|labels| labels.borrow().clone()).unwrap_or_default();
-    let nothing = TransferPolicy { follow: transfer::Follow::Nothing, ..TransferPolicy::default() };
+    let nothing = TransferPolicy { follow: Follow::Nothing, ..TransferPolicy::default() };
     let policy = if is_on_server { &nothing } else { &transfer.rules };
     transfer::advert::describe(policy, transfer.depot.zoning().id(), &labels)
 }

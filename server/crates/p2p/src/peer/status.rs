@@ -10,6 +10,7 @@ pub(crate) mod tracker;
 use std::sync::Arc;
 
 use grapevine_base::shutdown::Tasks;
+use grapevine_deploy::results;
 use grapevine_fleet::Fleet;
 use grapevine_net::dial::HostPort;
 use grapevine_net::pki::credentials::Credentials;
@@ -20,8 +21,6 @@ use crate::peer::downloads::Downloads;
 use crate::peer::status::sender::Sender;
 use crate::peer::status::tracker::Tracker;
 
-pub use grapevine_deploy::results::ExportResults;
-
 /// A peer's part in status reporting. By default it neither sends nor accepts reports.
 #[derive(Debug, Clone, Default)]
 pub struct StatusConfig {
@@ -30,9 +29,9 @@ pub struct StatusConfig {
     /// Servers to report to, besides the cluster's address and those announced in the overlay.
     pub servers: Vec<HostPort>,
     /// The results of an exporter that must also succeed before a file is done.
-    pub exports: Option<ExportResults>,
+    pub exports: Option<results::ExportResults>,
     /// The results of the deployments, which must succeed before a deployed name is done.
-    pub deployments: Option<ExportResults>,
+    pub deployments: Option<results::ExportResults>,
     /// Whether servers should forget the machine some time after it stops.
     pub is_ephemeral: bool,
     /// The roster of the server in this process. The peer passes inbound status connections to it.
@@ -58,3 +57,6 @@ pub(crate) fn start(
         token.run_until_cancelled(Box::pin(both)).await;
     })
 }
+
+#[doc(hidden)]
+pub use crate::released::status::*;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
 use grapevine_base::shutdown::Tasks;
+use grapevine_base::transfer_policy::{Follow, TransferPolicy};
 use grapevine_net::pki::credentials::Credentials;
 use shared::content::fetch::Fetcher;
 use shared::content::io::{Input, Output, RequestId, SourceId, State};
@@ -43,7 +44,7 @@ use crate::transfer::events::{Listeners, Progress};
 use crate::transfer::inventory::BlobInventory;
 use crate::transfer::mailbox::{Mailbox, PendingChanges};
 use crate::transfer::session::{Event, Link};
-use crate::transfer::{Follow, TransferConfig, TransferPolicy, advert};
+use crate::transfer::{TransferConfig, advert};
 
 mod cache;
 mod connections;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{Stream, stream};
 use grapevine_base::error_chain::explain;
+use grapevine_base::throttle::Throttle;
 use grapevine_net::connection::bulk::Bulk;
 use grapevine_net::connection::{Connection, HELLO_TIMEOUT};
 use grapevine_net::dial::Resolver;
@@ -27,7 +28,6 @@ use crate::fault_injection::InjectedFaults;
 use crate::transfer::connecting::handshake;
 use crate::transfer::recv_buffer::RecvBuffer;
 use crate::transfer::session::{LinkError, hello};
-use crate::transfer::throttle::Throttle;
 
 /// Target size of one chunk request. Below a peer's limit on outstanding bytes.
 const REQUEST_BYTES: u32 = 2 << 20;

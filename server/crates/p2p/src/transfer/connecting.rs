@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use grapevine_base::error_chain::explain;
+use grapevine_base::throttle::Throttle;
 use grapevine_net::connection::bulk::{Bulk, Detached};
 use grapevine_net::connection::{Connection, HELLO_TIMEOUT};
 use grapevine_net::dial::Resolver;
@@ -27,7 +28,6 @@ use crate::transfer::reader::Reader;
 use crate::transfer::recv_buffer::RecvBuffer;
 use crate::transfer::responder::{OpenRequests, RESPONSE_QUEUE, Responder};
 use crate::transfer::session::{Event, Link, LinkError, OUTGOING_QUEUE, SentRequests};
-use crate::transfer::throttle::Throttle;
 use crate::transfer::writer::Writer;
 use crate::transfer::zoning::Meter;
 

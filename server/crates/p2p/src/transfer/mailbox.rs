@@ -69,11 +69,7 @@ impl Mailbox {
         });
     }
 
-    /// Posts the address of a peer from the census, or `None` if it left.
-    pub fn told(&self, peer: PeerId, addr: Option<SocketAddr>) {
-        self.recorded(peer, addr.map(|addr| (addr, None)));
-    }
-
+    /// Posts the address and advert of a peer from the census, or `None` if it left.
     pub(crate) fn recorded(&self, peer: PeerId, record: Option<(SocketAddr, Option<Advert>)>) {
         self.put(|pending| {
             pending.others.insert(peer, record);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use grapevine_base::throttle::Throttle;
 use grapevine_net::connection::bulk::Bulk;
 use shared::ids::PeerId;
 use shared::wire::content::{ContentMessage, frame};
@@ -10,7 +11,6 @@ use tokio::time::{Instant, timeout};
 
 use crate::fault_injection::{InjectedFaults, LinkFaults};
 use crate::transfer::session::LinkError;
-use crate::transfer::throttle::Throttle;
 
 /// Buffer size while only control messages arrive.
 const SMALL_BYTES: usize = 16 * 1024;

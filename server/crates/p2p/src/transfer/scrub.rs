@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use grapevine_base::clock::now_ms;
 use grapevine_base::error_chain::explain;
+use grapevine_base::throttle::Throttle;
 use grapevine_storage::blobs::damage::Inode;
 use grapevine_storage::blobs::hashes_in;
 use grapevine_storage::store::Store;
@@ -23,7 +24,6 @@ use crate::transfer::damage_reports::{DamageReports, MAX_REPORTS};
 use crate::transfer::scrub::checkpoint::Checkpoint;
 use crate::transfer::scrub::copies::{Copies, STEP_BYTES};
 use crate::transfer::shared_blobs::SharedBlobs;
-use crate::transfer::throttle::Throttle;
 
 mod checkpoint;
 mod copies;

@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use grapevine_base::free_space::FreeSpace;
+use grapevine_base::transfer_policy::TransferPolicy;
 use shared::format::bytes;
 
-use crate::transfer::TransferPolicy;
 use crate::transfer::events::NO_SPACE;
 
 #[derive(Debug, Clone, Copy, Default)]

@@ -5,6 +5,7 @@ use std::fs::File;
 use std::ops::Range;
 use std::sync::Arc;
 
+use grapevine_base::throttle::Throttle;
 use grapevine_net::connection::bulk::Bulk;
 use shared::content::delta;
 use shared::content::io::RequestId;
@@ -17,7 +18,6 @@ use crate::transfer::compression::Compression;
 use crate::transfer::local_blob::LocalBlob;
 use crate::transfer::responder::{OpenRequests, Response};
 use crate::transfer::session::{LinkError, SentRequests};
-use crate::transfer::throttle::Throttle;
 use crate::transfer::zoning::Meter;
 
 /// Chunk data up to this size is buffered with its header, which saves a system call.

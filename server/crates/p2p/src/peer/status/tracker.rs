@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use grapevine_base::names::QualifiedName;
+use grapevine_base::transfer_policy::Follow;
 use grapevine_deploy::results::{ExportResults, Requests, Subscriber, Summary};
 use grapevine_net::pki::Cluster;
 use parking_lot::Mutex;
@@ -32,7 +33,6 @@ use crate::peer::status::StatusConfig;
 use crate::peer::status::disks::Directories;
 use crate::peer::status::file_status::{Download, FileStatus};
 use crate::peer::{PeerConfig, PeerError};
-use crate::transfer::Follow;
 use crate::transfer::events::{ContentEvent, is_disk_problem};
 use crate::transfer::zoning::Zoning;
 

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use grapevine_base::transfer_policy::Follow;
 use grapevine_storage::blobs::damage::Inode;
 use shared::ids::ManifestHash;
 use tracing::warn;
 
-use crate::transfer::Follow;
 use crate::transfer::actor::Actor;
 use crate::transfer::actor::jobs::JobResult;
 use crate::transfer::blob_dir::CompleteBlob;

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use grapevine_base::transfer_policy::Follow;
 use shared::content::io::Input;
 use shared::ids::ManifestHash;
 use shared::wire::content::{ContentMessage, Held};
@@ -12,7 +13,6 @@ use tokio::task;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
-use crate::transfer::Follow;
 use crate::transfer::actor::jobs::{JobResult, Verdict};
 use crate::transfer::actor::{Actor, MAINTENANCE_INTERVAL};
 use crate::transfer::blob_dir::{BlobDir, CompleteBlob, PreviousVersions};

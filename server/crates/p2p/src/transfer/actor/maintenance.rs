@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
+use grapevine_base::transfer_policy::Follow;
 use grapevine_storage::blobs::damage::BlobFault;
 use grapevine_storage::blobs::error::BlobError;
 use shared::ids::ManifestHash;
 use tokio::time::Instant;
 use tracing::warn;
 
-use crate::transfer::Follow;
 use crate::transfer::actor::Actor;
 use crate::transfer::actor::jobs::JobResult;
 use crate::transfer::blob_record::List;

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use grapevine_base::transfer_policy::Follow;
 use grapevine_storage::blobs::reader::Arrival;
 use shared::content::io::Input;
 use shared::format::printable;
@@ -21,7 +22,7 @@ use crate::transfer::actor::Actor;
 use crate::transfer::blob_record::{Activity, List, Prefetch, Purpose, STALL_REPORT_DELAY};
 use crate::transfer::local_blob::LocalBlob;
 use crate::transfer::mailbox::Uploads;
-use crate::transfer::{Follow, access, arrivals};
+use crate::transfer::{access, arrivals};
 
 /// The numbers in each server's latest list. None of these uploads is started again.
 pub(super) type AnnouncedUploads = BTreeMap<PeerId, BTreeSet<u64>>;

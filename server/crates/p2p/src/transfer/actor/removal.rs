@@ -1,11 +1,11 @@
 //! Cancels the transfers of unreferenced blobs and deletes their files.
 
+use grapevine_base::transfer_policy::Follow;
 use shared::content::io::Input;
 use shared::ids::{ContentHash, ManifestHash};
 use shared::wire::content::ContentMessage;
 use tracing::warn;
 
-use crate::transfer::Follow;
 use crate::transfer::actor::Actor;
 use crate::transfer::actor::jobs::JobResult;
 use crate::transfer::blob_dir::CompleteBlob;

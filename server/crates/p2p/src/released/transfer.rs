@@ -1,0 +1,43 @@
+//! The released items of [`crate::transfer`].
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use grapevine_base::shutdown::Tasks;
+pub use grapevine_base::throttle;
+pub use grapevine_base::transfer_policy::{Follow, TransferPolicy};
+use grapevine_net::pki::credentials::Credentials;
+use shared::ids::{ClusterName, PeerId};
+use shared::wire::update::FileUpdate;
+use tokio::task::JoinHandle;
+
+use crate::fault_injection::InjectedFaults;
+use crate::transfer::events::{Listeners, Reporter};
+use crate::transfer::mailbox::Mailbox;
+use crate::transfer::{Transfer, TransferConfig};
+
+impl Transfer {
+    /// Starts serving and downloading blobs, beginning with the files in `known`, until `tasks` is cancelled. The
+    /// returned task completes after its last disk write.
+    ///
+    /// # Errors
+    /// Fails if system randomness is unavailable.
+    pub fn start(
+        (me, cluster, faults): (Credentials, &ClusterName, InjectedFaults),
+        config: TransferConfig,
+        known: Vec<Arc<FileUpdate>>,
+        reporter: Reporter,
+        tasks: &Tasks,
+    ) -> Result<(Self, JoinHandle<()>), getrandom::Error> {
+        let listeners =
+            Listeners { reporter, candidate_reporter: Reporter(Arc::new(drop)), on_download: Box::new(|_, _| {}) };
+        Self::spawn((me, cluster, faults), config, known, listeners, tasks)
+    }
+}
+
+impl Mailbox {
+    /// Posts the address of a peer from the census, or `None` if it left.
+    pub fn told(&self, peer: PeerId, addr: Option<SocketAddr>) {
+        self.recorded(peer, addr.map(|addr| (addr, None)));
+    }
+}
