@@ -6,6 +6,7 @@ mod deployments;
 mod installation;
 mod output;
 mod postgres;
+mod rollouts;
 mod snapshot;
 mod surface;
 mod variables;
@@ -20,9 +21,17 @@ struct Release(&'static str);
 
 const V0_1: Release = Release("0.1.0");
 const V0_2: Release = Release("0.2.0");
-const RELEASES: [Release; 2] = [V0_1, V0_2];
+const V0_3: Release = Release("0.3.0");
+const RELEASES: [Release; 3] = [V0_1, V0_2, V0_3];
 
 impl Release {
+    /// Returns the releases that have the fixture `name`. A release omits a list that it did not extend.
+    fn having(name: &str) -> Vec<Self> {
+        let releases: Vec<_> = RELEASES.into_iter().filter(|release| release.path(name).exists()).collect();
+        assert!(!releases.is_empty(), "no release has {name}");
+        releases
+    }
+
     fn path(self, name: &str) -> PathBuf {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(self.0).join(name)
     }

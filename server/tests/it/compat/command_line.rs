@@ -1,13 +1,13 @@
 //! Checks that the released commands, flags and TOML keys still exist. Additions pass.
 //!
 //! The tests ask the binary, whose command line may differ from `server::cli::Cli`. A released flag must stay in the
-//! help, at least as a visible alias.
+//! help, at least as a visible alias. The commands come from the snapshots, so the help may list them in any form.
 
 use std::collections::BTreeSet;
 use std::process::{Command, Output};
 
 use super::snapshot::{Snapshot, Surface, add};
-use super::{RELEASES, V0_2};
+use super::{RELEASES, V0_2, V0_3};
 
 const DEPLOY_TABLE: &str = "[[peer.deploy]]";
 
@@ -40,7 +40,9 @@ fn help_items(help: &str) -> Vec<String> {
     let mut position = 0;
     for argument in arguments(help) {
         let flags = argument.split_whitespace().take_while(|word| word.starts_with('-'));
-        let mut names: Vec<_> = flags.map(|flag| flag.trim_end_matches([',', '.']).to_owned()).collect();
+        // A flag may be followed by `,`, `...` or an optional value such as `[=<BOOL>]`.
+        let mut names: Vec<_> =
+            flags.filter_map(|flag| flag.split([',', '.', '[']).next()).map(str::to_owned).collect();
         if names.is_empty() {
             position += 1;
             names.push(format!("#{position}"));
@@ -57,7 +59,7 @@ fn help_items(help: &str) -> Vec<String> {
 
 #[test]
 fn commands_flags_and_variables_remain() {
-    let snapshots = RELEASES.map(|release| Snapshot::of(release, "cli.txt"));
+    let snapshots = Snapshot::all("cli.txt");
     let mut current = Surface::new();
     for command in snapshots.iter().flat_map(Snapshot::subjects).collect::<BTreeSet<_>>() {
         let help = grapevine(command.split(' ').skip(1).chain(["-h"]));
@@ -97,11 +99,14 @@ fn toml_keys_remain() {
 #[test]
 fn deployment_keys_remain() {
     let mut lines = vec!["[peer]\nport = 0\ndata-dir = 'data'".to_owned(), DEPLOY_TABLE.to_owned()];
-    for key in Snapshot::of(V0_2, "toml.txt").items(DEPLOY_TABLE) {
+    let snapshots = [V0_2, V0_3].map(|release| Snapshot::of(release, "toml.txt"));
+    for key in snapshots.iter().flat_map(|snapshot| snapshot.items(DEPLOY_TABLE)).collect::<BTreeSet<_>>() {
         let value = match key {
-            "check" | "reload" => "['sh', '-c', 'true']",
+            "canary" => "true",
+            "check" | "health" | "reload" => "['sh', '-c', 'true']",
             "owner" | "group" => "'root'",
             "mode" => "'0755'",
+            "shared" => "['uploads']",
             "timeout" => "'2m'",
             _ => "'ci/site'",
         };

@@ -1,4 +1,5 @@
-//! Checks that the data directories and backups of each release open whole.
+//! Checks that the data directories and backups of each release open whole. [`super::rollouts`] runs the servers of
+//! release 0.3.0, which need their peer.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -33,6 +34,13 @@ fn assert_same_output(installation: &Installation, data_dir: &str) {
     }
 }
 
+pub(super) fn restore_backup(installation: &Installation) {
+    installation.run("backup --verify backup");
+    installation.run("restore backup --data-dir server");
+    installation.run("fsck --data-dir server");
+    assert_same_output(installation, "server");
+}
+
 #[test]
 fn identities_and_members_are_preserved() {
     for installation in RELEASES.into_iter().map(Installation::of) {
@@ -44,7 +52,7 @@ fn identities_and_members_are_preserved() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn server_keeps_accounts_files_history_and_shares() {
-    for installation in RELEASES.into_iter().map(Installation::of) {
+    for installation in [V0_1, V0_2].map(Installation::of) {
         let server = installation.serve();
         installation.assert_served_whole(&server).await;
         let large = server.get("bob", &installation.file_route("large")).await;
@@ -55,10 +63,7 @@ async fn server_keeps_accounts_files_history_and_shares() {
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_verifies_and_restores() {
     let installation = Installation::unpack(V0_2, "backup.tar.gz", "expected.json");
-    installation.run("backup --verify backup");
-    installation.run("restore backup --data-dir server");
-    installation.run("fsck --data-dir server");
-    assert_same_output(&installation, "server");
+    restore_backup(&installation);
     installation.assert_served_whole(&installation.serve()).await;
 }
 
@@ -66,9 +71,11 @@ async fn backup_verifies_and_restores() {
 async fn peer_keeps_its_files_without_a_server() {
     for installation in RELEASES.into_iter().map(Installation::of) {
         let _peer = installation.start("peer --port 0 --data-dir peer --export new-export");
-        for name in EXPORTED_FILES {
-            let content = installation.read(&format!("export/{name}"));
-            wait_for_file(&installation, &format!("new-export/{name}"), &content).await;
+        for owner in ["alice", "bob"] {
+            for file in fs::read_dir(installation.path("export").join(owner)).unwrap() {
+                let name = format!("export/{owner}/{}", file.unwrap().file_name().display());
+                wait_for_file(&installation, &format!("new-{name}"), &installation.read(&name)).await;
+            }
         }
         assert!(!installation.path("new-export/alice/deleted.txt").exists());
     }

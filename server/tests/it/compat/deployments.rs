@@ -8,11 +8,6 @@ use super::installation::Installation;
 use super::snapshot::Snapshot;
 use crate::support::disk::assert_reused;
 
-/// Returns the commands that have run since the fixture was unpacked.
-fn hooks(installation: &Installation) -> Vec<String> {
-    installation.read("hooks.log").lines().map(str::to_owned).collect()
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn upgraded_peer_keeps_its_releases_and_deploys_the_next() {
     let mut installation = Installation::of(V0_2);
@@ -39,7 +34,7 @@ async fn upgraded_peer_keeps_its_releases_and_deploys_the_next() {
     installation.run("push site --name web/site --wait 1m");
     assert_eq!(installation.read("srv/site/index.html"), "version 4\n");
     assert_reused(&unchanged, &original);
-    assert_eq!(hooks(&installation), ["check web/site 4", "reload web/site 4"]);
+    assert_eq!(installation.hooks(), ["check web/site 4", "reload web/site 4"]);
     let environment = installation.read("hook.env");
     for variable in Snapshot::of(V0_2, "variables.txt").items("hook") {
         assert!(environment.lines().any(|line| line.starts_with(&format!("{variable}="))), "{variable} is not set");
@@ -50,7 +45,7 @@ async fn upgraded_peer_keeps_its_releases_and_deploys_the_next() {
     assert_eq!(installation.read("srv/site/index.html"), "version 1\n");
     assert_eq!(installation.read("srv/app.conf"), "version 1\n");
     assert_eq!(
-        hooks(&installation)[2..],
+        installation.hooks()[2..],
         ["check web/site 5", "reload web/site 5", "check app.conf 3", "reload app.conf 3"]
     );
 }
@@ -65,5 +60,5 @@ async fn upgraded_peer_runs_no_command_in_a_single_pass() {
     // A deleted symlink shows that the log would record a command.
     fs::remove_file(installation.path("srv/site")).unwrap();
     installation.run(&format!("peer --once --peer {} --config peer.toml", server.contact()));
-    assert_eq!(hooks(&installation), ["reload web/site 3"]);
+    assert_eq!(installation.hooks(), ["reload web/site 3"]);
 }

@@ -43,10 +43,14 @@ impl Installation {
 
     pub(super) fn unpack(release: Release, archive: &str, expected: &str) -> Self {
         let installation = Self::empty(release, expected);
-        let mut tar = Command::new("tar");
-        tar.args(["--no-same-owner", "-xpzf"]).arg(release.path(archive)).current_dir(&installation.dir);
-        assert!(tar.status().unwrap().success(), "failed to unpack {archive}");
+        installation.add(release, archive);
         installation
+    }
+
+    pub(super) fn add(&self, release: Release, archive: &str) {
+        let mut tar = Command::new("tar");
+        tar.args(["--no-same-owner", "-xpzf"]).arg(release.path(archive)).current_dir(&self.dir);
+        assert!(tar.status().unwrap().success(), "failed to unpack {archive}");
     }
 
     fn empty(release: Release, expected: &str) -> Self {
@@ -64,6 +68,11 @@ impl Installation {
         fs::read_to_string(self.path(name)).unwrap()
     }
 
+    /// Returns the `check` and `reload` commands that have run since the fixture was unpacked.
+    pub(super) fn hooks(&self) -> Vec<String> {
+        self.read("hooks.log").lines().map(str::to_owned).collect()
+    }
+
     pub(super) fn set(&mut self, variable: &str, value: &str) {
         self.variables.push((variable.to_owned(), value.to_owned()));
     }
@@ -71,7 +80,7 @@ impl Installation {
     /// Uses the copy as the working directory, because the peer's export and deployment paths are relative.
     pub(super) fn command(&self) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_grapevine"));
-        command.current_dir(&self.dir).envs(self.variables.iter().cloned());
+        command.current_dir(&self.dir).env("XDG_CACHE_HOME", self.path("cache")).envs(self.variables.iter().cloned());
         command
     }
 

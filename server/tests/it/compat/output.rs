@@ -1,4 +1,4 @@
-//! Checks the output of release 0.2.0 that OpenAPI does not describe: `--json`, and the listeners beside the API.
+//! Checks the released output that OpenAPI does not describe: `--json`, and the listeners beside the API.
 
 use std::io::BufReader;
 use std::process::Stdio;
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::installation::{Installation, logged_address};
 use super::snapshot::{Snapshot, Surface, add};
-use super::{V0_2, elements, fields};
+use super::{Release, elements, fields};
 
 /// Lists the fields of `value` as `path.field:type`, and as `path.field` for those that may be null. IDs that serve as
 /// keys become `*`.
@@ -60,10 +60,16 @@ fn first_value(installation: &Installation, args: &str) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn json_output_keeps_its_fields() {
-    let mut installation = Installation::of(V0_2);
+    for release in Release::having("output.txt") {
+        check_json_output(release).await;
+    }
+}
+
+async fn check_json_output(release: Release) {
+    let mut installation = Installation::of(release);
     let (server, _peer) = installation.serve_and_deploy().await;
     installation.run(&format!("cluster invite --address {} --data-dir server", server.contact()));
-    let snapshot = Snapshot::of(V0_2, "output.txt");
+    let snapshot = Snapshot::of(release, "output.txt");
     let mut current = Surface::new();
     for args in snapshot.subjects() {
         add(&mut current, args, json_items("$", &first_value(&installation, args)));
@@ -73,9 +79,15 @@ async fn json_output_keeps_its_fields() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn other_listeners_keep_their_routes_and_fields() {
-    let mut installation = Installation::of(V0_2);
+    for release in Release::having("listeners.txt") {
+        check_listeners(release).await;
+    }
+}
+
+async fn check_listeners(release: Release) {
+    let mut installation = Installation::of(release);
     let (server, peer) = installation.serve_and_deploy().await;
-    let snapshot = Snapshot::of(V0_2, "listeners.txt");
+    let snapshot = Snapshot::of(release, "listeners.txt");
     let mut current = Surface::new();
     for subject in snapshot.subjects() {
         let (listener, route) = subject.split_once(' ').unwrap();

@@ -8,8 +8,8 @@ use grapevine_testbed::seaweed::{Bucket, Seaweed};
 use reqwest::Method;
 use serde_json::Value;
 
-use super::V0_2;
 use super::installation::Installation;
+use super::{Release, V0_2};
 
 fn upload_tree(bucket: &Bucket, root: &Path, dir: &Path) {
     for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
@@ -21,16 +21,22 @@ fn upload_tree(bucket: &Bucket, root: &Path, dir: &Path) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn host_keeps_its_catalogue_and_continues_it() {
-    let mut installation = Installation::unpack(V0_2, "postgres/data.tar.gz", "postgres/expected.json");
+/// Loads the dump and objects of `release` into a new database and bucket, and points its host to them.
+pub(super) fn load(release: Release) -> Installation {
+    let mut installation = Installation::unpack(release, "postgres/data.tar.gz", "postgres/expected.json");
     let database = Postgres::shared().create_database();
-    database.query(&V0_2.read("postgres/dump.sql"));
+    database.query(&release.read("postgres/dump.sql"));
     let bucket = Seaweed::shared().create_bucket();
     upload_tree(&bucket, &installation.path("bucket"), &installation.path("bucket"));
     installation.variables = bucket.variables();
     installation.set("GRAPEVINE_DATABASE_URL", &database.url());
     installation.set("GRAPEVINE_BLOB_URL", &bucket.url());
+    installation
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn host_keeps_its_catalogue_and_continues_it() {
+    let installation = load(V0_2);
     // `database.json` names the address at which the fixture was written, so this also needs the variable.
     assert!(installation.run("user list --data-dir server").contains("alice"));
 

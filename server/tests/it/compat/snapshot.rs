@@ -25,6 +25,11 @@ impl Snapshot {
         Self { name, entries }
     }
 
+    /// Returns the snapshot of each release that has one.
+    pub(super) fn all(fixture: &str) -> Vec<Self> {
+        Release::having(fixture).into_iter().map(|release| Self::of(release, fixture)).collect()
+    }
+
     pub(super) fn subjects(&self) -> Vec<&str> {
         let mut subjects: Vec<_> = self.entries.iter().map(|(subject, _)| subject.as_str()).collect();
         subjects.dedup();

@@ -10,7 +10,7 @@ use shared::wire::condition::Condition;
 use shared::wire::stream::StreamFrame;
 
 use super::snapshot::{Snapshot, Surface, add};
-use super::{RELEASES, V0_2, assert_contains, elements, fields};
+use super::{Release, assert_contains, elements, fields};
 use crate::support::app::App;
 
 /// Lists `path` and the types (`path:type`), fields (`path.field`), enum values (`path=value`) and references
@@ -61,15 +61,15 @@ async fn openapi_operations_and_schemas_remain() {
     for (name, schema) in fields(&document["components"]["schemas"]) {
         add(&mut current, name, schema_items("$", schema));
     }
-    for release in RELEASES {
-        Snapshot::of(release, "openapi.txt").assert_nothing_removed(&current);
+    for snapshot in Snapshot::all("openapi.txt") {
+        snapshot.assert_nothing_removed(&current);
     }
 }
 
 #[tokio::test]
 async fn routes_outside_openapi_remain() {
     let app = App::start().await;
-    for (method, path) in RELEASES.into_iter().flat_map(|release| Snapshot::of(release, "routes.txt").entries) {
+    for (method, path) in Snapshot::all("routes.txt").into_iter().flat_map(|snapshot| snapshot.entries) {
         let status = app.request(method.parse().unwrap(), &path).send().await.unwrap().status();
         assert!(!matches!(status.as_u16(), 404 | 405), "{method} {path}: {status}");
     }
@@ -122,14 +122,15 @@ fn problem_types_keep_their_status_codes() {
     ];
     let problems = errors.iter().map(ApiError::problem);
     let current: Surface = problems.map(|problem| (problem.kind, problem.status.to_string())).collect();
-    for release in RELEASES {
-        Snapshot::of(release, "problems.txt").assert_nothing_removed(&current);
+    for snapshot in Snapshot::all("problems.txt") {
+        snapshot.assert_nothing_removed(&current);
     }
 }
 
 #[test]
 fn condition_codes_remain() {
-    for code in RELEASES.map(|release| release.read("conditions.txt")).concat().lines() {
+    let lists = Release::having("conditions.txt").into_iter().map(|release| release.read("conditions.txt"));
+    for code in lists.collect::<String>().lines() {
         let condition: Condition = serde_json::from_value(Value::from(code)).unwrap();
         assert_eq!(serde_json::to_value(condition).unwrap(), code);
     }
@@ -137,7 +138,7 @@ fn condition_codes_remain() {
 
 #[test]
 fn stream_frames_round_trip_without_losing_fields() {
-    for release in RELEASES {
+    for release in Release::having("stream.jsonl") {
         for (number, line) in (1..).zip(release.read("stream.jsonl").lines()) {
             let location = format!("{}/stream.jsonl:{number}", release.0);
             let frame: StreamFrame = serde_json::from_str(line).expect(&location);
@@ -155,5 +156,7 @@ fn metrics_keep_their_types_labels_and_commands() {
         add(&mut current, family.name, family.labels.iter().map(|label| format!("{{{label}}}")));
         add(&mut current, family.name, family.commands.iter().map(|command| format!("@{command}")));
     }
-    Snapshot::of(V0_2, "metrics.txt").assert_nothing_removed(&current);
+    for snapshot in Snapshot::all("metrics.txt") {
+        snapshot.assert_nothing_removed(&current);
+    }
 }

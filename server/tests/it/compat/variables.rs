@@ -1,17 +1,18 @@
-//! Checks that the variables which release 0.2.0 reads without a flag still take effect.
+//! Checks that the variables which a release reads without a flag still take effect.
 
 use std::os::unix::net::UnixDatagram;
 use std::process::{Command, Stdio};
 
 use grapevine_base::log_lines::READY;
+use grapevine_testbed::ports::free_ports;
 use grapevine_testbed::postgres::{PASSWORD, Postgres};
 use grapevine_testbed::process::Process;
 use grapevine_testbed::wait::TIMEOUT;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
-use super::V0_2;
 use super::installation::logged_address;
 use super::snapshot::Snapshot;
+use super::{V0_2, V0_3};
 
 const GRAPEVINE: &str = env!("CARGO_BIN_EXE_grapevine");
 /// Makes any command log a warning.
@@ -65,10 +66,46 @@ fn ssl_cert_file_is_read() -> bool {
     shell(&list, &[("SSL_CERT_FILE", certificate.to_str().unwrap())]).trim() == "[]"
 }
 
+/// Returns whether a client that cannot reach its server tries the proxy in `variable`. Both ports are closed.
+fn tries_proxy(variable: &str, others: &[(&str, &str)]) -> bool {
+    let [server, proxy] = free_ports().map(|port| format!("127.0.0.1:{port}"));
+    let list = format!(r#""$BINARY" ls --user alice --retry-for 0 --url https://{server}"#);
+    let message = shell(&list, &[&[(variable, &*format!("http://{proxy}"))], others].concat());
+    assert!(message.contains(&server), "{message}");
+    message.contains(&proxy)
+}
+
+/// Returns whether a server tries to read the file in `variable` when the other variables of libpq name valid files.
+fn database_tls_file_is_read(variable: &str) -> bool {
+    let dir = tempfile::tempdir().unwrap();
+    let certified = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    std::fs::write(dir.path().join("cert.pem"), certified.cert.pem()).unwrap();
+    std::fs::write(dir.path().join("key.pem"), certified.signing_key.serialize_pem()).unwrap();
+    let [closed] = free_ports();
+    let storage =
+        format!("--database-url 'postgres://127.0.0.1:{closed}/db?sslmode=require' --blob-url s3://bucket/prefix");
+    let serve = format!(r#"cd "$DIR" && "$BINARY" serve --port 0 --peer-port 0 {storage}"#);
+    let variables = [
+        ("DIR", dir.path().to_str().unwrap()),
+        ("AWS_ACCESS_KEY_ID", "key-id"),
+        ("AWS_SECRET_ACCESS_KEY", "secret"),
+        ("AWS_ENDPOINT_URL", &format!("http://127.0.0.1:{closed}")),
+        ("PGSSLROOTCERT", "cert.pem"),
+        ("PGSSLCERT", "cert.pem"),
+        ("PGSSLKEY", "key.pem"),
+        (variable, "absent.pem"),
+    ];
+    shell(&serve, &variables).contains("absent.pem")
+}
+
 #[test]
 fn process_variables_take_effect() {
-    for variable in Snapshot::of(V0_2, "variables.txt").items("process") {
+    let snapshots = Snapshot::all("variables.txt");
+    for variable in snapshots.iter().flat_map(|snapshot| snapshot.items("process")) {
         let is_read = match variable {
+            "HTTPS_PROXY" | "https_proxy" => tries_proxy(variable, &[]),
+            "NO_PROXY" | "no_proxy" => !tries_proxy("HTTPS_PROXY", &[(variable, "127.0.0.1")]),
+            "PGSSLCERT" | "PGSSLKEY" | "PGSSLROOTCERT" => database_tls_file_is_read(variable),
             "NOTIFY_SOCKET" => notify_socket_is_read(),
             "NO_COLOR" => no_color_is_read(),
             "RUST_LOG" => rust_log_is_read(),
@@ -80,18 +117,17 @@ fn process_variables_take_effect() {
     }
 }
 
-/// A server that reaches its database sends a request to a stand-in for S3. The test of the database dump shows that a
-/// real store accepts the signature.
-#[tokio::test]
-async fn storage_variables_take_effect() {
+/// Starts a server with the variables `names`, and returns the head of its first request to a stand-in, which is both
+/// its S3 store and its proxy.
+async fn first_storage_request(names: &[&str]) -> String {
     let store = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = format!("http://{}", store.local_addr().unwrap());
     let database = Postgres::shared().create_database().url().replace(&format!(":{PASSWORD}"), "");
-    let snapshot = Snapshot::of(V0_2, "variables.txt");
-    let variables = snapshot.items("storage").into_iter().map(|variable| {
+    let variables = names.iter().map(|&variable| {
         let value = match variable {
             "AWS_ACCESS_KEY_ID" => "key-id",
-            "AWS_ENDPOINT_URL" => &endpoint,
+            "AWS_ENDPOINT_URL" | "AWS_PROXY_URL" => &endpoint,
+            "AWS_PROXY_EXCLUDES" => "127.0.0.1",
             "AWS_REGION" => "some-region",
             "AWS_SECRET_ACCESS_KEY" => "secret",
             "AWS_SESSION_TOKEN" => "session",
@@ -114,8 +150,21 @@ async fn storage_variables_take_effect() {
         }
         head.join("\n")
     };
-    let head = tokio::time::timeout(TIMEOUT, read_head).await.unwrap();
-    for expected in ["Credential=key-id/", "/some-region/s3/", "x-amz-security-token: session"] {
+    tokio::time::timeout(TIMEOUT, read_head).await.unwrap()
+}
+
+/// The test of the database dump shows that a real store accepts the signature.
+#[tokio::test]
+async fn storage_variables_take_effect() {
+    let snapshots = [V0_2, V0_3].map(|release| Snapshot::of(release, "variables.txt"));
+    let mut names: Vec<_> = snapshots.iter().flat_map(|snapshot| snapshot.items("storage")).collect();
+    let head = first_storage_request(&names).await;
+    for expected in [" /bucket", "Credential=key-id/", "/some-region/s3/", "x-amz-security-token: session"] {
         assert!(head.contains(expected), "{expected} is missing from {head}");
     }
+
+    // A request to a proxy names the whole URL.
+    names.retain(|name| *name != "AWS_PROXY_EXCLUDES");
+    let head = first_storage_request(&names).await;
+    assert!(head.lines().next().unwrap().contains(" http://127.0.0.1:"), "{head}");
 }

@@ -1,0 +1,103 @@
+//! Upgrades a server and a peer of release 0.3.0 during a paused rollout: from their data directories, from a backup and
+//! from a PostgreSQL dump. The peer runs the candidate, has a shared path and reads a confidential name.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+
+use grapevine_testbed::process::Process;
+use reqwest::Method;
+
+use super::data_dirs::restore_backup;
+use super::installation::{Installation, Server};
+use super::snapshot::Snapshot;
+use super::{V0_3, postgres};
+
+/// Returns the path and inode of each live release.
+fn live_releases(installation: &Installation) -> [(PathBuf, u64); 3] {
+    let links = ["srv/site", "srv/app.conf", "srv/password"].map(|link| installation.path(link));
+    links.map(|link| (fs::read_link(&link).unwrap(), fs::metadata(link).unwrap().ino()))
+}
+
+/// Starts the server and the peer, and checks that everything is as the release left it.
+async fn open(installation: &mut Installation) -> (Server, Process) {
+    let before = live_releases(installation);
+    // The peer starts at once, because the server aborts a rollout if a machine on the candidate stays silent.
+    let (server, peer) = installation.serve_and_deploy().await;
+    installation.assert_served_whole(&server).await;
+    assert_eq!(server.get("scoped", &installation.file_route("site")).await.status(), 200);
+    assert!(server.get("scoped", &installation.file_route("password")).await.status().is_client_error());
+    assert_eq!(live_releases(installation), before);
+    (server, peer)
+}
+
+/// Checks that the rollout ends with a promotion, and that the peer has run no command since it started.
+async fn resume(installation: &Installation, server: &Server) {
+    let before = live_releases(installation);
+    installation.run("rollout resume web/site");
+    for name in ["web/site", "app.conf", "db/password"] {
+        installation.run(&format!("status alice/{name} --wait 1m"));
+    }
+    let stages = server.json("alice", &format!("{}/stages", installation.file_route("site"))).await;
+    assert_eq!(stages["state"], "promoted", "{stages}");
+    assert_eq!(installation.read("hooks.log"), "");
+    assert_eq!(live_releases(installation), before);
+    assert_eq!(installation.read("srv/site/index.html"), "version 3\n");
+    assert_eq!(installation.read("srv/site/uploads/photo.txt"), "written by the service\n");
+    assert_eq!(installation.read("srv/password"), "correct horse\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_directories_open_whole_and_take_further_versions() {
+    let mut installation = Installation::of(V0_3);
+    let (server, _peer) = open(&mut installation).await;
+    resume(&installation, &server).await;
+
+    // The shared path outlives the releases.
+    installation.run("rollback web/site --to 1 --wait 1m");
+    assert_eq!(installation.hooks(), ["check web/site 4", "reload web/site 4"]);
+    assert_eq!(installation.read("srv/site/index.html"), "version 1\n");
+    assert_eq!(installation.read("srv/site/uploads/photo.txt"), "written by the service\n");
+
+    // The name keeps its readers, which exclude the server's local peer.
+    let push = server.request("alice", Method::PUT, "/names/db/password").body("battery staple\n");
+    assert_eq!(push.send().await.unwrap().status(), 200);
+    installation.run("status alice/db/password --wait 1m");
+    assert_eq!(installation.read("srv/password"), "battery staple\n");
+    let blob = format!("contents/{}", blake3::hash(b"battery staple\n"));
+    assert!(installation.path("peer").join(&blob).exists());
+    assert!(!installation.path("server/peers/1").join(&blob).exists());
+
+    // A layered blob is the base of the next one.
+    let model = installation.read("export/alice/model.bin").replace("version 2", "version 3");
+    fs::write(installation.path("model.bin"), &model).unwrap();
+    installation.run("push model.bin --wait 1m");
+    assert!(installation.read("export/alice/model.bin") == model, "the export differs from the pushed file");
+    let layers = format!("contents/{}.layers", blake3::hash(model.as_bytes()));
+    for data_dir in ["server", "peer"] {
+        assert!(installation.path(data_dir).join(&layers).exists(), "the {data_dir} stores the version whole");
+    }
+
+    assert_eq!(Snapshot::of(V0_3, "variables.txt").items("client"), ["XDG_CACHE_HOME"]);
+    assert!(installation.path("cache/grapevine").exists(), "XDG_CACHE_HOME has no effect");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_opens_whole() {
+    let mut installation = Installation::of(V0_3);
+    fs::remove_dir_all(installation.path("server")).unwrap();
+    installation.add(V0_3, "backup.tar.gz");
+    restore_backup(&installation);
+    let (server, _peer) = open(&mut installation).await;
+    // A restored server refuses writes until every machine has reported, and `web-2` does not return.
+    let recovery = server.request("admin", Method::POST, "/recover").send().await.unwrap();
+    assert!(recovery.status().is_success(), "{recovery:?}");
+    resume(&installation, &server).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn database_dump_opens_whole() {
+    let mut installation = postgres::load(V0_3);
+    let (server, _peer) = open(&mut installation).await;
+    resume(&installation, &server).await;
+}
