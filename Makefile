@@ -49,7 +49,7 @@ test: ## install the test servers and Chromium if missing, and run all tests, or
 test-package: ## test the packages under systemd, and the container image's contents (needs root and Debian; takes BINARY too)
 	@scripts/test-package.sh $(if $(BINARY),--binary "$(BINARY)")
 
-compat: ## run releases 0.1.0 and 0.2.0 with this checkout in mixed overlays
+compat: ## run releases 0.1.0, 0.2.0 and 0.3.0 with this checkout in mixed overlays
 	@scripts/compat.sh
 
 fuzz: ## fuzz the parsers and the protocol core: make fuzz SECONDS=600 (per target, default 60)

@@ -6,12 +6,14 @@
 #
 #   GRAPEVINE_COMPAT_BINARY_0_1_0  use this binary instead of building release 0.1.0; formerly GRAPEVINE_COMPAT_BINARY
 #   GRAPEVINE_COMPAT_BINARY_0_2_0  use this binary instead of building release 0.2.0
+#   GRAPEVINE_COMPAT_BINARY_0_3_0  use this binary instead of building release 0.3.0
 #   GRAPEVINE_COMPAT_NEW_BINARY    use this binary instead of building the working tree
 set -euo pipefail
-declare -A COMMITS=([0.1.0]=69d4f65 [0.2.0]=6dc944c)
+declare -A COMMITS=([0.1.0]=69d4f65 [0.2.0]=6dc944c [0.3.0]=bfbb146)
 declare -A BINARIES=(
     [0.1.0]=${GRAPEVINE_COMPAT_BINARY_0_1_0:-${GRAPEVINE_COMPAT_BINARY:-}}
     [0.2.0]=${GRAPEVINE_COMPAT_BINARY_0_2_0:-}
+    [0.3.0]=${GRAPEVINE_COMPAT_BINARY_0_3_0:-}
     [new]=${GRAPEVINE_COMPAT_NEW_BINARY:-}
 )
 for name in "${!BINARIES[@]}"; do BINARIES[$name]=${BINARIES[$name]:+$(realpath "${BINARIES[$name]}")}; done
@@ -23,6 +25,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/compat/legacy.sh
 . scripts/compat/deployments.sh
 . scripts/compat/stages.sh
+. scripts/compat/rollouts.sh
 . scripts/compat/confidential.sh
 . scripts/compat/zones.sh
 
@@ -64,12 +67,21 @@ run_scenarios() {
         publish_and_deploy old "$OLD" "$NEW"
         upgrade_with_deployment
     fi
-    staged_rollout
-    confidential_name
+    if has_policies; then
+        mixed_rollouts new "$NEW" "$OLD"
+        mixed_rollouts old "$OLD" "$NEW"
+        upgrade_during_rollout resume server first
+        upgrade_during_rollout abort first server
+        confidential_name new "$NEW" "$OLD"
+        confidential_name old "$OLD" "$NEW"
+    else
+        staged_rollout
+        confidential_name new "$NEW" "$NEW"
+    fi
     zoned_fleet
 }
 
-if [ $# = 0 ]; then set -- 0.1.0 0.2.0; fi
+if [ $# = 0 ]; then set -- 0.1.0 0.2.0 0.3.0; fi
 for tool in curl jq epmd "$RABBITMQ"; do
     have "$tool" || die "$tool is missing; run 'apt-get install curl jq rabbitmq-server'"
 done

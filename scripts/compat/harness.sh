@@ -70,10 +70,10 @@ start_rabbitmq() {
     AMQP_URL=amqp://guest:guest@127.0.0.1:$port/%2f
 }
 
-# enrol BINARY DIRECTORY ROLE: joins the server's cluster.
+# enrol BINARY DIRECTORY ROLE [INVITATION_FLAG...]: joins the server's cluster.
 enrol() {
     local invitation
-    invitation=$("$SERVER" cluster invite --data-dir server --role "$3" --address "$ENTRY" 2>>cluster.log |
+    invitation=$("$SERVER" cluster invite --data-dir server --role "$3" --address "$ENTRY" "${@:4}" 2>>cluster.log |
         grep -oP '^grapevine cluster join \K\S+')
     "$1" cluster join "$invitation" --data-dir "$2" >>cluster.log
 }
@@ -84,13 +84,14 @@ begin() {
     cd "$WORK/$RELEASE/$1" || exit
     BROKER=(--amqp-url "$AMQP_URL" --queue "compat.$RELEASE.$1")
     ENTRY=127.0.0.1:0
+    URL=http://127.0.0.1:0
 }
 
-# start_server BINARY: a restarted server keeps its peer address.
+# start_server BINARY: a restarted server keeps its addresses.
 start_server() {
     SERVER=$1
-    start server "$SERVER" serve --port 0 --peer-port "${ENTRY#*:}" --peers 1 --data-dir server --no-bridge \
-        "${BROKER[@]}"
+    start server "$SERVER" serve --port "${URL##*:}" --peer-port "${ENTRY#*:}" --peers 1 --data-dir server \
+        --no-bridge "${BROKER[@]}"
     eventually logged server 'Grapevine is ready'
     URL=$(grep -m1 -oP 'Grapevine is ready: open \Khttp://[0-9.:]+' server.log)
     ENTRY=$(address server)

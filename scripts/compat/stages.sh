@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# A staged rollout of the file "site" on a new server. The new peer "first" tries each candidate. The old peer "second"
-# exports the file and, since 0.2.0, deploys it; it must take nothing but promoted versions.
+# A staged rollout of the file "site" beside a release that has no policies. The new peer "first" tries each candidate.
+# The old peer "second" exports the file and, in 0.2.0, deploys it; it must take nothing but promoted versions.
 
 # Logs the content of each release that the peer checks or activates to PEER.hooks.
 configure_staged_deployment() {
