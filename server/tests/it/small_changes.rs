@@ -19,7 +19,7 @@ use grapevine_tree::pack::Source;
 use reqwest::Method;
 use sha2::{Digest as _, Sha256};
 use shared::format::bytes;
-use shared::wire::delta_upload::{Extended, MEDIA_TYPE, Record};
+use shared::wire::delta_upload::{DeltaRecord, MEDIA_TYPE};
 use shared::wire::fleet::MachineState;
 
 use crate::content::random_bytes;
@@ -257,16 +257,16 @@ async fn text_is_uploaded_compressed_and_decompression_is_bounded() {
     assert!(fleet.get_response("/names/log").await.text().await.unwrap() == text);
 
     let too_large = zstd::bulk::compress(&vec![0; (1 << 20) + 1], 1).unwrap();
-    let literal = Extended::Basic(Record::Literal(b"text"));
+    let literal = DeltaRecord::Literal(b"text");
     for (record, reason) in [
-        (Extended::Compressed(too_large), "at most 1048576 bytes"),
-        (Extended::Compressed(b"not zstd".to_vec()), "must be zstd data"),
-        (Extended::Compressed(vec![0; (1 << 20) + 1]), "must have 1 to 1048576"),
+        (DeltaRecord::Compressed(too_large), "at most 1048576 bytes"),
+        (DeltaRecord::Compressed(b"not zstd".to_vec()), "must be zstd data"),
+        (DeltaRecord::Compressed(vec![0; (1 << 20) + 1]), "must have 1 to 1048576"),
         (literal, "the hash in the end record"),
     ] {
         let mut body = Vec::new();
         record.encode(&mut body);
-        Extended::EndOfChunks([0; 32]).encode(&mut body);
+        DeltaRecord::EndOfChunks([0; 32]).encode(&mut body);
         let request = fleet.request(Method::PUT, "/names/other").header("content-type", MEDIA_TYPE).body(body);
         let response = request.send().await.unwrap();
         assert_eq!(response.status(), 400);

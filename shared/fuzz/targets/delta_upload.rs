@@ -2,10 +2,10 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use shared::wire::delta_upload::{Decoder, Extended, Malformed, Record};
+use shared::wire::delta_upload::{Decoder, Malformed, DeltaRecord};
 
 /// The literal data, and every other record with its position in that data.
-type Decoded<'a> = (Vec<u8>, Vec<(usize, Extended<'a>)>);
+type Decoded<'a> = (Vec<u8>, Vec<(usize, DeltaRecord<'a>)>);
 
 fuzz_target!(|input: &[u8]| {
     let Some((piece, body)) = input.split_first() else { return };
@@ -17,9 +17,9 @@ fn decode(body: &[u8], piece: usize) -> Result<Decoded<'_>, Malformed> {
     let mut data = Vec::new();
     let mut others = Vec::new();
     for mut piece in body.chunks(piece) {
-        while let Some(record) = decoder.next_extended(&mut piece)? {
+        while let Some(record) = decoder.decode(&mut piece)? {
             match record {
-                Extended::Basic(Record::Literal(part)) => data.extend_from_slice(part),
+                DeltaRecord::Literal(part) => data.extend_from_slice(part),
                 other => others.push((data.len(), other)),
             }
         }

@@ -11,30 +11,37 @@ const END: u8 = 0;
 const SIZE: u8 = 1;
 const LITERAL: u8 = 2;
 const KNOWN: u8 = 3;
-const COMPRESSED: u8 = 4;
-const END_OF_CHUNKS: u8 = 5;
-const MANIFEST: u8 = 6;
+pub(crate) const COMPRESSED: u8 = 4;
+pub(crate) const END_OF_CHUNKS: u8 = 5;
+pub(crate) const MANIFEST: u8 = 6;
 
-/// The header with which a server's list of chunks says that it accepts [`Extended`] records. Internal.
+/// The header with which a server's list of chunks says that it accepts compressed literals and
+/// [`DeltaRecord::EndOfChunks`]. Internal.
 #[doc(hidden)]
 pub const EXTENDED_HEADER: &str = "x-delta-extended";
-/// The header with which that list says that machines would prefetch an upload that has an [`Extended::Manifest`].
+/// The header with which that list says that machines would prefetch an upload that has a [`DeltaRecord::Manifest`].
 /// Internal.
 #[doc(hidden)]
 pub const PREFETCH_HEADER: &str = "x-delta-prefetch";
-/// Maximum size of an [`Extended::Manifest`]: more than 200,000 chunks. Internal.
+/// Maximum size of a [`DeltaRecord::Manifest`]: more than 200,000 chunks. Internal.
 #[doc(hidden)]
 pub const MAX_MANIFEST_BYTES: usize = 8 << 20;
 /// Maximum size of a compressed literal, both before and after decompression. Internal.
 #[doc(hidden)]
 pub const MAX_COMPRESSED_BYTES: usize = 1 << 20;
 
-/// A record, including those that servers up to release 0.2.0 reject. Internal.
-#[doc(hidden)]
+/// One record of a delta upload. Servers up to release 0.2.0 accept only the first four.
+#[doc(hidden)] // internal
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Extended<'a> {
-    Basic(Record<'a>),
+pub enum DeltaRecord<'a> {
+    /// Announces the content's size, so that the server can refuse it early.
+    Size(u64),
+    /// The next bytes of the content. A decoder may return one record in several parts.
+    Literal(&'a [u8]),
+    /// The next bytes are the chunk with this hash.
+    Known(ChunkHash),
+    /// The content is complete and has this hash.
+    End(ContentHash),
     /// The next bytes of the content, as a zstd frame.
     Compressed(Vec<u8>),
     /// The content is complete, and its chunks have this [`chunks_digest`]. Unlike the content's hash, that can be
@@ -65,24 +72,6 @@ pub fn chunks_digest(chunks: impl IntoIterator<Item = ChunkHash>) -> [u8; 32] {
     hasher.finalize().into()
 }
 
-/// One record of a delta upload.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Record<'a> {
-    /// Announces the content's size, so that the server can refuse it early.
-    Size(u64),
-    /// The next bytes of the content. A decoder may return one record in several parts.
-    Literal(&'a [u8]),
-    /// The next bytes are the chunk with this hash.
-    Known(ChunkHash),
-    /// The content is complete and has this hash.
-    End(ContentHash),
-}
-
-/// A record begins with an undefined tag.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a delta record begins with the byte {0}, but the tags are 0 to 3")]
-pub struct UnknownRecord(pub u8);
-
 /// Decodes records from input that arrives in arbitrary pieces.
 #[derive(Debug, Default)]
 pub struct Decoder {
@@ -93,72 +82,49 @@ pub struct Decoder {
     buffered: Option<(u8, usize, Vec<u8>)>,
 }
 
-impl Record<'_> {
+impl DeltaRecord<'_> {
     /// Appends the encoded record to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Size(bytes) => out.extend([SIZE].into_iter().chain(bytes.to_be_bytes())),
-            Self::Literal(data) => {
-                out.extend([LITERAL].into_iter().chain((data.len() as u64).to_be_bytes()));
-                out.extend_from_slice(data);
-            }
+            Self::Literal(data) => encode_data(LITERAL, data, out),
             Self::Known(hash) => out.extend([KNOWN].into_iter().chain(hash.0)),
             Self::End(hash) => out.extend([END].into_iter().chain(hash.0)),
+            Self::Compressed(data) => encode_data(COMPRESSED, data, out),
+            Self::EndOfChunks(digest) => out.extend([END_OF_CHUNKS].into_iter().chain(*digest)),
+            Self::Manifest(data) => encode_data(MANIFEST, data, out),
         }
     }
 }
 
-impl Extended<'_> {
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Basic(record) => record.encode(out),
-            Self::Compressed(data) | Self::Manifest(data) => {
-                out.push(if matches!(self, Self::Manifest(_)) { MANIFEST } else { COMPRESSED });
-                out.extend((data.len() as u64).to_be_bytes());
-                out.extend_from_slice(data);
-            }
-            Self::EndOfChunks(digest) => out.extend([END_OF_CHUNKS].into_iter().chain(*digest)),
-        }
-    }
+fn encode_data(tag: u8, data: &[u8], out: &mut Vec<u8>) {
+    out.push(tag);
+    out.extend((data.len() as u64).to_be_bytes());
+    out.extend_from_slice(data);
 }
 
 impl Decoder {
     /// Consumes the next record from `input`. Returns `None` once `input` is used up.
     ///
     /// # Errors
-    /// Fails on an undefined tag.
-    pub fn next<'a>(&mut self, input: &mut &'a [u8]) -> Result<Option<Record<'a>>, UnknownRecord> {
-        match self.next_extended(input) {
-            Ok(None) => Ok(None),
-            Ok(Some(Extended::Basic(record))) => Ok(Some(record)),
-            Ok(Some(Extended::Compressed(_))) | Err(Malformed::Length(_)) => Err(UnknownRecord(COMPRESSED)),
-            Ok(Some(Extended::EndOfChunks(_))) => Err(UnknownRecord(END_OF_CHUNKS)),
-            Ok(Some(Extended::Manifest(_))) | Err(Malformed::ManifestLength(_)) => Err(UnknownRecord(MANIFEST)),
-            Err(Malformed::Tag(tag)) => Err(UnknownRecord(tag)),
-        }
-    }
-
-    /// Like [`Self::next`], for all records. Internal.
-    ///
-    /// # Errors
     /// Fails on an undefined tag, or a compressed literal or manifest beyond its limit.
-    #[doc(hidden)]
-    pub fn next_extended<'a>(&mut self, input: &mut &'a [u8]) -> Result<Option<Extended<'a>>, Malformed> {
+    #[doc(hidden)] // internal
+    pub fn decode<'a>(&mut self, input: &mut &'a [u8]) -> Result<Option<DeltaRecord<'a>>, Malformed> {
         while !input.is_empty() {
             if let Some((tag, len, data)) = &mut self.buffered {
                 data.extend_from_slice(input.split_off(..input.len().min(*len - data.len())).unwrap_or_default());
-                let record = if *tag == MANIFEST { Extended::Manifest } else { Extended::Compressed };
+                let record = if *tag == MANIFEST { DeltaRecord::Manifest } else { DeltaRecord::Compressed };
                 return Ok(self.buffered.take_if(|(_, len, data)| data.len() == *len).map(|(.., data)| record(data)));
             }
             if self.literal_left > 0 {
                 let data = input.split_off(..input.len().min(self.literal_left.try_into().unwrap_or(usize::MAX)));
                 self.literal_left -= data.unwrap_or_default().len() as u64;
-                return Ok(data.map(Record::Literal).map(Extended::Basic));
+                return Ok(data.map(DeltaRecord::Literal));
             }
             self.head.extend(input.split_off_first());
             let Some((&tag, field)) = self.head.split_first() else { continue };
             let record = match (tag, <[u8; 8]>::try_from(field), <[u8; 32]>::try_from(field)) {
-                (SIZE, Ok(number), _) => Some(Extended::Basic(Record::Size(u64::from_be_bytes(number)))),
+                (SIZE, Ok(number), _) => Some(DeltaRecord::Size(u64::from_be_bytes(number))),
                 (LITERAL, Ok(number), _) => {
                     self.literal_left = u64::from_be_bytes(number);
                     None
@@ -173,9 +139,9 @@ impl Decoder {
                     self.buffered = Some((tag, len.ok_or(error)?, Vec::new()));
                     None
                 }
-                (KNOWN, _, Ok(hash)) => Some(Extended::Basic(Record::Known(ChunkHash(hash)))),
-                (END, _, Ok(hash)) => Some(Extended::Basic(Record::End(ContentHash(hash)))),
-                (END_OF_CHUNKS, _, Ok(digest)) => Some(Extended::EndOfChunks(digest)),
+                (KNOWN, _, Ok(hash)) => Some(DeltaRecord::Known(ChunkHash(hash))),
+                (END, _, Ok(hash)) => Some(DeltaRecord::End(ContentHash(hash))),
+                (END_OF_CHUNKS, _, Ok(digest)) => Some(DeltaRecord::EndOfChunks(digest)),
                 (END..=MANIFEST, ..) => continue,
                 _ => return Err(Malformed::Tag(tag)),
             };
@@ -188,6 +154,9 @@ impl Decoder {
     }
 }
 
+#[doc(hidden)]
+pub use crate::released::delta_upload::*;
+
 #[cfg(test)]
 mod tests {
     use proptest::collection::vec;
@@ -197,14 +166,14 @@ mod tests {
     use super::*;
 
     /// The literal data, and every other record with its position in that data.
-    type Decoded<'a> = (Vec<u8>, Vec<(usize, Record<'a>)>);
+    type Decoded<'a> = (Vec<u8>, Vec<(usize, DeltaRecord<'a>)>);
 
-    fn decode(bytes: &[u8], piece: usize) -> Result<Decoded<'_>, UnknownRecord> {
+    fn decode(bytes: &[u8], piece: usize) -> Result<Decoded<'_>, Malformed> {
         let (mut decoder, mut data, mut others) = (Decoder::default(), Vec::new(), Vec::new());
         for mut piece in bytes.chunks(piece) {
-            while let Some(record) = decoder.next(&mut piece)? {
+            while let Some(record) = decoder.decode(&mut piece)? {
                 match record {
-                    Record::Literal(part) => data.extend_from_slice(part),
+                    DeltaRecord::Literal(part) => data.extend_from_slice(part),
                     other => others.push((data.len(), other)),
                 }
             }
@@ -214,15 +183,23 @@ mod tests {
 
     #[test]
     fn records_round_trip() {
-        let (size, known, end) =
-            (Record::Size(7), Record::Known(ChunkHash([3; 32])), Record::End(ContentHash([4; 32])));
+        let size = DeltaRecord::Size(7);
+        let known = DeltaRecord::Known(ChunkHash([3; 32]));
+        let end = DeltaRecord::End(ContentHash([4; 32]));
         let mut bytes = Vec::new();
-        for record in [size, Record::Literal(b"grape"), known, Record::Literal(b""), Record::Literal(b"vine"), end] {
+        for record in [
+            &size,
+            &DeltaRecord::Literal(b"grape"),
+            &known,
+            &DeltaRecord::Literal(b""),
+            &DeltaRecord::Literal(b"vine"),
+            &end,
+        ] {
             record.encode(&mut bytes);
         }
         assert!(bytes.starts_with(b"\x01\0\0\0\0\0\0\0\x07\x02\0\0\0\0\0\0\0\x05grape\x03\x03"));
         assert_eq!(decode(&bytes, 3), Ok((b"grapevine".to_vec(), vec![(0, size), (5, known), (9, end)])));
-        assert_eq!(decode(&[9], 1), Err(UnknownRecord(9)));
+        assert_eq!(decode(&[9], 1), Err(Malformed::Tag(9)));
     }
 
     proptest! {

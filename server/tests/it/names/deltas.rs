@@ -10,7 +10,7 @@ use grapevine_testbed::proxy::{Interruption, Proxy};
 use grapevine_testbed::wait::eventually;
 use reqwest::Method;
 use shared::ids::{ChunkHash, ContentHash};
-use shared::wire::delta_upload::{MEDIA_TYPE, Record};
+use shared::wire::delta_upload::{DeltaRecord, MEDIA_TYPE};
 
 use crate::content::random_bytes;
 
@@ -71,11 +71,12 @@ async fn invalid_delta_publishes_nothing() {
     let hash = *blake3::hash(b"secret").as_bytes();
     // Another name's chunk is as unknown as any other.
     fleet.upload("other", b"secret").await;
-    let (text, end) = (Record::Literal(b"secret"), Record::End(ContentHash(hash)));
+    let text = &DeltaRecord::Literal(b"secret");
+    let end = &DeltaRecord::End(ContentHash(hash));
     for (records, trailer, status) in [
-        (vec![Record::Known(ChunkHash(hash)), end], &[][..], 409),
-        (vec![Record::Size(2 << 20), text, end], &[], 413),
-        (vec![text, Record::Size(6), end], &[], 400),
+        (vec![&DeltaRecord::Known(ChunkHash(hash)), end], &[][..], 409),
+        (vec![&DeltaRecord::Size(2 << 20), text, end], &[], 413),
+        (vec![text, &DeltaRecord::Size(6), end], &[], 400),
         (vec![text, text, end], &[], 400),
         (vec![text, end, text], &[], 400),
         (vec![text], &[9], 400),
@@ -99,11 +100,11 @@ async fn tiny_records_cost_little_memory_and_few_system_calls() {
     let fleet = Fleet::open(0, &[]);
     let server = fleet.server.process();
     let content = vec![b'x'; RECORDS];
-    let put = async |name: String, record: Record<'_>| {
+    let put = async |name: String, record: DeltaRecord<'_>| {
         let mut body = Vec::new();
         record.encode(&mut body);
         body = body.repeat(RECORDS);
-        Record::End(ContentHash(*blake3::hash(&content).as_bytes())).encode(&mut body);
+        DeltaRecord::End(ContentHash(*blake3::hash(&content).as_bytes())).encode(&mut body);
         let request = fleet.request(Method::PUT, &format!("/names/{name}")).header("content-type", MEDIA_TYPE);
         request.body(body).send().await.unwrap().error_for_status().unwrap();
     };
@@ -111,8 +112,8 @@ async fn tiny_records_cost_little_memory_and_few_system_calls() {
     let memory_before = server.peak_memory_kib();
     let calls_before = server.io_calls();
 
-    join_all((0..4).map(|number| put(format!("literals-{number}"), Record::Literal(b"x")))).await;
-    put("app".to_owned(), Record::Known(ChunkHash(*blake3::hash(b"x").as_bytes()))).await;
+    join_all((0..4).map(|number| put(format!("literals-{number}"), DeltaRecord::Literal(b"x")))).await;
+    put("app".to_owned(), DeltaRecord::Known(ChunkHash(*blake3::hash(b"x").as_bytes()))).await;
 
     let growth_kib = server.peak_memory_kib() - memory_before;
     assert!(growth_kib < 24 << 10, "the peak grew by {growth_kib} KiB");

@@ -9,7 +9,7 @@ use grapevine_testbed::wait::wait_for;
 use reqwest::Method;
 use shared::content::scanner::Scanner;
 use shared::ids::ContentHash;
-use shared::wire::delta_upload::{Extended, MEDIA_TYPE, Record};
+use shared::wire::delta_upload::{DeltaRecord, MEDIA_TYPE};
 use tokio::sync::mpsc;
 
 use crate::content::random_bytes;
@@ -133,13 +133,13 @@ async fn manifest_with_a_false_hash_never_becomes_a_blob() {
     let mut scanner = Scanner::default();
     scanner.push(&forged).unwrap();
     let mut head = Vec::new();
-    Extended::Manifest(scanner.finish(ContentHash(blake3::hash(&honest).into())).unwrap().bytes).encode(&mut head);
-    Record::Literal(&forged).encode(&mut head);
+    DeltaRecord::Manifest(scanner.finish(ContentHash(blake3::hash(&honest).into())).unwrap().bytes).encode(&mut head);
+    DeltaRecord::Literal(&forged).encode(&mut head);
     // The server writes what it has buffered only when more arrives.
     let padding = vec![1; 1 << 20];
-    Record::Literal(&padding).encode(&mut head);
+    DeltaRecord::Literal(&padding).encode(&mut head);
     let mut end = Vec::new();
-    Record::End(ContentHash(blake3::hash(&[forged, padding].concat()).into())).encode(&mut end);
+    DeltaRecord::End(ContentHash(blake3::hash(&[forged, padding].concat()).into())).encode(&mut end);
 
     let (parts, mut queue) = mpsc::channel::<Vec<u8>>(1);
     let body =
@@ -164,9 +164,10 @@ async fn misplaced_or_malformed_manifest_is_refused() {
     let hash = ContentHash(blake3::hash(b"text").into());
     let mut scanner = Scanner::default();
     scanner.push(b"text").unwrap();
-    let manifest = Extended::Manifest(scanner.finish(hash).unwrap().bytes);
-    let [text, end] = [Record::Literal(b"text"), Record::End(hash)].map(Extended::Basic);
-    let malformed = Extended::Manifest(vec![0; 9]);
+    let manifest = DeltaRecord::Manifest(scanner.finish(hash).unwrap().bytes);
+    let text = DeltaRecord::Literal(b"text");
+    let end = DeltaRecord::End(hash);
+    let malformed = DeltaRecord::Manifest(vec![0; 9]);
     for (records, status) in [
         (vec![&malformed, &text, &end], 400),
         (vec![&text, &manifest, &end], 400),

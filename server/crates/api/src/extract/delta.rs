@@ -11,7 +11,7 @@ use grapevine_storage::store::readers::Readers;
 use shared::content::manifest::Manifest;
 use shared::content::sharing::chunks;
 use shared::ids::{ContentHash, ManifestHash};
-use shared::wire::delta_upload::{Decoder, Extended, MAX_COMPRESSED_BYTES, Record, chunks_digest};
+use shared::wire::delta_upload::{Decoder, DeltaRecord, MAX_COMPRESSED_BYTES, chunks_digest};
 use shared::wire::manifest::Root;
 use tokio::task::spawn_blocking;
 
@@ -113,7 +113,7 @@ impl Assembly<'_> {
             digests.update(&piece);
             let mut rest = &piece[..];
             let before = self.blob.received_bytes();
-            while let Some(record) = decoder.next_extended(&mut rest).map_err(|error| bad_request(&error))? {
+            while let Some(record) = decoder.decode(&mut rest).map_err(|error| bad_request(&error))? {
                 self.apply(record, &piece).await?;
             }
             // The minimum rate applies to the content, of which a delta sends little.
@@ -123,28 +123,27 @@ impl Assembly<'_> {
         digests.verify().map(|()| end)
     }
 
-    async fn apply(&mut self, record: Extended<'_>, piece: &Bytes) -> Result<(), ApiError> {
+    async fn apply(&mut self, record: DeltaRecord<'_>, piece: &Bytes) -> Result<(), ApiError> {
         let is_started = std::mem::replace(&mut self.is_started, true);
         let bytes_max = self.state.config.max_upload_bytes;
         match record {
             _ if self.end.is_some() => return Err(bad_request(&"the end record must be last")),
-            Extended::Basic(Record::Size(_)) if is_started => {
+            DeltaRecord::Size(_) if is_started => {
                 return Err(bad_request(&"the size record must be first"));
             }
-            Extended::Basic(Record::Size(bytes)) if bytes > bytes_max => return Err(ApiError::TooLarge(bytes_max)),
-            Extended::Basic(Record::Size(bytes)) => {
+            DeltaRecord::Size(bytes) if bytes > bytes_max => return Err(ApiError::TooLarge(bytes_max)),
+            DeltaRecord::Size(bytes) => {
                 self.state.store.admit(bytes.saturating_sub(self.blob.base_bytes())).await?;
             }
-            Extended::Manifest(bytes) => self.announce(&bytes).await?,
-            Extended::Basic(Record::Literal(data)) => {
+            DeltaRecord::Manifest(bytes) => self.announce(&bytes).await?,
+            DeltaRecord::Literal(data) => {
                 let is_short = data.len() < MIN_SHARED_BYTES;
                 self.write(if is_short { Bytes::copy_from_slice(data) } else { piece.slice_ref(data) }).await?;
             }
-            Extended::Compressed(frame) => self.write(spawn_blocking(move || decompress(&frame)).await??).await?,
-            Extended::Basic(Record::Known(hash)) => self.blob.write_known(hash).await?,
-            Extended::Basic(Record::End(hash)) => self.end = Some(End::Hash(hash)),
-            Extended::EndOfChunks(digest) => self.end = Some(End::Chunks(digest)),
-            _ => return Err(bad_request(&"the delta has an unsupported record")),
+            DeltaRecord::Compressed(frame) => self.write(spawn_blocking(move || decompress(&frame)).await??).await?,
+            DeltaRecord::Known(hash) => self.blob.write_known(hash).await?,
+            DeltaRecord::End(hash) => self.end = Some(End::Hash(hash)),
+            DeltaRecord::EndOfChunks(digest) => self.end = Some(End::Chunks(digest)),
         }
         Ok(())
     }

@@ -30,7 +30,7 @@ const CONTENT_TIMEOUT: Duration = Duration::from_mins(10);
 pub(crate) struct KnownChunks {
     /// Sorted.
     pub(crate) hashes: Vec<[u8; 32]>,
-    /// Whether the server accepts [`delta_upload::Extended`] records.
+    /// Whether the server sent [`delta_upload::EXTENDED_HEADER`].
     pub(crate) is_extended: bool,
     /// Whether machines would download the content during its upload, given its manifest.
     pub(crate) is_prefetched: bool,

@@ -14,7 +14,7 @@ use shared::content::manifest::{ChunkLocation, Manifest};
 use shared::content::rechunker::{Piece, Rechunker, manifest_of};
 use shared::content::sharing::{self, Match, Matches};
 use shared::ids::{ChunkHash, ContentHash};
-use shared::wire::delta_upload::{Extended, MAX_COMPRESSED_BYTES, MAX_MANIFEST_BYTES, Record, chunks_digest};
+use shared::wire::delta_upload::{DeltaRecord, MAX_COMPRESSED_BYTES, MAX_MANIFEST_BYTES, chunks_digest};
 use shared::wire::listing::Listing;
 use shared::wire::manifest::Chunk;
 use shared::wire::prefetch::MIN_NEW_BYTES;
@@ -119,9 +119,9 @@ impl Delta {
     ) -> Result<Option<ContentHash>, TreeError> {
         let manifest = self.base.as_ref().filter(|_| self.is_hashed).map(|(manifest, _)| manifest);
         let mut head = Vec::new();
-        Record::Size(source.size_bytes()).encode(&mut head);
+        DeltaRecord::Size(source.size_bytes()).encode(&mut head);
         if let Some(bytes) = manifest.and_then(|manifest| self.announcement(manifest)) {
-            Extended::Manifest(bytes).encode(&mut head);
+            DeltaRecord::Manifest(bytes).encode(&mut head);
         }
         send(head, 0).map_err(TreeError::Output)?;
 
@@ -137,10 +137,11 @@ impl Delta {
         let chunks = pass.run(inspect, &mut send)?;
 
         let hash = manifest.map(Manifest::content).or(whole.map(|whole| ContentHash(whole.finalize().into())));
-        let by_chunks = || Extended::EndOfChunks(chunks_digest(chunks.iter().map(|chunk| chunk.hash)));
         let mut end = Vec::new();
-        let by_hash = hash.filter(|_| self.needs_hash).map(|hash| Extended::Basic(Record::End(hash)));
-        by_hash.unwrap_or_else(by_chunks).encode(&mut end);
+        match hash {
+            Some(hash) if self.needs_hash => DeltaRecord::End(hash).encode(&mut end),
+            _ => DeltaRecord::EndOfChunks(chunks_digest(chunks.iter().map(|chunk| chunk.hash))).encode(&mut end),
+        }
         send(end, source.size_bytes()).map_err(TreeError::Output)?;
         if let Some((cache, listing)) = &self.remembered {
             cache.save(&chunks, listing);
@@ -252,7 +253,7 @@ impl Batch {
             encoded.chunks.push(Chunk { hash, len_bytes: u32::try_from(len).unwrap_or(u32::MAX) });
             if let Some(known) = known.filter(|known| known.contains(hash)) {
                 encode_literal(part(&self.data, &literal), known.is_extended, &mut encoded.records);
-                Record::Known(hash).encode(&mut encoded.records);
+                DeltaRecord::Known(hash).encode(&mut encoded.records);
                 literal.start = data.end;
             }
             literal.end = data.end;
@@ -276,8 +277,8 @@ fn encode_literal(bytes: &[u8], may_compress: bool, out: &mut Vec<u8>) {
         let middle = bytes.len().saturating_sub(SAMPLE_BYTES) / 2;
         let pays = || bytes.get(middle..middle + SAMPLE_BYTES).is_none_or(|sample| compress(sample).is_some());
         match (may_compress && pays()).then(|| compress(bytes)).flatten() {
-            Some(frame) => Extended::Compressed(frame).encode(out),
-            None => Record::Literal(bytes).encode(out),
+            Some(frame) => DeltaRecord::Compressed(frame).encode(out),
+            None => DeltaRecord::Literal(bytes).encode(out),
         }
     }
 }
