@@ -55,6 +55,7 @@ fn is_allowed(method: &str, path: &str) -> bool {
     let is_for_admins = ["/users", "/tokens", "/recording", "/shares", "/lab"].iter().any(|it| path.starts_with(it));
     let writes = [
         "put /names/{name}",
+        "post /checks/{name}",
         "put /files/{id}",
         "post /files",
         "post /files/{id}/promote",

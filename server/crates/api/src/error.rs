@@ -95,7 +95,9 @@ pub enum ApiError {
     KeyAtWork,
     #[error("this Idempotency-Key was used for another upload; use a new one")]
     KeyReused,
-    #[error("the file created with this Idempotency-Key has been deleted; use a new key to upload it again")]
+    #[error(
+        "the request with this Idempotency-Key took effect, but its file has been deleted; use a new key to upload it again"
+    )]
     KeySpent,
     #[error("too many open connections; only /health and /ready are available, so retry later")]
     Crowded,

@@ -16,9 +16,11 @@ pub mod peer_ui;
 mod prefetch;
 mod probe;
 pub mod public_url;
+mod publishing;
 mod readiness;
+mod released;
+mod rollout_view;
 pub mod routes;
-mod staging;
 mod visibility;
 
 use std::net::IpAddr;
@@ -56,19 +58,22 @@ use crate::metrics::requests::{self, RequestMetrics};
 use crate::middleware::auth::{self, Authenticator};
 use crate::middleware::switches::{self, Switches};
 use crate::middleware::{base_path, cache, origin_check};
-use crate::monitor::{Components, Host, Monitor};
+use crate::monitor::{Components, Monitor};
 use crate::public_url::{AllowedHost, BasePath};
 use crate::routes::ui::{self, Asset};
 use crate::routes::{
-    accounts, diffs, download, entries, events, faults, files, health, history, lab, machines, names, openapi, peers,
-    promote, recover, releases, replicas, republish, rollouts, shares, signin, stages, stream, troubleshooting,
+    accounts, commits, diffs, download, entries, events, faults, files, health, history, lab, machines, names, openapi,
+    peers, policies, promote, recover, releases, replicas, republish, rollouts, shares, signin, stream,
+    troubleshooting,
 };
 
 /// Minimum size at which JSON is compressed. Smaller bodies fit in one packet anyway.
 pub(crate) const MIN_COMPRESS_BYTES: u64 = 1024;
 /// Routes whose names release 0.1.0 accepted as a base path. Under such a base path, they require the prefix.
-const UNRESERVED_ROUTES: [&str; 9] = [
+const UNRESERVED_ROUTES: [&str; 11] = [
+    "/checks/{*name}",
     "/chunks/{*name}",
+    "/commits/{key}",
     "/machines",
     "/machines/{id}",
     "/me",
@@ -176,12 +181,8 @@ impl FromRef<AppState> for MonitorState {
     }
 }
 
-/// Builds the server's router: API, API docs, sign-in page and dashboard.
-pub fn router(state: AppState, assets: &'static [Asset]) -> Router {
-    monitored_router(state, assets, &Monitor::new("serve", Host::default()))
-}
-
-/// Like [`router`], and reports the server as started to `monitor`, which an operations listener may share.
+/// Builds the server's router: API, API docs, sign-in page and dashboard. Reports the server as started to `monitor`,
+/// which an operations listener may share.
 pub fn monitored_router(state: AppState, assets: &'static [Asset], monitor: &Monitor) -> Router {
     monitor.attach(Components::Server(Box::new(state.clone())));
     monitor.set_waiting(None);
@@ -254,6 +255,8 @@ fn api() -> OpenApiRouter<AppState> {
         .routes(routes!(promote::promote))
         .routes(routes!(names::list_names))
         .routes(routes!(names::list_chunks))
+        .routes(routes!(names::check))
+        .routes(routes!(commits::outcome))
         .routes(routes!(names::publish, names::download_name, names::delete_name))
         .routes(routes!(history::trace))
         .routes(routes!(history::way))
@@ -261,9 +264,9 @@ fn api() -> OpenApiRouter<AppState> {
         .routes(routes!(rollouts::rollouts))
         .routes(routes!(releases::list))
         .routes(routes!(releases::get))
-        .routes(routes!(stages::get_policy, stages::set_policy, stages::clear_policy))
-        .routes(routes!(stages::get_stages))
-        .routes(routes!(stages::control))
+        .routes(routes!(policies::get_policy, policies::set_policy, policies::clear_policy))
+        .routes(routes!(policies::get_stages))
+        .routes(routes!(policies::control))
         .routes(routes!(machines::list))
         .routes(routes!(machines::detail, machines::forget))
         .routes(routes!(recover::recover))
@@ -311,6 +314,9 @@ fn file_id(text: &str) -> Result<FileId, ApiError> {
 fn file_cursor(after: Option<&str>) -> Result<Option<FileId>, ApiError> {
     after.map(file_id).transpose().map_err(|_not_an_id| ApiError::Invalid("`after` must be a file ID".to_owned()))
 }
+
+#[doc(hidden)]
+pub use crate::released::router::*;
 
 #[cfg(test)]
 mod tests {

@@ -10,9 +10,8 @@ use shared::hybrid_clock::Stamp;
 use shared::ids::Version;
 use shared::wire::update::FileUpdate;
 
-use crate::AppState;
 use crate::error::ApiError;
-use crate::staging::STARTUP_WINDOW;
+use crate::{AppState, publishing};
 
 /// Stands for the file of a name that has none yet.
 const NEW_FILE: &str = "upload:new";
@@ -27,7 +26,7 @@ pub(crate) async fn announce(
 ) -> Result<Option<Announcement>, ApiError> {
     let fleet = state.swarm.fleet();
     // After a restore, only the machines may know that the name is confidential.
-    fleet.wait_for_reconnection(STARTUP_WINDOW).await;
+    publishing::wait_for_machines(state).await;
     let latest = match state.store.named(name.clone()).await {
         Err(StoreError::NotFound) => None,
         found => Some(found?),

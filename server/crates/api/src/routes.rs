@@ -1,6 +1,7 @@
 //! Request handlers, one module per resource.
 
 pub mod accounts;
+pub(crate) mod commits;
 pub(crate) mod diffs;
 pub mod download;
 pub(crate) mod entries;
@@ -14,6 +15,7 @@ pub(crate) mod machines;
 pub(crate) mod names;
 pub mod openapi;
 pub mod peers;
+pub(crate) mod policies;
 pub(crate) mod promote;
 pub mod recover;
 pub(crate) mod releases;
@@ -22,7 +24,6 @@ pub mod republish;
 pub(crate) mod rollouts;
 pub mod shares;
 pub mod signin;
-pub(crate) mod stages;
 pub mod stream;
 pub(crate) mod troubleshooting;
 pub mod ui;

@@ -361,23 +361,11 @@ pub fn remove_user(at: &(impl Location + ?Sized), user: &UserId) -> Result<(), A
     })
 }
 
-/// Creates and returns a token with an optional lifetime. Only its hash is stored. Performs blocking I/O.
+/// Creates and returns a token with an optional lifetime. Only its hash is stored. With any `patterns`, the token
+/// reaches only the user's names that match one. Performs blocking I/O. Internal.
 ///
 /// # Errors
 /// Fails if the user does not exist or the file cannot be updated.
-pub fn create_token(
-    at: &(impl Location + ?Sized),
-    user: &UserId,
-    reads_only: bool,
-    lifetime: Option<Duration>,
-) -> Result<String, AccountsError> {
-    create_scoped_token(at, user, reads_only, lifetime, Vec::new())
-}
-
-/// Like [`create_token`]. With any `patterns`, the token reaches only the user's names that match one. Internal.
-///
-/// # Errors
-/// Fails like [`create_token`].
 #[doc(hidden)]
 pub fn create_scoped_token(
     at: &(impl Location + ?Sized),
@@ -450,6 +438,9 @@ fn change_file<T>(
     Ok(changed)
 }
 
+#[doc(hidden)]
+pub use crate::released::accounts::*;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -465,7 +456,8 @@ mod tests {
         assert!(registry.now().unwrap().is_none(), "a new data directory must have no accounts");
         assert!(add_user(dir.path(), &user("ann"), UserRole::Admin).unwrap());
         assert!(!add_user(dir.path(), &user("bob"), UserRole::User).unwrap());
-        let create = |name, lifetime| create_token(dir.path(), &user(name), false, lifetime).unwrap();
+        let create =
+            |name, lifetime| create_scoped_token(dir.path(), &user(name), false, lifetime, Vec::new()).unwrap();
         let (anns, bobs) = (create("ann", None), create("bob", Some(Duration::from_hours(1))));
         let name = |token: &str| registry.signed_in(token).unwrap().map(|signed_in| signed_in.user.to_string());
         assert_eq!([name(&anns), name(&bobs)], [Some("ann".to_owned()), Some("bob".to_owned())]);

@@ -14,7 +14,7 @@ pub(crate) mod objects;
 pub(crate) mod packs;
 pub mod reader;
 mod sharing;
-mod staged;
+mod temporary;
 pub(crate) mod upload;
 pub mod writer;
 

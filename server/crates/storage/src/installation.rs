@@ -25,8 +25,12 @@ pub(crate) const ID_OBJECT: &str = "installation";
 const PROBE_OBJECT: &str = "write-test";
 /// Migrations, indexed by the schema version they start from.
 const MIGRATIONS: [&str; 2] = [include_str!("installation/schema.sql"), include_str!("installation/to_2.sql")];
-/// The last table in `additions.sql`, whose existence shows that the script has run.
-const LAST_ADDITION: &str = "readers";
+/// Scripts that add tables which older hosts ignore, each with the last table that it creates. Running one again would
+/// lock tables that those hosts are using.
+const ADDITIONS: [(&str, &str); 2] = [
+    (include_str!("installation/additions.sql"), "readers"),
+    (include_str!("installation/idempotency_outcomes.sql"), "idempotency_outcomes"),
+];
 /// The oldest server with 64-bit transaction IDs and Unicode normalisation, as `server_version_num`.
 const MIN_SERVER_VERSION: i64 = 130_000;
 /// Key in `meta` that exists while `grapevine migrate` is incomplete.
@@ -208,8 +212,10 @@ fn migrate(sql: &dyn Sql) -> Result<String, SetupError> {
     sql.lock(format_args!("schema"))?;
     let contents = read_contents(sql)?;
     MIGRATIONS.iter().skip(contents.schema_version()).try_for_each(|migration| sql.script(migration))?;
-    if !has_table(sql, LAST_ADDITION)? {
-        sql.script(include_str!("installation/additions.sql"))?;
+    for (script, table) in ADDITIONS {
+        if !has_table(sql, table)? {
+            sql.script(script)?;
+        }
     }
     let id = contents.id().map_or_else(|| Uuid::new_v4().to_string(), str::to_owned);
     set_meta(sql, "schema", &MIGRATIONS.len().to_string())?;

@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use rusqlite::types::{FromSql, Type, ValueRef};
 use rusqlite::{Connection, ToSql};
+use serde::de::DeserializeOwned;
 
 use crate::sqlite::DbError;
 
@@ -110,6 +111,10 @@ impl dyn Row + '_ {
     pub(crate) fn parsed<T: FromStr<Err: Error + Send + Sync + 'static>>(&self, index: usize) -> Result<T, DbError> {
         let text = self.value(index)?.as_str().map_err(|error| column_error(index, error))?;
         text.parse().map_err(|error| column_error(index, error))
+    }
+
+    pub(crate) fn json<T: DeserializeOwned>(&self, index: usize) -> Result<T, DbError> {
+        serde_json::from_str(&self.get::<String>(index)?).map_err(|error| column_error(index, error))
     }
 
     pub(crate) fn parsed_optional<T: FromStr<Err: Error + Send + Sync + 'static>>(

@@ -12,6 +12,8 @@ pub mod bad_blobs;
 mod candidate_blob;
 mod catalogue;
 mod changes;
+#[doc(hidden)] // internal
+pub mod commit;
 mod content;
 #[doc(hidden)]
 pub mod delta;
@@ -20,7 +22,6 @@ pub mod deployments;
 mod divergence;
 pub mod error;
 pub mod host;
-mod idempotency;
 mod in_flight;
 mod inherited;
 pub mod known_chunks;
@@ -45,8 +46,6 @@ pub mod schema;
 mod search;
 mod sha256;
 mod signing;
-#[doc(hidden)]
-pub mod staging;
 pub mod startup;
 pub mod status;
 
@@ -81,7 +80,7 @@ use crate::store::host::Host;
 use crate::store::in_flight::InFlight;
 use crate::store::known_chunks::InterruptedUploads;
 use crate::store::metadata::{FileRecord, ShareRecord};
-use crate::store::multi_host::group_commit::{Creations, MAX_GROUPED_BYTES};
+use crate::store::multi_host::group_commit::Creations;
 use crate::store::precondition::Precondition;
 use crate::store::readers::PeerSeals;
 use crate::store::startup::{OpenParams, Opened};
@@ -110,14 +109,6 @@ pub struct NewContent {
     pub received: StagedBlob,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Created {
-    /// The file at its first version.
-    pub file: FileRecord,
-    /// Whether an earlier upload with the same idempotency key had already created the file.
-    pub is_repeated: bool,
-}
-
 /// An outbox event that the broker has not confirmed yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OutboxRow {
@@ -131,7 +122,7 @@ pub struct OutboxRow {
 /// Handle to the file catalogue and its blobs. Clones share state.
 #[derive(Debug, Clone)]
 pub struct Store {
-    db: Catalogue,
+    pub(crate) db: Catalogue,
     inner: Arc<StoreInner>,
 }
 
@@ -283,54 +274,11 @@ impl Store {
         self.db.read(check).await
     }
 
-    /// Creates a file, or returns the one that `owner` already created with the idempotency key `key`.
-    ///
-    /// # Errors
-    /// Fails if `key` was used for a different upload, or on a database or I/O error.
-    pub async fn create(&self, owner: UserId, mut new: NewContent, key: Option<String>) -> Result<Created, StoreError> {
-        let object = self.store_object(&mut new.received).await?;
-        if let (Some(object), Some(host), None) = (&object, &self.inner.host, &key)
-            && new.received.size_bytes <= MAX_GROUPED_BYTES
-        {
-            let file = Box::pin(self.create_in_group(host, owner, new, object)).await?;
-            return Ok(Created { file, is_repeated: false });
-        }
-        self.change(object, move |inner, connection| {
-            let created = inner.create_idempotent(connection, owner, new, key.as_deref())?;
-            if created.is_repeated {
-                return Ok(Committed::unchanged(created));
-            }
-            Ok(Committed::changed(created.clone(), ChangeKind::Uploaded, &created.file, Vec::new()))
-        })
-        .await
-    }
-
-    /// Adds a version to a file and prunes blobs beyond the retention limit.
-    ///
-    /// Retries are idempotent: if the latest version equals `new` and only its predecessor satisfies `precondition`,
-    /// the latest version is returned.
-    ///
-    /// # Errors
-    /// Fails if `user` is not the owner, if the precondition fails, or on a database or I/O error.
-    pub async fn replace(
-        &self,
-        file: FileId,
-        user: UserId,
-        precondition: Precondition,
-        mut new: NewContent,
-    ) -> Result<FileRecord, StoreError> {
-        let object = self.store_object(&mut new.received).await?;
-        self.change(object, move |inner, connection| {
-            let previous = lock_if_owner(connection, &file, &user, &Precondition::ANY)?;
-            inner.replace_if(connection, previous, &precondition, new)
-        })
-        .await
-    }
-
     /// Replaces a file with a tombstone and deletes its blobs unless other files reference them.
     ///
     /// # Errors
-    /// Fails if `user` is not the owner, if the precondition fails, or on a database error.
+    /// Fails if `user` is not the owner, if the precondition fails, if a duplicate would take over a name that has a
+    /// policy or readers, or on a database error.
     pub async fn delete(
         &self,
         file: FileId,
@@ -338,7 +286,12 @@ impl Store {
         precondition: Precondition,
     ) -> Result<FileRecord, StoreError> {
         self.change(None, move |inner, connection| {
-            inner.delete(connection, lock_if_owner(connection, &file, &user, &precondition)?)
+            let latest = lock_if_owner(connection, &file, &user, &precondition)?;
+            // The policy and the readers belong to the file, so the name would lose them.
+            if rollouts::policy(connection, &file)?.is_some() || readers::of_file(connection, &file)?.is_some() {
+                names::refuse_successors(connection, &latest)?;
+            }
+            inner.delete(connection, latest)
         })
         .await
     }
@@ -498,3 +451,6 @@ fn lock_if_owner(
     metadata::lock_file(connection, file)?;
     latest_if_owner(connection, file, user, precondition)
 }
+
+#[doc(hidden)]
+pub use crate::released::store::*;

@@ -1,6 +1,6 @@
-//! The `Idempotency-Key` header (draft-ietf-httpapi-idempotency-key-header), which makes uploads safe to retry.
+//! The `Idempotency-Key` header (draft-ietf-httpapi-idempotency-key-header), which makes publishing safe to retry.
 //!
-//! This module parses keys and tracks uploads in progress. The store records the keys of completed uploads.
+//! This module parses keys and tracks requests in progress. The store records the outcomes of completed ones.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -44,6 +44,10 @@ impl InFlightKeys {
             return Err(ApiError::KeyAtWork);
         }
         Ok(Some(KeyGuard { keys: self.clone(), entry }))
+    }
+
+    pub(crate) fn is_taken(&self, user: &UserId, key: &str) -> bool {
+        self.0.lock().contains(&(user.clone(), key.to_owned()))
     }
 }
 

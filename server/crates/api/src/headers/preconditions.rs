@@ -12,16 +12,9 @@ use shared::ids::Version;
 use crate::error::ApiError;
 use crate::etag::{Tag, Tags};
 
-/// Returns whether the client's cached copy is current, so that the response is 304.
-///
-/// # Errors
-/// Returns 412 if `If-Match` or `If-Unmodified-Since` fails.
-pub fn is_not_modified(headers: &HeaderMap, file: &FileRecord) -> Result<bool, ApiError> {
-    is_cached(headers, file, None)
-}
-
-/// Like [`is_not_modified`], for a URL that used to serve another version, stored no later than `previous_ms`. A date
-/// that could be that version's `Last-Modified` does not validate this one (section 8.8.2.2).
+/// Returns whether the client's cached copy is current, so that the response is 304, or 412 if a precondition fails. If
+/// the URL used to serve another version, stored no later than `previous_ms`, a date that could be that version's
+/// `Last-Modified` does not validate this one (section 8.8.2.2).
 pub(crate) fn is_cached(headers: &HeaderMap, file: &FileRecord, previous_ms: Option<u64>) -> Result<bool, ApiError> {
     let modified_s = (file.stored_ms / 1000).max(previous_ms.map_or(0, |ms| ms / 1000 + 1));
     check_if_match(headers, file.version, modified_s)?;
@@ -85,6 +78,9 @@ fn date(headers: &HeaderMap, name: &HeaderName) -> Option<u64> {
     Some(date.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs())
 }
 
+#[doc(hidden)]
+pub use crate::released::preconditions::*;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -132,7 +128,7 @@ mod tests {
     /// Returns the status codes of a read and a write with these headers.
     fn check(lines: &[(&'static str, &str)]) -> (u16, u16) {
         let headers = headers(lines);
-        let read = match is_not_modified(&headers, &file()) {
+        let read = match is_cached(&headers, &file(), None) {
             Ok(known) => {
                 if known {
                     304

@@ -50,8 +50,10 @@ enum Permission {
 }
 
 /// Each route with its read and write permissions. Unlisted routes require [`Permission::Admin`].
-const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 49] = [
+const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 51] = [
+    ("/checks/{*name}", Permission::Read, Permission::WriteFiles),
     ("/chunks/{*name}", Permission::Read, Permission::WriteFiles),
+    ("/commits/{key}", Permission::Read, Permission::WriteFiles),
     ("/events", Permission::Read, Permission::Admin),
     ("/faults", Permission::Read, Permission::Admin),
     ("/faults/{number}", Permission::Read, Permission::Admin),

@@ -69,7 +69,7 @@ impl CacheScope {
             "events" | "files" | "machines" | "me" | "names" | "recording" | "releases" | "rollouts" | "shares"
             | "tokens" | "users" => Self::Private,
             "peers" if path.contains("/files/") => Self::Private,
-            "chunks" | "health" | "metrics" | "ready" | "signin" | "signout" => Self::Uncached,
+            "chunks" | "commits" | "health" | "metrics" | "ready" | "signin" | "signout" => Self::Uncached,
             "ui" | "docs" => Self::Asset,
             _ => Self::Shared,
         }

@@ -33,7 +33,7 @@ impl Rule {
     /// Returns `None` for the routes that are closed to a scoped token, which include any new one.
     fn of(method: &Method, route: &str) -> Option<Self> {
         Some(match (if method == Method::HEAD { "GET" } else { method.as_str() }, route) {
-            ("GET" | "PUT", "/names/{*name}") | ("GET", "/chunks/{*name}") => Self::Name,
+            ("GET" | "PUT", "/names/{*name}") | ("GET", "/chunks/{*name}") | ("POST", "/checks/{*name}") => Self::Name,
             ("GET" | "PUT", "/files/{id}") | ("POST", "/files/{id}/promote" | "/files/{id}/rollback") => {
                 Self::File("id")
             }
@@ -42,8 +42,9 @@ impl Rule {
             ("GET" | "POST", "/files")
             | (
                 "GET",
-                "/names" | "/releases" | "/rollouts" | "/events" | "/ws" | "/machines" | "/machines/{id}" | "/peers"
-                | "/peers/{id}" | "/topology" | "/faults" | "/health" | "/me" | "/metrics" | "/ready",
+                "/commits/{key}" | "/names" | "/releases" | "/rollouts" | "/events" | "/ws" | "/machines"
+                | "/machines/{id}" | "/peers" | "/peers/{id}" | "/topology" | "/faults" | "/health" | "/me"
+                | "/metrics" | "/ready",
             ) => Self::Handler,
             _ => return None,
         })

@@ -7,30 +7,26 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, heade
 use axum::response::IntoResponse;
 use axum::{Extension, Json};
 use grapevine_base::clock;
-use grapevine_base::names::name_key;
 use grapevine_base::unicode::nfc;
 use grapevine_fleet::Fleet;
+use grapevine_storage::store::commit::{Effect, Outcome, Request, Staging, Target};
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::metadata::FileRecord;
-use grapevine_storage::store::readers::Readers;
-use grapevine_storage::store::staging::{Intent, Publication};
-use grapevine_storage::store::{Created, NewContent};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use shared::ids::UserId;
 use shared::wire::names::PublishOut;
 use shared::wire::rest::{FileOrder, FileOut};
-use shared::wire::rollout::{CandidateOut, Rollout};
+use shared::wire::rollout::CandidateOut;
 use utoipa::{IntoParams, ToSchema};
 
 use crate::error::ApiError;
 use crate::extract::multipart;
 use crate::extract::path::Path;
-use crate::headers::idempotency::{self, KeyGuard};
-use crate::headers::{pagination, preconditions};
+use crate::headers::{idempotency, pagination, preconditions};
 use crate::middleware::audit::Subject;
 use crate::middleware::auth::{Caller, Publisher};
 use crate::middleware::scope::TokenScope;
-use crate::{AppState, etag, file_cursor, file_id, staging};
+use crate::{AppState, etag, file_cursor, file_id, publishing, rollout_view};
 
 /// The multipart body of an upload.
 #[derive(Debug, ToSchema)]
@@ -88,41 +84,20 @@ pub struct ListQuery {
 pub(crate) async fn upload(
     State(state): State<AppState>,
     Caller(user): Caller,
+    publisher: Publisher,
     scope: TokenScope,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response<Body>, ApiError> {
-    let key = state.keys.take(&headers, &user)?;
-    let claim = match &key {
-        Some(key) => state.store.claim_key(&user, key.key()).await?,
-        None => None,
-    };
-    let receive_and_create = async {
+    let note = publisher.note(None)?;
+    let request = Request { note, ..Request::new(user, Target::NewFile) };
+    publishing::run(state, request, headers, async move |state, request, headers| {
         let new = multipart::receive(&state, &headers, body).await?;
         scope.require(&new.name)?;
-        create(&state, user, new, key).await
-    };
-    let created = receive_and_create.await;
-    if let Some(claim) = claim {
-        claim.release().await;
-    }
-    let Created { file, is_repeated } = created?;
-    let location = format!("/files/{}", file.id);
-    let mut head = HeaderMap::new();
-    insert_header(&mut head, header::LOCATION, location);
-    insert_header(&mut head, header::ETAG, etag::of(file.version));
-    if is_repeated {
-        insert_header(&mut head, HeaderName::from_static(idempotency::REPLAYED_HEADER), "true".to_owned());
-    }
-    Ok((StatusCode::CREATED, head, Subject::of(&file), Json(describe_latest(state.swarm.fleet(), &file)))
-        .into_response())
-}
-
-/// Creates the file, or returns the one already created with this idempotency key.
-async fn create(state: &AppState, user: UserId, new: NewContent, key: Option<KeyGuard>) -> Result<Created, ApiError> {
-    let store = state.store.clone();
-    run_to_completion(state, async move { store.create(user, new, key.as_ref().map(|key| key.key().to_owned())).await })
-        .await
+        let committed = publishing::commit(&state, request, new.into()).await?;
+        Ok(respond(&state, committed, |published| published.file))
+    })
+    .await
 }
 
 /// List the files that you own or that were shared with you
@@ -180,6 +155,7 @@ pub(crate) struct ReplaceQuery {
     params(("id" = String, Path, description = "File ID"), ReplaceQuery,
         ("if-match" = String, Header, description = "The expected `ETag`, a list of them, or `*`"),
         ("if-none-match" = Option<String>, Header, description = "Return 412 if this `ETag` matches"),
+        ("idempotency-key" = Option<String>, Header, description = "A unique string that makes the request safe to repeat; see `GET /commits/{key}`"),
         ("repr-digest" = Option<String>, Header, description = "Digest of the file to verify, as `sha-256=:BASE64:`")),
     request_body(content = UploadForm, content_type = "multipart/form-data"),
     responses(
@@ -192,7 +168,8 @@ pub(crate) struct ReplaceQuery {
         (status = 403, description = "Only the owner may replace the file"),
         (status = 404, description = "The file does not exist, or you do not have access"),
         (status = 408, description = "Timed out reading the request body"),
-        (status = 409, description = "The file has a policy, and no online machine could try the content"),
+        (status = 409, description = "No online machine could try the content, the rename would bypass a policy or readers, \
+            or the idempotency key is in use"),
         (status = 412, description = "Version mismatch; `ETag` holds the current version"),
         (status = 413, description = "The file is larger than allowed"),
         (status = 415, description = "The body must be uncompressed multipart/form-data"),
@@ -210,57 +187,66 @@ pub(crate) async fn replace(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response<Body>, ApiError> {
-    let Query(ReplaceQuery { now: is_immediate, message }) = query?;
+    let Query(ReplaceQuery { now, message }) = query?;
     let note = publisher.note(message.as_deref())?;
-    scope.forbid("bypass the stages", is_immediate)?;
-    // Reject the request before reading the body if possible.
+    scope.forbid("bypass the stages", now)?;
     let file = owned_file(&state, &id, &user).await?;
-    let precondition = preconditions::for_write(&headers, &file).or_else(|refused| {
-        // This may be a retry of the latest write, which only the body can confirm.
-        let may_be_retry = multipart::may_contain(&headers, file.size_bytes);
-        preconditions::for_retried_write(&headers, &file).filter(|_| may_be_retry).ok_or(refused)
-    })?;
-    let new = multipart::receive(&state, &headers, body).await?;
-    // The policy stays with the file, so a rename would free the name from its stages.
-    scope.forbid("rename a file", nfc(&new.name) != nfc(&file.name))?;
-    // A version that has just gone live must not be pruned.
-    state.swarm.fleet().record_deployments().await;
-    let store = state.store.clone();
-    let intent = Intent {
-        staging: staging::mode(&state, name_key(&file.owner, &file.name), Some(&file.id), is_immediate),
-        note,
-        supersedes: None,
-        readers: Readers::Inherit,
-    };
-    let replace = async move { store.replace_staged(file.id, user, precondition, new, intent).await };
-    let file = match run_to_completion(&state, replace).await? {
-        Publication::Version(stored) => stored.file,
-        Publication::Candidate(rollout, file) => return Ok(respond_staged(&state, &rollout, &file)),
-        Publication::Refused => return Err(staging::refusal()),
-        Publication::ReadersRefused(error) => return Err(ApiError::Conflict(error.to_string())),
-    };
-    let subject = subject(&state, &file, is_immediate).await;
-    let body = Json(describe_latest(state.swarm.fleet(), &file));
-    Ok(([(header::ETAG, etag::of(file.version))], subject, body).into_response())
+    let staging = if now { Staging::Bypass } else { Staging::Obey };
+    let precondition = preconditions::optional(&headers);
+    let request = Request { precondition, staging, note, ..Request::new(user, Target::File(file.id.clone())) };
+    publishing::run(state, request, headers, async move |state, request, headers| {
+        // Reject the request before reading the body if possible.
+        if let Err(refusal) = preconditions::for_write(&headers, &file)
+            && !may_be_retry(&state, &request, &headers, &file).await
+        {
+            return Err(refusal);
+        }
+        let new = multipart::receive(&state, &headers, body).await?;
+        // The policy stays with the file, so a rename would free the name from its stages.
+        scope.forbid("rename a file", nfc(&new.name) != nfc(&file.name))?;
+        let committed = publishing::commit(&state, request, new.into()).await?;
+        Ok(respond(&state, committed, |published| published.file))
+    })
+    .await
 }
 
-/// Responds to an upload that became the candidate of `rollout`.
-pub(crate) fn respond_staged(state: &AppState, rollout: &Rollout, file: &FileRecord) -> Response<Body> {
-    state.swarm.fleet().wake_rollouts();
-    let published = PublishOut { file: describe(file), changed: true };
-    let body = CandidateOut { published, stages: staging::describe(state, rollout) };
-    let location = [(header::LOCATION, format!("/files/{}/stages", file.id))];
-    (StatusCode::ACCEPTED, location, Subject::with_stages(file, Some("staged")), Json(body)).into_response()
-}
-
-/// Describes a new version for the audit log, and lets machines learn that it has ended any rollout.
-pub(crate) async fn subject(state: &AppState, file: &FileRecord, is_immediate: bool) -> Extension<Subject> {
-    // The version is committed, so a failed read must not fail the request.
-    let is_bypass = is_immediate && state.store.policy(file.id.clone()).await.map_or(true, |policy| policy.is_some());
-    if is_immediate {
-        state.swarm.fleet().wake_rollouts();
+/// Returns whether a request whose precondition fails may repeat an earlier one, which only its body can confirm.
+async fn may_be_retry(state: &AppState, request: &Request, headers: &HeaderMap, latest: &FileRecord) -> bool {
+    if let Some(key) = &request.key
+        && state.store.outcome(request.user.clone(), key.clone()).await.is_ok()
+    {
+        return true;
     }
-    Subject::with_stages(file, is_bypass.then_some("bypassed"))
+    multipart::may_contain(headers, latest.size_bytes) && preconditions::for_retried_write(headers, latest).is_some()
+}
+
+/// Responds to a commit. `body` chooses how the route describes a version; a candidate is described alike everywhere.
+pub(crate) fn respond<T: Serialize>(
+    state: &AppState,
+    (Outcome { file, effect, is_replayed }, subject): (Outcome, Extension<Subject>),
+    body: fn(PublishOut) -> T,
+) -> Response<Body> {
+    let mut headers = HeaderMap::new();
+    if is_replayed {
+        insert_header(&mut headers, HeaderName::from_static(idempotency::REPLAYED_HEADER), "true".to_owned());
+    }
+    let status = match &effect {
+        Effect::Staged(rollout) => {
+            insert_header(&mut headers, header::LOCATION, format!("/files/{}/stages", file.id));
+            let published = PublishOut { file: describe(&file), changed: true };
+            let candidate = CandidateOut { published, stages: rollout_view::describe(state, rollout) };
+            return (StatusCode::ACCEPTED, headers, subject, Json(candidate)).into_response();
+        }
+        Effect::Created => {
+            insert_header(&mut headers, header::LOCATION, format!("/files/{}", file.id));
+            StatusCode::CREATED
+        }
+        Effect::Updated | Effect::Unchanged => StatusCode::OK,
+    };
+    insert_header(&mut headers, header::ETAG, etag::of(file.version));
+    let published =
+        PublishOut { file: describe_latest(state.swarm.fleet(), &file), changed: effect != Effect::Unchanged };
+    (status, headers, subject, Json(body(published))).into_response()
 }
 
 /// Delete a file
@@ -274,6 +260,7 @@ pub(crate) async fn subject(state: &AppState, file: &FileRecord, is_immediate: b
         (status = 401, description = "Authentication required"),
         (status = 403, description = "Only the owner may delete the file"),
         (status = 404, description = "The file does not exist, or you do not have access"),
+        (status = 409, description = "Another file would take over a name that has a policy or readers"),
         (status = 412, description = "Version mismatch; `ETag` holds the current version"),
         (status = 428, description = "If-Match is missing"),
         (status = 503, description = "Storage is unavailable, or a commit failed and may still take effect"),

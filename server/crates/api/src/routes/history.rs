@@ -1,5 +1,7 @@
 //! Routes for a file's metadata, propagation trace, version history and rollback.
 
+use std::convert::identity;
+
 use axum::Json;
 use axum::body::Body;
 use axum::extract::rejection::QueryRejection;
@@ -7,6 +9,7 @@ use axum::extract::{Extension, Query, State};
 use axum::http::{HeaderMap, Response};
 use axum::response::IntoResponse;
 use dashboard::terminal;
+use grapevine_storage::store::commit::{Content, Request, Staging, Target};
 use grapevine_storage::store::deployments::VersionResults;
 use grapevine_storage::store::metadata::FileRecord;
 use grapevine_storage::store::notes::VersionNotes;
@@ -14,6 +17,7 @@ use serde::Deserialize;
 use shared::ids::Version;
 use shared::wire::deploy_status::VersionOut;
 use shared::wire::names::{PublishOut, RollbackIn};
+use shared::wire::releases::{Note, Origin};
 use shared::wire::rest::FileOut;
 use utoipa::IntoParams;
 
@@ -23,9 +27,8 @@ use crate::extract::path::Path;
 use crate::headers::{pagination, preconditions};
 use crate::middleware::auth::{Caller, Publisher, StatusScope};
 use crate::middleware::cache::Describes;
-use crate::routes::files::{describe, describe_latest, run_to_completion};
-use crate::routes::names;
-use crate::{AppState, file_id, probe};
+use crate::routes::files::{describe, describe_latest, respond};
+use crate::{AppState, file_id, probe, publishing};
 
 /// Query parameters for listing versions.
 #[derive(Debug, Deserialize, IntoParams)]
@@ -155,7 +158,8 @@ pub(crate) async fn history(
 /// so the request is safe to repeat. It bypasses any policy, and ends an open staged rollout.
 #[utoipa::path(post, path = "/files/{id}/rollback", tag = "files", security(("user" = [])),
     params(("id" = String, Path, description = "File ID"),
-        ("if-match" = Option<String>, Header, description = "The expected `ETag` of the latest version")),
+        ("if-match" = Option<String>, Header, description = "The expected `ETag` of the latest version"),
+        ("idempotency-key" = Option<String>, Header, description = "A unique string that makes the request safe to repeat; see `GET /commits/{key}`")),
     request_body = RollbackIn,
     responses(
         (status = 200, description = "Version added, or content unchanged", body = PublishOut,
@@ -164,7 +168,8 @@ pub(crate) async fn history(
         (status = 403, description = "Only the owner may roll back"),
         (status = 404, description = "The file or version does not exist, or you do not have access"),
         (status = 408, description = "Timed out reading the request body"),
-        (status = 409, description = "The version's content was pruned"),
+        (status = 409, description = "The version's content was pruned, or the idempotency key is in use"),
+        (status = 410, description = "The file that this idempotency key changed has been deleted"),
         (status = 412, description = "Version mismatch; `ETag` holds the current version"),
         (status = 413, description = "The body is larger than 64 KiB"),
         (status = 415, description = "The body must be uncompressed application/json"),
@@ -176,17 +181,20 @@ pub(crate) async fn history(
 pub(crate) async fn rollback(
     State(state): State<AppState>,
     Caller(user): Caller,
-    Publisher(actor): Publisher,
+    publisher: Publisher,
     Path(id): Path<String>,
     headers: HeaderMap,
     body: Result<JsonBody<RollbackIn>, ApiError>,
 ) -> Result<Response<Body>, ApiError> {
     let id = file_id(&id)?;
     let version = Version::try_from(body?.0.version)?;
-    let store = state.store.clone();
+    let note = Note { origin: Some(Origin::Rollback { version: version.0 }), ..publisher.note(None)? };
     let precondition = preconditions::optional(&headers);
-    names::prepare_change(&state).await;
-    let roll_back = async move { store.roll_back_as(id, user, precondition, version, actor).await };
-    let published = run_to_completion(&state, roll_back).await?;
-    Ok(names::respond(&state, &published, true).await)
+    let request = Request { precondition, staging: Staging::Bypass, note, ..Request::new(user, Target::File(id)) };
+    publishing::run(state, request, headers, async move |state, request, _headers| {
+        publishing::wait_for_machines(&state).await;
+        let committed = publishing::commit(&state, request, Content::Version(version)).await?;
+        Ok(respond(&state, committed, identity))
+    })
+    .await
 }

@@ -1,5 +1,7 @@
 //! Routes to publish, download, list and delete the caller's files by name.
 
+use std::convert::identity;
+
 use axum::Json;
 use axum::body::Body;
 use axum::extract::rejection::QueryRejection;
@@ -12,24 +14,21 @@ use grapevine_base::unicode::nfc;
 use grapevine_fleet::uploads::Announcement;
 use grapevine_storage::blobs::writer::{StagedBlob, UNCOMPUTED_SHA256};
 use grapevine_storage::store::NewContent;
+use grapevine_storage::store::commit::{Request, Staging, Target};
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::metadata::{DEFAULT_MEDIA_TYPE, FileRecord};
-use grapevine_storage::store::names::Published;
-use grapevine_storage::store::precondition::Precondition;
-use grapevine_storage::store::readers::{Readers, ReadersError};
-use grapevine_storage::store::staging::{Intent, Publication};
+use grapevine_storage::store::readers::Readers;
 use serde::Deserialize;
-use shared::ids::{ContentHash, UserId};
+use shared::ids::UserId;
 use shared::wire::delta_upload;
 use shared::wire::directory::{self, DirectoryError};
 use shared::wire::labels::Labels;
 use shared::wire::names::PublishOut;
-use shared::wire::queue::ChangeKind;
-use shared::wire::releases::Note;
+use shared::wire::releases::DiffOut;
 use shared::wire::rest::FileOut;
 use shared::wire::rollout::CandidateOut;
 use tokio::task::spawn_blocking;
-use utoipa::IntoParams;
+use utoipa::{IntoParams, ToSchema};
 
 use crate::error::ApiError;
 use crate::extract::path::Path;
@@ -40,11 +39,11 @@ use crate::middleware::auth::{Caller, Publisher};
 use crate::middleware::scope::TokenScope;
 use crate::routes::diffs;
 use crate::routes::download::{VersionQuery, download_file};
-use crate::routes::files::{describe_latest, insert_header, respond_staged, run_to_completion, subject};
-use crate::{AppState, etag, staging};
+use crate::routes::files::{describe_latest, respond, run_to_completion};
+use crate::{AppState, publishing};
 
 /// Query parameters for publishing.
-#[derive(Debug, Deserialize, IntoParams)]
+#[derive(Debug, Default, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PublishQuery {
@@ -66,31 +65,50 @@ pub(crate) struct PublishQuery {
     readers: Option<String>,
 }
 
-/// Where and under which conditions content is published.
-#[derive(Debug)]
-pub(crate) struct Target {
-    pub(crate) name: QualifiedName,
-    pub(crate) precondition: Precondition,
-    pub(crate) may_create: bool,
-    pub(crate) is_immediate: bool,
-    pub(crate) supersedes: Option<ContentHash>,
-    pub(crate) readers: Readers,
+/// Query parameters for checking an upload.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct CheckQuery {
+    /// As for the upload.
+    #[serde(default)]
+    now: bool,
+    /// As for the upload.
+    message: Option<String>,
+    /// As for the upload.
+    supersedes: Option<String>,
+    /// As for the upload.
+    readers: Option<String>,
+    /// The content's BLAKE3 hash. Without it, the content counts as new.
+    content_hash: Option<String>,
+}
+
+/// A version, or the differences that a dry run has found.
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(untagged)]
+#[expect(dead_code, reason = "only describes the OpenAPI schema")]
+enum PublishOrDiff {
+    Published(Box<PublishOut>),
+    DryRun(DiffOut),
 }
 
 /// Publish a file or directory under a name
 ///
 /// Creates the name or adds a version. The body is the raw content, as sent by `curl -T`. Content identical to the
 /// latest version creates no version, and makes machines retry it or repair their release. A directory archive is
-/// validated. With the media type `application/vnd.grapevine.delta`, the body refers to chunks that
-/// `GET /chunks/{name}` lists.
+/// validated.
 #[utoipa::path(put, path = "/names/{*name}", tag = "names", security(("user" = [])),
     params(("name" = String, Path, description = "The name, which may contain slashes"), PublishQuery,
         ("if-match" = Option<String>, Header, description = "The expected `ETag`, a list of them, or `*`"),
         ("if-none-match" = Option<String>, Header, description = "`*` to fail if the name exists"),
+        ("idempotency-key" = Option<String>, Header, description = "A unique string that makes the request safe to repeat; see `GET /commits/{key}`"),
         ("repr-digest" = Option<String>, Header, description = "Digest of the content to verify, as `sha-256=:BASE64:`")),
-    request_body(content = Vec<u8>, content_type = "application/octet-stream"),
+    request_body(content((Vec<u8> = "application/octet-stream"), (Vec<u8> = "application/vnd.grapevine.delta")),
+        description = "The content, or a delta: records that each have a tag byte and a big-endian field. They are 1 (the \
+            8-byte size), 2 (an 8-byte length and that much content), 3 (the 32-byte hash of a chunk that \
+            `GET /chunks/{name}` lists) and, last, 0 (the content's BLAKE3 hash). PROTOCOL.md has the optional types 4 to 6."),
     responses(
-        (status = 200, description = "Version added, or content unchanged", body = PublishOut,
+        (status = 200, description = "Version added, content unchanged, or the result of `dry_run`", body = inline(PublishOrDiff),
             headers(("etag" = String, description = "The latest version in quotes"))),
         (status = 201, description = "Name created", body = PublishOut,
             headers(("location" = String, description = "The file's path"),
@@ -102,7 +120,8 @@ pub(crate) struct Target {
         (status = 403, description = "Cross-origin request rejected"),
         (status = 408, description = "Timed out reading the request body"),
         (status = 409, description = "The peers have this name from another server, a delta refers to an unknown chunk, no \
-            online machine could try a candidate, or the name cannot get these readers"),
+            online machine could try a candidate, the name cannot get these readers, or the idempotency key is in use"),
+        (status = 410, description = "The file that this idempotency key changed has been deleted"),
         (status = 412, description = "Precondition failed, or `If-Match` met the open rollout of other content"),
         (status = 413, description = "The content is larger than allowed"),
         (status = 415, description = "The body is compressed or multipart"),
@@ -121,30 +140,82 @@ pub(crate) async fn publish(
 ) -> Result<Response<Body>, ApiError> {
     let name = qualify(user, &name)?;
     let Query(query) = query?;
+    let request = parse_request(&state, &name, (publisher, scope), &query, &headers).await?;
+    // After a disconnect, the task keeps a partial delta, or publishes content that is complete.
+    publishing::run(state, request, headers, |state, request, headers| {
+        receive_and_publish(state, name, request, query, headers, body)
+    })
+    .await
+}
+
+/// Check whether an upload would be refused
+///
+/// Runs the checks of `PUT /names/{name}` without its body, and publishes nothing. The upload is checked again when it
+/// is committed.
+#[utoipa::path(post, path = "/checks/{*name}", tag = "names", security(("user" = [])),
+    params(("name" = String, Path, description = "The name, which may contain slashes"), CheckQuery,
+        ("if-match" = Option<String>, Header, description = "As for the upload"),
+        ("if-none-match" = Option<String>, Header, description = "As for the upload")),
+    responses(
+        (status = 204, description = "The upload would be accepted now"),
+        (status = 401, description = "Authentication required"),
+        (status = 403, description = "The token does not allow the upload"),
+        (status = 409, description = "The upload would get this conflict"),
+        (status = 412, description = "The upload's precondition would fail"),
+        (status = 422, description = "The name or a parameter is invalid"),
+    ))]
+pub(crate) async fn check(
+    State(state): State<AppState>,
+    Caller(user): Caller,
+    sender: (Publisher, TokenScope),
+    Path(name): Path<String>,
+    query: Result<Query<CheckQuery>, QueryRejection>,
+    headers: HeaderMap,
+) -> Result<StatusCode, ApiError> {
+    let Query(CheckQuery { now, message, supersedes, readers, content_hash }) = query?;
+    let query = PublishQuery { now, message, supersedes, readers, ..PublishQuery::default() };
+    let request = parse_request(&state, &qualify(user, &name)?, sender, &query, &headers).await?;
+    let hash = content_hash.as_deref().map(str::parse).transpose()?;
+    let tasks = state.tasks.clone();
+    tasks.spawn(async move { publishing::check(&state, request, hash).await }).await??;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn parse_request(
+    state: &AppState,
+    name: &QualifiedName,
+    (publisher, scope): (Publisher, TokenScope),
+    query: &PublishQuery,
+    headers: &HeaderMap,
+) -> Result<Request, ApiError> {
     scope.forbid("bypass the stages", query.now)?;
     let labels = query.readers.as_deref().map(str::parse::<Labels>).transpose();
     let labels = labels.map_err(|error| ApiError::Invalid(format!("invalid `readers`: {error}")))?;
     let readers = labels.map_or(Readers::Inherit, if scope.is_limited() { Readers::Exactly } else { Readers::Set });
-    check_confidentiality(&state, &readers).await?;
-    let tasks = state.tasks.clone();
-    // A disconnect drops the handler. The task then keeps a partial delta, or publishes content that is complete.
-    tasks.spawn(receive_and_publish(state, name, publisher, readers, query, headers, body)).await?
+    check_confidentiality(state, &readers).await?;
+    Ok(Request {
+        user: name.owner.clone(),
+        target: Target::Name { name: name.name.clone(), may_create: !headers.contains_key(header::IF_MATCH) },
+        precondition: preconditions::optional(headers),
+        supersedes: query.supersedes.as_deref().map(str::parse).transpose()?,
+        staging: if query.now { Staging::Bypass } else { Staging::Obey },
+        readers,
+        note: publisher.note(query.message.as_deref())?,
+        key: None,
+    })
 }
 
 async fn receive_and_publish(
     state: AppState,
     name: QualifiedName,
-    publisher: Publisher,
-    readers: Readers,
-    PublishQuery { allow_empty, now, message, dry_run, supersedes, .. }: PublishQuery,
+    request: Request,
+    PublishQuery { allow_empty, dry_run, .. }: PublishQuery,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response<Body>, ApiError> {
-    let note = publisher.note(message.as_deref())?;
-    let supersedes = supersedes.as_deref().map(str::parse).transpose()?;
     let declared = raw::media_type(&headers)?;
     let (received, announcement) = if declared.eq_ignore_ascii_case(delta_upload::MEDIA_TYPE) {
-        delta::receive(&state, &name, (!dry_run).then_some(&readers), &headers, body).await?
+        delta::receive(&state, &name, (!dry_run).then_some(&request.readers), &headers, body).await?
     } else {
         (raw::receive(&state, &headers, body).await?, None)
     };
@@ -155,9 +226,8 @@ async fn receive_and_publish(
         return Err(ApiError::Invalid("the content is empty; add ?allow_empty=true to publish it".to_owned()));
     }
     if dry_run {
-        return Ok(
-            Json(diffs::preview(&state, &name, received, !matches!(readers, Readers::Inherit)).await?).into_response()
-        );
+        let sets_readers = !matches!(request.readers, Readers::Inherit);
+        return Ok(Json(diffs::preview(&state, &name, received, sets_readers).await?).into_response());
     }
     let content_type = match entries {
         None if is_repeat => directory::MEDIA_TYPE.to_owned(),
@@ -168,47 +238,9 @@ async fn receive_and_publish(
         None => declared,
     };
     let new = NewContent { name: name.name.to_string(), content_type, received };
-    let may_create = !headers.contains_key(header::IF_MATCH);
-    let target = Target {
-        name,
-        precondition: preconditions::optional(&headers),
-        may_create,
-        is_immediate: now,
-        supersedes,
-        readers,
-    };
-    let response = commit(&state, target, new, note).await?;
+    let committed = publishing::commit(&state, request, new.into()).await?;
     announcement.into_iter().for_each(Announcement::committed);
-    Ok(response)
-}
-
-/// Publishes content or begins its staged rollout. Must not be cancelled.
-pub(crate) async fn commit(
-    state: &AppState,
-    target: Target,
-    new: NewContent,
-    note: Note,
-) -> Result<Response<Body>, ApiError> {
-    let Target { name, precondition, may_create, is_immediate, supersedes, readers } = target;
-    prepare_change(state).await;
-    let file = state.store.named(name.clone()).await.ok().map(|file| file.id);
-    let staging = staging::mode(state, name.key(), file.as_ref(), is_immediate);
-    let intent = Intent { staging, note, supersedes, readers: readers.clone() };
-    let publication = state.store.publish_staged(name.clone(), precondition, may_create, new, intent).await;
-    if let Readers::Set(labels) | Readers::Exactly(labels) | Readers::Within(labels) = &readers {
-        state.swarm.fleet().restrict_uploads(&name, labels);
-    }
-    match publication.map_err(ApiError::from) {
-        Ok(Publication::Version(published)) => Ok(respond(state, &published, is_immediate).await),
-        Ok(Publication::Candidate(rollout, file)) => Ok(respond_staged(state, &rollout, &file)),
-        Ok(Publication::Refused) => Err(staging::refusal()),
-        Ok(Publication::ReadersRefused(error @ ReadersError::Fixed(_))) => {
-            Err(ApiError::Rejected(StatusCode::FORBIDDEN, error.to_string()))
-        }
-        Ok(Publication::ReadersRefused(error)) => Err(ApiError::Conflict(error.to_string())),
-        Err(ApiError::NotFound) => Err(ApiError::PreconditionFailed),
-        Err(error) => Err(error),
-    }
+    Ok(respond(&state, committed, identity))
 }
 
 /// Refuses readers where they could not be enforced.
@@ -222,12 +254,6 @@ async fn check_confidentiality(state: &AppState, readers: &Readers) -> Result<()
         _ => return Ok(()),
     };
     Err(ApiError::Conflict(format!("confidential names need {remedy}")))
-}
-
-/// Waits until the catalogue has what the machines have reported: newer versions, and live ones that must not be pruned.
-pub(crate) async fn prepare_change(state: &AppState) {
-    state.swarm.fleet().wait_for_reconnection(staging::STARTUP_WINDOW).await;
-    state.swarm.fleet().record_deployments().await;
 }
 
 /// Returns whether a delta upload has repeated a directory that is the name's latest version.
@@ -247,26 +273,6 @@ async fn inspect(blob: StagedBlob) -> Result<(StagedBlob, Option<u64>), ApiError
         }
     };
     Ok(spawn_blocking(count).await??)
-}
-
-/// Describes a publication. If it changed nothing, also asks the machines to retry the version.
-pub(crate) async fn respond(
-    state: &AppState,
-    Published { file, change }: &Published,
-    is_immediate: bool,
-) -> Response<Body> {
-    let mut headers = HeaderMap::new();
-    let is_new = *change == Some(ChangeKind::Uploaded);
-    insert_header(&mut headers, header::ETAG, etag::of(file.version));
-    if is_new {
-        insert_header(&mut headers, header::LOCATION, format!("/files/{}", file.id));
-    }
-    let body = PublishOut { file: describe_latest(state.swarm.fleet(), file), changed: change.is_some() };
-    if change.is_none() {
-        state.swarm.fleet().request_retry(file);
-    }
-    let subject = subject(state, file, is_immediate).await;
-    (if is_new { StatusCode::CREATED } else { StatusCode::OK }, headers, subject, Json(body)).into_response()
 }
 
 /// List the chunks that a delta upload may refer to

@@ -1,12 +1,14 @@
 //! The route that publishes a version's content under another name.
 
+use std::convert::identity;
+
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::Response;
+use axum::http::{HeaderMap, Response};
 use grapevine_base::names::QualifiedName;
 use grapevine_storage::store::NewContent;
+use grapevine_storage::store::commit::{Request, Target};
 use grapevine_storage::store::error::{NameConflict, StoreError};
-use grapevine_storage::store::precondition::Precondition;
 use grapevine_storage::store::readers::Readers;
 use shared::ids::Version;
 use shared::wire::directory::MEDIA_TYPE;
@@ -19,8 +21,8 @@ use crate::extract::json::JsonBody;
 use crate::extract::path::Path;
 use crate::middleware::auth::{Caller, Publisher};
 use crate::middleware::scope::TokenScope;
-use crate::routes::names::{self, Target};
-use crate::{AppState, file_id};
+use crate::routes::files::respond;
+use crate::{AppState, file_id, publishing};
 
 /// Publish a version under another name
 ///
@@ -28,7 +30,8 @@ use crate::{AppState, file_id};
 /// policy, and a new name inherits the source's readers. Creates no version if the name already has the content, so the
 /// request is safe to repeat.
 #[utoipa::path(post, path = "/files/{id}/promote", tag = "names", security(("user" = [])),
-    params(("id" = String, Path, description = "ID of the source file")),
+    params(("id" = String, Path, description = "ID of the source file"),
+        ("idempotency-key" = Option<String>, Header, description = "A unique string that makes the request safe to repeat; see `GET /commits/{key}`")),
     request_body = PromoteIn,
     responses(
         (status = 200, description = "Version added, or content unchanged", body = PublishOut,
@@ -44,6 +47,7 @@ use crate::{AppState, file_id};
         (status = 408, description = "Timed out reading the request body"),
         (status = 409, description = "The version's content was pruned, only one of the two is a directory, no online \
             machine could try a candidate, or more machines could read the target"),
+        (status = 410, description = "The file that this idempotency key changed has been deleted"),
         (status = 413, description = "The body is larger than 64 KiB"),
         (status = 415, description = "The body must be uncompressed application/json"),
         (status = 422, description = "The target, version or message is invalid, or a field is unknown"),
@@ -57,6 +61,7 @@ pub(crate) async fn promote(
     publisher: Publisher,
     scope: TokenScope,
     Path(id): Path<String>,
+    headers: HeaderMap,
     body: Result<JsonBody<PromoteIn>, ApiError>,
 ) -> Result<Response<Body>, ApiError> {
     let id = file_id(&id)?;
@@ -84,19 +89,13 @@ pub(crate) async fn promote(
         ..note
     };
     let readers = state.store.readers(source.id.clone()).await?.map_or(Readers::Inherit, Readers::Within);
-    let tasks = state.tasks.clone();
-    let publish = async move {
+    let target = Target::Name { name: name.name.clone(), may_create: true };
+    let request = Request { readers, note, ..Request::new(name.owner, target) };
+    publishing::run(state, request, headers, async move |state, request, _headers| {
         let received = state.store.stage_again(&source).await?;
         let new = NewContent { name: name.name.to_string(), content_type: source.content_type, received };
-        let target = Target {
-            name,
-            precondition: Precondition::ANY,
-            may_create: true,
-            is_immediate: false,
-            supersedes: None,
-            readers,
-        };
-        names::commit(&state, target, new, note).await
-    };
-    tasks.spawn(publish).await?
+        let committed = publishing::commit(&state, request, new.into()).await?;
+        Ok(respond(&state, committed, identity))
+    })
+    .await
 }

@@ -20,7 +20,7 @@ use crate::extract::path::Path;
 use crate::headers::pagination;
 use crate::middleware::auth::StatusScope;
 use crate::middleware::scope::TokenScope;
-use crate::{AppState, file_cursor, file_id, staging};
+use crate::{AppState, file_cursor, file_id, rollout_view};
 
 /// Number of files that a listing reads at once.
 const SCAN_BATCH: u32 = 32;
@@ -116,7 +116,7 @@ fn describe(state: &AppState, release: Release, listed: Listed) -> ReleaseOut {
         note,
         policy,
         readers,
-        stages: rollout.map(|rollout| staging::describe(state, &rollout)),
+        stages: rollout.map(|rollout| rollout_view::describe(state, &rollout)),
         counts,
         machines,
     }

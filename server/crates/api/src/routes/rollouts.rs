@@ -26,7 +26,7 @@ use crate::extract::path::Path;
 use crate::headers::pagination;
 use crate::middleware::auth::StatusScope;
 use crate::middleware::scope::TokenScope;
-use crate::{AppState, file_cursor, file_id, probe, staging};
+use crate::{AppState, file_cursor, file_id, probe, rollout_view};
 
 /// Bounds how long one request occupies a connection.
 const MAX_WAIT_MINUTES: u64 = 5;
@@ -118,7 +118,7 @@ async fn of_candidate(
         return Ok(Json(state.swarm.fleet().rollout(&latest, latest.version, &LegacyProbes::default())));
     }
     let rollout = rollout.filter(|rollout| Some(rollout.candidate.update.version) == version);
-    Ok(Json(staging::machines(state, &latest, &rollout.ok_or(ApiError::NotFound)?)))
+    Ok(Json(rollout_view::machines(state, &latest, &rollout.ok_or(ApiError::NotFound)?)))
 }
 
 fn parse_wait(text: &str) -> Result<Duration, ApiError> {

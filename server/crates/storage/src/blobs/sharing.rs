@@ -15,7 +15,7 @@ use tempfile::NamedTempFile;
 use crate::blobs::damage::{BlobFault, Inode};
 use crate::blobs::disk_space::DiskSpace;
 use crate::blobs::error::BlobError;
-use crate::blobs::staged::Temporary;
+use crate::blobs::temporary::Temporary;
 
 /// The earlier version, and the parts of it that the new blob repeats.
 #[derive(Debug)]

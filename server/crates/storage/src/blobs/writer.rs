@@ -26,7 +26,7 @@ use crate::blobs::error::BlobError;
 use crate::blobs::objects::Objects;
 use crate::blobs::reader::Arrival;
 use crate::blobs::sharing::{Completed, Sharing};
-use crate::blobs::staged::Temporary;
+use crate::blobs::temporary::Temporary;
 use crate::blobs::upload::Upload;
 
 /// Stands for the SHA-256 of a blob that shares data with an earlier version, until a download asks for it. Internal.

@@ -21,14 +21,14 @@ use crate::store::metadata::{self, FileRecord};
 use crate::store::{Store, StoreInner};
 
 #[derive(Debug, Clone)]
-pub(super) enum Catalogue {
+pub(crate) enum Catalogue {
     Embedded(Db),
     Shared(SharedDb),
 }
 
 impl Catalogue {
     /// Runs queries. Only SQLite gives them one snapshot.
-    pub(super) async fn read<T, E>(&self, work: impl FnOnce(&dyn Sql) -> Result<T, E> + Send + 'static) -> Result<T, E>
+    pub(crate) async fn read<T, E>(&self, work: impl FnOnce(&dyn Sql) -> Result<T, E> + Send + 'static) -> Result<T, E>
     where
         T: Send + 'static,
         E: From<DbError> + Send + 'static,
@@ -73,11 +73,7 @@ impl<T> Committed<T> {
         Self { value, change: Some(change), released: Vec::new() }
     }
 
-    pub(super) fn releasing(self, released: Vec<ContentHash>) -> Self {
-        Self { released, ..self }
-    }
-
-    pub(super) fn also_releasing(mut self, released: Vec<ContentHash>) -> Self {
+    pub(super) fn releasing(mut self, released: Vec<ContentHash>) -> Self {
         self.released.extend(released);
         self
     }
@@ -100,8 +96,8 @@ impl<T> Committed<T> {
 #[derive(Debug)]
 pub(super) struct NewObject {
     key: LeasedKey,
-    content: ContentHash,
-    size_bytes: u64,
+    pub(super) content: ContentHash,
+    pub(super) size_bytes: u64,
     manifest: Vec<u8>,
     /// The key of an object with the same content, which is kept instead if it is still attached.
     existing: Option<String>,
@@ -141,12 +137,13 @@ impl Store {
     }
 
     /// Commits `work` together with the uploaded `object`, announces the change, and deletes the blobs that it released.
-    pub(super) async fn change<T: Send + 'static>(
+    pub(super) async fn change<T: Send + 'static, E: From<DbError> + Send + 'static>(
         &self,
         object: Option<Arc<NewObject>>,
-        work: impl FnOnce(&StoreInner, &dyn Sql) -> Result<Committed<T>, StoreError> + Send + 'static,
-    ) -> Result<T, StoreError> {
-        let (inner, attached) = (Arc::clone(&self.inner), object.clone());
+        work: impl FnOnce(&StoreInner, &dyn Sql) -> Result<Committed<T>, E> + Send + 'static,
+    ) -> Result<T, E> {
+        let inner = Arc::clone(&self.inner);
+        let attached = object.clone();
         let committed = match &self.db {
             Catalogue::Embedded(db) => db.write(move |connection| work(&inner, connection)).await?,
             Catalogue::Shared(db) => {
@@ -156,7 +153,7 @@ impl Store {
                         object.attach(sql)?;
                     }
                     let events = Vec::from_iter(committed.event()?);
-                    Ok::<_, StoreError>((committed, events))
+                    Ok::<_, E>((committed, events))
                 };
                 Box::pin(db.change(logged)).await?
             }

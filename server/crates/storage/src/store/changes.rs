@@ -18,8 +18,7 @@ use crate::store::catalogue::Committed;
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord, ShareRecord, describe};
 use crate::store::outbox::{self, Change};
-use crate::store::precondition::Precondition;
-use crate::store::{Created, NewContent, StoreInner, candidate_blob, idempotency, new_file_id, notes};
+use crate::store::{StoreInner, candidate_blob, notes};
 
 impl StoreInner {
     /// Records that a read found the blob of `file` missing or damaged.
@@ -57,82 +56,19 @@ impl StoreInner {
         Ok((!exists).then_some(BlobFault::Missing))
     }
 
-    pub(super) fn create_idempotent(
-        &self,
-        connection: &dyn Sql,
-        owner: UserId,
-        new: NewContent,
-        key: Option<&str>,
-    ) -> Result<Created, StoreError> {
-        let Some(key) = key else {
-            return Ok(Created { file: self.create(connection, owner, new)?, is_repeated: false });
-        };
-        if let Some(file) = idempotency::lookup(connection, &owner, key, &new)? {
-            if metadata::is_referenced(connection, new.received.hash)? {
-                // Prefer the freshly hashed copy; the stored one may have been damaged since.
-                self.persist_blob(connection, new.received)?;
-            }
-            return Ok(Created { file, is_repeated: true });
-        }
-        let fingerprint = new.fingerprint();
-        let file = self.create(connection, owner, new)?;
-        idempotency::record(connection, key, fingerprint, &file)?;
-        Ok(Created { file, is_repeated: false })
-    }
-
-    pub(super) fn create(
-        &self,
-        connection: &dyn Sql,
-        owner: UserId,
-        new: NewContent,
-    ) -> Result<FileRecord, StoreError> {
-        let file = new.first_version(new_file_id()?, owner, clock::now_ms());
-        self.persist_blob(connection, new.received)?;
-        metadata::insert_file(connection, &file)?;
-        self.add_version(connection, &file, ChangeKind::Uploaded)?;
-        Ok(file)
-    }
-
-    /// Adds a version, unless the request repeats the one that added `previous`.
-    pub(super) fn replace_if(
+    /// Adds the version after `previous`, with the name and the stored content of `content`, and prunes older ones.
+    pub(super) fn append_version(
         &self,
         connection: &dyn Sql,
         previous: FileRecord,
-        precondition: &Precondition,
-        new: NewContent,
+        content: FileRecord,
     ) -> Result<Committed<FileRecord>, StoreError> {
-        if let Err(refused) = precondition.check(previous.version) {
-            if !(precondition.was_met_before(previous.version) && new.matches(&previous)) {
-                return Err(refused);
-            }
-            self.persist_blob(connection, new.received)?;
-            return Ok(Committed::unchanged(previous));
-        }
-        let (file, pruned) = self.replace(connection, previous, new)?;
-        let shared_with = metadata::targets(connection, &file.id)?;
-        Ok(Committed::changed(file.clone(), ChangeKind::Updated, &file, shared_with).releasing(pruned))
-    }
-
-    /// Adds a version. Returns it together with the blobs of any pruned versions.
-    pub(super) fn replace(
-        &self,
-        connection: &dyn Sql,
-        previous: FileRecord,
-        new: NewContent,
-    ) -> Result<(FileRecord, Vec<ContentHash>), StoreError> {
-        let file = FileRecord {
-            name: new.name,
-            content_type: new.content_type,
-            size_bytes: new.received.size_bytes,
-            content: Some(new.received.hash),
-            sha256: Some(new.received.sha256),
-            manifest: Some(new.received.manifest.name),
-            ..self.next_version(connection, previous, false)?
-        };
-        self.persist_blob(connection, new.received)?;
+        let FileRecord { id, version, created_ms, stored_ms, .. } = self.next_version(connection, previous, false)?;
+        let file = FileRecord { id, version, created_ms, stored_ms, ..content };
         self.add_version(connection, &file, ChangeKind::Updated)?;
         let pruned = self.prune_versions(connection, &file.id)?;
-        Ok((file, pruned))
+        let shared_with = metadata::targets(connection, &file.id)?;
+        Ok(Committed::changed(file.clone(), ChangeKind::Updated, &file, shared_with).releasing(pruned))
     }
 
     pub(super) fn delete(
@@ -224,7 +160,7 @@ impl StoreInner {
 
     /// Advances the file to its next version number. Skips past versions that peers already have, since they would
     /// ignore a lower one, unless the number would be too high for a new peer to accept.
-    pub(super) fn next_version(
+    fn next_version(
         &self,
         connection: &dyn Sql,
         previous: FileRecord,

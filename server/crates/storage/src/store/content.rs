@@ -1,10 +1,9 @@
 //! Receives, reads and repairs the content of files.
 
-use std::fs::File;
 use std::ops::Range;
 use std::sync::Arc;
 
-use grapevine_blob::{Blob, sharing};
+use grapevine_blob::Blob;
 use shared::content::manifest::Manifest;
 use shared::ids::{ContentHash, ManifestHash};
 use shared::wire::update::FileUpdate;
@@ -14,9 +13,9 @@ use tracing::warn;
 
 use crate::blobs::damage::{BlobFault, Inode};
 use crate::blobs::error::BlobError;
+use crate::blobs::manifests;
 use crate::blobs::reader::{Arrival, BlobRange, BlobReader};
 use crate::blobs::writer::{BlobWriter, StagedBlob};
-use crate::blobs::{TEMP_DIR, manifests};
 use crate::store::Store;
 use crate::store::bad_blobs::BadBlob;
 use crate::store::catalogue::Committed;
@@ -80,22 +79,7 @@ impl Store {
         Ok(opened?)
     }
 
-    /// Opens a version's blob for random access. Only its size is checked.
-    ///
-    /// # Errors
-    /// Fails like [`Store::open_content`].
-    pub async fn open_unverified(&self, file: &FileRecord) -> Result<File, StoreError> {
-        let blob = self.open_blob(file).await?;
-        let temp_dir = self.contents_dir().join(TEMP_DIR);
-        let open = move || match blob.as_plain() {
-            Some(file) => file.try_clone(),
-            None => tempfile::tempfile_in(temp_dir).and_then(|copy| sharing::copy_whole(&blob, &copy).map(|()| copy)),
-        };
-        let opened = task::spawn_blocking(open).await.map_err(|_panicked| StoreError::Interrupted)?;
-        Ok(opened.map_err(BlobError::io("open a blob"))?)
-    }
-
-    /// Like [`Self::open_unverified`], without making a copy of a blob that shares data with other versions. Internal.
+    /// Opens a version's blob for random access. Only its size is checked. Internal.
     ///
     /// # Errors
     /// Fails like [`Self::open_content`].

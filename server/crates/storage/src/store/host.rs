@@ -133,6 +133,13 @@ impl Host {
         let upsert = move |sql: &dyn Sql| sql.execute(upsert, params![user.as_str(), key, id, run, LOST_AFTER_S]);
         Ok((self.installation.db.query(upsert).await? == 1).then_some(claim))
     }
+
+    /// Returns whether a running host has reserved a key.
+    pub(super) async fn is_claimed(&self, user: UserId, key: String) -> Result<bool, DbError> {
+        let select = r#"SELECT EXISTS (SELECT FROM claims JOIN hosts USING (run)
+                        WHERE "user" = ?1 AND key = ?2 AND seen_at > now() - ?3::bigint * interval '1 second')"#;
+        self.installation.db.query(move |sql| sql.scalar(select, params![user.as_str(), key, LOST_AFTER_S])).await
+    }
 }
 
 /// Ends the leases of the hosts that are overdue, which turns their keys into garbage.

@@ -199,26 +199,6 @@ pub(super) fn newest_of(sql: &dyn Sql, file: &FileId) -> Result<Option<LatestVer
     sql.optional(select_newest!(sql, "f.id = ?1"), params![file.as_str()], newest)
 }
 
-macro_rules! select_published {
-    ($file_id:literal) => {
-        concat!(
-            "SELECT f.id, f.version FROM versions v JOIN files f ON f.id = v.file AND f.version = v.version
-             WHERE f.id NOT IN (SELECT ",
-            $file_id,
-            " FROM outbox WHERE ",
-            $file_id,
-            " IS NOT NULL)
-             ORDER BY v.stamp DESC LIMIT ?1"
-        )
-    };
-}
-
-/// Returns the latest versions of the `limit` most recently changed files that have no event in the outbox.
-pub(super) fn published_versions(sql: &dyn Sql, limit: u32) -> Result<Vec<(FileId, Version)>, DbError> {
-    let select = sql.pick(select_published!("event ->> 'file_id'"), select_published!("event::json ->> 'file_id'"));
-    sql.all(select, params![limit], |row| Ok((row.parsed(0)?, Version(row.unsigned(1)?))))
-}
-
 macro_rules! select_versions {
     ($rest:literal) => {
         concat!(

@@ -10,7 +10,7 @@ use shared::ids::{FileId, Version};
 use shared::wire::releases::{AbortedOut, Note};
 use shared::wire::rollout::{Rollout, State};
 
-use crate::sql::{Row, Sql, column_error, encoding_error, to_column};
+use crate::sql::{Sql, encoding_error, to_column};
 use crate::sqlite::DbError;
 use crate::store::Store;
 use crate::store::error::StoreError;
@@ -41,7 +41,7 @@ impl Store {
             let mut notes: BTreeMap<u64, VersionNotes> = BTreeMap::new();
             let select = "SELECT version, note FROM version_notes WHERE file = ?1 AND version >= ?2 AND version <= ?3";
             sql.for_each(select, range, &mut |row| {
-                notes.entry(row.unsigned(0)?).or_default().note = note(row, 1)?;
+                notes.entry(row.unsigned(0)?).or_default().note = row.json(1)?;
                 Ok(())
             })?;
             // A file's newest note is that of its open rollout, if it has one.
@@ -52,7 +52,7 @@ impl Store {
                           ORDER BY started_ms DESC";
             sql.for_each(select, range, &mut |row| {
                 notes.entry(row.unsigned(0)?).or_default().aborted.push(AbortedOut {
-                    note: note(row, 1)?,
+                    note: row.json(1)?,
                     started_at: clock::rfc3339(row.unsigned(2)?),
                     size_bytes: row.unsigned(3)?,
                     content_hash: row.get(4)?,
@@ -68,13 +68,13 @@ impl Store {
 
 pub(super) fn of_version(sql: &dyn Sql, file: &FileId, version: Version) -> Result<Note, DbError> {
     let select = "SELECT note FROM version_notes WHERE file = ?1 AND version = ?2";
-    Ok(sql.all(select, params![file.as_str(), to_column(version.0)], |row| note(row, 0))?.pop().unwrap_or_default())
+    Ok(sql.all(select, params![file.as_str(), to_column(version.0)], |row| row.json(0))?.pop().unwrap_or_default())
 }
 
 pub(super) fn of_rollout(sql: &dyn Sql, Rollout { candidate, .. }: &Rollout) -> Result<Note, DbError> {
     let select = "SELECT note FROM rollout_notes WHERE file = ?1 AND started_ms = ?2";
     let key = params![candidate.update.file.as_str(), to_column(candidate.rollout)];
-    Ok(sql.all(select, key, |row| note(row, 0))?.pop().unwrap_or_default())
+    Ok(sql.all(select, key, |row| row.json(0))?.pop().unwrap_or_default())
 }
 
 pub(super) fn add_for_version(sql: &dyn Sql, file: &FileId, version: Version, note: &Note) -> Result<(), DbError> {
@@ -116,11 +116,14 @@ pub(super) fn end_rollout(sql: &dyn Sql, Rollout { candidate, state, .. }: &Roll
     }
 }
 
+/// Returns how a rollout that another has replaced ended, or `None` if it has no note, as after its promotion.
+pub(super) fn ending(sql: &dyn Sql, Rollout { candidate, .. }: &Rollout) -> Result<Option<State>, DbError> {
+    let select = "SELECT reason FROM rollout_notes WHERE file = ?1 AND started_ms = ?2";
+    let key = params![candidate.update.file.as_str(), to_column(candidate.rollout)];
+    sql.optional(select, key, |row| Ok(row.get::<Option<String>>(0)?.map_or(State::Superseded, State::Aborted)))
+}
+
 pub(super) fn delete(sql: &dyn Sql, file: &FileId) -> Result<(), DbError> {
     sql.submit("DELETE FROM version_notes WHERE file = ?1", params![file.as_str()])?;
     sql.submit("DELETE FROM rollout_notes WHERE file = ?1", params![file.as_str()])
-}
-
-fn note(row: &dyn Row, index: usize) -> Result<Note, DbError> {
-    serde_json::from_str(&row.get::<String>(index)?).map_err(|error| column_error(index, error))
 }

@@ -187,15 +187,6 @@ impl Store {
         Ok(())
     }
 
-    /// Returns the latest versions, including tombstones, of the `limit` most recently changed files whose events have
-    /// all been confirmed by the broker.
-    ///
-    /// # Errors
-    /// Fails on a database error.
-    pub async fn handed_over(&self, limit: u32) -> Result<Vec<(FileId, Version)>, StoreError> {
-        self.db.read(move |connection| Ok(metadata::published_versions(connection, limit)?)).await
-    }
-
     /// Returns a receiver that is notified after each commit that adds an event.
     pub fn outbox_changes(&self) -> watch::Receiver<u64> {
         self.inner.outbox.subscribe()

@@ -1,19 +1,17 @@
 //! Stores policies and staged rollouts. A file has at most one of each. Internal.
 
 use rusqlite::params;
-use serde::de::DeserializeOwned;
 use shared::ids::{FileId, UserId};
 use shared::wire::policy::Policy;
-use shared::wire::queue::ChangeKind;
 use shared::wire::rollout::{Pause, Rollout, State};
 
-use crate::sql::{Row, Sql, column_error, encoding_error, to_column};
+use crate::sql::{Sql, encoding_error, to_column};
 use crate::sqlite::DbError;
 use crate::store::catalogue::Committed;
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord};
 use crate::store::precondition::Precondition;
-use crate::store::{Store, StoreInner, candidate_blob, lock_if_owner, notes};
+use crate::store::{Store, candidate_blob, lock_if_owner, notes};
 
 /// The latest rollouts of all files, for metrics.
 #[derive(Debug, Clone, Copy, Default)]
@@ -89,7 +87,7 @@ impl Store {
     #[doc(hidden)]
     pub async fn active_rollouts(&self) -> Result<(Vec<Rollout>, u64), StoreError> {
         let read = |sql: &dyn Sql| {
-            let rollouts = sql.all("SELECT rollout FROM rollouts WHERE is_active = 1", &[], json)?;
+            let rollouts = sql.all("SELECT rollout FROM rollouts WHERE is_active = 1", &[], |row| row.json(0))?;
             let now_ms = if rollouts.is_empty() { 0 } else { now_ms(sql)? };
             Ok::<_, DbError>((rollouts, now_ms))
         };
@@ -119,32 +117,27 @@ impl Store {
             }
             let now_ms = now_ms(sql)?;
             change(&mut rollout, now_ms);
-            let mut released = Vec::new();
-            let mut promoted = None;
-            if let Some(base) = base.filter(|_| rollout.state == State::Passed) {
-                let version = inner.promote(sql, base)?;
-                released = inner.prune_versions(sql, &file)?;
-                rollout.state = State::Promoted(version.version);
-                promoted = Some(version);
+            let mut committed = Committed::unchanged(());
+            if rollout.state == State::Passed
+                && let Some(base) = base
+            {
+                let candidate = candidate_blob::load(sql, &file)?.ok_or(StoreError::NotFound)?;
+                let content = FileRecord { name: base.name.clone(), ..candidate };
+                let promoted = inner.append_version(sql, base, content)?;
+                committed = promoted.map(|promoted| rollout.state = State::Promoted(promoted.version));
             }
             if was_open && !rollout.is_open() {
                 notes::end_rollout(sql, &rollout)?;
             }
             if was_open && !keeps_candidate(&rollout) {
-                released.extend(inner.schedule_deletion(sql, candidate_blob::release(sql, &file)?)?);
+                committed = committed.releasing(inner.schedule_deletion(sql, candidate_blob::release(sql, &file)?)?);
             }
             if is_deleted {
                 sql.submit("DELETE FROM rollouts WHERE file = ?1", params![file.as_str()])?;
             } else {
                 save(sql, &rollout)?;
             }
-            let committed = match promoted {
-                Some(new) => {
-                    Committed::changed((rollout, now_ms), ChangeKind::Updated, &new, metadata::targets(sql, &file)?)
-                }
-                None => Committed::unchanged((rollout, now_ms)),
-            };
-            Ok(committed.releasing(released))
+            Ok(committed.map(|()| (rollout, now_ms)))
         })
         .await
     }
@@ -172,27 +165,17 @@ impl Store {
     }
 }
 
-impl StoreInner {
-    fn promote(&self, sql: &dyn Sql, base: FileRecord) -> Result<FileRecord, StoreError> {
-        let candidate = candidate_blob::load(sql, &base.id)?.ok_or(StoreError::NotFound)?;
-        let FileRecord { id, version, name, created_ms, stored_ms, .. } = self.next_version(sql, base, false)?;
-        let file = FileRecord { id, version, name, created_ms, stored_ms, ..candidate };
-        self.add_version(sql, &file, ChangeKind::Updated)?;
-        Ok(file)
-    }
-}
-
 /// An aborted candidate stays until the next push, rollback or deletion, so that its changes can be shown.
 fn keeps_candidate(rollout: &Rollout) -> bool {
     rollout.is_open() || matches!(rollout.state, State::Aborted(_))
 }
 
 pub(super) fn policy(sql: &dyn Sql, file: &FileId) -> Result<Option<Policy>, DbError> {
-    sql.optional("SELECT policy FROM policies WHERE file = ?1", params![file.as_str()], json)
+    sql.optional("SELECT policy FROM policies WHERE file = ?1", params![file.as_str()], |row| row.json(0))
 }
 
 pub(super) fn load(sql: &dyn Sql, file: &FileId) -> Result<Option<Rollout>, DbError> {
-    sql.optional("SELECT rollout FROM rollouts WHERE file = ?1", params![file.as_str()], json)
+    sql.optional("SELECT rollout FROM rollouts WHERE file = ?1", params![file.as_str()], |row| row.json(0))
 }
 
 pub(super) fn save(sql: &dyn Sql, rollout: &Rollout) -> Result<(), DbError> {
@@ -217,8 +200,4 @@ pub(super) fn now_ms(sql: &dyn Sql) -> Result<u64, DbError> {
         return Ok(grapevine_base::clock::now_ms());
     }
     sql.scalar("SELECT (extract(epoch FROM clock_timestamp()) * 1000)::bigint", &[]).map(i64::cast_unsigned)
-}
-
-fn json<T: DeserializeOwned>(row: &dyn Row) -> Result<T, DbError> {
-    serde_json::from_str(&row.get::<String>(0)?).map_err(|error| column_error(0, error))
 }

@@ -2,6 +2,7 @@
 #![cfg(test)]
 
 mod backend;
+mod commits;
 mod names;
 mod shared_backend;
 
@@ -13,6 +14,7 @@ use futures_util::future::join_all;
 use grapevine_storage::blobs::error::BlobError;
 use grapevine_storage::blobs::reader::BlobReader;
 use grapevine_storage::blobs::writer::StagedBlob;
+use grapevine_storage::store::commit::{CommitError, Outcome, Request, Target};
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::metadata::FileRecord;
 use grapevine_storage::store::precondition::{Precondition, Versions};
@@ -23,6 +25,7 @@ use shared::wire::queue::ChangeKind;
 use shared::wire::rest::FileOrder;
 
 use crate::backend::{Backend, DirectoryBackend, KEPT_VERSIONS, report_ack, run_and_kill_writer, writer_backend};
+use crate::commits::{by_id, keyed, upload};
 use crate::shared_backend::SharedBackend;
 
 const BYTES_MAX: u64 = 1 << 20;
@@ -51,6 +54,12 @@ async fn check_contract<P: Backend>() {
     names::names_are_listed_rolled_back_and_deleted(&P::new()).await;
     names::status_queries_see_every_owner(&P::new()).await;
     names::lost_files_are_recovered_from_peers(&P::new(), &P::new()).await;
+    commits::every_target_gets_its_note_and_readers(&P::new()).await;
+    commits::every_target_obeys_the_policy(&P::new()).await;
+    commits::name_with_a_policy_keeps_its_file(&P::new()).await;
+    commits::key_replays_every_outcome(&P::new()).await;
+    commits::check_agrees_with_the_commit(&P::new()).await;
+    commits::released_methods_commit(&P::new()).await;
     failed_precondition_changes_nothing(&P::new()).await;
     one_concurrent_replace_wins(&P::new()).await;
     delete_publishes_a_tombstone(&P::new()).await;
@@ -151,8 +160,7 @@ async fn failed_precondition_changes_nothing(backend: &impl Backend) {
         let refused = store.delete(first.id.clone(), user("alice"), condition).await;
         assert!(matches!(refused, Err(StoreError::VersionMismatch { current: Version(2) })), "{refused:?}");
     }
-    let new = new_content(&store, "b", b"three").await;
-    let others = store.replace(first.id.clone(), user("bob"), Precondition::ANY, new).await;
+    let others = commit(&store, Request { user: user("bob"), ..by_id(&first) }, "b", b"three").await;
     assert!(matches!(others, Err(StoreError::NotFound)), "{others:?}");
     assert_eq!(store.file(first.id.clone(), user("alice"), None).await.unwrap(), second);
     assert_eq!(store.outbox_counts().await.unwrap(), events);
@@ -277,8 +285,7 @@ async fn share_is_read_only(backend: &impl Backend) {
     assert!(matches!(share("carol", "carol").await, Err(StoreError::NotFound)));
     assert_eq!(store.file(file.id.clone(), user("bob"), None).await.unwrap(), file);
     assert_eq!(store.list(user("bob"), None, 10).await.unwrap(), std::slice::from_ref(&file));
-    let second = new_content(&store, "b", b"two").await;
-    let replaced = store.replace(file.id.clone(), user("bob"), Precondition::ANY, second).await;
+    let replaced = commit(&store, Request { user: user("bob"), ..by_id(&file) }, "b", b"two").await;
     assert!(matches!(replaced, Err(StoreError::NotOwner)), "{replaced:?}");
     let deleted = store.delete(file.id.clone(), user("bob"), Precondition::ANY).await;
     assert!(matches!(deleted, Err(StoreError::NotOwner)), "{deleted:?}");
@@ -353,20 +360,20 @@ async fn republish_queues_latest_versions(backend: &impl Backend) {
 async fn idempotency_key_deduplicates_uploads(backend: &impl Backend) {
     let store = backend.open().await;
     let upload = async |who: &str, key: &str, name: &str, bytes: &[u8]| {
-        store.create(user(who), new_content(&store, name, bytes).await, Some(key.to_owned())).await
+        commit(&store, keyed(key, new_file(who)), name, bytes).await
     };
     let first = upload("alice", "k", "a", b"one").await.unwrap();
     let again = upload("alice", "k", "a", b"one").await.unwrap();
-    assert_eq!((first.is_repeated, again.is_repeated, &again.file), (false, true, &first.file));
+    assert_eq!((first.is_replayed, again.is_replayed, &again.file), (false, true, &first.file));
     for (name, bytes) in [("a", &b"two"[..]), ("b", b"one")] {
         let other = upload("alice", "k", name, bytes).await;
         assert!(matches!(other, Err(StoreError::KeyReused)), "{other:?}");
     }
     assert!(!backend.has_blob(hash(b"two")));
     let others = upload("bob", "k", "a", b"one").await.unwrap();
-    assert!(!others.is_repeated && others.file.id != first.file.id);
+    assert!(!others.is_replayed && others.file.id != first.file.id);
     let at_once = join_all((0..8).map(async |_| upload("alice", "at once", "a", b"three").await.unwrap())).await;
-    assert_eq!(at_once.iter().filter(|created| !created.is_repeated).count(), 1);
+    assert_eq!(at_once.iter().filter(|created| !created.is_replayed).count(), 1);
     assert!(at_once.iter().all(|created| created.file.id == at_once[0].file.id));
     assert_eq!(store.outbox_counts().await.unwrap(), (3, 0));
     // A retry must not report success for a file that has since been deleted.
@@ -429,7 +436,7 @@ async fn state_survives_reopening(backend: &impl Backend) {
     let store = backend.open().await;
     let first = create(&store, "alice", "a", b"one").await;
     let second = replace(&store, &first, Precondition::ANY, b"two").await.unwrap();
-    let keyed = store.create(user("alice"), new_content(&store, "b", b"b").await, Some("k".to_owned())).await.unwrap();
+    let with_key = commit(&store, keyed("k", new_file("alice")), "b", b"b").await.unwrap();
     let share = store.share(first.id.clone(), user("alice"), user("bob")).await.unwrap();
     let (node, events) = (store.node(), pending(&store).await);
     store.close(TIMEOUT).await;
@@ -440,11 +447,11 @@ async fn state_survives_reopening(backend: &impl Backend) {
     assert_eq!(store.shares(first.id.clone(), user("alice")).await.unwrap(), [share]);
     let history = store.history(first.id.clone(), user("alice"), None, 10).await.unwrap();
     assert_eq!(history, (Version(2), vec![second.clone(), first.clone()]));
-    for (file, bytes) in [(&first, "one"), (&second, "two"), (&keyed.file, "b")] {
+    for (file, bytes) in [(&first, "one"), (&second, "two"), (&with_key.file, "b")] {
         assert_eq!(read(&store, file).await.unwrap(), bytes.as_bytes());
     }
-    let again = store.create(user("alice"), new_content(&store, "b", b"b").await, Some("k".to_owned())).await.unwrap();
-    assert_eq!((again.is_repeated, again.file), (true, keyed.file));
+    let again = commit(&store, keyed("k", new_file("alice")), "b", b"b").await.unwrap();
+    assert_eq!((again.is_replayed, again.file), (true, with_key.file));
     // Timestamps keep increasing after reopening.
     create(&store, "alice", "c", b"c").await;
     assert!(pending(&store).await.last().unwrap().event.ts > events.last().unwrap().event.ts);
@@ -540,9 +547,21 @@ async fn new_content(store: &Store, name: &str, bytes: &[u8]) -> NewContent {
     NewContent { name: name.to_owned(), content_type: "text/plain".to_owned(), received }
 }
 
+fn new_file(owner: &str) -> Request {
+    Request::new(user(owner), Target::NewFile)
+}
+
+/// Commits an upload that no policy or readers can refuse.
+async fn commit(store: &Store, request: Request, name: &str, bytes: &[u8]) -> Result<Outcome, StoreError> {
+    upload(store, request, name, bytes).await.map_err(|error| match error {
+        CommitError::Store(error) => error,
+        refusal => panic!("{refusal}"),
+    })
+}
+
 async fn create(store: &Store, owner: &str, name: &str, bytes: &[u8]) -> FileRecord {
-    let created = store.create(user(owner), new_content(store, name, bytes).await, None).await.unwrap();
-    assert!(!created.is_repeated);
+    let created = commit(store, new_file(owner), name, bytes).await.unwrap();
+    assert!(!created.is_replayed);
     created.file
 }
 
@@ -552,7 +571,7 @@ async fn replace(
     condition: Precondition,
     bytes: &[u8],
 ) -> Result<FileRecord, StoreError> {
-    store.replace(file.id.clone(), file.owner.clone(), condition, new_content(store, "new", bytes).await).await
+    Ok(commit(store, Request { precondition: condition, ..by_id(file) }, "new", bytes).await?.file)
 }
 
 async fn read(store: &Store, file: &FileRecord) -> Result<Vec<u8>, StoreError> {

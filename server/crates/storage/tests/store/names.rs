@@ -6,22 +6,23 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use grapevine_base::names::QualifiedName;
 use grapevine_storage::store::Store;
+use grapevine_storage::store::commit::{Content, Effect, Outcome};
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::metadata::FileRecord;
-use grapevine_storage::store::names::Published;
 use grapevine_storage::store::precondition::Precondition;
 use grapevine_storage::store::status::FileScope;
 use shared::ids::Version;
 
 use crate::backend::Backend;
-use crate::{create, hash, new_content, pending, read, received, user};
+use crate::commits::{by_id, by_name, upload};
+use crate::{create, hash, pending, read, received, user};
 
-fn name(text: &str) -> QualifiedName {
+pub(crate) fn name(text: &str) -> QualifiedName {
     QualifiedName { owner: user("alice"), name: text.parse().unwrap() }
 }
 
-async fn publish(store: &Store, text: &str, bytes: &[u8]) -> Published {
-    store.publish(name(text), Precondition::ANY, true, new_content(store, text, bytes).await).await.unwrap()
+async fn publish(store: &Store, text: &str, bytes: &[u8]) -> Outcome {
+    upload(store, by_name(text), text, bytes).await.unwrap()
 }
 
 fn names_of(files: Vec<FileRecord>) -> Vec<String> {
@@ -38,7 +39,7 @@ pub(crate) async fn concurrent_publications_share_one_file(backend: &impl Backen
 pub(crate) async fn names_are_listed_rolled_back_and_deleted(backend: &impl Backend) {
     let store = backend.open().await;
     let first = publish(&store, "web/a", b"one").await.file;
-    assert_eq!(publish(&store, "web/a", b"one").await.change, None);
+    assert_eq!(publish(&store, "web/a", b"one").await.effect, Effect::Unchanged);
     for other in ["web/a", "web/B", "web/é", "webs", "db"] {
         publish(&store, other, b"two").await;
     }
@@ -50,7 +51,7 @@ pub(crate) async fn names_are_listed_rolled_back_and_deleted(backend: &impl Back
     assert_eq!(names_of(list("", 9).await), ["web/B", "web/a", "web/é"]);
     assert_eq!(list("web/B", 1).await, [store.named(name("web/a")).await.unwrap()]);
 
-    let back = store.roll_back(first.id.clone(), user("alice"), Precondition::ANY, Version(1)).await.unwrap().file;
+    let back = store.commit(by_id(&first), Content::Version(Version(1))).await.unwrap().file;
     assert_eq!((back.version, read(&store, &back).await.unwrap()), (Version(3), b"one".to_vec()));
     assert_eq!(store.manifest(&back).await.unwrap().map(|manifest| manifest.name()), back.manifest);
     assert!(matches!(store.delete_name(name("web/a"), Precondition::ANY).await, Err(StoreError::Name(_))));

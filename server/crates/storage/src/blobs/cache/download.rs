@@ -22,7 +22,7 @@ use crate::blobs::error::BlobError;
 use crate::blobs::manifests;
 use crate::blobs::objects::Located;
 use crate::blobs::reader::Arrival;
-use crate::blobs::staged::Temporary;
+use crate::blobs::temporary::Temporary;
 
 /// Bytes collected before each write.
 const WRITE_BYTES: usize = 256 * 1024;

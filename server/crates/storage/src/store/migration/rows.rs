@@ -16,7 +16,7 @@ pub(super) struct Table {
 }
 
 /// In the order of their foreign keys.
-pub(super) const TABLES: [Table; 13] = [
+pub(super) const TABLES: [Table; 14] = [
     Table {
         name: "meta",
         columns: "key, value",
@@ -30,6 +30,11 @@ pub(super) const TABLES: [Table; 13] = [
     },
     Table { name: "shares", columns: "id, file, target, created_ms", filter: "" },
     Table { name: "idempotency", columns: r#""user", key, fingerprint, file, created_ms"#, filter: "" },
+    Table {
+        name: "idempotency_outcomes",
+        columns: r#""user", key, effect, version, name, content_type, size_bytes, content, sha256, stored_ms, manifest, rollout"#,
+        filter: "",
+    },
     Table { name: "outbox", columns: "message_id, event, created_ms, dead_reason", filter: "" },
     Table { name: "live_versions", columns: "file, version, machine", filter: "" },
     Table { name: "outcomes", columns: "file, version, live, failed, offline", filter: "" },
@@ -44,7 +49,7 @@ impl Table {
     /// Copies the table, and returns whether reading it back gives the same rows.
     pub(super) fn copy(&self, source: &dyn Sql, target: &dyn Sql, origin: &str) -> Result<bool, DbError> {
         let Self { name, columns, filter } = self;
-        // A catalogue that only release 0.2.0 has opened lacks the added tables.
+        // A catalogue that only earlier releases have opened lacks the added tables.
         if source.sqlite().is_some_and(|source| source.table_exists(None, *name) == Ok(false)) {
             return Ok(true);
         }

@@ -9,18 +9,17 @@ use std::time::Duration;
 use grapevine_base::error_chain::explain;
 use parking_lot::Mutex;
 use rusqlite::params;
-use shared::ids::UserId;
-use shared::wire::queue::ChangeKind;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 
 use crate::sql::Sql;
 use crate::sqlite::DbError;
-use crate::store::catalogue::{Committed, NewObject};
+use crate::store::Store;
+use crate::store::catalogue::NewObject;
+use crate::store::commit::{CommitError, Content, Outcome, Request, Target};
 use crate::store::error::StoreError;
 use crate::store::host::Host;
-use crate::store::metadata::FileRecord;
-use crate::store::{NewContent, Store};
+use crate::store::readers::Readers;
 
 /// One group can run while the other waits for PostgreSQL's disk.
 const CONCURRENT_GROUPS: usize = 2;
@@ -29,7 +28,7 @@ const MAX_WAIT: Duration = Duration::from_millis(100);
 /// Maximum uploads per transaction. Each takes a lock in PostgreSQL.
 const MAX_GROUP: usize = 32;
 /// Larger uploads gain nothing, and are more likely to have lost their lease, which would fail the whole group.
-pub(in crate::store) const MAX_GROUPED_BYTES: u64 = 1 << 20;
+const MAX_GROUPED_BYTES: u64 = 1 << 20;
 
 /// Uploads that wait for a transaction.
 #[derive(Debug)]
@@ -40,10 +39,10 @@ pub(in crate::store) struct Creations {
 
 #[derive(Debug)]
 struct Creation {
-    owner: UserId,
-    new: NewContent,
+    request: Request,
+    content: Content,
     object: Arc<NewObject>,
-    result: oneshot::Sender<Result<FileRecord, DbError>>,
+    result: oneshot::Sender<Result<Outcome, DbError>>,
 }
 
 impl Default for Creations {
@@ -65,18 +64,26 @@ impl Creations {
     }
 }
 
+impl NewObject {
+    pub(in crate::store) fn may_join_group(&self, request: &Request) -> bool {
+        // One refusal would fail the whole group.
+        let is_plain = request.key.is_none() && matches!(request.readers, Readers::Inherit);
+        matches!(request.target, Target::NewFile) && is_plain && self.size_bytes <= MAX_GROUPED_BYTES
+    }
+}
+
 impl Store {
     /// Creates a file. The first waiting caller to get a turn commits the uploads of the others too. Not cancel
     /// safe: dropping that caller leaves the outcome unknown to its whole group.
-    pub(in crate::store) async fn create_in_group(
+    pub(in crate::store) async fn commit_in_group(
         &self,
         host: &Host,
-        owner: UserId,
-        new: NewContent,
+        request: Request,
+        content: Content,
         object: &Arc<NewObject>,
-    ) -> Result<FileRecord, StoreError> {
+    ) -> Result<Outcome, StoreError> {
         let (result, mut received) = oneshot::channel();
-        self.inner.creations.waiting.lock().push(Creation { owner, new, object: Arc::clone(object), result });
+        self.inner.creations.waiting.lock().push(Creation { request, content, object: Arc::clone(object), result });
         let result = tokio::select! {
             biased;
             result = &mut received => result,
@@ -94,22 +101,24 @@ impl Store {
 
     async fn commit_group(&self, host: &Host, mut group: Vec<Creation>) {
         // The order in which garbage collection and other groups lock contents.
-        group.sort_by_key(|creation| creation.new.received.hash);
-        let split = |Creation { owner, new, object, result }| ((owner, new, Arc::clone(&object)), (object, result));
+        group.sort_by_key(|creation| creation.object.content);
+        let split =
+            |Creation { request, content, object, result }| ((request, content, Arc::clone(&object)), (object, result));
         let (uploads, callers): (Vec<_>, Vec<_>) = group.into_iter().map(split).unzip();
-        let (inner, run) = (Arc::clone(&self.inner), host.installation.db.run());
+        let inner = Arc::clone(&self.inner);
+        let run = host.installation.db.run();
         let create = move |sql: &dyn Sql| {
             // Ending the lease would lock the group's objects in another order.
             sql.submit("SELECT FROM hosts WHERE run = ?1 FOR KEY SHARE", params![run])?;
-            let (mut changes, mut events) = (Vec::new(), Vec::new());
-            for (owner, new, object) in uploads {
-                let file = inner.create(sql, owner, new)?;
+            let mut changes = Vec::new();
+            let mut events = Vec::new();
+            for (request, content, object) in uploads {
+                let change = inner.commit(sql, &request, content)?;
                 object.attach(sql)?;
-                let change = Committed::changed(file.clone(), ChangeKind::Uploaded, &file, Vec::new());
                 events.extend(change.event()?);
                 changes.push(change);
             }
-            Ok::<_, StoreError>((changes, events))
+            Ok::<_, CommitError>((changes, events))
         };
         match host.installation.db.change(create).await {
             Ok(changes) => {
@@ -123,11 +132,11 @@ impl Store {
 }
 
 /// Reproduces an error for each upload of a group.
-fn copy(error: &StoreError) -> DbError {
+fn copy(error: &CommitError) -> DbError {
     match error {
-        StoreError::Db(DbError::Unavailable(cause)) => DbError::Unavailable(cause.clone()),
-        StoreError::Db(DbError::InDoubt(cause)) => DbError::InDoubt(cause.clone()),
-        StoreError::Db(DbError::Closed) => DbError::Closed,
+        CommitError::Store(StoreError::Db(DbError::Unavailable(cause))) => DbError::Unavailable(cause.clone()),
+        CommitError::Store(StoreError::Db(DbError::InDoubt(cause))) => DbError::InDoubt(cause.clone()),
+        CommitError::Store(StoreError::Db(DbError::Closed)) => DbError::Closed,
         other => DbError::Rejected(explain(other)),
     }
 }

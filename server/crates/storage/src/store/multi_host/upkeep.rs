@@ -18,10 +18,11 @@ use crate::blobs::damage::BlobFault;
 use crate::sql::{Sql, json_list};
 use crate::sqlite::DbError;
 use crate::store::bad_blobs::BadBlob;
+use crate::store::commit::idempotency;
 use crate::store::error::StoreError;
 use crate::store::host::Host;
 use crate::store::multi_host::change_log;
-use crate::store::{Store, idempotency, metadata, outbox};
+use crate::store::{Store, metadata, outbox};
 
 /// Pause between heartbeats, and between checks of an unavailable bucket.
 const HEARTBEAT_PAUSE: Duration = Duration::from_millis(500);

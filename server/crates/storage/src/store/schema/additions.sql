@@ -67,3 +67,22 @@ CREATE TABLE IF NOT EXISTS readers (
     salt TEXT NOT NULL
 ) STRICT;
 CREATE INDEX IF NOT EXISTS readers_by_name ON readers (owner, name);
+
+-- What the commit with each idempotency key did. The version is a copy, because it may be pruned or be a candidate,
+-- whose rollout is in `rollout` as JSON.
+CREATE TABLE IF NOT EXISTS idempotency_outcomes (
+    user TEXT NOT NULL,
+    key TEXT NOT NULL,
+    effect TEXT NOT NULL,
+    version INTEGER NOT NULL,
+    name TEXT NOT NULL,
+    content_type TEXT NOT NULL,
+    size_bytes INTEGER NOT NULL,
+    content TEXT,
+    sha256 BLOB,
+    stored_ms INTEGER NOT NULL,
+    manifest TEXT,
+    rollout TEXT,
+    PRIMARY KEY (user, key),
+    FOREIGN KEY (user, key) REFERENCES idempotency (user, key) ON DELETE CASCADE
+) STRICT;

@@ -16,7 +16,7 @@ use crate::extract::path::Path;
 use crate::middleware::audit::Subject;
 use crate::middleware::auth::{Caller, Publisher, StatusScope};
 use crate::routes::files::{owned_file, run_to_completion};
-use crate::{AppState, file_id, staging};
+use crate::{AppState, file_id, rollout_view};
 
 /// Get a file's policy
 #[utoipa::path(get, path = "/files/{id}/policy", tag = "rollouts", security((), ("user" = [])),
@@ -102,7 +102,7 @@ pub(crate) async fn get_stages(
 ) -> Result<Json<StagesOut>, ApiError> {
     let (file, _) = state.store.file_in(scope, file_id(&id)?, None).await?;
     let rollout = state.store.staged_rollout(file.id).await?.ok_or(ApiError::NotFound)?;
-    Ok(Json(staging::describe(&state, &rollout)))
+    Ok(Json(rollout_view::describe(&state, &rollout)))
 }
 
 #[derive(Debug, Clone, Copy, Deserialize, ToSchema)]
@@ -148,5 +148,5 @@ pub(crate) async fn control(
     if !(rollout.is_open() || is_aborted) {
         return Err(not_open());
     }
-    Ok((Subject::of(&file), Json(staging::describe(&state, &rollout))).into_response())
+    Ok((Subject::of(&file), Json(rollout_view::describe(&state, &rollout))).into_response())
 }

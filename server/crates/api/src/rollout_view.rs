@@ -1,39 +1,13 @@
 //! Describes staged rollouts in the API.
 
-use std::time::Duration;
-
-use axum::http::StatusCode;
 use grapevine_base::clock;
 use grapevine_fleet::LegacyProbes;
 use grapevine_storage::store::metadata::FileRecord;
-use grapevine_storage::store::staging::Staging;
 use shared::format::printable;
-use shared::ids::FileId;
 use shared::wire::fleet::{RolloutCounts, RolloutMachine, RolloutOut, RolloutState};
 use shared::wire::rollout::{Pause, Rollout, StagesOut, StagesState, State, Trial, TrialState};
-use shared::wire::status::NameKey;
 
 use crate::AppState;
-use crate::error::ApiError;
-
-/// For this long after the server starts, publishing waits for the machines to reconnect. They may know names and
-/// versions that a restored catalogue lacks.
-pub(crate) const STARTUP_WINDOW: Duration = Duration::from_secs(10);
-
-/// Decides how an upload treats its name's policy.
-pub(crate) fn mode(state: &AppState, name: NameKey, file: Option<&FileId>, is_immediate: bool) -> Staging {
-    match (is_immediate, state.swarm.fleet().can_stage(name, file)) {
-        (true, _) => Staging::Bypass,
-        (false, true) => Staging::Obey,
-        (false, false) => Staging::Impossible,
-    }
-}
-
-pub(crate) fn refusal() -> ApiError {
-    let message = "the name has a policy, but no online machine of release 0.3.0 or later deploys it; start one, or \
-                   bypass the stages with `push --now` or `?now=true`";
-    ApiError::Rejected(StatusCode::CONFLICT, message.to_owned())
-}
 
 pub(crate) fn describe(state: &AppState, rollout: &Rollout) -> StagesOut {
     let (machines, unstaged) = state.swarm.fleet().audience(rollout);

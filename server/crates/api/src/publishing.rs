@@ -1,0 +1,127 @@
+//! The steps that every publishing route takes around the store's commit.
+
+use std::time::Duration;
+
+use axum::Extension;
+use axum::body::Body;
+use axum::http::{HeaderMap, Response, StatusCode};
+use grapevine_base::names::{QualifiedName, name_key};
+use grapevine_storage::store::commit::{CommitError, Content, Effect, Outcome, Request, Staging, Target};
+use grapevine_storage::store::error::StoreError;
+use grapevine_storage::store::readers::{Readers, ReadersError};
+use shared::ids::ContentHash;
+
+use crate::AppState;
+use crate::error::ApiError;
+use crate::middleware::audit::Subject;
+
+/// For this long after the server starts, publishing waits for the machines to reconnect.
+const STARTUP_WINDOW: Duration = Duration::from_secs(10);
+
+/// Runs `work` in its own task, which completes even if the client disconnects. Adds the `Idempotency-Key` header to
+/// `request`, and reserves that key on all hosts until the task ends.
+pub(crate) async fn run<Work: Future<Output = Result<Response<Body>, ApiError>> + Send>(
+    state: AppState,
+    mut request: Request,
+    headers: HeaderMap,
+    work: impl FnOnce(AppState, Request, HeaderMap) -> Work + Send + 'static,
+) -> Result<Response<Body>, ApiError> {
+    let guard = state.keys.take(&headers, &request.user)?;
+    request.key = guard.as_ref().map(|guard| guard.key().to_owned());
+    let tasks = state.tasks.clone();
+    let reserved = async move {
+        let _guard = guard;
+        let claim = match &request.key {
+            Some(key) => state.store.claim_key(&request.user, key).await?,
+            None => None,
+        };
+        let response = work(state, request, headers).await;
+        if let Some(claim) = claim {
+            claim.release().await;
+        }
+        response
+    };
+    tasks.spawn(reserved).await?
+}
+
+/// Commits `content`, tells the machines what they must do, and describes the result for the audit log. Must not be
+/// cancelled.
+pub(crate) async fn commit(
+    state: &AppState,
+    request: Request,
+    content: Content,
+) -> Result<(Outcome, Extension<Subject>), ApiError> {
+    let fleet = state.swarm.fleet();
+    let request = prepare(state, request).await?;
+    let committed = state.store.commit(request.clone(), content).await;
+    if let Target::Name { name, .. } = &request.target
+        && let Readers::Set(labels) | Readers::Exactly(labels) | Readers::Within(labels) = &request.readers
+    {
+        fleet.restrict_uploads(&QualifiedName { owner: request.user.clone(), name: name.clone() }, labels);
+    }
+    let outcome = committed.map_err(|error| refusal(&request.target, error))?;
+    if outcome.effect == Effect::Unchanged && !outcome.is_replayed {
+        fleet.request_retry(&outcome.file);
+    }
+    let stages = if matches!(outcome.effect, Effect::Staged(_)) {
+        fleet.wake_rollouts();
+        Some("staged")
+    } else if request.staging == Staging::Bypass {
+        fleet.wake_rollouts();
+        // The version is committed, so a failed read must not fail the request.
+        let has_policy = state.store.policy(outcome.file.id.clone()).await.map_or(true, |policy| policy.is_some());
+        has_policy.then_some("bypassed")
+    } else {
+        None
+    };
+    let subject = Subject::with_stages(&outcome.file, stages);
+    Ok((outcome, subject))
+}
+
+/// Returns the refusal that [`commit`] would give content with this `hash`, or new content.
+pub(crate) async fn check(state: &AppState, request: Request, hash: Option<ContentHash>) -> Result<(), ApiError> {
+    let request = prepare(state, request).await?;
+    state.store.check_commit(request.clone(), hash).await.map_err(|error| refusal(&request.target, error))
+}
+
+/// Waits for the machines to reconnect after a start. They may know names and versions that a restored catalogue lacks.
+pub(crate) async fn wait_for_machines(state: &AppState) {
+    state.swarm.fleet().wait_for_reconnection(STARTUP_WINDOW).await;
+}
+
+/// Gives the catalogue and the request what only the machines know.
+async fn prepare(state: &AppState, mut request: Request) -> Result<Request, ApiError> {
+    let latest = match &request.target {
+        Target::NewFile => return Ok(request),
+        Target::File(file) => state.store.file(file.clone(), request.user.clone(), None).await,
+        Target::Name { name, .. } => {
+            wait_for_machines(state).await;
+            state.store.named(QualifiedName { owner: request.user.clone(), name: name.clone() }).await
+        }
+    };
+    let fleet = state.swarm.fleet();
+    // A version that has just gone live must not be pruned.
+    fleet.record_deployments().await;
+    let can_stage = match latest {
+        Ok(latest) => fleet.can_stage(name_key(&latest.owner, &latest.name), Some(&latest.id)),
+        // A new name has no policy.
+        Err(StoreError::NotFound) => true,
+        Err(error) => return Err(error.into()),
+    };
+    if request.staging == Staging::Obey && !can_stage {
+        request.staging = Staging::Impossible;
+    }
+    Ok(request)
+}
+
+fn refusal(target: &Target, error: CommitError) -> ApiError {
+    match error {
+        CommitError::Store(StoreError::NotFound) if matches!(target, Target::Name { .. }) => {
+            ApiError::PreconditionFailed
+        }
+        CommitError::Store(error) => error.into(),
+        CommitError::Readers(ReadersError::Fixed(_)) => ApiError::Rejected(StatusCode::FORBIDDEN, error.to_string()),
+        CommitError::NoMachine => ApiError::Rejected(StatusCode::CONFLICT, error.to_string()),
+        CommitError::Readers(_) | CommitError::Takeover(_) => ApiError::Conflict(error.to_string()),
+    }
+}

@@ -1,0 +1,57 @@
+//! The route that tells a client what became of a request whose response it did not get.
+
+use std::convert::identity;
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{Response, StatusCode};
+use shared::wire::names::PublishOut;
+use shared::wire::rollout::CandidateOut;
+
+use crate::AppState;
+use crate::error::ApiError;
+use crate::extract::path::Path;
+use crate::middleware::audit::Subject;
+use crate::middleware::auth::Caller;
+use crate::middleware::scope::TokenScope;
+use crate::routes::files::respond;
+
+/// Get the outcome of a request by its idempotency key
+///
+/// After a lost response or a proxy's timeout, tells what your upload, promotion or rollback with this
+/// `Idempotency-Key` did, without sending the content again. Keys are remembered for 24 hours.
+#[utoipa::path(get, path = "/commits/{key}", tag = "names", security(("user" = [])),
+    params(("key" = String, Path, description = "The idempotency key, without quotes")),
+    responses(
+        (status = 200, description = "The version that the request created or left unchanged", body = PublishOut),
+        (status = 202, description = "The request started this staged rollout, which may have ended", body = CandidateOut),
+        (status = 401, description = "Authentication required"),
+        (status = 404, description = "No request with this key has taken effect"),
+        (status = 409, description = "The request is still in progress; ask again"),
+        (status = 410, description = "The request took effect, and the file has since been deleted"),
+    ))]
+pub(crate) async fn outcome(
+    State(state): State<AppState>,
+    Caller(user): Caller,
+    scope: TokenScope,
+    Path(key): Path<String>,
+) -> Result<Response<Body>, ApiError> {
+    // PostgreSQL rejects some other text.
+    if !key.chars().all(|c| c == ' ' || c.is_ascii_graphic()) {
+        return Err(ApiError::NotFound);
+    }
+    // A request releases its key after its commit, so in this order a commit cannot slip between the two reads.
+    if state.keys.is_taken(&user, &key) {
+        return Err(ApiError::KeyAtWork);
+    }
+    let outcome = state.store.outcome(user, key).await?;
+    if !scope.has(&outcome.file) {
+        return Err(ApiError::NotFound);
+    }
+    let subject = Subject::of(&outcome.file);
+    let mut response = respond(&state, (outcome, subject), identity);
+    if response.status() == StatusCode::CREATED {
+        *response.status_mut() = StatusCode::OK;
+    }
+    Ok(response)
+}

@@ -1,0 +1,8 @@
+//! Released items that the product does not use. Each converts into or calls the current one.
+
+pub(crate) mod accounts;
+mod commit;
+mod content;
+pub(crate) mod names;
+mod outbox;
+pub(crate) mod store;

@@ -1,0 +1,422 @@
+//! The commit through which every upload, promotion and rollback becomes a version or a candidate.
+//!
+//! One transaction replays the request's idempotency key or locks its target, decides what to do ([`plan`]), does it,
+//! and records the outcome under the key.
+
+pub(super) mod idempotency;
+mod plan;
+
+use grapevine_base::clock;
+use grapevine_base::names::Name;
+use shared::ids::{ContentHash, FileId, UserId, Version};
+use shared::wire::policy::Policy;
+use shared::wire::queue::ChangeKind;
+use shared::wire::releases::Note;
+use shared::wire::rollout::{Rollout, State};
+use shared::wire::trial::Candidate;
+use shared::wire::update::FileUpdate;
+
+use crate::blobs::error::BlobError;
+use crate::sql::Sql;
+use crate::sqlite::DbError;
+use crate::store::catalogue::Committed;
+use crate::store::commit::plan::{Plan, Step};
+use crate::store::error::{NameConflict, StoreError};
+use crate::store::metadata::{self, FileRecord};
+use crate::store::precondition::Precondition;
+use crate::store::readers::{self, Readers, ReadersError};
+use crate::store::{NewContent, Store, StoreInner, candidate_blob, notes, rollouts};
+
+/// Where, how and why content is published.
+#[derive(Debug, Clone)]
+pub struct Request {
+    /// The owner of the target.
+    pub user: UserId,
+    pub target: Target,
+    pub precondition: Precondition,
+    /// The content of an open rollout that a conditional request by name may replace.
+    pub supersedes: Option<ContentHash>,
+    pub staging: Staging,
+    /// Ignored for [`Target::File`], which keeps its readers.
+    pub readers: Readers,
+    pub note: Note,
+    /// The idempotency key. A later request with the same key gets this one's outcome, and changes nothing.
+    pub key: Option<String>,
+}
+
+#[derive(Debug, Clone)]
+pub enum Target {
+    /// A new file, even if its name is taken.
+    NewFile,
+    /// An existing file. An upload always adds a version, and gives the file its name.
+    File(FileId),
+    /// The file that a name refers to.
+    Name { name: Name, may_create: bool },
+}
+
+/// How to treat a policy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Staging {
+    /// Publish at once.
+    Bypass,
+    Obey,
+    /// Like [`Self::Obey`], but no online machine could try a candidate.
+    Impossible,
+}
+
+#[derive(Debug)]
+pub enum Content {
+    Upload(Box<NewContent>),
+    /// The content of one of the target's retained versions.
+    Version(Version),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Outcome {
+    /// The version that has the content, or that the candidate would become.
+    pub file: FileRecord,
+    pub effect: Effect,
+    /// Whether this is the outcome of an earlier request with the same key.
+    pub is_replayed: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Effect {
+    Created,
+    Updated,
+    /// The latest version already had the content.
+    Unchanged,
+    /// The content is the candidate of this rollout. In a replay, the rollout may have ended.
+    Staged(Box<Rollout>),
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum CommitError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Readers(#[from] ReadersError),
+    #[error(
+        "the name has a policy, but no online machine of release 0.3.0 or later deploys it; start one, or bypass the \
+         stages with `push --now` or `?now=true`"
+    )]
+    NoMachine,
+    #[error(
+        "the rename would make {0}, which has a policy, refer to another file and so bypass the stages; publish to \
+         that name instead, or first clear its policy"
+    )]
+    Takeover(Name),
+}
+
+/// The content of a request, once its target is locked.
+enum Source {
+    Upload(Box<NewContent>),
+    Stored(Box<FileRecord>, ContentHash),
+}
+
+impl Request {
+    /// Returns an unconditional request without a note or key, which obeys the policy and inherits the readers.
+    pub fn new(user: UserId, target: Target) -> Self {
+        Self {
+            user,
+            target,
+            precondition: Precondition::ANY,
+            supersedes: None,
+            staging: Staging::Obey,
+            readers: Readers::Inherit,
+            note: Note::default(),
+            key: None,
+        }
+    }
+}
+
+impl From<NewContent> for Content {
+    fn from(new: NewContent) -> Self {
+        Self::Upload(Box::new(new))
+    }
+}
+
+impl From<DbError> for CommitError {
+    fn from(error: DbError) -> Self {
+        Self::Store(error.into())
+    }
+}
+
+impl Store {
+    /// Publishes `content`, or begins its rollout if the target has a policy. Prunes the versions beyond the retention
+    /// limit. Not cancel safe.
+    ///
+    /// # Errors
+    /// Fails if the request is refused, or on a database or I/O error.
+    #[doc(hidden)] // internal
+    pub async fn commit(&self, request: Request, mut content: Content) -> Result<Outcome, CommitError> {
+        let object = match &mut content {
+            Content::Upload(new) => self.store_object(&mut new.received).await?,
+            Content::Version(_) => None,
+        };
+        if let (Some(host), Some(object)) = (&self.inner.host, &object)
+            && object.may_join_group(&request)
+        {
+            return Ok(Box::pin(self.commit_in_group(host, request, content, object)).await?);
+        }
+        self.change(object, move |inner, sql| inner.commit(sql, &request, content)).await
+    }
+
+    /// Runs the checks of [`Self::commit`] before an upload. Without its `hash`, the content counts as new.
+    ///
+    /// # Errors
+    /// Returns the refusal that a commit would get now, or a database error.
+    #[doc(hidden)] // internal
+    pub async fn check_commit(&self, request: Request, hash: Option<ContentHash>) -> Result<(), CommitError> {
+        // A transaction, because locking a name applies the deletions that only the peers remember.
+        self.change(None, move |inner, sql| {
+            let (latest, released) = inner.lock_target(sql, &request)?;
+            inner.plan(sql, &request, latest, hash, None)?;
+            Ok(Committed::unchanged(()).releasing(released))
+        })
+        .await
+    }
+
+    /// Returns the outcome of the commit that had the idempotency key `key`.
+    ///
+    /// # Errors
+    /// Returns [`StoreError::KeyInUse`] while a request to any host has claimed the key, [`StoreError::NotFound`] if
+    /// there was no such commit, and [`StoreError::KeySpent`] if its file has been deleted.
+    #[doc(hidden)] // internal
+    pub async fn outcome(&self, user: UserId, key: String) -> Result<Outcome, StoreError> {
+        // A claim ends after its commit, so in this order a commit cannot slip between the two reads.
+        let is_claimed = match &self.inner.host {
+            Some(host) => host.is_claimed(user.clone(), key.clone()).await?,
+            None => false,
+        };
+        let found = self.db.read(move |sql| idempotency::replay(sql, &user, &key, None)).await?;
+        found.ok_or(if is_claimed { StoreError::KeyInUse } else { StoreError::NotFound })
+    }
+}
+
+impl StoreInner {
+    pub(super) fn commit(
+        &self,
+        sql: &dyn Sql,
+        request: &Request,
+        content: Content,
+    ) -> Result<Committed<Outcome>, CommitError> {
+        let Some(key) = &request.key else { return self.plan_and_apply(sql, request, content) };
+        let fingerprint = idempotency::fingerprint(request, &content);
+        sql.lock(format_args!("key {} {key}", request.user))?;
+        if let Some(outcome) = idempotency::replay(sql, &request.user, key, Some(fingerprint))? {
+            let replayed = Committed::unchanged(outcome);
+            let Content::Upload(new) = content else { return Ok(replayed) };
+            if !metadata::is_referenced(sql, new.received.hash)? {
+                // A shared bucket already has the upload.
+                return Ok(replayed.releasing(vec![new.received.hash]));
+            }
+            // Prefer the freshly hashed copy; the stored one may have been damaged since.
+            self.persist_blob(sql, new.received)?;
+            return Ok(replayed);
+        }
+        let committed = self.plan_and_apply(sql, request, content)?;
+        idempotency::record(sql, key, fingerprint, committed.value())?;
+        Ok(committed)
+    }
+
+    fn plan_and_apply(
+        &self,
+        sql: &dyn Sql,
+        request: &Request,
+        content: Content,
+    ) -> Result<Committed<Outcome>, CommitError> {
+        let (latest, mut released) = self.lock_target(sql, request)?;
+        let source = Source::of(sql, content, latest.as_ref())?;
+        let Plan { step, readers } = self.plan(sql, request, latest.clone(), Some(source.hash()), source.upload())?;
+        let ends_rollout = matches!(step, Step::Create(..) | Step::Update(_) | Step::Keep(_));
+        let committed = match step {
+            Step::Create(id, version) => self.create(sql, id, version, &request.user, source)?,
+            Step::Update(latest) => self.update(sql, latest, source)?,
+            Step::Keep(latest) | Step::Repeat(latest) => {
+                self.refresh(sql, source)?;
+                Committed::unchanged(Outcome::new(latest, Effect::Unchanged))
+            }
+            Step::Stage(latest, policy) => self.stage(sql, latest, source, policy, &request.note)?,
+            Step::Join(latest, rollout) => {
+                let file = source.candidate(latest, rollouts::now_ms(sql)?)?;
+                self.refresh(sql, source)?;
+                Committed::unchanged(Outcome::new(file, Effect::Staged(rollout)))
+            }
+        };
+        if let Outcome { file, effect: Effect::Created | Effect::Updated, .. } = committed.value() {
+            notes::add_for_version(sql, &file.id, file.version, &request.note)?;
+            readers.iter().try_for_each(|labels| readers::set(sql, file, labels))?;
+        }
+        if ends_rollout && let Some(base) = latest {
+            released.extend(self.end_rollout(sql, &base)?);
+        }
+        Ok(committed.releasing(released))
+    }
+
+    fn create(
+        &self,
+        sql: &dyn Sql,
+        id: FileId,
+        version: Version,
+        owner: &UserId,
+        source: Source,
+    ) -> Result<Committed<Outcome>, StoreError> {
+        let file = source.first_version(id, version, owner);
+        self.keep_content(sql, source)?;
+        metadata::insert_file(sql, &file)?;
+        self.add_version(sql, &file, ChangeKind::Uploaded)?;
+        Ok(Committed::changed(Outcome::new(file.clone(), Effect::Created), ChangeKind::Uploaded, &file, Vec::new()))
+    }
+
+    fn update(&self, sql: &dyn Sql, latest: FileRecord, source: Source) -> Result<Committed<Outcome>, StoreError> {
+        let name = source.upload().map_or(&latest.name, |new| &new.name).clone();
+        let content = FileRecord { name, ..source.fill(latest.clone()) };
+        self.keep_content(sql, source)?;
+        Ok(self.append_version(sql, latest, content)?.map(|file| Outcome::new(file, Effect::Updated)))
+    }
+
+    /// Begins a rollout, which replaces any earlier one.
+    fn stage(
+        &self,
+        sql: &dyn Sql,
+        latest: FileRecord,
+        source: Source,
+        policy: Policy,
+        note: &Note,
+    ) -> Result<Committed<Outcome>, StoreError> {
+        let now_ms = rollouts::now_ms(sql)?;
+        let base = latest.version;
+        let file = source.candidate(latest, now_ms)?;
+        let started_ms =
+            rollouts::load(sql, &file.id)?.map_or(0, |previous| previous.candidate.rollout + 1).max(now_ms);
+        let released = self.schedule_deletion(sql, candidate_blob::release(sql, &file.id)?)?;
+        self.keep_content(sql, source)?;
+        candidate_blob::store(sql, &file, self.key.peer())?;
+        let update = FileUpdate {
+            name: file.name.clone(),
+            owner: Some(file.owner.clone()),
+            size_bytes: file.size_bytes,
+            content: file.content,
+            manifest: file.manifest,
+            ..FileUpdate::injected(file.id.clone(), file.version, self.tick(), self.key.peer())
+        };
+        let rollout = Rollout::new(Candidate { rollout: started_ms, base, update }, policy, now_ms);
+        rollouts::save(sql, &rollout)?;
+        notes::add_for_rollout(sql, &rollout, note)?;
+        Ok(Committed::unchanged(Outcome::new(file, Effect::Staged(Box::new(rollout)))).releasing(released))
+    }
+
+    /// Ends the rollout on top of `base`, if any, because the transaction publishes without stages. Returns the blob
+    /// of its candidate.
+    fn end_rollout(&self, sql: &dyn Sql, base: &FileRecord) -> Result<Vec<ContentHash>, StoreError> {
+        let is_current = |rollout: &Rollout| rollout.is_open() || rollout.is_undone();
+        let Some(rollout) = rollouts::load(sql, &base.id)?.filter(is_current) else { return Ok(Vec::new()) };
+        let has_moved_on = metadata::latest(sql, &base.id)?.is_none_or(|latest| latest.version > base.version);
+        let state = if has_moved_on { State::Superseded } else { State::Withdrawn };
+        rollouts::save(sql, &Rollout { state, ..rollout })?;
+        self.schedule_deletion(sql, candidate_blob::release(sql, &base.id)?)
+    }
+
+    /// Stores an upload, or checks that a stored blob is still there.
+    fn keep_content(&self, sql: &dyn Sql, source: Source) -> Result<(), StoreError> {
+        match source {
+            Source::Upload(new) => self.persist_blob(sql, new.received),
+            Source::Stored(old, hash) => match self.bad_blobs.of(hash).or(self.fault(sql, hash, old.size_bytes)?) {
+                Some(fault) => Err(BlobError::Bad(fault).into()),
+                None => Ok(()),
+            },
+        }
+    }
+
+    /// Replaces a stored blob with an upload of it, because the stored copy may have been damaged since it was hashed.
+    fn refresh(&self, sql: &dyn Sql, source: Source) -> Result<(), StoreError> {
+        match source {
+            Source::Upload(new) => self.persist_blob(sql, new.received),
+            Source::Stored(..) => Ok(()),
+        }
+    }
+}
+
+impl Outcome {
+    fn new(file: FileRecord, effect: Effect) -> Self {
+        Self { file, effect, is_replayed: false }
+    }
+}
+
+impl Source {
+    fn of(sql: &dyn Sql, content: Content, latest: Option<&FileRecord>) -> Result<Self, StoreError> {
+        match content {
+            Content::Upload(new) => Ok(Self::Upload(new)),
+            Content::Version(version) => {
+                let file = &latest.ok_or(StoreError::NotFound)?.id;
+                let old = metadata::version(sql, file, version)?.ok_or(StoreError::NotFound)?;
+                let hash = old.content.ok_or(NameConflict::Pruned(version))?;
+                Ok(Self::Stored(Box::new(old), hash))
+            }
+        }
+    }
+
+    fn hash(&self) -> ContentHash {
+        match self {
+            Self::Upload(new) => new.received.hash,
+            Self::Stored(_, hash) => *hash,
+        }
+    }
+
+    fn upload(&self) -> Option<&NewContent> {
+        match self {
+            Self::Upload(new) => Some(new),
+            Self::Stored(..) => None,
+        }
+    }
+
+    /// Returns `file` with this content. It keeps its name.
+    fn fill(&self, file: FileRecord) -> FileRecord {
+        match self {
+            Self::Upload(new) => FileRecord {
+                content_type: new.content_type.clone(),
+                size_bytes: new.received.size_bytes,
+                content: Some(new.received.hash),
+                sha256: Some(new.received.sha256),
+                manifest: Some(new.received.manifest.name),
+                ..file
+            },
+            Self::Stored(old, _) => FileRecord {
+                content_type: old.content_type.clone(),
+                size_bytes: old.size_bytes,
+                content: old.content,
+                sha256: old.sha256,
+                manifest: old.manifest,
+                ..file
+            },
+        }
+    }
+
+    fn first_version(&self, id: FileId, version: Version, owner: &UserId) -> FileRecord {
+        let name = match self {
+            Self::Upload(new) => &new.name,
+            Self::Stored(old, _) => &old.name,
+        };
+        let now_ms = clock::now_ms();
+        self.fill(FileRecord {
+            id,
+            owner: owner.clone(),
+            version,
+            name: name.clone(),
+            content_type: String::new(),
+            size_bytes: 0,
+            content: None,
+            sha256: None,
+            manifest: None,
+            created_ms: now_ms,
+            stored_ms: now_ms,
+        })
+    }
+
+    /// Returns the version that this content becomes if it is promoted on top of `latest`.
+    fn candidate(&self, latest: FileRecord, stored_ms: u64) -> Result<FileRecord, StoreError> {
+        let version = latest.version.next().ok_or(StoreError::NoMoreVersions)?;
+        Ok(FileRecord { version, stored_ms, ..self.fill(latest) })
+    }
+}

@@ -1,0 +1,200 @@
+//! Decides what a commit does. Every reason to refuse one is here, so that a check before the upload finds it too.
+
+use grapevine_base::names::{Name, QualifiedName};
+use grapevine_base::unicode::nfc;
+use shared::ids::{ContentHash, FileId, Version};
+use shared::wire::labels::Labels;
+use shared::wire::policy::Policy;
+use shared::wire::rollout::Rollout;
+
+use crate::sql::Sql;
+use crate::store::commit::{CommitError, Request, Staging, Target};
+use crate::store::error::StoreError;
+use crate::store::metadata::FileRecord;
+use crate::store::precondition::{Precondition, Versions};
+use crate::store::readers::{self, ReadersError};
+use crate::store::{NewContent, StoreInner, lock_if_owner, names, new_file_id, rollouts, search};
+
+pub(super) struct Plan {
+    pub(super) step: Step,
+    /// The readers of the new version, unless it inherits them.
+    pub(super) readers: Option<Labels>,
+}
+
+/// Each record is the target's latest version.
+pub(super) enum Step {
+    /// Add a file whose first version has this number.
+    Create(FileId, Version),
+    Update(FileRecord),
+    /// The version has the content, so only its rollout ends.
+    Keep(FileRecord),
+    /// The request is a retry, without a key, of the one that added the version. A later rollout continues.
+    Repeat(FileRecord),
+    /// Begin a rollout.
+    Stage(FileRecord, Policy),
+    /// The open rollout has the content.
+    Join(FileRecord, Box<Rollout>),
+}
+
+impl StoreInner {
+    /// Returns the target's latest version, if it has one, and the blobs that finding it has released.
+    pub(super) fn lock_target(
+        &self,
+        sql: &dyn Sql,
+        Request { user, target, .. }: &Request,
+    ) -> Result<(Option<FileRecord>, Vec<ContentHash>), StoreError> {
+        match target {
+            Target::NewFile => Ok((None, Vec::new())),
+            Target::File(file) => Ok((Some(lock_if_owner(sql, file, user, &Precondition::ANY)?), Vec::new())),
+            Target::Name { name, .. } => {
+                self.surviving_file(sql, &QualifiedName { owner: user.clone(), name: name.clone() })
+            }
+        }
+    }
+
+    /// Changes nothing. `hash` is `None` for content that equals nothing stored.
+    pub(super) fn plan(
+        &self,
+        sql: &dyn Sql,
+        request: &Request,
+        latest: Option<FileRecord>,
+        hash: Option<ContentHash>,
+        upload: Option<&NewContent>,
+    ) -> Result<Plan, CommitError> {
+        let name = match &request.target {
+            Target::NewFile => upload.and_then(|new| new.name.parse().ok()),
+            Target::File(_) => None,
+            Target::Name { name, .. } => Some(name.clone()),
+        };
+        let name = name.map(|name| QualifiedName { owner: request.user.clone(), name });
+        let readers = match &name {
+            Some(name) => self.changed_readers(sql, name, latest.as_ref(), &request.readers)??,
+            None => None,
+        };
+        let replacement = if matches!(request.target, Target::File(_)) { upload } else { None };
+        if let Some(latest) = &latest {
+            if let Some(new) = replacement
+                && readers::forbids_rename(sql, latest, &new.name)?
+            {
+                return Err(ReadersError::Renamed.into());
+            }
+            if let Some(step) = plan_rollout(sql, request, latest, hash, readers.is_some())? {
+                return Ok(Plan { step, readers });
+            }
+        }
+        if let (Target::Name { may_create, .. }, Some(name)) = (&request.target, &name)
+            && let Some(step) = self.plan_name(sql, name, *may_create, &request.precondition, latest.as_ref())?
+        {
+            return Ok(Plan { step, readers });
+        }
+        let step = match (latest, replacement) {
+            (None, _) => Step::Create(new_file_id()?, Version::FIRST),
+            (Some(latest), Some(new)) => plan_replacement(sql, &request.precondition, latest, new)?,
+            (Some(latest), None) => {
+                let is_current =
+                    self.divergence.lock().peer_version(&latest.id).is_none_or(|known| known <= latest.version);
+                // A control record cannot change, so new readers need a new version.
+                let is_same = is_current && has_content(&latest, hash) && readers.is_none();
+                match request.precondition.check(latest.version) {
+                    Ok(()) if is_same => Step::Keep(latest),
+                    Ok(()) => Step::Update(latest),
+                    Err(_) if is_same && request.precondition.was_met_before(latest.version) => Step::Repeat(latest),
+                    Err(mismatch) => return Err(mismatch.into()),
+                }
+            }
+        };
+        Ok(Plan { step, readers })
+    }
+
+    /// Plans the file that the catalogue lacks for `name`. Returns `None` if the name refers to `latest`.
+    fn plan_name(
+        &self,
+        sql: &dyn Sql,
+        name: &QualifiedName,
+        may_create: bool,
+        precondition: &Precondition,
+        latest: Option<&FileRecord>,
+    ) -> Result<Option<Step>, StoreError> {
+        let (id, last) = match self.older_file_on_peers(sql, name, latest)? {
+            Some(update) => precondition.check(update.version).map(|()| (update.file.clone(), Some(update.version)))?,
+            None if latest.is_some() => return Ok(None),
+            // Numbering continues after a deletion, so that an `ETag` of this name never means other content.
+            None if may_create => (new_file_id()?, search::last_version_named(sql, name)?),
+            None => return Err(StoreError::NotFound),
+        };
+        let version = last.map_or(Some(Version::FIRST), Version::next).ok_or(StoreError::NoMoreVersions)?;
+        Ok(Some(Step::Create(id, version)))
+    }
+}
+
+/// Returns `None` if no policy applies to the content.
+fn plan_rollout(
+    sql: &dyn Sql,
+    request: &Request,
+    latest: &FileRecord,
+    hash: Option<ContentHash>,
+    changes_readers: bool,
+) -> Result<Option<Step>, CommitError> {
+    let open = || rollouts::load(sql, &latest.id).map(|rollout| rollout.filter(Rollout::is_open));
+    // Two jobs that both expect the latest version must not replace each other's candidate.
+    if matches!(request.target, Target::Name { .. })
+        && request.precondition.these != Versions::Any
+        && open()?.is_some_and(|open| ![hash, request.supersedes].contains(&open.candidate.update.content))
+    {
+        return Err(StoreError::VersionMismatch { current: latest.version }.into());
+    }
+    if request.staging == Staging::Bypass || has_content(latest, hash) {
+        return Ok(None);
+    }
+    let Some(policy) = rollouts::policy(sql, &latest.id)? else { return Ok(None) };
+    if changes_readers {
+        return Err(ReadersError::Staged.into());
+    }
+    request.precondition.check(latest.version)?;
+    match open()? {
+        Some(open) if open.candidate.base == latest.version && open.candidate.update.content == hash => {
+            Ok(Some(Step::Join(latest.clone(), Box::new(open))))
+        }
+        _ if request.staging == Staging::Impossible => Err(CommitError::NoMachine),
+        _ => Ok(Some(Step::Stage(latest.clone(), policy))),
+    }
+}
+
+/// Plans an upload to a file by its ID, which may rename the file.
+fn plan_replacement(
+    sql: &dyn Sql,
+    precondition: &Precondition,
+    latest: FileRecord,
+    new: &NewContent,
+) -> Result<Step, CommitError> {
+    if let Err(mismatch) = precondition.check(latest.version) {
+        let is_same = new.name == latest.name
+            && new.content_type == latest.content_type
+            && has_content(&latest, Some(new.received.hash));
+        let is_retry = is_same && precondition.was_met_before(latest.version);
+        return if is_retry { Ok(Step::Repeat(latest)) } else { Err(mismatch.into()) };
+    }
+    if nfc(&new.name) != nfc(&latest.name)
+        && let Some(name) = taken_over(sql, &latest, &new.name)?
+    {
+        return Err(CommitError::Takeover(name));
+    }
+    Ok(Step::Update(latest))
+}
+
+/// Returns the name with a policy that would refer to another file if `file` were renamed to `new_name`.
+fn taken_over(sql: &dyn Sql, file: &FileRecord, new_name: &str) -> Result<Option<Name>, StoreError> {
+    if rollouts::policy(sql, &file.id)?.is_some() && !names::successors(sql, file)?.is_empty() {
+        return Ok(file.name.parse().ok());
+    }
+    let Ok(name) = new_name.parse() else { return Ok(None) };
+    let name = QualifiedName { owner: file.owner.clone(), name };
+    match search::named(sql, &name, 1)?.pop() {
+        Some(oldest) if file.id < oldest.id && rollouts::policy(sql, &oldest.id)?.is_some() => Ok(Some(name.name)),
+        _ => Ok(None),
+    }
+}
+
+fn has_content(file: &FileRecord, hash: Option<ContentHash>) -> bool {
+    hash.is_some() && file.content == hash
+}
