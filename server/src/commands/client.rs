@@ -5,7 +5,7 @@ use grapevine_base::shutdown::{StopSignals, Tasks};
 use grapevine_client::client::routes::RolloutQuery;
 use grapevine_client::error::ClientError;
 use grapevine_client::publish::print;
-use grapevine_client::stages::Staged;
+use grapevine_client::rollout::Staged;
 use grapevine_client::status::Report;
 use grapevine_client::watch::Style;
 use grapevine_client::{machines, republish, trace, watch};
@@ -76,7 +76,7 @@ pub(super) async fn run_machines(flags: Machines) -> anyhow::Result<()> {
         None => {
             let mut listed = client.machine_details().await?;
             listed.retain(|machine| flags.label.iter().all(|selector| machine.labels.has_all(selector)));
-            machines::print_details(listed, flags.json, &mut out)?;
+            machines::print_roster(listed, flags.json, &mut out)?;
             if !flags.json {
                 machines::print_server_rejections(&client, &mut out).await?;
             }

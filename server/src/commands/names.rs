@@ -6,11 +6,11 @@ use grapevine_base::names::Name;
 use grapevine_client::client::routes::RolloutQuery;
 use grapevine_client::publish::owner::Access;
 use grapevine_client::publish::pull::Pulled;
-use grapevine_client::publish::push::{MoreOptions, PushOptions};
 use grapevine_client::publish::releases::print_diff;
 use grapevine_client::publish::rollout::Quorum;
 use grapevine_client::publish::{Session, print};
-use grapevine_client::stages::Staged;
+use grapevine_client::push_request::PushRequest;
+use grapevine_client::rollout::Staged;
 use grapevine_client::status::Incomplete;
 use grapevine_tree::pack::ScanOptions;
 use shared::wire::labels::Labels;
@@ -34,15 +34,16 @@ pub(super) async fn push(flags: Push) -> anyhow::Result<()> {
         Some(name) => address(&common, name, Access::Publish).await.map(|(session, name)| (session, Some(name)))?,
         None => (session(&common)?, None),
     };
-    let options = PushOptions {
+    let request = PushRequest {
         path,
         name,
-        excludes: flags.exclude,
         allow_empty: flags.allow_empty,
         allow_kind_change: flags.allow_kind_change,
-    };
-    let more = MoreOptions {
-        scan: ScanOptions { exclude_from: flags.exclude_from, follow_links: flags.follow_links },
+        scan: ScanOptions {
+            excludes: flags.exclude,
+            exclude_from: flags.exclude_from,
+            follow_links: flags.follow_links,
+        },
         is_immediate: flags.now,
         is_rescan: flags.rescan,
         message: flags.message,
@@ -50,10 +51,10 @@ pub(super) async fn push(flags: Push) -> anyhow::Result<()> {
         readers,
     };
     if flags.dry_run {
-        let (name, diff) = session.preview(options, more).await.map_err(classify)?;
+        let (name, diff) = session.preview(request).await.map_err(classify)?;
         return show_diff(&name, &diff, common.json);
     }
-    let published = session.push_with(options, more).await.map_err(classify)?;
+    let published = session.publish(request).await.map_err(classify)?;
     report_either(&session, published, waiting, common.json).await
 }
 
@@ -222,7 +223,7 @@ async fn wait_and_report(
 
 pub(super) async fn pull(Pull { name, dest, version, common }: Pull) -> anyhow::Result<()> {
     let (session, name) = address(&common, name, Access::Existing).await?;
-    let pulled = session.pull_until(&name, version.map(|version| version.0), dest, stop_signal()).await;
+    let pulled = session.fetch(&name, version.map(|version| version.0), dest, stop_signal()).await;
     let mut out = Output::default();
     Ok(match pulled.map_err(classify)? {
         (_, Pulled::Stream(mut content)) => io::copy(&mut content, &mut out).and_then(|_bytes| out.flush()),

@@ -7,7 +7,7 @@ use grapevine_client::client::Client;
 use grapevine_client::publish::error::PublishError;
 use grapevine_client::publish::owner::Access;
 use grapevine_client::publish::print;
-use grapevine_client::stages::{self, Staged};
+use grapevine_client::rollout::{self, Staged};
 use grapevine_client::status::Incomplete;
 use shared::wire::rollout::StagesState;
 
@@ -50,7 +50,7 @@ pub(super) async fn policy(flags: PolicyFlags) -> anyhow::Result<()> {
     if flags.common.json {
         return Ok(print::json(&policy, &mut out)?);
     }
-    writeln!(out, "{}", stages::describe_policy(name.as_str(), policy.as_ref()))?;
+    writeln!(out, "{}", rollout::describe_policy(name.as_str(), policy.as_ref()))?;
     if let Some(readers) = session.readers(&name).await.map_err(classify)? {
         writeln!(out, "{name}: confidential; the readers are the machines with {readers}")?;
     }
@@ -69,7 +69,7 @@ pub(super) async fn control(command: Rollout) -> anyhow::Result<()> {
     if common.json {
         return Ok(print::json(&stages, &mut out)?);
     }
-    Ok(writeln!(out, "{}", stages::progress(name.as_str(), &stages))?)
+    Ok(writeln!(out, "{}", rollout::progress(name.as_str(), &stages))?)
 }
 
 /// Follows a rollout for up to `wait`, showing its progress on standard error.

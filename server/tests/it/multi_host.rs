@@ -1,6 +1,7 @@
 //! Servers in separate processes that share PostgreSQL and S3, in a cluster that requires signatures.
 
 mod accounts;
+mod commits;
 mod content;
 mod failover;
 mod faults;

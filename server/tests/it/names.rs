@@ -2,6 +2,7 @@
 
 mod api;
 mod commands;
+pub(crate) mod commits;
 mod deltas;
 mod owners;
 mod pull;

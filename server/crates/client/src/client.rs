@@ -17,8 +17,8 @@ use crate::endpoint::{self, CONNECT_TIMEOUT, Endpoint};
 use crate::error::ClientError;
 
 pub(crate) mod names;
+mod policies;
 pub mod routes;
-mod stages;
 
 /// Timeout of an ordinary request, including connecting.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

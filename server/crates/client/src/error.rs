@@ -45,7 +45,12 @@ pub enum ClientError {
 impl ClientError {
     /// Returns whether Grapevine itself, and not a proxy, reported that the resource does not exist.
     pub fn is_not_found(&self) -> bool {
-        matches!(self, Self::Rejected { kind: Some(kind), .. } if kind == "not-found")
+        self.kind() == Some("not-found")
+    }
+
+    /// Returns the problem type, if Grapevine itself has rejected the request.
+    pub(crate) fn kind(&self) -> Option<&str> {
+        if let Self::Rejected { kind, .. } = self { kind.as_deref() } else { None }
     }
 
     /// Returns whether the request may succeed later, for example after a server restart.

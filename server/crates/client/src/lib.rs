@@ -8,10 +8,13 @@ pub mod machines;
 #[doc(hidden)] // internal
 pub mod proxy;
 pub mod publish;
+#[doc(hidden)] // internal
+pub mod push_request;
+mod released;
 pub mod republish;
 pub mod request;
-#[doc(hidden)]
-pub mod stages;
+#[doc(hidden)] // internal
+pub mod rollout;
 pub mod status;
 mod terminal;
 pub mod trace;

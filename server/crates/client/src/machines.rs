@@ -7,7 +7,6 @@ use jiff::Timestamp;
 use shared::format::{self, counted, printable};
 use shared::wire::deploy_status::{Disk, MachineDetailsOut};
 use shared::wire::fleet::{MachineCounts, MachineOut};
-use shared::wire::labels::Labels;
 
 use crate::client::Client;
 use crate::error::ClientError;
@@ -19,22 +18,12 @@ const MAX_SUGGESTIONS: usize = 5;
 /// Number of conditions that are described below the table.
 const MAX_CONDITIONS: usize = 20;
 
-/// Prints the roster: a JSON array in the given order, or a table with problems first.
-///
-/// # Errors
-/// Fails if `out` cannot be written.
-pub fn print(machines: Vec<MachineOut>, json: bool, out: &mut impl Write) -> io::Result<()> {
-    let without_disks =
-        |machine| MachineDetailsOut { machine, disks: Vec::new(), labels: Labels::default(), zone: None };
-    print_details(machines.into_iter().map(without_disks).collect(), json, out)
-}
-
-/// Like [`print`], with the machines' disks. Internal.
+/// Prints the roster: a JSON array in the given order, or a table with problems first. Internal.
 ///
 /// # Errors
 /// Fails if `out` cannot be written.
 #[doc(hidden)]
-pub fn print_details(mut machines: Vec<MachineDetailsOut>, json: bool, out: &mut impl Write) -> io::Result<()> {
+pub fn print_roster(mut machines: Vec<MachineDetailsOut>, json: bool, out: &mut impl Write) -> io::Result<()> {
     if json {
         return print_json(&machines, out);
     }
@@ -177,3 +166,6 @@ fn notes(machine: &MachineOut) -> String {
     let properties = properties.into_iter().filter_map(|(applies, note)| applies.then_some(note));
     conditions.chain(properties).collect::<Vec<_>>().join(", ")
 }
+
+#[doc(hidden)]
+pub use crate::released::machines::*;

@@ -11,12 +11,14 @@ use shared::wire::rest::FileOut;
 
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::publish::commit::Commit;
 use crate::publish::error::PublishError;
 use crate::publish::retry::Retry;
 use crate::publish::rollback::NoTarget;
 
 mod body;
 mod cache;
+mod commit;
 mod delta;
 pub mod error;
 #[doc(hidden)] // internal
@@ -53,15 +55,6 @@ impl Session {
         self.retry().run(async || self.client.names(prefix).try_collect().await).await
     }
 
-    /// Returns all versions of `name`, newest first.
-    ///
-    /// # Errors
-    /// Fails if a request fails or the name does not exist.
-    pub async fn history(&self, name: &Name) -> Result<Vec<FileOut>, PublishError> {
-        let latest = self.latest(name).await?;
-        Ok(self.retry().run(async || self.client.history(&latest.id, |_| true).await).await?)
-    }
-
     /// Deletes `name` and returns its last version.
     ///
     /// # Errors
@@ -88,32 +81,12 @@ impl Session {
             None if self.has_candidate(&latest).await? => latest.clone(),
             None => self.predecessor(name, &latest).await?,
         };
-        let mut retry = self.retry();
-        loop {
-            match self.client.roll_back(&latest, target.version).await {
-                Ok(published) => return Ok((published, target.version)),
-                Err(error) => retry.pause(error).await?,
-            }
-            if let Some(file) = self.find_since(name, Some(&latest), &target.content_hash).await? {
-                return Ok((PublishOut { file, changed: true }, target.version));
-            }
-        }
+        let commit = Commit::new(self, name, Some(&latest))?;
+        let restore = async || self.client.restore(&latest, target.version, &commit.id).await;
+        Ok((commit.run(&target.content_hash, restore).await?, target.version))
     }
 
-    /// Finds the result of an attempt whose response was lost: a version after `before` with the content `hash`.
-    async fn find_since(
-        &self,
-        name: &Name,
-        before: Option<&FileOut>,
-        hash: &str,
-    ) -> Result<Option<FileOut>, ClientError> {
-        let Some(latest) = self.retry().run(async || self.client.named(name).await).await? else { return Ok(None) };
-        let known = before.filter(|before| before.id == latest.id).map_or(0, |before| before.version);
-        let newer = self.retry().run(async || self.client.history(&latest.id, |version| version.version > known).await);
-        Ok(newer.await?.into_iter().find(|file| file.content_hash == hash))
-    }
-
-    async fn latest(&self, name: &Name) -> Result<FileOut, PublishError> {
+    pub(crate) async fn latest(&self, name: &Name) -> Result<FileOut, PublishError> {
         let found = self.retry().run(async || self.client.named(name).await).await?;
         found.ok_or_else(|| {
             PublishError::Refused(format!("you have no file named {name}; list names with `grapevine ls`"))
@@ -144,7 +117,7 @@ impl Session {
         Err(PublishError::Refused(format!("version {version} of {name} {problem}; see `grapevine history`")))
     }
 
-    fn retry(&self) -> Retry {
+    pub(crate) fn retry(&self) -> Retry {
         Retry::new(self.retry_for)
     }
 }

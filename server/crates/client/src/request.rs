@@ -1,17 +1,11 @@
-//! The untyped request function and error type of release 0.1.0, as a wrapper around [`Client`].
+//! The error type of `trace` and `republish`.
 
 use std::io;
 use std::time::Duration;
 
-use axum::body::Bytes;
 use grapevine_net::dial::HostPort;
-use grapevine_net::tls::Trust;
-use reqwest::Method;
 use shared::format::printable;
-use shared::ids::UserId;
 
-use crate::client::Client;
-use crate::endpoint::Endpoint;
 use crate::error::ClientError;
 
 #[derive(Debug, thiserror::Error)]
@@ -50,17 +44,5 @@ impl From<ClientError> for RequestError {
     }
 }
 
-/// Sends a request without a body and returns the response body. `user` is sent as `X-User-Id`. TLS URLs require
-/// `trust`.
-///
-/// # Errors
-/// Fails if the server is unreachable, responds with an error, or takes longer than `limit`.
-pub async fn call(
-    endpoint: &Endpoint,
-    trust: Option<&Trust>,
-    (method, path): (Method, &str),
-    user: Option<&UserId>,
-    limit: Duration,
-) -> Result<Bytes, RequestError> {
-    Ok(Client::new(endpoint, trust, user)?.fetch(method, path, limit).await?.body.into())
-}
+#[doc(hidden)]
+pub use crate::released::request::*;

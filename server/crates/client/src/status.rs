@@ -48,29 +48,20 @@ impl Incomplete {
 }
 
 impl Report {
-    /// Fetches the rollout of `file`, which is an ID, a name or `OWNER/NAME`. A wait may have any length, stays on the
-    /// version that it started with, and retries while the server is unavailable.
+    /// Fetches the rollout of `file`, which is an ID, a name or `OWNER/NAME`, without waiting for it. Internal.
     ///
     /// # Errors
     /// Fails if `file` does not identify a file, a request is rejected, or the server is unavailable when the wait ends.
-    pub async fn of_file(client: &Client, file: &str, query: RolloutQuery) -> Result<Self, ClientError> {
-        let wait = Wait::start(client, query);
-        Ok(Self::File(wait.follow(Self::find(client, file, query).await?).await?))
-    }
-
-    /// The first half of [`Self::of_file`]: fetches the rollout without waiting for it. Internal.
-    ///
-    /// # Errors
-    /// Fails like [`Self::of_file`].
     #[doc(hidden)]
     pub async fn find(client: &Client, file: &str, query: RolloutQuery) -> Result<RolloutOut, ClientError> {
         Wait::start(client, query).retry(|| lookup::rollout(client, file, RolloutQuery { wait: None, ..query })).await
     }
 
-    /// The second half of [`Self::of_file`]. Internal.
+    /// Waits for a rollout. The wait may have any length, stays on the version that it started with, and retries while
+    /// the server is unavailable. Internal.
     ///
     /// # Errors
-    /// Fails like [`Self::of_file`].
+    /// Fails if a request is rejected, or the server is unavailable when the wait ends.
     #[doc(hidden)]
     pub async fn follow(client: &Client, rollout: RolloutOut, query: RolloutQuery) -> Result<Self, ClientError> {
         Ok(Self::File(Wait::start(client, query).follow(rollout).await?))

@@ -31,10 +31,11 @@ pub struct Source {
     warnings: Warnings,
 }
 
-/// The options of [`Source::scan_with`].
+/// The options of [`Source::open`].
 #[doc(hidden)] // internal
 #[derive(Debug, Clone, Default)]
 pub struct ScanOptions {
+    pub excludes: Vec<Exclude>,
     /// Files with exclusions in the format of `.gitignore`.
     pub exclude_from: Vec<PathBuf>,
     /// Whether each symlink is replaced by its target.
@@ -46,18 +47,11 @@ impl Source {
     /// `path` itself, once, so that a symlink swap cannot mix two trees.
     ///
     /// # Errors
-    /// Fails if an entry is unreadable, unsafe or beyond a limit.
-    pub fn scan(path: &Path, excludes: Vec<Exclude>) -> Result<Self, TreeError> {
-        Self::scan_with(path, excludes, ScanOptions::default())
-    }
-
-    /// Like [`Self::scan`], with further options.
-    ///
-    /// # Errors
-    /// Also fails if a file of exclusions is invalid, or a symlink to follow is dangling or forms a cycle.
+    /// Fails if an entry is unreadable, unsafe or beyond a limit, a file of exclusions is invalid, or a symlink to follow
+    /// is dangling or forms a cycle.
     #[doc(hidden)] // internal
-    pub fn scan_with(path: &Path, excludes: Vec<Exclude>, options: ScanOptions) -> Result<Self, TreeError> {
-        let ScanOptions { exclude_from, follow_links } = options;
+    pub fn open(path: &Path, options: ScanOptions) -> Result<Self, TreeError> {
+        let ScanOptions { excludes, exclude_from, follow_links } = options;
         let path = path.canonicalize().map_err(TreeError::io("read", path))?;
         let mut filter = Filter::new(&path, excludes, exclude_from)?;
         let mut ambiguous = Vec::new();

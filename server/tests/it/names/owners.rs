@@ -85,3 +85,33 @@ async fn admin_addresses_other_owners_and_the_audit_log_names_both() {
     assert_eq!(audited(), json!(["oncall", "ci", "site", 3]));
     assert_eq!([run(&ci, 0, "ls --json").trim(), run(&admin, 0, "ls --json").trim()], ["[]", "[]"]);
 }
+
+#[test]
+fn admin_is_pointed_to_the_owner_instead_of_creating_a_second_name() {
+    let fleet = Fleet::open(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    let admin = add_user_with_token(fleet.server.dir(), "oncall", UserRole::Admin);
+    let ci = add_user_with_token(fleet.server.dir(), "ci", UserRole::User);
+    let other = add_user_with_token(fleet.server.dir(), "alice", UserRole::User);
+    let run = |token: &str, status, args: &str| {
+        let output =
+            workspace.command(args).env_remove("GRAPEVINE_USER").env("GRAPEVINE_TOKEN", token).output().unwrap();
+        assert_eq!(output.status.code(), Some(status), "{args}: {output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    };
+    workspace.write("app", "one");
+    run(&ci, 0, "push app");
+    run(&ci, 0, "push app --name shop/prod");
+    assert_eq!(run(&admin, 0, "push app --name hotfix"), "");
+    for (args, name) in [
+        ("push app", "ci/app"),
+        ("push app --name shop/prod", "ci/shop/prod"),
+        ("push app --name shop/prod --dry-run", "ci/shop/prod"),
+        ("promote hotfix shop/prod", "ci/shop/prod"),
+    ] {
+        assert!(run(&admin, 2, args).contains(&format!("publish to {name} instead")), "{args}");
+    }
+    assert!(run(&admin, 0, "push app --user oncall").contains("publish to ci/app"));
+    assert_eq!(run(&admin, 0, "push app"), "");
+    assert_eq!(run(&other, 0, "push app"), "", "a user must not learn of another's names");
+}

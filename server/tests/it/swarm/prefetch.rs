@@ -45,7 +45,13 @@ pub(crate) async fn prefetched_content_goes_live_only_after_its_commit(fleet: &F
 
     assert_eq!(push(2, "abandoned", " --retry-for 0", Interruption::Request(SENT)).status, Some(1));
     [&first, &second].into_iter().for_each(wait_for_clean_up);
-    assert_eq!(push(3, "refused", " --if-version 7", Interruption::Pause(SENT)).status, Some(2));
+    app.write(3, "refused");
+    app.workspace.write("small/page", "one");
+    let overtaken = app.push_interrupted(" --if-version 1", Interruption::Pause(SENT), || {
+        wait_for_prefetch(&[&first, &second]);
+        app.workspace.run("push small --name app --wait 1m");
+    });
+    assert_eq!(overtaken.status, Some(2), "{overtaken:?}");
     [&first, &second].into_iter().for_each(wait_for_clean_up);
 
     app.workspace.run("policy app --stages 1,100% --soak 0");

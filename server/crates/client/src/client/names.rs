@@ -5,12 +5,11 @@ use std::time::Duration;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use grapevine_base::names::{Name, QualifiedName};
 use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH, RANGE};
-use reqwest::{Body, Method, Response, StatusCode};
+use reqwest::{Body, Method, RequestBuilder, Response, StatusCode};
 use serde::de::{DeserializeOwned, IgnoredAny};
-use shared::ids::{ChunkHash, UserId};
+use shared::ids::{ChunkHash, ContentHash, UserId};
 use shared::wire::delta_upload;
 use shared::wire::deploy_status::VersionOut;
-use shared::wire::labels::Labels;
 use shared::wire::names::{PublishOut, RollbackIn};
 use shared::wire::releases::{DiffOut, PromoteIn};
 use shared::wire::rest::{FileOut, MeOut};
@@ -19,12 +18,15 @@ use tokio::time::timeout;
 use crate::client::routes::{parameter, percent_encode};
 use crate::client::{Client, REQUEST_TIMEOUT};
 use crate::error::ClientError;
+use crate::push_request::PushRequest;
 
 /// How long a transfer may make no progress. A server that has just started delays changes by up to 10 seconds.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// For a request that may first have to fetch a version from the bucket.
 const CONTENT_TIMEOUT: Duration = Duration::from_mins(10);
+
+const IDEMPOTENCY_KEY: &str = "idempotency-key";
 
 #[derive(Debug)]
 pub(crate) struct KnownChunks {
@@ -36,15 +38,15 @@ pub(crate) struct KnownChunks {
     pub(crate) is_prefetched: bool,
 }
 
-/// How an upload is published.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Terms {
-    pub(crate) is_immediate: bool,
-    pub(crate) is_dry_run: bool,
-    pub(crate) message: Option<String>,
-    /// The version that must be the latest, or 0 if the name must not exist.
-    pub(crate) if_version: Option<u64>,
-    pub(crate) readers: Option<Labels>,
+/// What the server knows about the requests with one ID.
+#[derive(Debug)]
+pub(crate) enum CommitState {
+    Done(Box<PublishOut>),
+    InProgress,
+    /// None has taken effect.
+    Absent,
+    /// The server does not remember IDs, like those up to release 0.3.0.
+    Unsupported,
 }
 
 impl KnownChunks {
@@ -102,18 +104,24 @@ impl Client {
     }
 
     /// Publishes the content of an earlier version, provided that `latest` is still the latest.
-    ///
-    /// # Errors
-    /// Fails if the request fails, the file has changed or the version is not retained.
-    pub async fn roll_back(&self, latest: &FileOut, version: u64) -> Result<PublishOut, ClientError> {
+    pub(crate) async fn restore(&self, latest: &FileOut, version: u64, id: &str) -> Result<PublishOut, ClientError> {
         let request = self.request(Method::POST, &format!("/files/{}/rollback", percent_encode(&latest.id)));
-        let request = request.header(IF_MATCH, etag(latest)).json(&RollbackIn { version });
+        let request = request.header(IF_MATCH, etag(latest)).header(IDEMPOTENCY_KEY, id).json(&RollbackIn { version });
         self.exchange(request, STALL_TIMEOUT).await?.json()
     }
 
-    pub(crate) async fn promote(&self, source: &str, body: &PromoteIn) -> Result<PublishOut, ClientError> {
-        let request = self.request(Method::POST, &format!("/files/{}/promote", percent_encode(source))).json(body);
-        self.exchange(request, CONTENT_TIMEOUT).await?.json()
+    pub(crate) async fn promote(&self, source: &str, body: &PromoteIn, id: &str) -> Result<PublishOut, ClientError> {
+        let request = self.request(Method::POST, &format!("/files/{}/promote", percent_encode(source)));
+        self.exchange(request.header(IDEMPOTENCY_KEY, id).json(body), CONTENT_TIMEOUT).await?.json()
+    }
+
+    pub(crate) async fn commit_state(&self, id: &str) -> Result<CommitState, ClientError> {
+        match self.fetch(Method::GET, &format!("/commits/{id}"), REQUEST_TIMEOUT).await {
+            Err(error) if error.is_not_found() => Ok(CommitState::Absent),
+            Err(error) if error.kind() == Some("key-at-work") => Ok(CommitState::InProgress),
+            Err(error) if lacks_route(&error) => Ok(CommitState::Unsupported),
+            response => response?.json().map(CommitState::Done),
+        }
     }
 
     pub(crate) async fn diff(&self, id: &str, from: Option<u64>, to: Option<u64>) -> Result<DiffOut, ClientError> {
@@ -131,30 +139,56 @@ impl Client {
         self.exchange(request, STALL_TIMEOUT).await.map(drop)
     }
 
-    /// Uploads `body`, which the caller has checked for emptiness. Without `size_bytes`, it is a delta. The caller sets
-    /// the timeout.
+    /// Uploads `body`, which the caller has checked for emptiness. Without `size_bytes`, it is a delta. Without an `id`,
+    /// it is a dry run. The caller sets the timeout.
     pub(crate) async fn put<T: DeserializeOwned>(
         &self,
         name: &Name,
+        push: &PushRequest,
+        id: Option<&str>,
         body: Body,
         size_bytes: Option<u64>,
-        terms: &Terms,
     ) -> Result<T, ClientError> {
-        // Release 0.2.0 rejects these parameters, so they are sent only if they are needed.
-        let flags = [("now", terms.is_immediate), ("dry_run", terms.is_dry_run)];
-        let flags = flags.map(|(name, is_set)| parameter(name, is_set.then_some(true))).concat();
-        let texts = parameter("message", terms.message.as_ref()) + &parameter("readers", terms.readers.as_ref());
-        let request = self.request(Method::PUT, &format!("/names/{}?allow_empty=true{flags}{texts}", encode(name)));
-        let request = match terms.if_version {
-            None => request,
-            Some(0) => request.header(IF_NONE_MATCH, "*"),
-            Some(version) => request.header(IF_MATCH, format!("\"{version}\"")),
+        let path = format!("/names/{}?allow_empty=true", encode(name));
+        let request = match id {
+            Some(id) => self.push_request(Method::PUT, &path, push).header(IDEMPOTENCY_KEY, id),
+            None => self.push_request(Method::PUT, &format!("{path}&dry_run=true"), push),
         };
         let request = match size_bytes {
             Some(size_bytes) => request.header(CONTENT_LENGTH, size_bytes),
             None => request.header(CONTENT_TYPE, delta_upload::MEDIA_TYPE),
         };
         self.exchange(request.body(body), Duration::MAX).await?.json()
+    }
+
+    /// Fails if the server would refuse content with this `hash`, or new content. Servers up to release 0.3.0 cannot
+    /// tell.
+    pub(crate) async fn check(
+        &self,
+        name: &Name,
+        push: &PushRequest,
+        hash: Option<ContentHash>,
+    ) -> Result<(), ClientError> {
+        let query = hash.map(|hash| format!("content_hash={hash}")).unwrap_or_default();
+        let request = self.push_request(Method::POST, &format!("/checks/{}?{query}", encode(name)), push);
+        match self.exchange(request.header(CONTENT_LENGTH, 0), STALL_TIMEOUT).await {
+            Err(error) if lacks_route(&error) => Ok(()),
+            checked => checked.map(drop),
+        }
+    }
+
+    /// Starts a request with the conditions of `push`. `path` includes the start of a query.
+    fn push_request(&self, method: Method, path: &str, push: &PushRequest) -> RequestBuilder {
+        // Release 0.2.0 rejects these parameters, so they are sent only if they are needed.
+        let now = parameter("now", push.is_immediate.then_some(true));
+        let message = parameter("message", push.message.as_ref());
+        let readers = parameter("readers", push.readers.as_ref());
+        let request = self.request(method, &format!("{path}{now}{message}{readers}"));
+        match push.if_version {
+            None => request,
+            Some(0) => request.header(IF_NONE_MATCH, "*"),
+            Some(version) => request.header(IF_MATCH, format!("\"{version}\"")),
+        }
     }
 
     /// Returns the chunks that a delta upload to `name` may refer to.
@@ -185,6 +219,20 @@ impl Client {
         let chunk = chunk.map_err(|_elapsed| ClientError::Timeout(STALL_TIMEOUT))?;
         chunk.map_err(|error| ClientError::from_transport(&error, &self.endpoint))
     }
+}
+
+/// Returns a random idempotency key.
+pub(crate) fn new_commit_id() -> Result<String, ClientError> {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes).map_err(|error| ClientError::Build(format!("no random bytes for its ID: {error}")))?;
+    Ok(format!("{:032x}", u128::from_le_bytes(bytes)))
+}
+
+/// Returns whether the server is too old for a route, or a proxy passes only the routes that it knows.
+fn lacks_route(error: &ClientError) -> bool {
+    matches!(error, ClientError::Rejected { .. })
+        && !error.is_transient()
+        && matches!(error.kind(), None | Some("no-such-page"))
 }
 
 /// Keeps the slashes, because some proxies reject `%2F`.

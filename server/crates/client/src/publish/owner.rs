@@ -1,11 +1,16 @@
 //! Decides whether a name such as `ci/site` is the user's own, or means the name `site` of the owner `ci`.
 
+use std::collections::BTreeSet;
+
 use grapevine_base::names::{Name, QualifiedName};
 use shared::wire::accounts::UserRole;
 
 use crate::error::ClientError;
 use crate::publish::error::PublishError;
 use crate::publish::{Session, warn};
+
+/// Number of other owners that a message lists.
+const MAX_SUGGESTIONS: usize = 3;
 
 /// The kind of access that a command needs to a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,6 +66,32 @@ impl Session {
                 Err(PublishError::Refused(format!("you have no file named {name}; {remedy} and use the name {bare}")))
             }
         }
+    }
+
+    /// Stops an admin from creating `name` if they probably mean another owner's. An admin can address that one, and
+    /// no machine would notice the new one. `--user` with the admin's own name confirms it.
+    pub(super) async fn refuse_second_name(&self, name: &Name) -> Result<(), PublishError> {
+        let anonymous = self.client.acting_for(None);
+        let me = self.retry().run(async || anonymous.me().await).await?;
+        let Some(admin) = me.user.and_then(|user| user.parse().ok()) else { return Ok(()) };
+        if !me.authenticated || me.role != UserRole::Admin || self.client.user().is_some_and(|user| *user != admin) {
+            return Ok(());
+        }
+        let files = self.retry().run(async || anonymous.rollouts(Some(name.as_str())).await).await?;
+        let others: BTreeSet<_> = files.iter().map(|file| format!("{}/{name}", file.owner_id)).collect();
+        let own = QualifiedName { owner: admin, name: name.clone() };
+        if others.is_empty() || self.retry().run(async || self.client.is_deployed(&own).await).await? {
+            return Ok(());
+        }
+        let others = others.into_iter().take(MAX_SUGGESTIONS).collect::<Vec<_>>().join(" or ");
+        if self.client.user().is_some() {
+            warn(&format!("publishing {own}; to update the existing name instead, publish to {others}"));
+            return Ok(());
+        }
+        Err(PublishError::Refused(format!(
+            "{name} would be a new name, {own}; publish to {others} instead, or pass --user {} to create it",
+            own.owner
+        )))
     }
 
     /// Returns whether `name`, whose owner this session acts for, exists or, for publishing, is deployed.

@@ -61,11 +61,7 @@ pub fn names(files: &[FileOut], out: &mut impl Write) -> io::Result<()> {
     table(["NAME", "VERSION", "KIND", "SIZE", "UPDATED", "ROLLOUT"], files.iter().map(row), out)
 }
 
-pub fn history(versions: &[FileOut], out: &mut impl Write) -> io::Result<()> {
-    table(["VERSION", "PUBLISHED", "SIZE", "CONTENT"], versions.iter().map(history_row), out)
-}
-
-/// Like [`history`], with aborted rollouts and those further columns that any row has a value for. Internal.
+/// Lists versions and aborted rollouts, in those columns that any row has a value for. Internal.
 #[doc(hidden)]
 pub fn versions(versions: &[VersionOut], out: &mut impl Write) -> io::Result<()> {
     let is_deployed = versions.iter().any(|version| version.outcome.is_some() || version.running > 0);
@@ -143,3 +139,6 @@ fn time(file: &FileOut) -> String {
 fn whole_seconds(time: &str) -> String {
     time.split_once('.').map_or_else(|| time.to_owned(), |(seconds, _)| format!("{seconds}Z"))
 }
+
+#[doc(hidden)]
+pub use crate::released::print::*;

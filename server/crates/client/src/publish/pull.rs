@@ -1,7 +1,6 @@
 //! `grapevine pull`: downloads and verifies a named file or directory.
 
 use std::fs::File;
-use std::future::pending;
 use std::io::{self, Seek as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -36,25 +35,12 @@ pub enum Pulled {
 
 impl Session {
     /// Downloads a version, by default the latest. `destination` defaults to the name's last segment. A file replaces
-    /// an existing file, whereas a directory requires a new or empty one.
-    ///
-    /// # Errors
-    /// Fails if the version is not retained, the download fails or the destination is unusable.
-    pub async fn pull(
-        &self,
-        name: &Name,
-        version: Option<u64>,
-        destination: Option<PathBuf>,
-    ) -> Result<(FileOut, Pulled), PublishError> {
-        self.pull_until(name, version, destination, pending()).await
-    }
-
-    /// Like [`Self::pull`], but cleans up and fails once `stop` completes.
+    /// an existing file, whereas a directory requires a new or empty one. Cleans up and fails once `stop` completes.
     ///
     /// The download has no name on disk, so the process may die at any time until it is saved. `stop` is first polled
     /// then, and can install signal handlers without making a blocked write to a pipe uninterruptible.
     #[doc(hidden)] // internal
-    pub async fn pull_until(
+    pub async fn fetch(
         &self,
         name: &Name,
         version: Option<u64>,

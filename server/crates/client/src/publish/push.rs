@@ -3,21 +3,19 @@
 use std::fs::File;
 use std::io::{self, Read, Write as _};
 use std::os::unix::fs::FileTypeExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_base::names::Name;
 use grapevine_tree::TreeError;
-use grapevine_tree::exclude::Exclude;
-use grapevine_tree::pack::{ScanOptions, Source};
+use grapevine_tree::pack::Source;
 use reqwest::StatusCode;
 use serde::de::DeserializeOwned;
 use shared::format::bytes;
 use shared::ids::ContentHash;
 use shared::wire::directory::MEDIA_TYPE;
-use shared::wire::labels::Labels;
 use shared::wire::names::PublishOut;
 use shared::wire::releases::DiffOut;
 use shared::wire::rest::FileOut;
@@ -26,15 +24,18 @@ use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use crate::client::names::{KnownChunks, STALL_TIMEOUT, Terms};
+use crate::client::names::{KnownChunks, STALL_TIMEOUT};
 use crate::error::ClientError;
 use crate::publish::body::{self, Upload};
 use crate::publish::cache::Cache;
+use crate::publish::commit::Commit;
 use crate::publish::delta::Delta;
 use crate::publish::error::PublishError;
 use crate::publish::progress::Progress;
+use crate::publish::retry::Retry;
 use crate::publish::secrets::{KeySearch, warn_about_former_readers};
 use crate::publish::{Session, warn};
+use crate::push_request::PushRequest;
 
 /// The path that means standard input or output.
 pub const STDIO: &str = "-";
@@ -45,49 +46,21 @@ const MIN_DELTA_BYTES: u64 = 1 << 20;
 /// The lowest speed at which the server is expected to copy known chunks, during which it reads no more of the body.
 const MIN_COPY_BYTES_PER_S: u64 = 20 << 20;
 
-#[derive(Debug, Clone)]
-pub struct PushOptions {
-    pub path: PathBuf,
-    /// Defaults to the last component of `path`.
-    pub name: Option<Name>,
-    pub excludes: Vec<Exclude>,
-    pub allow_empty: bool,
-    /// Whether a file may replace a directory, or a directory a file.
-    pub allow_kind_change: bool,
-}
-
-/// The options of [`Session::push_with`] that follow those of release 0.2.0.
-#[doc(hidden)] // internal
-#[derive(Debug, Clone, Default)]
-pub struct MoreOptions {
-    pub scan: ScanOptions,
-    /// Whether the name's policy is bypassed.
-    pub is_immediate: bool,
-    /// Whether every file is read, whatever the cache says.
-    pub is_rescan: bool,
-    pub message: Option<String>,
-    /// The version that must be the latest, or 0 if the name must not exist.
-    pub if_version: Option<u64>,
-    /// The labels that a machine needs to get the name. By default, the name keeps its readers.
-    pub readers: Option<Labels>,
-}
-
 /// A scanned source that may be published.
 struct Prepared {
+    request: PushRequest,
     name: Name,
     source: Arc<Source>,
     /// The name's latest version.
     before: Option<FileOut>,
     cache: Option<Cache>,
-    is_rescan: bool,
-    terms: Terms,
     keys: KeySearch,
     _spooled: Option<NamedTempFile>,
 }
 
-/// The result of one upload.
-struct Attempt<T> {
-    response: Result<T, ClientError>,
+/// What one attempt has uploaded.
+#[derive(Clone, Copy)]
+struct Sent {
     /// Whether the whole body was sent.
     is_complete: bool,
     hash: Option<ContentHash>,
@@ -95,31 +68,31 @@ struct Attempt<T> {
 }
 
 impl Session {
-    /// Publishes the source. A retry never publishes over a version that followed an earlier, successful attempt.
+    /// Publishes the source at most once, however often the upload is repeated.
     ///
     /// # Errors
     /// Fails if the source is unusable or changes while it is read, or if the server rejects it or stays unavailable.
-    pub async fn push(&self, options: PushOptions) -> Result<PublishOut, PublishError> {
-        self.push_with(options, MoreOptions::default()).await
-    }
-
-    /// Like [`Self::push`], with further options.
-    ///
-    /// # Errors
-    /// Fails as [`Self::push`] does.
     #[doc(hidden)] // internal
-    pub async fn push_with(&self, options: PushOptions, more: MoreOptions) -> Result<PublishOut, PublishError> {
-        let prepared = self.prepare(options, more).await?;
-        let readers = prepared.terms.readers.as_ref();
-        let former_readers = match prepared.before.as_ref().filter(|_| readers.is_some()) {
-            Some(before) => self.retry().run(async || self.client.readers(&before.id).await).await?,
-            None => None,
+    pub async fn publish(&self, request: PushRequest) -> Result<PublishOut, PublishError> {
+        let prepared = self.prepare(request).await?;
+        let readers = prepared.request.readers.as_ref();
+        let former_readers = match &prepared.before {
+            Some(before) if readers.is_some() => {
+                self.retry().run(async || self.client.readers(&before.id).await).await?
+            }
+            _ => None,
         };
-        let find_lost = async |hash| {
-            let file = self.find_lost(&prepared.name, prepared.before.as_ref(), &prepared.source, hash).await?;
-            Ok(file.map(|file| PublishOut { file, changed: true }))
+        let mut commit = Commit::new(self, &prepared.name, prepared.before.as_ref())?;
+        commit.readers = readers;
+        let recover = async |error, retry: &mut Retry, sent: Sent| {
+            let hash = async || match sent.hash {
+                _ if !sent.is_complete => Ok(None),
+                Some(hash) => Ok(Some(hash.to_string())),
+                None => Ok(Some(hash_source(&prepared.source).await?.to_string())),
+            };
+            commit.recover(error, retry, hash).await
         };
-        match self.send(&prepared, find_lost).await {
+        match self.send(&prepared, Some(&commit.id), recover).await {
             // Without a hash, the server has verified the chunks.
             Ok((published, hash)) if hash.is_none_or(|it| it.to_string() == published.file.content_hash) => {
                 match readers {
@@ -138,133 +111,131 @@ impl Session {
         }
     }
 
-    /// Uploads the source like [`Self::push_with`], and returns its differences from the latest version instead of
-    /// publishing it.
+    /// Uploads the source, and returns its differences from the latest version instead of publishing it.
     ///
     /// # Errors
-    /// Fails like [`Self::push`].
+    /// Fails like [`Self::publish`].
     #[doc(hidden)] // internal
-    pub async fn preview(&self, options: PushOptions, more: MoreOptions) -> Result<(Name, DiffOut), PublishError> {
-        let mut prepared = self.prepare(options, more).await?;
+    pub async fn preview(&self, request: PushRequest) -> Result<(Name, DiffOut), PublishError> {
+        let prepared = self.prepare(request).await?;
         let latest = prepared.before.as_ref().map_or(0, |latest| latest.version);
-        if prepared.terms.if_version.is_some_and(|expected| expected != latest) {
+        if prepared.request.if_version.is_some_and(|expected| expected != latest) {
             return Err(unexpected_version(&prepared, latest));
         }
-        prepared.terms.is_dry_run = true;
-        let (diff, _hash) = self.send(&prepared, async |_hash| Ok(None)).await?;
-        match &prepared.terms.readers {
+        let recover = async |error, retry: &mut Retry, _sent| Ok(retry.pause(error).await.map(|()| None)?);
+        let (diff, _hash) = self.send(&prepared, None, recover).await?;
+        match &prepared.request.readers {
             Some(readers) => self.warn_without_readers(readers).await,
             None => self.warn_about_keys(&prepared.keys, &prepared.name, prepared.before.as_ref()).await,
         }
         Ok((prepared.name, diff))
     }
 
-    async fn prepare(&self, options: PushOptions, more: MoreOptions) -> Result<Prepared, PublishError> {
-        let MoreOptions { scan, is_immediate, is_rescan, message, if_version, readers } = more;
-        let is_named = options.name.is_some();
-        let name = options.name.clone().map_or_else(|| default_name(&options.path), Ok)?;
-        let allow_kind_change = options.allow_kind_change;
-        let (source, spooled) = spawn_blocking(move || prepare(options, scan)).await??;
+    async fn prepare(&self, request: PushRequest) -> Result<Prepared, PublishError> {
+        let name = request.name.clone().map_or_else(|| default_name(&request.path), Ok)?;
+        let scanned = request.clone();
+        let (source, spooled) = spawn_blocking(move || scan(scanned)).await??;
         // This also reports a wrong URL or token before the upload.
         let before = self.retry().run(async || self.client.named(&name).await).await?;
-        if let Some(before) = before.as_ref().filter(|_| !allow_kind_change) {
-            refuse_kind_change(before, &source)?;
-        }
-        if is_named && before.is_none() && name.as_str().split('/').any(|segment| segment != segment.trim()) {
-            return Err(PublishError::Refused(format!("the name \"{name}\" has stray spaces; remove them")));
+        match &before {
+            Some(_) if request.allow_kind_change => {}
+            Some(before) => refuse_kind_change(before, &source)?,
+            None if request.name.is_some() && name.as_str().split('/').any(|segment| segment != segment.trim()) => {
+                return Err(PublishError::Refused(format!("the name \"{name}\" has stray spaces; remove them")));
+            }
+            None => self.refuse_second_name(&name).await?,
         }
         for warning in source.warnings() {
             warn(&warning);
         }
-        let cache = Cache::of(source.contents().root()).filter(|_| spooled.is_none());
-        let terms = Terms { is_immediate, is_dry_run: false, message, if_version, readers };
-        Ok(Prepared { name, source, before, cache, is_rescan, terms, keys: KeySearch::default(), _spooled: spooled })
+        let cache = if spooled.is_none() { Cache::of(source.contents().root()) } else { None };
+        Ok(Prepared { request, name, source, before, cache, keys: KeySearch::default(), _spooled: spooled })
     }
 
-    /// Uploads until the server responds or `find_lost` has a result. Also returns the content's hash, if it was computed.
+    /// Uploads until the server responds, or `recover` finds the result of a failed attempt. Without an `id`, the upload
+    /// is a dry run. Also returns the content's hash, if it was computed.
     async fn send<T: DeserializeOwned>(
         &self,
-        Prepared { name, source, cache, is_rescan, terms, keys, .. }: &Prepared,
-        find_lost: impl AsyncFn(Option<ContentHash>) -> Result<Option<T>, PublishError>,
+        prepared: &Prepared,
+        id: Option<&str>,
+        recover: impl AsyncFn(ClientError, &mut Retry, Sent) -> Result<Option<T>, PublishError>,
     ) -> Result<(T, Option<ContentHash>), PublishError> {
+        let Prepared { name, source, .. } = prepared;
         let mut retry = self.retry();
         let mut most_known = 0;
         let mut may_refer = true;
         let mut may_extend = true;
         let mut sent_bytes = 0;
         loop {
-            let known = match source.size_bytes() {
-                ..MIN_DELTA_BYTES => None,
-                _ => Some(self.retry().run(async || self.client.known_chunks(name).await).await?),
-            };
-            let known = known.map(|known| KnownChunks {
-                hashes: if may_refer { known.hashes } else { Vec::new() },
-                is_extended: may_extend && known.is_extended,
-                is_prefetched: may_extend && known.is_prefetched && !terms.is_dry_run,
-            });
-            let count = known.as_ref().map_or(0, |known| known.hashes.len());
-            let is_extended = known.as_ref().is_some_and(|known| known.is_extended);
+            let mut delta = None;
+            if source.size_bytes() >= MIN_DELTA_BYTES {
+                if id.is_some() {
+                    self.check(prepared).await?;
+                }
+                let known = self.retry().run(async || self.client.known_chunks(name).await).await?;
+                let known = KnownChunks {
+                    hashes: if may_refer { known.hashes } else { Vec::new() },
+                    is_extended: may_extend && known.is_extended,
+                    is_prefetched: may_extend && known.is_prefetched && id.is_some(),
+                };
+                delta = Some(plan_delta(prepared, known).await?);
+            }
+            let count = delta.as_ref().map_or(0, |delta| delta.known.hashes.len());
+            let is_extended = delta.as_ref().is_some_and(|delta| delta.known.is_extended);
             // An upload that has advanced gets a new budget.
             if count > most_known {
                 retry = self.retry();
                 most_known = count;
             }
-            let delta = match known {
-                Some(known) => Some(plan_delta(source, known, cache.clone(), *is_rescan, keys.clone()).await?),
-                None => None,
-            };
-            let Attempt { response, is_complete, hash, body_bytes } =
-                self.upload(name, source, delta, terms, keys).await?;
-            sent_bytes += body_bytes;
-            match response {
-                // The chunks are gone, for example because of a concurrent push.
-                Err(ClientError::Rejected { status: StatusCode::CONFLICT, .. }) if count > 0 => may_refer = false,
-                // An older host behind the same address has answered, or the cache was wrong.
-                Err(ClientError::Rejected { status: StatusCode::BAD_REQUEST, .. }) if is_extended => may_extend = false,
-                Ok(response) if is_complete => {
-                    report_sent(sent_bytes, source.size_bytes());
-                    return Ok((response, hash));
+            let (response, sent) = self.upload(prepared, id, delta).await?;
+            sent_bytes += sent.body_bytes;
+            let result = match response {
+                // The chunks are gone, for example because of a concurrent push. If this was a refusal instead, the next
+                // check repeats it before anything is uploaded.
+                Err(error) if count > 0 && error.kind() == Some("conflict") => {
+                    may_refer = false;
+                    None
                 }
+                // An older host behind the same address has answered, or the cache was wrong.
+                Err(ClientError::Rejected { status: StatusCode::BAD_REQUEST, .. }) if is_extended => {
+                    may_extend = false;
+                    None
+                }
+                Ok(response) if sent.is_complete => Some(response),
                 Ok(_) => return Err(PublishError::Corrupted),
-                Err(error) => retry.pause(error).await?,
-            }
-            if is_complete && let Some(found) = find_lost(hash).await? {
-                return Ok((found, hash));
+                Err(error) => recover(error, &mut retry, sent).await?,
+            };
+            if let Some(result) = result {
+                report_sent(sent_bytes, source.size_bytes());
+                return Ok((result, sent.hash));
             }
         }
     }
 
-    /// Finds the version that an attempt has published although its response was lost.
-    async fn find_lost(
-        &self,
-        name: &Name,
-        before: Option<&FileOut>,
-        source: &Arc<Source>,
-        hash: Option<ContentHash>,
-    ) -> Result<Option<FileOut>, PublishError> {
-        let latest = self.retry().run(async || self.client.named(name).await).await?;
-        if latest.as_ref().map(|it| (&it.id, it.version)) == before.map(|it| (&it.id, it.version)) {
-            return Ok(None);
+    /// Fails if the server would refuse the push.
+    async fn check(&self, Prepared { request, name, source, .. }: &Prepared) -> Result<(), PublishError> {
+        let check = async |hash| self.retry().run(async || self.client.check(name, request, hash).await).await;
+        match check(None).await {
+            // The name or its open rollout may already have the content, which only reading all of it can show.
+            Err(ClientError::Rejected { status: StatusCode::CONFLICT | StatusCode::PRECONDITION_FAILED, .. }) => {
+                Ok(check(Some(hash_source(source).await?)).await?)
+            }
+            checked => Ok(checked?),
         }
-        let source = Arc::clone(source);
-        let hash = spawn_blocking(move || hash.map_or_else(|| body::hash(&source), Ok)).await?;
-        Ok(self.find_since(name, before, &hash.map_err(PublishError::Source)?.to_string()).await?)
     }
 
     async fn upload<T: DeserializeOwned>(
         &self,
-        name: &Name,
-        source: &Arc<Source>,
+        Prepared { request, name, source, keys, .. }: &Prepared,
+        id: Option<&str>,
         delta: Option<Delta>,
-        terms: &Terms,
-        keys: &KeySearch,
-    ) -> Result<Attempt<T>, PublishError> {
+    ) -> Result<(Result<T, ClientError>, Sent), PublishError> {
         let total = source.size_bytes();
         let length = delta.is_none().then_some(total);
         let refers = delta.as_ref().is_some_and(|delta| !delta.known.hashes.is_empty());
         let copy_time = Duration::from_secs(if refers { total / MIN_COPY_BYTES_PER_S } else { 0 });
         let Upload { body, mut sent, reader, guard } = body::start(Arc::clone(source), delta, keys.clone());
-        let mut request = pin!(self.client.put(name, body, length, terms));
+        let mut request = pin!(self.client.put(name, request, id, body, length));
         let mut progress = Progress::new("uploading");
         let response = loop {
             let done = sent.borrow_and_update().source_bytes;
@@ -279,30 +250,32 @@ impl Session {
         drop(guard);
         let body_bytes = sent.borrow().body_bytes;
         match reader.await? {
-            Ok(hash) => Ok(Attempt { response, is_complete: true, hash, body_bytes }),
-            Err(TreeError::Output(_)) => Ok(Attempt { response, is_complete: false, hash: None, body_bytes }),
+            Ok(hash) => Ok((response, Sent { is_complete: true, hash, body_bytes })),
+            Err(TreeError::Output(_)) => Ok((response, Sent { is_complete: false, hash: None, body_bytes })),
             Err(error) => Err(PublishError::Source(error)),
         }
     }
 }
 
 /// Runs before the request, because hashing a large source takes longer than a server waits for a body.
-async fn plan_delta(
-    source: &Arc<Source>,
-    known: KnownChunks,
-    cache: Option<Cache>,
-    is_rescan: bool,
-    keys: KeySearch,
-) -> Result<Delta, PublishError> {
-    let source = Arc::clone(source);
+async fn plan_delta(prepared: &Prepared, known: KnownChunks) -> Result<Delta, PublishError> {
+    let source = Arc::clone(&prepared.source);
+    let cache = prepared.cache.clone();
+    let keys = prepared.keys.clone();
+    let is_rescan = prepared.request.is_rescan;
     let runtime = Handle::current();
     let plan = move || Delta::plan(&source, &runtime, known, cache, is_rescan, keys);
     spawn_blocking(plan).await?.map_err(PublishError::Source)
 }
 
+async fn hash_source(source: &Arc<Source>) -> Result<ContentHash, PublishError> {
+    let source = Arc::clone(source);
+    spawn_blocking(move || body::hash(&source)).await?.map_err(PublishError::Source)
+}
+
 /// `latest` is 0 if the name does not exist.
-fn unexpected_version(Prepared { name, terms, .. }: &Prepared, latest: u64) -> PublishError {
-    let problem = match terms.if_version.unwrap_or_default() {
+fn unexpected_version(Prepared { name, request, .. }: &Prepared, latest: u64) -> PublishError {
+    let problem = match request.if_version.unwrap_or_default() {
         expected if expected == latest => "has an open staged rollout of other content".to_owned(),
         expected if latest == 0 => format!("does not exist, but v{expected} was expected"),
         0 => format!("already exists, at v{latest}"),
@@ -342,10 +315,10 @@ fn is_stream(path: &Path) -> bool {
 }
 
 /// Scans the source. A stream is first copied to a temporary file, so that a retry can read it again. Blocking.
-fn prepare(options: PushOptions, scan: ScanOptions) -> Result<(Arc<Source>, Option<NamedTempFile>), PublishError> {
-    let PushOptions { path, excludes, allow_empty, .. } = options;
+fn scan(request: PushRequest) -> Result<(Arc<Source>, Option<NamedTempFile>), PublishError> {
+    let PushRequest { path, scan, allow_empty, .. } = request;
     let state =
-        if excludes.is_empty() && scan.exclude_from.is_empty() { "is empty" } else { "is empty after --exclude" };
+        if scan.excludes.is_empty() && scan.exclude_from.is_empty() { "is empty" } else { "is empty after --exclude" };
     let spooled = match &path {
         path if path == Path::new(STDIO) => Some(spool(io::stdin())?),
         path if is_stream(path) => Some(spool(File::open(path).map_err(TreeError::io("read", path))?)?),
@@ -354,7 +327,7 @@ fn prepare(options: PushOptions, scan: ScanOptions) -> Result<(Arc<Source>, Opti
         }
         _ => None,
     };
-    let source = Source::scan_with(spooled.as_ref().map_or(&path, NamedTempFile::path), excludes, scan);
+    let source = Source::open(spooled.as_ref().map_or(&path, NamedTempFile::path), scan);
     let source = source.map_err(PublishError::Source)?;
     if !allow_empty && source.entries().unwrap_or(source.size_bytes()) == 0 {
         let what = if path == Path::new(STDIO) { "standard input".to_owned() } else { path.display().to_string() };
@@ -367,3 +340,6 @@ fn spool(mut input: impl Read) -> Result<NamedTempFile, TreeError> {
     let copied = NamedTempFile::new().and_then(|mut file| io::copy(&mut input, &mut file).map(|_bytes| file));
     copied.map_err(TreeError::io("copy the input to", &std::env::temp_dir()))
 }
+
+#[doc(hidden)]
+pub use crate::released::push::*;

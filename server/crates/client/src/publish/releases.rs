@@ -11,6 +11,7 @@ use shared::wire::releases::{DiffOut, PromoteIn};
 use shared::wire::rollout::StagesState;
 
 use crate::publish::Session;
+use crate::publish::commit::Commit;
 use crate::publish::error::PublishError;
 use crate::publish::owner::Access;
 
@@ -70,25 +71,22 @@ impl Session {
             file = reader.version(source, &file, version).await?;
         }
         let before = self.retry().run(async || self.client.named(target).await).await?;
+        if before.is_none() {
+            self.refuse_second_name(target).await?;
+        }
         let body = PromoteIn { target: target.to_string(), version: Some(file.version), message };
-        let mut retry = self.retry();
-        loop {
-            match self.client.promote(&file.id, &body).await {
-                Ok(published) => return Ok(published),
-                Err(error) if error.is_not_found() => {
-                    let owner = &file.owner_id;
-                    let remedy = if before.as_ref().is_some_and(|before| before.owner_id == *owner) {
-                        "the server is older than 0.3.0".to_owned()
-                    } else {
-                        format!("{owner} must share it with the owner of {target}, on a server of 0.3.0 or later")
-                    };
-                    return Err(PublishError::Refused(format!("cannot promote {source}: {remedy}")));
-                }
-                Err(error) => retry.pause(error).await?,
+        let commit = Commit::new(self, target, before.as_ref())?;
+        match commit.run(&file.content_hash, async || self.client.promote(&file.id, &body, &commit.id).await).await {
+            Err(PublishError::Client(error)) if error.is_not_found() => {
+                let owner = &file.owner_id;
+                let remedy = if before.as_ref().is_some_and(|before| before.owner_id == *owner) {
+                    "the server is older than 0.3.0".to_owned()
+                } else {
+                    format!("{owner} must share it with the owner of {target}, on a server of 0.3.0 or later")
+                };
+                Err(PublishError::Refused(format!("cannot promote {source}: {remedy}")))
             }
-            if let Some(file) = self.find_since(target, before.as_ref(), &file.content_hash).await? {
-                return Ok(PublishOut { file, changed: true });
-            }
+            promoted => promoted,
         }
     }
 }

@@ -14,7 +14,7 @@ const BACKOFF: Backoff = Backoff { first: Duration::from_millis(250), longest: D
 
 /// The retry budget of one operation. It starts with the first failure.
 #[derive(Debug)]
-pub(super) struct Retry {
+pub(crate) struct Retry {
     limit: Duration,
     first_failure: Option<Instant>,
     failures: u32,
@@ -27,7 +27,7 @@ impl Retry {
     }
 
     /// Repeats an idempotent request.
-    pub(super) async fn run<T>(mut self, request: impl AsyncFn() -> Result<T, ClientError>) -> Result<T, ClientError> {
+    pub(crate) async fn run<T>(mut self, request: impl AsyncFn() -> Result<T, ClientError>) -> Result<T, ClientError> {
         loop {
             match request().await {
                 Ok(response) => return Ok(response),
@@ -38,8 +38,13 @@ impl Retry {
 
     /// Waits before the next attempt, or returns `error` if there should be none.
     pub(super) async fn pause(&mut self, error: ClientError) -> Result<(), ClientError> {
+        if error.is_transient() { self.back_off(error).await } else { Err(error) }
+    }
+
+    /// Waits before the next attempt, or returns `error` if the budget is used up.
+    pub(super) async fn back_off(&mut self, error: ClientError) -> Result<(), ClientError> {
         let remaining = self.limit.saturating_sub(self.first_failure.get_or_insert_with(Instant::now).elapsed());
-        if !error.is_transient() || remaining.is_zero() {
+        if remaining.is_zero() {
             return Err(error);
         }
         if self.failures == 0 {
@@ -48,5 +53,11 @@ impl Retry {
         sleep(BACKOFF.delay(self.failures, &mut self.rng).min(remaining)).await;
         self.failures += 1;
         Ok(())
+    }
+
+    /// Waits without using the budget, because the server is making progress.
+    pub(super) async fn wait(&mut self, duration: Duration) {
+        sleep(duration).await;
+        self.first_failure = self.first_failure.map(|at| at + duration);
     }
 }
