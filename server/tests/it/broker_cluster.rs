@@ -5,6 +5,7 @@ use std::time::Duration;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::process::Process;
 use grapevine_testbed::rabbit::Rabbit;
+use grapevine_testbed::wait::eventually;
 use shared::wire::event::PartState;
 use shared::wire::fleet::MachineState;
 use shared::wire::rest::{FileOut, ReadyOut};
@@ -20,9 +21,10 @@ async fn delivery_survives_the_connected_node_and_lost_quorum_is_reported() {
     let flags: Vec<&str> = urls.iter().flat_map(|url| ["--amqp-url", url]).chain(["--no-bridge"]).collect();
     let fleet = Fleet::open(0, &flags);
     let peer = fleet.peer("web", &[]);
-    let _bridge = Process::start(&["bridge", "--peer", &peer.addr, "--amqp-url", &urls.join(",")]);
+    let bridge = Process::start(&["bridge", "--peer", &peer.addr, "--amqp-url", &urls.join(",")]);
     fleet.wait_for_machine("web", MachineState::Online).await;
     wait_until_delivered(&fleet, &fleet.upload("before", b"before").await).await;
+    let sockets = bridge.sockets();
 
     // The first node is the queue's leader, and both processes are connected to it.
     nodes[0].kill().await;
@@ -40,10 +42,13 @@ async fn delivery_survives_the_connected_node_and_lost_quorum_is_reported() {
         tokio::time::sleep(Duration::from_millis(200)).await;
         assert_eq!(fleet.get::<ReadyOut>("/ready").await.broker, ready.broker);
     }
+    // By now the bridge has abandoned a subscription, which RabbitMQ completes when the majority returns.
+    bridge.wait_for_log("lost quorum");
 
     nodes[2].restart().await;
     wait_until_delivered(&fleet, &waiting).await;
     fleet.wait_for("/ready", |ready: &ReadyOut| ready.broker == PartState::Up && ready.outbox == Some(0)).await;
+    eventually("the bridge has closed the connections that it abandoned", async || bridge.sockets() <= sockets).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

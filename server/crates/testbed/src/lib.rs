@@ -1,6 +1,13 @@
 //! Fixtures for tests and benchmarks: `grapevine` processes, private servers and a proxy, all on loopback. Every failure
 //! panics.
-#![expect(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::print_stdout, reason = "test support")]
+#![expect(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "test support"
+)]
 #![doc(hidden)]
 
 pub mod client;

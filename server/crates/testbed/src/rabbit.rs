@@ -31,6 +31,9 @@ const CTL: &str = "/usr/lib/rabbitmq/bin/rabbitmqctl";
 /// Erlang's schedulers otherwise spin while they are idle, which takes CPU time from other tests.
 const SINGLE_SCHEDULER: &str = "+S 1:1 +SDcpu 1:1 +sbwt none +sbwtdcpu none +sbwtdio none";
 
+/// Number of lines to show after a failure. Start-up alone logs 300.
+const LOG_LINES: usize = 60;
+
 /// A RabbitMQ node. Field order matters: the processes must stop before the directory is deleted.
 #[derive(Debug)]
 pub struct Rabbit {
@@ -214,11 +217,17 @@ impl Rabbit {
 }
 
 impl Drop for Rabbit {
-    /// Prints the logs if the test failed.
+    /// Prints the end of the node's log if the test failed. Test runners show standard error after the logs of
+    /// Grapevine's processes, which are on standard output.
     fn drop(&mut self) {
-        let Ok(logs) = std::fs::read_dir(self.dir.join("log")) else { return };
-        for log in logs.flatten().filter(|_| std::thread::panicking()) {
-            println!("{}:\n{}", log.path().display(), std::fs::read_to_string(log.path()).unwrap_or_default());
+        if std::thread::panicking() {
+            let log = std::fs::read_to_string(self.dir.join(format!("log/{}.log", self.name()))).unwrap_or_default();
+            let skipped = log.lines().count().saturating_sub(LOG_LINES);
+            eprintln!(
+                "end of the log of {}:\n{}",
+                self.name(),
+                log.lines().skip(skipped).collect::<Vec<_>>().join("\n")
+            );
         }
     }
 }

@@ -15,7 +15,7 @@ use grapevine_net::tls::Trust;
 use lapin::options::{BasicConsumeOptions, BasicQosOptions, ConfirmSelectOptions};
 use lapin::types::{FieldTable, ShortString};
 use lapin::uri::AMQPUri;
-use lapin::{BasicProperties, Channel, Connection, ConnectionProperties};
+use lapin::{BasicProperties, Channel, ConnectionProperties};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -27,6 +27,7 @@ use crate::broker::amqp::inspector::Inspector;
 use crate::broker::amqp::nodes::Nodes;
 pub use crate::broker::amqp::nodes::split_urls;
 use crate::broker::amqp::publisher::AmqpPublisher;
+use crate::broker::amqp::transport::Connection;
 use crate::broker::{Broker, BrokerError, PREFETCH};
 
 mod dead_letters;
@@ -207,8 +208,8 @@ impl Broker for Amqp {
 
     async fn subscribe(&self) -> Result<AmqpDeliveries, BrokerError> {
         let (node, (connection, channel)) = self.connect_any("grapevine bridge").await?;
-        // RabbitMQ can complete an abandoned subscription when the majority returns, and give it messages that nobody
-        // reads. A brief one takes at most one.
+        // RabbitMQ completes an abandoned subscription when the majority returns. Each message that it gets loses one
+        // of its deliveries, and a brief one gets at most one.
         if self.lost_quorum.load(Ordering::Relaxed)
             && let Err(error) = subscribe_briefly(self, &connection).await
         {

@@ -9,10 +9,11 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::StreamExt as _;
 use lapin::options::{BasicAckOptions, BasicConsumeOptions, BasicNackOptions, BasicQosOptions};
 use lapin::types::{AMQPValue, FieldTable};
-use lapin::{Acker, Connection, Consumer};
+use lapin::{Acker, Consumer};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
+use crate::broker::amqp::transport::Connection;
 use crate::broker::amqp::{Amqp, SUBSCRIBING, failed, id_of_body, parse_message_id, request};
 use crate::broker::{BrokerError, Deliveries, Delivery, PREFETCH};
 

@@ -1,12 +1,13 @@
 //! Queries RabbitMQ queue depths over a dedicated connection.
 
+use lapin::Channel;
 use lapin::types::ShortString;
-use lapin::{Channel, Connection};
 
 use crate::broker::BrokerError;
 use crate::broker::amqp::dead_letters::DeadLetters;
 use crate::broker::amqp::request;
 use crate::broker::amqp::topology::{self, NOT_FOUND, QUERYING, refusal};
+use crate::broker::amqp::transport::Connection;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Depth {

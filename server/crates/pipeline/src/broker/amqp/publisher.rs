@@ -10,12 +10,13 @@ use futures_util::stream::{FuturesUnordered, Stream, StreamExt as _};
 use grapevine_base::deadline::at;
 use lapin::options::BasicPublishOptions;
 use lapin::types::ShortString;
-use lapin::{Channel, Confirmation, Connection, Event};
+use lapin::{Channel, Confirmation, Event};
 use tokio::time::Instant;
 use uuid::Uuid;
 
 use crate::broker::amqp::message::{PUBLISHING, properties, routing_key};
 use crate::broker::amqp::mirror::Mirror;
+use crate::broker::amqp::transport::Connection;
 use crate::broker::amqp::{Amqp, RESPONSE_TIMEOUT, enable_confirms, failed, parse_message_id, request, topology};
 use crate::broker::{BrokerError, Message, Outcome, Publisher};
 
