@@ -1,9 +1,9 @@
 # Entry points; the logic is in scripts/.
-.PHONY: help setup build run install uninstall package dev lint check test test-package compat fuzz soak bench bench-fleet bench-zones bench-rollouts bench-shared bench-report fix clean
+.PHONY: help setup build run install uninstall package dev lint check test test-dashboard test-package compat fuzz soak bench bench-fleet bench-zones bench-rollouts bench-shared bench-report fix clean
 
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 RELEASE := $(TARGET)/release/grapevine
-QUICK := $(TARGET)/quick/grapevine
+QUICK := $(TARGET)/debug/grapevine
 # Packagers can also set DESTDIR.
 PREFIX ?= /usr/local
 INSTALLED = $(DESTDIR)$(PREFIX)/bin/grapevine
@@ -45,6 +45,9 @@ check: lint ## lint, then run the library tests, which need no browser or Rabbit
 
 test: ## install the test servers and Chromium if missing, and run all tests, or some: make test ARGS=deployments::
 	@scripts/test.sh $(ARGS)
+
+test-dashboard: ## build the optimised dashboard, and test its size and loading
+	@scripts/test-dashboard.sh
 
 test-package: ## test the packages under systemd, and the container image's contents (needs root and Debian; takes BINARY too)
 	@scripts/test-package.sh $(if $(BINARY),--binary "$(BINARY)")

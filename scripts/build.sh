@@ -2,8 +2,8 @@
 # Builds the dashboard and then the server, which has it inside. Installs what is missing for that.
 #
 #   scripts/build.sh           the binary that runs the fastest: target/release/grapevine (or where CARGO_TARGET_DIR is)
-#   scripts/build.sh --quick   the one that is built the soonest: target/quick/grapevine
-#   scripts/build.sh --tests   the tests, not run
+#   scripts/build.sh --quick   the one that is built the soonest, and that the tests run: target/debug/grapevine
+#   scripts/build.sh --tests   that one and the tests, not run
 #
 # The first time, three things are done side by side: compiling the dashboard, building the tools that pack it, and, with
 # what the other two leave of the CPU, the server's dependencies. The server itself comes last: it has the dashboard inside.
@@ -13,22 +13,24 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/progress.sh
 TARGET_DIR=${CARGO_TARGET_DIR:-target}
 
-export GRAPEVINE_DASHBOARD_DIR=web/dist
-web=()
+debug=(cargo build --workspace --exclude web)
 case "${1:-}" in
     "") what="$TARGET_DIR/release/grapevine" server=(cargo build -p server --release) ;;
-    --quick)
-        what="$TARGET_DIR/quick/grapevine" server=(cargo build -p server --profile quick --no-default-features) web=(--quick)
-        GRAPEVINE_DASHBOARD_DIR=$TARGET_DIR/web-quick
-        export WASM_NO_OPT=1
-        ;;
-    --tests)
-        what="tests" server=(cargo build --tests --workspace --exclude web)
-        export -n GRAPEVINE_DASHBOARD_DIR # the default for debug builds; setting it would make `cargo test` rebuild
-        ;;
+    # With any test selected, the libraries get the features that the tests need, so that both builds share them.
+    --quick) what="$TARGET_DIR/debug/grapevine" server=("${debug[@]}" --bin grapevine --test structure) ;;
+    --tests) what="tests" server=("${debug[@]}" --tests) ;;
     *) die "unknown argument '$1' (see the top of $0)" ;;
 esac
-[ "$what" = tests ] || export AWS_LC_SYS_NO_JITTER_ENTROPY=0 # overrides .cargo/config.toml
+if [ $# = 0 ]; then
+    web=()
+    export GRAPEVINE_DASHBOARD_DIR=$TARGET_DIR/web-release
+    export AWS_LC_SYS_NO_JITTER_ENTROPY=0 # overrides .cargo/config.toml
+else
+    web=(--quick)
+    GRAPEVINE_DASHBOARD_DIR=web/dist
+    export -n GRAPEVINE_DASHBOARD_DIR # the default for debug builds; setting it would make `cargo test` rebuild
+    export WASM_NO_OPT=1
+fi
 
 dashboard() {
     scripts/web-build.sh "${web[@]}" "$GRAPEVINE_DASHBOARD_DIR"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Builds a tarball and a Debian package in target/package. Packaging needs no root.
+# Builds a tarball and a Debian package in target/package. Root is needed only to install a missing Chromium.
 #
-#   scripts/package.sh                 build the release binary and package it
+#   scripts/package.sh                 build the release binary, test its dashboard and package it
 #   scripts/package.sh --binary FILE   package an existing binary, which must run on this machine
 set -euo pipefail
 umask 022
@@ -82,6 +82,7 @@ build_deb() {
 if have dpkg && ! have dpkg-shlibdeps; then die "dpkg-shlibdeps not found in PATH; install the package dpkg-dev"; fi
 if [ -z "$BINARY" ]; then
     scripts/build.sh
+    scripts/test-dashboard.sh
     BINARY=$(realpath "$TARGET_DIR/release/grapevine")
 fi
 VERSION=$("$BINARY" --version | awk '$1 == "grapevine" { print $2 }') || true

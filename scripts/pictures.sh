@@ -7,7 +7,7 @@ cd "$(dirname "$0")/.."
 . scripts/say.sh
 
 target=${CARGO_TARGET_DIR:-target}
-binary=${1:-$target/quick/grapevine}
+binary=${1:-$target/debug/grapevine}
 [ -x "$binary" ] || die "$binary not found; pass its path: scripts/pictures.sh BINARY"
 port=18080
 work=$(mktemp -d)

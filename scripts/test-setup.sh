@@ -5,6 +5,7 @@
 #
 #   scripts/test-setup.sh                everything but the compiler
 #   scripts/test-setup.sh --compiler     the compiler only
+#   scripts/test-setup.sh --browser      Chromium and its driver only
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/say.sh
@@ -75,6 +76,10 @@ install_postgres() {
 
 if [ "${1:-}" = --compiler ]; then
     have_compiler || { have apt-get && apt_install g++; } || die "fuzzing needs a C++ compiler named c++ in PATH"
+    exit
+fi
+if [ "${1:-}" = --browser ]; then
+    have_browser || { have apt-get && apt_install chromium chromium-driver; } || die "the test needs chromium and chromedriver in PATH"
     exit
 fi
 have_axe || install_axe

@@ -2,7 +2,7 @@
 # web-build.sh: builds the dashboard; the one place that knows how.
 #
 #   scripts/web-build.sh [--dev] [OUT]    OUT: where it goes; web/dist unless given
-#   scripts/web-build.sh --quick [OUT]    like --dev, but lightly optimised; used by `make run`
+#   scripts/web-build.sh --quick [OUT]    like --dev, but lightly optimised; used by `make run` and `make test`
 #   scripts/web-build.sh --compile        only the modules, and
 #   scripts/web-build.sh --tool           only the tool that packs them; for a first build, that does both at once
 #
@@ -107,7 +107,10 @@ if [ "$PROFILE" = wasm-release ]; then
     gzip -9nk "$new"/*.{html,css,js,svg,wasm}
 else
     sed -i '/parts\.js/d' "$new/index.html"
-    [ "$PROFILE" = wasm-dev ] || gzip -1nk "$new"/*.wasm
+    if [ "$PROFILE" = wasm-quick ]; then
+        hash_names
+        gzip -1nk "$new"/*.wasm
+    fi
 fi
 printf '%s\n' "$print" >"$new/.built-from"
 chmod 755 "$new"

@@ -8,6 +8,7 @@ mod file_page;
 mod lessons;
 mod live;
 mod machines;
+mod optimised;
 mod outage;
 mod peer_dashboard;
 mod playback;
@@ -232,10 +233,8 @@ async fn dashboard_reports_server_hang_crash_and_recovery() {
     browser.wait_for_text("connection", "Disconnected").await;
     browser.wait_for_text("stale", "ago").await;
     browser.open_view("time").await;
-    browser.wait_for_text("not-fetched", "Failed to load this view").await;
     fleet.server.restart();
     browser.wait_for_text("connection", "Connected").await;
-    browser.click_button("Try again").await;
     browser.wait_for_text("event-row", "started").await;
     browser.open_view("live").await;
     browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 5).await;

@@ -76,8 +76,8 @@ struct Machine(TempDir);
 impl Machine {
     fn new() -> Self {
         let machine = Self(tempfile::tempdir().unwrap());
-        fs::create_dir_all(machine.path("target/quick")).unwrap();
-        std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_grapevine"), machine.path("target/quick/grapevine")).unwrap();
+        fs::create_dir_all(machine.path("target/debug")).unwrap();
+        std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_grapevine"), machine.path("target/debug/grapevine")).unwrap();
         fs::copy(root().join("README.md"), machine.path("README.md")).unwrap();
         machine
     }
@@ -91,7 +91,7 @@ impl Machine {
     }
 
     fn bash(&self) -> Command {
-        let path = format!("{}:{}:/usr/sbin", self.path("target/quick").display(), std::env::var("PATH").unwrap());
+        let path = format!("{}:{}:/usr/sbin", self.path("target/debug").display(), std::env::var("PATH").unwrap());
         let mut bash = Command::new("bash");
         bash.arg("-c").current_dir(self.0.path()).env("PATH", path).env("HOME", self.0.path());
         bash.env("ROOT", root()).env("CARGO", env!("CARGO")).env_remove("MAKEFLAGS");

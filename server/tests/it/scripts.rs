@@ -127,14 +127,14 @@ fn build_records_progress_and_prints_full_errors() {
 }
 
 #[test]
-fn run_uses_quick_profile_and_install_uses_release() {
+fn run_uses_the_debug_build_and_install_uses_release() {
     let dry_run = |target: &str| {
         let mut make = Command::new("make");
         make.args(["--dry-run", "--no-print-directory", target]).current_dir(root()).env("CARGO_TARGET_DIR", "built");
         // `make test ARGS=…` passes its variables on.
         String::from_utf8(make.env_remove("MAKEFLAGS").env_remove("ARGS").output().unwrap().stdout).unwrap()
     };
-    assert_eq!(dry_run("run"), "scripts/build.sh --quick\n\"built/quick/grapevine\" serve \n");
+    assert_eq!(dry_run("run"), "scripts/build.sh --quick\n\"built/debug/grapevine\" serve \n");
     assert_eq!(dry_run("build"), "scripts/build.sh\n");
     assert!(dry_run("install").contains("built/release/grapevine"));
 }

@@ -1,19 +1,12 @@
-//! Caching, redirects and size of the dashboard's static assets, and the Content-Security-Policy of all pages.
-
-use std::collections::BTreeSet;
-use std::fmt::Write as _;
-use std::io::Write as _;
+//! Caching and redirects of the dashboard's static assets, and the Content-Security-Policy of all pages.
 
 use reqwest::Method;
 
 use crate::support::app::{App, assert_problem};
 use crate::support::browser::Browser;
 
-/// Size budget for the first page load, in compressed bytes.
-const FIRST_LOAD: usize = 400 * 1024;
-
 /// Returns the quoted asset paths in `page`, such as those in `href="…"` and `from "…"`.
-fn asset_paths(page: &str) -> Vec<&str> {
+pub(crate) fn asset_paths(page: &str) -> Vec<&str> {
     let quoted = page.split('"').skip(1).step_by(2);
     quoted.filter(|name| [".js", ".wasm", ".css", ".svg"].iter().any(|end| name.ends_with(end))).collect()
 }
@@ -58,28 +51,6 @@ async fn other_paths_redirect_to_dashboard() {
         let response = app.request(Method::GET, path).send().await.unwrap();
         assert_eq!((response.status().as_u16(), response.headers()["location"].to_str().unwrap()), (307, to), "{path}");
     }
-}
-
-#[tokio::test]
-async fn first_load_fits_size_budget() {
-    let app = App::start().await;
-    let page = app.request(Method::GET, "/ui/").send().await.unwrap().text().await.unwrap();
-    let first = asset_paths(&page).into_iter().map(|name| name.trim_start_matches("./"));
-    let first: BTreeSet<&str> = first.chain([""]).collect();
-    let mut sum = 0;
-    let mut report = "first page load: compressed and uncompressed bytes\n".to_owned();
-    for name in first {
-        let path = format!("/ui/{name}");
-        let plain = app.request(Method::GET, &path).send().await.unwrap().bytes().await.unwrap();
-        let sent = app.request(Method::GET, &path).header("accept-encoding", "gzip, br").send().await.unwrap();
-        let sent = sent.bytes().await.unwrap();
-        writeln!(report, "{:>9} {:>9}  {path}", sent.len(), plain.len()).unwrap();
-        sum += sent.len();
-    }
-    writeln!(report, "{sum:>9} total (budget: {FIRST_LOAD})").unwrap();
-    // Bypass output capture so that passing runs also show the report.
-    std::io::stderr().write_all(report.as_bytes()).unwrap();
-    assert!(sum <= FIRST_LOAD, "{report}");
 }
 
 #[tokio::test]
