@@ -24,7 +24,6 @@ async fn delivery_survives_the_connected_node_and_lost_quorum_is_reported() {
     let bridge = Process::start(&["bridge", "--peer", &peer.addr, "--amqp-url", &urls.join(",")]);
     fleet.wait_for_machine("web", MachineState::Online).await;
     wait_until_delivered(&fleet, &fleet.upload("before", b"before").await).await;
-    let sockets = bridge.sockets();
 
     // The first node is the queue's leader, and both processes are connected to it.
     nodes[0].kill().await;
@@ -48,7 +47,11 @@ async fn delivery_survives_the_connected_node_and_lost_quorum_is_reported() {
     nodes[2].restart().await;
     wait_until_delivered(&fleet, &waiting).await;
     fleet.wait_for("/ready", |ready: &ReadyOut| ready.broker == PartState::Up && ready.outbox == Some(0)).await;
-    eventually("the bridge has closed the connections that it abandoned", async || bridge.sockets() <= sockets).await;
+    // lapin runs one thread per connection.
+    eventually("the bridge has closed the connections that it abandoned", async || {
+        bridge.threads("lapin-io-loop") == 1
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

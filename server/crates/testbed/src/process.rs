@@ -153,6 +153,13 @@ impl Process {
         leads_to.filter(|target| target.to_string_lossy().starts_with("socket:")).count()
     }
 
+    /// Number of threads that have this name.
+    pub fn threads(&self, name: &str) -> usize {
+        let threads = fs::read_dir(format!("/proc/{}/task", self.child.id())).unwrap();
+        let names = threads.filter_map(|thread| fs::read_to_string(thread.ok()?.path().join("comm")).ok());
+        names.filter(|found| found.trim_end() == name).count()
+    }
+
     /// Resident anonymous memory, in KiB.
     pub fn memory_kib(&self) -> u64 {
         self.status_kib("RssAnon:")
