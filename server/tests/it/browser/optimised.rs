@@ -39,10 +39,16 @@ async fn first_load_fits_size_budget() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the optimised dashboard; `make test-dashboard` runs it"]
-async fn every_module_loads() {
+async fn every_view_loads_on_demand() {
     let fleet = Fleet::open(2, &[]);
     let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
     browser.wait_for_text("connection", "Connected").await;
+    let fetched = async |module: &str| {
+        let count =
+            format!("return performance.getEntriesByType('resource').filter(it => /{module}/.test(it.name)).length");
+        browser.eval(&count).await.unwrap().as_u64().unwrap()
+    };
+    assert_eq!(fetched("simulator").await, 0, "the simulator must load lazily");
     let views = browser.eval("return [...document.querySelectorAll('nav [href^=\"#\"]')].map(link => link.hash)").await;
     let views: Vec<String> = serde_json::from_value(views.unwrap()).unwrap();
     assert!(views.len() >= 7, "{views:?}");
@@ -51,9 +57,8 @@ async fn every_module_loads() {
         browser.wait_until("return !document.querySelector('main').innerText.includes('Loading…')").await;
         browser.wait_for_count("[data-testid='not-fetched']", 0).await;
     }
-    let fetched =
-        "return performance.getEntriesByType('resource').filter(entry => entry.name.includes('/split_')).length";
-    assert!(browser.eval(fetched).await.unwrap().as_u64() >= Some(6));
+    assert_eq!(fetched("simulator").await, 1);
+    assert!(fetched("split_").await >= 6);
     assert_eq!(browser.console_errors().await, Vec::<String>::new());
 }
 
