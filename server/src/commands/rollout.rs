@@ -78,8 +78,10 @@ pub(super) async fn follow(staged: &mut Staged, client: &Client, wait: Option<Du
     // Standard error may be closed.
     let show = |line: &str| drop(writeln!(io::stderr(), "{line}"));
     tokio::select! {
-        followed = staged.follow(client, limit, show) => Ok(followed?),
+        // The signal handlers must be installed before the first line is shown.
+        biased;
         () = stop_signal() => Err(RolloutError::Interrupted.into()),
+        followed = staged.follow(client, limit, show) => Ok(followed?),
     }
 }
 
