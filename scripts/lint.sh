@@ -53,5 +53,6 @@ stage "clippy" cargo clippy --workspace --exclude web --all-targets -- -D warnin
 # The release profile shares compiled macros with the dashboard build.
 stage "clippy (WASM)" cargo clippy -p web --target wasm32-unknown-unknown --profile wasm-release \
     --lib --bins --test released_paths -- -D warnings
+stage "released modules" scripts/check-released.sh
 stage "clippy (bundler)" cargo clippy --release --manifest-path scripts/pack/Cargo.toml \
     --target-dir "${CARGO_TARGET_DIR:-target}/pack" -- -D warnings

@@ -80,9 +80,8 @@ pub fn next_query(header: &str) -> Option<&str> {
     Some(query)
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{base_url as address, response_error as refusal};
+pub use crate::released::aliases::api::*;
 
 #[cfg(test)]
 mod tests {

@@ -28,9 +28,8 @@ pub fn has_step_left(taken: &[usize], thread: usize) -> bool {
     taken.iter().filter(|taken| **taken == thread).count() < 2
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::has_step_left as may_go_on;
+pub use crate::released::aliases::interleavings::*;
 
 #[cfg(test)]
 mod tests {

@@ -287,9 +287,8 @@ fn count(overview: &Overview, state: PeerState) -> usize {
     overview.peers.values().filter(|view| view.state == state).count()
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{LessonContext as Seen, restart_hint as still_down};
+pub use crate::released::aliases::lessons::*;
 
 #[cfg(test)]
 mod tests {

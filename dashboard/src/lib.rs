@@ -8,15 +8,13 @@ pub mod api;
 pub mod archive;
 pub mod fleet;
 pub mod format;
-#[cfg(feature = "views")]
-#[doc(hidden)]
-pub mod html;
 pub mod interleavings;
 pub mod json;
 pub mod layout;
 pub mod lessons;
 pub mod model;
 pub mod playback;
+mod released;
 #[doc(hidden)] // internal
 pub mod releases;
 pub mod replay;
@@ -29,6 +27,5 @@ pub mod topology;
 #[cfg(feature = "views")]
 pub mod views;
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{playback as film, route as place, timeline as lane, topology as picture};
+pub use crate::released::aliases::root::*;

@@ -379,9 +379,8 @@ pub(crate) fn is_isolated(overview: &Overview, peer: &PeerId) -> bool {
     overview.faults.values().any(|fault| isolates(fault) && fault.peers.contains(peer))
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::trace as way;
+pub use crate::released::aliases::model::*;
 
 #[cfg(test)]
 mod tests {

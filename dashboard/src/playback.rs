@@ -23,6 +23,5 @@ pub trait Playback {
     fn tell(&mut self, model: &mut Model, watched: bool) -> bool;
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::Playback as Film;
+pub use crate::released::aliases::playback::*;

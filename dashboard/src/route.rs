@@ -22,9 +22,6 @@ pub enum Tab {
 impl Tab {
     /// All tabs in navigation order.
     pub const NAVIGATION: [Self; 6] = [Self::Live, Self::Machines, Self::Files, Self::Time, Self::Lab, Self::Simulator];
-    /// The tabs of release 0.1.0.
-    #[doc(hidden)]
-    pub const ALL: [Self; 5] = [Self::Live, Self::Files, Self::Time, Self::Lab, Self::Simulator];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -167,9 +164,8 @@ impl View {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::Tab as Place;
+pub use crate::released::aliases::route::*;
 
 #[cfg(test)]
 mod tests {

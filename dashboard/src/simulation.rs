@@ -338,9 +338,8 @@ fn min_hops(peers: usize) -> u32 {
     hops
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{ManualAction as Deed, SimulationParams as Setting};
+pub use crate::released::aliases::simulation::*;
 
 #[cfg(test)]
 mod tests {

@@ -130,9 +130,8 @@ pub(crate) fn x_position(axis: Axis, ms: u64) -> u32 {
     position
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::Timeline as Lane;
+pub use crate::released::aliases::timeline::*;
 
 #[cfg(test)]
 mod tests {

@@ -192,9 +192,8 @@ fn percent(view: &FileView, copy: Option<&CopyView>) -> u64 {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{has_trace_data as is_told, server_components as parts};
+pub use crate::released::aliases::topology::*;
 
 #[cfg(test)]
 mod tests {

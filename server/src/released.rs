@@ -1,4 +1,4 @@
-//! The Rust interface of earlier releases, as adapters to the current one. Product code does not use it.
+//! Released items that the product does not use. Each converts into or calls its current counterpart.
 
 #[macro_use]
 mod frozen;

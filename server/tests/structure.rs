@@ -33,8 +33,7 @@ fn paths_after(prefix: &str, code: &str) -> Vec<String> {
     let path =
         |text: &str| text.split(|c: char| !c.is_alphanumeric() && c != '_' && c != ':').next().unwrap().to_owned();
     // Keeping a released item's path is no dependency on it.
-    let is_import =
-        |line: &&str| !line.trim_start().starts_with("//") && !line.starts_with("pub use crate::released::");
+    let is_import = |line: &&str| !line.trim_start().starts_with("//") && !line.starts_with(RELEASED_PATHS);
     let code: String = code.lines().filter(is_import).collect();
     let mut paths = Vec::new();
     for rest in code.split(prefix).skip(1) {
@@ -119,4 +118,16 @@ fn serialised_types_are_in_wire() {
 #[test]
 fn every_file_has_a_module_comment() {
     assert_none("missing `//!` header", |_, code| !code.starts_with("//! "));
+}
+
+/// The line with which a module keeps the paths of released items.
+const RELEASED_PATHS: &str = "pub use crate::released::";
+
+/// `scripts/check-released.sh` compiles the product without these lines, which also finds uses through the kept paths.
+#[test]
+fn product_code_does_not_import_a_released_module() {
+    assert_none("a `released` module is imported", |path, code| {
+        let is_product = path.contains("/src/") && !path.contains("/src/released") && !path.contains("/api-guard/");
+        is_product && !paths_after("released::", code).is_empty()
+    });
 }

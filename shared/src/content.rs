@@ -23,6 +23,5 @@ pub mod swarm;
 #[doc(hidden)] // internal
 pub mod tree_index;
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{bitset as bits, chunker as cut, delta as leaves, manifest_builder as builder};
+pub use crate::released::aliases::content::*;

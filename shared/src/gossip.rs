@@ -66,10 +66,5 @@ pub mod tree_link;
 pub mod trust;
 pub mod updates;
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{
-    address_scope as whereabouts, broadcast_cache as recent, close_reason as reason, event_mapping as story,
-    fingerprint_tree as ledger, latency as estimate, legacy_peers as originals, plumtree as tree,
-    reconcile_schedule as comparison, root_election as root, sequence_tracker as streams, tree_link as branch,
-};
+pub use crate::released::aliases::gossip::*;

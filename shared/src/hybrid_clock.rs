@@ -52,9 +52,8 @@ impl Clock {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::MAX_CLOCK_SKEW as MOST_AHEAD;
+pub use crate::released::aliases::hybrid_clock::*;
 
 #[cfg(test)]
 mod tests {

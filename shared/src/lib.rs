@@ -19,6 +19,5 @@ pub mod sim;
 pub mod time;
 pub mod wire;
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{format as words, hybrid_clock as stamp};
+pub use crate::released::aliases::root::*;

@@ -14,6 +14,5 @@ pub mod report;
 pub mod scenario;
 pub mod world;
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{event_log as story, invariants as check};
+pub use crate::released::aliases::sim::*;

@@ -72,6 +72,5 @@ pub mod update;
 #[doc(hidden)]
 pub mod zone;
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{enrolment as joining, json_lines as lines, replica_view as copy_view};
+pub use crate::released::aliases::wire::*;

@@ -18,8 +18,5 @@ pub mod shell_commands;
 pub mod upload;
 pub mod user_switch;
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{
-    dropdown as choice, lazy as later, playback_screen as screen, reactive as changing, shell_commands as commands,
-};
+pub use crate::released::aliases::components::*;

@@ -11,6 +11,7 @@ mod lookups;
 pub mod pages;
 pub mod recent_frames;
 pub mod refetch;
+mod released;
 pub mod rest;
 pub mod server_url;
 pub mod session;
@@ -18,6 +19,5 @@ pub mod socket;
 pub mod tasks;
 pub mod user;
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{lazy_modules as parts, recent_frames as heard, server_url as address};
+pub use crate::released::aliases::root::*;

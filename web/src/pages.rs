@@ -17,6 +17,5 @@ pub mod simulator;
 pub mod time;
 pub mod uploads;
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::requests as calls;
+pub use crate::released::aliases::pages::*;

@@ -40,6 +40,5 @@ pub(crate) fn age_s(time: &str) -> u64 {
     ((js_sys::Date::now() - js_sys::Date::parse(time)) / 1000.0) as u64
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::RecentFrames as Heard;
+pub use crate::released::aliases::recent_frames::*;

@@ -257,6 +257,5 @@ fn save_url(url: &str, name: &str) -> Result<(), RestError> {
     Ok(())
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{inject_fault as make_fault, is_authenticated as is_let_in, peer_report as peer_says, repair as mend};
+pub use crate::released::aliases::rest::*;

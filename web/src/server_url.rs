@@ -18,6 +18,5 @@ pub fn fragment() -> String {
     js_sys::decode_uri_component(&hash).map_or(hash, Into::into)
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::fragment as place;
+pub use crate::released::aliases::server_url::*;

@@ -402,6 +402,5 @@ fn is_typing() -> bool {
     focused.is_some_and(|element| matches!(element.tag_name().as_str(), "INPUT" | "SELECT" | "TEXTAREA"))
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::utc_offset_min as ahead_min;
+pub use crate::released::aliases::session::*;

@@ -91,6 +91,5 @@ fn storage() -> Option<Storage> {
     web_sys::window()?.local_storage().ok().flatten()
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{curl_auth as curl_who, parse_user as user_named};
+pub use crate::released::aliases::user::*;

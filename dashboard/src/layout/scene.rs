@@ -428,12 +428,8 @@ fn fit_radius(size: Size, has_parts: bool) -> (f64, bool) {
     (beside.max(below).max(10.0), below > beside)
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{
-    ComponentNode as Station, PeerProgress as Told, Propagation as Wave, SelectionKind as Pointed,
-    ServerComponent as Part,
-};
+pub use crate::released::aliases::layout_scene::*;
 
 #[cfg(test)]
 mod tests {

@@ -119,9 +119,8 @@ pub fn step_category(step: &LabStep) -> &'static str {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{step_category as mood, step_label as words};
+pub use crate::released::aliases::model_lab::*;
 
 #[cfg(test)]
 mod tests {

@@ -265,9 +265,8 @@ pub fn reach_summary(reach: &Reach) -> String {
     std::iter::once(all).chain(others).collect::<Vec<_>>().join(", ")
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{Trace as Way, pending_downloads as copies_on_their_way, reach_summary as reach_words};
+pub use crate::released::aliases::model_trace::*;
 
 #[cfg(test)]
 mod tests {

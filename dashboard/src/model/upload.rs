@@ -152,9 +152,8 @@ impl SpeedMeter {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{SpeedMeter as Meter, remaining_secs as left_s};
+pub use crate::released::aliases::model_upload::*;
 
 #[cfg(test)]
 mod tests {

@@ -31,10 +31,6 @@ pub fn state_filter(all: &[MachineOut], current: Option<MachineState>) -> AnyVie
     view! { <div class="segments" role="group" aria-label="Filter by state">{list(states.map(link))}</div> }.into_any()
 }
 
-pub fn table(machines: &[&MachineOut], selected: Option<PeerId>, age_s: Age) -> AnyView {
-    labelled_table(machines, &MachineLabels::new(), selected, age_s)
-}
-
 #[doc(hidden)]
 pub fn labelled_table(
     machines: &[&MachineOut],
@@ -171,6 +167,9 @@ fn files(machine: &MachineOut) -> (&'static str, String) {
         (Some(behind), failed) => ("bad", format!("{behind} behind, {failed} failed")),
     }
 }
+
+#[doc(hidden)]
+pub use crate::released::machines::*;
 
 #[cfg(test)]
 mod tests {

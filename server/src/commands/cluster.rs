@@ -95,7 +95,7 @@ fn invite(flags: &Invite) -> anyhow::Result<()> {
     let labels = Labels::union(&flags.label).map_err(bad_flag)?;
     let address = flags.address.clone().map_or_else(guess_own_address, Ok)?;
     let terms = Terms { role: flags.role, uses: flags.uses, validity: flags.expires, ephemeral: flags.ephemeral };
-    let invited = admin::invite_labelled(&flags.directory.data_dir, &address, terms, &labels);
+    let invited = admin::create_invitation(&flags.directory.data_dir, &address, terms, &labels);
     writeln!(Output::default(), "grapevine cluster join {}", EncodedInvitation(invited.map_err(BadInput::from)?))?;
     let is_listening = address.addr().is_none_or(|addr| TcpStream::connect_timeout(&addr, CONNECT_TIMEOUT).is_ok());
     let missing = if is_listening { "" } else { ", which does not respond from this machine" };

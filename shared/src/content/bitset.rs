@@ -123,9 +123,8 @@ fn index(word_index: u32) -> usize {
     usize::try_from(word_index).unwrap_or(usize::MAX)
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{BitSet as Bits, next_set_wrapping as next_around, word_masks as words_of};
+pub use crate::released::aliases::content_bitset::*;
 
 #[cfg(test)]
 mod tests {

@@ -168,9 +168,8 @@ fn gear(table: &[u64; 256], byte: u8) -> u64 {
     table[usize::from(byte)]
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{ChunkSpan as Cut, Chunker as Cutter};
+pub use crate::released::aliases::content_chunker::*;
 
 #[cfg(test)]
 mod tests {

@@ -202,6 +202,5 @@ pub enum SourceFault {
     Silent,
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{FetchFailure as Failure, NoSourceReason as Lack, SourceFault as Fault};
+pub use crate::released::aliases::content_io::*;

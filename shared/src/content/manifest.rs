@@ -204,9 +204,8 @@ fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.split_at_checked(usize::try_from(u32::from_be_bytes(*len)).ok()?)
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::ChunkLocation as Place;
+pub use crate::released::aliases::content_manifest::*;
 
 #[cfg(test)]
 mod tests {

@@ -64,9 +64,8 @@ fn is_page_boundary(chunk: &Chunk) -> bool {
     u16::from_be_bytes([a, b]).leading_zeros() >= PAGE_END_BITS
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::BuiltManifest as Made;
+pub use crate::released::aliases::content_manifest_builder::*;
 
 #[cfg(test)]
 mod tests {

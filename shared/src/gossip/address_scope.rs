@@ -43,9 +43,8 @@ pub fn rewrite_loopback(message: &PeerMessage) -> Option<PeerMessage> {
     (rewritten != *message).then_some(rewritten)
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{resolve_advertised as meant, rewrite_loopback as as_others_are_told};
+pub use crate::released::aliases::gossip_address_scope::*;
 
 #[cfg(test)]
 mod tests {

@@ -204,9 +204,8 @@ pub fn on_request(link: LinkId, set: Set, wanted: &[Wanted], sets: Sets<'_>, rt:
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{on_request as wanted, reconcile_census as compare_records_with};
+pub use crate::released::aliases::gossip_anti_entropy::*;
 
 #[cfg(test)]
 mod tests {

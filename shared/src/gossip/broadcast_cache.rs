@@ -82,9 +82,8 @@ impl BroadcastCache {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::BroadcastCache as Recent;
+pub use crate::released::aliases::gossip_broadcast_cache::*;
 
 #[cfg(test)]
 mod tests {

@@ -272,6 +272,5 @@ fn reachable<'a>(
     reached.iter().filter_map(|id| by_short_id.get(id).map(|record| record.peer)).collect()
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{CensusEntry as Known, short_id as short_name};
+pub use crate::released::aliases::gossip_census::*;

@@ -283,6 +283,5 @@ impl Default for Limits {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::IntervalBounds as Pause;
+pub use crate::released::aliases::gossip_config::*;

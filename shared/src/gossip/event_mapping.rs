@@ -196,9 +196,8 @@ impl EventMapper {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{EventMapper as Story, restored_state as kept};
+pub use crate::released::aliases::gossip_event_mapping::*;
 
 #[cfg(test)]
 mod tests {

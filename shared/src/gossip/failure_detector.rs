@@ -130,9 +130,8 @@ impl FailureDetector {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::suspicion_timeout as suspicion;
+pub use crate::released::aliases::gossip_failure_detector::*;
 
 #[cfg(test)]
 mod tests {

@@ -269,6 +269,5 @@ impl<T: Entry> FromIterator<T> for FingerprintTree<T> {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{FULL_RANGE as EVERYTHING, FingerprintTree as Ledger};
+pub use crate::released::aliases::gossip_fingerprint_tree::*;

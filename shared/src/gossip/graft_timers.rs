@@ -259,6 +259,5 @@ impl Gap {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::GraftDeadline as Ask;
+pub use crate::released::aliases::gossip_graft_timers::*;

@@ -205,12 +205,8 @@ pub fn turn(dialled: Option<Dialled>, purpose: Purpose) -> Turn {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{
-    HelloSender as Stranger, LinkChoice as Choice, RemotePeer as Guest, duplicate_identity as twins,
-    find_duplicate_identity as twin_of,
-};
+pub use crate::released::aliases::gossip_handshake::*;
 
 #[cfg(test)]
 mod tests {

@@ -49,6 +49,5 @@ impl DecayingMax {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{DecayingMax as Lately, RttEstimator as Estimate};
+pub use crate::released::aliases::gossip_latency::*;

@@ -388,9 +388,8 @@ impl Session {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{LegacyPeers as Originals, MAX_LEGACY_PEERS as MAX_ORIGINALS};
+pub use crate::released::aliases::gossip_legacy_peers::*;
 
 #[cfg(test)]
 mod tests {

@@ -219,9 +219,8 @@ fn local_partner_status(link: LinkId, rt: &Runtime) -> Partner {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{LivenessReport as Findings, on_ping as ping, on_pong as pong, on_suspicion as accused};
+pub use crate::released::aliases::gossip_liveness::*;
 
 #[cfg(test)]
 mod tests {

@@ -214,9 +214,8 @@ impl Membership {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{dial_policy as contacts, seed_hosts as names, shuffle_walks as walks};
+pub use crate::released::aliases::gossip_membership::*;
 
 #[cfg(test)]
 mod tests {

@@ -73,9 +73,8 @@ impl ReconcileSchedule {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::ReconcileSchedule as Comparison;
+pub use crate::released::aliases::gossip_reconcile_schedule::*;
 
 #[cfg(test)]
 mod tests {

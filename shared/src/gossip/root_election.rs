@@ -131,9 +131,8 @@ impl RootElection {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::RootElection as Root;
+pub use crate::released::aliases::gossip_root_election::*;
 
 #[cfg(test)]
 mod tests {

@@ -182,9 +182,8 @@ impl SourceState {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::SequenceTracker as Streams;
+pub use crate::released::aliases::gossip_sequence_tracker::*;
 
 #[cfg(test)]
 mod tests {

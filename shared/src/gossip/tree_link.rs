@@ -277,9 +277,8 @@ impl Branch {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{INITIAL_RTO as FIRST_WAIT, MAX_RTO as LONGEST_ANSWER};
+pub use crate::released::aliases::gossip_tree_link::*;
 
 #[cfg(test)]
 mod tests {

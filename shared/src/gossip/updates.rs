@@ -297,9 +297,8 @@ pub fn clear_clock_skew(rt: &mut Runtime) {
     rt.event(NodeEvent::ClocksAgree);
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{UpdateOutcome as Taken, clear_clock_skew as clocks_agree};
+pub use crate::released::aliases::gossip_updates::*;
 
 #[cfg(test)]
 mod tests {

@@ -99,6 +99,5 @@ impl EventLog {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::SimEvent as Told;
+pub use crate::released::aliases::sim_event_log::*;

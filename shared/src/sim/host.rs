@@ -66,6 +66,5 @@ pub fn peer_id(host: usize) -> PeerId {
     PeerId(*blake3::hash(&u64::try_from(host).unwrap_or(u64::MAX).to_be_bytes()).as_bytes())
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::HostIncarnation as Life;
+pub use crate::released::aliases::sim_host::*;

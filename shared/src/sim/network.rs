@@ -137,6 +137,5 @@ fn index_of(link: LinkId) -> Option<usize> {
     usize::try_from(link.0.checked_sub(1)?).ok()
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{Connection as Wire, Connections as Wires};
+pub use crate::released::aliases::sim_network::*;

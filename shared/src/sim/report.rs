@@ -241,6 +241,5 @@ fn count(number: usize) -> f64 {
     float(u64::try_from(number).unwrap_or(u64::MAX))
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{Distribution as Spread, MetricsCollector as Tally};
+pub use crate::released::aliases::sim_report::*;

@@ -292,6 +292,5 @@ fn churn(script: &mut Script) {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::ScenarioName as Name;
+pub use crate::released::aliases::sim_scenario::*;

@@ -311,9 +311,8 @@ impl fmt::Display for Condition {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::ActiveCondition as Standing;
+pub use crate::released::aliases::wire_condition::*;
 
 #[cfg(test)]
 mod tests {

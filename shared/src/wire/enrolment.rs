@@ -251,6 +251,5 @@ pub fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, postcard::Error> {
     postcard::from_bytes(bytes)
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{EnrolmentResponse as Answer, JoinRequest as Application};
+pub use crate::released::aliases::wire_enrolment::*;

@@ -348,9 +348,8 @@ impl fmt::Display for PartState {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::DisplayNames as Names;
+pub use crate::released::aliases::wire_event::*;
 
 #[cfg(test)]
 mod tests {

@@ -163,9 +163,8 @@ impl LinkImpairment {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::LinkImpairment as Harm;
+pub use crate::released::aliases::wire_fault::*;
 
 #[cfg(test)]
 mod tests {

@@ -198,9 +198,8 @@ impl Overview {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{DeliveryCounters as Ledger, PropagationTrace as Trail, RestoredFiles as Kept};
+pub use crate::released::aliases::wire_overview::*;
 
 #[cfg(test)]
 mod tests {

@@ -76,6 +76,5 @@ impl StreamFrame {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{HEARTBEAT_TIMEOUT as SILENCE, StreamPosition as Place};
+pub use crate::released::aliases::wire_stream::*;

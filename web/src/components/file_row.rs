@@ -13,7 +13,7 @@ use web_sys::File;
 use crate::components::focus;
 use crate::components::reactive::{Content, Text, click, flag, memo, part, text};
 use crate::components::shell_commands::Curl;
-use crate::components::upload::collect;
+use crate::components::upload::picker::collect;
 use crate::user::{curl_auth, permissions};
 
 #[derive(Debug, Clone, Copy)]
@@ -364,21 +364,5 @@ fn curl_lines(api: &str, user: &UserId, file: &FileOut) -> Vec<String> {
     lines
 }
 
-/// Compatibility wrapper for [`FileTableRow`] that takes the replication status as HTML, as release 0.1.0 did.
 #[doc(hidden)]
-#[component]
-pub fn FileRow(
-    file: Signal<FileOut>,
-    user: Signal<UserId>,
-    spread: Text,
-    api: String,
-    actions: FileActions,
-) -> impl IntoView {
-    drop(api); // rows have no curl commands
-    let spread = Content::Html(spread);
-    FileTableRow(FileTableRowProps { file, user, spread, actions })
-}
-
-// Names from release 0.1.0.
-#[doc(hidden)]
-pub use self::{action_controls as deeds, last_found as kept};
+pub use crate::released::file_row::*;

@@ -69,6 +69,5 @@ fn document() -> Option<Document> {
     web_sys::window()?.document()
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{by_id as named, focus_without_scroll as focus_unseen, scroll_into_view as show_soon};
+pub use crate::released::aliases::components_focus::*;

@@ -54,6 +54,5 @@ pub fn Later(session: Session, is_shown: Flag, fetch: Loader) -> impl IntoView {
     })
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{Constructor as Make, Loader as Fetch};
+pub use crate::released::aliases::components_lazy::*;

@@ -337,6 +337,5 @@ fn round_pixels(pixels: f64) -> u32 {
     pixels.round().max(1.0) as u32
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{SelectedPeers as Chosen, selection as pointing};
+pub use crate::released::aliases::components_peer_graph::*;

@@ -11,7 +11,6 @@ use crate::components::focus;
 use crate::components::peer_graph::SelectedPeers;
 use crate::components::peer_graph::selection::choose;
 use crate::components::reactive::{Content, Text, click, part, text};
-use crate::components::shell_commands::Curl;
 
 #[derive(Debug, Clone, Copy)]
 pub struct PeerActions {
@@ -126,21 +125,5 @@ pub(crate) fn curl_lines(api: &str, peer: PeerId, state: PeerState) -> Vec<Strin
     }
 }
 
-/// Compatibility wrapper for [`PeerTableRow`] that takes the peer's details as HTML, as release 0.1.0 did.
 #[doc(hidden)]
-#[component]
-pub fn PeerRow(
-    peer: PeerId,
-    state: Memo<PeerState>,
-    choose_it: String,
-    facts: Text,
-    chosen: SelectedPeers,
-    api: String,
-    actions: PeerActions,
-) -> impl IntoView {
-    let facts = Content::Html(facts);
-    let (state_name, choose_it) = (text(move || state_label(state.get())), text(move || choose_it.clone()));
-    let lines = Signal::derive(move || curl_lines(&api, peer, state.get()));
-    let row = PeerTableRow(PeerTableRowProps { peer, state, state_name, choose_it, facts, chosen, actions });
-    view! { {row}<tr class="panel"><td colspan="3"><Curl lines=lines /></td></tr> }
-}
+pub use crate::released::peer_row::*;

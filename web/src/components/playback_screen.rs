@@ -156,19 +156,5 @@ fn Transport(controls: Controls, clock: Text, strip: Option<Content>, more: Opti
     }
 }
 
-/// Compatibility wrapper for [`PlaybackScreen`] that takes the histogram as HTML, as release 0.1.0 did.
 #[doc(hidden)]
-#[component]
-pub fn Screen(
-    controls: Controls,
-    name: Callback<FileId, String>,
-    has_bytes: bool,
-    file: Signal<Option<FileId>>,
-    clock: Text,
-    #[prop(optional)] strip: Option<Text>,
-    #[prop(optional)] more: Option<AnyView>,
-    chosen: SelectedPeers,
-) -> impl IntoView {
-    let strip = strip.map(Content::Html);
-    PlaybackScreen(PlaybackScreenProps { controls, name, has_bytes, file, clock, strip, more, chosen })
-}
+pub use crate::released::playback_screen::*;

@@ -93,6 +93,5 @@ fn list(each: Box<dyn Fn() -> Vec<Row> + Send>) -> AnyView {
     view! { <For each=each key=|row| row.key.clone() children=|row| (row.make)() /> }.into_any()
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::frames_while_visible as news_at;
+pub use crate::released::aliases::components_reactive::*;

@@ -190,6 +190,5 @@ fn phase_status(phase: &UploadPhase, size: u64) -> impl IntoView + use<> {
     view! { <span class="muted" class:error=failed role=role>{label}</span> }
 }
 
-// Paths from release 0.1.0.
 #[doc(hidden)]
-pub use self::picker::{UploadPicker, UploadPickerProps, collect};
+pub use crate::released::upload::*;

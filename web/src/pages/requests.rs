@@ -90,6 +90,5 @@ impl Default for RequestScope {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{RequestScope as Calls, Throttle as Pace};
+pub use crate::released::aliases::pages_requests::*;

@@ -176,6 +176,5 @@ pub fn byte_count(count: f64) -> u64 {
     count as u64
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::byte_count as whole;
+pub use crate::released::aliases::rest_upload::*;

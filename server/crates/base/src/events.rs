@@ -193,14 +193,6 @@ impl Hub {
         self.inner.wakeup.send_replace(());
     }
 
-    /// Like [`Hub::recording_in`], in the default format.
-    ///
-    /// # Errors
-    /// Fails if serialisation fails.
-    pub async fn recording(&self) -> io::Result<Bytes> {
-        self.recording_in(StreamFormat::default()).await
-    }
-
     /// Returns recent history as a JSON array of frames. The result is large, so it is cached briefly.
     ///
     /// # Errors

@@ -16,6 +16,7 @@ pub mod names;
 pub mod paths;
 pub mod pem;
 pub mod private_file;
+mod released;
 pub mod rlimit;
 pub mod run_as;
 pub mod secret;

@@ -343,15 +343,7 @@ pub fn superseded_file(dir: &Path) -> PathBuf {
     key_chain::superseded_file(&dir.join(DIR))
 }
 
-/// Enrols this machine with `invitation` and stores its certificates in `dir`.
-///
-/// # Errors
-/// Fails if `dir` already belongs to a cluster or the CA does not accept the request.
-pub async fn join(dir: &Path, invitation: &Invitation) -> Result<Admission, ClusterError> {
-    join_as(dir, invitation, None).await
-}
-
-/// Like [`join`], with a `name` to use instead of the host name.
+/// Enrols this machine with `invitation` and stores its certificates in `dir`. `name` defaults to the host name.
 ///
 /// # Errors
 /// Fails if `dir` already belongs to a cluster or the CA does not accept the request.
@@ -546,3 +538,6 @@ fn save(dir: &Path, file: &str, bytes: &[u8]) -> Result<(), ClusterError> {
     let written = private_file::create_dir(&dir.join(DIR)).and_then(|()| private_file::write(&path, bytes));
     written.map_err(|error| ClusterError::File(path, error))
 }
+
+#[doc(hidden)]
+pub use crate::released::pki::*;

@@ -70,11 +70,6 @@ pub struct QueueMonitorDeps {
     pub alone_from: watch::Receiver<Option<Instant>>,
 }
 
-/// Monitors the broker until `token` is cancelled, for a process without an origin peer.
-pub async fn run(deps: QueueMonitorDeps, config: QueueMonitorConfig, token: CancellationToken) {
-    run_with_origin(deps, Cluster::default(), || ready(Some(Vec::new())), config, token).await;
-}
-
 /// Monitors the broker until `token` is cancelled. `origin` fetches the origin peer's trusted catalogue, which shows the
 /// changes that have reached the overlay, or `None` if the peer does not respond.
 pub async fn run_with_origin<F>(
@@ -341,3 +336,6 @@ impl QueueMonitor {
         }
     }
 }
+
+#[doc(hidden)]
+pub use crate::released::queue_monitor::*;

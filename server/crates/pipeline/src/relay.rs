@@ -33,21 +33,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// every peer handles them with one sync instead of many.
 const BATCH_PAUSE: Duration = Duration::from_millis(50);
 
-/// Publishes outbox rows, unsigned, until `token` is cancelled.
+/// Publishes outbox rows until `token` is cancelled, and signs each update if `cluster` requires it. Signs at
+/// publication, so that a row that waited through a CA key rotation is still valid.
 ///
 /// `content_at` holds the address of the peer that serves this server's uploads, while that peer is reachable.
-pub async fn run<B: Broker>(
-    store: Store,
-    broker: B,
-    hub: Hub,
-    content_at: watch::Receiver<Option<SocketAddr>>,
-    token: CancellationToken,
-) {
-    run_in_cluster(Cluster::default(), store, broker, hub, content_at, token).await;
-}
-
-/// Like [`run`], but signs each update if `cluster` requires it. Signs at publication, so that a row that
-/// waited through a CA key rotation is still valid.
 pub async fn run_in_cluster<B: Broker>(
     cluster: Cluster,
     store: Store,
@@ -305,3 +294,6 @@ async fn changed(changes: &mut watch::Receiver<u64>) {
         std::future::pending::<()>().await;
     }
 }
+
+#[doc(hidden)]
+pub use crate::released::relay::*;

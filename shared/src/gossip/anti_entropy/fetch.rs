@@ -125,9 +125,8 @@ impl ActiveFetch {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::FetchOutcome as Fetched;
+pub use crate::released::aliases::gossip_anti_entropy_fetch::*;
 
 #[cfg(test)]
 mod tests {

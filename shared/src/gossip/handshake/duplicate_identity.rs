@@ -37,9 +37,8 @@ pub fn is_from_younger_duplicate(record: &Record, rt: &Runtime) -> bool {
     incarnation > rt.life && !record.left && !rt.leaving
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{SameId as Myself, classify as meet, is_from_younger_duplicate as is_of_younger};
+pub use crate::released::aliases::gossip_handshake_duplicate_identity::*;
 
 #[cfg(test)]
 mod tests {

@@ -39,6 +39,5 @@ impl LocalHealth {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::LAG_TOLERANCE as PUNCTUAL;
+pub use crate::released::aliases::gossip_liveness_local_health::*;

@@ -66,9 +66,8 @@ fn newest(candidates: Vec<LinkId>, links: &Links) -> Option<LinkId> {
     candidates.into_iter().max_by_key(|id| links.get(*id).map(|link| link.opened))
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{Reachability as Overlay, admits as takes, select_eviction as whom_to_drop};
+pub use crate::released::aliases::gossip_membership_active_view::*;
 
 #[cfg(test)]
 mod tests {

@@ -308,9 +308,8 @@ impl Counts {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::AddressPool as Standing;
+pub use crate::released::aliases::gossip_membership_address_book::*;
 
 #[cfg(test)]
 mod tests {

@@ -351,9 +351,8 @@ impl Contacts {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::CloseKind as Ended;
+pub use crate::released::aliases::gossip_membership_dial_policy::*;
 
 #[cfg(test)]
 mod tests {

@@ -91,6 +91,5 @@ impl SeedHosts {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::SeedHosts as Names;
+pub use crate::released::aliases::gossip_membership_seed_hosts::*;

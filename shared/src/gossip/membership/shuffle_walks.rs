@@ -59,9 +59,8 @@ impl ShuffleWalks {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{ReturnPath as Way, ShuffleWalks as Walks};
+pub use crate::released::aliases::gossip_membership_shuffle_walks::*;
 
 #[cfg(test)]
 mod tests {

@@ -317,6 +317,5 @@ impl Painter<'_> {
     }
 }
 
-// Names from release 0.1.0.
 #[doc(hidden)]
-pub use self::{FrameParams as Moment, background as ground};
+pub use crate::released::aliases::components_peer_graph_paint::*;

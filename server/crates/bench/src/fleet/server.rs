@@ -7,11 +7,13 @@ use std::time::{Duration, Instant};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use grapevine_base::log_lines::{LISTENING, READY};
 use grapevine_base::shutdown::Tasks;
+use grapevine_net::pki::open_invitations::Terms;
 use grapevine_net::pki::{self, admin};
 use jiff::Timestamp;
 use shared::ids::ClusterName;
 use shared::wire::enrolment::Role;
 use shared::wire::fleet::{MachineState, RolloutMachine, RolloutOut, RolloutState};
+use shared::wire::labels::Labels;
 use shared::wire::rest::FileOut;
 use tempfile::TempDir;
 use tokio::process::Child;
@@ -55,7 +57,9 @@ impl Server {
     pub(crate) async fn enrol(&self, name: &str) -> Result<PathBuf, BenchError> {
         let [ca, dir] = [DATA_DIR, name].map(|name| self.dir.path().join(name));
         std::fs::create_dir(&dir)?;
-        pki::join(&dir, &admin::invite(&ca, &self.peer_addr.into(), Role::Peer, 1, STALL_TIMEOUT)?).await?;
+        let terms = Terms::new(Role::Peer, 1, STALL_TIMEOUT);
+        let invitation = admin::create_invitation(&ca, &self.peer_addr.into(), terms, &Labels::default())?;
+        pki::join_as(&dir, &invitation, None).await?;
         Ok(dir)
     }
 

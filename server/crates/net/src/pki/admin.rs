@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use shared::ids::PeerId;
-use shared::wire::enrolment::{Invitation, InvitationOut, MemberOut, Role, Status};
+use shared::wire::enrolment::{Invitation, InvitationOut, MemberOut, Status};
 use shared::wire::labels::{LabelError, Labelled, Labels};
 
 use crate::dial::HostPort;
@@ -20,34 +19,17 @@ use crate::pki::{ClusterError, DIR, key_chain, status};
 /// Shortest ID prefix accepted for a machine or invitation, to guard against typos.
 const MIN_ID_PREFIX: usize = 6;
 
-/// Creates an invitation to enrol through the given peer address. Blocking.
+/// Creates an invitation to enrol through the given peer address, for machines that get `labels`. Blocking.
 ///
 /// # Errors
 /// Fails if `dir` has no current CA key or the invitation cannot be stored.
-pub fn invite(
+#[doc(hidden)] // internal
+pub fn create_invitation(
     dir: &Path,
     addr: &HostPort,
-    role: Role,
-    uses: u32,
-    validity: Duration,
+    terms: Terms,
+    labels: &Labels,
 ) -> Result<Invitation, ClusterError> {
-    invite_with(dir, addr, Terms::new(role, uses, validity))
-}
-
-/// Like [`invite`], but the invitation can be unlimited or ephemeral.
-///
-/// # Errors
-/// Fails if `dir` has no current CA key or the invitation cannot be stored.
-pub fn invite_with(dir: &Path, addr: &HostPort, terms: Terms) -> Result<Invitation, ClusterError> {
-    invite_labelled(dir, addr, terms, &Labels::default())
-}
-
-/// Like [`invite_with`], for machines that get `labels`. Internal.
-///
-/// # Errors
-/// Fails like [`invite_with`].
-#[doc(hidden)]
-pub fn invite_labelled(dir: &Path, addr: &HostPort, terms: Terms, labels: &Labels) -> Result<Invitation, ClusterError> {
     let (authority, cluster_dir, _lock) = lock_current_ca(dir)?;
     let secret =
         authority.invitations().create(terms, labels).map_err(|error| ClusterError::File(cluster_dir, error))?;
@@ -247,3 +229,6 @@ pub(super) fn lock_current_ca(dir: &Path) -> Result<(Authority, PathBuf, File), 
         Ok((authority, cluster_dir, guard))
     }
 }
+
+#[doc(hidden)]
+pub use crate::released::admin::*;

@@ -32,13 +32,7 @@ const MAX_AGE: Duration = Duration::from_hours(400 * 24);
 /// A new certificate covers `host`, `names` and the machine's IP addresses. An existing one is replaced, with a warning,
 /// only if it is unusable, old, or does not cover `host` and `names`.
 ///
-/// # Errors
-/// Fails if they cannot be generated or written.
-pub fn files(dir: &Path, host: IpAddr, names: impl Iterator<Item = String>) -> Result<(PathBuf, PathBuf), TrustError> {
-    files_with_host_names(dir, host, names, Vec::new())
-}
-
-/// Like [`files`], and also covers `host_names`. Like addresses, these can change without an operator, so they never
+/// It also covers `host_names`. Like addresses, these can change without an operator, so they never
 /// cause a certificate that clients trust to be replaced.
 ///
 /// # Errors
@@ -136,3 +130,6 @@ fn uncovered(certificate: &CertificateDer<'_>, names: &[String]) -> Option<Strin
     let missing: Vec<_> = names.iter().map(String::as_str).filter(|name| verify(name).is_none()).collect();
     (!missing.is_empty()).then(|| missing.join(", "))
 }
+
+#[doc(hidden)]
+pub use crate::released::self_signed::*;

@@ -12,7 +12,6 @@ pub use crate::views::trace::unavailable_notice as untold;
 use crate::views::{self, render};
 
 impl Timeline {
-    #[doc(hidden)]
     pub fn html(&self) -> String {
         render(views::trace::timeline(self))
     }

@@ -1,0 +1,19 @@
+#!/usr/bin/env bash
+# Checks that the product compiles without its `released` modules, which exist only for other programs.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+CARGO_TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+export CARGO_TARGET_DIR
+copy=$CARGO_TARGET_DIR/without-released
+
+rm -rf "$copy"
+mkdir -p "$copy"
+tar --create --exclude=fixtures --exclude=fuzz .cargo Cargo.* dashboard docs packaging server shared web | tar -xC "$copy"
+cd "$copy"
+grep -rlE --include='*.rs' '^(mod released;|pub use crate::released::)' . |
+    xargs sed -i -z -E 's/\nmod released;//; s/#\[doc\(hidden\)\]\npub use crate::released::[^;]*;//'
+# With another version, Cargo shares the dependencies but never mistakes these builds for the checkout's.
+sed -i -E 's/^(version = "[0-9.]+)"/\1-without-released"/' Cargo.toml
+# With any test selected, the dependencies have the features that clippy has checked them with.
+cargo check --quiet --offline --workspace --exclude web --bin grapevine --test structure
+cargo check --quiet --offline -p web --target wasm32-unknown-unknown --profile wasm-release
