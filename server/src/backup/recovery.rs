@@ -8,6 +8,7 @@ use std::{fs, io};
 use grapevine_base::error_chain::explain;
 use grapevine_base::events::Hub;
 use grapevine_base::shutdown::Tasks;
+use grapevine_base::timers::scaled;
 use grapevine_base::{private_file, text};
 use grapevine_fleet::Fleet;
 use grapevine_net::dial::HostPort;
@@ -104,7 +105,7 @@ impl Recovery {
                 self.hub.begin(Condition::Restoring, reporting.describe());
             }
             if !reporting.has_any
-                || first_report.get_or_insert_with(Instant::now).elapsed() < RECONNECT_GRACE
+                || first_report.get_or_insert_with(Instant::now).elapsed() < scaled(RECONNECT_GRACE)
                 || reporting.online < reporting.needed()
             {
                 continue;

@@ -24,6 +24,8 @@ pub mod shutdown;
 pub mod text;
 #[doc(hidden)] // internal; released as `grapevine_p2p::transfer::throttle`
 pub mod throttle;
+#[doc(hidden)] // internal
+pub mod timers;
 #[doc(hidden)] // internal; released in `grapevine_p2p::transfer`
 pub mod transfer_policy;
 pub mod unicode;

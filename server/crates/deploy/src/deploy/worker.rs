@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use grapevine_base::timers::scaled;
 use shared::backoff::Backoff;
 use shared::rng::Rng;
 use shared::wire::deploy_state::TrialStep;
@@ -134,7 +135,7 @@ impl Worker {
             let link = self.observe().await;
             self.publish_status(link.clone());
             if is_health_due || self.runs_candidate {
-                let interval = if self.runs_candidate { trial::MAX_INTERVAL } else { HEALTH_INTERVAL };
+                let interval = if self.runs_candidate { trial::MAX_INTERVAL } else { scaled(HEALTH_INTERVAL) };
                 self.health_due = self.health_due.map(|_| Instant::now() + interval);
             }
             if let Some(handled) = handled.as_mut().filter(|_| self.runs_candidate) {
@@ -144,7 +145,7 @@ impl Worker {
         if std::mem::take(&mut self.memory.trial.has_reverted) {
             *handled = None;
             // The restored service may still be starting.
-            self.health_due = self.health_due.map(|_| Instant::now() + HEALTH_INTERVAL);
+            self.health_due = self.health_due.map(|_| Instant::now() + scaled(HEALTH_INTERVAL));
         }
     }
 

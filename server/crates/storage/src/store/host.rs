@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
+use grapevine_base::timers::scaled;
 use parking_lot::{Mutex, MutexGuard};
 use rusqlite::params;
 use shared::ids::{ContentHash, PeerId, UserId};
@@ -23,8 +24,8 @@ use crate::store::host::deliveries::Deliveries;
 
 /// Seconds without a heartbeat after which a host counts as lost.
 const LOST_AFTER_S: i64 = 5;
-/// Seconds without a heartbeat after which a host's unfinished uploads are deleted.
-const EXPIRED_AFTER_S: i64 = 15;
+/// Time without a heartbeat after which a host's unfinished uploads are deleted.
+const EXPIRED_AFTER: Duration = Duration::from_secs(15);
 const END_CLAIM: &str = "DELETE FROM claims WHERE id = ?1";
 /// Blobs that a request releases itself. Garbage collection releases the rest.
 const MAX_RELEASED: usize = 100;
@@ -149,9 +150,8 @@ impl Host {
 fn expire_leases(sql: &dyn Sql) -> Result<(), DbError> {
     let overdue = "SELECT run, seen_in <> database_incarnation() FROM hosts
                    WHERE seen_at < now() - ?1::bigint * interval '1 second' FOR UPDATE SKIP LOCKED";
-    for (run, may_be_restored) in
-        sql.all(overdue, params![EXPIRED_AFTER_S], |row| Ok((row.get::<String>(0)?, row.get(1)?)))?
-    {
+    let limit_s = i64::try_from(scaled(EXPIRED_AFTER).as_secs()).unwrap_or(i64::MAX);
+    for (run, may_be_restored) in sql.all(overdue, params![limit_s], |row| Ok((row.get::<String>(0)?, row.get(1)?)))? {
         if may_be_restored {
             sql.submit("DELETE FROM objects WHERE run = ?1", params![run])?;
         }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
+use grapevine_base::timers::scaled;
 use shared::ids::ContentHash;
 use tokio::time::Instant;
 
@@ -52,7 +53,7 @@ impl Usage {
     pub(super) fn evict(&mut self, limit_bytes: u64, now: Instant) -> Vec<ContentHash> {
         let mut evicted = Vec::new();
         while (self.bytes > limit_bytes || self.blobs.len() > MAX_BLOBS)
-            && let Some(&(_, hash)) = self.by_use.first().filter(|(used_at, _)| now >= *used_at + MIN_IDLE)
+            && let Some(&(_, hash)) = self.by_use.first().filter(|(used_at, _)| now >= *used_at + scaled(MIN_IDLE))
         {
             self.remove(hash);
             evicted.push(hash);

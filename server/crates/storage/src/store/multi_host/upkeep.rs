@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
 use grapevine_base::log_throttle::LogThrottle;
+use grapevine_base::timers::scaled;
 use rusqlite::params;
 use shared::ids::{ContentHash, FileId, Version};
 use shared::wire::condition::Condition;
@@ -45,7 +46,7 @@ impl Store {
     pub(in crate::store) async fn maintain_host(&self) {
         let Some(host) = &self.inner.host else { return };
         let outages = watch::Sender::default();
-        let takeover = watch::Sender::new(Some(Instant::now() + SYNC_GRACE));
+        let takeover = watch::Sender::new(Some(Instant::now() + scaled(SYNC_GRACE)));
         tokio::join!(
             self.keep_lease(host, &outages, &takeover),
             self.watch_bucket(host, &outages),
@@ -66,7 +67,7 @@ impl Store {
         loop {
             sleep(HEARTBEAT_PAUSE).await;
             let began = Instant::now();
-            let beat = host.heartbeat(connected_at.elapsed() >= RENEWAL_GRACE).await;
+            let beat = host.heartbeat(connected_at.elapsed() >= scaled(RENEWAL_GRACE)).await;
             // A slow heartbeat means that the database hung, for the other hosts too.
             if beat.is_err() || began.elapsed() > RENEWAL_GRACE / 4 {
                 connected_at = Instant::now();
