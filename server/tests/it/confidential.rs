@@ -222,7 +222,8 @@ async fn narrowing_removes_the_copies_of_former_readers() {
     let moved = teams.workspace.expect(0, "push tls --readers env=test");
     assert!(moved.stderr.contains("rotate the secret"), "{moved:#?}");
     teams.wait_for_key("test/export", "2").await;
-    assert!(teams.workspace.expect(1, "status tls --wait 1m").stdout.contains("lacks the label env=test"));
+    let is_excluded = async || teams.workspace.expect(1, "status tls").stdout.contains("lacks the label env=test");
+    eventually("the former reader is reported as excluded", is_excluded).await;
     teams.wait_for_key("prod/live", "2").await;
 }
 

@@ -17,6 +17,7 @@ use grapevine_testbed::client::Outcome;
 use grapevine_testbed::fleet::{Fleet, cluster_command, form};
 use grapevine_testbed::node::Variables;
 use grapevine_testbed::postgres::{Database, Postgres};
+use grapevine_testbed::process::short_timers;
 use grapevine_testbed::proxy::Proxy;
 use grapevine_testbed::seaweed::{Bucket, Seaweed};
 use grapevine_testbed::wait::eventually;
@@ -41,6 +42,7 @@ struct Storage {
     bucket: Bucket,
     database_proxy: Proxy,
     bucket_proxy: Proxy,
+    has_short_timers: bool,
 }
 
 impl Storage {
@@ -55,7 +57,13 @@ impl Storage {
             bucket_proxy: Proxy::start(bucket.s3_port),
             database,
             bucket,
+            has_short_timers: false,
         }
+    }
+
+    /// For tests that wait for a lease to expire or for an eviction.
+    fn with_short_timers() -> Self {
+        Self { has_short_timers: true, ..Self::new() }
     }
 
     fn variables(&self) -> Variables {
@@ -65,6 +73,7 @@ impl Storage {
         variables.extend(urls.map(|(name, url)| (name.to_owned(), url)));
         // Tests observe garbage collection.
         variables.push(("GRAPEVINE_BLOB_RETENTION".to_owned(), "0".to_owned()));
+        variables.extend(self.has_short_timers.then(short_timers));
         variables
     }
 

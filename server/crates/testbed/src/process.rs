@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use grapevine_base::log_lines::Line;
+use grapevine_base::timers::DIVISOR_VARIABLE;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use rustix::process::{Pid, Signal, kill_process};
 use shared::ids::Version;
@@ -21,6 +22,11 @@ pub fn binary() -> PathBuf {
     // Older versions of Cargo set the variable only for the compiler. Test binaries are in the subdirectory `deps`.
     let beside_tests = || std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("grapevine");
     std::env::var_os("CARGO_BIN_EXE_grapevine").map_or_else(beside_tests, PathBuf::from)
+}
+
+/// The variable with which a process waits only a third of its fixed grace periods.
+pub fn short_timers() -> (String, String) {
+    (DIVISOR_VARIABLE.to_owned(), "3".to_owned())
 }
 
 /// Writes an executable file.

@@ -8,6 +8,7 @@ use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::ports::free_ports;
 use grapevine_testbed::process::Process;
+use grapevine_testbed::process::short_timers;
 use grapevine_testbed::wait::eventually;
 use reqwest::Method;
 use shared::wire::condition::Condition;
@@ -22,7 +23,7 @@ const RECOVERED: &str = "finished recovering after the restore";
 fn start_restored(workspace: &Workspace, local_peers: u32) -> Fleet {
     let dir = tempfile::tempdir().unwrap();
     workspace.run(&format!("restore b --data-dir {}", dir.path().display()));
-    Fleet::start(dir, true, local_peers, &[])
+    Fleet::start_with(dir, true, local_peers, &[], vec![short_timers()])
 }
 
 async fn assert_refuses_writes(fleet: &Fleet) {
@@ -189,7 +190,7 @@ async fn outdated_minority_does_not_end_the_wait() {
     let restored = start_restored(&workspace, 0);
     restored.wait_for_machine("web-01", MachineState::Online).await;
     // Outlasts the time allowed for reconnecting.
-    tokio::time::sleep(std::time::Duration::from_secs(11)).await;
+    tokio::time::sleep(std::time::Duration::from_secs(4)).await;
     assert_refuses_writes(&restored).await;
     peers[1].restart();
     restored.server.process().wait_for_log(RECOVERED);

@@ -63,7 +63,7 @@ async fn cold_host_serves_chunks_as_they_arrive_and_survives_a_broken_download()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn evicted_and_damaged_copies_are_downloaded_again() {
-    let storage = Storage::new();
+    let storage = Storage::with_short_timers();
     let host = storage.first_host(&["--cache-bytes", "1MB"]);
     let [old, new] = [1, 2].map(|seed| random_bytes(seed, 600_000));
     let (evicted, kept) = (host.upload("old", &old).await, host.upload("new", &new).await);
@@ -100,7 +100,7 @@ async fn damaged_object_is_never_served_and_is_repaired_from_a_peer() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn uploads_of_a_lost_client_and_a_killed_host_are_aborted() {
-    let storage = Storage::new();
+    let storage = Storage::with_short_timers();
     let [mut a, b] = storage.two_hosts(&[]);
     let (_on_killed_host, abandoned) = (begin_upload(&a, "a", LARGE).await, begin_upload(&b, "b", LARGE).await);
     let has_begun =
@@ -137,7 +137,7 @@ async fn host_on_a_copy_of_the_database_does_not_delete_newer_objects() {
     let storage = Storage::new();
     let host = Fleet::start_with(tempfile::tempdir().unwrap(), false, 0, &[], storage.variables());
     host.upload("before", b"before").await;
-    let copy = Storage { bucket: storage.bucket.clone(), ..Storage::new() };
+    let copy = Storage { bucket: storage.bucket.clone(), ..Storage::with_short_timers() };
     storage.database.copy_to(&copy.database);
     // This upload uses a key that the copy still lists as leased.
     host.upload("after", b"after").await;
