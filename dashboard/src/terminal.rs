@@ -1,12 +1,11 @@
 //! Plain-text rendering of a file's propagation trace.
 
 use shared::format::{printable, truncated};
-use shared::ids::{FileId, Version};
+use shared::ids::FileId;
 use shared::wire::fleet::{RolloutMachine, RolloutOut, RolloutState};
 use shared::wire::overview::Overview;
 
 use crate::model::rollout::Progress;
-use crate::model::trace::Trace;
 use crate::timeline::Timeline;
 
 /// Maximum number of unfinished machines listed by name.
