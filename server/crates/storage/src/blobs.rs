@@ -121,21 +121,13 @@ impl BlobStore {
         BlobReader::open(self.dir.clone(), range).await
     }
 
-    /// Renames a received blob into place and blocks until the rename is durable. Replaces any existing copy, because
-    /// only the new one has just been verified. Anything at that path other than a regular file moves to `lost`.
-    ///
-    /// # Errors
-    /// Fails on an I/O error, discarding the received blob.
-    pub fn keep(&self, staged: StagedBlob) -> Result<(), BlobError> {
-        self.rename_into_place(staged).and_then(|()| self.sync())
-    }
-
     /// Makes earlier renames durable.
     pub(crate) fn sync(&self) -> Result<(), BlobError> {
         sync_dir(&self.dir)
     }
 
-    /// Like [`Self::keep`], but durable only after [`Self::sync`].
+    /// Renames a received blob into place, which is durable after [`Self::sync`]. Replaces any existing copy, because
+    /// only the new one has just been verified. Anything at that path other than a regular file moves to `lost`.
     pub(crate) fn rename_into_place(&self, staged: StagedBlob) -> Result<(), BlobError> {
         if let Some(fault) = self.fault(staged.hash, staged.size_bytes).filter(|fault| *fault != BlobFault::Missing) {
             warn!(content = %staged.hash, "replacing a damaged blob with a fresh copy: {fault}");
@@ -430,7 +422,7 @@ mod tests {
         let blobs = BlobStore::open(dir.path().join("contents")).unwrap();
         let (kept, dropped) = (receive(&blobs, b"one").await, receive(&blobs, b"two").await);
         let (hash, other) = (kept.hash, dropped.hash);
-        blobs.keep(kept).unwrap();
+        blobs.rename_into_place(kept).unwrap();
         drop(dropped);
         assert_eq!(read(&blobs, hash).await.unwrap(), b"one");
         assert!(matches!(read(&blobs, other).await, Err(BlobError::Bad(BlobFault::Missing))));

@@ -1,4 +1,5 @@
 //! Catalogue, outbox, blobs and accounts.
+#![expect(clippy::missing_errors_doc, reason = "any query can fail on a database error; other errors are documented")]
 
 pub mod accounts;
 pub mod blobs;

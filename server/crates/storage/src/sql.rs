@@ -25,9 +25,6 @@ pub trait Sql {
     fn for_each(&self, query: &str, params: Params<'_>, visit: Visitor<'_>) -> Result<(), DbError>;
 
     /// Runs a statement and returns the number of rows that it changed.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     fn execute(&self, statement: &str, params: Params<'_>) -> Result<u64, DbError>;
 
     /// Runs a statement whose result is not needed. It may be sent together with the next one, to save a round trip.
@@ -39,9 +36,6 @@ pub trait Sql {
     }
 
     /// Runs several statements without parameters.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     fn script(&self, statements: &str) -> Result<(), DbError>;
 }
 

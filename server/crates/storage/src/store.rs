@@ -312,9 +312,6 @@ impl Store {
     }
 
     /// Filters `files` to those owned by or shared with `user`.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     pub async fn visible_of(&self, files: BTreeSet<FileId>, user: UserId) -> Result<BTreeSet<FileId>, StoreError> {
         self.db.read(move |connection| Ok(metadata::visible_of(connection, files, &user)?)).await
     }
@@ -338,18 +335,12 @@ impl Store {
     }
 
     /// Lists up to `limit` files owned by or shared with `user` that are older than `after`, newest first.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     pub async fn list(&self, user: UserId, after: Option<FileId>, limit: u32) -> Result<Vec<FileRecord>, StoreError> {
         self.db.read(move |connection| Ok(search::list(connection, &user, after.as_ref(), limit)?)).await
     }
 
     /// Returns up to `limit` files whose names contain `name`, starting after the cursor `after`. Scans every file
     /// visible to `user`.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     pub async fn find(
         &self,
         user: UserId,

@@ -30,9 +30,6 @@ pub struct Document {
 
 impl SharedDb {
     /// Returns those of the documents `names` that exist, omitting the bodies of the `known` revisions.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     pub async fn documents(&self, names: &[&str], known: &[String]) -> Result<Vec<Document>, DbError> {
         let select = "SELECT name, revision,
                              CASE WHEN revision NOT IN (SELECT json_array_elements_text(?2::text::json)) THEN body END

@@ -1,5 +1,4 @@
 //! The ways to publish in release 0.2.0. It had no policies, so they bypass any.
-#![expect(clippy::missing_errors_doc, reason = "each method fails like `Store::commit`")]
 
 use grapevine_base::names::QualifiedName;
 use shared::ids::{FileId, UserId, Version};

@@ -1,15 +1,23 @@
-//! Opens content as one file, which takes a copy of a blob that shares data with other versions.
+//! Access to blobs that the store has replaced with cheaper forms.
 
 use std::fs::File;
 
 use grapevine_blob::sharing;
 use tokio::task;
 
-use crate::blobs::TEMP_DIR;
 use crate::blobs::error::BlobError;
+use crate::blobs::writer::StagedBlob;
+use crate::blobs::{BlobStore, TEMP_DIR};
 use crate::store::Store;
 use crate::store::error::StoreError;
 use crate::store::metadata::FileRecord;
+
+impl BlobStore {
+    /// Renames a received blob into place and blocks until the rename is durable.
+    pub fn keep(&self, staged: StagedBlob) -> Result<(), BlobError> {
+        self.rename_into_place(staged).and_then(|()| self.sync())
+    }
+}
 
 impl Store {
     /// Opens a version's blob for random access. Only its size is checked.

@@ -24,9 +24,6 @@ macro_rules! select_published {
 impl Store {
     /// Returns the latest versions, including tombstones, of the `limit` most recently changed files whose events have
     /// all been confirmed by the broker.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     pub async fn handed_over(&self, limit: u32) -> Result<Vec<(FileId, Version)>, StoreError> {
         let read = move |sql: &dyn Sql| {
             let select =

@@ -141,9 +141,6 @@ impl Store {
     }
 
     /// Returns a blob's manifest hash, or `None` if the blob is unreferenced or not chunked yet.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     pub async fn manifest_of(&self, content: ContentHash) -> Result<Option<ManifestHash>, StoreError> {
         self.db.read(move |connection| Ok(metadata::manifest_of(connection, content)?)).await
     }

@@ -87,9 +87,6 @@ impl Store {
     }
 
     /// Returns whether no host of release 0.2.0 is running, which knows neither layered blobs nor confidential names.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     #[doc(hidden)]
     pub async fn are_hosts_upgraded(&self) -> Result<bool, StoreError> {
         let Some(host) = &self.inner.host else { return Ok(true) };

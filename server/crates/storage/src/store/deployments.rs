@@ -56,17 +56,12 @@ impl DeploymentChanges {
 }
 
 impl Store {
-    /// # Errors
-    /// Fails on a database error.
     #[doc(hidden)]
     pub async fn record_deployments(&self, changes: DeploymentChanges) -> Result<(), StoreError> {
         Ok(self.db.write(move |sql| changes.commit(sql)).await?)
     }
 
     /// Returns every machine's live releases.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     #[doc(hidden)]
     pub async fn live_releases(&self) -> Result<Vec<(PeerId, LiveRelease)>, StoreError> {
         let read =
@@ -75,9 +70,6 @@ impl Store {
     }
 
     /// Returns the results of those `versions` of a file that have any. The caller checks access to the file.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     #[doc(hidden)]
     pub async fn version_results(
         &self,

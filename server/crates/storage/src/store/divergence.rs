@@ -151,9 +151,6 @@ impl Store {
     }
 
     /// Returns the latest version of each of `files` that is in the catalogue, including deleted ones.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     pub async fn latest_versions(&self, files: &[FileId]) -> Result<BTreeMap<FileId, Version>, StoreError> {
         let mut found = BTreeMap::new();
         for batch in files.chunks(BATCH_SIZE) {

@@ -87,9 +87,6 @@ impl InterruptedUploads {
 
 impl Store {
     /// Returns the chunks that an upload to `name` may refer to. Omits a version that cannot be read.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     pub async fn known_chunks(&self, name: &QualifiedName) -> Result<KnownChunks, StoreError> {
         let latest = match self.named(name.clone()).await {
             Err(StoreError::NotFound) => None,

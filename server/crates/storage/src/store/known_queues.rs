@@ -12,17 +12,11 @@ const PREFIX: &str = "queue:";
 
 impl Store {
     /// Records that `queue` is in use and returns the other queues used previously.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     pub async fn use_queue(&self, queue: String) -> Result<Vec<String>, StoreError> {
         Ok(self.db.write(move |sql| record_queue(sql, &queue)).await?)
     }
 
     /// Removes the record of a queue that no longer exists.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     pub async fn forget_queue(&self, queue: String) -> Result<(), StoreError> {
         let key = format!("{PREFIX}{queue}");
         Ok(self.db.write(move |sql| sql.submit("DELETE FROM meta WHERE key = ?1", params![key])).await?)

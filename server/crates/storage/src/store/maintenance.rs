@@ -59,9 +59,6 @@ impl Store {
     }
 
     /// Records that the file `read` does not match the hash `content`, if it is the store's copy of a referenced blob.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     pub async fn report_corrupt(&self, content: ContentHash, read: Inode) -> Result<(), StoreError> {
         let Catalogue::Embedded(db) = &self.db else {
             self.inner.discard_cached(content, BlobFault::Bytes { read }, 0);

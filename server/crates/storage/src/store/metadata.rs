@@ -70,9 +70,6 @@ pub(super) fn count(sql: &dyn Sql, query: &str) -> Result<u64, DbError> {
 }
 
 /// Lists the database's tables.
-///
-/// # Errors
-/// Fails on a database error.
 pub fn tables(connection: &Connection) -> Result<Vec<String>, DbError> {
     let mut select = connection.prepare("SELECT name FROM sqlite_schema WHERE type = 'table'")?;
     Ok(select.query_map([], |row| row.get(0))?.collect::<Result<_, _>>()?)
@@ -84,9 +81,6 @@ pub(super) fn last_stamp(sql: &dyn Sql) -> Result<Stamp, DbError> {
 }
 
 /// Returns whether any version references the blob.
-///
-/// # Errors
-/// Fails on a database error.
 pub fn is_used(connection: &Connection, content: ContentHash) -> Result<bool, DbError> {
     is_referenced(connection, content)
 }
@@ -96,9 +90,6 @@ pub(super) fn is_referenced(sql: &dyn Sql, content: ContentHash) -> Result<bool,
 }
 
 /// Returns up to `limit` blobs following `after` in hash order, with their sizes in bytes.
-///
-/// # Errors
-/// Fails on a database error.
 pub fn contents_after(connection: &Connection, after: &str, limit: u32) -> Result<Vec<(ContentHash, u64)>, DbError> {
     let select = "SELECT content, max(size_bytes) FROM versions WHERE content > ?1
                   GROUP BY content ORDER BY content LIMIT ?2";
@@ -106,9 +97,6 @@ pub fn contents_after(connection: &Connection, after: &str, limit: u32) -> Resul
 }
 
 /// Describes up to three versions that reference a blob, each as `FILE v1 (NAME)`.
-///
-/// # Errors
-/// Fails on a database error.
 pub fn files_with(connection: &Connection, content: ContentHash) -> Result<Vec<String>, DbError> {
     references(connection, content)
 }
@@ -135,9 +123,6 @@ pub(super) fn insert_pending_deletions(sql: &dyn Sql, blobs: &[ContentHash], at_
 }
 
 /// Returns the blobs pending deletion and when each was scheduled.
-///
-/// # Errors
-/// Fails on a database error.
 pub fn pending_deletions(connection: &Connection) -> Result<Vec<(ContentHash, u64)>, DbError> {
     <dyn Sql>::all(connection, "SELECT content, at_ms FROM forgotten", &[], |row| {
         Ok((row.parsed(0)?, row.unsigned(1)?))

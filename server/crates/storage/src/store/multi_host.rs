@@ -116,9 +116,6 @@ impl Store {
     }
 
     /// Records the cluster that every host must be enrolled in, if the catalogue is shared.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     pub async fn record_cluster(&self, name: ClusterName) -> Result<(), StoreError> {
         let Some(db) = self.shared_db() else { return Ok(()) };
         Ok(db.write(move |sql| set_meta(sql, CLUSTER, &name.to_string())).await?)

@@ -31,9 +31,6 @@ impl Store {
     }
 
     /// Lists up to `limit` of `owner`'s names that begin with `prefix` and sort after `after`, each with its file.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     pub async fn names(
         &self,
         owner: UserId,

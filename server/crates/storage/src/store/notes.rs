@@ -27,9 +27,6 @@ pub struct VersionNotes {
 
 impl Store {
     /// Returns the notes of those `versions` of a file that have any. The caller checks access to the file.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     #[doc(hidden)]
     pub async fn notes(
         &self,

@@ -29,9 +29,6 @@ const LEASE_SECONDS: i64 = 5;
 impl Store {
     /// Returns up to `limit` events after sequence number `after`, in order, excluding dead letters. In a
     /// shared catalogue, leases them to this host, and includes earlier events that no host is relaying.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     pub async fn outbox_pending(&self, after: i64, limit: u32) -> Result<Vec<OutboxRow>, StoreError> {
         let relay = self.node();
         let read = move |sql: &dyn Sql| {
@@ -42,9 +39,6 @@ impl Store {
     }
 
     /// Atomically deletes events that the broker has confirmed.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     pub async fn outbox_sent(&self, ids: Vec<Uuid>) -> Result<(), StoreError> {
         let sqlite = "DELETE FROM outbox WHERE message_id IN (SELECT value FROM json_each(?1))";
         // Two hosts that relayed the same rows must lock them in the same order.
@@ -56,18 +50,12 @@ impl Store {
     }
 
     /// Marks an undeliverable event as a dead letter.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     pub async fn outbox_dead(&self, id: Uuid, reason: String) -> Result<(), StoreError> {
         let mark = "UPDATE outbox SET dead_reason = ?2 WHERE message_id = ?1";
         Ok(self.db.write(move |sql| sql.submit(mark, params![id.to_string(), reason])).await?)
     }
 
     /// Moves all dead letters to the back of the outbox for redelivery and returns their count.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     pub async fn outbox_requeue(&self) -> Result<u64, StoreError> {
         // Assign new sequence numbers, because the relay's cursor has passed the old ones.
         let sqlite = "INSERT OR REPLACE INTO outbox (message_id, event, created_ms)
@@ -80,9 +68,6 @@ impl Store {
     }
 
     /// Returns the number of pending events and the number of dead letters.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     pub async fn outbox_counts(&self) -> Result<(u64, u64), StoreError> {
         let pending = "SELECT count(*) FROM outbox WHERE dead_reason IS NULL";
         let dead = "SELECT count(*) FROM outbox WHERE dead_reason IS NOT NULL";
@@ -90,9 +75,6 @@ impl Store {
     }
 
     /// Returns when the oldest pending event was enqueued, in Unix milliseconds.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     pub async fn oldest_pending_ms(&self) -> Result<Option<u64>, StoreError> {
         let select = |connection: &dyn Sql| {
             let sql = "SELECT created_ms FROM outbox WHERE dead_reason IS NULL ORDER BY seq LIMIT 1";
@@ -155,9 +137,6 @@ impl Store {
     }
 
     /// Returns the latest versions, including tombstones, of up to `limit` files changed after `after`, oldest first.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     pub async fn changes_after(
         &self,
         after: Option<Stamp>,
@@ -168,9 +147,6 @@ impl Store {
     }
 
     /// Returns the files that have an event in the outbox.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     pub async fn outbox_files(&self) -> Result<BTreeSet<FileId>, StoreError> {
         Ok(self.db.read(files).await?)
     }

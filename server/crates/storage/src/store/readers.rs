@@ -104,18 +104,12 @@ impl Store {
     }
 
     /// Returns the selector of a confidential file. The caller checks access to the file.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     #[doc(hidden)]
     pub async fn readers(&self, file: FileId) -> Result<Option<Labels>, StoreError> {
         Ok(self.db.read(move |sql| of_file(sql, &file)).await?)
     }
 
     /// Returns the selector that a publication would get if it were committed now. `latest` is the name's version.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     #[doc(hidden)]
     pub async fn expected_readers(
         &self,
@@ -132,9 +126,6 @@ impl Store {
     }
 
     /// Returns the selector of each file that has a version with `content`. That of a public file is empty.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     #[doc(hidden)]
     pub async fn readers_of_content(&self, content: ContentHash) -> Result<Vec<Labels>, StoreError> {
         // Also finds the file of a candidate's placeholder.
@@ -145,9 +136,6 @@ impl Store {
     }
 
     /// Returns the opening of the control record of a file's latest version.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     #[doc(hidden)]
     pub async fn opening(&self, file: FileId) -> Result<Option<Opening>, StoreError> {
         let read = move |sql: &dyn Sql| {

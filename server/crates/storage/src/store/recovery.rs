@@ -23,9 +23,6 @@ const BATCH_SIZE: usize = 500;
 
 impl Store {
     /// Returns the IDs of this server and of all hosts that have shared its catalogue.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     pub async fn origins(&self) -> Result<Vec<PeerId>, StoreError> {
         let inner = Arc::clone(&self.inner);
         Ok(self.db.read(move |connection| inner.origins(connection)).await?)
@@ -60,18 +57,12 @@ impl Store {
     }
 
     /// Records whether recovered content is a directory. Must precede [`Store::bring_back`].
-    ///
-    /// # Errors
-    /// Fails on a database error.
     #[doc(hidden)]
     pub async fn set_recovered_kind(&self, content: ContentHash, is_directory: bool) -> Result<(), StoreError> {
         Ok(self.db.write(move |sql| set_kind(sql, content, is_directory)).await?)
     }
 
     /// Records that no peer has supplied a bad blob, and prunes the superseded versions that never had it.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     #[doc(hidden)]
     pub async fn repair_failed(&self, content: ContentHash) -> Result<(), StoreError> {
         self.inner.bad_blobs.tried(content);

@@ -35,9 +35,6 @@ impl Store {
 
     /// Scans the next `limit` files that a machine has ever deployed, in the order of their IDs. Returns those in
     /// `scope`, and the last ID unless the scan is complete.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     #[doc(hidden)]
     pub async fn releases(
         &self,

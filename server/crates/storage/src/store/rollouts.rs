@@ -24,8 +24,7 @@ pub struct RolloutSummary {
 }
 
 impl Store {
-    /// # Errors
-    /// Fails on a database error. The caller checks access to the file.
+    /// The caller checks access to the file.
     #[doc(hidden)]
     pub async fn policy(&self, file: FileId) -> Result<Option<Policy>, StoreError> {
         Ok(self.db.read(move |sql| policy(sql, &file)).await?)
@@ -55,9 +54,6 @@ impl Store {
     }
 
     /// Returns a file's latest rollout. The caller checks access to the file.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     #[doc(hidden)]
     pub async fn staged_rollout(&self, file: FileId) -> Result<Option<Rollout>, StoreError> {
         Ok(self.db.read(move |sql| load(sql, &file)).await?)
@@ -65,9 +61,6 @@ impl Store {
 
     /// Returns the version that the candidate of a file's open or aborted rollout would become. The caller checks
     /// access to the file.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     #[doc(hidden)]
     pub async fn candidate(&self, file: FileId) -> Result<Option<FileRecord>, StoreError> {
         let read = move |sql: &dyn Sql| {
@@ -81,9 +74,6 @@ impl Store {
     }
 
     /// Returns the rollouts that need steps, and the database's time.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     #[doc(hidden)]
     pub async fn active_rollouts(&self) -> Result<(Vec<Rollout>, u64), StoreError> {
         let read = |sql: &dyn Sql| {
@@ -142,8 +132,6 @@ impl Store {
         .await
     }
 
-    /// # Errors
-    /// Fails on a database error.
     #[doc(hidden)]
     pub async fn rollout_summary(&self) -> Result<RolloutSummary, StoreError> {
         let read = |sql: &dyn Sql| {

@@ -31,9 +31,6 @@ const MIGRATIONS: [Migration; VERSION as usize] = [migrate_to_1, migrate_to_2, |
 
 /// Returns the schema version, inferring it if none is stored. A dump of version 1 is identical to version 0, and one
 /// of version 3 to version 2.
-///
-/// # Errors
-/// Fails on a database error.
 pub fn version(connection: &Connection) -> Result<u32, DbError> {
     match stored_version(connection)? {
         0 if connection.column_exists(None, "versions", "manifest")? => Ok(2),

@@ -12,9 +12,6 @@ const KEY: &str = "signed_under";
 
 impl Store {
     /// Returns the CA key of the last completed [`Store::republish_under`].
-    ///
-    /// # Errors
-    /// Fails on a database error.
     pub async fn signed_under(&self) -> Result<Option<[u8; 32]>, StoreError> {
         let select = |sql: &dyn Sql| {
             let select = sql.pick(

@@ -162,9 +162,6 @@ fn has_entries(dir: &Path) -> bool {
 /// Returns the blobs of interrupted uploads and deletions, which startup deletes unless they are referenced. Omits blobs
 /// newer than their deletion record: they were uploaded again after this copy of the catalogue was written. Performs
 /// blocking I/O.
-///
-/// # Errors
-/// Fails on a database error.
 pub fn leftover_blobs(connection: &Connection, blobs: &BlobStore) -> Result<BTreeSet<ContentHash>, DbError> {
     let mut leftovers = in_flight::interrupted(connection, blobs)?;
     leftovers.retain(|hash| blobs.path(*hash).exists());

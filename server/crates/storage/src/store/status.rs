@@ -50,9 +50,6 @@ impl Store {
     }
 
     /// Returns the latest names of those `files` that `owner` has, or had until their deletion. Internal.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     #[doc(hidden)]
     pub async fn names_of(&self, owner: UserId, files: BTreeSet<FileId>) -> Result<Vec<(FileId, String)>, StoreError> {
         let read = move |sql: &dyn Sql| {
@@ -71,9 +68,6 @@ impl Store {
 
     /// Returns the latest versions of up to `limit` files older than `after`, newest first. `name` must match exactly,
     /// apart from its Unicode normalisation form.
-    ///
-    /// # Errors
-    /// Fails on a database error.
     pub async fn list_in(
         &self,
         scope: FileScope,
