@@ -1,6 +1,6 @@
 //! A private SeaweedFS server with its S3 gateway. Tests inspect and damage buckets through its filer, not through S3.
 
-use std::io::{Read as _, Write as _};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
 use std::path::PathBuf;
 use std::sync::LazyLock;
@@ -134,10 +134,17 @@ impl Bucket {
             "{method} /buckets/{name}/{path} HTTP/1.0\r\nAccept: application/json\r\nContent-Length: {length}\r\n\r\n"
         );
         stream.write_all(&[head.as_bytes(), body].concat()).ok()?;
-        let mut response = Vec::new();
-        stream.read_to_end(&mut response).ok()?;
-        let start = response.windows(4).position(|window| window == b"\r\n\r\n")? + 4;
-        response.starts_with(b"HTTP/1.0 2").then(|| response.split_off(start))
+        let mut response = BufReader::new(stream);
+        let head: Vec<String> =
+            response.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+        if !head.first()?.starts_with("HTTP/1.0 2") {
+            return None;
+        }
+        // The filer can take 10 s to close the connection.
+        let length = head.iter().find_map(|line| line.strip_prefix("Content-Length: ")?.parse().ok());
+        let mut body = Vec::new();
+        response.take(length.unwrap_or(u64::MAX)).read_to_end(&mut body).ok()?;
+        Some(body)
     }
 }
 
