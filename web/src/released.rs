@@ -57,6 +57,7 @@ pub(crate) mod peer_row {
 }
 
 pub(crate) mod playback_screen {
+    use leptos::callback::Callback;
     use leptos::prelude::*;
     use shared::ids::FileId;
 

@@ -11,7 +11,7 @@ use shared::wire::rest::FileOut;
 use web_sys::File;
 
 use crate::components::focus;
-use crate::components::reactive::{Content, Text, click, flag, memo, part, text};
+use crate::components::reactive::{Content, click, flag, memo, part, text};
 use crate::components::shell_commands::Curl;
 use crate::components::upload::picker::collect;
 use crate::user::{curl_auth, permissions};

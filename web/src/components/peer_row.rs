@@ -1,6 +1,5 @@
 //! A row of the peer table.
 
-use dashboard::views::status::state_label;
 use leptos::callback::{Callable, Callback};
 use leptos::html::Td;
 use leptos::prelude::*;
