@@ -63,6 +63,21 @@ fn connection(command: &mut Command) -> Option<(&mut Endpoint, &ClientFlags)> {
         Command::Watch(Watch { url, calling, .. })
         | Command::Trace(Trace { url, calling, .. })
         | Command::Republish(Republish { url, calling, .. }) => Some((url, calling)),
-        _ => None,
+        Command::Serve(_)
+        | Command::Peer(_)
+        | Command::Bridge(_)
+        | Command::Cluster(_)
+        | Command::User(_)
+        | Command::Token(_)
+        | Command::Backup(_)
+        | Command::Restore(_)
+        | Command::Fsck(_)
+        | Command::Migrate(_)
+        | Command::Config(_)
+        | Command::Completions(_)
+        | Command::Man(_)
+        | Command::Concurrency(_)
+        | Command::Simulate(_)
+        | Command::Bench(_) => None,
     }
 }
