@@ -81,8 +81,8 @@ build_deb() {
 
 if have dpkg && ! have dpkg-shlibdeps; then die "dpkg-shlibdeps not found in PATH; install the package dpkg-dev"; fi
 if [ -z "$BINARY" ]; then
-    scripts/build.sh
     scripts/test-dashboard.sh
+    scripts/build.sh
     BINARY=$(realpath "$TARGET_DIR/release/grapevine")
 fi
 VERSION=$("$BINARY" --version | awk '$1 == "grapevine" { print $2 }') || true
