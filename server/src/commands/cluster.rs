@@ -70,6 +70,18 @@ pub(super) async fn run(command: Command) -> anyhow::Result<()> {
     }
 }
 
+/// Says that a change has yet to be broadcast, if no server or peer holds the lock on `dir`.
+fn note_if_stopped(dir: &Path) -> anyhow::Result<()> {
+    if lock(dir).is_ok() {
+        let dir = dir.display();
+        writeln!(
+            Output::default(),
+            "Other members have not been notified yet: start the server or peer that uses {dir}."
+        )?;
+    }
+    Ok(())
+}
+
 fn init(Init { name, allow_unsigned, directory }: &Init) -> anyhow::Result<()> {
     let dir = &directory.data_dir;
     let _lock = lock(dir)?;
@@ -190,15 +202,7 @@ fn revoke(Revoke { machine, directory }: &Revoke) -> anyhow::Result<()> {
         let companions: Vec<_> = companions.iter().map(PeerId::short).collect();
         writeln!(out, "These machines used the same invitation and are still members: {}", companions.join(", "))?;
     }
-    // If the lock is free, no server or peer is running to broadcast the revocation.
-    if lock(dir).is_ok() {
-        writeln!(
-            out,
-            "Other members have not been notified yet: start the server or peer that uses {}.",
-            dir.display()
-        )?;
-    }
-    Ok(())
+    note_if_stopped(dir)
 }
 
 fn back_up(Backup { backup: file, directory }: &Backup) -> anyhow::Result<()> {
@@ -298,14 +302,7 @@ fn rotate(dir: &Path) -> anyhow::Result<()> {
         "Earlier invitations, CA backups and copies of this data directory are now invalid: create new ones. \
          Other machines with the old CA key do not switch automatically: restore a new backup on each."
     )?;
-    if lock(dir).is_ok() {
-        writeln!(
-            out,
-            "Other members have not been notified yet: start the server or peer that uses {}.",
-            dir.display()
-        )?;
-    }
-    Ok(())
+    note_if_stopped(dir)
 }
 
 fn verify(Verify { receipts, file, directory }: &Verify) -> anyhow::Result<()> {

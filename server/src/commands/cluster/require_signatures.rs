@@ -12,7 +12,7 @@ use shared::wire::enrolment::MemberOut;
 
 use crate::args::cluster::RequireSignatures;
 use crate::commands::BadInput;
-use crate::commands::data_dir::lock;
+use crate::commands::cluster::note_if_stopped;
 use crate::output::Output;
 
 /// Software versions with this prefix do not support signatures.
@@ -40,14 +40,7 @@ pub(super) fn run(RequireSignatures { force, directory }: &RequireSignatures) ->
     }
     admin::require_signatures(dir).map_err(BadInput::from)?;
     writeln!(out, "Signatures are {} required.", if was_required { "already" } else { "now" })?;
-    if !was_required && lock(dir).is_ok() {
-        writeln!(
-            out,
-            "Other members have not been notified yet: start the server or peer that uses {}.",
-            dir.display()
-        )?;
-    }
-    Ok(())
+    if was_required { Ok(()) } else { note_if_stopped(dir) }
 }
 
 /// Describes the other machines whose version is too old or unknown.
