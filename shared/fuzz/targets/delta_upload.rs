@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use shared::wire::delta_upload::{Decoder, Malformed, DeltaRecord};
+use shared::wire::delta_upload::{Decoder, DeltaRecord, Malformed};
 
 /// The literal data, and every other record with its position in that data.
 type Decoded<'a> = (Vec<u8>, Vec<(usize, DeltaRecord<'a>)>);
