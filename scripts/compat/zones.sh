@@ -20,6 +20,11 @@ zoned_fleet() {
         client "$NEW" push image --wait "$TIMEOUT_SECONDS" --accept-legacy >>client.log
         for peer in near far old; do exported "$peer" image; done
     done
+    # A 0.1.0 peer forwards no signatures, so a newcomer cannot trust what it learns only from that peer.
+    if is_legacy; then
+        stop old near far bridge server
+        return
+    fi
     enrol "$NEW" newcomer peer
     stop bridge server near far
     start_peer "$NEW" newcomer "$(address old)" --zone edge
