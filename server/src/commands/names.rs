@@ -16,7 +16,7 @@ use grapevine_tree::pack::ScanOptions;
 use shared::wire::labels::Labels;
 use shared::wire::names::{PublishOut, PushReport};
 use shared::wire::releases::DiffOut;
-use shared::wire::rollout::{StagesOut, WithStages};
+use shared::wire::rollout::{StagesOut, StagesState, WithStages};
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -84,8 +84,13 @@ fn show_diff(name: &Name, diff: &DiffOut, json: bool) -> anyhow::Result<()> {
 }
 
 /// Prints a version or the staged rollout that has begun instead.
-async fn report_either(session: &Session, published: PublishOut, waiting: WaitFlags, json: bool) -> anyhow::Result<()> {
-    match Staged::of_push(&session.client, &published.file, session.retry_for).await? {
+async fn report_either(
+    session: &Session,
+    WithStages { report: published, stages }: WithStages<PublishOut>,
+    waiting: WaitFlags,
+    json: bool,
+) -> anyhow::Result<()> {
+    match stages.map(|stages| Staged::of_push(&published.file, stages)) {
         Some(staged) => report_staged(session, published, staged, waiting, json).await,
         None => report(session, published, None, &waiting, json).await,
     }
@@ -102,14 +107,17 @@ async fn report_staged(
     if let Some(note) = staged.unstaged() {
         warn!("{note}");
     }
-    if waiting.wait.is_none() && !json {
+    let is_open = matches!(staged.stages.state, StagesState::Running | StagesState::Paused);
+    if is_open && waiting.wait.is_none() && !json {
         let name = shared::format::printable(&published.file.filename);
         // Standard error may be closed.
         drop(writeln!(io::stderr(), "started a staged rollout; follow it with `grapevine status {name} --wait 1h`"));
     }
     let started = Instant::now();
     let followed = follow(&mut staged, &session.client, waiting.wait).await;
-    let verdict = followed.err().or_else(|| verdict(&staged, true).filter(|_| waiting.wait.is_some()));
+    // A retry may find its rollout aborted, even without a wait.
+    let is_judged = waiting.wait.is_some() || staged.stages.state == StagesState::Aborted;
+    let verdict = followed.err().or_else(|| if is_judged { verdict(&staged, true) } else { None });
     if let Some(wait) = waiting.wait.filter(|_| verdict.is_none()) {
         published.file.version = staged.stages.version;
         let waiting = WaitFlags { wait: Some(wait.saturating_sub(started.elapsed())), ..waiting };

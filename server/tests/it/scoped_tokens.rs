@@ -169,3 +169,24 @@ async fn session_and_stream_have_the_scope_of_their_token() {
     scoped.assert_hides("the stream", &received);
     assert!(!received.contains(&added.id), "{received}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commit_of_a_deleted_name_is_hidden_from_a_scoped_token() {
+    let scoped = Scoped::start().await;
+    let full = |method, path| scoped.fleet.request(method, path).bearer_auth(&scoped.full_token);
+    let put = full(Method::PUT, "/names/db/new").header("idempotency-key", "k").body("x");
+    assert_eq!(put.send().await.unwrap().status(), 201);
+    assert_eq!(full(Method::DELETE, "/names/db/new").send().await.unwrap().status(), 204);
+    assert_eq!(full(Method::GET, "/commits/k").send().await.unwrap().status(), 410);
+    assert_eq!(scoped.request(Method::GET, "/commits/k").send().await.unwrap().status(), 404);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_refused_check_is_audited() {
+    let scoped = Scoped::start().await;
+    for (path, status) in [("/checks/web/site", 204), ("/checks/db/private", 403)] {
+        assert_eq!(scoped.request(Method::POST, path).send().await.unwrap().status(), status);
+    }
+    let log = std::fs::read_to_string(scoped.fleet.server.dir().join("audit.log")).unwrap();
+    assert!(log.contains("/checks/db/private") && !log.contains("/checks/web/site"), "{log}");
+}

@@ -91,13 +91,11 @@ pub enum ApiError {
     DigestMismatch(&'static str),
     #[error("timed out reading the request body")]
     TooSlow,
-    #[error("an upload with this Idempotency-Key is in progress; retry when it has finished")]
+    #[error("a request with this Idempotency-Key is in progress; retry when it has finished")]
     KeyAtWork,
-    #[error("this Idempotency-Key was used for another upload; use a new one")]
+    #[error("this Idempotency-Key was used for another request; use a new one")]
     KeyReused,
-    #[error(
-        "the request with this Idempotency-Key took effect, but its file has been deleted; use a new key to upload it again"
-    )]
+    #[error("the request with this Idempotency-Key took effect, but its file has since been deleted")]
     KeySpent,
     #[error("too many open connections; only /health and /ready are available, so retry later")]
     Crowded,

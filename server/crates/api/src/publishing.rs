@@ -53,6 +53,8 @@ pub(crate) async fn commit(
 ) -> Result<(Outcome, Extension<Subject>), ApiError> {
     let fleet = state.swarm.fleet();
     let request = prepare(state, request).await?;
+    // An upload to a file by its ID is unchanged only if it is a retry.
+    let is_replacement = matches!((&request.target, &content), (Target::File(_), Content::Upload(_)));
     let committed = state.store.commit(request.clone(), content).await;
     if let Target::Name { name, .. } = &request.target
         && let Readers::Set(labels) | Readers::Exactly(labels) | Readers::Within(labels) = &request.readers
@@ -60,7 +62,7 @@ pub(crate) async fn commit(
         fleet.restrict_uploads(&QualifiedName { owner: request.user.clone(), name: name.clone() }, labels);
     }
     let outcome = committed.map_err(|error| refusal(&request.target, error))?;
-    if outcome.effect == Effect::Unchanged && !outcome.is_replayed {
+    if outcome.effect == Effect::Unchanged && !outcome.is_replayed && !is_replacement {
         fleet.request_retry(&outcome.file);
     }
     let stages = if matches!(outcome.effect, Effect::Staged(_)) {

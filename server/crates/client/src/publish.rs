@@ -81,9 +81,9 @@ impl Session {
             None if self.has_candidate(&latest).await? => latest.clone(),
             None => self.predecessor(name, &latest).await?,
         };
-        let commit = Commit::new(self, name, Some(&latest))?;
+        let commit = Commit::new(self, name, Some(&latest)).await?;
         let restore = async || self.client.restore(&latest, target.version, &commit.id).await;
-        Ok((commit.run(&target.content_hash, restore).await?, target.version))
+        Ok((commit.run(&target.content_hash, restore).await?.report, target.version))
     }
 
     pub(crate) async fn latest(&self, name: &Name) -> Result<FileOut, PublishError> {

@@ -29,21 +29,9 @@ pub struct Staged {
 }
 
 impl Staged {
-    /// Returns the rollout that a push has started, or `None` if it has published a version.
-    ///
-    /// # Errors
-    /// Fails if a request is rejected, or the server stays unavailable for `limit`.
-    pub async fn of_push(client: &Client, file: &FileOut, limit: Duration) -> Result<Option<Self>, ClientError> {
-        // Only the latest version has counts.
-        if file.rollout.is_some() {
-            return Ok(None);
-        }
-        let wait = Wait::start(client, RolloutQuery { wait: Some(limit), ..RolloutQuery::default() });
-        let Some(stages) = wait.retry(|| client.stages(&file.id)).await? else { return Ok(None) };
-        let own = StagesOut { version: file.version, content_hash: file.content_hash.clone(), ..stages.clone() };
-        let pushed = Self { id: file.id.clone(), name: file.filename.clone(), stages: own };
-        let stages = wait.retry(|| pushed.interpret(client, Some(stages.clone()))).await?;
-        Ok(Some(Self { stages, ..pushed }))
+    /// Returns the rollout whose candidate a push has described as `file`.
+    pub fn of_push(file: &FileOut, stages: StagesOut) -> Self {
+        Self { id: file.id.clone(), name: file.filename.clone(), stages }
     }
 
     /// Returns the open or aborted rollout that would replace the version `latest`, if there is one.
@@ -93,13 +81,21 @@ impl Staged {
     async fn interpret(&self, client: &Client, latest: Option<StagesOut>) -> Result<StagesOut, ClientError> {
         let own = &self.stages;
         let Some(latest) = latest else { return Err(ClientError::Deleted(self.name.clone())) };
-        if latest.content_hash == own.content_hash && latest.base_version < own.version {
+        if latest.started_at == own.started_at {
             return Ok(latest);
         }
-        let versions = client.history(&self.id, |file| file.version >= own.version).await?;
-        let is_promoted = versions.last().is_some_and(|file| file.content_hash == own.content_hash);
-        let state = if is_promoted { StagesState::Promoted } else { StagesState::Superseded };
-        Ok(StagesOut { state, reason: None, settled: true, ..own.clone() })
+        let versions = client.versions(&self.id, usize::MAX).await?;
+        let ended = versions.iter().flat_map(|version| &version.aborted).find(|it| it.started_at == own.started_at);
+        let reason = ended.and_then(|ended| ended.reason.clone());
+        let next = versions.iter().rfind(|version| version.file.version >= own.version);
+        let state = if reason.is_some() {
+            StagesState::Aborted
+        } else if ended.is_none() && next.is_some_and(|next| next.file.content_hash == own.content_hash) {
+            StagesState::Promoted
+        } else {
+            StagesState::Superseded
+        };
+        Ok(StagesOut { state, reason, settled: true, ..own.clone() })
     }
 
     /// Returns every machine's progress with the candidate, or with the version that it has become.

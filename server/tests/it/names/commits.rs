@@ -85,6 +85,12 @@ pub(crate) async fn retry_leaves_later_changes_alone(fleet: &Fleet) {
         assert!(outcome.status == Some(1) && outcome.stdout.contains("alice aborted it"), "{outcome:?}");
         assert_eq!(stages(fleet, &app).await, (StagesState::Aborted, hash("mine")));
     }
+    let outcome = lose_response(fleet.port, &workspace, "push mine --name app", &["rollout abort app"]);
+    assert!(outcome.status == Some(1) && !outcome.stderr.contains("follow it"), "{outcome:?}");
+    // The later rollout has the same content.
+    let meanwhile = ["rollout abort app", "push mine --name app"];
+    let outcome = lose_response(fleet.port, &workspace, "push mine --name app --wait 1m", &meanwhile);
+    assert!(outcome.status == Some(1) && outcome.stdout.contains("alice aborted it"), "{outcome:?}");
     for (args, status) in
         [("push mine --name app --wait 1m", 4), ("promote mine app --wait 1m", 4), ("rollback app", 0)]
     {
@@ -111,6 +117,9 @@ pub(crate) async fn retry_leaves_later_changes_alone(fleet: &Fleet) {
         assert_eq!(replace().await.unwrap().headers()["etag"], "\"3\"");
         workspace.run("push mine --name app --now");
     }
+    let unconditional = fleet.request(Method::PUT, &format!("/files/{}?now=true", app.id));
+    let unconditional = unconditional.header("idempotency-key", "by-id").multipart(form("app", b"by ID"));
+    assert_eq!(unconditional.send().await.unwrap().status(), 428);
     assert_eq!(workspace.json::<Vec<FileOut>>("history app").len(), 4);
     assert_problem(fleet.get_response("/commits/%00").await, 404, "not-found").await;
 }
@@ -222,9 +231,37 @@ async fn retry_is_safe_on_a_server_that_ignores_ids() {
     assert_eq!(workspace.run("pull mine -"), "later");
 
     let (app, _machine) = staged_app(&fleet, &workspace);
-    let outcome = lose_response(port, &workspace, "push later --name app", &["rollout abort app"]);
-    assert!(outcome.status == Some(1) && outcome.stderr.contains("see `grapevine history app`"), "{outcome:?}");
-    assert_eq!(stages(&fleet, &app).await.0, StagesState::Aborted);
+    // Behind the second address, a host that remembers IDs answers the question about the attempt.
+    let (_mixed, mixed) = nginx(fleet.port, "proxy_set_header Idempotency-Key '';").await;
+    for port in [port, mixed] {
+        let outcome = lose_response(port, &workspace, "push later --name app", &["rollout abort app"]);
+        assert!(outcome.status == Some(1) && outcome.stderr.contains("see `grapevine history app`"), "{outcome:?}");
+        assert_eq!(stages(&fleet, &app).await.0, StagesState::Aborted);
+    }
+    // Rollouts that ended before the command do not stop its retry.
+    let outcome = lose_response(port, &workspace, "push later --name app", &[]);
+    assert_eq!(outcome.status, Some(0), "{outcome:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn promotion_is_replayed_after_its_source_changes() {
+    let fleet = Fleet::open(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    workspace.write("source", "one");
+    let source: FileOut = workspace.json("push source");
+    let promote = |body: Value| {
+        let request = fleet.request(Method::POST, &format!("/files/{}/promote", source.id));
+        request.header("idempotency-key", "k").json(&body).send()
+    };
+    assert_eq!(promote(json!({ "target": "app" })).await.unwrap().status(), 201);
+    workspace.write("source", "two");
+    for change in ["push source", "rm source"] {
+        workspace.run(change);
+        let response = promote(json!({ "target": "app" })).await.unwrap();
+        assert_eq!(response.headers()["idempotency-replayed"], "true");
+        assert_eq!(response.json::<FileOut>().await.unwrap().content_hash, hash("one"));
+    }
+    assert_problem(promote(json!({ "target": "app", "version": 2 })).await.unwrap(), 422, "key-reused").await;
 }
 
 #[tokio::test]

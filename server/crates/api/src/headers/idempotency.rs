@@ -37,7 +37,10 @@ impl InFlightKeys {
         let Some(value) = lines.next() else { return Ok(None) };
         let key = value.to_str().ok().and_then(parse).filter(|_| lines.next().is_none());
         let key = key.ok_or_else(|| {
-            ApiError::BadRequest(format!("Idempotency-Key must be one string of 1 to {MAX_KEY_BYTES} characters"))
+            ApiError::BadRequest(format!(
+                "Idempotency-Key must be one string of 1 to {MAX_KEY_BYTES} printable ASCII characters, in double \
+                 quotes if it has a space, comma, semicolon or escaped quote"
+            ))
         })?;
         let entry = (user.clone(), key);
         if !self.0.lock().insert(entry.clone()) {

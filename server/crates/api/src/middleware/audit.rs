@@ -71,7 +71,8 @@ impl AuditEntry {
         // A forged proxy user header yields 400.
         let is_forged = self.identity.is_none() && self.status == StatusCode::BAD_REQUEST;
         let changes = !matches!(self.method, Method::GET | Method::HEAD | Method::OPTIONS);
-        changes || is_forged || is_refused.contains(&self.status)
+        let is_passed_check = self.path.starts_with("/checks/") && self.status.is_success();
+        (changes && !is_passed_check) || is_forged || is_refused.contains(&self.status)
     }
 
     fn line(&self) -> String {

@@ -15,10 +15,14 @@ pub(crate) struct Switches {
 }
 
 pub(crate) async fn check(State(switches): State<Switches>, request: Request, next: Next) -> Response {
-    let route = request.extensions().get::<MatchedPath>().filter(|_| !request.method().is_safe());
-    match route.and_then(|route| route.as_str().split('/').nth(1)) {
+    let route = request.extensions().get::<MatchedPath>().and_then(|route| route.as_str().split('/').nth(1));
+    // A restored catalogue may lack a commit that it is about to recover.
+    if request.method().is_safe() && route != Some("commits") {
+        return next.run(request).await;
+    }
+    match route {
         Some("faults" | "lab" | "peers") if switches.no_experiments => ApiError::NoExperiments.into_response(),
-        Some("files" | "names" | "shares") if switches.hub.is_active(Condition::Restoring) => {
+        Some("checks" | "commits" | "files" | "names" | "shares") if switches.hub.is_active(Condition::Restoring) => {
             ApiError::Restoring.into_response()
         }
         _ => next.run(request).await,

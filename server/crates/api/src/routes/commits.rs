@@ -5,6 +5,7 @@ use std::convert::identity;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::{Response, StatusCode};
+use grapevine_storage::store::error::StoreError;
 use shared::wire::names::PublishOut;
 use shared::wire::rollout::CandidateOut;
 
@@ -44,7 +45,11 @@ pub(crate) async fn outcome(
     if state.keys.is_taken(&user, &key) {
         return Err(ApiError::KeyAtWork);
     }
-    let outcome = state.store.outcome(user, key).await?;
+    let outcome = match state.store.outcome(user, key).await {
+        // As on the other routes, a deleted file is in no token's scope.
+        Err(StoreError::KeySpent) if scope.is_limited() => return Err(ApiError::NotFound),
+        outcome => outcome?,
+    };
     if !scope.has(&outcome.file) {
         return Err(ApiError::NotFound);
     }

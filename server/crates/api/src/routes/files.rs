@@ -212,7 +212,9 @@ pub(crate) async fn replace(
 
 /// Returns whether a request whose precondition fails may repeat an earlier one, which only its body can confirm.
 async fn may_be_retry(state: &AppState, request: &Request, headers: &HeaderMap, latest: &FileRecord) -> bool {
+    // The key may expire during the upload, so the write must be conditional without it.
     if let Some(key) = &request.key
+        && headers.contains_key(header::IF_MATCH)
         && state.store.outcome(request.user.clone(), key.clone()).await.is_ok()
     {
         return true;

@@ -201,6 +201,7 @@ async fn parse_request(
         staging: if query.now { Staging::Bypass } else { Staging::Obey },
         readers,
         note: publisher.note(query.message.as_deref())?,
+        promotes: None,
         key: None,
     })
 }

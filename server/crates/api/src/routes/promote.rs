@@ -9,6 +9,7 @@ use grapevine_base::names::QualifiedName;
 use grapevine_storage::store::NewContent;
 use grapevine_storage::store::commit::{Request, Target};
 use grapevine_storage::store::error::{NameConflict, StoreError};
+use grapevine_storage::store::metadata::FileRecord;
 use grapevine_storage::store::readers::Readers;
 use shared::ids::Version;
 use shared::wire::directory::MEDIA_TYPE;
@@ -19,6 +20,7 @@ use shared::wire::rollout::CandidateOut;
 use crate::error::ApiError;
 use crate::extract::json::JsonBody;
 use crate::extract::path::Path;
+use crate::middleware::audit::Subject;
 use crate::middleware::auth::{Caller, Publisher};
 use crate::middleware::scope::TokenScope;
 use crate::routes::files::respond;
@@ -69,7 +71,26 @@ pub(crate) async fn promote(
     let name = QualifiedName { owner: user.clone(), name: target.parse()? };
     scope.require(name.name.as_str())?;
     let note = publisher.note(message.as_deref())?;
-    let source = state.store.file(id, user, version.map(Version::try_from).transpose()?).await?;
+    let version = version.map(Version::try_from).transpose()?;
+    let target = Target::Name { name: name.name.clone(), may_create: true };
+    let request = Request { note, promotes: Some((id.clone(), version)), ..Request::new(user, target) };
+    publishing::run(state, request, headers, async move |state, request, _headers| {
+        if let Some(outcome) = state.store.replay_promotion(&request).await? {
+            let subject = Subject::of(&outcome.file);
+            return Ok(respond(&state, (outcome, subject), identity));
+        }
+        let source = state.store.file(id, name.owner.clone(), version).await?;
+        publish(&state, name, request, source).await
+    })
+    .await
+}
+
+async fn publish(
+    state: &AppState,
+    name: QualifiedName,
+    mut request: Request,
+    source: FileRecord,
+) -> Result<Response<Body>, ApiError> {
     source.content.ok_or(StoreError::from(NameConflict::Pruned(source.version)))?;
     match state.store.named(name.clone()).await {
         Ok(latest) if (latest.content_type == MEDIA_TYPE) != (source.content_type == MEDIA_TYPE) => {
@@ -80,22 +101,17 @@ pub(crate) async fn promote(
         Err(error) => return Err(error.into()),
     }
     let inherited = state.store.notes(source.id.clone(), source.version..=source.version).await?.pop_first();
-    let note = Note {
-        message: note.message.or_else(|| inherited?.1.note.message),
+    request.note = Note {
+        message: request.note.message.or_else(|| inherited?.1.note.message),
         origin: Some(Origin::Promotion {
             name: format!("{}/{}", source.owner, source.name),
             version: source.version.0,
         }),
-        ..note
+        ..request.note
     };
-    let readers = state.store.readers(source.id.clone()).await?.map_or(Readers::Inherit, Readers::Within);
-    let target = Target::Name { name: name.name.clone(), may_create: true };
-    let request = Request { readers, note, ..Request::new(name.owner, target) };
-    publishing::run(state, request, headers, async move |state, request, _headers| {
-        let received = state.store.stage_again(&source).await?;
-        let new = NewContent { name: name.name.to_string(), content_type: source.content_type, received };
-        let committed = publishing::commit(&state, request, new.into()).await?;
-        Ok(respond(&state, committed, identity))
-    })
-    .await
+    request.readers = state.store.readers(source.id.clone()).await?.map_or(Readers::Inherit, Readers::Within);
+    let received = state.store.stage_again(&source).await?;
+    let new = NewContent { name: name.name.to_string(), content_type: source.content_type, received };
+    let committed = publishing::commit(state, request, new.into()).await?;
+    Ok(respond(state, committed, identity))
 }

@@ -13,6 +13,7 @@ use shared::wire::deploy_status::VersionOut;
 use shared::wire::names::{PublishOut, RollbackIn};
 use shared::wire::releases::{DiffOut, PromoteIn};
 use shared::wire::rest::{FileOut, MeOut};
+use shared::wire::rollout::WithStages;
 use tokio::time::timeout;
 
 use crate::client::routes::{parameter, percent_encode};
@@ -38,15 +39,16 @@ pub(crate) struct KnownChunks {
     pub(crate) is_prefetched: bool,
 }
 
+/// A version, or a candidate with its rollout.
+pub(crate) type Committed = WithStages<PublishOut>;
+
 /// What the server knows about the requests with one ID.
 #[derive(Debug)]
 pub(crate) enum CommitState {
-    Done(Box<PublishOut>),
+    Done(Box<Committed>),
     InProgress,
-    /// None has taken effect.
+    /// None has taken effect on a host that remembers IDs. Those up to release 0.3.0 do not.
     Absent,
-    /// The server does not remember IDs, like those up to release 0.3.0.
-    Unsupported,
 }
 
 impl KnownChunks {
@@ -103,23 +105,32 @@ impl Client {
         self.list(&format!("/files/{}/history", percent_encode(id)), "").take(limit).try_collect().await
     }
 
+    /// Returns when the newest rollout that failed to replace a file's latest version began, if there is one.
+    pub(crate) async fn last_aborted(&self, id: &str) -> Result<Option<String>, ClientError> {
+        let path = format!("/files/{}/history?limit=1", percent_encode(id));
+        let latest: Vec<VersionOut> = match self.fetch(Method::GET, &path, REQUEST_TIMEOUT).await {
+            Err(error) if error.is_not_found() => return Ok(None),
+            page => page?.json()?,
+        };
+        Ok(latest.into_iter().flat_map(|version| version.aborted).map(|rollout| rollout.started_at).max())
+    }
+
     /// Publishes the content of an earlier version, provided that `latest` is still the latest.
-    pub(crate) async fn restore(&self, latest: &FileOut, version: u64, id: &str) -> Result<PublishOut, ClientError> {
+    pub(crate) async fn restore(&self, latest: &FileOut, version: u64, id: &str) -> Result<Committed, ClientError> {
         let request = self.request(Method::POST, &format!("/files/{}/rollback", percent_encode(&latest.id)));
         let request = request.header(IF_MATCH, etag(latest)).header(IDEMPOTENCY_KEY, id).json(&RollbackIn { version });
         self.exchange(request, STALL_TIMEOUT).await?.json()
     }
 
-    pub(crate) async fn promote(&self, source: &str, body: &PromoteIn, id: &str) -> Result<PublishOut, ClientError> {
+    pub(crate) async fn promote(&self, source: &str, body: &PromoteIn, id: &str) -> Result<Committed, ClientError> {
         let request = self.request(Method::POST, &format!("/files/{}/promote", percent_encode(source)));
         self.exchange(request.header(IDEMPOTENCY_KEY, id).json(body), CONTENT_TIMEOUT).await?.json()
     }
 
     pub(crate) async fn commit_state(&self, id: &str) -> Result<CommitState, ClientError> {
         match self.fetch(Method::GET, &format!("/commits/{id}"), REQUEST_TIMEOUT).await {
-            Err(error) if error.is_not_found() => Ok(CommitState::Absent),
+            Err(error) if error.is_not_found() || lacks_route(&error) => Ok(CommitState::Absent),
             Err(error) if error.kind() == Some("key-at-work") => Ok(CommitState::InProgress),
-            Err(error) if lacks_route(&error) => Ok(CommitState::Unsupported),
             response => response?.json().map(CommitState::Done),
         }
     }

@@ -10,7 +10,7 @@ use shared::wire::rest::FileOut;
 use tokio::time::Instant;
 use tracing::warn;
 
-use crate::client::names::{CommitState, new_commit_id};
+use crate::client::names::{CommitState, Committed, new_commit_id};
 use crate::error::ClientError;
 use crate::publish::Session;
 use crate::publish::error::PublishError;
@@ -26,21 +26,31 @@ pub(super) struct Commit<'a> {
     name: &'a Name,
     /// The name's latest version before the first attempt.
     before: Option<&'a FileOut>,
+    /// When the newest rollout that had ended before the first attempt began. Such timestamps sort as text.
+    last_aborted: Option<String>,
     /// The readers that the commit sets.
     pub(super) readers: Option<&'a Labels>,
 }
 
 impl<'a> Commit<'a> {
-    pub(super) fn new(session: &'a Session, name: &'a Name, before: Option<&'a FileOut>) -> Result<Self, ClientError> {
-        Ok(Self { id: new_commit_id()?, session, name, before, readers: None })
+    pub(super) async fn new(
+        session: &'a Session,
+        name: &'a Name,
+        before: Option<&'a FileOut>,
+    ) -> Result<Self, ClientError> {
+        let last_aborted = match before {
+            Some(before) => session.retry().run(async || session.client.last_aborted(&before.id).await).await?,
+            None => None,
+        };
+        Ok(Self { id: new_commit_id()?, session, name, before, last_aborted, readers: None })
     }
 
     /// Repeats a request that publishes stored content with the hash `hash`, until its outcome is known.
     pub(super) async fn run(
         &self,
         hash: &str,
-        attempt: impl AsyncFn() -> Result<PublishOut, ClientError>,
-    ) -> Result<PublishOut, PublishError> {
+        attempt: impl AsyncFn() -> Result<Committed, ClientError>,
+    ) -> Result<Committed, PublishError> {
         let mut retry = self.session.retry();
         loop {
             let error = match attempt().await {
@@ -60,13 +70,12 @@ impl<'a> Commit<'a> {
         error: ClientError,
         retry: &mut Retry,
         hash: impl AsyncFnOnce() -> Result<Option<String>, PublishError>,
-    ) -> Result<Option<PublishOut>, PublishError> {
+    ) -> Result<Option<Committed>, PublishError> {
         let is_in_progress = error.kind() == Some("key-at-work");
         if !error.is_transient() && !is_in_progress {
             return Err(error.into());
         }
-        let state = self.wait(retry).await?;
-        if let CommitState::Done(published) = state {
+        if let CommitState::Done(published) = self.wait(retry).await? {
             return Ok(Some(*published));
         }
         if is_in_progress {
@@ -75,8 +84,8 @@ impl<'a> Commit<'a> {
             retry.pause(error).await?;
         }
         // Even if this host remembers IDs, one of release 0.3.0 behind the same address may have taken the attempt.
-        let file = self.find_by_content(matches!(state, CommitState::Unsupported), hash).await?;
-        Ok(file.map(|file| PublishOut { file, changed: true }))
+        let file = self.find_by_content(hash).await?;
+        Ok(file.map(|file| Committed { report: PublishOut { file, changed: true }, stages: None }))
     }
 
     /// Waits for as long as the server is working on an attempt, which takes nothing from the budget of `retry`.
@@ -100,11 +109,10 @@ impl<'a> Commit<'a> {
         }
     }
 
-    /// Finds what an attempt has published on a server up to release 0.3.0, which ignores the ID. With
-    /// `suspects_rollouts`, fails if the attempt may have begun a rollout that has ended, which a retry would restart.
+    /// Finds what an attempt has published on a server up to release 0.3.0, which ignores the ID. Fails if the
+    /// attempt may have begun a rollout that has ended, which a retry would restart.
     async fn find_by_content(
         &self,
-        suspects_rollouts: bool,
         hash: impl AsyncFnOnce() -> Result<Option<String>, PublishError>,
     ) -> Result<Option<FileOut>, PublishError> {
         let Self { session, name, .. } = *self;
@@ -113,8 +121,8 @@ impl<'a> Commit<'a> {
         let known = self.before.filter(|before| before.id == latest.id).map_or(0, |before| before.version);
         let count = usize::try_from(latest.version.saturating_sub(known) + 1).unwrap_or(usize::MAX);
         let versions = session.retry().run(async || client.versions(&latest.id, count).await).await?;
-        let ended: Vec<_> =
-            if suspects_rollouts { versions.iter().flat_map(|it| &it.aborted).collect() } else { Vec::new() };
+        let ended = versions.iter().flat_map(|version| &version.aborted);
+        let ended: Vec<_> = ended.filter(|rollout| Some(&rollout.started_at) > self.last_aborted.as_ref()).collect();
         if latest.version == known && ended.is_empty() {
             return Ok(None);
         }

@@ -19,6 +19,7 @@ use shared::wire::directory::MEDIA_TYPE;
 use shared::wire::names::PublishOut;
 use shared::wire::releases::DiffOut;
 use shared::wire::rest::FileOut;
+use shared::wire::rollout::WithStages;
 use tempfile::NamedTempFile;
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
@@ -73,7 +74,7 @@ impl Session {
     /// # Errors
     /// Fails if the source is unusable or changes while it is read, or if the server rejects it or stays unavailable.
     #[doc(hidden)] // internal
-    pub async fn publish(&self, request: PushRequest) -> Result<PublishOut, PublishError> {
+    pub async fn publish(&self, request: PushRequest) -> Result<WithStages<PublishOut>, PublishError> {
         let prepared = self.prepare(request).await?;
         let readers = prepared.request.readers.as_ref();
         let former_readers = match &prepared.before {
@@ -82,7 +83,7 @@ impl Session {
             }
             _ => None,
         };
-        let mut commit = Commit::new(self, &prepared.name, prepared.before.as_ref())?;
+        let mut commit = Commit::new(self, &prepared.name, prepared.before.as_ref()).await?;
         commit.readers = readers;
         let recover = async |error, retry: &mut Retry, sent: Sent| {
             let hash = async || match sent.hash {
@@ -94,10 +95,10 @@ impl Session {
         };
         match self.send(&prepared, Some(&commit.id), recover).await {
             // Without a hash, the server has verified the chunks.
-            Ok((published, hash)) if hash.is_none_or(|it| it.to_string() == published.file.content_hash) => {
+            Ok((published, hash)) if hash.is_none_or(|it| it.to_string() == published.report.file.content_hash) => {
                 match readers {
                     Some(readers) => self.warn_without_readers(readers).await,
-                    None => self.warn_about_keys(&prepared.keys, &prepared.name, Some(&published.file)).await,
+                    None => self.warn_about_keys(&prepared.keys, &prepared.name, Some(&published.report.file)).await,
                 }
                 former_readers.iter().zip(readers).for_each(|(before, now)| warn_about_former_readers(before, now));
                 Ok(published)

@@ -8,7 +8,7 @@ use shared::wire::deploy_status::VersionOut;
 use shared::wire::fleet::RolloutOut;
 use shared::wire::names::PublishOut;
 use shared::wire::releases::{DiffOut, PromoteIn};
-use shared::wire::rollout::StagesState;
+use shared::wire::rollout::{StagesState, WithStages};
 
 use crate::publish::Session;
 use crate::publish::commit::Commit;
@@ -65,7 +65,7 @@ impl Session {
         target: &Name,
         version: Option<u64>,
         message: Option<String>,
-    ) -> Result<PublishOut, PublishError> {
+    ) -> Result<WithStages<PublishOut>, PublishError> {
         let mut file = reader.latest(source).await?;
         if let Some(version) = version {
             file = reader.version(source, &file, version).await?;
@@ -75,7 +75,7 @@ impl Session {
             self.refuse_second_name(target).await?;
         }
         let body = PromoteIn { target: target.to_string(), version: Some(file.version), message };
-        let commit = Commit::new(self, target, before.as_ref())?;
+        let commit = Commit::new(self, target, before.as_ref()).await?;
         match commit.run(&file.content_hash, async || self.client.promote(&file.id, &body, &commit.id).await).await {
             Err(PublishError::Client(error)) if error.is_not_found() => {
                 let owner = &file.owner_id;

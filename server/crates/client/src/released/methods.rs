@@ -20,7 +20,7 @@ use crate::status::wait::Wait;
 
 impl Client {
     pub async fn roll_back(&self, latest: &FileOut, version: u64) -> Result<PublishOut, ClientError> {
-        self.restore(latest, version, &new_commit_id()?).await
+        Ok(self.restore(latest, version, &new_commit_id()?).await?.report)
     }
 }
 

@@ -26,6 +26,7 @@ impl Session {
     pub async fn push(&self, options: PushOptions) -> Result<PublishOut, PublishError> {
         let PushOptions { path, name, excludes, allow_empty, allow_kind_change } = options;
         let scan = ScanOptions { excludes, ..ScanOptions::default() };
-        self.publish(PushRequest { path, name, scan, allow_empty, allow_kind_change, ..PushRequest::default() }).await
+        let request = PushRequest { path, name, scan, allow_empty, allow_kind_change, ..PushRequest::default() };
+        Ok(self.publish(request).await?.report)
     }
 }

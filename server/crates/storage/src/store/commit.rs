@@ -40,6 +40,8 @@ pub struct Request {
     /// Ignored for [`Target::File`], which keeps its readers.
     pub readers: Readers,
     pub note: Note,
+    /// The file and version that a promotion has asked for. They identify a retry, whose content may differ.
+    pub promotes: Option<(FileId, Option<Version>)>,
     /// The idempotency key. A later request with the same key gets this one's outcome, and changes nothing.
     pub key: Option<String>,
 }
@@ -125,6 +127,7 @@ impl Request {
             staging: Staging::Obey,
             readers: Readers::Inherit,
             note: Note::default(),
+            promotes: None,
             key: None,
         }
     }
@@ -177,6 +180,18 @@ impl Store {
         .await
     }
 
+    /// Returns the outcome of the promotion that `request` repeats, if any. Its source may have changed since.
+    ///
+    /// # Errors
+    /// Fails if another request had the key, or the target has been deleted.
+    #[doc(hidden)] // internal
+    pub async fn replay_promotion(&self, request: &Request) -> Result<Option<Outcome>, StoreError> {
+        let Some(key) = request.key.clone() else { return Ok(None) };
+        let user = request.user.clone();
+        let fingerprint = idempotency::fingerprint(request, None);
+        self.db.read(move |sql| idempotency::replay(sql, &user, &key, Some(fingerprint))).await
+    }
+
     /// Returns the outcome of the commit that had the idempotency key `key`.
     ///
     /// # Errors
@@ -202,7 +217,7 @@ impl StoreInner {
         content: Content,
     ) -> Result<Committed<Outcome>, CommitError> {
         let Some(key) = &request.key else { return self.plan_and_apply(sql, request, content) };
-        let fingerprint = idempotency::fingerprint(request, &content);
+        let fingerprint = idempotency::fingerprint(request, Some(&content));
         sql.lock(format_args!("key {} {key}", request.user))?;
         if let Some(outcome) = idempotency::replay(sql, &request.user, key, Some(fingerprint))? {
             let replayed = Committed::unchanged(outcome);

@@ -69,9 +69,9 @@ pub enum StoreError {
     NoMoreVersions,
     #[error("a republish is already running, or too many events are waiting for the broker; try again later")]
     Republishing,
-    #[error("this idempotency key was already used for a different upload")]
+    #[error("this idempotency key was already used for a different request")]
     KeyReused,
-    #[error("the file created with this idempotency key has been deleted")]
+    #[error("the file that the request with this idempotency key published has been deleted")]
     KeySpent,
     #[error("cannot share a file with its owner")]
     SharedWithOwner,
@@ -79,7 +79,7 @@ pub enum StoreError {
     Name(#[from] NameConflict),
     #[error(transparent)]
     Setup(#[from] SetupError),
-    #[error("an upload with this idempotency key is in progress on another host")]
+    #[error("a request with this idempotency key is in progress on another host")]
     KeyInUse,
 }
 
@@ -92,8 +92,8 @@ pub enum NameConflict {
     )]
     Elsewhere(PeerId),
     #[error(
-        "other files have this name, and the next oldest would take it over; first delete them with DELETE \
-         /files/ID: {0}"
+        "other files have this name, and the next oldest would take it over, dropping any policy or readers; first \
+         delete them with DELETE /files/ID: {0}"
     )]
     Duplicates(String),
     #[error("the content of version {0} was pruned; the server retains only the newest versions (--keep-versions)")]

@@ -22,7 +22,7 @@ const KEY_TTL_MS: u64 = 24 * 60 * 60 * 1000;
 const KEYS_MAX: i64 = 100_000;
 
 /// Hashes what must be equal in a retry. For a new file this is the hash that earlier releases stored.
-pub(super) fn fingerprint(request: &Request, content: &Content) -> [u8; 32] {
+pub(super) fn fingerprint(request: &Request, content: Option<&Content>) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new();
     let mut add = |text: &str| {
         hasher.update(&u64::try_from(text.len()).unwrap_or(u64::MAX).to_le_bytes()).update(text.as_bytes());
@@ -38,13 +38,15 @@ pub(super) fn fingerprint(request: &Request, content: &Content) -> [u8; 32] {
     if let Readers::Set(labels) | Readers::Exactly(labels) = &request.readers {
         add(&format!("readers {labels}"));
     }
-    match content {
-        Content::Upload(new) => {
+    match (&request.promotes, content) {
+        (Some((file, version)), _) => add(&format!("promotion {file} {}", version.map_or(0, |version| version.0))),
+        (None, Some(Content::Upload(new))) => {
             add(&new.name);
             add(&new.content_type);
             hasher.update(&new.received.hash.0);
         }
-        Content::Version(version) => add(&format!("version {version}")),
+        (None, Some(Content::Version(version))) => add(&format!("version {version}")),
+        (None, None) => {}
     }
     hasher.finalize().into()
 }

@@ -1,7 +1,7 @@
 //! Commits concurrent uploads of new files in one transaction, which saves CPU time on the host and in PostgreSQL.
 //!
-//! Only a small `POST /files` without an idempotency key qualifies. It reads nothing and locks only its content, so a group takes
-//! one round trip and acquires its locks in order.
+//! Only a small `POST /files` without an idempotency key or readers qualifies, because one refusal would fail the whole
+//! group.
 
 use std::sync::Arc;
 use std::time::Duration;
