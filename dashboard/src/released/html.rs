@@ -11,12 +11,6 @@ pub use crate::views::status::{ledger, state_label as state_word};
 pub use crate::views::trace::unavailable_notice as untold;
 use crate::views::{self, render};
 
-impl Timeline {
-    pub fn html(&self) -> String {
-        render(views::trace::timeline(self))
-    }
-}
-
 pub fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('"', "&quot;")
 }

@@ -64,6 +64,13 @@ pub fn timeline_of(model: &Model, file: &FileId, version: Version) -> Option<Tim
 }
 
 /// Renders a timeline's curves, axis labels and server stages.
+impl Timeline {
+    #[doc(hidden)]
+    pub fn html(&self) -> String {
+        super::render(timeline(self))
+    }
+}
+
 pub fn timeline(data: &Timeline) -> AnyView {
     let axis = data.axis();
     let left = |ms| format!("{}%", x_position(axis, ms) / 10);
