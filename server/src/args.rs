@@ -108,8 +108,7 @@ impl fmt::Debug for Cli {
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Publish a file or directory under a name.
-    #[command(after_help = "With `--wait`, it returns once every machine has it.\n\n\
-        Exit status:\n\n\
+    #[command(after_help = "Exit status:\n\n\
         - 0: published or unchanged and, with `--wait`, every expected machine (or `--min`) is done\n\
         - 1: a machine or a request failed, or a staged rollout was aborted\n\
         - 2: invalid arguments or an unusable source; nothing was published\n\
