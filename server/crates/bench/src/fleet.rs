@@ -9,15 +9,15 @@ use crate::BenchError;
 use crate::args::BenchFleet;
 use crate::fleet::peers::PeersReport;
 use crate::fleet::releases::ReleasesReport;
+use crate::fleet::rollout::StagesReport;
 use crate::fleet::scale::ScaleReport;
-use crate::fleet::stages::StagesReport;
 
 mod peers;
 mod releases;
+mod rollout;
 mod scale;
 pub(crate) mod server;
 mod simulated;
-mod stages;
 
 /// Results of the fleet benchmark, as printed by `--json`.
 #[derive(Debug, Serialize)]
@@ -41,7 +41,7 @@ pub async fn run(args: &BenchFleet, out: &mut impl Write) -> Result<(), BenchErr
     processes.iter().map(PeersReport::summary).try_for_each(&mut print)?;
     let simulated = if args.machines > 0 { scale::run(args).await? } else { Vec::new() };
     simulated.iter().map(ScaleReport::summary).try_for_each(&mut print)?;
-    let staged = if args.machines > 0 { Some(stages::run(args).await?) } else { None };
+    let staged = if args.machines > 0 { Some(rollout::run(args).await?) } else { None };
     staged.iter().map(StagesReport::summary).try_for_each(&mut print)?;
     let releases = if args.machines > 0 { Some(releases::run(args).await?) } else { None };
     releases.iter().map(ReleasesReport::summary).try_for_each(print)?;
