@@ -8,4 +8,5 @@ pub(crate) mod network;
 pub(crate) mod peer_client;
 pub(crate) mod raw_http;
 pub(crate) mod rerun;
+pub(crate) mod roster;
 pub(crate) mod unshare;

@@ -1,11 +1,10 @@
 //! The labels of machines.
 
-use grapevine_fleet::store::member_names;
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::{Fleet, cluster_command};
-use grapevine_testbed::wait::eventually;
 
 use super::start;
+use crate::support::roster::wait_until_saved;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn labels_are_listed_filtered_and_kept_by_renewal() {
@@ -18,9 +17,7 @@ async fn labels_are_listed_filtered_and_kept_by_renewal() {
     let members = cluster_command(fleet.server.dir(), &["members", "--label", "role=web"]);
     assert!(members.lines().count() == 1 && members.contains("env=prod,role=web"), "{members}");
 
-    // `cluster label` finds a name in the saved roster, which the server writes twice a second.
-    let is_saved = async || member_names(fleet.server.dir()).unwrap().iter().any(|(name, _)| name == "db-1");
-    eventually("the server has saved the machine's name", is_saved).await;
+    wait_until_saved(&fleet, "db-1").await;
     let ca = fleet.server.dir().display();
     workspace.refuses(&format!("cluster label db-1 role=db --data-dir {}", db.dir().display()), "CA key");
     assert!(workspace.expect(2, &format!("cluster label db-1 role --data-dir {ca}")).stderr.contains("KEY=VALUE"));

@@ -10,6 +10,8 @@ use shared::ids::PeerId;
 use shared::wire::fleet::MachineState::{Offline, Online, Stopped};
 use shared::wire::fleet::{MachineOut, MachineState, RolloutState};
 
+use crate::support::roster::wait_until_saved;
+
 fn roster(machines: &[MachineOut]) -> Vec<(&str, MachineState)> {
     machines.iter().map(|machine| (machine.name.as_str(), machine.state)).collect()
 }
@@ -71,6 +73,7 @@ async fn machines_are_expected_from_enrolment_until_forgotten_or_revoked() {
     }
     assert!(fleet.rollout(&file).await.complete);
 
+    wait_until_saved(&fleet, "web-03").await;
     cluster_command(fleet.server.dir(), &["revoke", "web-03"]);
     fleet.wait_for_machines(|machines| roster(machines) == [("web-01", Online)]).await;
     fleet.server.stop();
