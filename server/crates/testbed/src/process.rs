@@ -15,7 +15,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use rustix::process::{Pid, Signal, kill_process};
 use shared::ids::Version;
 
-use crate::wait::TIMEOUT;
+use crate::wait::{TIMEOUT, wait_until_stopped};
 
 /// Returns the path of the `grapevine` binary that Cargo built with the running test.
 pub fn binary() -> PathBuf {
@@ -204,6 +204,7 @@ impl Process {
     /// Suspends the process with SIGSTOP. Its connections stay open.
     pub fn freeze(&self) {
         kill_process(Pid::from_child(&self.child), Signal::STOP).unwrap();
+        wait_until_stopped(Pid::from_child(&self.child));
     }
 
     /// Resumes the process with SIGCONT.

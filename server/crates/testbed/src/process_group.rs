@@ -9,6 +9,7 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::test_run;
+use crate::wait::wait_until_stopped;
 
 pub use crate::test_run::remove_at_exit;
 
@@ -64,6 +65,12 @@ impl ProcessGroup {
     /// Returns a handle to a shared group. Dropping it has no effect.
     pub(crate) fn shared(id: i32) -> Self {
         Self { watchdog: None, lifeline: None, group: Pid::from_raw(id).unwrap() }
+    }
+
+    /// Suspends the group with SIGSTOP, and waits until its leader has stopped.
+    pub(crate) fn freeze(&self) {
+        self.signal(Signal::STOP);
+        wait_until_stopped(self.group);
     }
 
     pub fn signal(&self, signal: Signal) {

@@ -199,7 +199,7 @@ impl Rabbit {
 
     /// Suspends the node with SIGSTOP. Its connections stay open.
     pub fn freeze(&self) {
-        self.node.as_ref().unwrap().signal(Signal::STOP);
+        self.node.as_ref().unwrap().freeze();
     }
 
     /// Resumes the node with SIGCONT.

@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use rustix::process::Pid;
+
 pub const TIMEOUT: Duration = Duration::from_mins(1);
 /// For third-party servers. RabbitMQ, the slowest, takes 8 s on an idle machine.
 pub(crate) const START_LIMIT: Duration = Duration::from_mins(2);
@@ -51,6 +53,16 @@ pub fn wait_for(what: &str, is_ready: impl Fn() -> bool) {
         assert!(Instant::now() < deadline, "timed out after {START_LIMIT:?} waiting for {what}");
         pause(Duration::from_millis(50));
     }
+}
+
+/// Blocks until SIGSTOP has reached every thread of a process. The others keep running until one of them is scheduled.
+pub(crate) fn wait_until_stopped(process: Pid) {
+    let is_running =
+        |stat: String| stat.rsplit_once(") ").is_some_and(|(_, state)| !state.starts_with(['T', 't', 'Z']));
+    wait_for("the process to stop", || {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", process.as_raw_nonzero())).unwrap();
+        !threads.flatten().any(|thread| std::fs::read_to_string(thread.path().join("stat")).is_ok_and(is_running))
+    });
 }
 
 #[expect(clippy::disallowed_methods, reason = "the callers are blocking")]
