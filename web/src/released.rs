@@ -49,7 +49,8 @@ pub(crate) mod peer_row {
         actions: PeerActions,
     ) -> impl IntoView {
         let facts = Content::Html(facts);
-        let (state_name, choose_it) = (text(move || state_label(state.get())), text(move || choose_it.clone()));
+        let state_name = text(move || state_label(state.get()));
+        let choose_it = text(move || choose_it.clone());
         let lines = Signal::derive(move || curl_lines(&api, peer, state.get()));
         let row = PeerTableRow(PeerTableRowProps { peer, state, state_name, choose_it, facts, chosen, actions });
         view! { {row}<tr class="panel"><td colspan="3"><Curl lines=lines /></td></tr> }

@@ -42,7 +42,7 @@ pub(crate) struct KnownChunks {
 /// A version, or a candidate with its rollout.
 pub(crate) type Committed = WithStages<PublishOut>;
 
-/// What the server knows about the requests with one ID.
+/// The outcome that the server reports for a push ID.
 #[derive(Debug)]
 pub(crate) enum CommitState {
     Done(Box<Committed>),

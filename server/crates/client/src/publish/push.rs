@@ -59,7 +59,7 @@ struct Prepared {
     _spooled: Option<NamedTempFile>,
 }
 
-/// What one attempt has uploaded.
+/// The content that one attempt uploaded.
 #[derive(Clone, Copy)]
 struct Sent {
     /// Whether the whole body was sent.

@@ -1,4 +1,4 @@
-//! What a peer knows about one blob: why it wants the content, who may read it, and what it is doing about it.
+//! A peer's record of one blob: its purposes, its readers and its current activity.
 
 use std::sync::Arc;
 use std::time::Duration;

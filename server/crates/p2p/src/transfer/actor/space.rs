@@ -107,7 +107,9 @@ impl Actor {
     /// Deletes previous versions early if they and the new version do not both fit, starting with incomplete ones.
     /// Queries all connected peers first, and deletes only once one offers part of the new version.
     fn evict_previous(&mut self, partials: &PartialSizes) {
-        let (mut balance, mut to_query, mut to_evict) = (self.space.budget.balance(), Vec::new(), Vec::new());
+        let mut balance = self.space.budget.balance();
+        let mut to_query = Vec::new();
+        let mut to_evict = Vec::new();
         for name in self.blobs.list(List::Downloading) {
             let activity = self.blobs.activity(name);
             let needed = i128::from(self.fetcher.space_needed(name).unwrap_or_default());
