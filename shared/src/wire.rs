@@ -49,6 +49,8 @@ pub mod policy;
 pub mod prefetch;
 pub mod queue;
 pub mod receipts;
+#[doc(hidden)] // internal
+pub mod release_event;
 #[doc(hidden)]
 pub mod release_status;
 #[doc(hidden)]

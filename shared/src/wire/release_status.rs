@@ -34,6 +34,9 @@ pub struct ReleaseOut {
     pub stages: Option<StagesOut>,
     /// Numbers of machines by state. States without machines are omitted.
     pub counts: BTreeMap<ReleaseState, u32>,
+    /// Number of machines whose live release has drifted.
+    #[serde(default)]
+    pub drifted: u32,
     /// Sorted by state and name. `GET /releases` lists at most one: the machine that was asked for, or else the first
     /// that has failed or is offline.
     pub machines: Vec<ReleaseMachine>,
@@ -73,6 +76,9 @@ pub struct ReleaseMachine {
     pub live_version: Option<u64>,
     /// Why it failed, followed by the end of the command's output, if any.
     pub error: Option<String>,
+    /// How its live release differs from the published content, if it does.
+    #[serde(default)]
+    pub drift: Option<String>,
 }
 
 impl ReleaseOut {

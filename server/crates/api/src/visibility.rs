@@ -14,6 +14,7 @@ use shared::ids::{FileId, UserId};
 use shared::wire::accounts::UserRole;
 use shared::wire::event::{Entry, Event};
 use shared::wire::overview::{Overview, RestoredFiles};
+use shared::wire::release_event::ReleaseEntry;
 use shared::wire::stream::StreamFrame;
 
 use crate::MonitorState;
@@ -90,6 +91,20 @@ impl Visibility {
             StreamFrame::Heartbeat { .. } => return Ok(frame),
         };
         Ok(Arc::new(Frame::new(visible)))
+    }
+
+    /// Removes the release events that the client may not see.
+    pub(crate) async fn filter_releases(
+        &self,
+        mut entries: Vec<ReleaseEntry>,
+    ) -> Result<Vec<ReleaseEntry>, StoreError> {
+        if let Self::User(visibility) = self
+            && !entries.is_empty()
+        {
+            let visible = visibility.visible(entries.iter().map(|entry| &entry.file)).await?;
+            entries.retain(|entry| visible.contains(&entry.file));
+        }
+        Ok(entries)
     }
 
     /// Returns whether the set of visible files changed since the last call. If so, the client needs a new snapshot.

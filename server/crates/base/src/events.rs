@@ -4,18 +4,20 @@
 pub mod format;
 pub mod frame;
 mod recording;
+mod releases;
 pub mod subscription;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use shared::wire::condition::Condition;
 use shared::wire::event::{Entry, Event};
 use shared::wire::overview::{Overview, RestoredFiles};
+use shared::wire::release_event::ReleaseEntry;
 use shared::wire::stream::{OutboxView, StreamPosition};
 use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
@@ -35,6 +37,7 @@ const RECORDING_CACHE_TTL: Duration = Duration::from_secs(1);
 struct HubState {
     overview: Overview,
     recording: Recording,
+    releases: VecDeque<ReleaseEntry>,
     outbox: Option<OutboxView>,
     /// Number of bulk loads, which change the overview without emitting an event.
     loads: u64,
@@ -80,6 +83,7 @@ impl Hub {
         let state = Mutex::new(HubState {
             overview,
             recording,
+            releases: VecDeque::new(),
             outbox: None,
             loads: 0,
             loaded_after: 0,
@@ -106,7 +110,11 @@ impl Hub {
             return;
         }
         state.forwarded += u64::from(matches!(event, Event::FileForwarded { .. }));
-        let entry = Entry { seq: state.overview.seq + 1, at_ms: at_ms(), event };
+        self.append(state, at_ms(), event);
+    }
+
+    fn append(&self, mut state: MutexGuard<'_, HubState>, at_ms: u64, event: Event) {
+        let entry = Entry { seq: state.overview.seq + 1, at_ms, event };
         state.overview.apply(entry.clone());
         let is_first = state.recording.record(entry);
         drop(state);

@@ -1,5 +1,7 @@
 //! Lists recent events, filtered by topic, peer or file.
 
+use std::cmp::Reverse;
+
 use axum::Json;
 use axum::body::Body;
 use axum::extract::rejection::QueryRejection;
@@ -8,9 +10,10 @@ use axum::http::Response;
 use axum::response::IntoResponse as _;
 use grapevine_base::events::format::StreamFormat;
 use grapevine_storage::accounts::SignedIn;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use shared::ids::{FileId, PeerId};
-use shared::wire::event::{Event, TOPICS};
+use shared::wire::event::{Entry, Event, TOPICS};
+use shared::wire::release_event::ReleaseEntry;
 use utoipa::IntoParams;
 
 use crate::MonitorState;
@@ -38,6 +41,25 @@ pub struct EventsQuery {
     #[serde(default)]
     #[param(value_type = Option<u32>)]
     format: StreamFormat,
+    /// Include the events of staged rollouts and of health.
+    #[serde(default)]
+    releases: bool,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Listed {
+    Event(Entry),
+    Release(ReleaseEntry),
+}
+
+impl Listed {
+    fn seq(&self) -> u64 {
+        match self {
+            Self::Event(entry) => entry.seq,
+            Self::Release(entry) => entry.seq,
+        }
+    }
 }
 
 /// List recent events
@@ -59,13 +81,22 @@ pub(crate) async fn list(
     let Query(query) = query?;
     let limit = pagination::limit(query.limit)?;
     let filter = EventFilter::from_query(&query)?;
-    let visibility = Visibility::for_client(&state, identity.as_deref(), scope).for_recorded(&state.hub).await?;
-    let matches = |event: &Event| filter.matches(event) && visibility.is_visible(event);
-    let mut entries = state.hub.recorded(query.before.unwrap_or(u64::MAX), limit + 1, matches);
+    // Both lists end at the same event, even if more arrive meanwhile.
+    let before = query.before.unwrap_or(u64::MAX).min(state.hub.read(|overview| overview.seq + 1));
+    let visibility = Visibility::for_client(&state, identity.as_deref(), scope);
+    let recorded = visibility.for_recorded(&state.hub).await?;
+    let matches = |event: &Event| filter.matches(event) && recorded.is_visible(event);
+    let events = recorded.redact(state.hub.recorded(before, limit + 1, matches));
+    let mut entries: Vec<_> = events.into_iter().map(Listed::Event).collect();
+    if filter.releases {
+        let releases = state.hub.releases(0..before).into_iter().filter(|entry| filter.matches_release(entry));
+        entries.extend(visibility.filter_releases(releases.collect()).await?.into_iter().map(Listed::Release));
+        entries.sort_by_key(|entry| Reverse(entry.seq()));
+    }
     let rest = filter.parameters();
     let link =
-        pagination::paginate(&mut entries, limit, |last| format!("/events?limit={limit}{rest}&before={}", last.seq));
-    Ok((link, Json(visibility.redact(entries))).into_response())
+        pagination::paginate(&mut entries, limit, |last| format!("/events?limit={limit}{rest}&before={}", last.seq()));
+    Ok((link, Json(entries)).into_response())
 }
 
 struct EventFilter {
@@ -73,6 +104,7 @@ struct EventFilter {
     peer: Option<PeerId>,
     file: Option<FileId>,
     format: StreamFormat,
+    releases: bool,
 }
 
 impl EventFilter {
@@ -87,6 +119,7 @@ impl EventFilter {
         Ok(Self {
             topic,
             format: query.format,
+            releases: query.releases,
             peer: peer.map_err(|_not_an_id| invalid("`peer` must be a peer ID"))?,
             file: file.map_err(|_not_an_id| invalid("`file` must be a file ID"))?,
         })
@@ -94,17 +127,31 @@ impl EventFilter {
 
     fn matches(&self, event: &Event) -> bool {
         self.format.includes(event)
+            && !event.is_hidden()
             && self.topic.is_none_or(|topic| event.topic() == topic)
             && self.peer.is_none_or(|peer| event.is_about(&peer))
             && self.file.as_ref().is_none_or(|file| event.file() == Some(file))
+    }
+
+    fn matches_release(&self, entry: &ReleaseEntry) -> bool {
+        self.topic.is_none_or(|topic| entry.topic() == topic)
+            && self.peer.is_none_or(|peer| entry.is_about(&peer))
+            && self.file.as_ref().is_none_or(|file| entry.file == *file)
     }
 
     fn parameters(&self) -> String {
         let peer = self.peer.map(|peer| peer.to_string());
         let file = self.file.as_ref().map(FileId::as_str);
         let format = (self.format != StreamFormat::default()).then(|| self.format.version().to_string());
-        [("topic", self.topic), ("peer", peer.as_deref()), ("file", file), ("format", format.as_deref())]
-            .map(|(name, value)| pagination::parameter(name, value))
-            .concat()
+        let releases = self.releases.then_some("true");
+        [
+            ("topic", self.topic),
+            ("peer", peer.as_deref()),
+            ("file", file),
+            ("format", format.as_deref()),
+            ("releases", releases),
+        ]
+        .map(|(name, value)| pagination::parameter(name, value))
+        .concat()
     }
 }

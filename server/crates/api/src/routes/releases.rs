@@ -118,6 +118,7 @@ fn describe(state: &AppState, release: Release, listed: Listed) -> ReleaseOut {
         readers,
         stages: rollout.map(|rollout| rollout_view::describe(state, &rollout)),
         counts,
+        drifted: 0,
         machines,
     }
 }

@@ -16,13 +16,15 @@ use axum::response::IntoResponse as _;
 use bytes::Bytes;
 use futures_util::stream::SplitSink;
 use futures_util::{SinkExt as _, StreamExt as _};
+use grapevine_base::events::Hub;
 use grapevine_base::events::format::StreamFormat;
 use grapevine_base::events::frame::Frame;
 use grapevine_base::events::subscription::Subscription;
 use grapevine_storage::accounts::sessions::Session;
 use grapevine_storage::accounts::{AccountRegistry, SignedIn};
 use serde::Deserialize;
-use shared::wire::stream::{HEARTBEAT, StreamPosition, VERSION};
+use shared::wire::release_event::{ReleaseEntry, ReleaseFrame};
+use shared::wire::stream::{HEARTBEAT, StreamFrame, StreamPosition, VERSION};
 use tokio::select;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use tokio_util::sync::CancellationToken;
@@ -42,6 +44,8 @@ const PING_INTERVAL: Duration = Duration::from_secs(20);
 const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 /// Maximum size of an incoming message. Clients only need to send pongs.
 const MAX_MESSAGE_BYTES: usize = 4096;
+/// Maximum number of earlier release events that precede a snapshot.
+const SNAPSHOT_RELEASES: usize = 100;
 
 /// Query parameters for the event stream.
 #[derive(Debug, Deserialize, IntoParams)]
@@ -59,6 +63,9 @@ pub struct StreamQuery {
     #[serde(default)]
     #[param(value_type = Option<u32>)]
     format: StreamFormat,
+    /// Also send `releases` messages, with the events of staged rollouts and of health.
+    #[serde(default)]
+    releases: bool,
 }
 
 /// Query parameters for a recording. Unknown parameters are ignored, as in release 0.1.0.
@@ -92,7 +99,7 @@ pub(crate) async fn stream(
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Result<Response<Body>, ApiError> {
     let upgrade = upgrade.map_err(|_not_a_handshake| ApiError::NotAWebSocket)?;
-    let Query(StreamQuery { began_ms, after, compressed, format }) = query?;
+    let Query(StreamQuery { began_ms, after, compressed, format, releases }) = query?;
     let position = began_ms.zip(after).map(|(began_ms, seq)| StreamPosition { began_ms, seq });
     let identity = identity.map(|Extension(identity)| identity);
     let subscriber = Subscriber {
@@ -102,6 +109,7 @@ pub(crate) async fn stream(
         accounts: state.accounts,
         compressed,
         format,
+        releases: releases.then(|| state.hub.clone()),
     };
     let (tasks, hub) = (state.tasks, state.hub);
     Ok(upgrade.max_message_size(MAX_MESSAGE_BYTES).max_frame_size(MAX_MESSAGE_BYTES).on_upgrade(async move |socket| {
@@ -137,6 +145,8 @@ struct Subscriber {
     visibility: Visibility,
     compressed: bool,
     format: StreamFormat,
+    /// The source of release events, if the client asked for them.
+    releases: Option<Hub>,
 }
 
 enum End {
@@ -208,20 +218,44 @@ fn message(frame: &Frame, compressed: bool) -> io::Result<Message> {
     Ok(if compressed && is_large { Message::Binary(frame.compressed()?) } else { Message::Text(json) })
 }
 
+/// Returns the release events of a batch, or those that belong in a snapshot's log.
+fn releases_of(hub: &Hub, frame: &Frame) -> Vec<ReleaseEntry> {
+    if let StreamFrame::Snapshot { overview, .. } = frame.content() {
+        let mut entries = hub.releases(overview.log.front().map_or(0, |entry| entry.seq)..overview.seq + 1);
+        entries.retain(|entry| !entry.is_routine());
+        return entries.split_off(entries.len().saturating_sub(SNAPSHOT_RELEASES));
+    }
+    let ends = frame.entries().first().zip(frame.entries().last());
+    ends.map(|(first, last)| hub.releases(first.seq..last.seq + 1)).unwrap_or_default()
+}
+
 impl Subscriber {
     async fn send(&mut self, sink: &mut Sink, frame: Arc<Frame>) -> Result<(), End> {
         // Heartbeats ensure that this check runs at least every two seconds.
         if !self.accounts.lets_stay(self.identity.as_ref()) || !self.session.as_ref().is_none_or(Session::is_active) {
             return Err(End::Unauthorised);
         }
-        let visible = self.visibility.filter_frame(frame).await.map_err(io::Error::other);
-        match visible.and_then(|frame| message(&frame.in_format(self.format), self.compressed)) {
-            Ok(message) => send(sink, message).await,
-            Err(error) => {
-                warn!(%error, "failed to filter or encode an event stream frame");
-                Err(End::Stuck)
-            }
+        let messages = self.messages(frame).await.map_err(|error| {
+            warn!(%error, "failed to filter or encode an event stream frame");
+            End::Stuck
+        })?;
+        for message in messages {
+            send(sink, message).await?;
         }
+        Ok(())
+    }
+
+    /// Encodes what the client may see of `frame`, after the release events that belong to it.
+    async fn messages(&mut self, frame: Arc<Frame>) -> io::Result<Vec<Message>> {
+        let releases = self.releases.as_ref().map(|hub| releases_of(hub, &frame)).unwrap_or_default();
+        let releases = self.visibility.filter_releases(releases).await.map_err(io::Error::other)?;
+        let visible = self.visibility.filter_frame(frame).await.map_err(io::Error::other)?;
+        let mut messages = Vec::new();
+        if !releases.is_empty() {
+            messages.push(Message::Text(serde_json::to_string(&ReleaseFrame { releases })?.into()));
+        }
+        messages.push(message(&visible.in_format(self.format), self.compressed)?);
+        Ok(messages)
     }
 }
 

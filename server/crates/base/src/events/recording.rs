@@ -72,6 +72,11 @@ impl Recording {
         self.due
     }
 
+    /// Returns whether the event numbered `seq` is in the open batch, which no subscriber has received.
+    pub(super) fn is_open(&self, seq: u64) -> bool {
+        self.open.first().is_some_and(|first| first.seq <= seq)
+    }
+
     pub(super) fn close_batch(&mut self) {
         self.due = None;
         let entries = std::mem::take(&mut self.open);

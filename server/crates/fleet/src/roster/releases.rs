@@ -68,6 +68,7 @@ impl Roster {
                 state,
                 live_version: live.map(|version| version.0),
                 error: error.or_else(|| Some(format!("unhealthy: {}", health_error(machine, &unhealthy)?))),
+                drift: None,
             }
         };
         (counts, rows.into_iter().map(describe).collect())
