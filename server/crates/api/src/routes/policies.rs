@@ -1,22 +1,36 @@
 //! Routes for a file's policy and its staged rollout.
 
+use std::time::Duration;
+
 use axum::Json;
 use axum::body::Body;
-use axum::extract::State;
-use axum::http::{Response, StatusCode};
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Extension, Query, State};
+use axum::http::header::IF_NONE_MATCH;
+use axum::http::{HeaderMap, Response, StatusCode};
 use axum::response::IntoResponse as _;
+use grapevine_base::flag_values;
+use grapevine_storage::accounts::SignedIn;
 use serde::Deserialize;
 use shared::wire::policy::Policy;
 use shared::wire::rollout::{Rollout, StagesOut};
-use utoipa::ToSchema;
+use tokio::select;
+use tokio::time::{Instant, sleep_until};
+use utoipa::{IntoParams, ToSchema};
 
 use crate::error::ApiError;
+use crate::etag::{self, Tags};
 use crate::extract::json::JsonBody;
 use crate::extract::path::Path;
 use crate::middleware::audit::Subject;
 use crate::middleware::auth::{Caller, Publisher, StatusScope};
 use crate::routes::files::{owned_file, run_to_completion};
 use crate::{AppState, file_id, rollout_view};
+
+/// Bounds how long one request occupies a connection.
+const MAX_WAIT: Duration = Duration::from_mins(5);
+/// How long a wait collects the progress of an unsettled rollout, and how often it looks for another host's changes.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Get a file's policy
 #[utoipa::path(get, path = "/files/{id}/policy", tag = "rollouts", security((), ("user" = [])),
@@ -84,25 +98,76 @@ pub(crate) async fn clear_policy(
     Ok((StatusCode::NO_CONTENT, Subject::of(&file)).into_response())
 }
 
+/// Query parameters for a staged rollout. Unknown parameters are ignored, as in release 0.3.0.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct StagesQuery {
+    /// How long to wait for a change, such as `30s`. At most `5m`.
+    wait: Option<String>,
+}
+
 /// Get a file's latest staged rollout
+///
+/// With `wait`, responds when the rollout differs from the `ETag` in `If-None-Match` or, without that header, when it
+/// has settled. The wait also ends when the time is up or the server shuts down.
 ///
 /// Until the candidate is promoted, `GET /files/{id}/rollout` with its `version` lists the machines.
 #[utoipa::path(get, path = "/files/{id}/stages", tag = "rollouts", security((), ("user" = [])),
-    params(("id" = String, Path, description = "File ID")),
+    params(("id" = String, Path, description = "File ID"), StagesQuery),
     responses(
         (status = 200, description = "The rollout, open or not", body = StagesOut),
         (status = 304, description = "Not modified (If-None-Match)"),
         (status = 401, description = "Authentication required"),
         (status = 404, description = "The file does not exist or has had no staged rollout, or you do not have access"),
+        (status = 422, description = "`wait` is invalid"),
     ))]
 pub(crate) async fn get_stages(
     State(state): State<AppState>,
     StatusScope(scope): StatusScope,
+    identity: Option<Extension<SignedIn>>,
     Path(id): Path<String>,
+    headers: HeaderMap,
+    query: Result<Query<StagesQuery>, QueryRejection>,
 ) -> Result<Json<StagesOut>, ApiError> {
-    let (file, _) = state.store.file_in(scope, file_id(&id)?, None).await?;
-    let rollout = state.store.staged_rollout(file.id).await?.ok_or(ApiError::NotFound)?;
-    Ok(Json(rollout_view::describe(&state, &rollout)))
+    let started = Instant::now();
+    let deadline = started + query?.wait.as_deref().map_or(Ok(Duration::ZERO), parse_wait)?;
+    let id = file_id(&id)?;
+    let known = Tags::read(&headers, &IF_NONE_MATCH);
+    let shutdown = state.tasks.token();
+    let mut changes = state.swarm.fleet().changes();
+    loop {
+        changes.mark_unchanged();
+        let (file, _) = state.store.file_in(scope.clone(), id.clone(), None).await?;
+        let rollout = state.store.staged_rollout(file.id).await?.ok_or(ApiError::NotFound)?;
+        let stages = rollout_view::describe(&state, &rollout);
+        let json = serde_json::to_vec(&stages).map_err(|error| ApiError::Internal(error.into()))?;
+        let is_news = known.as_ref().map_or(stages.settled, |known| !known.have(&etag::of_json(&json, None)));
+        let now = Instant::now();
+        let due = if is_news && stages.settled {
+            now
+        } else if is_news {
+            deadline.min(started + POLL_INTERVAL)
+        } else {
+            deadline
+        };
+        if now >= due || shutdown.is_cancelled() {
+            return Ok(Json(stages));
+        }
+        select! {
+            Ok(()) = changes.changed() => {}
+            () = sleep_until(due.min(now + POLL_INTERVAL)) => {}
+            () = shutdown.cancelled() => {}
+        }
+        if !state.accounts.lets_stay(identity.as_deref()) {
+            return Err(ApiError::WrongToken);
+        }
+    }
+}
+
+fn parse_wait(text: &str) -> Result<Duration, ApiError> {
+    let wait = flag_values::duration(text).map_err(|reason| ApiError::Invalid(format!("invalid `wait`: {reason}")))?;
+    let too_long = || ApiError::Invalid("`wait` must be at most 5m; repeat the request to wait longer".to_owned());
+    (wait <= MAX_WAIT).then_some(wait).ok_or_else(too_long)
 }
 
 #[derive(Debug, Clone, Copy, Deserialize, ToSchema)]
