@@ -3,10 +3,11 @@
 use anyhow::Context as _;
 use grapevine_base::shutdown::{StopSignals, Tasks};
 use grapevine_client::client::routes::RolloutQuery;
+use grapevine_client::deployed::Deployed;
 use grapevine_client::error::ClientError;
 use grapevine_client::publish::print;
 use grapevine_client::rollout::Staged;
-use grapevine_client::status::Report;
+use grapevine_client::status::{Incomplete, Report};
 use grapevine_client::watch::Style;
 use grapevine_client::{machines, republish, trace, watch};
 use shared::wire::rollout::WithStages;
@@ -26,7 +27,7 @@ pub(super) async fn run_status(flags: Status) -> anyhow::Result<()> {
     let Status { file, wait, version, accept_legacy, json, server } = flags;
     let client = client(server)?;
     let query = RolloutQuery { version: version.map(|version| version.0), wait, accept_legacy };
-    let report = match file {
+    let (deployed, report) = match file {
         Some(file) => {
             let started = Instant::now();
             let remaining = || RolloutQuery { wait: wait.map(|wait| wait.saturating_sub(started.elapsed())), ..query };
@@ -54,17 +55,21 @@ pub(super) async fn run_status(flags: Status) -> anyhow::Result<()> {
                 was_staged = true;
             }
             tokio::select! {
-                report = Report::follow(&client, rollout, remaining()) => report?,
+                report = Report::follow(&client, rollout, remaining()) => (Deployed::default(), report?),
                 // The wait for the stages has taken over the signals.
                 () = stop_signal(), if was_staged => return Err(RolloutError::Interrupted.into()),
             }
         }
-        None => Report::of_all(&client, query).await?,
+        None => Deployed::with_report(&client, query).await?,
     };
-    let printed = report.print(json, &mut Output::default());
+    let printed = report.print_with(&deployed, json, &mut Output::default());
     // A closed pipe normally means status 0, which must not hide an incomplete rollout.
     match report.incomplete(wait.is_some()) {
+        _ if deployed.has_aborted() => Err(RolloutError::Aborted.into()),
         Some(incomplete) => Err(incomplete.into()),
+        None if deployed.is_in_progress(&report) => {
+            Err(if wait.is_some() { Incomplete::TimedOut } else { Incomplete::InProgress }.into())
+        }
         None => Ok(printed?),
     }
 }

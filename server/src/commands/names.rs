@@ -4,6 +4,7 @@ use std::io::{self, Write as _};
 
 use grapevine_base::names::Name;
 use grapevine_client::client::routes::RolloutQuery;
+use grapevine_client::deployed::Deployed;
 use grapevine_client::publish::owner::Access;
 use grapevine_client::publish::pull::Pulled;
 use grapevine_client::publish::releases::print_diff;
@@ -165,8 +166,13 @@ async fn report(
         && let Some(mut staged) = Staged::withdrawn_by(&session.client, &published.file, limit).await?
     {
         warn!("ended the staged rollout; waiting for its machines to return to v{}", published.file.version);
-        staged.follow(&session.client, limit, |_line| ()).await?;
-        anyhow::ensure!(staged.stages.settled, Incomplete::TimedOut);
+        if !staged.await_reverts(&session.client, limit, waiting.min.is_some()).await? {
+            if let Some(line) = staged.not_reverted() {
+                // Without `--to`, a second rollback would go back further.
+                warn!("{line}; to keep waiting, run `grapevine rollback NAME --to {} --wait`", published.file.version);
+            }
+            return Err(Incomplete::TimedOut.into());
+        }
     }
     let waiting = WaitFlags { wait: Some(limit.saturating_sub(started.elapsed())), ..*waiting };
     wait_and_report(session, published, None, &waiting, json).await
@@ -242,12 +248,20 @@ pub(super) async fn pull(Pull { name, dest, version, common }: Pull) -> anyhow::
 
 pub(super) async fn list(List { prefix, all, common }: List) -> anyhow::Result<()> {
     let mut out = Output::default();
+    let session = session(&common)?;
+    let deployed = Deployed::of(&session, all).await?;
     if all {
-        let files = session(&common)?.list_all(prefix.as_deref().unwrap_or_default()).await?;
-        return Ok(if common.json { print::json(&files, &mut out) } else { print::all_names(&files, &mut out) }?);
+        let files = session.list_all(prefix.as_deref().unwrap_or_default()).await?;
+        let listed = deployed.listed(&files, |file| &file.id);
+        return Ok(if common.json {
+            print::json(&listed, &mut out)
+        } else {
+            print::all_names(&files, &deployed, &mut out)
+        }?);
     }
-    let files = session(&common)?.list(prefix.as_deref()).await?;
-    Ok(if common.json { print::json(&files, &mut out) } else { print::names(&files, &mut out) }?)
+    let files = session.list(prefix.as_deref()).await?;
+    let listed = deployed.listed(&files, |file| &file.id);
+    Ok(if common.json { print::json(&listed, &mut out) } else { print::own_names(&files, &deployed, &mut out) }?)
 }
 
 pub(super) async fn remove(Remove { name, common }: Remove) -> anyhow::Result<()> {

@@ -69,7 +69,15 @@ pub(super) async fn control(command: Rollout) -> anyhow::Result<()> {
     if common.json {
         return Ok(print::json(&stages, &mut out)?);
     }
-    Ok(writeln!(out, "{}", rollout::progress(name.as_str(), &stages))?)
+    writeln!(out, "{}", rollout::progress(name.as_str(), &stages))?;
+    if stages.state == StagesState::Aborted {
+        let base = stages.base_version;
+        writeln!(
+            out,
+            "{name}: machines on the candidate revert to v{base}; follow them with `grapevine status {name} --wait`"
+        )?;
+    }
+    Ok(())
 }
 
 /// Follows a rollout for up to `wait`, showing its progress on standard error.

@@ -57,6 +57,7 @@ mod proxy;
 mod reachability;
 mod receipts;
 mod recovery;
+mod release_events;
 mod released_paths;
 mod releases;
 mod schema;

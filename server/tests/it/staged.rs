@@ -15,6 +15,7 @@ mod control;
 pub(crate) mod faults;
 mod health;
 mod load_balancer;
+mod views;
 
 /// Takes a step and a machine. A reload logs the machine and the release's `page`. The health check fails for a page
 /// that begins with `bad` or while the workspace has `sick-MACHINE`, and waits while it has `hold`.

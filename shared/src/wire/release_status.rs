@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::format::counted;
 use crate::ids::PeerId;
 use crate::wire::labels::Labels;
 use crate::wire::policy::Policy;
@@ -88,6 +89,21 @@ impl ReleaseOut {
 
     pub fn total(&self) -> u32 {
         self.counts.values().sum()
+    }
+
+    /// Describes the rollout and the drift, which the delivery of the latest version does not show.
+    pub fn remark(&self) -> Option<String> {
+        let rollout = self.stages.as_ref().map(|stages| {
+            let state = match stages.state {
+                StagesState::Aborted => "aborted",
+                StagesState::Paused => "paused",
+                StagesState::Running | StagesState::Promoted | StagesState::Superseded => "running",
+            };
+            let count = stages.policy.stages.len();
+            format!("rollout of v{} {state} in stage {} of {count}", stages.version, stages.stage)
+        });
+        let drift = (self.drifted > 0).then(|| format!("drift on {}", counted(self.drifted.into(), "machine")));
+        rollout.into_iter().chain(drift).reduce(|rollout, drift| format!("{rollout}; {drift}"))
     }
 
     /// Returns the rollout if it is running or paused.

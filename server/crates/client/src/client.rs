@@ -17,7 +17,7 @@ use crate::endpoint::{self, CONNECT_TIMEOUT, Endpoint};
 use crate::error::ClientError;
 
 pub(crate) mod names;
-mod policies;
+pub(crate) mod policies;
 pub mod routes;
 
 /// Timeout of an ordinary request, including connecting.

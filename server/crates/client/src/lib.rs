@@ -2,6 +2,8 @@
 
 mod address;
 pub mod client;
+#[doc(hidden)] // internal
+pub mod deployed;
 pub mod endpoint;
 pub mod error;
 pub mod machines;

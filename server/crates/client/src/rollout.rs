@@ -1,22 +1,26 @@
 //! Follows and prints a staged rollout. Internal.
 
+use std::collections::HashSet;
 use std::io::{self, Write};
 use std::time::Duration;
 
 use shared::format::{counted, printable};
 use shared::wire::fleet::{RolloutMachine, RolloutOut, RolloutState};
 use shared::wire::policy::{Policy, Stage};
+use shared::wire::release_status::ReleaseOut;
 use shared::wire::rest::FileOut;
 use shared::wire::rollout::{StagesOut, StagesState};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep_until};
 
 use crate::client::Client;
+use crate::client::policies::Polled;
 use crate::client::routes::RolloutQuery;
 use crate::error::ClientError;
 use crate::status::report;
 use crate::status::wait::Wait;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Shortest time between requests. It matters only if the server does not hold them.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of machines that a line names.
 const MAX_NAMED: usize = 3;
 
@@ -26,12 +30,23 @@ pub struct Staged {
     id: String,
     name: String,
     pub stages: StagesOut,
+    /// After an abort, the machines that have failed the last good version. [`Self::machines`] fetches them.
+    down: Vec<RolloutMachine>,
 }
 
 impl Staged {
+    fn new(id: &str, name: &str, stages: StagesOut) -> Self {
+        Self { id: id.to_owned(), name: name.to_owned(), stages, down: Vec::new() }
+    }
+
+    /// Returns a deployed name's rollout, if it is running or paused.
+    pub(crate) fn open_in(release: &ReleaseOut) -> Option<Self> {
+        Some(Self::new(&release.id, &release.filename, release.open_stages()?.clone()))
+    }
+
     /// Returns the rollout whose candidate a push has described as `file`.
     pub fn of_push(file: &FileOut, stages: StagesOut) -> Self {
-        Self { id: file.id.clone(), name: file.filename.clone(), stages }
+        Self::new(&file.id, &file.filename, stages)
     }
 
     /// Returns the open or aborted rollout that would replace the version `latest`, if there is one.
@@ -40,22 +55,19 @@ impl Staged {
     /// Fails if a request is rejected, or the server is unavailable when the wait ends.
     pub async fn after(client: &Client, latest: &RolloutOut, query: RolloutQuery) -> Result<Option<Self>, ClientError> {
         let stages = Wait::start(client, query).retry(|| client.stages(&latest.id)).await?;
-        Ok(stages.filter(|stages| stages.would_replace(latest.version)).map(|stages| Self {
-            id: latest.id.clone(),
-            name: latest.filename.clone(),
-            stages,
-        }))
+        let stages = stages.filter(|stages| stages.would_replace(latest.version));
+        Ok(stages.map(|stages| Self::new(&latest.id, &latest.filename, stages)))
     }
 
-    /// Returns the rollout that publishing `file` again has ended, if machines still run its candidate.
+    /// Returns the rollout that publishing `file` again has ended, if machines may still run its candidate.
     ///
     /// # Errors
     /// Fails if a request is rejected, or the server stays unavailable for `limit`.
     pub async fn withdrawn_by(client: &Client, file: &FileOut, limit: Duration) -> Result<Option<Self>, ClientError> {
         let wait = Wait::start(client, RolloutQuery { wait: Some(limit), ..RolloutQuery::default() });
         let stages = wait.retry(|| client.stages(&file.id)).await?;
-        let is_reverting = |stages: &StagesOut| stages.state == StagesState::Superseded && !stages.settled;
-        Ok(stages.filter(is_reverting).map(|stages| Self { id: file.id.clone(), name: file.filename.clone(), stages }))
+        let stages = stages.filter(|stages| stages.state == StagesState::Superseded && !has_reverted(stages));
+        Ok(stages.map(|stages| Self::of_push(file, stages)))
     }
 
     /// Polls until the rollout has settled or `limit` has passed, and passes each change of its progress to `show`.
@@ -63,26 +75,66 @@ impl Staged {
     /// # Errors
     /// Fails if a request is rejected, or the server is unavailable when the wait ends.
     pub async fn follow(&mut self, client: &Client, limit: Duration, show: impl Fn(&str)) -> Result<(), ClientError> {
-        let wait = Wait::start(client, RolloutQuery { wait: Some(limit), ..RolloutQuery::default() });
         let mut shown = String::new();
-        while !self.stages.settled && !wait.is_over() {
-            let line = progress(&self.name, &self.stages);
-            if line != shown && matches!(self.stages.state, StagesState::Running | StagesState::Paused) {
+        let is_over = |name: &str, stages: &StagesOut| {
+            let line = progress(name, stages);
+            if line != shown && matches!(stages.state, StagesState::Running | StagesState::Paused) {
                 show(&line);
                 shown = line;
             }
-            sleep(POLL_INTERVAL).await;
-            self.stages = wait.retry(|| async { self.interpret(client, client.stages(&self.id).await?).await }).await?;
+            stages.settled
+        };
+        self.poll_until(client, limit, is_over).await
+    }
+
+    /// Polls until every machine has left the candidate, and returns false if `limit` passes first. With `is_lenient`,
+    /// offline machines do not count.
+    ///
+    /// # Errors
+    /// Fails if a request is rejected, or the server is unavailable when the wait ends.
+    pub async fn await_reverts(
+        &mut self,
+        client: &Client,
+        limit: Duration,
+        is_lenient: bool,
+    ) -> Result<bool, ClientError> {
+        let is_over = |_: &str, stages: &StagesOut| if is_lenient { stages.settled } else { has_reverted(stages) };
+        self.poll_until(client, limit, is_over).await?;
+        Ok(is_over(&self.name, &self.stages))
+    }
+
+    async fn poll_until(
+        &mut self,
+        client: &Client,
+        limit: Duration,
+        mut is_over: impl FnMut(&str, &StagesOut) -> bool,
+    ) -> Result<(), ClientError> {
+        let wait = Wait::start(client, RolloutQuery { wait: Some(limit), ..RolloutQuery::default() });
+        let mut known = None;
+        let mut earliest = Instant::now();
+        while !wait.is_over() && !is_over(&self.name, &self.stages) {
+            sleep_until(earliest).await;
+            let began = Instant::now();
+            let polled = wait.retry(|| client.poll_stages(&self.id, known.as_ref(), wait.poll_time())).await?;
+            let is_first_tag = known.is_none() && matches!(polled, Polled::Changed(_, Some(_)));
+            earliest = if is_first_tag { began } else { began + POLL_INTERVAL };
+            match polled {
+                Polled::Unchanged => {}
+                Polled::Missing => return Err(ClientError::Deleted(self.name.clone())),
+                Polled::Changed(latest, tag) => {
+                    self.stages = wait.retry(|| self.interpret(client, &latest)).await?;
+                    known = tag;
+                }
+            }
         }
         Ok(())
     }
 
     /// The server keeps only the latest rollout. If that is another one, the history shows how this one ended.
-    async fn interpret(&self, client: &Client, latest: Option<StagesOut>) -> Result<StagesOut, ClientError> {
+    async fn interpret(&self, client: &Client, latest: &StagesOut) -> Result<StagesOut, ClientError> {
         let own = &self.stages;
-        let Some(latest) = latest else { return Err(ClientError::Deleted(self.name.clone())) };
         if latest.started_at == own.started_at {
-            return Ok(latest);
+            return Ok(latest.clone());
         }
         let versions = client.versions(&self.id, usize::MAX).await?;
         let ended = versions.iter().flat_map(|version| &version.aborted).find(|it| it.started_at == own.started_at);
@@ -95,15 +147,26 @@ impl Staged {
         } else {
             StagesState::Superseded
         };
-        Ok(StagesOut { state, reason, settled: true, ..own.clone() })
+        Ok(StagesOut { state, reason, settled: true, reverting: Vec::new(), ..own.clone() })
     }
 
     /// Returns every machine's progress with the candidate, or with the version that it has become.
     ///
     /// # Errors
     /// Fails if the request fails.
-    pub async fn machines(&self, client: &Client) -> Result<RolloutOut, ClientError> {
-        client.rollout(&self.id, RolloutQuery { version: Some(self.stages.version), ..RolloutQuery::default() }).await
+    pub async fn machines(&mut self, client: &Client) -> Result<RolloutOut, ClientError> {
+        let query = |version| RolloutQuery { version: Some(version), ..RolloutQuery::default() };
+        if self.stages.state == StagesState::Aborted {
+            self.down = client.rollout(&self.id, query(self.stages.base_version)).await?.machines;
+            self.down.retain(|machine| machine.state == RolloutState::Failed);
+        }
+        client.rollout(&self.id, query(self.stages.version)).await
+    }
+
+    /// Names the machines that have not reported leaving the candidate, if there are any.
+    pub fn not_reverted(&self) -> Option<String> {
+        let names = Some(&self.stages.reverting).filter(|names| !names.is_empty())?;
+        Some(printable(&format!("{}: not yet reverted to v{}: {}", self.name, self.stages.base_version, list(names))))
     }
 
     /// Describes the machines that will switch at the promotion, if there are any.
@@ -122,20 +185,38 @@ impl Staged {
         let Some(rollout) = machines else { return Ok(()) };
         let base = self.stages.base_version;
         let is_aborted = self.stages.state == StagesState::Aborted;
-        let is_astray =
-            |machine: &RolloutMachine| machine.state != RolloutState::Skipped && machine.current_version != Some(base);
+        let is_astray = |machine: &RolloutMachine| {
+            let is_back = machine.current_version == Some(base) && !self.stages.reverting.contains(&machine.name);
+            machine.state != RolloutState::Skipped && !is_back
+        };
         report::print_rows(rollout, |machine| machine.error.is_some() || (is_aborted && is_astray(machine)), out)?;
         if !is_aborted {
             return Ok(());
         }
+        let name = printable(&self.name);
+        if !self.down.is_empty() {
+            writeln!(out, "{name}: v{base} fails too, so the service may be down on these machines:")?;
+            let restored = RolloutOut { version: base, machines: self.down.clone(), ..rollout.clone() };
+            report::print_rows(&restored, |_| true, out)?;
+        }
+        if let Some(line) = self.not_reverted() {
+            writeln!(out, "{line}")?;
+        }
+        let down: HashSet<_> = self.down.iter().map(|machine| machine.id).collect();
+        let is_unwell = |machine: &&RolloutMachine| is_astray(machine) || down.contains(&machine.id);
         let expected = u64::from(rollout.counts.expected);
-        let share = match rollout.machines.iter().filter(|machine| is_astray(machine)).count() as u64 {
+        let share = match rollout.machines.iter().filter(is_unwell).count() as u64 {
             0 if expected == 1 => "the machine is".to_owned(),
             0 => format!("all {expected} machines are"),
-            astray => format!("{} of {} are", expected.saturating_sub(astray), counted(expected, "machine")),
+            unwell => format!("{} of {} are", expected.saturating_sub(unwell), counted(expected, "machine")),
         };
-        writeln!(out, "{}: aborted; {share} on v{base}", printable(&self.name))
+        let working = if down.is_empty() { "" } else { " working" };
+        writeln!(out, "{name}: aborted; {share}{working} on v{base}")
     }
+}
+
+fn has_reverted(stages: &StagesOut) -> bool {
+    stages.settled && stages.reverting.is_empty()
 }
 
 /// Describes a rollout in one line.
@@ -180,4 +261,42 @@ pub fn describe_policy(name: &str, policy: Option<&Policy>) -> String {
 fn list(names: &[String]) -> String {
     let (shown, rest) = names.split_at(names.len().min(MAX_NAMED));
     if rest.is_empty() { shown.join(", ") } else { format!("{} and {} more", shown.join(", "), rest.len()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn abort_report_names_the_machines_that_are_down_or_have_not_reverted() {
+        let machine = |number: u8, state: &str, error: Option<&str>| {
+            json!({
+                "id": number.to_string().repeat(64), "name": format!("web-{number}"), "state": state, "error": error,
+                "machine_state": "online", "detail": error.unwrap_or("aborted"), "current_version": 1,
+            })
+        };
+        let stages = json!({
+            "started_at": "", "state": "aborted", "reason": "why", "stage": 1, "base_version": 1, "version": 2,
+            "policy": {}, "content_hash": "", "machines": 3, "healthy": 0, "failed": 1, "trying": [], "preparing": [],
+            "reverting": ["web-2"], "settled": true, "unstaged": [],
+        });
+        let candidate = json!({
+            "id": "f", "filename": "site", "owner_id": "ci", "version": 2, "size_bytes": 1, "expected": 3, "done": 0,
+            "complete": false, "superseded": false,
+            "counts": shared::wire::fleet::RolloutCounts { expected: 3, ..Default::default() },
+            "machines": [machine(1, "failed", Some("health: 500")), machine(2, "pending", None), machine(3, "pending", None)],
+        });
+        let mut aborted = Staged::new("f", "site", from_value(stages).unwrap());
+        aborted.down = vec![from_value(machine(1, "failed", Some("unhealthy: refused"))).unwrap()];
+        let mut out = Vec::new();
+        aborted.print(Some(&from_value(candidate).unwrap()), &mut out).unwrap();
+        let report = String::from_utf8(out).unwrap();
+        let expected = "site: v1 fails too, so the service may be down on these machines:\n  \
+            web-1  failed  unhealthy: refused (on v1)\n\
+            site: not yet reverted to v1: web-2\n\
+            site: aborted; 1 of 3 machines are working on v1\n";
+        assert!(report.ends_with(expected), "{report}");
+    }
 }

@@ -11,6 +11,7 @@ use grapevine_net::tls::{Stream, Trust};
 use shared::backoff::Backoff;
 use shared::format::printable;
 use shared::rng::Rng;
+use shared::wire::release_event::ReleaseFrame;
 use shared::wire::stream::{FLEET_VERSION, HEARTBEAT_TIMEOUT, StreamFrame, StreamPosition, VERSION};
 use tokio::time::{Instant, timeout};
 use tokio_tungstenite::client_async;
@@ -133,9 +134,15 @@ async fn connect(
     token: &CancellationToken,
 ) -> Option<Result<Socket, String>> {
     let opening = async {
-        if style != Style::Json {
-            match open(endpoint, trust, position, Some(FLEET_VERSION)).await {
-                // Release 0.1.0 rejects the `format` parameter.
+        let fleet = format!("format={FLEET_VERSION}");
+        let wishes = match style {
+            Style::Text => vec![format!("{fleet}&releases=true"), fleet],
+            Style::FleetJson => vec![fleet],
+            Style::Json => Vec::new(),
+        };
+        for parameters in wishes {
+            match open(endpoint, trust, position, Some(parameters)).await {
+                // Release 0.3.0 rejects the `releases` parameter, and 0.1.0 also `format`.
                 Err(tungstenite::Error::Http(response)) if response.status() == StatusCode::UNPROCESSABLE_ENTITY => {}
                 opened => return opened,
             }
@@ -153,11 +160,11 @@ async fn open(
     endpoint: &Endpoint,
     trust: Option<&Trust>,
     position: Option<StreamPosition>,
-    format: Option<u32>,
+    parameters: Option<String>,
 ) -> Result<Socket, tungstenite::Error> {
     let stream = endpoint.connect(trust).await?;
     let position = position.map(|position| format!("began_ms={}&after={}", position.began_ms, position.seq));
-    let query: Vec<_> = position.into_iter().chain(format.map(|format| format!("format={format}"))).collect();
+    let query: Vec<_> = position.into_iter().chain(parameters).collect();
     // Always use `ws://`: any TLS handshake has already happened.
     let url = format!("ws://{}{}/ws?{}", endpoint.authority, endpoint.base, query.join("&"));
     let mut request = url.trim_end_matches('?').into_client_request()?;
@@ -214,11 +221,17 @@ async fn print_frames(
         match message {
             Some(Ok(Message::Text(text))) => {
                 let frame = serde_json::from_str(&text);
+                if let (Some(printer), Err(_)) = (&mut printer, &frame)
+                    && let Ok(ReleaseFrame { releases }) = serde_json::from_str(&text)
+                {
+                    printer.releases = releases;
+                    continue;
+                }
                 *position = frame.as_ref().ok().and_then(|frame| position_after(frame, *position));
                 match (&mut printer, frame) {
                     (None, _) => print_json(&text, out)?,
                     (Some(printer), Ok(frame)) => {
-                        token.run_until_cancelled(printer.files.look_up(&frame)).await;
+                        token.run_until_cancelled(printer.files.look_up(&frame, &printer.releases)).await;
                         printer.print(&frame, out)?;
                     }
                     (Some(_), Err(error)) => return Ok(decode_message(&text, &error)),

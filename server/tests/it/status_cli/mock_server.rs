@@ -132,16 +132,18 @@ fn long_wait_uses_short_polls_of_one_version() {
 #[test]
 fn legacy_machines_count_in_the_file_list_only_on_request() {
     let (list, machines) = (ok(&json!([rollout(false)])), ok(&json!([])));
-    run(&serve(vec![list.clone(), machines.clone()]).0, "status", 1);
-    run(&serve(vec![list, ok(&rollout(true)), machines]).0, "status --accept-legacy", 0);
+    let no_releases = problem(404, "no-such-page", "");
+    run(&serve(vec![list.clone(), machines.clone(), no_releases.clone()]).0, "status", 1);
+    run(&serve(vec![list, ok(&rollout(true)), machines, no_releases]).0, "status --accept-legacy", 0);
 }
 
 #[test]
 fn watch_retries_without_a_format_that_the_server_rejects() {
-    let (url, requests) = serve(vec![problem(422, "invalid", "unknown field"), problem(500, "internal", "second try")]);
-    assert_error(&url, "watch", 1, "second try");
+    let unknown = problem(422, "invalid", "unknown field");
+    let (url, requests) = serve(vec![unknown.clone(), unknown, problem(500, "internal", "last try")]);
+    assert_error(&url, "watch", 1, "last try");
     let paths: Vec<_> = requests.try_iter().map(|request| request.split(' ').nth(1).unwrap().to_owned()).collect();
-    assert_eq!(paths, ["/ws?format=9", "/ws"]);
+    assert_eq!(paths, ["/ws?format=9&releases=true", "/ws?format=9", "/ws"]);
 }
 
 #[test]

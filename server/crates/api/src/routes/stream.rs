@@ -218,10 +218,10 @@ fn message(frame: &Frame, compressed: bool) -> io::Result<Message> {
     Ok(if compressed && is_large { Message::Binary(frame.compressed()?) } else { Message::Text(json) })
 }
 
-/// Returns the release events of a batch, or those that belong in a snapshot's log.
+/// Returns the release events of a batch, or the newest that a snapshot covers.
 fn releases_of(hub: &Hub, frame: &Frame) -> Vec<ReleaseEntry> {
     if let StreamFrame::Snapshot { overview, .. } = frame.content() {
-        let mut entries = hub.releases(overview.log.front().map_or(0, |entry| entry.seq)..overview.seq + 1);
+        let mut entries = hub.releases(0..overview.seq + 1);
         entries.retain(|entry| !entry.is_routine());
         return entries.split_off(entries.len().saturating_sub(SNAPSHOT_RELEASES));
     }

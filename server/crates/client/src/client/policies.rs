@@ -1,5 +1,9 @@
 //! Typed requests for policies and staged rollouts.
 
+use std::time::Duration;
+
+use futures_util::TryStreamExt as _;
+use reqwest::header::{ETAG, HeaderValue, IF_NONE_MATCH};
 use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use shared::wire::identity::IdentityOut;
@@ -11,6 +15,14 @@ use shared::wire::rollout::StagesOut;
 use crate::client::routes::percent_encode;
 use crate::client::{Client, REQUEST_TIMEOUT};
 use crate::error::ClientError;
+
+/// The result of [`Client::poll_stages`].
+pub(crate) enum Polled {
+    Unchanged,
+    /// The rollout and its `ETag`.
+    Changed(Box<StagesOut>, Option<HeaderValue>),
+    Missing,
+}
 
 impl Client {
     /// # Errors
@@ -30,6 +42,35 @@ impl Client {
 
     pub(crate) async fn stages(&self, id: &str) -> Result<Option<StagesOut>, ClientError> {
         self.optional(&path(id, "stages")).await
+    }
+
+    /// Waits up to `wait` for a file's rollout to differ from the one tagged `known`. Without a tag, and on servers of
+    /// release 0.3.0, returns at once.
+    pub(crate) async fn poll_stages(
+        &self,
+        id: &str,
+        known: Option<&HeaderValue>,
+        wait: Duration,
+    ) -> Result<Polled, ClientError> {
+        let mut request = self.request(Method::GET, &path(id, "stages"));
+        if let Some(known) = known {
+            let rest = format!("stages?wait={}ms", wait.as_micros().div_ceil(1000));
+            request = self.request(Method::GET, &path(id, &rest)).header(IF_NONE_MATCH, known);
+        }
+        match self.exchange(request, REQUEST_TIMEOUT + wait).await {
+            Ok(response) => Ok(Polled::Changed(response.json()?, response.headers.get(ETAG).cloned())),
+            Err(ClientError::Rejected { status: StatusCode::NOT_MODIFIED, .. }) => Ok(Polled::Unchanged),
+            Err(ClientError::Rejected { status: StatusCode::NOT_FOUND, .. }) => Ok(Polled::Missing),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the deployed names, or none for a server that lacks the route.
+    pub(crate) async fn releases(&self) -> Result<Vec<ReleaseOut>, ClientError> {
+        match self.list("/releases", "").try_collect().await {
+            Err(ClientError::Rejected { status: StatusCode::NOT_FOUND, .. }) => Ok(Vec::new()),
+            listed => listed,
+        }
     }
 
     /// Returns the selector of a confidential file.

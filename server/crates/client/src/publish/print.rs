@@ -12,6 +12,7 @@ use shared::wire::names::PublishOut;
 use shared::wire::releases::Note;
 use shared::wire::rest::FileOut;
 
+use crate::deployed::Deployed;
 use crate::status::report;
 use crate::terminal::align;
 pub use crate::terminal::print_json as json;
@@ -52,9 +53,11 @@ pub fn removed(file: &FileOut, out: &mut impl Write) -> io::Result<()> {
     writeln!(out, "{}: deleted; machines that deploy it keep their live release", label(file))
 }
 
-pub fn names(files: &[FileOut], out: &mut impl Write) -> io::Result<()> {
+/// Lists the files of one owner. Internal.
+#[doc(hidden)]
+pub fn own_names(files: &[FileOut], deployed: &Deployed, out: &mut impl Write) -> io::Result<()> {
     let row = |file: &FileOut| {
-        let rollout = file.rollout.map(|counts| counts.to_string()).unwrap_or_default();
+        let rollout = deployed.summary(&file.id, file.rollout);
         let (version, kind) = (format!("v{}", file.version), kind(file).to_owned());
         [file.filename.clone(), version, kind, bytes(file.size_bytes), time(file), rollout]
     };
@@ -100,12 +103,12 @@ fn describe(note: &Note) -> [String; 2] {
     [printable(note.publisher.as_deref().unwrap_or_default()), subject]
 }
 
-/// Like [`names`], for the files of several owners. Internal.
+/// Like [`own_names`], for the files of several owners. Internal.
 #[doc(hidden)]
-pub fn all_names(files: &[RolloutOut], out: &mut impl Write) -> io::Result<()> {
+pub fn all_names(files: &[RolloutOut], deployed: &Deployed, out: &mut impl Write) -> io::Result<()> {
     let row = |file: &RolloutOut| {
         let name = format!("{}/{}", file.owner_id, file.filename);
-        [name, format!("v{}", file.version), bytes(file.size_bytes), file.counts.to_string()]
+        [name, format!("v{}", file.version), bytes(file.size_bytes), deployed.summary(&file.id, Some(file.counts))]
     };
     table(["NAME", "VERSION", "SIZE", "ROLLOUT"], files.iter().map(row), out)
 }

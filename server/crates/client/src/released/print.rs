@@ -1,4 +1,4 @@
-//! Prints a history without outcomes and notes.
+//! Prints a history without outcomes and notes, and names without rollouts and drift.
 
 use std::io::{self, Write};
 
@@ -6,7 +6,25 @@ use shared::wire::deploy_status::VersionOut;
 use shared::wire::releases::Note;
 use shared::wire::rest::FileOut;
 
+use crate::deployed::Deployed;
 use crate::publish::print;
+use crate::status::Report;
+
+impl Report {
+    /// Prints a summary and a table. With `json`, prints the rollout or the array of rollouts instead.
+    ///
+    /// # Errors
+    /// Fails if `out` cannot be written.
+    pub fn print(&self, json: bool, out: &mut impl Write) -> io::Result<()> {
+        self.print_with(&Deployed::default(), json, out)
+    }
+}
+
+/// # Errors
+/// Fails if `out` cannot be written.
+pub fn names(files: &[FileOut], out: &mut impl Write) -> io::Result<()> {
+    print::own_names(files, &Deployed::default(), out)
+}
 
 /// # Errors
 /// Fails if `out` cannot be written.

@@ -87,7 +87,7 @@ impl<'a> Wait<'a> {
     }
 
     pub(crate) async fn poll(&self, last: &RolloutOut) -> Result<RolloutOut, ClientError> {
-        let wait = Some(self.remaining().min(self.max_poll));
+        let wait = Some(self.poll_time());
         let query = RolloutQuery { version: Some(last.version), wait, accept_legacy: self.accept_legacy };
         let missing = match self.client.rollout(&last.id, query).await {
             Err(error) if error.is_not_found() => error,
@@ -102,7 +102,12 @@ impl<'a> Wait<'a> {
         }
     }
 
-    fn remaining(&self) -> Duration {
+    /// Returns how long the next long poll may take.
+    pub(crate) fn poll_time(&self) -> Duration {
+        self.remaining().min(self.max_poll)
+    }
+
+    pub(crate) fn remaining(&self) -> Duration {
         self.limit.saturating_sub(self.started.elapsed())
     }
 }

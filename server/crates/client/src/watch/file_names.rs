@@ -7,6 +7,7 @@ use shared::ids::FileId;
 use shared::wire::event::Event;
 use shared::wire::fleet::RolloutOut;
 use shared::wire::queue::ChangeKind;
+use shared::wire::release_event::ReleaseEntry;
 use shared::wire::stream::StreamFrame;
 use tokio::time::timeout;
 
@@ -37,7 +38,7 @@ impl FileNames {
         self.names.get(file.as_str()).cloned().flatten().unwrap_or_else(|| file.to_string())
     }
 
-    pub(super) async fn look_up(&mut self, frame: &StreamFrame) {
+    pub(super) async fn look_up(&mut self, frame: &StreamFrame, releases: &[ReleaseEntry]) {
         let Some(client) = self.client.clone() else { return };
         if self.names.len() > MAX_NAMES {
             self.names.clear();
@@ -50,6 +51,8 @@ impl FileNames {
         };
         let mut wanted: BTreeSet<_> =
             entries.iter().map(|entry| &entry.event).filter(is_wanted).filter_map(Event::file).collect();
+        let printed = releases.iter().filter(|entry| !entry.is_routine()).map(|entry| &entry.file);
+        wanted.extend(printed.filter(|file| !self.names.contains_key(file.as_str())));
         // A deleted file can be named only if it was listed before.
         let unknown = wanted.iter().filter(|file| !self.names.contains_key(file.as_str())).count();
         let needs_page = matches!(frame, StreamFrame::Snapshot { .. }) || unknown > MAX_LOOKUPS;

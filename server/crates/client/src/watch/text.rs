@@ -8,6 +8,7 @@ use shared::format::printable;
 use shared::ids::{FileId, PeerId, Version};
 use shared::wire::event::{DisplayNames, Entry, Event};
 use shared::wire::overview::Overview;
+use shared::wire::release_event::ReleaseEntry;
 use shared::wire::stream::{FLEET_VERSION, StreamFrame};
 
 use crate::client::Client;
@@ -19,6 +20,8 @@ use crate::watch::file_names::FileNames;
 pub(super) struct TextPrinter {
     names: BTreeMap<PeerId, String>,
     pub(super) files: FileNames,
+    /// The release events of the next batch.
+    pub(super) releases: Vec<ReleaseEntry>,
     /// The complete rollouts among those that the stream follows.
     complete: BTreeMap<FileId, Version>,
 }
@@ -29,6 +32,8 @@ impl TextPrinter {
     }
 
     pub(super) fn print(&mut self, frame: &StreamFrame, out: &mut impl Write) -> io::Result<()> {
+        let releases = std::mem::take(&mut self.releases);
+        let release = |entry: &Entry| releases.iter().find(|it| it.seq == entry.seq && !it.is_routine());
         match frame {
             StreamFrame::Snapshot { format, missed, overview, .. } => {
                 if *missed > 0 {
@@ -37,7 +42,9 @@ impl TextPrinter {
                 self.reset(overview);
                 print_overview(overview, *format, out)
             }
-            StreamFrame::Batch { entries } => entries.iter().try_for_each(|entry| self.print_entry(entry, out)),
+            StreamFrame::Batch { entries } => {
+                entries.iter().try_for_each(|entry| self.print_entry(entry, release(entry), out))
+            }
             StreamFrame::Kept(_) | StreamFrame::Heartbeat { .. } => Ok(()),
         }
     }
@@ -49,12 +56,13 @@ impl TextPrinter {
         self.complete = complete.map(|(file, view)| (file.clone(), view.version)).collect();
     }
 
-    fn print_entry(&mut self, entry: &Entry, out: &mut impl Write) -> io::Result<()> {
-        if !self.apply(&entry.event) {
+    fn print_entry(&mut self, entry: &Entry, release: Option<&ReleaseEntry>, out: &mut impl Write) -> io::Result<()> {
+        if !self.apply(&entry.event) && release.is_none() {
             return Ok(());
         }
         let peer = |peer: &PeerId| self.names.get(peer).cloned().unwrap_or_else(|| peer.short());
-        let sentence = entry.event.sentence(&DisplayNames { peer: &peer, file: &|file| self.files.get(file) });
+        let names = DisplayNames { peer: &peer, file: &|file| self.files.get(file) };
+        let sentence = release.map_or_else(|| entry.event.sentence(&names), |release| release.sentence(&names));
         writeln!(out, "{} {:>6} {}", clock::rfc3339(entry.at_ms), entry.seq, printable(&sentence))
     }
 
