@@ -8,6 +8,7 @@ pub mod lab;
 #[doc(hidden)]
 pub mod lag;
 mod presence;
+mod releases;
 pub mod rollout;
 pub mod trace;
 pub mod upload;
@@ -26,6 +27,7 @@ use shared::wire::queue::ChangeKind;
 use shared::wire::stream::{FLEET_VERSION, OutboxView, StreamFrame, StreamPosition, VERSION};
 
 use lab::LabView;
+use releases::ReleaseLog;
 
 use crate::small_map::SmallMap;
 
@@ -70,6 +72,7 @@ pub struct Model {
     /// Start time of the server's event stream. `None` if the next connection needs a fresh snapshot.
     began_ms: Option<u64>,
     lab: LabView,
+    releases: ReleaseLog,
     hops: VecDeque<Hop>,
     by_address: Vec<PeerId>,
     peer_changes: u64,
@@ -265,6 +268,7 @@ impl Model {
     }
 
     fn replace(&mut self, overview: Overview) {
+        self.releases.accept(true);
         self.lab = LabView::default();
         for entry in &overview.log {
             self.lab.apply(entry);
@@ -295,6 +299,7 @@ impl Model {
         {
             return Err(ApplyError::Gap { expected, found: entry.seq });
         }
+        self.releases.accept(false);
         let concerns_peers = new_entries().any(|entry| changes_peers(&entry.event));
         for entry in entries.into_iter().filter(|entry| entry.seq > known) {
             self.event_count += 1;

@@ -63,6 +63,7 @@ pub fn qualified(release: &ReleaseOut) -> String {
 
 pub fn needs_attention(release: &ReleaseOut) -> bool {
     release.count(ReleaseState::Failed) > 0
+        || release.drifted > 0
         || release.stages.as_ref().is_some_and(|it| it.state != StagesState::Running)
 }
 
@@ -87,25 +88,34 @@ pub fn matching_machines<'a>(release: &'a ReleaseOut, search: &str) -> Vec<&'a R
 }
 
 pub fn status(release: &ReleaseOut) -> Status {
+    let status = release.stages.as_ref().map_or_else(|| plain_status(release), |stages| staged_status(release, stages));
+    if release.drifted == 0 {
+        return status;
+    }
+    let drift = format!("drift on {}", counted(release.drifted.into(), "machine"));
+    let headline = format!("{}; {drift}", status.headline.trim_start_matches("✓ "));
+    Status { tone: status.tone.min(Tone::Wait), headline, ..status }
+}
+
+fn plain_status(release: &ReleaseOut) -> Status {
     let ReleaseOut { version, .. } = release;
     let total = release.total();
     let live = release.count(ReleaseState::Live);
     let failed = release.count(ReleaseState::Failed);
     let offline = release.count(ReleaseState::Offline);
     let downloading = release.count(ReleaseState::Downloading);
-    let (tone, headline, detail) = match &release.stages {
-        Some(stages) => return staged_status(release, stages),
-        None if total == 0 => (Tone::Idle, "No machine deploys this name".to_owned(), String::new()),
-        None if failed > 0 => (Tone::Bad, format!("✕ v{version} failed on {failed} of {total}"), worst(release)),
-        None if offline == total => (Tone::Wait, "Every machine is offline".to_owned(), worst(release)),
-        None if live + offline == total && live < offline => {
+    let (tone, headline, detail) = match failed {
+        0 if total == 0 => (Tone::Idle, "No machine deploys this name".to_owned(), String::new()),
+        1.. => (Tone::Bad, format!("✕ v{version} failed on {failed} of {total}"), worst(release)),
+        0 if offline == total => (Tone::Wait, "Every machine is offline".to_owned(), worst(release)),
+        0 if live + offline == total && live < offline => {
             (Tone::Wait, format!("Live on {live} of {total}"), worst(release))
         }
-        None if live + offline == total => (Tone::Good, format!("✓ Live on {live} of {total}"), worst(release)),
-        None if release.count(ReleaseState::Reconnecting) > 0 => {
+        0 if live + offline == total => (Tone::Good, format!("✓ Live on {live} of {total}"), worst(release)),
+        0 if release.count(ReleaseState::Reconnecting) > 0 => {
             (Tone::Idle, "Machines are reconnecting".to_owned(), format!("Live on {live} of {total}"))
         }
-        None => {
+        0 => {
             let activity = match (downloading, release.count(ReleaseState::Deploying)) {
                 (0, 0) => "Waiting for machines to receive",
                 (0, _) => "Deploying",
@@ -124,11 +134,13 @@ fn staged_status(release: &ReleaseOut, stages: &StagesOut) -> Status {
     let base = stages.base_version;
     let (tone, headline, detail) = match stages.state {
         StagesState::Aborted if stages.reverting.is_empty() => {
-            (Tone::Bad, format!("✕ Aborted; back on v{base}"), reason)
+            (Tone::Bad, format!("✕ Aborted; back on v{base}"), with_failure(release, reason))
         }
-        StagesState::Aborted => {
-            (Tone::Bad, format!("✕ Aborted; {} not back on v{base}", named(&stages.reverting)), reason)
-        }
+        StagesState::Aborted => (
+            Tone::Bad,
+            format!("✕ Aborted; {} not back on v{base}", named(&stages.reverting)),
+            with_failure(release, reason),
+        ),
         StagesState::Paused => (Tone::Wait, format!("Paused at {position}"), format!("{progress} · {reason}")),
         StagesState::Running | StagesState::Promoted | StagesState::Superseded => {
             let online = release.total() - release.count(ReleaseState::Offline);
@@ -140,6 +152,15 @@ fn staged_status(release: &ReleaseOut, stages: &StagesOut) -> Status {
         }
     };
     Status { tone, headline, detail }
+}
+
+/// Adds the first machine's error to the reason for an abort, unless it repeats it: the restored release may fail too.
+fn with_failure(release: &ReleaseOut, reason: String) -> String {
+    let failed = release.machines.iter().find(|machine| machine.state == ReleaseState::Failed);
+    match failed.and_then(|machine| machine.error.as_deref()?.lines().next()) {
+        Some(error) if !reason.contains(&printable(error)) => format!("{reason} · {}", worst(release)),
+        Some(_) | None => reason,
+    }
 }
 
 /// Describes the first machine that has failed, or else is offline.

@@ -19,6 +19,7 @@ use leptos::leptos_dom::helpers::{
 use leptos::prelude::*;
 use leptos::reactive::spawn_local_scoped_with_cancellation;
 use shared::ids::{FileId, PeerId, UserId};
+use shared::wire::release_event::ReleaseEntry;
 use shared::wire::rest::FileOut;
 use shared::wire::stream::{StreamFrame, StreamPosition};
 use wasm_bindgen::JsCast;
@@ -364,6 +365,10 @@ impl Listener for Session {
         let applied = self.model.try_update_untracked(|model| model.apply(frame, is_live));
         self.notify_soon();
         applied.unwrap_or(Ok(()))
+    }
+
+    fn releases(&self, releases: Vec<ReleaseEntry>) {
+        self.model.try_update_untracked(|model| model.announce(releases));
     }
 
     fn place(&self) -> Option<StreamPosition> {

@@ -15,6 +15,7 @@ use js_sys::{Array, Uint8Array};
 use serde::Deserialize;
 use shared::backoff::Backoff;
 use shared::rng::Rng;
+use shared::wire::release_event::{ReleaseEntry, ReleaseFrame};
 use shared::wire::stream::{FLEET_VERSION, HEARTBEAT_TIMEOUT, StreamFrame, StreamPosition};
 use wasm_bindgen::prelude::wasm_bindgen;
 use wasm_bindgen::{JsCast, JsValue};
@@ -38,6 +39,9 @@ pub trait Listener {
     /// # Errors
     /// Fails if the frame cannot be applied to the current state.
     fn frame(&self, frame: StreamFrame, text: &str) -> Result<(), ApplyError>;
+    /// Handles the release events of the next frame. Internal.
+    #[doc(hidden)]
+    fn releases(&self, _releases: Vec<ReleaseEntry>) {}
     /// Whether an immediate retry was requested since the last call.
     fn hurried(&self) -> bool;
     /// Called when the server uses a different stream format. Returns whether the page is reloading.
@@ -95,7 +99,13 @@ async fn attempt(url: &str, listener: &impl Listener) -> Disconnect {
         };
         let frame = match json::read(&text) {
             Ok(frame) => frame,
-            Err(error) => return classify_parse_error(&text, &error, connected),
+            Err(error) => match json::read(&text) {
+                Ok(ReleaseFrame { releases }) => {
+                    listener.releases(releases);
+                    continue;
+                }
+                Err(_) => return classify_parse_error(&text, &error, connected),
+            },
         };
         if lag.is_late(&frame, now_ms()) {
             return Disconnect::Behind;
@@ -120,7 +130,7 @@ async fn attempt(url: &str, listener: &impl Listener) -> Disconnect {
 fn address(url: &str, position: Option<StreamPosition>) -> String {
     let position =
         position.map(|position| format!("&began_ms={}&after={}", position.began_ms, position.seq)).unwrap_or_default();
-    format!("{url}?compressed=true&format={FLEET_VERSION}{position}")
+    format!("{url}?compressed=true&format={FLEET_VERSION}&releases=true{position}")
 }
 
 #[wasm_bindgen]

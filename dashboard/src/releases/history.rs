@@ -2,9 +2,10 @@
 
 use shared::format::printable;
 use shared::wire::deploy_status::{Outcome, VersionOut};
+use shared::wire::release_status::ReleaseOut;
 
 use crate::format::counted;
-use crate::releases::Tone;
+use crate::releases::{Tone, status};
 
 pub fn outcome(version: &VersionOut) -> (Tone, String) {
     let Outcome { live, failed, offline } = version.outcome.unwrap_or_default();
@@ -15,6 +16,14 @@ pub fn outcome(version: &VersionOut) -> (Tone, String) {
         0 => (Tone::Idle, format!("Was live on {live} of {total}")),
         running => (Tone::Good, format!("✓ Live on {}", counted(running.into(), "machine"))),
     }
+}
+
+/// Like [`outcome`], but counts the failures of the latest version as the rest of the page does: as they are now.
+pub fn current_outcome(version: &VersionOut, release: &ReleaseOut) -> (Tone, String) {
+    let recorded = outcome(version);
+    let now = status(release);
+    let is_current = release.version == version.file.version && release.stages.is_none();
+    if is_current && (now.tone == Tone::Bad || recorded.0 == Tone::Bad) { (now.tone, now.headline) } else { recorded }
 }
 
 /// Says where the content of version `target` failed, whether under that number, another, or as a candidate.

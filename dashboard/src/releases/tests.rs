@@ -43,7 +43,7 @@ fn names_that_need_attention_come_first_and_say_why() {
     assert_eq!(
         matching(&all, "", false).iter().map(line).collect::<Vec<_>>(),
         [
-            "✕ Aborted; back on v7 | why",
+            "✕ Aborted; back on v7 | why · failed-0, on v6: check: odd",
             "✕ v7 failed on 2 of 3 | failed-0, on v6: check: odd",
             "Paused at stage 2 of 4 | 1 of 2 healthy · why",
             "Downloading v7 | Live on 1 of 3",
@@ -53,6 +53,15 @@ fn names_that_need_attention_come_first_and_say_why() {
         ]
     );
     assert_eq!([matching(&all, "", true).len(), matching(&all, " CI/A", false).len()], [3, 1]);
+}
+
+#[test]
+fn drift_needs_attention() {
+    let release = ReleaseOut { drifted: 1, ..release("a", &[("live", 2)], None) };
+    let Status { tone, headline, .. } = status(&release);
+    assert_eq!((tone, headline.as_str()), (Tone::Wait, "Live on 2 of 2; drift on 1 machine"));
+    assert!(needs_attention(&release));
+    assert_eq!(release.remark().unwrap(), "drift on 1 machine");
 }
 
 #[test]
@@ -95,6 +104,9 @@ fn content_that_ever_failed_is_not_a_good_version() {
     let versions = [(7, "a", 0, 1), (6, "b", 1, 2), (5, "b", 3, 0), (4, "c", 0, 0), (3, "e", 3, 0), (2, "d", 3, 0)];
     let history: Vec<VersionOut> = serde_json::from_str(&json!(versions.map(version)).to_string()).unwrap();
     assert_eq!(history::last_good(&history), Some(2));
+    let release = release("a", &[("failed", 2), ("live", 1)], None);
+    let outcomes = [0, 1].map(|index| history::current_outcome(&history[index], &release).1);
+    assert_eq!(outcomes, ["✕ v7 failed on 2 of 3", "✕ Failed on 2 of 3"]);
     assert_eq!(
         [6, 5, 3, 2].map(|target| history::warning(&history, target).unwrap_or_default()),
         [

@@ -4,8 +4,10 @@ use std::collections::HashSet;
 
 use leptos::prelude::*;
 use leptos::tachys::view::keyed::keyed;
+use shared::format::printable;
 use shared::ids::FileId;
 use shared::wire::event::{DisplayNames, Entry};
+use shared::wire::release_event::ReleaseEntry;
 
 use super::list;
 use crate::format;
@@ -30,6 +32,19 @@ pub fn log<'a>(
     utc_offset_min: i32,
     has_links: bool,
 ) -> AnyView {
+    log_with_releases(model, entries, &[], file_name, utc_offset_min, has_links)
+}
+
+/// Like [`log`] for `entries` that are sorted newest first, with `releases` among them. Internal.
+#[doc(hidden)]
+pub fn log_with_releases<'a>(
+    model: &Model,
+    entries: impl Iterator<Item = &'a Entry>,
+    releases: &[ReleaseEntry],
+    file_name: &dyn Fn(&FileId) -> String,
+    utc_offset_min: i32,
+    has_links: bool,
+) -> AnyView {
     let names = DisplayNames { peer: &|peer| model.peer_label(peer), file: file_name };
     let rows = entries.filter(|entry| !entry.event.is_routine()).map(|entry| Row {
         seq: entry.seq,
@@ -38,7 +53,18 @@ pub fn log<'a>(
         topic: entry.event.topic(),
         sentence: entry.event.sentence(&names),
     });
-    keyed_rows(rows.collect())
+    let mut rows: Vec<_> = rows.collect();
+    for entry in releases {
+        let row = Row {
+            seq: entry.seq,
+            time: format::clock(entry.at_ms, utc_offset_min),
+            href: has_links.then(|| Tab::moment(entry.at_ms, Some(&entry.file))),
+            topic: entry.topic(),
+            sentence: printable(&entry.sentence(&names)),
+        };
+        rows.insert(rows.partition_point(|newer| newer.seq > entry.seq), row);
+    }
+    keyed_rows(rows)
 }
 
 fn keyed_rows(mut rows: Vec<Row>) -> AnyView {

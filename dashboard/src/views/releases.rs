@@ -144,7 +144,7 @@ pub fn machines(rows: &[&ReleaseMachine]) -> AnyView {
             <tr>
                 <th scope="row"><a class="name" href=route::machine(&machine.id)>{printable(&machine.name)}</a></th>
                 <td>{state(machine)}</td>
-                <td>{live_version(machine)}</td>
+                <td>{live_version(machine)}{drift(machine)}</td>
             </tr>
         }
         .into_any()
@@ -158,6 +158,19 @@ pub fn machines(rows: &[&ReleaseMachine]) -> AnyView {
     .into_any()
 }
 
+fn drift(machine: &ReleaseMachine) -> Option<AnyView> {
+    let drift = printable(machine.drift.as_deref()?);
+    Some(view! { " "<small class="drift" data-tone="wait">"drift: "{drift}</small> }.into_any())
+}
+
+/// Renders a link to a name's page that describes its rollout and drift, if it has either.
+pub fn remark(release: &ReleaseOut) -> Option<AnyView> {
+    let remark = release.remark()?;
+    let address = release.id.parse().map(|file| route::release(&file)).ok();
+    let tone = releases::status(release).tone.name();
+    Some(view! { <a class="remark" data-testid="file-remark" data-tone=tone href=address>{remark}</a> }.into_any())
+}
+
 fn state(machine: &ReleaseMachine) -> AnyView {
     let label = state_label(machine.state);
     view! { <span class="cell-key"><span><i data-cell=label></i>{label}</span></span> }.into_any()
@@ -169,7 +182,10 @@ pub fn deployments(releases: &[ReleaseOut]) -> AnyView {
         let machine = release.machines.first()?;
         let runs = format!("runs {}; the latest is v{}", live_version(machine), release.version);
         let error = machine.error.as_deref().map(output);
-        Some(view! { <li>{link(release)}{state(machine)}<p class="muted">{runs}</p>{error}</li> }.into_any())
+        Some(
+            view! { <li>{link(release)}{state(machine)}<p class="muted">{runs}{drift(machine)}</p>{error}</li> }
+                .into_any(),
+        )
     };
     view! {
         <div data-testid="machine-deployments" hidden=releases.is_empty()>

@@ -25,10 +25,14 @@ pub fn RolloutTable(
     let url = format!("{}{}", server_url::api(), rest::fleet::rollout_path(&file));
     let command = format!("curl {}", dashboard::format::quoted(&url));
     let rollout = Fetched::<RolloutOut>::new();
+    let release = RwSignal::new(None);
     refetch_on_fleet_change(
         session,
         move || Some(file.clone()),
-        move |file| async move { rollout.set(rest::fleet::rollout(&file).await) },
+        move |file| async move {
+            rollout.set(rest::fleet::rollout(&file).await);
+            release.set(rest::releases::get(file.as_str()).await.ok());
+        },
     );
     let (search, limit) = (RwSignal::new(String::new()), RwSignal::new(PAGE_ROWS));
     let total = memo(move || rollout.map(|rollout| matching_rollout_rows(rollout, &search.get()).len()).unwrap_or(0));
@@ -40,6 +44,7 @@ pub fn RolloutTable(
                 {search_field("Filter by name or state", search)}
                 <Curl lines=Signal::stored(vec![command]) />
             </div>
+            {part(move || release.with(|release| views::releases::remark(release.as_ref()?)))}
             {part(move || rollout.status("the rollout"))}
             {part(move || rollout.map(|rollout| views::rollout::table(rollout, &search.get(), limit.get())))}
             {show_more(limit, total)}

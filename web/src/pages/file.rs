@@ -159,6 +159,12 @@ pub fn OneFile(session: Session, file: FileId, actions: FileActions) -> impl Int
     let traced = file.clone();
     let trace = part(move || session.model.with(|model| trace_summary(model, &traced, &details.name())));
     let touched = file.clone();
+    let logged = file.clone();
+    let releases = memo(move || {
+        session
+            .model
+            .with(|model| model.release_log().filter(|entry| entry.file == logged).cloned().collect::<Vec<_>>())
+    });
     let has_rollout =
         memo(move || details.versions.with(|versions| !versions.is_empty()) && !session.model.with(Model::is_a_peers));
     let rollout = part(move || {
@@ -173,10 +179,18 @@ pub fn OneFile(session: Session, file: FileId, actions: FileActions) -> impl Int
     });
     let events = dynamic(move || {
         let name = |_: &FileId| details.name();
+        let releases = releases.get();
         let log = |model: &Model| {
-            details
-                .events
-                .with(|events| views::events::log(model, events.iter(), &name, session::utc_offset_min(), true))
+            details.events.with(|events| {
+                views::events::log_with_releases(
+                    model,
+                    events.iter(),
+                    &releases,
+                    &name,
+                    session::utc_offset_min(),
+                    true,
+                )
+            })
         };
         session.model.with_untracked(log) // for the peers' names
     });

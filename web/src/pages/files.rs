@@ -10,6 +10,7 @@ use gloo_timers::future::TimeoutFuture;
 use leptos::callback::{Callback, UnsyncCallback};
 use leptos::prelude::*;
 use shared::ids::Version;
+use shared::wire::release_status::ReleaseOut;
 use shared::wire::rest::FileOut;
 use web_sys::File;
 
@@ -23,7 +24,7 @@ use crate::components::upload::picker::upload_buttons;
 use crate::pages::file::OneFile;
 use crate::pages::requests::{RequestScope, Throttle};
 use crate::pages::uploads::Uploads;
-use crate::refetch::{CHECK_INTERVAL_MS, refetch_on_fleet_change};
+use crate::refetch::{CHECK_INTERVAL_MS, Fetched, refetch_on_fleet_change};
 use crate::rest::files::LARGEST_PAGE;
 use crate::session::Session;
 use crate::user::{curl_auth, parse_user, permissions};
@@ -71,6 +72,12 @@ pub fn Files(session: Session) -> impl IntoView {
     // The event stream has rollout counts only for recent files.
     let is_listed = move || (session.view().place == Tab::Files && shown.with(Option::is_none)).then_some(());
     refetch_on_fleet_change(session, is_listed, move |()| listing.refresh());
+    let releases = Fetched::new();
+    refetch_on_fleet_change(
+        session,
+        is_listed,
+        move |()| async move { releases.set(rest::releases::list(None).await) },
+    );
     let add = UnsyncCallback::new(move |files| uploads.add_picked(files));
     let add_folder = UnsyncCallback::new(move |folder| uploads.add_folder(folder));
     Some(view! {
@@ -85,7 +92,7 @@ pub fn Files(session: Session) -> impl IntoView {
                 <Curl lines=Signal::derive(move || listing.curl_lines()) />
                 {upload_buttons(PICKER_ID, add, add_folder, session.stale.into())}
             </div>
-            <Table listing=listing actions=actions />
+            <Table listing=listing releases=releases actions=actions />
         </section>
         {uploads.tray(Tab::Files, PICKER_ID)}
     })
@@ -120,7 +127,7 @@ fn Search(listing: Listing) -> impl IntoView {
 }
 
 #[component]
-fn Table(listing: Listing, actions: FileActions) -> impl IntoView {
+fn Table(listing: Listing, releases: Fetched<Vec<ReleaseOut>>, actions: FileActions) -> impl IntoView {
     let frames = frames_while_visible(listing.session, Tab::Files);
     let ids = memo(move || listing.files.with(|files| files.iter().map(|f| f.id.clone()).collect::<Vec<_>>()));
     let empty = part(move || {
@@ -159,7 +166,7 @@ fn Table(listing: Listing, actions: FileActions) -> impl IntoView {
                 </tr>
             </thead>
             <tbody>
-                {rows(move || ids.get(), Clone::clone, move |id| row(&listing, id, frames, actions))}
+                {rows(move || ids.get(), Clone::clone, move |id| row(&listing, id, frames, releases, actions))}
             </tbody>
         </table>
         {empty}
@@ -168,7 +175,13 @@ fn Table(listing: Listing, actions: FileActions) -> impl IntoView {
     }
 }
 
-fn row(listing: &Listing, id: String, frames: Memo<u64>, actions: FileActions) -> Option<impl IntoView + use<>> {
+fn row(
+    listing: &Listing,
+    id: String,
+    frames: Memo<u64>,
+    releases: Fetched<Vec<ReleaseOut>>,
+    actions: FileActions,
+) -> Option<impl IntoView + use<>> {
     let Listing { files, session, .. } = *listing;
     let file = last_found(move || files.with(|files| files.iter().find(|file| file.id == id).cloned()))?;
     // Memoised so that a stream frame redraws only the rows that it changes.
@@ -177,15 +190,21 @@ fn row(listing: &Listing, id: String, frames: Memo<u64>, actions: FileActions) -
         let file = file.read();
         session.model.with_untracked(|model| views::replication::streamed_counts(model, &file)).or(file.rollout)
     });
-    let replication = dynamic(move || {
+    let replication = move || {
         if let Some(counts) = counts.get() {
             return views::replication::rollout(&counts);
         }
         frames.get();
         file.with(|file| session.model.with_untracked(|model| views::replication::status(model, file)))
+    };
+    let release = memo(move || {
+        let id = file.with(|file| file.id.clone());
+        releases.map(|all| all.iter().find(|release| release.id == id).cloned()).flatten()
     });
+    let remark = move || release.with(|release| views::releases::remark(release.as_ref()?));
+    let spread = dynamic(move || (replication(), remark()).into_any());
     let user = session.user.into();
-    Some(view! { <FileTableRow file=file user=user spread=Content::View(replication) actions=actions /> })
+    Some(view! { <FileTableRow file=file user=user spread=Content::View(spread) actions=actions /> })
 }
 
 fn actions(listing: &Listing, uploads: Uploads) -> FileActions {

@@ -15,6 +15,7 @@ use leptos::prelude::*;
 use shared::ids::{FileId, PeerId};
 use shared::wire::event::{Event, PartState, PeerState, TOPICS};
 use shared::wire::fleet::MachineState;
+use shared::wire::release_event::ReleaseEntry;
 use shared::wire::stream::FLEET_VERSION;
 use web_sys::HtmlInputElement;
 
@@ -122,9 +123,19 @@ impl History {
         let name = |file: &FileId| self.session.called(file);
         let has_links = self.is_from_server.get();
         self.player.controls.model.with(|model| {
+            // Release events come from the live stream, because a recording has only their placeholders.
+            let played = model.overview().filter(|_| has_links).map_or(0, |overview| overview.seq);
+            let is_shown = |entry: &&ReleaseEntry| {
+                entry.seq <= played
+                    && (topic.is_empty() || entry.topic() == topic)
+                    && (file.is_empty() || entry.file.as_str() == file)
+                    && (peers.is_empty() || peers.iter().any(|peer| entry.is_about(peer)))
+            };
+            let releases: Vec<_> =
+                self.session.model.with_untracked(|live| live.release_log().filter(is_shown).cloned().collect());
             self.player.read(|replay| {
                 let newest = replay.newest_first(is_wanted).take(MAX_EVENTS);
-                views::events::log(model, newest, &name, session::utc_offset_min(), has_links)
+                views::events::log_with_releases(model, newest, &releases, &name, session::utc_offset_min(), has_links)
             })
         })
     }

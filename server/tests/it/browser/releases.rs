@@ -9,6 +9,8 @@ use shared::wire::fleet::MachineState;
 
 use super::directories::check_appearance;
 use crate::access::add_user_with_token;
+use crate::release_events::emit;
+use crate::support::app::App;
 use crate::support::browser::Browser;
 
 const ENTER: &str = "\u{e007}";
@@ -136,6 +138,11 @@ async fn staged_rollout_is_published_paused_aborted_and_resumed() {
     browser.click_button("Abort and return to v1").await;
     browser.wait_for_text("release-status", "Aborted; back on v1").await;
     browser.wait_until("return document.body.innerText.includes('Changes from v1 to v2')").await;
+    browser.click(".rail [href='#files']").await;
+    browser.wait_for_text("file-remark", "rollout of v2 aborted in stage 1 of 2").await;
+    check_appearance(&browser, "files-aborted").await;
+    browser.click("[data-testid='file-remark']").await;
+    browser.wait_for_focus("#release-title").await;
 
     set_policy("1, pause, 100%", "0").await;
     publish("keepalive 50", "Keep them open for longer", "in stages 1, pause, 100%").await;
@@ -153,5 +160,23 @@ async fn staged_rollout_is_published_paused_aborted_and_resumed() {
     browser.click_button("Resume").await;
     browser.wait_for_text("release-status", "Live on 3 of 3").await;
     wait_for_content(&workspace.path("web-3/site.conf"), "listen 443 ssl;\nlisten 443 quic;\n").await;
+    assert_eq!(browser.console_errors().await, Vec::<String>::new());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn event_logs_show_earlier_and_new_release_events() {
+    let app = App::start().await;
+    let earlier = app.upload("alice", "earlier", "x").await;
+    let new = app.upload("alice", "new", "x").await;
+    emit(&app, &earlier.id, "run");
+    let browser = Browser::open(&app.url("/ui/#time")).await;
+    browser.wait_for_text("event-row", "the rollout of earlier v2 was aborted in stage 1 of 2: why").await;
+    emit(&app, &new.id, "run");
+    browser.wait_for_text("event-row", "new v2 is unhealthy on").await;
+    browser.click(".rail [href='#files']").await;
+    browser.click(&format!("[data-file-id='{}'] a", new.id)).await;
+    let has_row =
+        "return document.querySelector('[data-testid=file-page]')?.textContent.includes('new v2 was aborted')";
+    browser.wait_until(has_row).await;
     assert_eq!(browser.console_errors().await, Vec::<String>::new());
 }

@@ -1,6 +1,6 @@
 //! A name's versions and aborted rollouts, each with its publisher and outcome.
 
-use dashboard::releases::history::{last_good, outcome};
+use dashboard::releases::history::{current_outcome, last_good, outcome};
 use dashboard::views::releases::{change, output};
 use dashboard::views::table::headers;
 use leptos::prelude::*;
@@ -75,7 +75,8 @@ fn version_row(
 ) -> AnyView {
     let number = version.file.version;
     let is_kept = !version.file.pruned;
-    let (tone, result) = outcome(version);
+    let current = page.release.map(|release| current_outcome(version, release));
+    let (tone, result) = current.unwrap_or_else(|| outcome(version));
     let remark = if is_kept { (good == Some(number)).then_some("Last good version") } else { Some("Pruned") };
     let outcome =
         view! { <span data-tone=tone.name()>{result}</span>" "<small class="muted">{remark}</small> }.into_any();

@@ -1,11 +1,11 @@
 //! The page of one deployed name: its rollout and its controls, above the history, changes and machines.
 
 use dashboard::releases::history::last_good;
-use dashboard::releases::{describe_policy, needs_attention, qualified};
+use dashboard::releases::{describe_policy, qualified};
 use dashboard::{format, route, views};
 use leptos::prelude::*;
 use shared::ids::FileId;
-use shared::wire::release_status::ReleaseOut;
+use shared::wire::release_status::{ReleaseOut, ReleaseState};
 use shared::wire::rollout::StagesState;
 
 use super::state::NamePage;
@@ -79,7 +79,8 @@ fn controls(page: NamePage, uploads: Uploads, is_editing: RwSignal<bool>) -> Any
     };
     // After an abort, the machines are already back on the last good version.
     let remedy = memo(move || {
-        let has_failed = page.release.map(|release| release.stages.is_none() && needs_attention(release))?;
+        let has_failed =
+            page.release.map(|release| release.stages.is_none() && release.count(ReleaseState::Failed) > 0)?;
         page.history.map(|history| last_good(&history.items)).flatten().filter(|_| has_failed)
     });
     let publish = move |_| {
