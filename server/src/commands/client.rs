@@ -6,7 +6,7 @@ use grapevine_client::client::routes::RolloutQuery;
 use grapevine_client::deployed::Deployed;
 use grapevine_client::error::ClientError;
 use grapevine_client::publish::print;
-use grapevine_client::rollout::Staged;
+use grapevine_client::rollout::{Staged, report_all};
 use grapevine_client::status::{Incomplete, Report};
 use grapevine_client::watch::Style;
 use grapevine_client::{machines, republish, trace, watch};
@@ -60,14 +60,14 @@ pub(super) async fn run_status(flags: Status) -> anyhow::Result<()> {
                 () = stop_signal(), if was_staged => return Err(RolloutError::Interrupted.into()),
             }
         }
-        None => Deployed::with_report(&client, query).await?,
+        None => report_all(&client, query).await?,
     };
     let printed = report.print_with(&deployed, json, &mut Output::default());
     // A closed pipe normally means status 0, which must not hide an incomplete rollout.
     match report.incomplete(wait.is_some()) {
         _ if deployed.has_aborted() => Err(RolloutError::Aborted.into()),
         Some(incomplete) => Err(incomplete.into()),
-        None if deployed.is_in_progress(&report) => {
+        None if report.awaits_stages(&deployed) => {
             Err(if wait.is_some() { Incomplete::TimedOut } else { Incomplete::InProgress }.into())
         }
         None => Ok(printed?),

@@ -4,7 +4,6 @@ use std::io::{self, Write as _};
 
 use grapevine_base::names::Name;
 use grapevine_client::client::routes::RolloutQuery;
-use grapevine_client::deployed::Deployed;
 use grapevine_client::publish::owner::Access;
 use grapevine_client::publish::pull::Pulled;
 use grapevine_client::publish::releases::print_diff;
@@ -249,7 +248,7 @@ pub(super) async fn pull(Pull { name, dest, version, common }: Pull) -> anyhow::
 pub(super) async fn list(List { prefix, all, common }: List) -> anyhow::Result<()> {
     let mut out = Output::default();
     let session = session(&common)?;
-    let deployed = Deployed::of(&session, all).await?;
+    let deployed = session.deployed(all).await?;
     if all {
         let files = session.list_all(prefix.as_deref().unwrap_or_default()).await?;
         let listed = deployed.listed(&files, |file| &file.id);

@@ -1,12 +1,12 @@
 //! Events about staged rollouts and the health of live releases. Internal.
 //!
-//! They share their sequence numbers with [`Entry`](super::event::Entry)s: a batch has a hidden event in the place of
+//! They share their sequence numbers with [`Entry`]s: a batch has a hidden event in the place of
 //! each. A subscriber that opts in receives a [`ReleaseFrame`] just before that batch, so older clients never see them.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{FileId, PeerId, Version};
-use crate::wire::event::DisplayNames;
+use crate::wire::event::{DisplayNames, Entry};
 use crate::wire::rollout::StagesState;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +37,23 @@ pub struct ReleaseEntry {
 #[serde(tag = "type", rename = "releases")]
 pub struct ReleaseFrame {
     pub releases: Vec<ReleaseEntry>,
+}
+
+/// An element of the response to `GET /events`.
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
+pub enum ListedEntry {
+    Event(Entry),
+    Release(ReleaseEntry),
+}
+
+impl ListedEntry {
+    pub fn seq(&self) -> u64 {
+        match self {
+            Self::Event(entry) => entry.seq,
+            Self::Release(entry) => entry.seq,
+        }
+    }
 }
 
 impl ReleaseEntry {

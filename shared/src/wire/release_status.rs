@@ -82,6 +82,17 @@ pub struct ReleaseMachine {
     pub drift: Option<String>,
 }
 
+/// Adds a file's open or aborted rollout and its drift, if any, to an element of a `--json` listing.
+#[derive(Debug, Serialize)]
+pub struct WithRelease<'a, T> {
+    #[serde(flatten)]
+    pub file: &'a T,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stages: Option<&'a StagesOut>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drifted: Option<u32>,
+}
+
 impl ReleaseOut {
     pub fn count(&self, state: ReleaseState) -> u32 {
         self.counts.get(&state).copied().unwrap_or(0)

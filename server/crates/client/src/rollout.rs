@@ -15,9 +15,10 @@ use tokio::time::{Instant, sleep_until};
 use crate::client::Client;
 use crate::client::policies::Polled;
 use crate::client::routes::RolloutQuery;
+use crate::deployed::Deployed;
 use crate::error::ClientError;
-use crate::status::report;
 use crate::status::wait::Wait;
+use crate::status::{Report, report};
 
 /// Shortest time between requests. It matters only if the server does not hold them.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -40,7 +41,7 @@ impl Staged {
     }
 
     /// Returns a deployed name's rollout, if it is running or paused.
-    pub(crate) fn open_in(release: &ReleaseOut) -> Option<Self> {
+    fn open_in(release: &ReleaseOut) -> Option<Self> {
         Some(Self::new(&release.id, &release.filename, release.open_stages()?.clone()))
     }
 
@@ -212,6 +213,28 @@ impl Staged {
         };
         let working = if down.is_empty() { "" } else { " working" };
         writeln!(out, "{name}: aborted; {share}{working} on v{base}")
+    }
+}
+
+/// Like [`Report::of_all`], but a wait also lasts until no staged rollout is open.
+///
+/// # Errors
+/// Fails if a request is rejected, or the server is unavailable when the wait ends.
+pub async fn report_all(client: &Client, query: RolloutQuery) -> Result<(Deployed, Report), ClientError> {
+    let wait = Wait::start(client, query);
+    let remaining = || RolloutQuery { wait: query.wait.map(|_| wait.remaining()), ..query };
+    loop {
+        let report = Report::of_all(client, remaining()).await?;
+        let deployed = wait.retry(|| Deployed::fetch(client)).await?;
+        if wait.is_over() || !report.awaits_stages(&deployed) {
+            return Ok((deployed, report));
+        }
+        for mut staged in deployed.releases().filter_map(Staged::open_in) {
+            match staged.follow(client, wait.remaining(), |_line| ()).await {
+                Ok(()) | Err(ClientError::Deleted(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
     }
 }
 

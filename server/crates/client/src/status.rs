@@ -4,6 +4,7 @@ use shared::wire::fleet::{MachineCounts, RolloutOut};
 
 use crate::client::Client;
 use crate::client::routes::RolloutQuery;
+use crate::deployed::Deployed;
 use crate::error::ClientError;
 use crate::status::wait::Wait;
 
@@ -88,6 +89,12 @@ impl Report {
                 }
             }
         }
+    }
+
+    /// Returns whether a report of all files is incomplete because of a staged rollout. Internal.
+    #[doc(hidden)]
+    pub fn awaits_stages(&self, deployed: &Deployed) -> bool {
+        matches!(self, Self::All { rollouts, .. } if deployed.is_in_progress(rollouts))
     }
 
     /// Returns `None` only if there are rollouts and all of them are complete.

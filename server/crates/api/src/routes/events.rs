@@ -10,10 +10,10 @@ use axum::http::Response;
 use axum::response::IntoResponse as _;
 use grapevine_base::events::format::StreamFormat;
 use grapevine_storage::accounts::SignedIn;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use shared::ids::{FileId, PeerId};
-use shared::wire::event::{Entry, Event, TOPICS};
-use shared::wire::release_event::ReleaseEntry;
+use shared::wire::event::{Event, TOPICS};
+use shared::wire::release_event::{ListedEntry, ReleaseEntry};
 use utoipa::IntoParams;
 
 use crate::MonitorState;
@@ -46,22 +46,6 @@ pub struct EventsQuery {
     releases: bool,
 }
 
-#[derive(Serialize)]
-#[serde(untagged)]
-enum Listed {
-    Event(Entry),
-    Release(ReleaseEntry),
-}
-
-impl Listed {
-    fn seq(&self) -> u64 {
-        match self {
-            Self::Event(entry) => entry.seq,
-            Self::Release(entry) => entry.seq,
-        }
-    }
-}
-
 /// List recent events
 ///
 /// Returns event stream entries by descending sequence number. The server retains up to 20,000. The `Link` header
@@ -87,10 +71,10 @@ pub(crate) async fn list(
     let recorded = visibility.for_recorded(&state.hub).await?;
     let matches = |event: &Event| filter.matches(event) && recorded.is_visible(event);
     let events = recorded.redact(state.hub.recorded(before, limit + 1, matches));
-    let mut entries: Vec<_> = events.into_iter().map(Listed::Event).collect();
+    let mut entries: Vec<_> = events.into_iter().map(ListedEntry::Event).collect();
     if filter.releases {
         let releases = state.hub.releases(0..before).into_iter().filter(|entry| filter.matches_release(entry));
-        entries.extend(visibility.filter_releases(releases.collect()).await?.into_iter().map(Listed::Release));
+        entries.extend(visibility.filter_releases(releases.collect()).await?.into_iter().map(ListedEntry::Release));
         entries.sort_by_key(|entry| Reverse(entry.seq()));
     }
     let rest = filter.parameters();

@@ -10,6 +10,7 @@ use shared::wire::names::PublishOut;
 use shared::wire::releases::{DiffOut, PromoteIn};
 use shared::wire::rollout::{StagesState, WithStages};
 
+use crate::deployed::Deployed;
 use crate::publish::Session;
 use crate::publish::commit::Commit;
 use crate::publish::error::PublishError;
@@ -35,6 +36,12 @@ impl Session {
     pub async fn candidate_version(&self, id: &str) -> Option<u64> {
         let stages = self.client.stages(id).await.ok()??;
         matches!(stages.state, StagesState::Running | StagesState::Paused).then_some(stages.version)
+    }
+
+    /// Returns the deployed names that the user may see or, with `is_all`, those of every owner.
+    pub async fn deployed(&self, is_all: bool) -> Result<Deployed, PublishError> {
+        let client = if is_all { self.client.acting_for(None) } else { self.client.clone() };
+        Ok(self.retry().run(async || Deployed::fetch(&client).await).await?)
     }
 
     /// Returns the files of every owner that the caller may see, sorted by `OWNER/NAME`, which must begin with `prefix`.
