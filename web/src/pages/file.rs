@@ -159,12 +159,7 @@ pub fn OneFile(session: Session, file: FileId, actions: FileActions) -> impl Int
     let traced = file.clone();
     let trace = part(move || session.model.with(|model| trace_summary(model, &traced, &details.name())));
     let touched = file.clone();
-    let logged = file.clone();
-    let releases = memo(move || {
-        session
-            .model
-            .with(|model| model.release_log().filter(|entry| entry.file == logged).cloned().collect::<Vec<_>>())
-    });
+    let events = event_log(session, details, file.clone());
     let has_rollout =
         memo(move || details.versions.with(|versions| !versions.is_empty()) && !session.model.with(Model::is_a_peers));
     let rollout = part(move || {
@@ -176,23 +171,6 @@ pub fn OneFile(session: Session, file: FileId, actions: FileActions) -> impl Int
                 </section>
             }
         })
-    });
-    let events = dynamic(move || {
-        let name = |_: &FileId| details.name();
-        let releases = releases.get();
-        let log = |model: &Model| {
-            details.events.with(|events| {
-                views::events::log_with_releases(
-                    model,
-                    events.iter(),
-                    &releases,
-                    &name,
-                    session::utc_offset_min(),
-                    true,
-                )
-            })
-        };
-        session.model.with_untracked(log) // for the peers' names
     });
     let metadata_throttle = Throttle::new(REFRESH_INTERVAL);
     let touched = memo(move || session.model.with(|model| Some(model.overview()?.files.get(&touched)?.touched_seq)));
@@ -228,6 +206,25 @@ pub fn OneFile(session: Session, file: FileId, actions: FileActions) -> impl Int
             </p>
         </section>
     }
+}
+
+/// Renders the file's events, merged with those of its releases.
+fn event_log(session: Session, details: FileDetails, file: FileId) -> impl IntoView {
+    let releases = memo(move || {
+        session.model.with(|model| model.release_log().filter(|entry| entry.file == file).cloned().collect::<Vec<_>>())
+    });
+    dynamic(move || {
+        let name = |_: &FileId| details.name();
+        let releases = releases.get();
+        let offset_min = session::utc_offset_min();
+        let log = |model: &Model| {
+            let render = |events: &Vec<_>| {
+                views::events::log_with_releases(model, events.iter(), &releases, &name, offset_min, true)
+            };
+            details.events.with(render)
+        };
+        session.model.with_untracked(log) // for the peers' names
+    })
 }
 
 /// Renders the propagation trace, unless the event stream no longer follows the file.
