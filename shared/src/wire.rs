@@ -14,6 +14,8 @@ pub mod checksummed;
 pub mod condition;
 pub mod content;
 pub mod delta_upload;
+#[doc(hidden)] // internal
+pub mod deploy_report;
 #[doc(hidden)]
 pub mod deploy_state;
 #[doc(hidden)]

@@ -12,7 +12,7 @@ use crate::gossip::signatures::Verifier;
 pub type Publisher = Option<Arc<[u8]>>;
 
 /// The cluster's current trust in publishers. All are equal until signatures are required.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Trust(Option<Arc<dyn Verifier>>);
 
 impl Trust {

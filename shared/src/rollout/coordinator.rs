@@ -2,18 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use crate::format::truncated;
+use crate::format::{printable, truncated};
 use crate::ids::PeerId;
 use crate::wire::policy::Policy;
-use crate::wire::rollout::{Pause, Rollout, State, Trial, TrialState};
+use crate::wire::release_event::ReleaseEvent;
+use crate::wire::rollout::{Pause, Pulse, Rollout, StagesState, State, Trial, TrialState};
 use crate::wire::status_message::ToMachine;
 use crate::wire::trial::{Candidate, Offer, Order, Progress, RolloutEnd};
 use crate::wire::zone::Zone;
 
-/// How often an idle rollout records that it is being stepped, and which machines are online.
+/// How often a server renews the [`Pulse`] while any rollout is active.
 pub const HEARTBEAT_MS: u64 = 2000;
-/// A longer time between steps means that no server was running.
-const OUTAGE_MS: u64 = 6000;
+/// A longer gap in the pulse means that no server was running.
+pub const OUTAGE_MS: u64 = 6000;
 const MAX_REASON_BYTES: usize = 2048;
 
 /// One host's view of the machines that deploy the name.
@@ -23,6 +24,7 @@ pub struct Observations {
     pub deploying: usize,
     /// Those that are connected and can take part.
     pub online: BTreeMap<PeerId, Observation>,
+    pub pulse: Pulse,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,6 +34,18 @@ pub struct Observation {
     pub zone: Option<Zone>,
     /// Its latest report about this rollout.
     pub progress: Option<Progress>,
+}
+
+impl Pulse {
+    /// Renews the pulse for a host that has been running for `awake_ms`, however slow its database was meanwhile.
+    pub fn beat(&mut self, awake_ms: u64, now_ms: u64) {
+        let woke_ms = now_ms.saturating_sub(awake_ms);
+        if woke_ms.saturating_sub(self.at_ms) > OUTAGE_MS {
+            self.gap_from_ms = self.at_ms;
+            self.gap_until_ms = woke_ms;
+        }
+        self.at_ms = now_ms;
+    }
 }
 
 impl Rollout {
@@ -63,51 +77,67 @@ impl Rollout {
         self.is_open() || (self.is_undone() && self.trials.values().any(is_reverting))
     }
 
-    /// Applies the observations and hands out grants. Returns whether the rollout has changed.
+    /// Applies the observations and hands out grants. Returns whether the rollout has changed, which the mere passing
+    /// of time does not cause.
     pub fn step(&mut self, observations: &Observations, now_ms: u64) -> bool {
-        let now_ms = now_ms.max(self.stepped_ms);
-        let before = self.clone();
         if !self.is_active() {
             return false;
         }
-        if now_ms - self.stepped_ms > OUTAGE_MS {
-            self.recover(now_ms);
+        let now_ms = now_ms.max(self.stepped_ms);
+        let before = self.clone();
+        let stopped_ms = observations.pulse.gap_from_ms.max(self.stepped_ms);
+        let had_outage = observations.pulse.gap_until_ms.saturating_sub(stopped_ms) > OUTAGE_MS;
+        self.stepped_ms = now_ms;
+        self.trials.values_mut().filter(|trial| trial.is_heard).for_each(|trial| trial.heard_ms = now_ms);
+        let idle = self.clone();
+        if had_outage {
+            self.recover(stopped_ms, now_ms);
         }
-        let is_heartbeat = now_ms - self.stepped_ms >= HEARTBEAT_MS;
-        for (id, observation) in &observations.online {
-            if self.is_open() {
-                self.trials.entry(*id).or_insert_with(|| Trial::new(&observation.name, observation.is_canary, now_ms));
-            }
-            let Some(trial) = self.trials.get_mut(id) else { continue };
-            if trial.is_waiting() {
-                trial.zone.clone_from(&observation.zone);
-            }
-            // The second case covers a machine that only this host hears.
-            if is_heartbeat || now_ms.saturating_sub(trial.heard_ms) >= 2 * HEARTBEAT_MS {
-                trial.heard_ms = now_ms;
-            }
-            if let Some(progress) = &observation.progress {
-                trial.observe(progress, before.is_open());
-            }
-        }
+        self.observe(observations, now_ms);
         if self.is_open() {
             self.trials.values_mut().for_each(|trial| trial.expire(now_ms));
             self.abort_on_failures();
             self.advance(observations, now_ms);
         }
+        let is_newly_gone = |trial: &Trial| trial.is_present(before.stepped_ms) && !trial.is_present(now_ms);
+        if *self == idle && !had_outage && !before.trials.values().any(is_newly_gone) {
+            *self = before;
+            return false;
+        }
         let states = |rollout: &Self| rollout.trials.values().map(|trial| trial.state.clone()).collect::<Vec<_>>();
         if (self.stage, &self.state, states(self)) != (before.stage, &before.state, states(&before)) {
             self.progressed_ms = now_ms;
         }
-        if is_heartbeat {
-            self.stepped_ms = now_ms;
+        true
+    }
+
+    fn observe(&mut self, observations: &Observations, now_ms: u64) {
+        let is_open = self.is_open();
+        for (id, observation) in observations.online.iter().filter(|_| is_open) {
+            self.trials.entry(*id).or_insert_with(|| Trial::new(&observation.name, observation.is_canary, now_ms));
         }
-        *self != before
+        for (id, trial) in &mut self.trials {
+            let Some(observation) = observations.online.get(id) else {
+                trial.is_heard = false;
+                continue;
+            };
+            // The delay limits the writes while another host misses the machine.
+            if now_ms.saturating_sub(trial.heard_ms) >= HEARTBEAT_MS {
+                trial.is_heard = true;
+                trial.heard_ms = now_ms;
+            }
+            if trial.is_waiting() {
+                trial.zone.clone_from(&observation.zone);
+            }
+            if let Some(progress) = &observation.progress {
+                trial.observe(progress, is_open);
+            }
+        }
     }
 
     /// The machines could not be heard or confirmed, which is not the candidate's fault.
-    fn recover(&mut self, now_ms: u64) {
-        self.trials.values_mut().for_each(|trial| trial.excuse(self.stepped_ms, now_ms));
+    fn recover(&mut self, stopped_ms: u64, now_ms: u64) {
+        self.trials.values_mut().for_each(|trial| trial.excuse(stopped_ms, now_ms));
         if self.state == State::Running {
             self.state = State::Paused(Pause::Outage);
         }
@@ -127,6 +157,13 @@ impl Rollout {
     }
 
     fn advance(&mut self, observations: &Observations, now_ms: u64) {
+        let is_in_doubt = |(id, trial): (&PeerId, &Trial)| {
+            let progress = observations.online.get(id).and_then(|observation| observation.progress.as_ref());
+            trial.state == TrialState::Confirmed && !trial.is_passing(progress)
+        };
+        if self.trials.iter().any(is_in_doubt) {
+            return;
+        }
         while self.state == State::Running {
             let Some(stage) = self.policy.stages.get(self.stage) else { return self.state = State::Passed };
             let Some(target) = stage.covers(observations.deploying.max(self.trials.len())) else {
@@ -178,6 +215,31 @@ impl Rollout {
 
     fn count(&self, matches: impl Fn(&Trial) -> bool) -> usize {
         self.trials.values().filter(|trial| matches(trial)).count()
+    }
+
+    /// Returns the state as users see it, and its reason.
+    pub fn summary(&self) -> (StagesState, Option<String>) {
+        let (state, reason) = match &self.state {
+            State::Running | State::Passed => (StagesState::Running, None),
+            State::Paused(Pause::Stage) => (StagesState::Paused, Some("the policy waits for an operator")),
+            State::Paused(Pause::Operator) => (StagesState::Paused, Some("an operator paused it")),
+            State::Paused(Pause::Outage) => (StagesState::Paused, Some("no server was running")),
+            State::Promoted(_) => (StagesState::Promoted, None),
+            State::Aborted(reason) => (StagesState::Aborted, Some(reason.as_str())),
+            State::Superseded | State::Withdrawn => (StagesState::Superseded, None),
+        };
+        (state, reason.map(printable))
+    }
+
+    /// Returns the current stage, counted from 1.
+    pub fn stage_number(&self) -> usize {
+        (self.stage + 1).min(self.policy.stages.len())
+    }
+
+    /// Returns the event that announces the current state and stage.
+    pub fn event(&self) -> ReleaseEvent {
+        let (state, reason) = self.summary();
+        ReleaseEvent::Rollout { state, stage: self.stage_number(), stages: self.policy.stages.len(), reason }
     }
 
     /// Lets running trials finish, and starts no others.

@@ -1,11 +1,13 @@
 //! A machine's side of a rollout: what its servers allow. Requests may be repeated, and arrive in any order.
 
+use crate::ids::{FileId, Version};
 use crate::wire::trial::{Candidate, Offer, Order, RolloutEnd, RolloutId};
 
 /// The newest rollout of one name. Times are milliseconds on the machine's monotonic clock.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Participant {
     rollout: RolloutId,
+    file: Option<FileId>,
     candidate: Option<Candidate>,
     grant: Option<Grant>,
     end: Option<End>,
@@ -38,23 +40,14 @@ pub enum Verdict {
 }
 
 impl Participant {
-    /// Notes a rollout that the machine remembers from before a restart.
-    pub fn recall(&mut self, rollout: RolloutId) {
+    fn advance_to(&mut self, file: &FileId, rollout: RolloutId) {
         if rollout > self.rollout {
-            *self = Self { rollout, ..Self::default() };
-        }
-    }
-
-    /// Continues a trial that the machine has recorded as confirmed.
-    pub fn resume(&mut self, rollout: RolloutId, attempt: u32) {
-        self.recall(rollout);
-        if rollout == self.rollout {
-            self.grant = Some(Grant { attempt, deadline_ms: None, soak_ms: 0 });
+            *self = Self { rollout, file: Some(file.clone()), ..Self::default() };
         }
     }
 
     pub fn receive_offer(&mut self, Offer { candidate, order, remaining_ms, soak_ms }: Offer, now_ms: u64) {
-        self.recall(candidate.rollout);
+        self.advance_to(&candidate.update.file, candidate.rollout);
         if candidate.rollout < self.rollout {
             return;
         }
@@ -69,7 +62,7 @@ impl Participant {
     }
 
     pub fn receive_end(&mut self, end: &RolloutEnd) {
-        self.recall(end.rollout);
+        self.advance_to(&end.file, end.rollout);
         if end.rollout == self.rollout {
             self.end = self.end.max(Some(if end.has_moved_on { End::MovedOn } else { End::Aborted }));
         }
@@ -82,6 +75,22 @@ impl Participant {
 
     pub fn rollout(&self) -> RolloutId {
         self.rollout
+    }
+
+    pub fn file(&self) -> Option<&FileId> {
+        self.file.as_ref()
+    }
+
+    /// Returns the attempt that the server has confirmed, if any.
+    pub fn confirmed_attempt(&self) -> Option<u32> {
+        self.grant.filter(|grant| grant.deadline_ms.is_none()).map(|grant| grant.attempt)
+    }
+
+    /// Returns whether a machine must leave the confirmed candidate of `rollout`, which would replace `base`.
+    pub fn withdraws(&self, rollout: RolloutId, base: Version) -> bool {
+        // The next rollout can overtake the version that this candidate has become.
+        let awaits_version = self.candidate().is_some_and(|next| next.base > base);
+        (self.rollout == rollout && self.end == Some(End::Aborted)) || (self.rollout > rollout && !awaits_version)
     }
 
     pub fn is_open(&self, rollout: RolloutId) -> bool {

@@ -3,7 +3,7 @@
 use crate::wire::rollout::{Lease, Trial, TrialState};
 use crate::wire::trial::{Failure, Progress};
 
-/// Time after which a machine that no server hears is gone. Covers a heartbeat, a short restart and a reconnection.
+/// Time after which a machine that no server hears is gone. Covers a short restart and a reconnection.
 const SILENCE_MS: u64 = 12_000;
 /// Allowance for a grant or a report to travel. A status connection that is slower is closed.
 const TRANSIT_MS: u64 = 10_000;
@@ -16,6 +16,7 @@ impl Trial {
             zone: None,
             state: TrialState::Preparing,
             attempt: 0,
+            is_heard: true,
             heard_ms: now_ms,
             budget_ms: 0,
             is_excused: false,
@@ -23,7 +24,7 @@ impl Trial {
     }
 
     pub fn is_present(&self, now_ms: u64) -> bool {
-        now_ms.saturating_sub(self.heard_ms) <= SILENCE_MS
+        self.is_heard || now_ms.saturating_sub(self.heard_ms) <= SILENCE_MS
     }
 
     pub fn is_waiting(&self) -> bool {
@@ -35,6 +36,11 @@ impl Trial {
             self.state,
             TrialState::Trying(_) | TrialState::Confirmed | TrialState::Failed { is_reverted: false, .. }
         )
+    }
+
+    /// Returns whether `progress`, the machine's current report, shows a recent pass of this trial's health check.
+    pub fn is_passing(&self, progress: Option<&Progress>) -> bool {
+        progress == Some(&Progress::Healthy { attempt: self.attempt })
     }
 
     pub fn failure(&self) -> Option<&str> {

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{FileId, Version};
+use crate::ids::{ContentHash, FileId, Version};
 use crate::wire::deploy_status::LiveRelease;
 use crate::wire::deployment::{DeploymentState, Release};
 use crate::wire::trial::RolloutId;
@@ -15,6 +15,11 @@ pub struct State {
     pub rejected: Option<Rejection>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trial: Option<TrialRelease>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failed_trial: Option<FailedTrial>,
+    /// How often the peer has started with the pending release unfinished.
+    #[serde(default)]
+    pub restarts: u32,
 }
 
 /// The candidate of a staged rollout. The live release remains the one to return to.
@@ -47,12 +52,15 @@ pub struct Rejection {
     pub message: String,
 }
 
-impl State {
-    #[must_use]
-    pub fn with_pending(&self, pending: Option<Release>) -> Self {
-        Self { releases: DeploymentState { pending, ..self.releases.clone() }, ..self.clone() }
-    }
+/// A candidate that failed after it was linked. If it is promoted nevertheless, that version is rejected.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailedTrial {
+    pub rollout: RolloutId,
+    pub content: ContentHash,
+    pub rejection: Rejection,
+}
 
+impl State {
     pub fn live_release(&self) -> Option<LiveRelease> {
         self.releases.live.as_ref().map(|live| LiveRelease { file: live.file.clone(), version: live.version })
     }

@@ -6,6 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{FileId, PeerId, UserId, Version};
+use crate::wire::deploy_report::DeploymentReport;
 use crate::wire::deploy_status::LiveRelease;
 use crate::wire::queue::ChangeKind;
 use crate::wire::roster::StoredMachine;
@@ -57,4 +58,6 @@ pub struct LastReports {
     /// Oldest version first.
     pub files: Vec<FileReport>,
     pub live: Vec<LiveRelease>,
+    #[serde(default)]
+    pub deployments: Vec<DeploymentReport>,
 }

@@ -21,7 +21,7 @@ pub struct Rollout {
     pub stage: usize,
     /// The machines that have been online during the rollout and can take part.
     pub trials: BTreeMap<PeerId, Trial>,
-    /// When a host last recorded which machines are online.
+    /// When a step last changed the rollout.
     pub stepped_ms: u64,
     /// When a trial or a stage last began or ended.
     pub progressed_ms: u64,
@@ -50,6 +50,15 @@ pub enum Pause {
     Outage,
 }
 
+/// Shows that a server is stepping the rollouts. One record serves all of them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pulse {
+    pub at_ms: u64,
+    /// The latest period in which no server did.
+    pub gap_from_ms: u64,
+    pub gap_until_ms: u64,
+}
+
 /// One machine in a rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trial {
@@ -60,7 +69,10 @@ pub struct Trial {
     pub state: TrialState,
     /// Number of grants so far.
     pub attempt: u32,
-    /// When a host last had it online.
+    /// Whether it is online. A host that misses it clears this, and one that hears it sets it again.
+    #[serde(default)]
+    pub is_heard: bool,
+    /// When it was last known to be online.
     pub heard_ms: u64,
     /// The longest time that its commands may take.
     pub budget_ms: u64,

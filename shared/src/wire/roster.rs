@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::PeerId;
+use crate::wire::deploy_report::DeploymentReport;
 use crate::wire::labels::Labels;
 use crate::wire::status::{Arrival, MachineInfo};
 
@@ -31,6 +32,7 @@ pub struct LabelledMachine {
     pub machine: StoredMachine,
     /// `None` if the machine has not reported to a server that knows labels.
     pub labels: Option<Labels>,
+    pub deployments: Vec<DeploymentReport>,
 }
 
 impl LabelledMachine {
@@ -42,8 +44,11 @@ impl LabelledMachine {
         #[derive(Deserialize)]
         struct Added {
             labels: Option<Labels>,
+            #[serde(default)]
+            deployments: Vec<DeploymentReport>,
         }
-        Ok(Self { machine: serde_json::from_str(json)?, labels: serde_json::from_str::<Added>(json)?.labels })
+        let Added { labels, deployments } = serde_json::from_str(json)?;
+        Ok(Self { machine: serde_json::from_str(json)?, labels, deployments })
     }
 }
 

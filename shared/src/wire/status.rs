@@ -71,7 +71,7 @@ pub struct MachineInfo {
 }
 
 /// A hash of an owner and a name, so that every deployment fits in one frame however long the names are.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct NameKey(pub(super) [u8; 16]);
 
 impl NameKey {

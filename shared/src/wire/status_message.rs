@@ -16,6 +16,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{FileId, PeerId};
+use crate::wire::deploy_report::{DeploymentReport, Health};
 use crate::wire::deploy_status::Details;
 use crate::wire::prefetch::{MAX_UPLOADS, Upload};
 use crate::wire::status::{
@@ -45,6 +46,8 @@ pub enum ToServer {
         canary_for: Vec<NameKey>,
     },
     Trial(TrialReport),
+    /// Precedes every result and trial report that depends on it.
+    Deployment(DeploymentReport),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,7 +74,7 @@ pub enum ToMachine {
 }
 
 impl Message for ToServer {
-    const KINDS: u8 = 9;
+    const KINDS: u8 = 10;
 
     fn check(&self) -> Result<(), StatusError> {
         match self {
@@ -88,6 +91,12 @@ impl Message for ToServer {
             Self::Join { canary_for } => limit("canary list", canary_for.len(), MAX_DEPLOYMENTS),
             Self::Trial(TrialReport { progress: Progress::Failed(failure), .. }) => {
                 limit("failure reason", failure.reason.len(), MAX_TEXT_BYTES)
+            }
+            Self::Deployment(DeploymentReport { health, drift, .. }) => {
+                if let Health::Unhealthy(reason) | Health::ReloadFailed(reason) = health {
+                    limit("failure reason", reason.len(), MAX_TEXT_BYTES)?;
+                }
+                limit("drift description", drift.as_ref().map_or(0, String::len), MAX_TEXT_BYTES)
             }
             Self::Synced { .. } | Self::Heartbeat | Self::Goodbye | Self::Trial(_) => Ok(()),
         }

@@ -15,7 +15,6 @@ mod hostile;
 mod json_lines;
 mod overlay;
 mod replay;
-mod rollout;
 mod seeds;
 mod status;
 mod wire;

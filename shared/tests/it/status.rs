@@ -4,6 +4,7 @@ use std::fmt::Debug;
 
 use shared::hybrid_clock::Stamp;
 use shared::ids::{FileId, PeerId, Version};
+use shared::wire::deploy_report::{Activity, Content, DeploymentReport, Health};
 use shared::wire::deploy_status::{Details, Disk, LiveRelease};
 use shared::wire::fleet::MachineCondition;
 use shared::wire::prefetch::{MAX_UPLOADS, Upload};
@@ -70,6 +71,16 @@ fn failed_trial(reason: String) -> ToServer {
     ToServer::Trial(TrialReport { file: "f".parse().unwrap(), rollout: 7, progress })
 }
 
+fn unhealthy(reason: String) -> ToServer {
+    ToServer::Deployment(DeploymentReport {
+        name: info().deployments[0],
+        runs: Some(Content { file: "f".parse().unwrap(), version: Version(2), rollout: Some(7) }),
+        activity: Activity::Reverting,
+        health: Health::Unhealthy(reason),
+        drift: Some("1 file".to_owned()),
+    })
+}
+
 fn upload() -> Upload {
     let update = FileUpdate::injected("f".parse().unwrap(), Version(2), Stamp(3), PEER);
     Upload { number: 1, update, readers: "a=b".parse().ok() }
@@ -112,6 +123,7 @@ fn corpus_has_every_message_to_a_server() {
         ToServer::Details(Details { live, disks, zone: "eu-1".parse().ok() }),
         ToServer::Join { canary_for: info().deployments },
         failed_trial("late".to_owned()),
+        unhealthy("down".to_owned()),
     ];
     check_all::<_, Report>("report", messages);
 }
@@ -148,6 +160,7 @@ fn oversized_fields_are_rejected() {
     assert_oversized(&details(0, MAX_ITEMS + 1));
     assert_oversized(&ToServer::Join { canary_for: info().deployments.repeat(MAX_DEPLOYMENTS + 1) });
     assert_oversized(&failed_trial(long_text()));
+    assert_oversized(&unhealthy(long_text()));
     assert_oversized(&offer(FileUpdate { name: long_text(), ..upload().update }));
     assert_oversized(&ToMachine::Uploads(vec![upload(); MAX_UPLOADS + 1]));
     assert_oversized(&Report::Files(vec![file(MAX_ITEMS + 1, 0)]));

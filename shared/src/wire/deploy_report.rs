@@ -1,0 +1,79 @@
+//! What a machine runs under a deployed name, and whether it works. Internal.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{FileId, Version};
+use crate::wire::status::NameKey;
+use crate::wire::trial::RolloutId;
+
+/// Replaces the machine's previous record of the name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeploymentReport {
+    pub name: NameKey,
+    /// What the symlink leads to.
+    pub runs: Option<Content>,
+    pub activity: Activity,
+    pub health: Health,
+    /// How the live release differs from the published content.
+    pub drift: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Content {
+    pub file: FileId,
+    /// A candidate has the number that it would become.
+    pub version: Version,
+    /// Set for a candidate.
+    pub rollout: Option<RolloutId>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Activity {
+    #[default]
+    Idle,
+    Activating,
+    Reverting,
+}
+
+/// Worse results compare as greater.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Health {
+    /// The reload succeeded, and so did a recent health check, if the deployment has one.
+    Passed,
+    /// The release is starting, or its health check is overdue.
+    #[default]
+    Unknown,
+    Unhealthy(String),
+    ReloadFailed(String),
+}
+
+impl Health {
+    /// Describes a failure.
+    pub fn problem(&self) -> Option<String> {
+        match self {
+            Self::Passed | Self::Unknown => None,
+            Self::Unhealthy(reason) => Some(format!("unhealthy: {reason}")),
+            Self::ReloadFailed(reason) => Some(format!("the service may be down: reload: {reason}")),
+        }
+    }
+}
+
+impl DeploymentReport {
+    /// Returns the candidate, if the machine runs one.
+    pub fn candidate(&self) -> Option<&Content> {
+        self.runs.as_ref().filter(|content| content.rollout.is_some())
+    }
+
+    /// Combines two deployments of one name. The worse of each part counts: a candidate, or else the older version.
+    #[must_use]
+    pub fn merge(self, other: Self) -> Self {
+        let contents = self.runs.into_iter().chain(other.runs);
+        Self {
+            name: self.name,
+            runs: contents.min_by_key(|content| (content.rollout.is_none(), content.version)),
+            activity: self.activity.max(other.activity),
+            health: self.health.max(other.health),
+            drift: self.drift.or(other.drift),
+        }
+    }
+}
