@@ -1,27 +1,26 @@
 //! Deploys named files and directories atomically: unpack a release, check it, swap a symlink and reload.
 //!
-//! The [`Deployer`] observes one peer and selects the version that each name should have (`candidates`). One `worker`
-//! per deployment makes `attempt`s until its `releases` directory has that version. Paths, owners and commands come only from the local
-//! configuration.
+//! The [`Deployer`] observes one peer and selects the version that each name should have (`candidates`). Each
+//! deployment has a `sequence` that decides its steps, and a `worker` that runs them in its `releases` directory. Paths,
+//! owners and commands come only from the local configuration.
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use grapevine_base::error_chain::explain;
 use grapevine_base::names::QualifiedName;
 use grapevine_base::shutdown::Tasks;
 use grapevine_blob::Download;
 use parking_lot::Mutex;
 use shared::gossip::trust::Trust;
 use shared::ids::FileId;
-use shared::wire::deploy_state::TrialRelease;
 use shared::wire::deployment::Attributes;
 use shared::wire::signed::SignedUpdate;
 use shared::wire::status::{NameKey, Revision};
 use shared::wire::status_message::ToServer;
-use shared::wire::trial::{Offer, Progress, RolloutEnd, RolloutId};
+use shared::wire::trial::{Offer, RolloutEnd};
 use shared::wire::update::FileUpdate;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
@@ -31,18 +30,19 @@ use crate::deploy::candidates::Candidates;
 use crate::deploy::early_copies::EarlyCopies;
 use crate::deploy::error::DeployError;
 use crate::deploy::releases::releases_path;
+use crate::deploy::sequence::host::{Outcome, Report};
 use crate::deploy::shared_paths::SharedPath;
-use crate::deploy::status::{Status, Statuses};
-use crate::deploy::worker::Worker;
+use crate::deploy::status::Statuses;
 use crate::results::{ExportResults, Requests};
 
-mod attempt;
 mod candidates;
 mod early_copies;
 mod error;
-mod offer;
 mod prune;
 mod releases;
+mod seeds;
+#[doc(hidden)] // internal
+pub mod sequence;
 #[doc(hidden)]
 pub mod shared_paths;
 mod status;
@@ -102,9 +102,13 @@ impl Target {
     fn budget_ms(&self) -> u64 {
         let Deployment { check, reload, timeout, .. } = &self.deployment;
         // The last health check may begin just before the start-up deadline.
-        let commands = [check, reload, &self.health, &self.health].into_iter().flatten().count() as u128;
-        u64::try_from(timeout.as_millis() * commands).unwrap_or(u64::MAX)
+        let commands = [check, reload, &self.health, &self.health].into_iter().flatten().count() as u64;
+        millis(*timeout).saturating_mul(commands)
     }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 impl From<Deployment> for Target {
@@ -164,11 +168,11 @@ impl Deployer {
             early_copies: Arc::new(EarlyCopies::new(dirs.clone(), options.keep_free_bytes)),
             tasks: tasks.clone(),
         });
-        deployer.change_trials(|_| {});
+        deployer.publish_trials(&deployer.statuses.lock());
         deployer.results.set_deployer(&deployer);
         deployer.results.set_directories(dirs);
         for (index, target) in targets.into_iter().enumerate() {
-            tasks.spawn(Worker::new(Arc::clone(&deployer), index, target, tasks.token().clone()).run());
+            tasks.spawn(worker::run(Arc::clone(&deployer), index, target));
         }
         tasks.spawn(tasks.token().clone().run_until_cancelled_owned(symlinks::watch(Arc::clone(&deployer), links)));
         deployer
@@ -212,7 +216,9 @@ impl Deployer {
         if !change(&mut candidates) {
             return;
         }
-        self.publish_trials(&mut candidates);
+        if !self.options.is_one_run {
+            self.results.set_candidates(candidates.offered());
+        }
         if self.has_caught_up.load(Ordering::Relaxed) {
             let mut statuses = self.statuses.lock();
             if statuses.set_unknown(candidates.unlisted_names().collect()) {
@@ -221,36 +227,44 @@ impl Deployer {
         }
     }
 
-    fn change_trials(&self, change: impl FnOnce(&mut Candidates)) {
-        let mut candidates = self.candidates.lock();
-        change(&mut candidates);
-        self.publish_trials(&mut candidates);
+    fn publish_trials(&self, statuses: &Statuses) {
+        if !self.options.is_one_run {
+            let join = ToServer::Join { canary_for: self.canary_for.clone() };
+            self.results.set_trials(std::iter::once(join).chain(statuses.trials().map(ToServer::Trial)).collect());
+        }
     }
 
-    fn publish_trials(&self, candidates: &mut Candidates) {
-        if self.options.is_one_run {
+    /// Passes on a deployment's report: its record first, so that a server never sees a result without it.
+    fn report(&self, index: usize, report: Report) {
+        let mut candidates = self.candidates.lock();
+        let mut statuses = self.statuses.lock();
+        let before = statuses.set(index, report.clone());
+        if before.as_ref() == Some(&report) {
             return;
         }
-        let (reports, wanted) = candidates.trials();
-        let join = ToServer::Join { canary_for: self.canary_for.clone() };
-        self.results
-            .set_trials(std::iter::once(join).chain(reports.into_iter().map(ToServer::Trial)).collect(), wanted);
+        self.results.set_summary(statuses.summary());
+        self.publish_trials(&statuses);
+        let before = before.and_then(|before| before.outcome);
+        // After another push, another attempt follows at once.
+        let is_news = |it: &Outcome| before.as_ref() != Some(it) && it.pushes >= candidates.wanted(index).pushes;
+        let Some(Outcome { update, result, .. }) = report.outcome.filter(is_news) else { return };
+        let Some(result) = result else { return self.results.publish_retry(&update, true) };
+        if let Some(all) = candidates.finish(index, &update, result) {
+            self.results.publish_deployment(&update, all.as_ref().map_err(String::as_str).copied());
+        }
     }
 
-    fn set_progress(&self, index: usize, file: &FileId, rollout: RolloutId, progress: Progress) {
-        self.change_trials(|candidates| candidates.set_progress(index, (file, rollout), progress, None));
-    }
-
-    fn resume_trial(&self, index: usize, trial: &TrialRelease, attempt: u32) {
-        let rollout = (&trial.release.file, trial.rollout);
-        self.change_trials(|candidates| {
-            candidates.set_progress(index, rollout, Progress::Healthy { attempt }, Some(attempt));
-        });
+    /// A duplicate fails instead of being skipped, because the older file may be a deletion that has not arrived yet.
+    fn report_duplicates(&self, index: usize) {
+        for (update, older) in self.candidates.lock().shadowed(index) {
+            let reason = format!("not deployed: the older file {older} has the same name; delete one of them");
+            self.results.publish_deployment(update, Err(&reason));
+        }
     }
 
     /// Returns the time on the clock of grants.
     fn now_ms(&self) -> u64 {
-        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+        millis(self.started.elapsed())
     }
 
     /// Records the directory that has a candidate's content, or why it cannot be downloaded.
@@ -268,19 +282,12 @@ impl Deployer {
         }
     }
 
-    fn set_status(&self, index: usize, status: Status) {
-        let mut statuses = self.statuses.lock();
-        if statuses.set(index, status) {
-            self.results.set_summary(statuses.summary());
-        }
-    }
-
     async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, DeployError> + Send + 'static,
-    ) -> Result<T, DeployError> {
+    ) -> Result<T, String> {
         let _permit = self.disk_threads.acquire().await;
-        spawn_blocking(work).await.map_err(io::Error::other)?
+        spawn_blocking(work).await.map_err(|error| explain(&error))?.map_err(|error| explain(&error))
     }
 
     /// Records a catalogue entry.
@@ -295,14 +302,16 @@ impl Deployer {
         self.change(|candidates| candidates.stored(update, blob_dir));
     }
 
+    /// Records that the download of `update` has failed, or waits for disk space.
+    #[doc(hidden)] // internal
+    pub fn merge_stalled(&self, update: &FileUpdate) {
+        self.change(|candidates| candidates.stalled(update));
+    }
+
     /// Records whether the machine may read a confidential file, or with `None`, that the file is not confidential.
     #[doc(hidden)]
     pub fn set_confidential(&self, file: &FileId, is_reader: Option<bool>) {
-        let confidential = &mut self.candidates.lock().confidential;
-        match is_reader {
-            Some(is_reader) => confidential.insert(file.clone(), is_reader),
-            None => confidential.remove(file),
-        };
+        self.change(|candidates| candidates.set_confidential(file, is_reader));
     }
 
     #[doc(hidden)]
@@ -324,10 +333,11 @@ impl Requests for Deployer {
     }
 
     fn offer(&self, offer: Offer) {
-        self.change_trials(|candidates| candidates.receive_offer(offer, self.now_ms()));
+        self.change(|candidates| candidates.receive_offer(offer, self.now_ms()));
     }
 
     fn end_rollout(&self, end: RolloutEnd) {
-        self.change_trials(|candidates| candidates.receive_end(&end));
+        let reporter = self.statuses.lock().reporter(&end.file);
+        self.change(|candidates| candidates.receive_end(&end, reporter));
     }
 }

@@ -59,8 +59,9 @@ pub(crate) struct HookArgs {
 }
 
 /// A command of a deployment.
+#[doc(hidden)] // internal
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Step {
+pub enum Step {
     Check,
     Reload,
     Health,

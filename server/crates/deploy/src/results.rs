@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use shared::ids::FileId;
+use shared::wire::deploy_report::DeploymentReport;
 use shared::wire::deploy_status::{DeployCondition, LiveRelease};
 use shared::wire::status::Revision;
 use shared::wire::status_message::ToServer;
@@ -44,6 +45,8 @@ pub struct Summary {
     /// `None` until the state of every deployment has been read.
     pub live: Option<Vec<LiveRelease>>,
     pub conditions: Vec<(DeployCondition, String)>,
+    /// One for each name whose deployments have all been read.
+    pub records: Vec<DeploymentReport>,
 }
 
 #[derive(Debug, Default)]
@@ -97,9 +100,12 @@ impl ExportResults {
         self.0.lock().candidates.subscribe()
     }
 
-    pub(crate) fn set_trials(&self, trials: Vec<ToServer>, candidates: Vec<Arc<FileUpdate>>) {
+    pub(crate) fn set_candidates(&self, candidates: Vec<Arc<FileUpdate>>) {
+        self.0.lock().candidates.send_if_modified(|known| std::mem::replace(known, candidates) != *known);
+    }
+
+    pub(crate) fn set_trials(&self, trials: Vec<ToServer>) {
         let mut state = self.0.lock();
-        state.candidates.send_if_modified(|known| std::mem::replace(known, candidates) != *known);
         if state.trials != trials {
             state.trials = trials;
             state.subscribers().for_each(|subscriber| subscriber.trials_changed());

@@ -85,10 +85,15 @@ impl Observer for Deployer {
     fn state_was_damaged(&self, _quarantined: &Path, _cause: &PeerError) {}
 
     fn content(&self, _at: PeerEndpoint, event: &ContentEvent) {
-        if let ContentEvent::Stored(updates, dir) | ContentEvent::Kept(updates, dir) = event {
-            for update in updates {
-                self.merge_stored(update, dir);
+        match event {
+            ContentEvent::Stored(updates, dir) | ContentEvent::Kept(updates, dir) => {
+                for update in updates {
+                    self.merge_stored(update, dir);
+                }
             }
+            ContentEvent::Failed { update, .. } => self.merge_stalled(update),
+            ContentEvent::Waits { update, reason } if is_disk_problem(reason) => self.merge_stalled(update),
+            _ => {}
         }
     }
 

@@ -64,7 +64,7 @@ async fn failed_check_keeps_the_live_release_and_failed_reload_restores_it() {
 
     assert_eq!(site.workspace.run("rollback site --wait 1m"), "site v4: 1 of 1 machine done\n");
     assert_eq!((site.take_hook_runs(), site.live_page()), (vec![], "good".to_owned()));
-    eventually("the failed releases are deleted", async || site.releases() == ["v1"]).await;
+    eventually("only the release that was linked is kept", async || site.releases() == ["v1", "v3"]).await;
 }
 
 #[tokio::test]

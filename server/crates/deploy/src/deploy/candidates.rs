@@ -4,31 +4,28 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::prelude::BASE64_STANDARD;
 use grapevine_base::names::QualifiedName;
 use shared::gossip::trust::{Publisher, Trust};
-use shared::ids::{ContentHash, FileId, Version};
+use shared::ids::FileId;
 use shared::rollout::participant::Participant;
-use shared::wire::deployment::Release;
 use shared::wire::signed::SignedUpdate;
 use shared::wire::status::Revision;
-use shared::wire::trial::{self, Progress, RolloutEnd, RolloutId, TrialReport};
+use shared::wire::trial::{self, Offer, RolloutEnd};
 use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
 
-use crate::deploy::offer::{Offer, Progresses};
+use crate::deploy::sequence::host::{Goal, Wanted};
 
 #[derive(Debug)]
 pub(super) struct Candidates {
-    pub(super) trust: Trust,
+    trust: Trust,
     /// The name of each deployment. Several may have the same one.
     deployments: Vec<QualifiedName>,
     names: BTreeMap<QualifiedName, Named>,
     /// The name under which each candidate is listed.
     files: HashMap<FileId, QualifiedName>,
     /// Whether the machine may read each confidential file.
-    pub(super) confidential: HashMap<FileId, bool>,
+    confidential: HashMap<FileId, bool>,
 }
 
 #[derive(Debug, Default)]
@@ -37,23 +34,42 @@ struct Named {
     files: BTreeMap<FileId, Candidate>,
     /// The latest result of each deployment of the name.
     outcomes: BTreeMap<usize, Option<Outcome>>,
-    /// How often the name was pushed again without a change.
+    /// How often a server has asked for a retry, and the version that it last named.
     pushes: u64,
-    offer: Offer,
-    progresses: Progresses,
-    /// Wakes the workers of the name.
-    changed: watch::Sender<()>,
+    pushed: Option<(FileId, Revision)>,
+    participant: Participant,
+    /// The rollout's candidate, while its content is wanted.
+    offered: Option<Arc<FileUpdate>>,
+    /// The directory that has its blob, or why it cannot be downloaded.
+    download: Option<Result<Arc<Path>, String>>,
+    /// Counts the changes, and wakes the workers of the name.
+    changed: watch::Sender<u64>,
 }
 
 impl Named {
-    /// Applies a server's message about a rollout of `file`.
-    fn receive(&mut self, file: FileId, apply: impl FnOnce(&mut Participant)) {
-        let before = self.offer.participant.rollout();
-        apply(&mut self.offer.participant);
-        if self.offer.participant.rollout() != before {
-            self.offer.file = Some(file);
+    fn wake(&self) {
+        self.changed.send_modify(|revision| *revision += 1);
+    }
+
+    /// Decides whether the content of the rollout's candidate is wanted.
+    fn refresh_offered(&mut self, confidential: &HashMap<FileId, bool>) {
+        let is_wanted = |candidate: &&trial::Candidate| {
+            let file = &candidate.update.file;
+            let Some(known) = self.files.get(file).filter(|_| confidential.get(file) != Some(&false)) else {
+                return false;
+            };
+            let update = &known.update;
+            // The base comes first, because it supplies most chunks.
+            let has_base = update.version == candidate.base && (known.blob_dir.is_some() || known.is_stalled);
+            // The promoted version takes the blob over. A confidential one has no content until its record is opened.
+            let may_be_same = update.content.is_none() || update.content == candidate.update.content;
+            has_base || (update.version > candidate.base && may_be_same && known.blob_dir.is_none())
+        };
+        let offered = self.participant.candidate().filter(is_wanted).map(|candidate| &candidate.update);
+        if offered != self.offered.as_deref() {
+            self.offered = offered.cloned().map(Arc::new);
+            self.download = None;
         }
-        self.changed.send_replace(());
     }
 }
 
@@ -65,24 +81,8 @@ struct Candidate {
     publisher: Publisher,
     /// Set once the content is stored.
     blob_dir: Option<Arc<Path>>,
-}
-
-/// A trusted version whose content is stored.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Goal {
-    pub(super) update: Arc<FileUpdate>,
-    pub(super) content: ContentHash,
-    pub(super) publisher: Publisher,
-    pub(super) blob_dir: Arc<Path>,
-    pub(super) is_confidential: bool,
-}
-
-impl Goal {
-    /// Records that `release` has the content of this version.
-    pub(super) fn label(&self, release: Release) -> Release {
-        let publisher = self.publisher.as_ref().map(|certificate| BASE64_STANDARD.encode(certificate));
-        Release { file: self.update.file.clone(), version: self.update.version, publisher, ..release }
-    }
+    /// Whether its download has failed, or waits for disk space.
+    is_stalled: bool,
 }
 
 /// The methods that apply an event wake the workers that it concerns, and return whether there are any.
@@ -100,13 +100,13 @@ impl Candidates {
         let was_listed = former.is_some();
         if let Some(named) = former {
             named.files.remove(&update.file);
-            named.changed.send_replace(());
+            named.wake();
         }
         let Some(name) = name_of(update).filter(|_| !update.deleted) else { return was_listed };
         let Some(named) = self.names.get_mut(&name) else { return was_listed };
-        let candidate = Candidate { update: Arc::clone(update), publisher: None, blob_dir: None };
+        let candidate = Candidate { update: Arc::clone(update), publisher: None, blob_dir: None, is_stalled: false };
         named.files.insert(update.file.clone(), candidate);
-        named.changed.send_replace(());
+        named.wake();
         self.files.insert(update.file.clone(), name);
         true
     }
@@ -119,114 +119,111 @@ impl Candidates {
         self.modify(update, |candidate| candidate.blob_dir = Some(Arc::clone(blob_dir)))
     }
 
+    pub(super) fn stalled(&mut self, update: &FileUpdate) -> bool {
+        self.modify(update, |candidate| candidate.is_stalled = true)
+    }
+
+    pub(super) fn set_confidential(&mut self, file: &FileId, is_reader: Option<bool>) -> bool {
+        let before = match is_reader {
+            Some(is_reader) => self.confidential.insert(file.clone(), is_reader),
+            None => self.confidential.remove(file),
+        };
+        // A new version follows, unless the machine is no longer a reader.
+        let is_excluded = before != is_reader && is_reader == Some(false);
+        self.deployments_of(file).next().filter(|_| is_excluded).inspect(|index| self.wake(*index)).is_some()
+    }
+
     pub(super) fn set_trust(&mut self, trust: Trust) -> bool {
         self.trust = trust;
-        self.names.values().for_each(|named| named.changed.send_replace(()));
+        self.names.values().for_each(Named::wake);
         true
     }
 
-    /// Makes the deployments of a version try again, if it is their goal. Returns the version in that case.
+    /// Makes the deployments of a version try again, now or once it arrives. Returns the version if it is their goal.
     pub(super) fn retry(&mut self, file: &FileId, revision: Revision) -> Option<Arc<FileUpdate>> {
-        let Goal { update, content, is_confidential, .. } = self.goal(self.deployments_of(file).next()?)?;
-        let is_goal = update.file == *file
-            && Revision::new(update.version, Some(content).filter(|_| !is_confidential)) == revision;
-        let named = self.names.get_mut(self.files.get(file).filter(|_| is_goal)?)?;
+        let pushed = (file.clone(), revision);
+        let goal = self.goal(self.deployments_of(file).next()?).filter(|goal| identify(goal) == pushed);
+        let named = self.names.get_mut(self.files.get(file)?)?;
         named.pushes += 1;
+        named.pushed = Some(pushed);
+        let update = goal?.update;
         named.outcomes.values_mut().for_each(|outcome| *outcome = None);
-        named.changed.send_replace(());
+        named.wake();
         Some(update)
     }
 
-    pub(super) fn receive_offer(&mut self, offer: trial::Offer, now_ms: u64) {
-        if let Some(named) = name_of(&offer.candidate.update).and_then(|name| self.names.get_mut(&name)) {
-            named.receive(offer.candidate.update.file.clone(), |participant| participant.receive_offer(offer, now_ms));
-        }
+    pub(super) fn receive_offer(&mut self, offer: Offer, now_ms: u64) -> bool {
+        let Some(named) = name_of(&offer.candidate.update).and_then(|name| self.names.get_mut(&name)) else {
+            return false;
+        };
+        named.participant.receive_offer(offer, now_ms);
+        named.wake();
+        true
     }
 
-    pub(super) fn receive_end(&mut self, end: &RolloutEnd) {
-        // The catalogue does not have a deleted file, and after a restart there may be no offer.
-        let name = self.files.get(&end.file);
-        let is_meant =
-            |(key, named): &(&_, &mut Named)| named.offer.file.as_ref() == Some(&end.file) || name == Some(*key);
-        if let Some((_, named)) = self.names.iter_mut().find(is_meant) {
-            named.receive(end.file.clone(), |participant| participant.receive_end(end));
-        }
+    /// `reporter` is a deployment that has reported about the file, which the catalogue lacks if it was deleted.
+    pub(super) fn receive_end(&mut self, end: &RolloutEnd, reporter: Option<usize>) -> bool {
+        let name = self.files.get(&end.file).or_else(|| self.deployments.get(reporter?));
+        let Some(named) = name.and_then(|name| self.names.get_mut(name)) else { return false };
+        named.participant.receive_end(end);
+        named.wake();
+        true
     }
 
     /// Records the download of a candidate's content.
     pub(super) fn downloaded(&mut self, candidate: &FileUpdate, blob_dir: Result<Arc<Path>, String>) {
         let named = name_of(candidate).and_then(|name| self.names.get_mut(&name));
-        if let Some(named) = named.filter(|named| named.offer.wanted.as_deref() == Some(candidate)) {
-            named.offer.blob_dir = Some(blob_dir);
-            named.changed.send_replace(());
+        if let Some(named) = named.filter(|named| named.offered.as_deref() == Some(candidate)) {
+            named.download = Some(blob_dir.map_err(|reason| format!("failed to download the candidate: {reason}")));
+            named.wake();
         }
     }
 
-    /// Records a deployment's progress, or with `confirmed_attempt`, that it is past its deadline for good.
-    pub(super) fn set_progress(
-        &mut self,
-        index: usize,
-        (file, rollout): (&FileId, RolloutId),
-        progress: Progress,
-        confirmed_attempt: Option<u32>,
-    ) {
-        let Some(named) = self.deployments.get(index).and_then(|name| self.names.get_mut(name)) else { return };
-        named.offer.participant.recall(rollout);
-        if let Some(attempt) = confirmed_attempt {
-            named.offer.participant.resume(rollout, attempt);
-        }
-        if named.offer.participant.rollout() == rollout {
-            named.offer.file = Some(file.clone());
-        }
-        named.progresses.0.insert(index, (rollout, progress));
+    /// Returns the candidates whose content is wanted.
+    pub(super) fn offered(&mut self) -> Vec<Arc<FileUpdate>> {
+        self.names.values_mut().for_each(|named| named.refresh_offered(&self.confidential));
+        self.names.values().filter_map(|named| named.offered.clone()).collect()
     }
 
-    /// Returns the reports about all rollouts, and the candidates that are wanted.
-    pub(super) fn trials(&mut self) -> (Vec<TrialReport>, Vec<Arc<FileUpdate>>) {
-        let mut reports = Vec::new();
-        let mut wanted = Vec::new();
-        for Named { files, outcomes, offer, progresses, .. } in self.names.values_mut() {
-            let Some(file) = &offer.file else { continue };
-            let known = files.get(file).filter(|_| self.confidential.get(file) != Some(&false));
-            offer.refresh_wanted(known.map(|known| (&*known.update, known.blob_dir.is_some())));
-            wanted.extend(offer.wanted.clone());
-            reports.extend(offer.report(progresses, outcomes.keys().copied()));
-        }
-        (reports, wanted)
-    }
-
-    pub(super) fn offer(&self, index: usize) -> Offer {
-        self.named(index).map(|named| named.offer.clone()).unwrap_or_default()
-    }
-
-    /// Returns the version in the catalogue, whether or not it is stored.
-    pub(super) fn version_of(&self, file: &FileId) -> Option<Version> {
-        Some(self.names.get(self.files.get(file)?)?.files.get(file)?.update.version)
-    }
-
-    pub(super) fn subscribe(&self, index: usize) -> watch::Receiver<()> {
-        self.named(index).map_or_else(|| watch::channel(()).1, |named| named.changed.subscribe())
+    pub(super) fn subscribe(&self, index: usize) -> watch::Receiver<u64> {
+        self.named(index).map_or_else(|| watch::channel(0).1, |named| named.changed.subscribe())
     }
 
     pub(super) fn wake(&self, index: usize) {
-        self.named(index).inspect(|named| named.changed.send_replace(()));
+        self.named(index).inspect(|named| named.wake());
     }
 
-    pub(super) fn pushes(&self, index: usize) -> u64 {
-        self.named(index).map_or(0, |named| named.pushes)
+    pub(super) fn wanted(&self, index: usize) -> Wanted {
+        let Some(named) = self.named(index) else { return Wanted::default() };
+        let latest = self.counting(named).next();
+        let version = self.goal(index);
+        let is_pushed = version.as_ref().map(identify) == named.pushed;
+        let is_excluded = |it: &Candidate| self.confidential.get(&it.update.file) == Some(&false);
+        let offered = named.offered.as_ref().zip(named.download.clone());
+        let candidate =
+            offered.and_then(|(update, download)| download.map(|dir| self.goal_of(update, None, dir)).transpose());
+        Wanted {
+            revision: *named.changed.borrow(),
+            latest: latest.map(|latest| Arc::clone(&latest.update)),
+            is_stalled: latest.is_some_and(|it| it.blob_dir.is_none() && (it.is_stalled || is_excluded(it))),
+            version,
+            pushes: if is_pushed { named.pushes } else { 0 },
+            participant: named.participant.clone(),
+            candidate,
+            trust: self.trust.clone(),
+            is_stopping: false,
+        }
     }
 
     /// Returns `None` if the deployment must stay as it is.
-    pub(super) fn goal(&self, index: usize) -> Option<Goal> {
-        let Candidate { update, publisher, blob_dir } = self.counting(self.named(index)?).next()?;
-        let goal = Goal {
-            update: Arc::clone(update),
-            content: update.content?,
-            publisher: publisher.clone(),
-            blob_dir: blob_dir.clone()?,
-            is_confidential: self.confidential.contains_key(&update.file),
-        };
-        self.trust.accepts(publisher).then_some(goal)
+    fn goal(&self, index: usize) -> Option<Goal> {
+        let Candidate { update, publisher, blob_dir, .. } = self.counting(self.named(index)?).next()?;
+        self.goal_of(update, publisher.clone(), blob_dir.clone()?).filter(|_| self.trust.accepts(publisher))
+    }
+
+    fn goal_of(&self, update: &Arc<FileUpdate>, publisher: Publisher, blob_dir: Arc<Path>) -> Option<Goal> {
+        let is_confidential = self.confidential.contains_key(&update.file);
+        Some(Goal { update: Arc::clone(update), content: update.content?, publisher, blob_dir, is_confidential })
     }
 
     /// Returns the files that lost a deployment's name to an older file, each with that file.
@@ -288,9 +285,14 @@ impl Candidates {
         let current = named.files.get_mut(&update.file).filter(|candidate| *candidate.update == *update);
         let Some(candidate) = current else { return false };
         change(candidate);
-        named.changed.send_replace(());
+        named.wake();
         true
     }
+}
+
+/// Names a version as status messages do.
+fn identify(Goal { update, content, is_confidential, .. }: &Goal) -> (FileId, Revision) {
+    (update.file.clone(), Revision::new(update.version, Some(*content).filter(|_| !is_confidential)))
 }
 
 fn name_of(update: &FileUpdate) -> Option<QualifiedName> {
@@ -302,7 +304,7 @@ mod tests {
     use shared::gossip::close_reason::Refusal;
     use shared::gossip::signatures::Verifier;
     use shared::hybrid_clock::Stamp;
-    use shared::ids::{PeerId, Version};
+    use shared::ids::{ContentHash, PeerId, Version};
     use shared::wire::signed::Signature;
 
     use super::*;

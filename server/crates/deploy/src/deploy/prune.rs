@@ -6,6 +6,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use grapevine_base::error_chain::explain;
 use grapevine_tree::remove::{remove_tree, remove_tree_with};
 use grapevine_tree::unpack::inventory::Inventory;
 use shared::format::{counted, printable};
@@ -14,6 +15,7 @@ use tracing::warn;
 
 use crate::deploy::error::DeployError;
 use crate::deploy::releases::{Releases, displaced_path, index_path, inventory_path, linked_release, load_inventory};
+use crate::deploy::seeds::unseed;
 
 /// Number of paths that the log lists for one release.
 const MAX_LISTED: usize = 100;
@@ -37,6 +39,9 @@ impl Releases {
 }
 
 fn delete(release: &Path) {
+    if let Err(error) = unseed(release) {
+        warn!("[Deploy] {}", explain(&error));
+    }
     drop(fs::remove_file(index_path(release)));
     // Only a release that passed its check has an inventory.
     let published = load_inventory(release).map(Inventory::into_lookup);

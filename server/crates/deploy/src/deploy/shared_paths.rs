@@ -1,7 +1,7 @@
 //! Links paths in each release to a directory that outlives the releases. All functions block.
 
 use std::ffi::OsStr;
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown, symlink};
@@ -13,7 +13,7 @@ use grapevine_tree::writable::with_writable;
 use rustix::fs::{CWD, Mode, OFlags, RenameFlags, mkdirat, openat, renameat, renameat_with, symlinkat};
 use rustix::io::Errno;
 use shared::wire::deployment::Attributes;
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::root::{SETGID, make_reachable};
 
@@ -62,9 +62,8 @@ impl Linker<'_> {
     /// Replaces the path with a link. What it holds moves to the shared directory if that has nothing there yet.
     /// Returns that entry of the shared directory if it is new.
     pub(super) fn link(&self, shared: &SharedPath) -> io::Result<Option<PathBuf>> {
-        let up = |levels| std::iter::repeat_n("..", levels).collect::<PathBuf>();
         let target = up(shared.path.iter().count() + 1).join(self.store).join(&shared.path);
-        let store = fs::canonicalize(self.release.join(up(2)))?.join(self.store);
+        let store = self.store_path()?;
         let stored = store.join(&shared.path);
         let inside = self.release.join(&shared.path);
         let name = shared.path.file_name().unwrap_or_default();
@@ -100,15 +99,50 @@ impl Linker<'_> {
         Ok(is_new.then_some(stored))
     }
 
+    fn store_path(&self) -> io::Result<PathBuf> {
+        Ok(fs::canonicalize(self.release.join(up(2)))?.join(self.store))
+    }
+
+    /// Returns what the release and the shared directory have at the path.
+    fn entries(&self, shared: &SharedPath) -> [Option<Metadata>; 2] {
+        let roots = [Some(self.release.to_owned()), self.store_path().ok()];
+        roots.map(|root| root?.join(shared).symlink_metadata().ok())
+    }
+
+    /// Returns whether [`Self::link`] would move something from the release to the shared directory.
+    pub(super) fn would_seed(&self, shared: &SharedPath) -> bool {
+        matches!(self.entries(shared), [Some(inside), None] if !inside.is_symlink())
+    }
+
+    /// Returns whether the release has a file in place of its link to a shared file, as after `sed -i`.
+    pub(super) fn is_replaced(&self, shared: &SharedPath) -> bool {
+        matches!(self.entries(shared), [Some(inside), Some(stored)] if inside.is_file() && stored.is_file())
+    }
+
+    /// Renames a shared file, so that the release's can take its place.
+    pub(super) fn set_aside(&self, shared: &SharedPath) -> io::Result<()> {
+        self.open_parent(&shared.path)?;
+        self.refuse_open_database(&self.release.join(shared))?;
+        let stored = self.store_path()?.join(shared);
+        self.refuse_open_database(&stored)?;
+        let kept = with_suffix(&stored, ".replaced");
+        fs::rename(&stored, &kept)?;
+        warn!(
+            "[Deploy] a program replaced the link to {}; its earlier content is in {}",
+            stored.display(),
+            kept.display()
+        );
+        Ok(())
+    }
+
+    fn refuse_open_database(&self, path: &Path) -> io::Result<()> {
+        let sidecars = SQLITE_SIDECARS.map(|suffix| with_suffix(path, suffix));
+        let Some(open) = sidecars.iter().find(|path| self.is_live && path.exists()) else { return Ok(()) };
+        Err(io::Error::other(format!("{} shows that the database is in use; stop the service first", open.display())))
+    }
+
     fn move_out(&self, parent: &File, inside: &Path, stored: &Path, target: &Path) -> io::Result<()> {
-        let sidecar =
-            SQLITE_SIDECARS.map(|suffix| PathBuf::from([inside.as_os_str(), suffix.as_ref()].join(OsStr::new(""))));
-        if let Some(open) = sidecar.iter().find(|path| self.is_live && path.exists()) {
-            return Err(io::Error::other(format!(
-                "{} shows that the database is in use; stop the service first",
-                open.display()
-            )));
-        }
+        self.refuse_open_database(inside)?;
         let name = inside.file_name().unwrap_or_default();
         match with_writable(parent, || exchange(parent, name, stored, target)) {
             Ok(()) => info!("[Deploy] moved {} to {}", inside.display(), stored.display()),
@@ -168,6 +202,14 @@ impl Linker<'_> {
             }
         })
     }
+}
+
+fn up(levels: usize) -> PathBuf {
+    std::iter::repeat_n("..", levels).collect()
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    [path.as_os_str(), suffix.as_ref()].join(OsStr::new("")).into()
 }
 
 fn create_parents(path: &Path) -> io::Result<()> {

@@ -1,60 +1,54 @@
-//! The state of all deployments, as the peer reports it: live releases and conditions.
+//! The state of all deployments, as the peer reports it: live releases, records, trials and conditions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use grapevine_base::names::QualifiedName;
 use grapevine_tree::unpack::inventory::Drift;
-use shared::format::{counted, printable};
-use shared::wire::deploy_status::{DeployCondition, LiveRelease};
+use shared::format::{counted, printable, truncated};
+use shared::ids::FileId;
+use shared::wire::deploy_report::{DeploymentReport, Health};
+use shared::wire::deploy_status::DeployCondition;
+use shared::wire::status::MAX_TEXT_BYTES;
+use shared::wire::trial::{Progress, TrialReport};
 use tracing::{info, warn};
 
-use crate::deploy::symlinks::Observation;
+use crate::deploy::sequence::host::{Link, Report};
 use crate::results::Summary;
 
 /// Number of deployments that a condition names.
 const MAX_NAMED: usize = 3;
 
-/// One deployment after its worker's latest attempt.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Status {
-    pub(super) live: Option<LiveRelease>,
-    /// Whether a release is live, and no reload of it has failed since.
-    pub(super) is_serving: bool,
-    pub(super) drift: Option<Drift>,
-    /// Why the health check fails.
-    pub(super) unhealthy: Option<String>,
-    pub(super) link: Option<Observation>,
-}
-
 #[derive(Debug)]
 pub(super) struct Statuses {
     /// `None` until the deployment's state has been read.
-    deployments: Vec<(QualifiedName, Option<Status>)>,
+    deployments: Vec<(QualifiedName, Option<Report>)>,
+    /// The deployments that have been unhealthy since their last pass.
+    unhealthy: BTreeSet<usize>,
     unknown: BTreeSet<QualifiedName>,
 }
 
 impl Statuses {
     pub(super) fn new(names: Vec<QualifiedName>) -> Self {
-        Self { deployments: names.into_iter().map(|name| (name, None)).collect(), unknown: BTreeSet::new() }
+        let deployments = names.into_iter().map(|name| (name, None)).collect();
+        Self { deployments, unhealthy: BTreeSet::new(), unknown: BTreeSet::new() }
     }
 
-    /// Returns whether the summary has changed.
-    pub(super) fn set(&mut self, index: usize, status: Status) -> bool {
-        let Some((name, known)) = self.deployments.get_mut(index) else { return false };
-        if let Some(drift) = &status.drift
+    /// Returns the previous report.
+    pub(super) fn set(&mut self, index: usize, report: Report) -> Option<Report> {
+        let (name, known) = self.deployments.get_mut(index)?;
+        if let Some(drift) = &report.drift
             && known.as_ref().is_none_or(|known| known.drift.is_none())
         {
-            warn!("[Deploy] {}; push it again to repair it, or list the path in `shared`", describe(name, drift));
+            warn!("[Deploy] {name} has {}; push it again to repair it, or list the path in `shared`", describe(drift));
         }
-        match (known.as_ref().and_then(|known| known.unhealthy.as_ref()), &status.unhealthy) {
-            (None, Some(reason)) => warn!("[Deploy] {name} is unhealthy: {}", printable(reason)),
-            (Some(_), None) => info!("[Deploy] {name} is healthy again"),
+        match &report.health {
+            Health::Unhealthy(reason) if self.unhealthy.insert(index) => {
+                warn!("[Deploy] {name} is unhealthy: {}", printable(reason));
+            }
+            Health::Passed if self.unhealthy.remove(&index) => info!("[Deploy] {name} is healthy again"),
             _ => {}
         }
-        let before = known.replace(status.clone());
-        before.is_none_or(|before| {
-            (before.live, before.drift, before.unhealthy) != (status.live, status.drift, status.unhealthy)
-        })
+        known.replace(report)
     }
 
     /// Returns whether the summary has changed.
@@ -65,38 +59,83 @@ impl Statuses {
         std::mem::replace(&mut self.unknown, names) != self.unknown
     }
 
-    pub(super) fn link(&self, index: usize) -> Option<&Observation> {
-        self.get(index)?.link.as_ref()
+    pub(super) fn link(&self, index: usize) -> Option<&Link> {
+        self.get(index).map(|report| &report.link)
     }
 
+    /// Returns whether a release is live, and no reload of it has failed since.
     pub(super) fn is_serving(&self, index: usize) -> bool {
-        self.get(index).is_some_and(|status| status.is_serving)
+        let works =
+            |it: &Report| it.live.is_some() && it.runs.is_some() && !matches!(it.health, Health::ReloadFailed(_));
+        self.get(index).is_some_and(works)
     }
 
-    fn get(&self, index: usize) -> Option<&Status> {
+    fn get(&self, index: usize) -> Option<&Report> {
         self.deployments.get(index)?.1.as_ref()
+    }
+
+    /// Returns a deployment that has reported about a rollout of `file`.
+    pub(super) fn reporter(&self, file: &FileId) -> Option<usize> {
+        let is_about = |report: &Report| report.trial.as_ref().is_some_and(|trial| trial.file == *file);
+        self.deployments.iter().position(|(_, report)| report.as_ref().is_some_and(is_about))
+    }
+
+    fn by_name(&self) -> impl Iterator<Item = (&QualifiedName, Vec<&Report>)> {
+        let mut names: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (name, report) in &self.deployments {
+            names.entry(name).or_default().push(report.as_ref());
+        }
+        names.into_iter().filter_map(|(name, reports)| Some((name, reports.into_iter().collect::<Option<_>>()?)))
+    }
+
+    /// Returns each name's progress in its newest rollout. Of several deployments, the least advanced counts.
+    pub(super) fn trials(&self) -> impl Iterator<Item = TrialReport> {
+        self.by_name().filter_map(|(_, reports)| {
+            let trials = || reports.iter().map(|report| report.trial.as_ref());
+            let newest = trials().flatten().max_by_key(|trial| trial.rollout)?;
+            let progress = |trial: Option<&TrialReport>| {
+                trial.filter(|it| it.rollout == newest.rollout).map_or(Progress::Preparing, |it| it.progress.clone())
+            };
+            let slowest = |a, b| match (&a, &b) {
+                (Progress::Ready { .. }, Progress::Ready { .. }) => a.max(b),
+                _ => a.min(b),
+            };
+            Some(TrialReport { progress: trials().map(progress).reduce(slowest)?, ..newest.clone() })
+        })
     }
 
     pub(super) fn summary(&self) -> Summary {
         let known = || self.deployments.iter().filter_map(|(name, status)| Some((name, status.as_ref()?)));
         let is_complete = known().count() == self.deployments.len();
         let live = is_complete.then(|| known().filter_map(|(_, status)| status.live.clone()).collect());
-        let drifted = known().filter_map(|(name, status)| Some(describe(name, status.drift.as_ref()?)));
+        let drifted =
+            known().filter_map(|(name, status)| Some(format!("{name} has {}", describe(status.drift.as_ref()?))));
         let unknown = self.unknown.iter().map(|name| format!("{name} has not been published"));
-        let unhealthy =
-            known().filter_map(|(name, status)| Some(format!("{name} is unhealthy: {}", status.unhealthy.as_ref()?)));
+        let unhealthy = known().filter_map(|(name, status)| match &status.health {
+            Health::Unhealthy(reason) => Some(format!("{name} is unhealthy: {reason}")),
+            Health::Passed | Health::Unknown | Health::ReloadFailed(_) => None,
+        });
+        let records = self.by_name().filter_map(|(name, reports)| {
+            reports.into_iter().map(|report| record(name, report)).reduce(DeploymentReport::merge)
+        });
         let conditions = [
             (DeployCondition::UnknownName, join(unknown)),
             (DeployCondition::Drift, join(drifted)),
             (DeployCondition::Unhealthy, join(unhealthy)),
         ];
-        Summary { live, conditions: conditions.into_iter().filter(|(_, detail)| !detail.is_empty()).collect() }
+        let conditions = conditions.into_iter().filter(|(_, detail)| !detail.is_empty()).collect();
+        Summary { live, conditions, records: records.collect() }
     }
 }
 
-fn describe(name: &QualifiedName, Drift { count, first }: &Drift) -> String {
+fn record(name: &QualifiedName, Report { runs, activity, health, drift, .. }: &Report) -> DeploymentReport {
+    let drift = drift.as_ref().map(|drift| truncated(&describe(drift), MAX_TEXT_BYTES).to_owned());
+    DeploymentReport { name: name.key(), runs: runs.clone(), activity: *activity, health: health.clone(), drift }
+}
+
+fn describe(Drift { count, first }: &Drift) -> String {
     let example = if *count > 1 { "such as " } else { "" };
-    format!("{name} has {} modified or deleted locally ({example}{})", counted(*count, "file"), printable(first))
+    format!("{} modified or deleted locally ({example}{})", counted(*count, "file"), printable(first))
 }
 
 fn join(mut details: impl Iterator<Item = String>) -> String {

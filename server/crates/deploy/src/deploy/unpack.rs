@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use grapevine_base::free_space::check_free_space;
 use grapevine_blob::{Blob, directory};
 use grapevine_tree::TreeError;
-use grapevine_tree::remove::remove_tree;
 use grapevine_tree::unpack::Plan;
 use grapevine_tree::unpack::content::Content;
 use grapevine_tree::unpack::early_copy::EarlyCopy;
@@ -20,11 +19,10 @@ use shared::wire::deployment::{Attributes, Release};
 use tracing::{info, warn};
 
 use crate::deploy::Target;
-use crate::deploy::candidates::Goal;
 use crate::deploy::error::DeployError;
 use crate::deploy::prune::exclusive_bytes;
 use crate::deploy::releases::{Releases, displaced_path, index_path, inventory_path, load_inventory};
-use crate::deploy::shared_paths::Linker;
+use crate::deploy::sequence::host::Goal;
 use crate::stored_blob;
 
 /// A release that has been unpacked, and is not live yet.
@@ -35,24 +33,12 @@ pub(super) struct Unpacked {
     content: Content,
     /// The release that supplied the unchanged files, and those of them that are hard links.
     base: Option<(PathBuf, Links)>,
-    /// The entries of the shared directory that did not exist before.
-    seeded: Vec<PathBuf>,
 }
 
 impl Unpacked {
     pub(super) fn has_base_changed(&self) -> Result<bool, DeployError> {
         let Some((base, links)) = &self.base else { return Ok(false) };
         Ok(links.have_changed(&self.content, base)?)
-    }
-}
-
-impl Unpacked {
-    /// Removes what a rejected first release has put in the shared directory, so that the next one supplies it.
-    pub(super) fn unseed(&self) -> Result<(), DeployError> {
-        for path in self.seeded.iter().filter(|_| self.base.is_none()) {
-            remove_tree(path).map_err(TreeError::io("delete", path))?;
-        }
-        Ok(())
     }
 }
 
@@ -106,9 +92,8 @@ impl Releases {
             // Without it, the next version only reads more.
             drop(fs::write(index_path(&path), index));
         }
-        let seeded = self.link_shared(&release, target, false)?;
         warn_about_access(&self.content_path(&release), effective, target);
-        Ok(Unpacked { release: goal.label(release), content, base: base.map(|base| (base, links)), seeded })
+        Ok(Unpacked { release: goal.label(release), content, base: base.map(|base| (base, links)) })
     }
 
     /// Other users cannot read a confidential release, unless the configured `mode` allows it.
@@ -139,23 +124,6 @@ impl Releases {
             }
         }
         Ok(fits(needed_bytes).map_err(TreeError::io("unpack into", self.path()))?)
-    }
-
-    /// Returns the entries that this created in the shared directory.
-    pub(super) fn link_shared(
-        &self,
-        release: &Release,
-        target: &Target,
-        is_live: bool,
-    ) -> Result<Vec<PathBuf>, DeployError> {
-        let dir = self.dir(release);
-        let attributes = target.deployment.attributes;
-        let linker = Linker { release: &dir, store: &self.shared_name(), attributes, is_live };
-        let mut created = Vec::new();
-        for shared in target.shared.iter().filter(|_| release.is_directory) {
-            created.extend(linker.link(shared).map_err(TreeError::io("share", &self.link().join(shared)))?);
-        }
-        Ok(created)
     }
 
     /// Undoes what a command of the new release has written to its base through hard links.

@@ -4,6 +4,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use grapevine_deploy::results::Summary;
 use grapevine_fleet::Fleet;
 use grapevine_fleet::link::{Link, LinkError};
 use grapevine_fleet::session::Session;
@@ -36,7 +37,8 @@ pub(super) struct Sender {
 
 /// The connection to a server.
 enum Channel {
-    Remote(Link, Option<ServerSource>),
+    /// Includes the deployments as the server knows them.
+    Remote(Link, Option<ServerSource>, Arc<Summary>),
     /// The server in this process, and its pending request to synchronise.
     Local(Session, Option<Digests>),
 }
@@ -44,7 +46,7 @@ enum Channel {
 impl Channel {
     async fn send(&mut self, mut report: ToServer) -> Result<(), LinkError> {
         match self {
-            Self::Remote(link, _) => link.send(&report).await,
+            Self::Remote(link, ..) => link.send(&report).await,
             Self::Local(session, request) => {
                 if let ToServer::Info(info) = &mut report {
                     info.addr = wildcard_to_loopback(info.addr);
@@ -56,9 +58,21 @@ impl Channel {
         }
     }
 
+    /// Sends the records that have changed. Call it after reading a result and before sending that, so that the server
+    /// never combines a result with an older record.
+    async fn send_records(&mut self, tracker: &Tracker) -> Result<(), LinkError> {
+        let Self::Remote(link, _, sent) = self else { return Ok(()) };
+        let now = tracker.deployments();
+        for record in now.records.iter().filter(|record| !Arc::ptr_eq(&now, sent) && !sent.records.contains(record)) {
+            link.send(&ToServer::Deployment(record.clone())).await?;
+        }
+        *sent = now;
+        Ok(())
+    }
+
     /// Sends those of `reports` that are not in `sent`. A server's own peers have no deployments.
     async fn send_trials(&mut self, reports: Vec<ToServer>, sent: &mut Vec<ToServer>) -> Result<(), LinkError> {
-        let Self::Remote(link, _) = self else { return Ok(()) };
+        let Self::Remote(link, ..) = self else { return Ok(()) };
         for report in reports.iter().filter(|report| !sent.contains(report)) {
             link.send(report).await?;
         }
@@ -69,7 +83,7 @@ impl Channel {
     /// Waits for the server's next request to synchronise, and passes other requests to `tracker`. Cancel safe.
     async fn sync_request(&mut self, tracker: &Tracker) -> Result<Digests, LinkError> {
         match self {
-            Self::Remote(link, source) => loop {
+            Self::Remote(link, source, _) => loop {
                 match link.receive().await? {
                     ToMachine::Sync(digests) => break Ok(digests),
                     ToMachine::Refused { reason } => break Err(LinkError::Refused(reason)),
@@ -122,7 +136,7 @@ impl Sender {
         let connected =
             |downloads: Downloads| downloads.connected(server, link.peer().unwrap_or(server), link.remote());
         let source = self.downloads.clone().map(connected);
-        let mut channel = Channel::Remote(link, source);
+        let mut channel = Channel::Remote(link, source, Arc::default());
         let digests =
             timeout(HELLO_TIMEOUT, channel.sync_request(&self.tracker)).await.map_err(std::io::Error::from)??;
         on_accepted();
@@ -167,6 +181,7 @@ impl Sender {
             changed.mark_unchanged();
             let lifecycle = *self.tracker.lifecycle.borrow();
             self.send_changes(&mut channel, &mut cursor).await?;
+            channel.send_records(&self.tracker).await?;
             match lifecycle {
                 Lifecycle::Running => {}
                 Lifecycle::Standby => break,
@@ -188,9 +203,11 @@ impl Sender {
             if let Some(details) = details.filter(|details| sent_details.as_ref() != Some(details)) {
                 channel.send(ToServer::Details(sent_details.insert(details).clone())).await?;
             }
+            let trials = self.tracker.trial_reports();
+            channel.send_records(&self.tracker).await?;
             // A server sends requests only to a machine whose details it has.
             if sent_details.is_some() {
-                channel.send_trials(self.tracker.trial_reports(), &mut sent_trials).await?;
+                channel.send_trials(trials, &mut sent_trials).await?;
             }
             let info = self.tracker.info(monitor.least_free_bytes(), rejections.clone());
             if sent_info.as_ref() != Some(&info) {
@@ -213,6 +230,7 @@ impl Sender {
         let mut cursor = 0;
         let (buckets, files) = self.tracker.compare(digests, &mut cursor);
         for page in pages(files.into_iter().filter_map(|file| self.tracker.report(&file))) {
+            channel.send_records(&self.tracker).await?;
             channel.send(ToServer::Files(page)).await?;
             tokio::task::yield_now().await;
         }
@@ -224,6 +242,7 @@ impl Sender {
         let last = self.tracker.last_change();
         while *cursor < last {
             for page in pages(self.tracker.changes(cursor)) {
+                channel.send_records(&self.tracker).await?;
                 channel.send(ToServer::Files(page)).await?;
             }
         }

@@ -165,6 +165,10 @@ impl Tracker {
         if self.deployments.is_some() { self.state.lock().deployments.live.clone() } else { Some(Vec::new()) }
     }
 
+    pub(super) fn deployments(&self) -> Arc<Summary> {
+        Arc::clone(&self.state.lock().deployments)
+    }
+
     /// Returns the machine's part in staged rollouts, beginning with [`ToServer::Join`] if it has deployments.
     pub(super) fn trial_reports(&self) -> Vec<ToServer> {
         self.deployments.as_ref().map(ExportResults::trial_reports).unwrap_or_default()

@@ -1,0 +1,111 @@
+//! Links a release's shared paths, and remembers what it has added to the shared directory so that its rejection can
+//! undo that. All functions block.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use grapevine_tree::TreeError;
+use grapevine_tree::remove::remove_tree;
+use shared::wire::deployment::Release;
+
+use crate::deploy::Target;
+use crate::deploy::error::DeployError;
+use crate::deploy::releases::{Releases, load_inventory};
+use crate::deploy::shared_paths::{Linker, SharedPath};
+
+/// Of the file beside a release that lists its entries of the shared directory, each with its fingerprint.
+const EXTENSION: &str = "seeded";
+
+impl Releases {
+    /// Moves what the service has put at the shared paths of `release`, which has been linked, to the shared directory.
+    pub(super) fn secure(&self, release: &Release, target: &Target) -> Result<(), DeployError> {
+        let dir = self.dir(release);
+        let is_local = |path: &Path| {
+            let found = load_inventory(&dir).zip(rustix::fs::lstat(dir.join(path)).ok());
+            found.is_some_and(|(inventory, stat)| inventory.into_lookup().local_part(path, &stat).is_some())
+        };
+        self.for_each_shared(release, target, true, |linker, shared| {
+            if linker.is_replaced(shared) && is_local(shared.as_ref()) {
+                linker.set_aside(shared)?;
+            }
+            linker.link(shared).map(drop)
+        })
+    }
+
+    /// Links the shared paths of a new release. Without `may_seed`, skips those where the live release would see its
+    /// published files.
+    pub(super) fn share(&self, release: &Release, target: &Target, may_seed: bool) -> Result<(), DeployError> {
+        let record = self.dir(release).with_extension(EXTENSION);
+        let mut seeds = read(&record);
+        self.for_each_shared(release, target, false, |linker, shared| {
+            if (may_seed || !linker.would_seed(shared))
+                && let Some(seed) = linker.link(shared)?
+                && let Ok(found) = fingerprint(&seed)
+            {
+                seeds.push((seed, found));
+                fs::write(&record, serde_json::to_vec(&seeds)?)?;
+            }
+            Ok(())
+        })
+    }
+
+    fn for_each_shared(
+        &self,
+        release: &Release,
+        target: &Target,
+        is_live: bool,
+        mut link: impl FnMut(&Linker<'_>, &SharedPath) -> io::Result<()>,
+    ) -> Result<(), DeployError> {
+        let attributes = target.deployment.attributes;
+        let linker = Linker { release: &self.dir(release), store: &self.shared_name(), attributes, is_live };
+        for shared in target.shared.iter().filter(|_| release.is_directory) {
+            link(&linker, shared).map_err(TreeError::io("share", &self.link().join(shared)))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn keep_seeds(&self) -> Result<(), DeployError> {
+        let paths = fs::read_dir(self.path())?.flatten().map(|entry| entry.path());
+        for record in paths.filter(|path| path.extension().is_some_and(|found| found == EXTENSION)) {
+            fs::remove_file(&record).map_err(TreeError::io("delete", &record))?;
+        }
+        Ok(())
+    }
+}
+
+/// Removes the entries that `release` has added to the shared directory, except those that have changed since.
+pub(super) fn unseed(release: &Path) -> Result<(), DeployError> {
+    let record = release.with_extension(EXTENSION);
+    for (seed, recorded) in read(&record) {
+        if fingerprint(&seed).is_ok_and(|found| found == recorded) {
+            remove_tree(&seed).map_err(TreeError::io("delete", &seed))?;
+        }
+    }
+    match fs::remove_file(&record) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(TreeError::io("delete", &record)(error).into()),
+        _ => Ok(()),
+    }
+}
+
+/// A damaged record only keeps the seeds.
+fn read(record: &Path) -> Vec<(PathBuf, String)> {
+    fs::read(record).ok().and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default()
+}
+
+/// Hashes the metadata of a tree. Any write, even one that restores the modification time, changes a ctime.
+fn fingerprint(path: &Path) -> io::Result<String> {
+    let found = path.symlink_metadata()?;
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(path.as_os_str().as_bytes());
+    hasher.update(format!("{} {} {} {}", found.ino(), found.size(), found.ctime(), found.ctime_nsec()).as_bytes());
+    if found.is_dir() {
+        let mut children =
+            fs::read_dir(path)?.map(|child| fingerprint(&child?.path())).collect::<io::Result<Vec<_>>>()?;
+        children.sort_unstable();
+        hasher.update(children.concat().as_bytes());
+    }
+    Ok(hasher.finalize().to_string())
+}

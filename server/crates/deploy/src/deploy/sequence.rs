@@ -1,0 +1,196 @@
+//! Decides every step of one deployment. Does no I/O: a [`Host`] supplies the time and the inputs, and runs the steps.
+//!
+//! The state machine is an `async fn` that awaits only its host, so it needs no runtime. Dropping it is a crash.
+//! `version` and `trial` decide what should run, and `change` is the only way to get there.
+
+use grapevine_tree::unpack::inventory::Drift;
+use shared::rng::Rng;
+use shared::wire::deploy_report::{Activity, Content, Health};
+use shared::wire::deploy_state::{State, TrialRelease, TrialStep};
+use shared::wire::deployment::{DeploymentState, Release};
+use shared::wire::trial::Progress;
+
+use crate::deploy::Target;
+use crate::deploy::sequence::host::{Host, Link, Outcome, Report, Task};
+use crate::deploy::sequence::trial::Participation;
+use crate::deploy::sequence::version::Pursuit;
+
+mod change;
+mod guard;
+mod health;
+pub mod host;
+mod trial;
+mod version;
+
+#[derive(Debug)]
+pub struct Sequence<H: Host> {
+    host: H,
+    target: Target,
+    rng: Rng,
+    /// The revision of the inputs that the current round began with.
+    revision: u64,
+    state: State,
+    is_loaded: bool,
+    /// Whether `state` is newer than the disk's, as after a revert on a full disk.
+    is_unsaved: bool,
+    link: Link,
+    activity: Activity,
+    /// Of the linked release.
+    health: Health,
+    health_due_ms: u64,
+    /// How long the latest health check took.
+    health_took_ms: u64,
+    drift: Option<Drift>,
+    pursuit: Pursuit,
+    participation: Participation<H::Unpacked>,
+    must_prune: bool,
+}
+
+impl<H: Host> Sequence<H> {
+    /// With `is_pushed`, a version that was rejected before the start is tried again.
+    pub fn new(host: H, target: Target, is_pushed: bool, rng: Rng) -> Self {
+        Self {
+            host,
+            health: if target.health.is_some() { Health::Unknown } else { Health::Passed },
+            target,
+            rng,
+            revision: 0,
+            state: State::default(),
+            is_loaded: false,
+            is_unsaved: false,
+            link: Link::default(),
+            activity: Activity::Idle,
+            health_due_ms: 0,
+            health_took_ms: 0,
+            drift: None,
+            pursuit: Pursuit::new(is_pushed),
+            participation: Participation::default(),
+            must_prune: false,
+        }
+    }
+
+    /// Runs until the peer stops.
+    pub async fn run(mut self) {
+        loop {
+            let wanted = self.host.wanted();
+            if wanted.is_stopping {
+                return;
+            }
+            self.revision = wanted.revision;
+            Box::pin(self.round()).await;
+            self.host.changed(self.revision, self.pursuit.due_ms().min(self.health_due_ms)).await;
+        }
+    }
+
+    /// Does whatever is new or due.
+    async fn round(&mut self) {
+        self.link = self.host.observe().await;
+        let loaded = self.load().await;
+        if loaded.is_ok() {
+            self.settle_trial().await;
+        }
+        self.follow_version(&loaded).await;
+        self.follow_offer(&loaded).await;
+        self.watch_health().await;
+        self.publish();
+        // After the report, because deleting a large release takes time.
+        if std::mem::take(&mut self.must_prune) {
+            // The attempt has reported an unreadable state.
+            drop(self.host.perform(Task::Prune).await);
+        }
+    }
+
+    async fn load(&mut self) -> Result<(), String> {
+        let state = self.host.load().await?;
+        if self.is_unsaved {
+            self.insist(self.state.clone()).await;
+        } else {
+            self.state = state;
+        }
+        if !std::mem::replace(&mut self.is_loaded, true) {
+            self.recall_trial();
+            if self.state.releases.pending.is_some() {
+                self.health = Health::Unknown;
+                self.insist(State { restarts: self.state.restarts + 1, ..self.state.clone() }).await;
+            }
+            // Servers need the live version now, although the rest may take long.
+            self.publish();
+            self.host.perform(Task::AwaitOrphan).await?;
+        }
+        Ok(())
+    }
+
+    async fn save(&mut self, state: State) -> Result<(), String> {
+        self.host.perform(Task::Save(Box::new(state.clone()))).await?;
+        self.state = state;
+        self.is_unsaved = false;
+        Ok(())
+    }
+
+    /// Adopts `state` even if it cannot be saved, because a full disk must not prevent a revert.
+    async fn insist(&mut self, state: State) {
+        if self.save(state.clone()).await.is_err() {
+            self.state = state;
+            self.is_unsaved = true;
+        }
+    }
+
+    fn is_live(&self, release: &Release) -> bool {
+        self.state.releases.live.as_ref().is_some_and(|live| live.dir == release.dir)
+    }
+
+    /// Returns the trial, if the service may run its candidate.
+    fn begun_trial(&self) -> Option<&TrialRelease> {
+        self.state.trial.as_ref().filter(|trial| trial.step != TrialStep::Unpacked)
+    }
+
+    fn linked(&self) -> Option<&Release> {
+        let DeploymentState { live, previous, pending } = &self.state.releases;
+        let candidate = self.state.trial.iter().map(|trial| &trial.release);
+        [live, pending, previous].into_iter().flatten().chain(candidate).find(|release| self.link.leads_to(release))
+    }
+
+    fn publish(&self) {
+        self.host.report(self.report(&self.health));
+    }
+
+    fn report(&self, health: &Health) -> Report {
+        let rollout = self.begun_trial().filter(|trial| self.link.leads_to(&trial.release)).map(|trial| trial.rollout);
+        let runs = self.linked().map(|it| Content { file: it.file.clone(), version: it.version, rollout });
+        let health = if runs.is_some() { health.clone() } else { Health::Unknown };
+        let mut trial = self.participation.report.clone();
+        if let Some(trial) = trial.as_mut().filter(|_| health != Health::Passed)
+            && let Progress::Healthy { attempt } = trial.progress
+        {
+            trial.progress = Progress::Trying { attempt };
+        }
+        let explain = |outcome: Outcome| Outcome {
+            result: outcome.result.map(|result| result.map_err(|message| self.explain(message))),
+            ..outcome
+        };
+        Report {
+            link: self.link.clone(),
+            live: self.state.live_release(),
+            runs,
+            activity: self.activity,
+            health,
+            drift: self.drift.clone(),
+            outcome: self.pursuit.outcome.clone().map(explain),
+            trial,
+        }
+    }
+
+    /// Begins the message of a failed version with the state of the live release, if that does not work either.
+    fn explain(&self, message: String) -> String {
+        let Some(Release { version, .. }) = &self.state.releases.live else { return message };
+        match &self.health {
+            Health::Passed | Health::Unknown => message,
+            Health::Unhealthy(reason) => {
+                format!("the service may be down: v{version} is unhealthy: {reason}\n{message}")
+            }
+            Health::ReloadFailed(reason) => {
+                format!("the service may be down: reloading v{version} fails: {reason}\n{message}")
+            }
+        }
+    }
+}

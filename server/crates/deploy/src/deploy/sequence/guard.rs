@@ -1,0 +1,95 @@
+//! Decides when a running step has lost its purpose.
+
+use shared::rollout::participant::Verdict;
+use shared::wire::deploy_state::TrialRelease;
+use shared::wire::deployment::Release;
+
+use crate::deploy::sequence::Sequence;
+use crate::deploy::sequence::host::{Goal, Host, Wanted};
+
+/// Why a release is being started or checked.
+#[derive(Debug)]
+pub(super) enum Purpose {
+    Version,
+    Trial {
+        trial: TrialRelease,
+        attempt: u32,
+        soak_ms: u64,
+    },
+    /// It is the live release, whose symlink or reload is outstanding.
+    Revert,
+    /// There was nothing else to do with these inputs.
+    Watch(Box<Wanted>),
+}
+
+/// Why a step or a change has ended early.
+#[derive(Debug)]
+pub(super) enum Stop {
+    Failed(String),
+    /// No server confirmed this attempt of a trial in time.
+    Expired(u32),
+    /// Something else is wanted.
+    Cancelled,
+    /// The server has confirmed the trial, or the name has a version after its base.
+    Decided,
+}
+
+impl From<String> for Stop {
+    fn from(message: String) -> Self {
+        Self::Failed(message)
+    }
+}
+
+impl<H: Host> Sequence<H> {
+    /// Returns the time until which work on `release` may continue, unless the inputs change.
+    pub(super) fn allowance(&self, purpose: &Purpose, release: &Release, wanted: &Wanted) -> Result<u64, Stop> {
+        let goal = wanted.version.as_ref();
+        let is_cancelled = match purpose {
+            Purpose::Trial { trial, attempt, .. } => return self.trial_allowance(trial, *attempt, wanted),
+            Purpose::Version if self.link.leads_to(release) => goal.is_some_and(|it| it.content != release.content),
+            // The version may also have been deleted or distrusted.
+            Purpose::Version => wanted.is_stopping || goal.is_none_or(|goal| goal.label(release.clone()) != *release),
+            Purpose::Revert => {
+                let is_untried = |goal: &Goal| goal.content != release.content && !self.has_failed(goal);
+                let has_new_candidate =
+                    wanted.candidate.is_some() && wanted.participant.rollout() > self.participation.rollout();
+                goal.is_some_and(is_untried) || has_new_candidate
+            }
+            Purpose::Watch(then) => {
+                wanted.is_stopping
+                    || (&then.version, then.pushes) != (&wanted.version, wanted.pushes)
+                    || (&then.participant, &then.candidate) != (&wanted.participant, &wanted.candidate)
+            }
+        };
+        if is_cancelled { Err(Stop::Cancelled) } else { Ok(u64::MAX) }
+    }
+
+    fn trial_allowance(&self, trial: &TrialRelease, attempt: u32, wanted: &Wanted) -> Result<u64, Stop> {
+        let latest = wanted.latest.as_ref().filter(|latest| latest.file == trial.release.file);
+        match wanted.participant.verdict(trial.rollout, attempt, self.host.now_ms()) {
+            Verdict::Confirmed | Verdict::MovedOn => Err(Stop::Decided),
+            _ if latest.is_some_and(|latest| latest.version > trial.base) => Err(Stop::Decided),
+            Verdict::Aborted => Err(Stop::Cancelled),
+            Verdict::Expired => Err(Stop::Expired(attempt)),
+            _ if wanted.is_stopping => Err(Stop::Failed("the peer stopped during its trial".to_owned())),
+            Verdict::Until(deadline_ms) => Ok(deadline_ms),
+        }
+    }
+
+    /// Waits until `end_ms`, but only while work on `release` may continue.
+    pub(super) async fn wait(&self, purpose: &Purpose, release: &Release, end_ms: u64) -> Result<(), Stop> {
+        loop {
+            let wanted = self.host.wanted();
+            let until_ms = self.allowance(purpose, release, &wanted)?;
+            if self.host.now_ms() >= end_ms {
+                return Ok(());
+            }
+            self.host.changed(wanted.revision, until_ms.min(end_ms)).await;
+        }
+    }
+
+    /// Fails unless work on `release` may continue.
+    pub(super) fn proceed(&self, purpose: &Purpose, release: &Release) -> Result<(), Stop> {
+        self.allowance(purpose, release, &self.host.wanted()).map(drop)
+    }
+}

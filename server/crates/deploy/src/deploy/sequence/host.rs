@@ -1,0 +1,165 @@
+//! The inputs and outputs of a deployment's sequence.
+
+use std::fmt::Debug;
+use std::path::Path;
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use grapevine_tree::unpack::inventory::Drift;
+use shared::gossip::trust::{Publisher, Trust};
+use shared::ids::ContentHash;
+use shared::rollout::participant::Participant;
+use shared::wire::deploy_report::{Activity, Content, Health};
+use shared::wire::deploy_state::State;
+use shared::wire::deploy_status::LiveRelease;
+use shared::wire::deployment::Release;
+use shared::wire::trial::TrialReport;
+use shared::wire::update::FileUpdate;
+
+use crate::hook::Step;
+
+/// The machine that a sequence runs on. An error is a message for the operator.
+pub trait Host: Send + Sync {
+    /// What the host must remember about a release between unpacking it and going live.
+    type Unpacked: Debug + Clone + Send + Sync;
+
+    /// Returns the time on the monotonic clock of grants.
+    fn now_ms(&self) -> u64;
+    fn wanted(&self) -> Wanted;
+    /// Completes at `until_ms`, or once [`Wanted::revision`] differs from `revision`.
+    fn changed(&self, revision: u64, until_ms: u64) -> impl Future<Output = ()> + Send;
+    /// May repeat the previous report.
+    fn report(&self, report: Report);
+    fn observe(&self) -> impl Future<Output = Link> + Send;
+    fn load(&self) -> impl Future<Output = Result<State, String>> + Send;
+    /// Creates a release, and changes nothing that the service can see. `base` supplies the unchanged files.
+    fn unpack(
+        &self,
+        goal: &Goal,
+        base: Option<&Release>,
+    ) -> impl Future<Output = Result<(Release, Self::Unpacked), String>> + Send;
+    /// Returns whether the service has since written to a file that the release shares with its base.
+    fn is_stale(&self, unpacked: &Self::Unpacked) -> impl Future<Output = bool> + Send;
+    /// Compares a release with its content, or without `goal`, with its recorded metadata.
+    fn drift(&self, live: &Release, goal: Option<&Goal>) -> impl Future<Output = Result<Option<Drift>, String>> + Send;
+    fn perform(&self, task: Task<Self::Unpacked>) -> impl Future<Output = Result<(), String>> + Send;
+    /// Runs a command if the deployment has it, and kills it if `cancel` completes.
+    fn run(
+        &self,
+        step: Step,
+        release: &Release,
+        cancel: impl Future<Output = ()> + Send,
+    ) -> impl Future<Output = Result<(), Fault>> + Send;
+}
+
+/// What the overlay and the servers want of a name.
+#[derive(Debug, Clone, Default)]
+pub struct Wanted {
+    /// Changes with any other field, and with the symlink.
+    pub revision: u64,
+    /// The catalogue's latest version, whether or not it is stored.
+    pub latest: Option<Arc<FileUpdate>>,
+    /// Whether that version will not arrive: it does not fit, or the machine may not read it.
+    pub is_stalled: bool,
+    /// That version, once it can be deployed.
+    pub version: Option<Goal>,
+    /// Grows when `version` is pushed again.
+    pub pushes: u64,
+    pub participant: Participant,
+    /// The participant's candidate once it is stored, or why it cannot be downloaded.
+    pub candidate: Option<Result<Goal, String>>,
+    pub trust: Trust,
+    pub is_stopping: bool,
+}
+
+/// A trusted version or a candidate whose content is stored.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Goal {
+    pub update: Arc<FileUpdate>,
+    pub content: ContentHash,
+    pub publisher: Publisher,
+    pub blob_dir: Arc<Path>,
+    pub is_confidential: bool,
+}
+
+impl Goal {
+    /// Records that `release` has the content of this version.
+    pub fn label(&self, release: Release) -> Release {
+        let publisher = self.publisher.as_ref().map(|certificate| BASE64_STANDARD.encode(certificate));
+        Release { file: self.update.file.clone(), version: self.update.version, publisher, ..release }
+    }
+}
+
+/// The state of the deployment's symlink.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub enum Link {
+    /// Absent, or dangling.
+    #[default]
+    Missing,
+    /// Leads to the release directory of this name.
+    To(String),
+    /// The path is not the deployment's, for this reason.
+    Unmanaged(String),
+}
+
+impl Link {
+    pub fn leads_to(&self, release: &Release) -> bool {
+        matches!(self, Self::To(dir) if *dir == release.dir)
+    }
+}
+
+#[derive(Debug)]
+pub enum Task<U> {
+    /// Wait for a command that has outlived the peer's previous run.
+    AwaitOrphan,
+    Save(Box<State>),
+    /// Move what the service has put at the shared paths of a release to the shared directory.
+    Secure(Release),
+    /// Link the shared paths of a new release, except those whose published files would become shared.
+    Share(Release),
+    /// Undo what a command of the new release has written to its base through hard links.
+    Protect(U),
+    /// Link the remaining shared paths, and record the release's files. Later changes are drift.
+    Seal(U),
+    /// Remove what a release has put in the shared directory, unless the service has changed it.
+    Unseed(Release),
+    /// Make all that releases have put in the shared directory permanent.
+    KeepSeeds,
+    /// Point the symlink at a release, or remove it.
+    Swap(Option<Release>),
+    /// Unseed and delete the releases that neither the saved state nor the symlink refers to.
+    Prune,
+}
+
+/// The failure of a command.
+#[derive(Debug, Clone)]
+pub struct Fault {
+    /// The line of output that is most likely to explain it.
+    pub headline: String,
+    pub message: String,
+}
+
+/// The state of one deployment.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Report {
+    pub link: Link,
+    /// The release to return to.
+    pub live: Option<LiveRelease>,
+    pub runs: Option<Content>,
+    pub activity: Activity,
+    pub health: Health,
+    pub drift: Option<Drift>,
+    pub outcome: Option<Outcome>,
+    pub trial: Option<TrialReport>,
+}
+
+/// The latest attempt to deploy a version.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Outcome {
+    pub update: Arc<FileUpdate>,
+    /// The value of [`Wanted::pushes`] when it began.
+    pub pushes: u64,
+    /// `None` while a release that had succeeded is being repaired.
+    pub result: Option<Result<(), String>>,
+}
