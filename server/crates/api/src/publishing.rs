@@ -64,6 +64,8 @@ pub(crate) async fn commit(
     let outcome = committed.map_err(|error| refusal(&request.target, error))?;
     if outcome.effect == Effect::Unchanged && !outcome.is_replayed && !is_replacement {
         fleet.request_retry(&outcome.file);
+    } else if outcome.effect == Effect::Updated && !outcome.is_replayed {
+        fleet.pardon_trials(&outcome.file);
     }
     let stages = if matches!(outcome.effect, Effect::Staged(_)) {
         fleet.wake_rollouts();

@@ -9,14 +9,16 @@ use grapevine_storage::store::deployments::DeploymentChanges;
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::metadata::FileRecord;
 use grapevine_storage::store::releases::Release;
-use shared::ids::PeerId;
+use shared::ids::{FileId, PeerId, Version};
 use shared::wire::deploy_status::Disk;
-use shared::wire::release_status::{ReleaseMachine, ReleaseState};
+use shared::wire::release_status::ReleaseState;
+use shared::wire::rollout::Rollout;
 use shared::wire::zone::Zone;
 use tokio::time::sleep;
 use tracing::debug;
 
-use crate::{Fleet, Listed};
+use crate::machine::Machine;
+use crate::{Fleet, Listed, Listing};
 
 /// Minimum pause between commits, which batches the reports of many machines.
 const RECORD_PAUSE: Duration = Duration::from_millis(250);
@@ -71,10 +73,32 @@ impl Fleet {
         self.update(|roster| roster.request_retry(file));
     }
 
+    /// Tells the machines that have failed a candidate that `file` is a new push.
+    #[doc(hidden)] // internal
+    pub fn pardon_trials(&self, file: &FileRecord) {
+        self.0.roster.lock().pardon_trials(file);
+    }
+
     /// Counts the machines that deploy a name by their state, and describes the `listed` ones.
     #[doc(hidden)]
-    pub fn release(&self, release: &Release, listed: Listed) -> (BTreeMap<ReleaseState, u32>, Vec<ReleaseMachine>) {
+    pub fn release(&self, release: &Release, listed: Listed) -> Listing {
         self.0.roster.lock().release(&release.latest, release.rollout.as_ref(), listed)
+    }
+
+    /// Counts the machines that run a candidate, and would return to the version `base`.
+    #[doc(hidden)] // internal
+    pub fn on_candidate(&self, file: &FileId, base: Version) -> u32 {
+        let is_on_candidate = |machine: &&Machine| {
+            machine.live.get(file).is_some_and(|live| live.contains(&base))
+                && machine.records.values().any(|record| record.candidate().is_some_and(|it| it.file == *file))
+        };
+        u32::try_from(self.0.roster.lock().machines().values().filter(is_on_candidate).count()).unwrap_or(u32::MAX)
+    }
+
+    /// Returns the state of each machine to which a rollout matters.
+    #[doc(hidden)] // internal
+    pub fn trial_states(&self, rollout: &Rollout) -> BTreeMap<PeerId, ReleaseState> {
+        self.0.roster.lock().trial_states(rollout)
     }
 
     #[doc(hidden)]

@@ -13,6 +13,8 @@ mod rollout_driver;
 mod roster;
 pub mod session;
 mod shared_roster;
+#[doc(hidden)] // internal
+pub mod standing;
 pub mod store;
 #[doc(hidden)]
 pub mod uploads;
@@ -47,7 +49,7 @@ use tokio::time::{Instant, sleep};
 use crate::deployments::Recorder;
 pub use crate::rollout::LegacyProbes;
 #[doc(hidden)]
-pub use crate::roster::releases::Listed;
+pub use crate::roster::releases::{Listed, Listing};
 pub use crate::roster::summary::FleetSummary;
 use crate::roster::{MAX_MACHINES, Roster};
 use crate::store::{Loaded, Store, StoreError};

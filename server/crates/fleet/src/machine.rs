@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
 use grapevine_base::clock;
 use grapevine_base::name_filter::NameFilter;
@@ -9,9 +10,11 @@ use grapevine_base::names::name_key;
 use roaring::RoaringBitmap;
 use shared::format::printable;
 use shared::ids::{FileId, PeerId, UserId, Version};
+use shared::wire::deploy_report::{Content, DeploymentReport, Health};
 use shared::wire::deploy_status::Disk;
 use shared::wire::fleet::{MachineOut, MachineState, MachineView};
 use shared::wire::labels::Labels;
+use shared::wire::rollout::Rollout;
 use shared::wire::roster::{MachineSource, StoredMachine};
 use shared::wire::status::{MachineInfo, NameKey, Phase};
 use shared::wire::status_message::ToMachine;
@@ -22,10 +25,13 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::file_states::FileStates;
+use crate::standing::{Part, Presence, is_working};
 use crate::versions::VersionIndex;
 
 /// Number of most recent timings per machine that survive a restart.
 const STORED_TIMINGS: usize = 32;
+/// How long after the server's start a machine may take to report again.
+const RECONNECTION_TIME: Duration = Duration::from_secs(10);
 const RELEASES_WITHOUT_READERS: [&str; 2] = ["0.1.", "0.2."];
 
 #[derive(Debug)]
@@ -51,6 +57,9 @@ pub(crate) struct Machine {
     pub(crate) files: FileStates,
     /// The versions of each deployed file that the machine runs.
     pub(crate) live: BTreeMap<FileId, BTreeSet<Version>>,
+    pub(crate) records: BTreeMap<NameKey, DeploymentReport>,
+    /// The names that have been announced as unhealthy, and have not passed since.
+    pub(crate) unhealthy: BTreeSet<NameKey>,
     pub(crate) disks: Vec<Disk>,
     pub(crate) zone: Option<Zone>,
     /// The entry most recently sent to the event stream.
@@ -81,6 +90,8 @@ pub(crate) struct Connected {
 pub(crate) struct Trials {
     pub(crate) canary_for: Vec<NameKey>,
     pub(crate) reports: BTreeMap<FileId, (RolloutId, Progress)>,
+    /// The candidates that the machine was allowed to try, and has not reported leaving.
+    pub(crate) granted: BTreeMap<NameKey, Content>,
     /// The latest order that was sent for each file, or `None` for the rollout's end.
     pub(crate) sent: BTreeMap<FileId, (RolloutId, Option<Order>)>,
 }
@@ -124,6 +135,8 @@ impl Machine {
             connection: None,
             files: FileStates::default(),
             live: BTreeMap::new(),
+            records: BTreeMap::new(),
+            unhealthy: BTreeSet::new(),
             disks: Vec::new(),
             zone: None,
             published: None,
@@ -155,7 +168,47 @@ impl Machine {
     pub(crate) fn set_info(&mut self, info: MachineInfo) {
         // With an unreadable pattern the machine is expected to have every file, until it reports otherwise.
         self.filter = info.patterns.as_deref().and_then(NameFilter::from_report);
+        self.records.retain(|name, _| info.deployments.contains(name));
+        self.unhealthy.retain(|name| info.deployments.contains(name));
         self.info = info;
+    }
+
+    /// Adopts the records that were stored, or that another host received.
+    pub(crate) fn restore_records(&mut self, records: Vec<DeploymentReport>) {
+        self.unhealthy = records.iter().filter(|it| it.health > Health::Unknown).map(|it| it.name).collect();
+        self.records = records.into_iter().map(|record| (record.name, record)).collect();
+    }
+
+    pub(crate) fn presence(&self) -> Presence {
+        let may_reconnect = self.state == MachineState::Offline && self.last_seen_ms.is_some() && !self.was_online;
+        match self.state {
+            MachineState::Online => Presence::Online,
+            _ if may_reconnect && self.state_since.elapsed() < RECONNECTION_TIME => Presence::Reconnecting,
+            _ => Presence::Offline,
+        }
+    }
+
+    pub(crate) fn progress(&self, file: &FileId, rollout: RolloutId) -> Option<&Progress> {
+        self.trials()?.reports.get(file).filter(|(known, _)| *known == rollout).map(|(_, progress)| progress)
+    }
+
+    pub(crate) fn part<'a>(&'a self, id: &PeerId, rollout: &'a Rollout) -> Option<Part<'a>> {
+        let progress = self.progress(&rollout.candidate.update.file, rollout.candidate.rollout);
+        Some(Part { rollout, trial: rollout.trials.get(id)?, progress })
+    }
+
+    /// Returns the latest versions that the machine reported as done but that do not work there now, and those of them
+    /// that are unhealthy. It lets the views that use bitmaps agree with the machine's standing.
+    pub(crate) fn not_working(&self, index: &VersionIndex) -> (RoaringBitmap, RoaringBitmap) {
+        let mut all = RoaringBitmap::new();
+        let mut unhealthy = RoaringBitmap::new();
+        for record in self.records.values().filter(|record| !is_working(record)) {
+            let slot = record.runs.as_ref().and_then(|runs| index.slots(&runs.file).last());
+            let position = slot.map(|slot| slot.position).filter(|it| self.files.finished().0.contains(*it));
+            all.extend(position);
+            unhealthy.extend(position.filter(|_| record.health > Health::Unknown));
+        }
+        (all, unhealthy)
     }
 
     pub(crate) fn set_state(&mut self, state: MachineState) {
@@ -224,19 +277,21 @@ impl Machine {
 
     /// Includes deleted files that could not be removed from the export directory.
     pub(crate) fn files_failed(&self, index: &VersionIndex) -> u32 {
-        self.files.count(index.newest(), Phase::is_failure)
+        let unhealthy = u32::try_from(self.not_working(index).1.len()).unwrap_or(u32::MAX);
+        self.files.count(index.newest(), Phase::is_failure).saturating_add(unhealthy)
     }
 
     fn files_behind(&self, index: &VersionIndex) -> Option<u32> {
         let unreported = self.files.unreported(index);
         let unreported = if self.filter.is_some() {
             let files = unreported.iter().filter_map(|position| index.latest_at(position));
-            u32::try_from(files.filter(|file| self.is_expected_for(file, index)).count())
+            files.filter(|file| self.is_expected_for(file, index)).count() as u64
         } else {
-            u32::try_from(unreported.len())
+            unreported.len()
         };
+        let others = u32::try_from(unreported + self.not_working(index).0.intersection_len(index.live()));
         let unfinished = self.files.count(index.live(), |phase| !matches!(phase, Phase::Done | Phase::Skipped));
-        (self.source != MachineSource::Legacy).then(|| unfinished.saturating_add(unreported.unwrap_or(u32::MAX)))
+        (self.source != MachineSource::Legacy).then(|| unfinished.saturating_add(others.unwrap_or(u32::MAX)))
     }
 
     pub(crate) fn view(&self, index: &VersionIndex) -> MachineView {

@@ -1,24 +1,23 @@
 //! Decides each machine's state in the rollout of one file version. Every rollout count comes from here.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use grapevine_base::clock;
 use shared::format::{self, printable};
 use shared::ids::{FileId, PeerId, UserId, Version};
+use shared::wire::deploy_report::{Activity, DeploymentReport};
 use shared::wire::deploy_status::{DeployCondition, UNKNOWN_NAME_DETAIL};
 use shared::wire::fleet::{MachineCondition, MachineState, RolloutCounts, RolloutMachine, RolloutState};
 use shared::wire::labels::Labels;
 use shared::wire::release_status::ReleaseState;
+use shared::wire::rollout::Rollout as StagedRollout;
 use shared::wire::roster::MachineSource;
-use shared::wire::status::{Phase, Revision};
+use shared::wire::status::{NameKey, Phase, Revision};
 
 use crate::file_states::FileState;
 use crate::machine::Machine;
+use crate::standing::Facts;
 use crate::versions::Slot;
-
-/// How long after the server's start a machine may take to report again.
-const RECONNECTION_TIME: Duration = Duration::from_secs(10);
 
 /// The results of probing legacy peers for one file version.
 #[derive(Debug, Default)]
@@ -32,6 +31,7 @@ pub struct LegacyProbes {
 #[derive(Debug)]
 pub(crate) struct Rollout<'a> {
     pub(crate) file: &'a FileId,
+    pub(crate) key: Option<NameKey>,
     pub(crate) owner: Option<&'a UserId>,
     pub(crate) name: &'a str,
     /// The selector of a confidential name.
@@ -49,12 +49,11 @@ pub(crate) struct Rollout<'a> {
 /// One machine's state in a rollout, and the evidence for it.
 struct Assessment<'a> {
     state: RolloutState,
+    facts: Facts<'a>,
     reported: Option<FileState<'a>>,
     /// A version on the machine that prevents it from accepting this one.
     other: Option<Revision>,
     is_conflict: bool,
-    /// Whether the machine currently has the complete content.
-    holds: bool,
     /// Why the machine cannot read a confidential name.
     exclusion: Option<String>,
 }
@@ -63,7 +62,8 @@ impl Rollout<'_> {
     pub(crate) fn counts(&self, machines: &BTreeMap<PeerId, Machine>) -> RolloutCounts {
         let mut counts = RolloutCounts::default();
         for (id, machine) in machines {
-            let Assessment { state, reported, other, is_conflict, holds, .. } = self.assess(id, machine);
+            let Assessment { state, reported, other, is_conflict, facts: Facts { holds, .. }, .. } =
+                self.assess(id, machine);
             counts.add(state);
             if machine.is_online() && !is_conflict {
                 counts.reached += u32::from(reported.is_some() || other.is_some() || holds);
@@ -89,7 +89,7 @@ impl Rollout<'_> {
         };
         let exclusion = machine.exclusion(self.readers);
         let holds = holds && exclusion.is_none();
-        let state = match phase {
+        let result = match phase {
             _ if exclusion.is_some() && machine.deploys(self.owner, self.name) => RolloutState::Failed,
             _ if exclusion.is_some() => RolloutState::Skipped,
             Some(Phase::Skipped) => RolloutState::Skipped,
@@ -105,25 +105,26 @@ impl Rollout<'_> {
             None if machine.source == MachineSource::Legacy => RolloutState::Legacy,
             _ => RolloutState::Pending,
         };
-        Assessment { state, reported, other, is_conflict, holds, exclusion }
+        let record = self.record(machine).filter(|_| other.is_none());
+        let has_failed = phase.is_some_and(Phase::is_failure);
+        let facts = Facts { presence: machine.presence(), result, has_failed, holds, record, part: None };
+        Assessment { state: facts.standing().delivery, facts, reported, other, is_conflict, exclusion }
+    }
+
+    fn record<'m>(&self, machine: &'m Machine) -> Option<&'m DeploymentReport> {
+        machine.records.get(&self.key?).filter(|record| record.runs.as_ref().is_none_or(|runs| runs.file == *self.file))
     }
 
     /// Returns the state of a machine that deploys the name, or `None` if the name refers to another file there.
-    pub(crate) fn release_state(&self, id: &PeerId, machine: &Machine) -> Option<ReleaseState> {
-        let Assessment { state, holds, reported, .. } = self.assess(id, machine);
-        let may_reconnect =
-            machine.state == MachineState::Offline && machine.last_seen_ms.is_some() && !machine.was_online;
-        Some(match state {
-            RolloutState::Skipped => return None,
-            RolloutState::Offline if reported.is_some_and(|it| it.phase.is_failure()) => ReleaseState::Failed,
-            _ if may_reconnect && machine.state_since.elapsed() < RECONNECTION_TIME => ReleaseState::Reconnecting,
-            _ if !machine.is_online() => ReleaseState::Offline,
-            RolloutState::Failed => ReleaseState::Failed,
-            RolloutState::Done => ReleaseState::Live,
-            RolloutState::Fetching if holds => ReleaseState::Deploying,
-            RolloutState::Fetching => ReleaseState::Downloading,
-            RolloutState::Pending | RolloutState::Legacy | RolloutState::Offline => ReleaseState::Pending,
-        })
+    pub(crate) fn release_state(
+        &self,
+        id: &PeerId,
+        machine: &Machine,
+        staged: Option<&StagedRollout>,
+    ) -> Option<ReleaseState> {
+        let facts =
+            Facts { part: staged.and_then(|staged| machine.part(id, staged)), ..self.assess(id, machine).facts };
+        (facts.result != RolloutState::Skipped).then(|| facts.standing().release)
     }
 
     pub(crate) fn error(&self, id: &PeerId, machine: &Machine) -> Option<String> {
@@ -133,7 +134,7 @@ impl Rollout<'_> {
     /// Describes one machine, with times relative to `stored_ms`.
     pub(crate) fn row(&self, id: PeerId, machine: &Machine, stored_ms: u64) -> RolloutMachine {
         let assessment = self.assess(&id, machine);
-        let Assessment { state, reported, holds, .. } = assessment;
+        let Assessment { state, reported, facts: Facts { holds, .. }, .. } = assessment;
         let progress = reported.and_then(|reported| reported.progress);
         let timing = reported.and_then(|reported| reported.timing);
         let announced_ms =
@@ -165,8 +166,12 @@ impl Rollout<'_> {
         }
     }
 
-    /// Of several releases of the file on one machine, returns the oldest.
+    /// Of several releases of the file on one machine, returns the oldest. A candidate has the number that it would
+    /// become.
     pub(crate) fn current_version(&self, machine: &Machine) -> Option<Version> {
+        if let Some(candidate) = self.record(machine).and_then(DeploymentReport::candidate) {
+            return Some(candidate.version);
+        }
         if let Some(live) = machine.live.get(self.file) {
             return live.first().copied();
         }
@@ -178,6 +183,7 @@ impl Rollout<'_> {
     fn detail(&self, machine: &Machine, assessment: &Assessment<'_>, held_bytes: Option<u64>) -> String {
         let share = |held_bytes| format!("{} of {}", format::bytes(held_bytes), format::bytes(self.size_bytes));
         let deploys = machine.deploys(self.owner, self.name);
+        let Facts { result, holds, record, .. } = assessment.facts;
         match assessment.state {
             RolloutState::Failed => error(assessment).unwrap_or_default().lines().take(1).collect(),
             _ if assessment.exclusion.is_some() => assessment.exclusion.clone().unwrap_or_default(),
@@ -201,8 +207,13 @@ impl Rollout<'_> {
                 Some(newer) => format!("moved on to v{}; no result is recorded for this version", newer.version),
                 None => "waiting for the announcement".to_owned(),
             },
-            RolloutState::Fetching if assessment.holds && deploys => "downloaded; deploying".to_owned(),
-            RolloutState::Fetching if assessment.holds => "downloaded; syncing, exporting or running the hook".into(),
+            RolloutState::Fetching if result == RolloutState::Done => match record {
+                Some(record) if record.activity == Activity::Reverting => "reverting".to_owned(),
+                Some(record) if record.candidate().is_some() => "runs the candidate of a rollout".to_owned(),
+                _ => "waiting for the health check".to_owned(),
+            },
+            RolloutState::Fetching if holds && deploys => "downloaded; deploying".to_owned(),
+            RolloutState::Fetching if holds => "downloaded; syncing, exporting or running the hook".into(),
             RolloutState::Fetching => {
                 let activity = match assessment.reported {
                     Some(FileState { error: Some(reason), .. }) => format!(", stalled: {reason}"),
@@ -232,6 +243,9 @@ fn error(assessment: &Assessment<'_>) -> Option<String> {
     }
     if let Some(other) = assessment.other.filter(|_| assessment.is_conflict) {
         return Some(format!("has a conflicting v{} that is not in this server's catalogue", other.version));
+    }
+    if assessment.facts.result == RolloutState::Done {
+        return assessment.facts.record?.health.problem();
     }
     let reported = assessment.reported.filter(|reported| reported.phase.is_failure())?;
     Some(reported.error.cloned().unwrap_or_else(|| unspecified_failure(reported.phase)))

@@ -2,6 +2,7 @@
 //!
 //! Hosts that share a database all do this. A step locks the file, so none needs to lead.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,8 +11,9 @@ use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
 use shared::format::printable;
 use shared::ids::{FileId, PeerId};
-use shared::rollout::coordinator::Observations;
-use shared::wire::rollout::{Rollout, State};
+use shared::rollout::coordinator::{HEARTBEAT_MS, Observations};
+use shared::wire::release_event::ReleaseEvent;
+use shared::wire::rollout::{Pulse, Rollout, State};
 use shared::wire::status::NameKey;
 use shared::wire::status_message::ToMachine;
 use shared::wire::trial::{RolloutEnd, RolloutId};
@@ -25,26 +27,30 @@ use crate::roster::trials::key_of;
 
 /// Longest pause between steps, which notices deadlines and the changes of other hosts.
 const TICK: Duration = Duration::from_millis(500);
+/// Beyond this, a host that was suspended or waited for its database counts as having been down.
+const MAX_STALL: Duration = Duration::from_secs(10);
+
+struct Driver {
+    fleet: Fleet,
+    store: Store,
+    /// Since when this host has been able to step rollouts, and when it last showed that.
+    awake_since: Instant,
+    awake_at: Instant,
+    /// The stored pulse, and when this host last renewed it.
+    pulse: Option<(Pulse, Instant)>,
+    /// The active rollouts as the event stream knows them.
+    announced: BTreeMap<FileId, Rollout>,
+}
 
 impl Fleet {
     /// Drives the rollouts in `store` until the fleet stops.
     #[doc(hidden)]
     pub fn drive_rollouts_in(&self, store: Store) {
-        let fleet = self.clone();
-        self.spawn(async move {
-            loop {
-                let started = Instant::now();
-                let is_idle = fleet.step_rollouts(&store).await.unwrap_or_else(|error| {
-                    // The store reports outages and full disks.
-                    debug!("[Rollout] failed to step the rollouts: {}", explain(&error));
-                    false
-                });
-                // Batches the reports of many machines.
-                sleep(started.elapsed().min(TICK)).await;
-                let changed = fleet.0.rollouts_changed.notified();
-                if is_idle && store.shared_db().is_none() { changed.await } else { drop(timeout(TICK, changed).await) }
-            }
-        });
+        let now = Instant::now();
+        let announced = BTreeMap::new();
+        self.spawn(
+            Driver { fleet: self.clone(), store, awake_since: now, awake_at: now, pulse: None, announced }.run(),
+        );
     }
 
     /// Makes the next step happen now.
@@ -76,44 +82,111 @@ impl Fleet {
             |key| self.0.roster.lock().observations(key, Some(&candidate.update.file), Some(candidate.rollout));
         key_of(&candidate.update).map(observe).unwrap_or_default()
     }
+}
+
+impl Driver {
+    async fn run(mut self) {
+        loop {
+            let started = Instant::now();
+            let is_idle = self.step_all().await.unwrap_or_else(|error| {
+                // The store reports outages and full disks.
+                debug!("[Rollout] failed to step the rollouts: {}", explain(&error));
+                self.wake_up();
+                false
+            });
+            // Batches the reports of many machines.
+            sleep(started.elapsed().min(TICK)).await;
+            let changed = self.fleet.0.rollouts_changed.notified();
+            if is_idle && self.store.shared_db().is_none() { changed.await } else { drop(timeout(TICK, changed).await) }
+        }
+    }
+
+    fn wake_up(&mut self) {
+        self.awake_since = Instant::now();
+        self.pulse = None;
+    }
+
+    /// Returns the pulse, and renews it first if that is due.
+    async fn beat(&mut self) -> Result<Pulse, StoreError> {
+        if std::mem::replace(&mut self.awake_at, Instant::now()).elapsed() > MAX_STALL {
+            self.wake_up();
+        }
+        if let Some((pulse, _)) = self.pulse.filter(|(_, at)| at.elapsed() < Duration::from_millis(HEARTBEAT_MS)) {
+            return Ok(pulse);
+        }
+        let pulse = self.store.renew_pulse(self.awake_since.into_std()).await?;
+        self.pulse = Some((pulse, Instant::now()));
+        Ok(pulse)
+    }
 
     /// Returns whether there is nothing to do until a machine reports or a rollout begins.
-    async fn step_rollouts(&self, store: &Store) -> Result<bool, StoreError> {
+    async fn step_all(&mut self) -> Result<bool, StoreError> {
         // Read before the database, which therefore has every rollout that these reports can be about.
-        let mut unended = self.0.roster.lock().unended_trials();
-        let (active, now_ms) = store.active_rollouts().await?;
+        let mut unended = self.fleet.0.roster.lock().unended_trials();
+        let (active, read_ms) = self.store.active_rollouts().await?;
+        let read_at = Instant::now();
         let is_idle = active.is_empty() && unended.is_empty();
-        let mut stepped = Vec::new();
+        self.serve_candidates(&active);
+        let mut ended: BTreeSet<_> = self.announced.keys().cloned().collect();
         for rollout in active {
-            let (rollout, now_ms) = self.step(store, rollout, now_ms).await?;
+            ended.remove(&rollout.candidate.update.file);
+            self.announce(&rollout);
+            let now_ms = read_ms + u64::try_from(read_at.elapsed().as_millis()).unwrap_or_default();
+            let (rollout, now_ms) = self.step(rollout, now_ms).await?;
             if rollout.is_open() {
                 unended.remove(&(rollout.candidate.update.file.clone(), rollout.candidate.rollout));
             }
-            stepped.push((rollout, now_ms));
+            self.fleet.0.roster.lock().send_offers(&rollout, now_ms);
+            self.announce(&rollout);
         }
-        let open = stepped.iter().filter(|(rollout, _)| rollout.is_open() && self.0.roster.lock().knows_base(rollout));
-        let candidates: Vec<_> = open.map(|(rollout, _)| Arc::new(rollout.candidate.update.clone())).collect();
-        self.0.candidates.send_if_modified(|known| std::mem::replace(known, candidates) != *known);
-        for (rollout, now_ms) in &stepped {
-            self.0.roster.lock().send_offers(rollout, *now_ms);
+        for file in ended {
+            match self.store.staged_rollout(file.clone()).await? {
+                Some(stored) => self.announce(&stored),
+                None => self.announce_end(&file),
+            }
+            self.announced.remove(&file);
         }
         for ((file, rollout), machines) in unended {
-            self.end_trials(store, file, rollout, machines).await?;
+            self.end_trials(file, rollout, machines).await?;
         }
         Ok(is_idle)
     }
 
+    fn serve_candidates(&self, active: &[Rollout]) {
+        let open = active.iter().filter(|it| it.is_open() && self.fleet.0.roster.lock().knows_base(it));
+        let candidates: Vec<_> = open.map(|rollout| Arc::new(rollout.candidate.update.clone())).collect();
+        self.fleet.0.candidates.send_if_modified(|known| std::mem::replace(known, candidates) != *known);
+    }
+
+    /// Publishes an event if a rollout has changed, whichever host or request changed it.
+    fn announce(&mut self, rollout: &Rollout) {
+        let FileUpdate { file, version, .. } = &rollout.candidate.update;
+        if self.announced.get(file).is_some_and(|known| known.candidate.rollout != rollout.candidate.rollout) {
+            self.announce_end(file);
+        }
+        let event = match self.announced.get(file) {
+            Some(known) if known == rollout => return,
+            Some(known) if known.event() == rollout.event() => ReleaseEvent::Progress,
+            _ => rollout.event(),
+        };
+        self.announced.insert(file.clone(), rollout.clone());
+        self.fleet.update(|roster| roster.hub().emit_release(file.clone(), *version, event));
+    }
+
+    /// Ends a rollout whose row has been replaced or deleted.
+    fn announce_end(&mut self, file: &FileId) {
+        if let Some(known) = self.announced.get(file).filter(|known| known.is_open()) {
+            self.announce(&Rollout { state: State::Superseded, ..known.clone() });
+        }
+        self.announced.remove(file);
+    }
+
     /// Tells `machines`, which report about a rollout that is not open, to leave it.
-    async fn end_trials(
-        &self,
-        store: &Store,
-        file: FileId,
-        rollout: RolloutId,
-        machines: Vec<PeerId>,
-    ) -> Result<(), StoreError> {
+    async fn end_trials(&self, file: FileId, rollout: RolloutId, machines: Vec<PeerId>) -> Result<(), StoreError> {
+        let Self { fleet, store, .. } = self;
         // Machines also report the rollouts of other servers in the overlay.
         let Some(latest) = store.latest_versions(std::slice::from_ref(&file)).await?.remove(&file) else {
-            self.0.roster.lock().ignore_trials(&file, rollout, &machines);
+            fleet.0.roster.lock().ignore_trials(&file, rollout, &machines);
             return Ok(());
         };
         let stored = store.staged_rollout(file.clone()).await?.filter(|stored| stored.candidate.rollout == rollout);
@@ -123,7 +196,7 @@ impl Fleet {
         }
         // Without a row, as after a restore, the machines return to what the catalogue has.
         let has_moved_on = stored.is_some_and(|stored| !stored.is_undone() && latest > stored.candidate.base);
-        let mut roster = self.0.roster.lock();
+        let mut roster = fleet.0.roster.lock();
         for machine in machines {
             roster
                 .send_trial_request(machine, ToMachine::End(RolloutEnd { file: file.clone(), rollout, has_moved_on }));
@@ -132,8 +205,9 @@ impl Fleet {
     }
 
     /// Commits a step unless it would change nothing. Returns the stored rollout and the database's time.
-    async fn step(&self, store: &Store, rollout: Rollout, now_ms: u64) -> Result<(Rollout, u64), StoreError> {
-        let observations = self.observations(&rollout);
+    async fn step(&mut self, rollout: Rollout, now_ms: u64) -> Result<(Rollout, u64), StoreError> {
+        let pulse = self.beat().await?;
+        let observations = Observations { pulse, ..self.fleet.observations(&rollout) };
         if !rollout.clone().step(&observations, now_ms) {
             return Ok((rollout, now_ms));
         }
@@ -143,7 +217,7 @@ impl Fleet {
                 stored.step(&observations, now_ms);
             }
         };
-        let (stepped, now_ms) = store.change_rollout(rollout.candidate.update.file.clone(), step).await?;
+        let (stepped, now_ms) = self.store.change_rollout(rollout.candidate.update.file.clone(), step).await?;
         if stepped.state != rollout.state {
             log_state(&stepped);
         }

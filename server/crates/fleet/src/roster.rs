@@ -4,6 +4,7 @@ mod deployments;
 mod discovery;
 mod last_reports;
 mod publishing;
+mod records;
 mod rejections;
 pub(crate) mod releases;
 pub(crate) mod reports;
@@ -19,6 +20,7 @@ use std::sync::Arc;
 
 use grapevine_base::clock;
 use grapevine_base::events::Hub;
+use grapevine_base::names::name_key;
 use grapevine_storage::store::metadata::FileRecord;
 use prometheus_client::metrics::histogram::Histogram;
 use roaring::RoaringBitmap;
@@ -156,6 +158,10 @@ impl Roster {
         }
     }
 
+    pub(crate) fn hub(&self) -> &Hub {
+        &self.hub
+    }
+
     pub(crate) fn machines(&self) -> &BTreeMap<PeerId, Machine> {
         &self.machines
     }
@@ -202,6 +208,7 @@ impl Roster {
         for machine in self.machines.values() {
             let (done, skipped) = machine.files.finished();
             by_all &= done | skipped;
+            by_all -= machine.not_working(&self.index).0;
             by_any |= done;
             for slot in machine.files.unindexed_files().filter_map(|file| self.index.slots(file).last()) {
                 by_all.remove(slot.position);
@@ -229,6 +236,7 @@ impl Roster {
         let highest_signed = self.index.signed_version(&file.id).map(|signed| signed.max(latest));
         Rollout {
             file: &file.id,
+            key: Some(name_key(&file.owner, &file.name)),
             owner: Some(&file.owner),
             name: &file.name,
             readers: self.index.readers(&file.id),

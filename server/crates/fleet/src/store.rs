@@ -85,7 +85,11 @@ enum Row {
 
 impl Changes {
     pub(crate) fn set_machine(&mut self, id: PeerId, machine: Option<&Machine>, forgotten_ms: Option<u64>) {
-        let record = |machine: &Machine| LabelledMachine { machine: machine.stored(), labels: machine.labels.clone() };
+        let record = |machine: &Machine| LabelledMachine {
+            machine: machine.stored(),
+            labels: machine.labels.clone(),
+            deployments: machine.records.values().cloned().collect(),
+        };
         let row = machine.map(|machine| Row::Machine(Box::new(record(machine)), machine.files.encode_phases()));
         self.machines.insert(id, row.or(forgotten_ms.map(Row::Forgotten)).unwrap_or(Row::Absent));
     }
@@ -172,12 +176,13 @@ fn load(path: &Path) -> Result<Loaded, StoreError> {
         Ok(())
     })?;
     for_each_row(&connection, "SELECT id, record, phases FROM machines", |row| {
-        let LabelledMachine { machine, labels } =
+        let LabelledMachine { machine, labels, deployments } =
             LabelledMachine::decode(&row.get::<_, String>(1)?).map_err(StoreError::damaged)?;
         let mut files = FileStates::decode_phases(&row.get::<_, Vec<u8>>(2)?).map_err(StoreError::damaged)?;
         files.remove_from(loaded.index.next_position());
         let mut machine = Machine::restore(machine, files);
         machine.labels = labels;
+        machine.restore_records(deployments);
         loaded.machines.insert(PeerId(row.get(0)?), machine);
         Ok(())
     })?;
@@ -205,6 +210,7 @@ pub fn forget_reports(data_dir: &Path) -> Result<(), StoreError> {
     let (mut store, loaded) = Store::open(data_dir)?;
     for (id, mut machine) in loaded.machines {
         machine.files = FileStates::default();
+        machine.records.clear();
         store.pending.set_machine(id, Some(&machine), None);
     }
     store.commit()

@@ -68,8 +68,8 @@ async fn bad_candidate_reaches_one_machine_and_no_newcomer() {
     let metrics = fleet.get_response("/metrics").await.text().await.unwrap();
     assert!(metrics.contains("grapevine_staged_rollouts{state=\"aborted\"} 1\n"), "{metrics}");
     // A client of release 0.2.0 polls this route, and must see a failure.
-    let candidate: RolloutOut = fleet.get(&format!("/files/{}/rollout?version=2", web.file.id)).await;
-    assert_eq!((candidate.counts.failed, candidate.complete), (3, false));
+    let candidate: RolloutOut = fleet.get(&format!("/files/{}/rollout?version=2&wait=1s", web.file.id)).await;
+    assert_eq!((candidate.counts.failed, candidate.expected, candidate.complete), (1, 1, false));
     let blobs = |dir: &std::path::Path| {
         dir.join("contents").read_dir().unwrap().filter(|entry| entry.as_ref().unwrap().file_name().len() == 64).count()
     };

@@ -5,7 +5,7 @@ use std::fs;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::process::short_timers;
 use grapevine_testbed::wait::eventually;
-use shared::wire::rollout::StagesState;
+use shared::wire::rollout::{StagesOut, StagesState};
 
 use crate::staged::Web;
 
@@ -43,7 +43,7 @@ async fn confirmed_machine_survives_a_restart_and_aborts_the_rollout_when_it_fal
     web.machines[0].kill();
     web.machines[0].restart();
     web.machines[0].process().wait_for_log("reporting to server");
-    web.workspace.run("status site --version 1 --wait 1m");
+    fleet.wait_for(&format!("/files/{}/stages", web.file.id), |stages: &StagesOut| stages.healthy == 1).await;
     assert_eq!(web.take_reloads(), ["web-1 new"]);
 
     web.workspace.write("sick-web-1", "");

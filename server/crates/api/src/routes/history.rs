@@ -136,10 +136,8 @@ pub(crate) async fn history(
     fleet.record_deployments().await;
     let [first, last] = [versions.last(), versions.first()].map(|file| file.map_or(newest, |file| file.version));
     let results = state.store.version_results(latest.id.clone(), first..=last).await?;
-    let rollout = state.store.staged_rollout(latest.id.clone()).await?.filter(|it| it.candidate.base == newest);
     // A machine in a trial reports the base as its live version, because it may return to it.
-    let trials = rollout.iter().flat_map(|rollout| rollout.trials.values()).filter(|trial| trial.may_run_candidate());
-    let on_candidate = u32::try_from(trials.count()).unwrap_or(u32::MAX);
+    let on_candidate = fleet.on_candidate(&latest.id, newest);
     let mut notes = state.store.notes(latest.id, first..=last).await?;
     let describe = |record: &FileRecord| {
         let file = if record.version == newest { describe_latest(fleet, record) } else { describe(record) };

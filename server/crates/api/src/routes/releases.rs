@@ -7,7 +7,7 @@ use axum::extract::{Query, State};
 use axum::http::Response;
 use axum::response::IntoResponse as _;
 use grapevine_base::clock;
-use grapevine_fleet::Listed;
+use grapevine_fleet::{Listed, Listing};
 use grapevine_storage::store::releases::Release;
 use serde::Deserialize;
 use shared::ids::PeerId;
@@ -105,7 +105,7 @@ pub(crate) async fn get(
 }
 
 fn describe(state: &AppState, release: Release, listed: Listed) -> ReleaseOut {
-    let (counts, machines) = state.swarm.fleet().release(&release, listed);
+    let Listing { counts, drifted, machines } = state.swarm.fleet().release(&release, listed);
     let Release { latest, policy, readers, rollout, note } = release;
     ReleaseOut {
         id: latest.id.to_string(),
@@ -118,7 +118,7 @@ fn describe(state: &AppState, release: Release, listed: Listed) -> ReleaseOut {
         readers,
         stages: rollout.map(|rollout| rollout_view::describe(state, &rollout)),
         counts,
-        drifted: 0,
+        drifted,
         machines,
     }
 }

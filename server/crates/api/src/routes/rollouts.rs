@@ -78,7 +78,9 @@ pub(crate) async fn rollout(
     loop {
         changes.mark_unchanged();
         let (file, latest) = match state.store.file_in(scope.clone(), id.clone(), version).await {
-            Err(StoreError::NotFound) if version.is_some() => return of_candidate(&state, scope, id, version).await,
+            Err(StoreError::NotFound) if version.is_some() => {
+                return of_candidate(&state, scope, id, version, wait.is_some()).await;
+            }
             found => found?,
         };
         version = Some(file.version);
@@ -110,6 +112,7 @@ async fn of_candidate(
     scope: FileScope,
     id: FileId,
     version: Option<Version>,
+    is_waiting: bool,
 ) -> Result<Json<RolloutOut>, ApiError> {
     // Read first, so that a promotion in between is seen.
     let rollout = state.store.staged_rollout(id.clone()).await?;
@@ -118,7 +121,7 @@ async fn of_candidate(
         return Ok(Json(state.swarm.fleet().rollout(&latest, latest.version, &LegacyProbes::default())));
     }
     let rollout = rollout.filter(|rollout| Some(rollout.candidate.update.version) == version);
-    Ok(Json(rollout_view::machines(state, &latest, &rollout.ok_or(ApiError::NotFound)?)))
+    Ok(Json(rollout_view::machines(state, &latest, &rollout.ok_or(ApiError::NotFound)?, is_waiting)))
 }
 
 fn parse_wait(text: &str) -> Result<Duration, ApiError> {

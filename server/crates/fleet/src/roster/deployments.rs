@@ -9,6 +9,7 @@ use shared::ids::{FileId, PeerId, Version};
 use shared::wire::deploy_status::{Details, LiveRelease, Outcome};
 use shared::wire::status::{FileReport, NameKey, Phase};
 use shared::wire::status_message::ToMachine;
+use shared::wire::trial::Progress;
 
 use crate::machine::Machine;
 use crate::roster::Roster;
@@ -94,6 +95,10 @@ impl Roster {
         self.unrecorded.outcomes.extend(deployed.map(|update| (update.file.clone(), update.version)));
     }
 
+    pub(super) fn note_outcome(&mut self, file: &FileId, version: Version) {
+        self.unrecorded.outcomes.insert((file.clone(), version));
+    }
+
     pub(super) fn note_forgotten(&mut self, peer: PeerId, machine: &Machine) {
         self.unrecorded.live.extend(machine.live.keys().map(|file| (peer, file.clone())));
     }
@@ -116,6 +121,7 @@ impl Roster {
         let mut outcome = Outcome::default();
         for machine in self.machines.values().filter(|machine| machine.info.deployments.contains(&key)) {
             match machine.files.phase(slot.position) {
+                Some(Phase::Done) if machine.not_working(&self.index).1.contains(slot.position) => outcome.failed += 1,
                 Some(Phase::Done) => outcome.live += 1,
                 Some(phase) if phase.is_failure() => outcome.failed += 1,
                 _ => outcome.offline += u32::from(!machine.is_online()),
@@ -127,6 +133,17 @@ impl Roster {
     fn name_key(&self, file: &FileId) -> Option<NameKey> {
         let update = self.index.latest(file).filter(|update| !update.deleted)?;
         Some(name_key(update.owner.as_ref()?, &update.name))
+    }
+
+    /// Lets the machines on which a candidate has failed try a version that was pushed instead of promoted, in case it
+    /// has the same content.
+    pub(crate) fn pardon_trials(&self, record: &FileRecord) {
+        let has_failed = |machine: &&Machine| {
+            matches!(machine.trials().and_then(|trials| trials.reports.get(&record.id)), Some((_, Progress::Failed(_))))
+        };
+        for open in self.machines.values().filter(has_failed).filter_map(|machine| machine.connection.as_ref()) {
+            open.request(ToMachine::Retry { file: record.id.clone(), revision: self.index.revision(record) });
+        }
     }
 
     /// Asks the machines that have a result for a version to deploy it again if it failed or has drifted.

@@ -62,6 +62,7 @@ impl Roster {
             stopped: machine.state == MachineState::Stopped,
             files: reports,
             live: live.collect(),
+            deployments: machine.records.values().cloned().collect(),
         })
     }
 
@@ -84,6 +85,7 @@ impl Roster {
                 machine.files.set(&self.index, report, clock::now_ms());
             }
         }
+        machine.restore_records(reports.deployments);
         machine.live.clear();
         for LiveRelease { file, version } in reports.live {
             machine.live.entry(file).or_default().insert(version);

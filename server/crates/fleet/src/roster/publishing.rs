@@ -15,6 +15,7 @@ use crate::machine::Machine;
 use crate::names::unique_names;
 use crate::rollout::{LegacyProbes, Rollout, unspecified_failure};
 use crate::roster::Roster;
+use crate::roster::trials::key_of;
 
 /// Number of most recently changed files whose rollouts the event stream follows.
 const MAX_FOLLOWED: usize = 32;
@@ -101,6 +102,7 @@ impl Roster {
         let Some(update) = self.index.latest(file) else { return };
         let rollout = Rollout {
             file,
+            key: key_of(update),
             owner: update.owner.as_ref(),
             name: &update.name,
             readers: self.index.readers(file),

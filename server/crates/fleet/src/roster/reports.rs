@@ -128,6 +128,7 @@ impl Roster {
         let machine = self.machines.get_mut(&peer).ok_or(Refusal::Replaced)?;
         let open = machine.connection.as_mut().filter(|open| open.number == ticket.number).ok_or(Refusal::Replaced)?;
         let previous_ms = machine.last_seen_ms.replace(now_ms).unwrap_or(0);
+        let may_concern_records = !matches!(report, ToServer::Heartbeat | ToServer::Goodbye);
         match report {
             ToServer::Hello(_) => return Err(Refusal::OutOfSequence),
             ToServer::Info(info) => self.set_info(ticket, info),
@@ -154,6 +155,10 @@ impl Roster {
             }
             ToServer::Join { canary_for } => open.trials = Some(Trials { canary_for, ..Trials::default() }),
             ToServer::Trial(report) => open.trials.as_mut().ok_or(Refusal::OutOfSequence)?.record(report),
+            ToServer::Deployment(record) => self.set_record(peer, record),
+        }
+        if may_concern_records {
+            self.convert_records(peer);
         }
         if previous_ms / LAST_SEEN_INTERVAL_MS != now_ms / LAST_SEEN_INTERVAL_MS {
             self.mark_unsaved(peer);
@@ -162,9 +167,10 @@ impl Roster {
     }
 
     pub(crate) fn disconnect(&mut self, ticket: Ticket, state: MachineState) {
-        let Some(machine) = self.machines.get_mut(&ticket.peer) else { return };
-        if machine.connection.as_ref().is_some_and(|open| open.number == ticket.number) {
-            machine.set_state(state);
+        let open = self.machines.get(&ticket.peer).and_then(|machine| machine.connection.as_ref());
+        if open.is_some_and(|open| open.number == ticket.number) {
+            self.presume_trials(ticket.peer);
+            self.machines.entry(ticket.peer).and_modify(|machine| machine.set_state(state));
             self.note_absence(ticket.peer);
             self.touch(ticket.peer);
         }

@@ -40,6 +40,9 @@ impl Roster {
         let (mut incomplete, mut failed) = (RoaringBitmap::new(), RoaringBitmap::new());
         for machine in self.machines.values() {
             let (done, skipped) = machine.files.finished();
+            let (not_working, unhealthy) = machine.not_working(&self.index);
+            incomplete |= not_working & &live;
+            failed.extend(unhealthy.iter().filter(|_| machine.is_online()));
             if done.intersection_len(&live) == live.len() {
                 continue;
             }

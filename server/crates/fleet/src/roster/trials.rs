@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use grapevine_base::names::name_key;
 use shared::ids::{FileId, PeerId};
 use shared::rollout::coordinator::{Observation, Observations};
-use shared::wire::rollout::Rollout;
+use shared::wire::deploy_report::Content;
+use shared::wire::rollout::{Pulse, Rollout};
 use shared::wire::roster::MachineSource;
 use shared::wire::status::{MAX_DEPLOYMENTS, NameKey};
 use shared::wire::status_message::ToMachine;
-use shared::wire::trial::{Progress, RolloutId, TrialReport};
+use shared::wire::trial::{Candidate, Failure, Order, Progress, RolloutId, TrialReport};
 use shared::wire::update::FileUpdate;
 
 use crate::machine::{Machine, Trials};
@@ -17,6 +18,8 @@ use crate::roster::Roster;
 
 impl Trials {
     pub(super) fn record(&mut self, TrialReport { file, rollout, progress }: TrialReport) {
+        let has_left = matches!(progress, Progress::Ended | Progress::Failed(Failure { is_reverted: true, .. }));
+        self.granted.retain(|_, it| it.file != file || (Some(rollout), has_left) <= (it.rollout, false));
         let reports = &mut self.reports;
         if reports.len() >= MAX_DEPLOYMENTS && !reports.contains_key(&file) {
             // Only a name that has moved to another file can cause this, so the oldest rollout is over.
@@ -42,13 +45,12 @@ impl Roster {
         let deploying = || self.machines.iter().filter(|(_, machine)| takes_part(machine));
         let observe = |machine: &Machine| {
             let trials = machine.trials()?;
-            let report = file.and_then(|file| trials.reports.get(file)).filter(|(id, _)| Some(*id) == rollout);
-            let progress = report.map(|(_, progress)| progress.clone());
+            let progress = file.zip(rollout).and_then(|(file, rollout)| machine.progress(file, rollout)).cloned();
             let is_canary = trials.canary_for.contains(&key);
             Some(Observation { name: machine.name.clone(), is_canary, zone: machine.zone.clone(), progress })
         };
         let online = deploying().filter_map(|(id, machine)| Some((*id, observe(machine)?))).collect();
-        Observations { deploying: deploying().count(), online }
+        Observations { deploying: deploying().count(), online, pulse: Pulse::default() }
     }
 
     /// Returns the names of the online machines that will take a candidate only when it is promoted. Omits the
@@ -121,12 +123,24 @@ impl Roster {
             ToMachine::End(end) => (end.file.clone(), (end.rollout, None)),
             _ => return,
         };
+        let granted = match &request {
+            ToMachine::Offer(offer) if offer.order != Order::Prepare => {
+                let Candidate { rollout, update, .. } = &offer.candidate;
+                key_of(update).zip(Some(Content {
+                    file: file.clone(),
+                    version: update.version,
+                    rollout: Some(*rollout),
+                }))
+            }
+            _ => None,
+        };
         let is_due = open.trials.as_ref().is_some_and(|trials| trials.sent.get(&file) != Some(&position));
         // If the queue is full, the next step sends it.
         if is_due
             && open.request(request)
             && let Some(trials) = &mut open.trials
         {
+            trials.granted.extend(granted);
             trials.sent.insert(file, position);
         }
     }

@@ -1,9 +1,11 @@
 //! Stores policies and staged rollouts. A file has at most one of each. Internal.
 
+use std::time::Instant;
+
 use rusqlite::params;
 use shared::ids::{FileId, UserId};
 use shared::wire::policy::Policy;
-use shared::wire::rollout::{Pause, Rollout, State};
+use shared::wire::rollout::{Pause, Pulse, Rollout, State};
 
 use crate::sql::{Sql, encoding_error, to_column};
 use crate::sqlite::DbError;
@@ -12,6 +14,9 @@ use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord};
 use crate::store::precondition::Precondition;
 use crate::store::{Store, candidate_blob, lock_if_owner, notes};
+
+/// Key in `meta` for the [`Pulse`].
+const PULSE: &str = "rollout_pulse";
 
 /// The latest rollouts of all files, for metrics.
 #[derive(Debug, Clone, Copy, Default)]
@@ -82,6 +87,23 @@ impl Store {
             Ok::<_, DbError>((rollouts, now_ms))
         };
         Ok(self.db.read(read).await?)
+    }
+
+    /// Records that this host has been stepping the rollouts since `awake_since`, and returns the result.
+    #[doc(hidden)] // internal
+    pub async fn renew_pulse(&self, awake_since: Instant) -> Result<Pulse, StoreError> {
+        let renew = move |sql: &dyn Sql| {
+            // Locks the row, so that another host cannot overwrite a gap.
+            let lock = "INSERT INTO meta (key, value) VALUES (?1, '') ON CONFLICT (key) DO UPDATE SET key = ?1";
+            sql.submit(lock, params![PULSE])?;
+            let stored: String = sql.scalar("SELECT value FROM meta WHERE key = ?1", params![PULSE])?;
+            let mut pulse: Pulse = serde_json::from_str(&stored).unwrap_or_default();
+            pulse.beat(u64::try_from(awake_since.elapsed().as_millis()).unwrap_or(u64::MAX), now_ms(sql)?);
+            let json = serde_json::to_string(&pulse).map_err(encoding_error)?;
+            sql.submit("UPDATE meta SET value = ?2 WHERE key = ?1", params![PULSE, json])?;
+            Ok::<_, DbError>(pulse)
+        };
+        Ok(self.db.write(renew).await?)
     }
 
     /// Changes a file's rollout, given the database's time, and publishes its candidate if it has passed. Returns the

@@ -1,0 +1,105 @@
+//! Keeps each machine's record of what it runs, and announces its changes.
+
+use std::collections::BTreeSet;
+
+use grapevine_base::names::QualifiedName;
+use shared::ids::{FileId, PeerId};
+use shared::wire::deploy_report::{Activity, Content, DeploymentReport, Health};
+use shared::wire::deploy_status::DeployCondition;
+use shared::wire::release_event::ReleaseEvent;
+use shared::wire::trial::{Failure, Progress, RolloutId};
+
+use crate::roster::Roster;
+use crate::roster::trials::key_of;
+
+const RELEASES_WITHOUT_RECORDS: [&str; 3] = ["0.1.", "0.2.", "0.3."];
+
+impl Roster {
+    pub(super) fn set_record(&mut self, peer: PeerId, record: DeploymentReport) {
+        let Some(machine) = self.machines.get_mut(&peer).filter(|it| it.info.deployments.contains(&record.name)) else {
+            return;
+        };
+        if machine.records.insert(record.name, record.clone()).as_ref() == Some(&record) {
+            return;
+        }
+        let error = record.health.problem();
+        let has_turned = match record.health {
+            Health::Passed => machine.unhealthy.remove(&record.name),
+            Health::Unknown => false,
+            Health::Unhealthy(_) | Health::ReloadFailed(_) => machine.unhealthy.insert(record.name),
+        };
+        self.files_changed = true;
+        self.mark_unsaved(peer);
+        let Some(Content { file, version, rollout }) = record.runs else { return };
+        if has_turned && rollout.is_none() {
+            self.note_outcome(&file, version);
+        }
+        let event = if has_turned { ReleaseEvent::Health { peer, error } } else { ReleaseEvent::Progress };
+        self.hub.emit_release(file, version, event);
+    }
+
+    /// A machine that disconnects with a grant may have begun its trial without reporting that.
+    pub(super) fn presume_trials(&mut self, peer: PeerId) {
+        let granted = self.machines.get(&peer).and_then(|it| it.trials()).map(|trials| trials.granted.clone());
+        for (name, candidate) in granted.unwrap_or_default() {
+            let known = self.machines.get(&peer).and_then(|machine| machine.records.get(&name)?.runs.as_ref());
+            if known.is_none_or(|runs| runs.version < candidate.version) {
+                let runs = Some(candidate);
+                let activity = Activity::Activating;
+                self.set_record(peer, DeploymentReport { name, runs, activity, health: Health::Unknown, drift: None });
+            }
+        }
+    }
+
+    /// Describes a working machine that runs a file's latest version, or the candidate of `rollout`.
+    fn record_of(&self, file: &FileId, rollout: Option<RolloutId>) -> Option<DeploymentReport> {
+        let latest = self.index.latest(file)?;
+        let version = if rollout.is_some() { latest.version.next()? } else { latest.version };
+        let runs = Some(Content { file: file.clone(), version, rollout });
+        Some(DeploymentReport {
+            name: key_of(latest)?,
+            runs,
+            activity: Activity::Idle,
+            health: Health::Passed,
+            drift: None,
+        })
+    }
+
+    /// Derives the records of a peer up to release 0.3.0, which sends none, and names its unhealthy deployments in the
+    /// text of a condition.
+    pub(super) fn convert_records(&mut self, peer: PeerId) {
+        let Some(machine) = self.machines.get(&peer) else { return };
+        if !RELEASES_WITHOUT_RECORDS.iter().any(|release| machine.info.version.starts_with(release)) {
+            return;
+        }
+        let condition = machine.info.conditions.iter().find(|it| it.name == DeployCondition::Unhealthy.code());
+        let parts = || condition.into_iter().flat_map(|condition| condition.detail.split("; "));
+        let convert = |(file, versions): (&FileId, &BTreeSet<_>)| {
+            let trial = machine.trials().and_then(|trials| trials.reports.get(file));
+            let rollout = trial.filter(|(_, progress)| may_run_candidate(progress)).map(|(rollout, _)| *rollout);
+            let mut record = self.record_of(file, rollout)?;
+            if let Some(runs) = record.runs.as_mut().filter(|_| rollout.is_none()) {
+                runs.version = *versions.first()?;
+            }
+            let mut named = parts().filter_map(|part| part.split_once(" is unhealthy: "));
+            record.health =
+                match named.find(|(name, _)| name.parse().is_ok_and(|it: QualifiedName| it.key() == record.name)) {
+                    Some((_, reason)) => Health::Unhealthy(reason.to_owned()),
+                    // The list is cut short.
+                    None if parts().any(|part| part == "…") => Health::Unknown,
+                    None => Health::Passed,
+                };
+            Some(record)
+        };
+        for record in machine.live.iter().filter_map(convert).collect::<Vec<_>>() {
+            self.set_record(peer, record);
+        }
+    }
+}
+
+fn may_run_candidate(progress: &Progress) -> bool {
+    matches!(
+        progress,
+        Progress::Trying { .. } | Progress::Healthy { .. } | Progress::Failed(Failure { is_reverted: false, .. })
+    )
+}
