@@ -152,6 +152,10 @@ impl Process {
         buffer
     }
 
+    pub fn has_exited(&self) -> bool {
+        self.log.buffer.lock().ended
+    }
+
     /// Number of open sockets.
     pub fn sockets(&self) -> usize {
         let files = fs::read_dir(format!("/proc/{}/fd", self.child.id())).unwrap();

@@ -1,0 +1,336 @@
+//! A simulated disk and service, which are the host of a real sequence.
+
+use std::collections::BTreeMap;
+use std::future::{pending, poll_fn};
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+
+use grapevine_deploy::deploy::sequence::host::{Fault, Goal, Host, Link, Report, Task, Wanted};
+use grapevine_deploy::hook::Step;
+use grapevine_tree::unpack::inventory::Drift;
+use parking_lot::Mutex;
+use shared::ids::ContentHash;
+use shared::rng::Rng;
+use shared::wire::deploy_state::State;
+use shared::wire::deployment::{Attributes, Release};
+use shared::wire::trial::{Failure, Progress};
+
+pub(crate) const TIMEOUT_MS: u64 = 20_000;
+/// How long a release that crashes works after its reload. Shorter than a soak.
+const CRASH_AFTER_MS: u64 = 1500;
+
+/// What is wrong with a release. The first byte of its hash is its position in [`Flaw::ALL`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Flaw {
+    None,
+    FailsCheck,
+    FailsReload,
+    NeverStarts,
+    Crashes,
+    Hangs,
+    CrashesOnFirstMachine,
+    TooLarge,
+}
+
+impl Flaw {
+    pub(crate) const ALL: [Self; 8] = [
+        Self::None,
+        Self::FailsCheck,
+        Self::FailsReload,
+        Self::NeverStarts,
+        Self::Crashes,
+        Self::Hangs,
+        Self::CrashesOnFirstMachine,
+        Self::TooLarge,
+    ];
+
+    pub(crate) fn of(content: ContentHash) -> Self {
+        Self::ALL[usize::from(content.0[0])]
+    }
+}
+
+/// What a release, or the shared directory, has at the one shared path.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Entry {
+    Absent,
+    Link,
+    Published,
+    /// Published by this release, whose rejection removes it.
+    Seed(String),
+    Written(u64),
+}
+
+#[derive(Debug)]
+pub(crate) struct Machine {
+    pub(crate) number: u8,
+    pub(crate) now_ms: u64,
+    pub(crate) wanted: Wanted,
+    pub(crate) report: Report,
+    /// Whether the deployment lists the path in `shared`.
+    pub(crate) shares: bool,
+    /// The number of steps after which the peer dies.
+    pub(crate) dies_in: Option<u64>,
+    /// Until when the service fails whatever it runs, and whether its health check hangs meanwhile.
+    pub(crate) illness: (u64, bool),
+    pub(crate) passed_ms: u64,
+    /// A candidate that has failed here, and has not been pushed since.
+    pub(crate) rejected: Option<ContentHash>,
+    pub(crate) steps_in_tick: u32,
+    rng: Rng,
+    state: State,
+    releases: BTreeMap<String, (ContentHash, Entry)>,
+    link: Option<String>,
+    /// The release whose workers may still be finishing.
+    former: Option<String>,
+    shared: Entry,
+    /// The service's latest write to the shared path.
+    written: Option<u64>,
+    /// What the service runs, and since when.
+    service: Option<(ContentHash, u64)>,
+}
+
+impl Machine {
+    pub(crate) fn new(number: u8, mut rng: Rng) -> Self {
+        Self {
+            number,
+            now_ms: 0,
+            wanted: Wanted::default(),
+            report: Report::default(),
+            shares: rng.chance(3, 4),
+            dies_in: None,
+            illness: (0, false),
+            passed_ms: 0,
+            rejected: None,
+            steps_in_tick: 0,
+            rng,
+            state: State::default(),
+            releases: BTreeMap::new(),
+            link: None,
+            former: None,
+            shared: Entry::Absent,
+            written: None,
+            service: None,
+        }
+    }
+
+    /// Returns the content that is both linked and loaded by the service.
+    pub(crate) fn runs(&self) -> Option<ContentHash> {
+        let linked = self.releases.get(self.link.as_ref()?)?.0;
+        self.service.map(|(content, _)| content).filter(|content| *content == linked)
+    }
+
+    /// Returns whether the service works, or `None` if it hangs.
+    pub(crate) fn health(&self) -> Option<bool> {
+        let Some((content, since_ms)) = self.service else { return Some(false) };
+        let is_young = self.now_ms < since_ms + CRASH_AFTER_MS;
+        match Flaw::of(content) {
+            _ if self.now_ms < self.illness.0 => (!self.illness.1).then_some(false),
+            Flaw::Hangs => None,
+            Flaw::NeverStarts => Some(false),
+            Flaw::Crashes => Some(is_young),
+            Flaw::CrashesOnFirstMachine => Some(is_young || self.number > 0),
+            Flaw::None | Flaw::FailsCheck | Flaw::FailsReload | Flaw::TooLarge => Some(true),
+        }
+    }
+
+    /// Lets the service write to the shared path, in place or by replacing the link.
+    pub(crate) fn write(&mut self, value: u64, is_in_place: bool) {
+        let Some((_, entry)) = self.link.as_ref().and_then(|link| self.releases.get_mut(link)) else { return };
+        if self.shares && (*entry == Entry::Link || matches!(entry, Entry::Written(_))) {
+            *if is_in_place && *entry == Entry::Link { &mut self.shared } else { entry } = Entry::Written(value);
+            self.written = Some(value);
+        }
+    }
+
+    fn reload(&mut self, release: &Release) -> bool {
+        assert_eq!(self.link.as_ref(), Some(&release.dir), "reloaded a release that is not linked");
+        let (content, entry) = &self.releases[&release.dir];
+        let found = if *entry == Entry::Link { &self.shared } else { entry };
+        assert!(self.written.is_none_or(|value| *found == Entry::Written(value)), "the service's data is hidden");
+        assert!(!matches!(found, Entry::Seed(dir) if *dir != release.dir), "the service reads a rejected file");
+        self.service = Some((*content, self.now_ms)).filter(|_| Flaw::of(*content) != Flaw::FailsReload);
+        self.service.is_some()
+    }
+
+    /// With `is_live`, what the release has at the path is the service's.
+    fn share(&mut self, dir: &str, is_live: bool, may_seed: bool) {
+        let Some((_, entry)) = self.releases.get_mut(dir).filter(|_| self.shares) else { return };
+        match entry {
+            Entry::Written(_) if is_live => self.shared = entry.clone(),
+            Entry::Published if self.shared == Entry::Absent && is_live => self.shared = Entry::Published,
+            Entry::Published if self.shared == Entry::Absent && may_seed => self.shared = Entry::Seed(dir.to_owned()),
+            Entry::Published if self.shared == Entry::Absent => return,
+            _ => {}
+        }
+        *entry = Entry::Link;
+    }
+
+    fn unseed(&mut self, dir: &str) {
+        if self.shared == Entry::Seed(dir.to_owned()) {
+            self.shared = Entry::Absent;
+        }
+    }
+
+    fn prune(&mut self) {
+        let State { releases, trial, .. } = &self.state;
+        let kept = [&releases.live, &releases.previous, &releases.pending].into_iter().flatten();
+        let kept = kept.chain(trial.iter().map(|trial| &trial.release)).map(|release| &release.dir);
+        let kept: Vec<_> = kept.chain(&self.link).cloned().collect();
+        for dir in self.releases.keys().filter(|dir| !kept.contains(dir)).cloned().collect::<Vec<_>>() {
+            assert_ne!(self.former.as_ref(), Some(&dir), "deleted a release under its workers");
+            self.unseed(&dir);
+            self.releases.remove(&dir);
+        }
+    }
+
+    fn perform(&mut self, task: Task<String>) {
+        match task {
+            Task::AwaitOrphan | Task::Protect(_) => {}
+            Task::Save(state) => self.state = *state,
+            Task::Secure(release) => self.share(&release.dir, true, false),
+            Task::Share(release) => self.share(&release.dir, false, false),
+            Task::Seal(dir) => {
+                self.former = None;
+                self.share(&dir, false, true);
+            }
+            Task::Unseed(release) => self.unseed(&release.dir),
+            Task::KeepSeeds if matches!(self.shared, Entry::Seed(_)) => self.shared = Entry::Published,
+            Task::KeepSeeds => {}
+            Task::Swap(release) => {
+                assert!(
+                    release.as_ref().is_none_or(|it| self.rejected != Some(it.content)),
+                    "linked a rejected release"
+                );
+                let dir = release.map(|release| release.dir);
+                if dir != self.link {
+                    self.former = std::mem::replace(&mut self.link, dir);
+                }
+            }
+            Task::Prune => self.prune(),
+        }
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Handle(pub(crate) Arc<Mutex<Machine>>);
+
+impl Handle {
+    /// Takes up to `longest_ms`, and never completes if the peer dies here.
+    async fn step(&self, longest_ms: u64) {
+        let until_ms = {
+            let mut machine = self.0.lock();
+            machine.steps_in_tick += 1;
+            assert!(machine.steps_in_tick < 1000, "the sequence is spinning");
+            machine.dies_in = machine.dies_in.map(|steps| steps.saturating_sub(1));
+            let pause_ms = if machine.rng.chance(1, 2) { 0 } else { machine.rng.below(longest_ms + 1) };
+            (machine.dies_in != Some(0)).then_some(machine.now_ms + pause_ms)
+        };
+        let Some(until_ms) = until_ms else { return pending().await };
+        poll_fn(|_| if self.now_ms() >= until_ms { Poll::Ready(()) } else { Poll::Pending }).await;
+    }
+
+    async fn check_health(&self) -> bool {
+        let deadline_ms = self.now_ms() + TIMEOUT_MS;
+        let poll = |_: &mut std::task::Context<'_>| {
+            let mut machine = self.0.lock();
+            let result = machine.health().or((machine.now_ms >= deadline_ms).then_some(false));
+            if result == Some(true) {
+                machine.passed_ms = machine.now_ms;
+            }
+            result.map_or(Poll::Pending, Poll::Ready)
+        };
+        poll_fn(poll).await
+    }
+}
+
+impl Host for Handle {
+    type Unpacked = String;
+
+    fn now_ms(&self) -> u64 {
+        self.0.lock().now_ms
+    }
+
+    fn wanted(&self) -> Wanted {
+        self.0.lock().wanted.clone()
+    }
+
+    async fn changed(&self, revision: u64, until_ms: u64) {
+        let is_over = |machine: &Machine| machine.wanted.revision != revision || machine.now_ms >= until_ms;
+        poll_fn(|_| if is_over(&self.0.lock()) { Poll::Ready(()) } else { Poll::Pending }).await;
+    }
+
+    fn report(&self, report: Report) {
+        let mut machine = self.0.lock();
+        let trial = report.trial.as_ref().filter(|_| report.trial != machine.report.trial);
+        if let Some(Progress::Failed(Failure { expired: None, is_reverted: false, .. })) = trial.map(|it| &it.progress)
+            && machine.report.runs.as_ref().is_some_and(|runs| runs.rollout.is_some())
+        {
+            machine.rejected = machine.state.releases.previous.as_ref().map(|failed| failed.content);
+        }
+        machine.report = report;
+    }
+
+    async fn observe(&self) -> Link {
+        self.step(0).await;
+        self.0.lock().link.clone().map_or(Link::Missing, Link::To)
+    }
+
+    async fn load(&self) -> Result<State, String> {
+        Ok(self.0.lock().state.clone())
+    }
+
+    async fn unpack(&self, goal: &Goal, _base: Option<&Release>) -> Result<(Release, String), String> {
+        self.step(1500).await;
+        let mut machine = self.0.lock();
+        machine.prune();
+        let dir = format!("v{}-{:x}", goal.update.version, machine.rng.any());
+        let entry = if goal.content.0[1].is_multiple_of(3) { Entry::Published } else { Entry::Absent };
+        machine.releases.insert(dir.clone(), (goal.content, entry));
+        let release = Release {
+            dir: dir.clone(),
+            is_directory: true,
+            file: goal.update.file.clone(),
+            version: goal.update.version,
+            content: goal.content,
+            publisher: None,
+            attributes: Attributes::default(),
+        };
+        Ok((release, dir))
+    }
+
+    async fn is_stale(&self, _unpacked: &String) -> bool {
+        self.0.lock().rng.chance(1, 10)
+    }
+
+    async fn drift(&self, _live: &Release, _goal: Option<&Goal>) -> Result<Option<Drift>, String> {
+        self.step(200).await;
+        Ok(None)
+    }
+
+    async fn perform(&self, task: Task<String>) -> Result<(), String> {
+        self.step(if matches!(task, Task::Save(_) | Task::Prune) { 200 } else { 0 }).await;
+        self.0.lock().perform(task);
+        Ok(())
+    }
+
+    async fn run(&self, step: Step, release: &Release, cancel: impl Future<Output = ()> + Send) -> Result<(), Fault> {
+        let mut command = pin!(async {
+            self.step(if step == Step::Check { 600 } else { 0 }).await;
+            let has_passed = match step {
+                Step::Check => Flaw::of(release.content) != Flaw::FailsCheck,
+                Step::Reload => self.0.lock().reload(release),
+                Step::Health => self.check_health().await,
+            };
+            self.step(if step == Step::Reload { 600 } else { 0 }).await;
+            has_passed
+        });
+        let mut cancel = pin!(cancel);
+        let poll = |context: &mut std::task::Context<'_>| match command.as_mut().poll(context) {
+            Poll::Pending => cancel.as_mut().poll(context).map(|()| false),
+            ready @ Poll::Ready(_) => ready,
+        };
+        let fault = || Fault { headline: "failed".to_owned(), message: format!("{step:?} failed") };
+        poll_fn(poll).await.then_some(()).ok_or_else(fault)
+    }
+}

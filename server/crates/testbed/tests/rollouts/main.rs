@@ -1,0 +1,206 @@
+//! A seeded simulation of deployments and rollouts, with the real sequence, coordinator and state function.
+//!
+//! `GRAPEVINE_SEEDS=FIRST..END` chooses the seeds. The simulated disks check the promises about data themselves.
+#![cfg(test)]
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use grapevine_fleet::standing::{Facts, Part, Presence, Standing};
+use shared::ids::PeerId;
+use shared::wire::deploy_report::{Activity, DeploymentReport};
+use shared::wire::fleet::RolloutState;
+use shared::wire::release_status::ReleaseState;
+use shared::wire::rollout::{Rollout, State, TrialState};
+use shared::wire::status::NameKey;
+use shared::wire::trial::Progress;
+
+use crate::machine::Flaw;
+use crate::peer::Peer;
+use crate::world::{World, progress, zone};
+
+mod machine;
+mod peer;
+mod world;
+
+const FAULTS_MS: u64 = 240_000;
+const SETTLING_MS: u64 = 600_000;
+/// The longest that a pass may count: the interval of checks, the time until one is overdue, and the report's delay.
+const CANDIDATE_PASS_MS: u64 = 2000 + 5000 + 3000;
+const LIVE_PASS_MS: u64 = 10_000 + 5000 + 3000;
+
+/// Returns a machine's state as the first host sees it, once all its reports have arrived there.
+fn standing(world: &World, peer: &Peer) -> Option<Standing> {
+    let connection = &peer.connections[0];
+    let status = connection.received.as_ref().filter(|status| **status == peer.status)?;
+    let report = status.report.clone();
+    let record = DeploymentReport {
+        name: NameKey::new(&"ci".parse().unwrap(), "site"),
+        runs: report.runs,
+        activity: report.activity,
+        health: report.health,
+        drift: None,
+    };
+    let result = match status.result.filter(|(version, _)| *version == world.latest.version) {
+        None => RolloutState::Pending,
+        Some((_, None)) => RolloutState::Fetching,
+        Some((_, Some(true))) => RolloutState::Done,
+        Some((_, Some(false))) => RolloutState::Failed,
+    };
+    let rollout = world.rollout.as_ref().filter(|it| it.candidate.base == world.latest.version);
+    let part = rollout.filter(|it| it.is_open() || matches!(it.state, State::Aborted(_))).and_then(|rollout| {
+        Some(Part { rollout, trial: rollout.trials.get(&peer.id)?, progress: progress(connection, rollout) })
+    });
+    let has_failed = result == RolloutState::Failed;
+    Some(Facts { presence: Presence::Online, result, has_failed, holds: true, record: Some(&record), part }.standing())
+}
+
+/// Checks the promises after every tick.
+#[derive(Default)]
+struct Checker {
+    /// The attempt in which each machine has last finished a soak.
+    soaked: BTreeMap<PeerId, (u64, u32)>,
+    promoted: BTreeSet<u64>,
+    aborted: BTreeSet<u64>,
+}
+
+impl Checker {
+    fn tick(&mut self, world: &mut World) {
+        world.tick();
+        world.peers.iter().for_each(|peer| check_views(world, peer));
+        if let Some(rollout) = &world.rollout {
+            self.check_limits(world, rollout);
+            self.check_ending(world, rollout);
+        }
+    }
+
+    fn check_limits(&mut self, world: &World, rollout: &Rollout) {
+        let id = rollout.candidate.rollout;
+        let mut in_trial = Vec::new();
+        for peer in world.peers.iter().filter(|peer| peer.is_running()) {
+            let report = &peer.status.report;
+            let is_linked = report.runs.as_ref().is_some_and(|runs| runs.rollout == Some(id));
+            match report.trial.as_ref().filter(|_| is_linked && report.activity == Activity::Activating) {
+                Some(trial) if let Progress::Healthy { attempt } = trial.progress => {
+                    self.soaked.insert(peer.id, (id, attempt));
+                }
+                Some(trial) if let Progress::Trying { attempt } = trial.progress => {
+                    in_trial.extend((self.soaked.get(&peer.id) != Some(&(id, attempt))).then_some(peer.id));
+                }
+                _ => {}
+            }
+        }
+        assert!(in_trial.len() <= rollout.policy.max_parallel as usize, "too many trials: {in_trial:?}");
+        let zones: BTreeSet<_> = in_trial.into_iter().map(zone).collect();
+        assert!(zones.len() <= 1 || !rollout.policy.one_zone_at_a_time, "trials in {zones:?}");
+    }
+
+    fn check_ending(&mut self, world: &World, rollout: &Rollout) {
+        let flaw = Flaw::of(rollout.candidate.update.content.unwrap());
+        assert!(matches!(flaw, Flaw::None | Flaw::CrashesOnFirstMachine) || rollout.stage == 0, "{flaw:?} passed");
+        if matches!(rollout.state, State::Aborted(_)) {
+            self.aborted.insert(rollout.candidate.rollout);
+        }
+        if matches!(rollout.state, State::Promoted(_)) && self.promoted.insert(rollout.candidate.rollout) {
+            let is_confirmed =
+                |peer: &&Peer| rollout.trials.get(&peer.id).is_some_and(|it| it.state == TrialState::Confirmed);
+            for peer in world.peers.iter().filter(is_confirmed) {
+                assert!(world.now_ms - peer.machine().passed_ms <= CANDIDATE_PASS_MS, "promoted without a recent pass");
+            }
+        }
+    }
+
+    /// Runs until no machine has anything left to do.
+    fn settle(&mut self, world: &mut World) {
+        let end_ms = world.now_ms + SETTLING_MS;
+        let mut quiet_since_ms = world.now_ms;
+        while world.now_ms < quiet_since_ms + 15_000 {
+            world.control(Rollout::resume);
+            self.tick(world);
+            let is_settled = |peer: &Peer| {
+                let machine = peer.machine();
+                let is_on_version = machine.report.runs.as_ref().is_none_or(|runs| runs.rollout.is_none());
+                let is_final = |it: Standing| matches!(it.delivery, RolloutState::Done | RolloutState::Failed);
+                let is_well = machine.illness.0 < world.now_ms;
+                drop(machine);
+                is_on_version && is_well && standing(world, peer).is_some_and(is_final)
+            };
+            let unsettled: Vec<_> = world.peers.iter().filter(|peer| !is_settled(peer)).collect();
+            let is_active = world.rollout.as_ref().is_some_and(Rollout::is_active);
+            if is_active || !unsettled.is_empty() {
+                quiet_since_ms = world.now_ms;
+                let machines: Vec<_> = unsettled.iter().map(|peer| peer.machine()).collect();
+                assert!(world.now_ms < end_ms, "the fleet does not settle: {:#?}\n{machines:#?}", world.rollout);
+            }
+        }
+    }
+}
+
+fn check_views(world: &World, peer: &Peer) {
+    let Some(Standing { delivery, release }) = standing(world, peer) else { return };
+    let machine = peer.machine();
+    let pass_age_ms = world.now_ms - machine.passed_ms;
+    assert!(release != ReleaseState::Live || delivery == RolloutState::Done, "live, but {delivery:?}");
+    // A wait succeeds when every machine is done.
+    if delivery == RolloutState::Done {
+        assert_eq!(machine.runs(), world.latest.content, "done, but runs other content: {machine:#?}");
+        assert!(machine.health() == Some(true) || pass_age_ms <= LIVE_PASS_MS, "done, but unhealthy: {machine:#?}");
+    }
+    if let Some(rollout) = world.rollout.as_ref().filter(|_| release == ReleaseState::Healthy) {
+        assert_eq!(machine.runs(), rollout.candidate.update.content, "healthy, but not on the candidate");
+        assert!(pass_age_ms <= CANDIDATE_PASS_MS, "healthy without a recent pass: {machine:#?}");
+    }
+}
+
+fn run(seed: u64) -> Checker {
+    let mut world = World::new(seed);
+    let mut checker = Checker::default();
+    world.set_policy();
+    let calm = world.rng.pick([15, 60, 200]).unwrap();
+    while world.now_ms < FAULTS_MS {
+        if world.rng.chance(1, 100) {
+            world.operate();
+        }
+        if world.rng.chance(1, 40) {
+            world.control(Rollout::resume);
+        }
+        if world.rng.chance(1, calm) {
+            world.disturb();
+        }
+        checker.tick(&mut world);
+    }
+    world.peers.iter().for_each(|peer| peer.machine().dies_in = None);
+    checker.settle(&mut world);
+
+    // Whatever has happened, a good release reaches every reader.
+    let content = world.new_content(Flaw::None);
+    world.push(content, !world.peers.iter().any(|peer| peer.is_reader));
+    checker.settle(&mut world);
+    for peer in world.peers.iter().filter(|peer| peer.is_reader) {
+        let state = standing(&world, peer).map(|standing| standing.release);
+        let machine = peer.machine();
+        assert_eq!(
+            (state, machine.runs()),
+            (Some(ReleaseState::Live), Some(content)),
+            "{:#?}\n{machine:#?}",
+            world.rollout
+        );
+    }
+    checker
+}
+
+#[test]
+fn random_operations_and_faults_break_no_promise() {
+    let seeds = std::env::var("GRAPEVINE_SEEDS").unwrap_or_else(|_| "0..300".to_owned());
+    let (first, end) = seeds.split_once("..").unwrap();
+    let seeds = first.parse().unwrap()..end.parse().unwrap();
+    let mut promotions = 0;
+    let mut aborts = 0;
+    for seed in seeds.clone() {
+        let checker = std::panic::catch_unwind(|| run(seed)).unwrap_or_else(|_| panic!("seed {seed} failed"));
+        promotions += checker.promoted.len();
+        aborts += checker.aborted.len();
+    }
+    let count = seeds.count();
+    println!("{count} seeds: {promotions} promotions and {aborts} aborts");
+    assert!(count < 100 || promotions.min(aborts) > count, "both endings need coverage");
+}

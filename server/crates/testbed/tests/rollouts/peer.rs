@@ -1,0 +1,192 @@
+//! A simulated peer process: it runs the sequence, receives versions, and has a status connection to each host.
+
+use std::collections::VecDeque;
+use std::path::Path;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Waker};
+use std::time::Duration;
+
+use grapevine_deploy::deploy::sequence::Sequence;
+use grapevine_deploy::deploy::sequence::host::{Goal, Report, Wanted};
+use grapevine_deploy::deploy::{Deployment, Program, Target};
+use parking_lot::{Mutex, MutexGuard};
+use shared::ids::{PeerId, Version};
+use shared::rng::Rng;
+use shared::wire::deployment::Attributes;
+use shared::wire::status_message::ToMachine;
+use shared::wire::update::FileUpdate;
+
+use crate::machine::{Flaw, Handle, Machine, TIMEOUT_MS};
+
+pub(crate) const MAX_DELAY_MS: u64 = 1500;
+const SHUTDOWN_GRACE_MS: u64 = 5000;
+
+/// All that a peer has told a host.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Status {
+    pub(crate) report: Report,
+    /// The newest version that the peer knows, and whether its deployment has succeeded.
+    pub(crate) result: Option<(Version, Option<bool>)>,
+}
+
+/// A connection to one host. Messages are delayed, and lost when it breaks.
+#[derive(Debug, Default)]
+pub(crate) struct Connection {
+    pub(crate) down_until_ms: u64,
+    pub(crate) requests: VecDeque<(u64, ToMachine)>,
+    pub(crate) reports: VecDeque<(u64, Status)>,
+    pub(crate) received: Option<Status>,
+    pub(crate) requested: Option<ToMachine>,
+    sent: Option<Status>,
+}
+
+impl Connection {
+    pub(crate) fn cut(&mut self, until_ms: u64) {
+        *self = Self { down_until_ms: self.down_until_ms.max(until_ms), ..Self::default() };
+    }
+}
+
+pub(crate) struct Peer {
+    pub(crate) id: PeerId,
+    pub(crate) connections: [Connection; 2],
+    pub(crate) is_reader: bool,
+    pub(crate) status: Status,
+    /// When the process starts again after it has ended.
+    pub(crate) restart_ms: u64,
+    handle: Handle,
+    process: Option<Pin<Box<dyn Future<Output = ()>>>>,
+    stop_ms: u64,
+}
+
+impl Peer {
+    pub(crate) fn new(number: u8, rng: &mut Rng) -> Self {
+        Self {
+            id: PeerId([number; 32]),
+            connections: Default::default(),
+            is_reader: true,
+            status: Status::default(),
+            restart_ms: 0,
+            handle: Handle(Arc::new(Mutex::new(Machine::new(number, Rng::from_seed(rng.any()))))),
+            process: None,
+            stop_ms: u64::MAX,
+        }
+    }
+
+    pub(crate) fn machine(&self) -> MutexGuard<'_, Machine> {
+        self.handle.0.lock()
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        self.process.is_some()
+    }
+
+    pub(crate) fn stop(&mut self) {
+        let mut machine = self.handle.0.lock();
+        machine.wanted.is_stopping = true;
+        machine.wanted.revision += 1;
+        self.stop_ms = self.stop_ms.min(machine.now_ms + SHUTDOWN_GRACE_MS);
+    }
+
+    pub(crate) fn kill(&mut self) {
+        self.process = None;
+        self.connections.iter_mut().for_each(|connection| connection.cut(0));
+    }
+
+    fn start(&mut self, rng: &mut Rng) {
+        let mut machine = self.handle.0.lock();
+        let Wanted { latest, is_stalled, version, .. } = machine.wanted.clone();
+        machine.wanted = Wanted { latest, is_stalled, version, ..Wanted::default() };
+        machine.report = Report::default();
+        machine.dies_in = None;
+        self.status = Status::default();
+        self.stop_ms = u64::MAX;
+        let program = || Some(Program { path: "/command".into(), args: Vec::new() });
+        let deployment = Deployment {
+            name: "ci/site".parse().unwrap(),
+            path: "/live".into(),
+            check: program(),
+            reload: program(),
+            timeout: Duration::from_millis(TIMEOUT_MS),
+            attributes: Attributes::default(),
+        };
+        let shared = machine.shares.then(|| ".env".parse().unwrap()).into_iter().collect();
+        let target = Target { deployment, shared, health: program(), is_canary: false };
+        self.process =
+            Some(Box::pin(Sequence::new(self.handle.clone(), target, false, Rng::from_seed(rng.any())).run()));
+    }
+
+    pub(crate) fn step(&mut self, latest: &Arc<FileUpdate>, now_ms: u64, rng: &mut Rng) {
+        self.machine().now_ms = now_ms;
+        self.machine().steps_in_tick = 0;
+        if !self.is_running() && now_ms >= self.restart_ms {
+            self.start(rng);
+        }
+        if self.is_running() {
+            self.receive(latest, now_ms, rng);
+        }
+        let Some(process) = &mut self.process else { return };
+        let has_ended = process.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready();
+        if has_ended || now_ms >= self.stop_ms || self.machine().dies_in == Some(0) {
+            return self.kill();
+        }
+        self.update_status();
+        for connection in self.connections.iter_mut().filter(|connection| connection.down_until_ms <= now_ms) {
+            if connection.sent.as_ref() != Some(&self.status) {
+                connection.sent = Some(self.status.clone());
+                connection.reports.push_back((now_ms + rng.below(MAX_DELAY_MS), self.status.clone()));
+            }
+        }
+    }
+
+    fn update_status(&mut self) {
+        let machine = self.handle.0.lock();
+        let Some(latest) = &machine.wanted.latest else { return };
+        let outcome = machine.report.outcome.as_ref().filter(|outcome| outcome.update == *latest);
+        let known = self.status.result.filter(|(version, _)| *version == latest.version).and_then(|(_, it)| it);
+        let result = outcome.map_or(known, |outcome| outcome.result.as_ref().map(Result::is_ok));
+        let result = if machine.wanted.is_stalled { Some(false) } else { result };
+        self.status = Status { report: machine.report.clone(), result: Some((latest.version, result)) };
+    }
+
+    fn receive(&mut self, latest: &Arc<FileUpdate>, now_ms: u64, rng: &mut Rng) {
+        let mut machine = self.handle.0.lock();
+        let wanted = &mut machine.wanted;
+        for connection in &mut self.connections {
+            while let Some((_, request)) = connection.requests.pop_front_if(|(at_ms, _)| *at_ms <= now_ms) {
+                match request {
+                    ToMachine::Offer(offer) => wanted.participant.receive_offer(*offer, now_ms),
+                    ToMachine::End(end) => wanted.participant.receive_end(&end),
+                    _ => wanted.pushes += 1,
+                }
+                wanted.revision += 1;
+            }
+        }
+        let offered = wanted.participant.candidate().map(|candidate| Arc::new(candidate.update.clone()));
+        wanted
+            .candidate
+            .take_if(|known| offered.is_none() || known.as_ref().is_ok_and(|it| Some(&it.update) != offered.as_ref()));
+        // Announcements and downloads take their own time.
+        if self.connections.iter().all(|connection| connection.down_until_ms > now_ms) || !rng.chance(1, 4) {
+            return;
+        }
+        if wanted.latest.as_ref().is_none_or(|known| known.version < latest.version) {
+            let content = latest.content.filter(|_| self.is_reader);
+            wanted.latest = Some(Arc::new(FileUpdate { content, ..FileUpdate::clone(latest) }));
+            wanted.is_stalled = content.is_none_or(|content| Flaw::of(content) == Flaw::TooLarge);
+            wanted.version = None;
+        } else if wanted.version.is_none() && !wanted.is_stalled {
+            wanted.version = wanted.latest.clone().and_then(|update| download(update).ok());
+        } else if let Some(offered) = offered.filter(|_| wanted.candidate.is_none()) {
+            wanted.candidate = Some(download(offered));
+        } else {
+            return;
+        }
+        wanted.revision += 1;
+    }
+}
+
+fn download(update: Arc<FileUpdate>) -> Result<Goal, String> {
+    let content = update.content.filter(|content| Flaw::of(*content) != Flaw::TooLarge).ok_or("the disk is full")?;
+    Ok(Goal { update, content, publisher: None, blob_dir: Path::new("").into(), is_confidential: false })
+}

@@ -1,0 +1,253 @@
+//! Two simulated hosts on one database, which step the real coordinator, and the operations on them and their peers.
+
+use std::sync::Arc;
+
+use shared::hybrid_clock::Stamp;
+use shared::ids::{ContentHash, PeerId, Version};
+use shared::rng::Rng;
+use shared::rollout::coordinator::{Observation, Observations};
+use shared::wire::policy::{Policy, Stage};
+use shared::wire::rollout::{Pulse, Rollout, State};
+use shared::wire::status::Revision;
+use shared::wire::status_message::ToMachine;
+use shared::wire::trial::{Candidate, Progress, RolloutEnd};
+use shared::wire::update::FileUpdate;
+use shared::wire::zone::Zone;
+
+use crate::machine::Flaw;
+use crate::peer::{Connection, MAX_DELAY_MS, Peer};
+
+const TICK_MS: u64 = 200;
+const MAX_PEERS: u8 = 7;
+
+pub(crate) struct World {
+    pub(crate) rng: Rng,
+    pub(crate) now_ms: u64,
+    pub(crate) latest: Arc<FileUpdate>,
+    pub(crate) rollout: Option<Rollout>,
+    pub(crate) peers: Vec<Peer>,
+    pub(crate) policy: Option<Policy>,
+    /// Every content that has been pushed.
+    contents: Vec<ContentHash>,
+    pulse: Pulse,
+    backup: (Option<Rollout>, Pulse),
+    hosts_down_until_ms: [u64; 2],
+}
+
+/// Two zones, and some machines without one.
+pub(crate) fn zone(machine: PeerId) -> Option<Zone> {
+    ["", "a", "b"][usize::from(machine.0[0]) % 3].parse().ok()
+}
+
+fn update(version: Version, content: ContentHash) -> FileUpdate {
+    let bare = FileUpdate::injected("site".parse().unwrap(), version, Stamp(1), PeerId([0; 32]));
+    FileUpdate { content: Some(content), ..bare }
+}
+
+impl World {
+    pub(crate) fn new(seed: u64) -> Self {
+        let mut rng = Rng::from_seed(seed);
+        let first = ContentHash([0; 32]);
+        Self {
+            peers: (0..5).map(|number| Peer::new(number, &mut rng)).collect(),
+            rng,
+            now_ms: 0,
+            latest: Arc::new(update(Version::FIRST, first)),
+            rollout: None,
+            policy: None,
+            contents: vec![first],
+            pulse: Pulse::default(),
+            backup: (None, Pulse::default()),
+            hosts_down_until_ms: [0; 2],
+        }
+    }
+
+    pub(crate) fn new_content(&mut self, flaw: Flaw) -> ContentHash {
+        let mut content = ContentHash([u8::try_from(self.contents.len()).unwrap(); 32]);
+        content.0[0] = flaw as u8;
+        self.contents.push(content);
+        content
+    }
+
+    pub(crate) fn set_policy(&mut self) {
+        let stages = [Stage::Machines(1), Stage::Pause, Stage::Percent(50), Stage::ALL];
+        self.policy = Some(Policy {
+            stages: stages.into_iter().filter(|stage| *stage != Stage::Pause || self.rng.chance(1, 3)).collect(),
+            max_parallel: self.rng.pick([1, 2, 4]).unwrap(),
+            max_failures: self.rng.pick([0, 1, 2]).unwrap(),
+            soak_ms: 3000,
+            one_zone_at_a_time: self.rng.chance(1, 3),
+        });
+    }
+
+    /// Publishes or stages `content`. A rollback and a promotion from another name are such pushes too.
+    pub(crate) fn push(&mut self, content: ContentHash, is_now: bool) {
+        self.peers.iter().for_each(|peer| peer.machine().rejected = None);
+        let next = update(self.latest.version.next().unwrap(), content);
+        if self.latest.content == Some(content) {
+            if let Some(rollout) = self.rollout.as_mut().filter(|it| it.is_open() || it.is_undone()) {
+                rollout.state = State::Withdrawn;
+            }
+            let retry = ToMachine::Retry { file: next.file, revision: Revision::of(&self.latest) };
+            let now_ms = self.now_ms;
+            let connections = self.peers.iter_mut().map(|peer| &mut peer.connections[0]);
+            connections
+                .filter(|it| it.received.is_some())
+                .for_each(|it| it.requests.push_back((now_ms, retry.clone())));
+        } else if let Some(policy) = self.policy.clone().filter(|_| !is_now) {
+            let candidate = Candidate { rollout: self.now_ms, base: self.latest.version, update: next };
+            self.rollout = Some(Rollout::new(candidate, policy, self.now_ms));
+        } else {
+            self.latest = Arc::new(next);
+        }
+    }
+
+    pub(crate) fn control(&mut self, action: impl FnOnce(&mut Rollout, u64)) {
+        if let Some(rollout) = &mut self.rollout {
+            action(rollout, self.now_ms);
+        }
+    }
+
+    /// Does what an operator might.
+    pub(crate) fn operate(&mut self) {
+        let is_now = self.rng.chance(1, 5);
+        match self.rng.below(20) {
+            0..=8 => {
+                let flaw = if self.rng.chance(1, 2) { Flaw::None } else { self.rng.pick(Flaw::ALL).unwrap() };
+                let content = self.new_content(flaw);
+                self.push(content, is_now);
+            }
+            9 => self.push(self.latest.content.unwrap(), true),
+            10 | 11 => {
+                let earlier = self.rng.pick(self.contents.iter().rev().take(3).copied()).unwrap();
+                self.push(earlier, is_now);
+            }
+            12 => self.control(|rollout, _| rollout.pause()),
+            13 => self.control(|rollout, _| rollout.abort("an operator aborted it")),
+            14 => self.policy = None,
+            15 | 16 => self.set_policy(),
+            17 => {
+                self.peers.iter_mut().for_each(|peer| peer.is_reader = self.rng.chance(4, 5));
+                self.latest = Arc::new(update(self.latest.version.next().unwrap(), self.latest.content.unwrap()));
+            }
+            18 => self.backup = (self.rollout.clone(), self.pulse),
+            _ => self.restore(),
+        }
+    }
+
+    /// Versions return from the peers, but the rollout is that of the backup.
+    fn restore(&mut self) {
+        (self.rollout, self.pulse) = self.backup.clone();
+        self.stop_hosts(0..2, self.now_ms + 8000);
+    }
+
+    fn stop_hosts(&mut self, hosts: std::ops::Range<usize>, until_ms: u64) {
+        for host in hosts {
+            self.hosts_down_until_ms[host] = self.hosts_down_until_ms[host].max(until_ms);
+            self.peers.iter_mut().for_each(|peer| peer.connections[host].cut(until_ms));
+        }
+    }
+
+    /// Does what a machine, a service or the network might.
+    pub(crate) fn disturb(&mut self) {
+        let longest_ms = self.rng.pick([3000, 3000, 40_000]).unwrap();
+        let until_ms = self.now_ms + self.rng.below(longest_ms);
+        let hosts = self.rng.pick([0..1, 1..2, 0..2]).unwrap();
+        let count = u8::try_from(self.peers.len()).unwrap();
+        let peer = self.rng.pick(&mut self.peers).unwrap();
+        let choice = self.rng.below(12);
+        if choice < 4 {
+            peer.restart_ms = until_ms;
+        }
+        match choice {
+            0 => peer.kill(),
+            1 => peer.machine().dies_in = Some(1 + self.rng.below(40)),
+            2 => peer.stop(),
+            3 => {
+                peer.kill();
+                let mut machine = peer.machine();
+                // Other settings are a reason to try a release again.
+                machine.rejected = machine.rejected.filter(|_| machine.shares);
+                machine.shares = true;
+            }
+            4 | 5 => peer.connections[hosts].iter_mut().for_each(|connection| connection.cut(until_ms)),
+            6 => peer.machine().illness = (until_ms, self.rng.chance(1, 2)),
+            7 => self.stop_hosts(hosts, until_ms),
+            8 if count < MAX_PEERS => {
+                let mut peer = Peer::new(count, &mut self.rng);
+                peer.connections.iter_mut().zip(self.hosts_down_until_ms).for_each(|(it, until_ms)| it.cut(until_ms));
+                self.peers.push(peer);
+            }
+            _ => peer.machine().write(self.now_ms, self.rng.chance(1, 2)),
+        }
+    }
+
+    pub(crate) fn tick(&mut self) {
+        self.now_ms += TICK_MS;
+        for host in 0..2 {
+            if self.hosts_down_until_ms[host] <= self.now_ms {
+                self.step_host(host);
+            }
+        }
+        self.peers.iter_mut().for_each(|peer| peer.step(&self.latest, self.now_ms, &mut self.rng));
+    }
+
+    fn step_host(&mut self, host: usize) {
+        let now_ms = self.now_ms;
+        self.pulse.beat(now_ms - self.hosts_down_until_ms[host], now_ms);
+        let deploying = self.peers.iter().filter(|peer| peer.is_reader).count();
+        let mut observations = Observations { deploying, pulse: self.pulse, ..Observations::default() };
+        for peer in &mut self.peers {
+            let connection = &mut peer.connections[host];
+            while let Some((_, status)) = connection.reports.pop_front_if(|(at_ms, _)| *at_ms <= now_ms) {
+                connection.received = Some(status);
+            }
+            if peer.is_reader && connection.received.is_some() {
+                let progress = self.rollout.as_ref().and_then(|rollout| progress(connection, rollout)).cloned();
+                let observation = Observation { name: String::new(), is_canary: false, zone: zone(peer.id), progress };
+                observations.online.insert(peer.id, observation);
+            }
+        }
+        if let Some(rollout) = &mut self.rollout {
+            if rollout.is_open() && rollout.candidate.base != self.latest.version {
+                rollout.state = State::Superseded;
+            }
+            rollout.step(&observations, now_ms);
+            if rollout.state == State::Passed {
+                self.latest = Arc::new(rollout.candidate.update.clone());
+                rollout.state = State::Promoted(self.latest.version);
+            }
+        }
+        (0..self.peers.len()).for_each(|peer| self.send_request(peer, host));
+    }
+
+    /// Sends a machine its position in the rollout, or tells it to leave one that is not open.
+    fn send_request(&mut self, peer: usize, host: usize) {
+        let Peer { id, connections, .. } = &mut self.peers[peer];
+        let connection = &mut connections[host];
+        let Some(status) = &connection.received else { return };
+        let offer = self.rollout.as_ref().filter(|it| it.is_active()).and_then(|it| it.offer(id, self.now_ms));
+        let end = status.report.trial.as_ref().filter(|trial| trial.progress != Progress::Ended).and_then(|trial| {
+            let stored = self.rollout.as_ref().filter(|rollout| rollout.candidate.rollout == trial.rollout);
+            let has_moved_on = stored.is_some_and(|it| !it.is_undone() && self.latest.version > it.candidate.base);
+            let end = RolloutEnd { file: trial.file.clone(), rollout: trial.rollout, has_moved_on };
+            (!stored.is_some_and(Rollout::is_open)).then_some(ToMachine::End(end))
+        });
+        let Some(request) = offer.or(end) else { return };
+        let mut position = request.clone();
+        if let ToMachine::Offer(offer) = &mut position {
+            offer.remaining_ms = 0;
+        }
+        if connection.requested.replace(position.clone()) != Some(position) {
+            connection.requests.push_back((self.now_ms + self.rng.below(MAX_DELAY_MS), request));
+            if let Some(rollout) = self.rollout.as_mut().filter(|it| it.is_undone() && !it.is_active()) {
+                rollout.hear(&[*id], self.now_ms);
+            }
+        }
+    }
+}
+
+pub(crate) fn progress<'a>(connection: &'a Connection, rollout: &Rollout) -> Option<&'a Progress> {
+    let trial = connection.received.as_ref()?.report.trial.as_ref()?;
+    (trial.rollout == rollout.candidate.rollout).then_some(&trial.progress)
+}
