@@ -33,6 +33,7 @@ use crate::content::random_bytes;
 use crate::deployments::live_versions::live_versions_outlast_retention_and_restarts;
 use crate::releases::history_tells_who_published_what_and_how_it_went;
 use crate::staged::faults::other_host_finishes_the_rollout;
+use crate::staged::schedule::random_operations_break_no_promise;
 use crate::support::app::assert_problem;
 use crate::swarm::prefetch::prefetched_content_goes_live_only_after_its_commit;
 
@@ -251,6 +252,12 @@ async fn staged_rollout_survives_the_loss_of_a_host() {
     let [mut a, b] = storage.two_hosts(&[]);
     other_host_finishes_the_rollout(&mut a, &b).await;
     storage.wait_until_tidy(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn random_schedule_of_deployments_on_shared_storage() {
+    let storage = Storage::with_short_timers();
+    random_operations_break_no_promise(storage.first_host(&[])).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -11,19 +11,35 @@ use shared::wire::fleet::MachineState;
 use shared::wire::rest::FileOut;
 use shared::wire::rollout::{StagesOut, StagesState};
 
+mod agreement;
 mod control;
 pub(crate) mod faults;
+mod guards;
 mod health;
 mod load_balancer;
+pub(crate) mod schedule;
 mod views;
 
 /// Takes a step and a machine. A reload logs the machine and the release's `page`. The health check fails for a page
-/// that begins with `bad` or while the workspace has `sick-MACHINE`, and waits while it has `hold`.
+/// that begins with `bad`, and times out for one that begins with `hang`. Files in the workspace cause other faults:
+///
+/// - `sick-MACHINE`: every health check fails. The reload of the page `migration` creates this file.
+/// - `hold`: the health check of a page that contains `new` creates `held`, and waits.
+/// - `crash-MACHINE`: such a page passes only the first health check after a reload.
+/// - `restart`: a reload stops the peer that runs it.
 const COMMAND: &str = r#"#!/bin/sh
 root=$(dirname "$0")
-if [ "$1" = reload ]; then echo "$2 $(cat page)" >>"$root/reloads"; exit; fi
-while [ -e "$root/hold" ] && grep -q new page; do sleep 0.05; done
+if [ "$1" = reload ]; then
+    echo "$2 $(cat page)" >>"$root/reloads"
+    rm -rf "$root/passed-$2"
+    if grep -q ^migration page; then touch "$root/sick-$2"; fi
+    if [ -e "$root/restart" ] && grep -qx grapevine /proc/$PPID/comm; then kill $PPID; fi
+    exit
+fi
+while [ -e "$root/hold" ] && grep -q new page; do touch "$root/held"; sleep 0.05; done
+if grep -q ^hang page; then exec sleep 30; fi
 if grep -q ^bad page || [ -e "$root/sick-$2" ]; then echo "connection refused" >&2; exit 1; fi
+if [ -e "$root/crash-$2" ] && grep -q new page; then mkdir "$root/passed-$2"; fi
 "#;
 
 /// Machines that deploy `alice/site` at `MACHINE/live` in the workspace. The first is a canary.
@@ -31,20 +47,20 @@ pub(crate) struct Web {
     machines: Vec<Node>,
     workspace: Workspace,
     file: FileOut,
+    shared: &'static [&'static str],
 }
 
 impl Web {
     /// Publishes the page `good` to `count` machines, and then sets a policy with the flags `policy`, if any.
     pub(crate) async fn start(fleet: &Fleet, count: usize, timeout: &str, policy: &str) -> Self {
-        let workspace = Workspace::new(fleet);
-        write_script(workspace.path("command"), COMMAND);
-        workspace.write("site/page", "good");
-        let file = workspace.json("push site");
-        let mut web = Self { machines: Vec::new(), workspace, file };
-        for number in 1..=count {
-            let name = format!("web-{number}");
-            web.machines.push(fleet.peer(&name, &["--deploy", &web.table(&name, timeout)]));
-            fleet.wait_for_machine(&name, MachineState::Online).await;
+        Self::start_sharing(fleet, count, timeout, policy, &[]).await
+    }
+
+    /// Like [`Self::start`], with shared paths that do not exist yet.
+    async fn start_sharing(fleet: &Fleet, count: usize, timeout: &str, policy: &str, shared: &'static [&str]) -> Self {
+        let mut web = Self { shared, ..Self::without_machines(fleet, "") };
+        for _ in 0..count {
+            web.add_machine(fleet, timeout).await;
         }
         web.workspace.run("status site --wait 1m");
         web.take_reloads();
@@ -54,13 +70,29 @@ impl Web {
         web
     }
 
+    fn without_machines(fleet: &Fleet, push_flags: &str) -> Self {
+        let workspace = Workspace::new(fleet);
+        write_script(workspace.path("command"), COMMAND);
+        workspace.write("site/page", "good");
+        let file = workspace.json(&format!("push site{push_flags}"));
+        Self { machines: Vec::new(), workspace, file, shared: &[] }
+    }
+
+    async fn add_machine(&mut self, fleet: &Fleet, timeout: &str) {
+        let name = format!("web-{}", self.machines.len() + 1);
+        self.machines.push(fleet.peer(&name, &["--deploy", &self.table(&name, timeout)]));
+        fleet.wait_for_machine(&name, MachineState::Online).await;
+    }
+
     fn table(&self, name: &str, timeout: &str) -> String {
         let root = self.workspace.path("").display().to_string();
         let [reload, health] =
             ["reload", "health"].map(|step| format!("{step} = ['{root}command', '{step}', '{name}']"));
         let canary = name == "web-1";
+        let shared = self.shared;
         format!(
-            "{{ name = 'alice/site', path = '{root}{name}/live', {reload}, {health}, timeout = '{timeout}', canary = {canary} }}"
+            "{{ name = 'alice/site', path = '{root}{name}/live', {reload}, {health}, timeout = '{timeout}', \
+             canary = {canary}, shared = {shared:?} }}"
         )
     }
 
@@ -89,8 +121,13 @@ impl Web {
         reloads
     }
 
+    /// Returns the path of one of the file's routes.
+    fn route(&self, route: &str) -> String {
+        format!("/files/{}/{route}", self.file.id)
+    }
+
     async fn wait_for_state(&self, fleet: &Fleet, state: StagesState) -> StagesOut {
-        let path = format!("/files/{}/stages", self.file.id);
+        let path = self.route("stages");
         eventually("a rollout exists", async || fleet.get_response(&path).await.status().is_success()).await;
         fleet.wait_for(&path, |stages: &StagesOut| stages.state == state).await
     }

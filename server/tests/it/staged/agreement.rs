@@ -1,0 +1,192 @@
+//! Routes, commands and events give one account of a machine's state.
+
+use std::fs;
+
+use grapevine_testbed::client::Workspace;
+use grapevine_testbed::fleet::{Fleet, states};
+use grapevine_testbed::wait::eventually;
+use serde_json::Value;
+use shared::wire::fleet::{MachineState, RolloutOut, RolloutState};
+use shared::wire::release_event::{ReleaseEntry, ReleaseEvent};
+use shared::wire::release_status::{ReleaseOut, ReleaseState};
+use shared::wire::rollout::{StagesOut, StagesState, WithStages};
+
+use crate::staged::Web;
+
+/// Starts two machines, and pauses a rollout of the page `new` after the canary.
+async fn paused_rollout(fleet: &Fleet) -> Web {
+    let web = Web::start(fleet, 2, "1m", "--stages 1,pause --soak 0").await;
+    web.push("new", "", 0);
+    web.wait_for_state(fleet, StagesState::Paused).await;
+    web
+}
+
+async fn wait_for_event(fleet: &Fleet, what: &str, is_wanted: impl Fn(u64, &ReleaseEvent) -> bool) {
+    let is_listed = async || {
+        let entries: Vec<Value> = fleet.get("/events?releases=true&limit=500").await;
+        let mut entries = entries.into_iter().filter_map(|entry| serde_json::from_value::<ReleaseEntry>(entry).ok());
+        entries.any(|entry| is_wanted(entry.version.0, &entry.event))
+    };
+    eventually(&format!("an event says {what}"), is_listed).await;
+}
+
+#[tokio::test]
+async fn unhealthy_live_release_is_failed_in_every_view() {
+    let fleet = Fleet::cluster(0, &[]);
+    let web = Web::start(&fleet, 2, "1s", "").await;
+    let has_reason = |error: Option<&str>| error.is_some_and(|error| error.contains("connection refused"));
+    web.workspace.write("sick-web-1", "");
+    let release = fleet.wait_for(&web.route("release"), |it: &ReleaseOut| it.count(ReleaseState::Failed) == 1).await;
+    let listed: Vec<ReleaseOut> = fleet.get("/releases").await;
+    for release in [&release, &listed[0]] {
+        assert_eq!(release.counts, [(ReleaseState::Failed, 1), (ReleaseState::Live, 1)].into());
+        assert!(has_reason(release.machines[0].error.as_deref()), "{release:?}");
+    }
+    let rollout = fleet.rollout(&web.file).await;
+    assert_eq!(states(&rollout), [("web-1", RolloutState::Failed), ("web-2", RolloutState::Done)]);
+    assert!(has_reason(rollout.machines[0].error.as_deref()) && !rollout.complete, "{rollout:?}");
+    for command in ["status site", "push site --wait 1m"] {
+        let report = web.workspace.expect(1, command).stdout;
+        assert!(report.contains("1 of 2 machines done") && has_reason(Some(&report)), "{command}: {report}");
+    }
+
+    fs::remove_file(web.workspace.path("sick-web-1")).unwrap();
+    fleet.wait_for_rollout(&web.file, |rollout| rollout.complete).await;
+    web.workspace.run("status site");
+}
+
+#[tokio::test]
+async fn every_unhealthy_deployment_of_a_machine_is_failed() {
+    let fleet = Fleet::cluster(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    let names = ["a", "b", "c", "d", "e"];
+    let root = workspace.path("").display().to_string();
+    let health = format!("health = ['test', '!', '-e', '{root}sick']");
+    let tables =
+        names.map(|name| format!("--deploy={{ name = 'alice/{name}', path = '{root}{name}/live', {health} }}"));
+    let _web = fleet.peer("web", &tables.each_ref().map(String::as_str));
+    fleet.wait_for_machine("web", MachineState::Online).await;
+    workspace.write("page", "good");
+    for name in names {
+        workspace.run(&format!("push page --name {name} --wait 1m"));
+    }
+    workspace.write("sick", "");
+    let failed = |releases: &[ReleaseOut]| releases.iter().map(|it| it.count(ReleaseState::Failed)).sum::<u32>();
+    fleet.wait_for("/releases", |releases: &Vec<ReleaseOut>| failed(releases) == 5).await;
+    let rollouts: Vec<RolloutOut> = fleet.get("/rollouts").await;
+    assert_eq!(rollouts.iter().map(|rollout| rollout.counts.failed).collect::<Vec<_>>(), [1; 5]);
+}
+
+#[tokio::test]
+async fn machine_on_a_candidate_is_not_done_with_the_base_version() {
+    let mut fleet = Fleet::cluster(0, &[]);
+    let mut web = paused_rollout(&fleet).await;
+    let online = [("web-1", RolloutState::Fetching), ("web-2", RolloutState::Done)];
+    let offline = [("web-1", RolloutState::Offline), ("web-2", RolloutState::Done)];
+    assert_eq!(states(&fleet.rollout(&web.file).await), online);
+    web.machines[0].kill();
+    fleet.wait_for_states(&web.file, &offline).await;
+    web.workspace.expect(3, "rollback site --wait 1s");
+    web.workspace.expect(1, "status site");
+
+    fleet.server.stop();
+    fleet.server.restart();
+    assert!(!states(&fleet.rollout(&web.file).await).contains(&("web-1", RolloutState::Done)));
+    fleet.wait_for_states(&web.file, &offline).await;
+    web.workspace.expect(1, "status site");
+
+    web.machines[0].restart();
+    fleet.wait_for_rollout(&web.file, |rollout| rollout.complete).await;
+    assert_eq!(web.pages(), ["good"; 2]);
+}
+
+#[tokio::test]
+async fn reverted_canary_is_not_healthy_in_a_rollout_that_a_restore_reopens() {
+    let mut fleet = Fleet::cluster(0, &[]);
+    let mut web = paused_rollout(&fleet).await;
+    let data = fleet.server.dir().display().to_string();
+    web.workspace.run(&format!("backup during --data-dir {data}"));
+    web.workspace.run("rollout abort site");
+    fleet.wait_for(&web.route("stages"), |stages: &StagesOut| stages.settled).await;
+    fleet.server.kill();
+    for machine in &mut web.machines {
+        machine.stop();
+        machine.restart();
+    }
+    fs::remove_dir_all(&data).unwrap();
+    web.workspace.run(&format!("restore during --data-dir {data}"));
+    fleet.server.restart();
+    fleet.wait_for_machine("web-1", MachineState::Online).await;
+    let is_true = |stages: &StagesOut| stages.healthy == usize::from(web.pages()[0] == "new");
+    fleet.wait_for(&web.route("stages"), is_true).await;
+    let release: ReleaseOut = fleet.get(&web.route("release")).await;
+    assert!(release.count(ReleaseState::Healthy) == 0 || web.pages()[0] == "new", "{release:?}");
+}
+
+#[tokio::test]
+async fn abort_counts_only_the_machines_that_failed() {
+    let fleet = Fleet::cluster(0, &[]);
+    let web = Web::start(&fleet, 3, "1s", "--soak 0").await;
+    let report: WithStages = serde_json::from_str(&web.push("bad", " --wait 1m --json", 1).stdout).unwrap();
+    let stages: StagesOut = fleet.get(&web.route("stages")).await;
+    assert_eq!([stages.failed, report.stages.unwrap().failed], [1; 2]);
+    let release: ReleaseOut = fleet.get(&web.route("release")).await;
+    assert_eq!(release.counts, [(ReleaseState::Failed, 1), (ReleaseState::Live, 2)].into());
+    for rollout in [fleet.get(&web.route("rollout?version=2")).await, report.report.wait.unwrap()] {
+        assert_eq!((rollout.counts.failed, states(&rollout)[0]), (1, ("web-1", RolloutState::Failed)), "{rollout:?}");
+    }
+}
+
+#[tokio::test]
+async fn drift_shows_in_releases_and_listings_until_a_push_repairs_it() {
+    let fleet = Fleet::cluster(0, &[]);
+    let mut web = Web::start(&fleet, 2, "1m", "").await;
+    web.machines[0].stop();
+    web.workspace.write("web-1/live/page", "edited");
+    web.machines[0].restart();
+    let release = fleet.wait_for(&web.route("release"), |release: &ReleaseOut| release.drifted == 1).await;
+    let drifted = release.machines.iter().filter(|machine| machine.drift.is_some());
+    assert_eq!(drifted.map(|machine| machine.name.as_str()).collect::<Vec<_>>(), ["web-1"]);
+    assert_eq!(fleet.get::<Vec<ReleaseOut>>("/releases").await[0].drifted, 1);
+    for command in ["ls", "status --wait 1m"] {
+        let listing = web.workspace.run(command);
+        assert!(listing.contains("drift on 1 machine"), "{command}: {listing}");
+    }
+    web.push("good", " --wait 1m", 0);
+    fleet.wait_for(&web.route("release"), |release: &ReleaseOut| release.drifted == 0).await;
+}
+
+#[tokio::test]
+async fn every_change_of_a_rollout_is_an_event() {
+    let fleet = Fleet::cluster(0, &[]);
+    let web = paused_rollout(&fleet).await;
+    let wait_for = async |version: u64, state: StagesState, stage: usize| {
+        let is_wanted = |found, event: &ReleaseEvent| match *event {
+            ReleaseEvent::Rollout { state: now, stage: at, .. } => (found, now, at) == (version, state, stage),
+            _ => false,
+        };
+        wait_for_event(&fleet, &format!("v{version} is {state:?} in stage {stage}"), is_wanted).await;
+    };
+    wait_for(2, StagesState::Running, 1).await;
+    wait_for(2, StagesState::Paused, 2).await;
+    web.workspace.run("rollout resume site");
+    wait_for(2, StagesState::Running, 3).await;
+    wait_for(2, StagesState::Promoted, 3).await;
+
+    web.push("newer", "", 0);
+    wait_for(3, StagesState::Paused, 2).await;
+    web.workspace.run("rollout abort site");
+    wait_for(3, StagesState::Aborted, 2).await;
+}
+
+#[tokio::test]
+async fn every_change_of_health_is_an_event() {
+    let fleet = Fleet::cluster(0, &[]);
+    let web = Web::start(&fleet, 1, "1m", "").await;
+    web.workspace.write("sick-web-1", "");
+    let is_sick = |_, event: &ReleaseEvent| matches!(event, ReleaseEvent::Health { error: Some(_), .. });
+    wait_for_event(&fleet, "that the release is unhealthy", is_sick).await;
+    fs::remove_file(web.workspace.path("sick-web-1")).unwrap();
+    let is_well = |_, event: &ReleaseEvent| matches!(event, ReleaseEvent::Health { error: None, .. });
+    wait_for_event(&fleet, "that the release is healthy again", is_well).await;
+}
