@@ -59,8 +59,9 @@ fuzz: ## fuzz the parsers and the protocol core: make fuzz SECONDS=600 (per targ
 	@scripts/test-setup.sh --compiler
 	@scripts/fuzz.sh $(SECONDS)
 
-soak: ## run longer fault tests: make soak SEEDS=5000..9000 KILLS=500 (default 1000..6000 and 200)
+soak: ## run longer fault tests: make soak SEEDS=5000..9000 KILLS=500 (default 5,000 gossip and 10,000 rollout seeds, and 200)
 	@GRAPEVINE_SEEDS=$(or $(SEEDS),1000..6000) cargo test --release -p shared --test it convergence_ -- --nocapture
+	@GRAPEVINE_SEEDS=$(or $(SEEDS),1000..11000) cargo test --workspace --exclude web --test rollouts -- --nocapture
 	@scripts/test-setup.sh
 	@GRAPEVINE_KILLS=$(or $(KILLS),200) cargo test --workspace --exclude web --test it multi_host::model
 	@cargo test --workspace --exclude web --test it broker_cluster -- --ignored

@@ -129,6 +129,15 @@ impl Rollout {
             if trial.is_waiting() {
                 trial.zone.clone_from(&observation.zone);
             }
+            // Only a restore from a backup makes a server forget a grant.
+            if let Some(Progress::Trying { attempt } | Progress::Healthy { attempt }) = observation.progress
+                && attempt > trial.attempt
+                && trial.is_waiting()
+            {
+                trial.grant(self.policy.soak_ms, now_ms);
+                trial.attempt = attempt;
+                trial.is_excused = true;
+            }
             if let Some(progress) = &observation.progress {
                 trial.observe(progress, is_open);
             }

@@ -40,6 +40,8 @@ pub struct Sequence<H: Host> {
     health_due_ms: u64,
     /// How long the latest health check took.
     health_took_ms: u64,
+    /// When the first health check since the latest result began. Cancelling a check must not renew a pass.
+    unanswered_since_ms: Option<u64>,
     drift: Option<Drift>,
     pursuit: Pursuit,
     participation: Participation<H::Unpacked>,
@@ -62,6 +64,7 @@ impl<H: Host> Sequence<H> {
             activity: Activity::Idle,
             health_due_ms: 0,
             health_took_ms: 0,
+            unanswered_since_ms: None,
             drift: None,
             pursuit: Pursuit::new(is_pushed),
             participation: Participation::default(),

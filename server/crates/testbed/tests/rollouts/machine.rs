@@ -76,6 +76,7 @@ pub(crate) struct Machine {
     pub(crate) passed_ms: u64,
     /// A candidate that has failed here, and has not been pushed since.
     pub(crate) rejected: Option<ContentHash>,
+    pub(crate) pushed_ms: u64,
     pub(crate) steps_in_tick: u32,
     rng: Rng,
     state: State,
@@ -102,6 +103,7 @@ impl Machine {
             illness: (0, false),
             passed_ms: 0,
             rejected: None,
+            pushed_ms: 0,
             steps_in_tick: 0,
             rng,
             state: State::default(),
@@ -264,7 +266,7 @@ impl Host for Handle {
         let mut machine = self.0.lock();
         let trial = report.trial.as_ref().filter(|_| report.trial != machine.report.trial);
         if let Some(Progress::Failed(Failure { expired: None, is_reverted: false, .. })) = trial.map(|it| &it.progress)
-            && machine.report.runs.as_ref().is_some_and(|runs| runs.rollout.is_some())
+            && machine.report.runs.as_ref().is_some_and(|runs| runs.rollout >= Some(machine.pushed_ms))
         {
             machine.rejected = machine.state.releases.previous.as_ref().map(|failed| failed.content);
         }

@@ -82,7 +82,7 @@ impl World {
 
     /// Publishes or stages `content`. A rollback and a promotion from another name are such pushes too.
     pub(crate) fn push(&mut self, content: ContentHash, is_now: bool) {
-        self.peers.iter().for_each(|peer| peer.machine().rejected = None);
+        self.note_push();
         let next = update(self.latest.version.next().unwrap(), content);
         if self.latest.content == Some(content) {
             if let Some(rollout) = self.rollout.as_mut().filter(|it| it.is_open() || it.is_undone()) {
@@ -99,6 +99,13 @@ impl World {
             self.rollout = Some(Rollout::new(candidate, policy, self.now_ms));
         } else {
             self.latest = Arc::new(next);
+        }
+    }
+
+    fn note_push(&self) {
+        for mut machine in self.peers.iter().map(Peer::machine) {
+            machine.rejected = None;
+            machine.pushed_ms = self.now_ms;
         }
     }
 
@@ -127,6 +134,7 @@ impl World {
             14 => self.policy = None,
             15 | 16 => self.set_policy(),
             17 => {
+                self.note_push();
                 self.peers.iter_mut().for_each(|peer| peer.is_reader = self.rng.chance(4, 5));
                 self.latest = Arc::new(update(self.latest.version.next().unwrap(), self.latest.content.unwrap()));
             }

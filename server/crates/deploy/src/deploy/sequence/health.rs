@@ -28,7 +28,7 @@ impl<H: Host> Sequence<H> {
     /// Runs the check once. The outer error means that it was cancelled.
     async fn probe(&mut self, purpose: &Purpose, release: &Release) -> Result<Result<(), Fault>, Stop> {
         let started_ms = self.host.now_ms();
-        let overdue_ms = started_ms + OVERDUE_MS.max(2 * self.health_took_ms);
+        let overdue_ms = *self.unanswered_since_ms.get_or_insert(started_ms) + OVERDUE_MS.max(2 * self.health_took_ms);
         let mut is_overdue = false;
         let cancel = async {
             if self.wait(purpose, release, overdue_ms).await.is_ok() {
@@ -47,6 +47,7 @@ impl<H: Host> Sequence<H> {
         } else {
             self.proceed(purpose, release)?;
         }
+        self.unanswered_since_ms = None;
         self.schedule_health();
         self.publish();
         Ok(result)
