@@ -41,8 +41,7 @@ impl Pulse {
     pub fn beat(&mut self, awake_ms: u64, now_ms: u64) {
         let woke_ms = now_ms.saturating_sub(awake_ms);
         if woke_ms.saturating_sub(self.at_ms) > OUTAGE_MS {
-            self.gap_from_ms = self.at_ms;
-            self.gap_until_ms = woke_ms;
+            self.gap = self.at_ms..woke_ms;
         }
         self.at_ms = now_ms;
     }
@@ -85,8 +84,8 @@ impl Rollout {
         }
         let now_ms = now_ms.max(self.stepped_ms);
         let before = self.clone();
-        let stopped_ms = observations.pulse.gap_from_ms.max(self.stepped_ms);
-        let had_outage = observations.pulse.gap_until_ms.saturating_sub(stopped_ms) > OUTAGE_MS;
+        let stopped_ms = observations.pulse.gap.start.max(self.stepped_ms);
+        let had_outage = observations.pulse.gap.end.saturating_sub(stopped_ms) > OUTAGE_MS;
         self.stepped_ms = now_ms;
         self.trials.values_mut().filter(|trial| trial.is_heard).for_each(|trial| trial.heard_ms = now_ms);
         let idle = self.clone();

@@ -1,6 +1,7 @@
 //! A staged rollout as it is stored, in JSON, and as the REST API shows it. [`crate::rollout`] has its rules. Internal.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -51,12 +52,11 @@ pub enum Pause {
 }
 
 /// Shows that a server is stepping the rollouts. One record serves all of them.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pulse {
     pub at_ms: u64,
-    /// The latest period in which no server did.
-    pub gap_from_ms: u64,
-    pub gap_until_ms: u64,
+    /// The latest period in which no server did, in milliseconds.
+    pub gap: Range<u64>,
 }
 
 /// One machine in a rollout.

@@ -111,11 +111,13 @@ impl Driver {
         if std::mem::replace(&mut self.awake_at, Instant::now()).elapsed() > MAX_STALL {
             self.wake_up();
         }
-        if let Some((pulse, _)) = self.pulse.filter(|(_, at)| at.elapsed() < Duration::from_millis(HEARTBEAT_MS)) {
+        if let Some((pulse, _)) =
+            self.pulse.clone().filter(|(_, at)| at.elapsed() < Duration::from_millis(HEARTBEAT_MS))
+        {
             return Ok(pulse);
         }
         let pulse = self.store.renew_pulse(self.awake_since.into_std()).await?;
-        self.pulse = Some((pulse, Instant::now()));
+        self.pulse = Some((pulse.clone(), Instant::now()));
         Ok(pulse)
     }
 
@@ -127,12 +129,15 @@ impl Driver {
         let read_at = Instant::now();
         let is_idle = active.is_empty() && unended.is_empty();
         self.serve_candidates(&active);
+        let files: Vec<_> = active.iter().map(|rollout| rollout.candidate.update.file.clone()).collect();
+        let latest = self.store.latest_versions(&files).await?;
         let mut ended: BTreeSet<_> = self.announced.keys().cloned().collect();
         for rollout in active {
             ended.remove(&rollout.candidate.update.file);
             self.announce(&rollout);
             let now_ms = read_ms + u64::try_from(read_at.elapsed().as_millis()).unwrap_or_default();
-            let (rollout, now_ms) = self.step(rollout, now_ms).await?;
+            let has_base = latest.get(&rollout.candidate.update.file) == Some(&rollout.candidate.base);
+            let (rollout, now_ms) = self.step(rollout, has_base, now_ms).await?;
             if rollout.is_open() {
                 unended.remove(&(rollout.candidate.update.file.clone(), rollout.candidate.rollout));
             }
@@ -205,10 +210,11 @@ impl Driver {
     }
 
     /// Commits a step unless it would change nothing. Returns the stored rollout and the database's time.
-    async fn step(&mut self, rollout: Rollout, now_ms: u64) -> Result<(Rollout, u64), StoreError> {
+    /// The store ends an open rollout whose base is no longer the latest version.
+    async fn step(&mut self, rollout: Rollout, has_base: bool, now_ms: u64) -> Result<(Rollout, u64), StoreError> {
         let pulse = self.beat().await?;
         let observations = Observations { pulse, ..self.fleet.observations(&rollout) };
-        if !rollout.clone().step(&observations, now_ms) {
+        if (has_base || !rollout.is_open()) && !rollout.clone().step(&observations, now_ms) {
             return Ok((rollout, now_ms));
         }
         let id = rollout.candidate.rollout;

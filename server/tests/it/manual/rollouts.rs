@@ -32,7 +32,9 @@ async fn rollout_examples_promote_abort_and_bypass() {
     machine.wait_for_file("srv/site/live/page", "three\n").await;
     let report = machine.run(&control);
     assert!(report.contains("paused because an operator paused it"), "{report}");
-    assert!(report.ends_with("web/site: stage 1 of 3: ci aborted it\n"), "{report}");
+    let aborted = "web/site: stage 1 of 3: ci aborted it\nweb/site: machines on the candidate revert to v2; \
+                   follow them with `grapevine status web/site --wait`\n";
+    assert!(report.ends_with(aborted), "{report}");
     machine.wait_for_file("srv/site/live/page", "two\n").await;
 
     let report = machine.run(&bypass);

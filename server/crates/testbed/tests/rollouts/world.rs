@@ -138,7 +138,7 @@ impl World {
                 self.peers.iter_mut().for_each(|peer| peer.is_reader = self.rng.chance(4, 5));
                 self.latest = Arc::new(update(self.latest.version.next().unwrap(), self.latest.content.unwrap()));
             }
-            18 => self.backup = (self.rollout.clone(), self.pulse),
+            18 => self.backup = (self.rollout.clone(), self.pulse.clone()),
             _ => self.restore(),
         }
     }
@@ -204,7 +204,7 @@ impl World {
         let now_ms = self.now_ms;
         self.pulse.beat(now_ms - self.hosts_down_until_ms[host], now_ms);
         let deploying = self.peers.iter().filter(|peer| peer.is_reader).count();
-        let mut observations = Observations { deploying, pulse: self.pulse, ..Observations::default() };
+        let mut observations = Observations { deploying, pulse: self.pulse.clone(), ..Observations::default() };
         for peer in &mut self.peers {
             let connection = &mut peer.connections[host];
             while let Some((_, status)) = connection.reports.pop_front_if(|(at_ms, _)| *at_ms <= now_ms) {
