@@ -15,6 +15,8 @@ use crate::wire::zone::Zone;
 pub const HEARTBEAT_MS: u64 = 2000;
 /// A longer gap in the pulse means that no server was running.
 pub const OUTAGE_MS: u64 = 6000;
+/// For a machine whose report of its budget a restore has lost: four commands with the default timeout.
+const ASSUMED_BUDGET_MS: u64 = 240_000;
 const MAX_REASON_BYTES: usize = 2048;
 
 /// One host's view of the machines that deploy the name.
@@ -133,6 +135,9 @@ impl Rollout {
                 && attempt > trial.attempt
                 && trial.is_waiting()
             {
+                if trial.state == TrialState::Preparing {
+                    trial.budget_ms = ASSUMED_BUDGET_MS;
+                }
                 trial.grant(self.policy.soak_ms, now_ms);
                 trial.attempt = attempt;
                 trial.is_excused = true;

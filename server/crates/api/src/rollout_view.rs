@@ -17,7 +17,7 @@ pub(crate) fn describe(state: &AppState, rollout: &Rollout) -> StagesOut {
         let trials = rollout.trials.iter().filter(|(id, _)| states.get(id) == Some(&wanted));
         trials.map(|(_, trial)| trial.name.clone()).collect()
     };
-    let reverting = rollout.trials.values().filter(|trial| rollout.is_undone() && trial.may_run_candidate());
+    let reverting = state.swarm.fleet().reverting(rollout);
     let (state, reason) = rollout.summary();
     let update = &rollout.candidate.update;
     StagesOut {
@@ -34,7 +34,7 @@ pub(crate) fn describe(state: &AppState, rollout: &Rollout) -> StagesOut {
         failed: names(ReleaseState::Failed).len(),
         trying: names(ReleaseState::Trying),
         preparing: names(ReleaseState::Downloading),
-        reverting: reverting.map(|trial| trial.name.clone()).collect(),
+        reverting,
         settled: !rollout.is_active(),
         unstaged,
     }

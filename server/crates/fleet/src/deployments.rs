@@ -101,6 +101,14 @@ impl Fleet {
         self.0.roster.lock().trial_states(rollout)
     }
 
+    /// Returns the names of the machines that have yet to leave the candidate of an undone rollout.
+    #[doc(hidden)] // internal
+    pub fn reverting(&self, rollout: &Rollout) -> Vec<String> {
+        let roster = self.0.roster.lock();
+        let parts = rollout.trials.keys().filter_map(|id| roster.machines().get(id)?.part(id, rollout));
+        parts.filter(|part| rollout.is_undone() && part.is_on_candidate()).map(|part| part.trial.name.clone()).collect()
+    }
+
     #[doc(hidden)]
     pub fn disks(&self, machine: PeerId) -> Vec<Disk> {
         self.0.roster.lock().machines().get(&machine).map(|machine| machine.disks.clone()).unwrap_or_default()

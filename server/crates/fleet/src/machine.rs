@@ -25,6 +25,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::file_states::FileStates;
+use crate::roster::trials::key_of;
 use crate::standing::{Part, Presence, is_working};
 use crate::versions::VersionIndex;
 
@@ -194,7 +195,9 @@ impl Machine {
 
     pub(crate) fn part<'a>(&'a self, id: &PeerId, rollout: &'a Rollout) -> Option<Part<'a>> {
         let progress = self.progress(&rollout.candidate.update.file, rollout.candidate.rollout);
-        Some(Part { rollout, trial: rollout.trials.get(id)?, progress })
+        let record = key_of(&rollout.candidate.update).and_then(|key| self.records.get(&key));
+        let runs_candidate = record.and_then(DeploymentReport::candidate).is_some();
+        Some(Part { rollout, trial: rollout.trials.get(id)?, progress, runs_candidate })
     }
 
     /// Returns the latest versions that the machine reported as done but that do not work there now, and those of them

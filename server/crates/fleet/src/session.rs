@@ -66,7 +66,7 @@ impl Session {
         match message {
             ToServer::Heartbeat => self.fleet.0.roster.lock().report(self.ticket, message),
             ToServer::Join { .. } | ToServer::Trial(_) => {
-                self.fleet.0.roster.lock().report(self.ticket, message).inspect(|_| self.fleet.wake_rollouts())
+                self.fleet.update(|roster| roster.report(self.ticket, message)).inspect(|_| self.fleet.wake_rollouts())
             }
             message => self.fleet.update(|roster| roster.report(self.ticket, message)),
         }

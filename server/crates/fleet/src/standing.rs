@@ -36,6 +36,8 @@ pub struct Part<'a> {
     pub trial: &'a Trial,
     /// What the machine reports on its present connection.
     pub progress: Option<&'a Progress>,
+    /// Whether its latest record has the candidate.
+    pub runs_candidate: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,7 +70,10 @@ impl Facts<'_> {
                 ReleaseState::Pending
             }
         };
-        Standing { delivery, release: self.part.and_then(|part| part.state(self.presence)).unwrap_or(of_version) }
+        let hides_failure =
+            |state: &ReleaseState| is_unhealthy && matches!(state, ReleaseState::Downloading | ReleaseState::Ready);
+        let of_rollout = self.part.and_then(|part| part.state(self.presence)).filter(|state| !hides_failure(state));
+        Standing { delivery, release: of_rollout.unwrap_or(of_version) }
     }
 }
 
@@ -84,13 +89,18 @@ impl Presence {
 }
 
 impl Part<'_> {
+    /// Returns whether the machine has yet to leave the candidate. The trials of an inactive rollout can be out of date.
+    pub fn is_on_candidate(self) -> bool {
+        self.trial.may_run_candidate() && (self.rollout.is_active() || self.runs_candidate)
+    }
+
     /// Returns `None` if the rollout no longer matters to the machine.
     pub fn state(self, presence: Presence) -> Option<ReleaseState> {
         let is_open = self.rollout.is_open();
         Some(match self.trial.state {
             TrialState::Failed { .. } => ReleaseState::Failed,
             TrialState::Confirmed if matches!(self.rollout.state, State::Promoted(_)) => ReleaseState::Healthy,
-            _ if !is_open && !self.trial.may_run_candidate() => return None,
+            _ if !is_open && !self.is_on_candidate() => return None,
             _ if presence != Presence::Online => presence.absence(),
             _ if !is_open => ReleaseState::Deploying,
             TrialState::Confirmed if self.trial.is_passing(self.progress) => ReleaseState::Healthy,

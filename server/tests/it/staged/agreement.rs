@@ -101,6 +101,27 @@ async fn machine_on_a_candidate_is_not_done_with_the_base_version() {
 }
 
 #[tokio::test]
+async fn forgotten_canary_does_not_block_the_wait_for_a_revert() {
+    let fleet = Fleet::cluster(0, &[]);
+    let mut web = paused_rollout(&fleet).await;
+    web.machines[0].kill();
+    fleet.wait_for(&web.route("stages"), |stages: &StagesOut| stages.settled).await;
+    web.workspace.expect(3, "rollback site --wait 1s");
+    web.workspace.run("machines forget web-1");
+    web.push("good", " --wait 1m", 0);
+    assert!(fleet.get::<StagesOut>(&web.route("stages")).await.reverting.is_empty());
+}
+
+#[tokio::test]
+async fn open_rollout_does_not_hide_an_unhealthy_machine() {
+    let fleet = Fleet::cluster(0, &[]);
+    let web = paused_rollout(&fleet).await;
+    web.workspace.write("sick-web-2", "");
+    let counts = [(ReleaseState::Failed, 1), (ReleaseState::Healthy, 1)].into();
+    fleet.wait_for(&web.route("release"), |release: &ReleaseOut| release.counts == counts).await;
+}
+
+#[tokio::test]
 async fn reverted_canary_is_not_healthy_in_a_rollout_that_a_restore_reopens() {
     let mut fleet = Fleet::cluster(0, &[]);
     let mut web = paused_rollout(&fleet).await;

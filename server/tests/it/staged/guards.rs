@@ -73,7 +73,8 @@ async fn shared_file_edited_by_rename_in_a_trial_survives_the_abort() {
 #[tokio::test]
 async fn candidate_seeds_shared_paths_only_for_its_trial_unless_the_service_changes_them() {
     let fleet = Fleet::cluster(0, &[]);
-    let web = Web::start_sharing(&fleet, 2, "1m", PAUSE_AFTER_CANARY, &["settings.py", "app.db"]).await;
+    let web = Web::start_sharing(&fleet, 2, "1m", PAUSE_AFTER_CANARY, &["settings.py", "app.db", "open.db"]).await;
+    web.workspace.write("site/open.db", "empty");
     web.workspace.write("site/settings.py", "debug");
     web.workspace.write("site/app.db", "empty");
     web.push("new", "", 0);
@@ -83,9 +84,38 @@ async fn candidate_seeds_shared_paths_only_for_its_trial_unless_the_service_chan
     assert!(!web.workspace.path("web-2/live/settings.py").exists(), "a machine without a trial sees the file");
 
     web.workspace.write("web-1/live/app.db", "orders");
+    web.workspace.write("web-1/.live.shared/open.db-wal", "orders");
     web.abort(&fleet).await;
+    assert_eq!(web.read_shared("open.db"), ["empty"; 2], "its journal has transactions");
     assert_eq!(web.read_shared("settings.py"), [""; 2]);
     assert_eq!(web.read_shared("app.db"), ["orders"; 2]);
+}
+
+#[tokio::test]
+async fn abort_undoes_what_a_confirmed_candidate_wrote_through_a_hard_link() {
+    let fleet = Fleet::cluster(0, &[]);
+    let web = Web::start(&fleet, 1, "1m", PAUSE_AFTER_CANARY).await;
+    web.workspace.write("site/unchanged", "published");
+    web.push("good", " --now --wait 1m", 0);
+    web.push("new", "", 0);
+    web.wait_for_state(&fleet, StagesState::Paused).await;
+    fs::write(web.workspace.path("web-1/live/unchanged"), "written by the candidate").unwrap();
+    web.abort(&fleet).await;
+    assert_eq!(web.workspace.read("web-1/live/unchanged"), "published");
+}
+
+#[tokio::test]
+async fn staged_fix_cancels_the_hanging_health_check_of_a_restored_release() {
+    let fleet = Fleet::cluster(0, &[]);
+    let web = Web::start(&fleet, 1, "5m", PAUSE_AFTER_CANARY).await;
+    web.push("new", " --now --wait 1m", 0);
+    web.push("other", "", 0);
+    web.wait_for_state(&fleet, StagesState::Paused).await;
+    web.workspace.write("hold", "");
+    web.workspace.run("rollout abort site");
+    web.hold_health().await;
+    web.push("fixed", "", 0);
+    web.wait_for_pages(&["fixed"]).await;
 }
 
 #[tokio::test]

@@ -10,11 +10,12 @@ use std::path::{Path, PathBuf};
 use grapevine_tree::TreeError;
 use grapevine_tree::remove::remove_tree;
 use shared::wire::deployment::Release;
+use tracing::info;
 
 use crate::deploy::Target;
 use crate::deploy::error::DeployError;
 use crate::deploy::releases::{Releases, load_inventory};
-use crate::deploy::shared_paths::{Linker, SharedPath};
+use crate::deploy::shared_paths::{Linker, SharedPath, sidecar};
 
 /// Of the file beside a release that lists its entries of the shared directory, each with its fingerprint.
 const EXTENSION: &str = "seeded";
@@ -80,8 +81,9 @@ impl Releases {
 pub(super) fn unseed(release: &Path) -> Result<(), DeployError> {
     let record = release.with_extension(EXTENSION);
     for (seed, recorded) in read(&record) {
-        if fingerprint(&seed).is_ok_and(|found| found == recorded) {
+        if fingerprint(&seed).is_ok_and(|found| found == recorded) && sidecar(&seed).is_none() {
             remove_tree(&seed).map_err(TreeError::io("delete", &seed))?;
+            info!("[Deploy] removed {}, which a rejected release had supplied", seed.display());
         }
     }
     match fs::remove_file(&record) {

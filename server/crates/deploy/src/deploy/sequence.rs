@@ -45,6 +45,8 @@ pub struct Sequence<H: Host> {
     drift: Option<Drift>,
     pursuit: Pursuit,
     participation: Participation<H::Unpacked>,
+    /// The linked release until it is live, because it can write to the live one through hard links.
+    on_probation: Option<H::Unpacked>,
     must_prune: bool,
 }
 
@@ -68,6 +70,7 @@ impl<H: Host> Sequence<H> {
             drift: None,
             pursuit: Pursuit::new(is_pushed),
             participation: Participation::default(),
+            on_probation: None,
             must_prune: false,
         }
     }

@@ -136,8 +136,7 @@ impl Linker<'_> {
     }
 
     fn refuse_open_database(&self, path: &Path) -> io::Result<()> {
-        let sidecars = SQLITE_SIDECARS.map(|suffix| with_suffix(path, suffix));
-        let Some(open) = sidecars.iter().find(|path| self.is_live && path.exists()) else { return Ok(()) };
+        let Some(open) = sidecar(path).filter(|_| self.is_live) else { return Ok(()) };
         Err(io::Error::other(format!("{} shows that the database is in use; stop the service first", open.display())))
     }
 
@@ -202,6 +201,11 @@ impl Linker<'_> {
             }
         })
     }
+}
+
+/// Returns the file that shows that `path` is an open SQLite database.
+pub(super) fn sidecar(path: &Path) -> Option<PathBuf> {
+    SQLITE_SIDECARS.iter().map(|suffix| with_suffix(path, suffix)).find(|path| path.exists())
 }
 
 fn up(levels: usize) -> PathBuf {

@@ -6,6 +6,7 @@ use grapevine_base::names::name_key;
 use grapevine_storage::store::deployments::DeploymentChanges;
 use grapevine_storage::store::metadata::FileRecord;
 use shared::ids::{FileId, PeerId, Version};
+use shared::wire::deploy_report::Health;
 use shared::wire::deploy_status::{Details, LiveRelease, Outcome};
 use shared::wire::status::{FileReport, NameKey, Phase};
 use shared::wire::status_message::ToMachine;
@@ -13,6 +14,7 @@ use shared::wire::trial::Progress;
 
 use crate::machine::Machine;
 use crate::roster::Roster;
+use crate::roster::trials::key_of;
 
 /// The rows of the catalogue that are out of date.
 #[derive(Debug, Default)]
@@ -120,8 +122,10 @@ impl Roster {
         let slot = self.index.slots(file).iter().rfind(|slot| slot.revision.version == version)?;
         let mut outcome = Outcome::default();
         for machine in self.machines.values().filter(|machine| machine.info.deployments.contains(&key)) {
+            let record = machine.records.get(&key).filter(|record| record.health > Health::Unknown);
+            let is_unhealthy = record.and_then(|record| record.runs.as_ref()).is_some_and(|it| it.version == version);
             match machine.files.phase(slot.position) {
-                Some(Phase::Done) if machine.not_working(&self.index).1.contains(slot.position) => outcome.failed += 1,
+                Some(Phase::Done) if is_unhealthy => outcome.failed += 1,
                 Some(Phase::Done) => outcome.live += 1,
                 Some(phase) if phase.is_failure() => outcome.failed += 1,
                 _ => outcome.offline += u32::from(!machine.is_online()),
@@ -131,8 +135,7 @@ impl Roster {
     }
 
     fn name_key(&self, file: &FileId) -> Option<NameKey> {
-        let update = self.index.latest(file).filter(|update| !update.deleted)?;
-        Some(name_key(update.owner.as_ref()?, &update.name))
+        key_of(self.index.latest(file).filter(|update| !update.deleted)?)
     }
 
     /// Lets the machines on which a candidate has failed try a version that was pushed instead of promoted, in case it

@@ -47,8 +47,14 @@ fn standing(world: &World, peer: &Peer) -> Option<Standing> {
         Some((_, Some(false))) => RolloutState::Failed,
     };
     let rollout = world.rollout.as_ref().filter(|it| it.candidate.base == world.latest.version);
+    let runs_candidate = record.candidate().is_some();
     let part = rollout.filter(|it| it.is_open() || matches!(it.state, State::Aborted(_))).and_then(|rollout| {
-        Some(Part { rollout, trial: rollout.trials.get(&peer.id)?, progress: progress(connection, rollout) })
+        Some(Part {
+            rollout,
+            trial: rollout.trials.get(&peer.id)?,
+            progress: progress(connection, rollout),
+            runs_candidate,
+        })
     });
     let has_failed = result == RolloutState::Failed;
     Some(Facts { presence: Presence::Online, result, has_failed, holds: true, record: Some(&record), part }.standing())
@@ -119,7 +125,7 @@ impl Checker {
             let is_settled = |peer: &Peer| {
                 let machine = peer.machine();
                 let is_on_version = machine.report.runs.as_ref().is_none_or(|runs| runs.rollout.is_none());
-                let is_final = |it: Standing| matches!(it.delivery, RolloutState::Done | RolloutState::Failed);
+                let is_final = |it: Standing| matches!(it.release, ReleaseState::Live | ReleaseState::Failed);
                 let is_well = machine.illness.0 < world.now_ms;
                 drop(machine);
                 is_on_version && is_well && standing(world, peer).is_some_and(is_final)

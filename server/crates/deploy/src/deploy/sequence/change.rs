@@ -34,6 +34,7 @@ impl<H: Host> Sequence<H> {
             }
             self.save_intent(purpose, release).await?;
             self.swap(Some(release), unpacked.is_none()).await?;
+            self.on_probation = unpacked.cloned();
             self.reload(purpose, release).await?;
             self.await_health(purpose, release).await?;
             self.soak(purpose, release).await?;
@@ -42,9 +43,6 @@ impl<H: Host> Sequence<H> {
         let result = result.await;
         self.activity = Activity::Idle;
         self.must_prune = true;
-        if let Some(unpacked) = unpacked.filter(|_| result.is_err() && self.link.leads_to(release)) {
-            self.attempt_task(Task::Protect(unpacked.clone())).await;
-        }
         if self.state.restarts > 0 {
             self.insist(State { restarts: 0, ..self.state.clone() }).await;
         }
@@ -87,6 +85,9 @@ impl<H: Host> Sequence<H> {
 
     /// Points the symlink at `release`, and brings the shared directory up to date before the service reads it.
     async fn swap(&mut self, release: Option<&Release>, is_retained: bool) -> Result<(), String> {
+        if let Some(unpacked) = self.on_probation.take() {
+            self.attempt_task(Task::Protect(unpacked)).await;
+        }
         let former = self.linked().cloned();
         // Again afterwards, because the service keeps running meanwhile.
         if let Some(former) = former.clone() {
@@ -151,6 +152,7 @@ impl<H: Host> Sequence<H> {
         let previous = live.or(pending.filter(|pending| pending.dir != release.dir)).or(previous);
         let releases = DeploymentState { live: Some(release.clone()), previous, pending: None };
         self.insist(State { releases, ..State::default() }).await;
+        self.on_probation = None;
         self.drift = None;
         self.must_prune = true;
         self.log_live(&release);

@@ -51,9 +51,7 @@ impl<H: Host> Sequence<H> {
             Purpose::Version => wanted.is_stopping || goal.is_none_or(|goal| goal.label(release.clone()) != *release),
             Purpose::Revert => {
                 let is_untried = |goal: &Goal| goal.content != release.content && !self.has_failed(goal);
-                let has_new_candidate =
-                    wanted.candidate.is_some() && wanted.participant.rollout() > self.participation.rollout();
-                goal.is_some_and(is_untried) || has_new_candidate
+                goal.is_some_and(is_untried) || self.has_new_candidate(wanted)
             }
             Purpose::Watch(then) => {
                 wanted.is_stopping
@@ -62,6 +60,10 @@ impl<H: Host> Sequence<H> {
             }
         };
         if is_cancelled { Err(Stop::Cancelled) } else { Ok(u64::MAX) }
+    }
+
+    pub(super) fn has_new_candidate(&self, wanted: &Wanted) -> bool {
+        wanted.candidate.is_some() && wanted.participant.rollout() > self.participation.rollout()
     }
 
     fn trial_allowance(&self, trial: &TrialRelease, attempt: u32, wanted: &Wanted) -> Result<u64, Stop> {

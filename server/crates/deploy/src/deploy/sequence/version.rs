@@ -90,7 +90,8 @@ impl<H: Host> Sequence<H> {
             Err(message) => Err(Failure::Transient(message.clone())),
         };
         // A success is reported together with a health result that is at least as new.
-        if is_new && result.is_ok() && self.begun_trial().is_none() && !self.watch_health().await {
+        let is_idle = self.begun_trial().is_none() && !self.has_new_candidate(&wanted);
+        if is_new && result.is_ok() && is_idle && !self.watch_health().await {
             result = Err(Failure::Superseded);
         }
         let searched_ms = if is_search { self.host.now_ms() - started_ms } else { 0 };
