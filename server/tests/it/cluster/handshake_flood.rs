@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use futures_util::{StreamExt as _, stream};
 use grapevine_base::shutdown::Tasks;
 use grapevine_testbed::ports::free_ports;
 use grapevine_testbed::process::Process;
@@ -77,10 +77,11 @@ async fn failed_handshakes_are_rate_limited_per_address() {
     let server = first_member();
     let peer = SocketAddr::from(([127, 0, 0, 1], server.origin_port().await));
     let hello = client_hello();
-    // Connect concurrently so that all attempts fall into one window, even on a slow machine.
-    let answers = join_all((0..400).map(|_| is_answered(9, peer, &hello))).await;
-    let answers = answers.into_iter().filter(|is_answered| *is_answered).count();
-    assert!((100..400).contains(&answers), "{answers}");
+    // Enough at once to fill a window, and too few to take every slot, which would shorten the peer's timeout.
+    let attempts = stream::repeat_with(|| is_answered(9, peer, &hello)).buffer_unordered(48);
+    let answers = attempts.take_while(|is_answered| std::future::ready(*is_answered)).count();
+    let answers = timeout(TIMEOUT, answers).await.expect("the address was never rate-limited");
+    assert!(answers >= 100, "{answers}");
     assert!(is_answered(10, peer, &hello).await, "another address was rate-limited");
     let forgiven = async { while !is_answered(9, peer, &hello).await {} };
     timeout(TIMEOUT, forgiven).await.expect("the rate limit never expired");
