@@ -167,8 +167,8 @@ async fn report(
         warn!("ended the staged rollout; waiting for its machines to return to v{}", published.file.version);
         if !staged.await_reverts(&session.client, limit, waiting.min.is_some()).await? {
             if let Some(line) = staged.not_reverted() {
-                // Without `--to`, a second rollback would go back further.
-                warn!("{line}; to keep waiting, run `grapevine rollback NAME --to {} --wait`", published.file.version);
+                let name = shared::format::printable(&published.file.filename);
+                warn!("{line}; to keep waiting, run `grapevine status {name} --wait`");
             }
             return Err(Incomplete::TimedOut.into());
         }

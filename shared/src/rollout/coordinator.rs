@@ -60,6 +60,11 @@ impl Rollout {
         matches!(self.state, State::Running | State::Paused(_))
     }
 
+    /// An aborted candidate stays until the next push, rollback or deletion, so that its changes can be shown.
+    pub fn keeps_candidate(&self) -> bool {
+        self.is_open() || matches!(self.state, State::Aborted(_))
+    }
+
     /// Returns whether the rollout has ended with the base as the latest version.
     pub fn is_undone(&self) -> bool {
         matches!(self.state, State::Aborted(_) | State::Withdrawn)

@@ -53,8 +53,16 @@ pub(crate) async fn commit(
 ) -> Result<(Outcome, Extension<Subject>), ApiError> {
     let fleet = state.swarm.fleet();
     let request = prepare(state, request).await?;
-    // An upload to a file by its ID is unchanged only if it is a retry.
-    let is_replacement = matches!((&request.target, &content), (Target::File(_), Content::Upload(_)));
+    let asks_for_retry = match (&request.target, &content) {
+        // An upload to a file by its ID is unchanged only if it is repeated.
+        (Target::File(_), Content::Upload(_)) => false,
+        // A rollback that only discards a candidate must leave the other machines alone.
+        (Target::File(file), Content::Version(version)) => {
+            let rollout = state.store.staged_rollout(file.clone()).await?;
+            !rollout.is_some_and(|it| it.candidate.base == *version && it.keeps_candidate())
+        }
+        _ => true,
+    };
     let committed = state.store.commit(request.clone(), content).await;
     if let Target::Name { name, .. } = &request.target
         && let Readers::Set(labels) | Readers::Exactly(labels) | Readers::Within(labels) = &request.readers
@@ -62,7 +70,7 @@ pub(crate) async fn commit(
         fleet.restrict_uploads(&QualifiedName { owner: request.user.clone(), name: name.clone() }, labels);
     }
     let outcome = committed.map_err(|error| refusal(&request.target, error))?;
-    if outcome.effect == Effect::Unchanged && !outcome.is_replayed && !is_replacement {
+    if outcome.effect == Effect::Unchanged && !outcome.is_replayed && asks_for_retry {
         fleet.request_retry(&outcome.file);
     } else if outcome.effect == Effect::Updated && !outcome.is_replayed {
         fleet.pardon_trials(&outcome.file);

@@ -59,7 +59,7 @@ pub(crate) fn machines(state: &AppState, base: &FileRecord, rollout: &Rollout, i
         done: 0,
         complete: false,
         superseded: matches!(rollout.state, State::Superseded | State::Withdrawn)
-            || (rollout.is_undone() && counts.failed == 0),
+            || (is_waiting && rollout.is_undone() && counts.failed == 0),
         counts,
         ..out
     }

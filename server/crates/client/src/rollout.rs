@@ -31,7 +31,7 @@ pub struct Staged {
     id: String,
     name: String,
     pub stages: StagesOut,
-    /// After an abort, the machines that have failed the last good version. [`Self::machines`] fetches them.
+    /// The machines that have failed the last good version. [`Self::machines`] fetches them.
     down: Vec<RolloutMachine>,
 }
 
@@ -157,7 +157,7 @@ impl Staged {
     /// Fails if the request fails.
     pub async fn machines(&mut self, client: &Client) -> Result<RolloutOut, ClientError> {
         let query = |version| RolloutQuery { version: Some(version), ..RolloutQuery::default() };
-        if self.stages.state == StagesState::Aborted {
+        if !matches!(self.stages.state, StagesState::Promoted | StagesState::Superseded) {
             self.down = client.rollout(&self.id, query(self.stages.base_version)).await?.machines;
             self.down.retain(|machine| machine.state == RolloutState::Failed);
         }
@@ -191,14 +191,15 @@ impl Staged {
             machine.state != RolloutState::Skipped && !is_back
         };
         report::print_rows(rollout, |machine| machine.error.is_some() || (is_aborted && is_astray(machine)), out)?;
-        if !is_aborted {
-            return Ok(());
-        }
         let name = printable(&self.name);
         if !self.down.is_empty() {
-            writeln!(out, "{name}: v{base} fails too, so the service may be down on these machines:")?;
+            let too = if is_aborted { " too" } else { "" };
+            writeln!(out, "{name}: v{base} fails{too}, so the service may be down on these machines:")?;
             let restored = RolloutOut { version: base, machines: self.down.clone(), ..rollout.clone() };
             report::print_rows(&restored, |_| true, out)?;
+        }
+        if !is_aborted {
+            return Ok(());
         }
         if let Some(line) = self.not_reverted() {
             writeln!(out, "{line}")?;
@@ -282,7 +283,7 @@ pub fn describe_policy(name: &str, policy: Option<&Policy>) -> String {
 }
 
 fn list(names: &[String]) -> String {
-    let (shown, rest) = names.split_at(names.len().min(MAX_NAMED));
+    let (shown, rest) = names.split_at(if names.len() > MAX_NAMED + 1 { MAX_NAMED } else { names.len() });
     if rest.is_empty() { shown.join(", ") } else { format!("{} and {} more", shown.join(", "), rest.len()) }
 }
 

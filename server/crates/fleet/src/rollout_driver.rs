@@ -172,6 +172,8 @@ impl Driver {
         let event = match self.announced.get(file) {
             Some(known) if known == rollout => return,
             Some(known) if known.event() == rollout.event() => ReleaseEvent::Progress,
+            // A machine that returns makes an ended rollout active again.
+            None if !rollout.is_open() => ReleaseEvent::Progress,
             _ => rollout.event(),
         };
         self.announced.insert(file.clone(), rollout.clone());

@@ -70,8 +70,9 @@ impl Facts<'_> {
                 ReleaseState::Pending
             }
         };
-        let hides_failure =
-            |state: &ReleaseState| is_unhealthy && matches!(state, ReleaseState::Downloading | ReleaseState::Ready);
+        let hides_failure = |state: &ReleaseState| {
+            of_version == ReleaseState::Failed && matches!(state, ReleaseState::Downloading | ReleaseState::Ready)
+        };
         let of_rollout = self.part.and_then(|part| part.state(self.presence)).filter(|state| !hides_failure(state));
         Standing { delivery, release: of_rollout.unwrap_or(of_version) }
     }

@@ -119,6 +119,8 @@ async fn open_rollout_does_not_hide_an_unhealthy_machine() {
     web.workspace.write("sick-web-2", "");
     let counts = [(ReleaseState::Failed, 1), (ReleaseState::Healthy, 1)].into();
     fleet.wait_for(&web.route("release"), |release: &ReleaseOut| release.counts == counts).await;
+    let report = web.workspace.expect(1, "status site").stdout;
+    assert!(report.contains("v1 fails, so the service may be down") && report.contains("web-2"), "{report}");
 }
 
 #[tokio::test]

@@ -53,6 +53,10 @@ async fn shared_file_edited_by_rename_survives_a_push() {
         web.edit_by_rename("new password");
         web.push("new", " --wait 1m", 0);
         assert_eq!(web.read_shared(".env"), ["new password"; 2], "{policy:?}");
+        web.edit_by_rename("third password");
+        web.push("newer", " --wait 1m", 0);
+        let earlier = [".env.replaced", ".env.replaced.1"].map(|name| web.read_shared(name)[1].clone());
+        assert_eq!(earlier, ["old password", "new password"], "{policy:?}");
     }
 }
 
@@ -132,7 +136,7 @@ async fn unhealthy_release_leaves_nothing_at_a_shared_path() {
 #[tokio::test]
 async fn tolerated_failure_keeps_its_release_until_the_content_is_pushed_again() {
     let fleet = Fleet::cluster(0, &[]);
-    let mut web = Web::start(&fleet, 2, "1m", "--max-failures 1 --soak 500ms").await;
+    let mut web = Web::start(&fleet, 2, "3s", "--max-failures 1 --soak 500ms").await;
     web.workspace.write("crash-web-1", "");
     web.push("new", " --wait 1m", 1);
     web.wait_for_state(&fleet, StagesState::Promoted).await;
@@ -144,6 +148,10 @@ async fn tolerated_failure_keeps_its_release_until_the_content_is_pushed_again()
     linger().await;
     assert_eq!(web.take_reloads(), ["web-1 new", "web-1 good", "web-2 new"]);
     assert_eq!(web.pages(), ["good", "new"]);
+
+    web.push("bad", " --wait 1m", 1);
+    web.workspace.expect(1, "rollback site --wait 1m");
+    assert!(!web.take_reloads().contains(&"web-1 new".to_owned()), "discarding a candidate retried the version");
 
     fs::remove_file(web.workspace.path("crash-web-1")).unwrap();
     web.push("new", " --wait 1m", 0);

@@ -198,7 +198,11 @@ pub(crate) async fn control(
     Path((id, action)): Path<(String, Action)>,
 ) -> Result<Response<Body>, ApiError> {
     let file = owned_file(&state, &id, &user).await?;
-    let not_open = || ApiError::Rejected(StatusCode::CONFLICT, "the file has no open staged rollout".to_owned());
+    let not_open = || {
+        let reason =
+            format!("{} has no open staged rollout; `grapevine history` shows how the last one ended", file.name);
+        ApiError::Rejected(StatusCode::CONFLICT, reason)
+    };
     state.store.staged_rollout(file.id.clone()).await?.ok_or_else(not_open)?;
     let change = move |rollout: &mut Rollout, now_ms| match action {
         Action::Pause => rollout.pause(),

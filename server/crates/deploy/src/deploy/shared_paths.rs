@@ -125,7 +125,12 @@ impl Linker<'_> {
         self.refuse_open_database(&self.release.join(shared))?;
         let stored = self.store_path()?.join(shared);
         self.refuse_open_database(&stored)?;
-        let kept = with_suffix(&stored, ".replaced");
+        let mut kept = with_suffix(&stored, ".replaced");
+        let mut number = 0;
+        while kept.symlink_metadata().is_ok() {
+            number += 1;
+            kept = with_suffix(&stored, &format!(".replaced.{number}"));
+        }
         fs::rename(&stored, &kept)?;
         warn!(
             "[Deploy] a program replaced the link to {}; its earlier content is in {}",

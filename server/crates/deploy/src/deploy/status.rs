@@ -22,15 +22,15 @@ const MAX_NAMED: usize = 3;
 pub(super) struct Statuses {
     /// `None` until the deployment's state has been read.
     deployments: Vec<(QualifiedName, Option<Report>)>,
-    /// The deployments that have been unhealthy since their last pass.
-    unhealthy: BTreeSet<usize>,
+    /// The deployments that have been unhealthy since their last pass, with the latest reason.
+    unhealthy: BTreeMap<usize, String>,
     unknown: BTreeSet<QualifiedName>,
 }
 
 impl Statuses {
     pub(super) fn new(names: Vec<QualifiedName>) -> Self {
         let deployments = names.into_iter().map(|name| (name, None)).collect();
-        Self { deployments, unhealthy: BTreeSet::new(), unknown: BTreeSet::new() }
+        Self { deployments, unhealthy: BTreeMap::new(), unknown: BTreeSet::new() }
     }
 
     /// Returns the previous report.
@@ -42,10 +42,10 @@ impl Statuses {
             warn!("[Deploy] {name} has {}; push it again to repair it, or list the path in `shared`", describe(drift));
         }
         match &report.health {
-            Health::Unhealthy(reason) if self.unhealthy.insert(index) => {
+            Health::Unhealthy(reason) if self.unhealthy.insert(index, reason.clone()).is_none() => {
                 warn!("[Deploy] {name} is unhealthy: {}", printable(reason));
             }
-            Health::Passed if self.unhealthy.remove(&index) => info!("[Deploy] {name} is healthy again"),
+            Health::Passed if self.unhealthy.remove(&index).is_some() => info!("[Deploy] {name} is healthy again"),
             _ => {}
         }
         known.replace(report)
@@ -111,10 +111,9 @@ impl Statuses {
         let drifted =
             known().filter_map(|(name, status)| Some(format!("{name} has {}", describe(status.drift.as_ref()?))));
         let unknown = self.unknown.iter().map(|name| format!("{name} has not been published"));
-        let unhealthy = known().filter_map(|(name, status)| match &status.health {
-            Health::Unhealthy(reason) => Some(format!("{name} is unhealthy: {reason}")),
-            Health::Passed | Health::Unknown | Health::ReloadFailed(_) => None,
-        });
+        let unhealthy = self.unhealthy.iter();
+        let unhealthy = unhealthy
+            .filter_map(|(index, reason)| Some(format!("{} is unhealthy: {reason}", self.deployments.get(*index)?.0)));
         let records = self.by_name().filter_map(|(name, reports)| {
             reports.into_iter().map(|report| record(name, report)).reduce(DeploymentReport::merge)
         });

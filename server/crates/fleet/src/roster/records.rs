@@ -22,7 +22,8 @@ impl Roster {
         if machine.records.insert(record.name, record.clone()).as_ref() == Some(&record) {
             return;
         }
-        let error = record.health.problem();
+        let error =
+            if let Health::Unhealthy(reason) = &record.health { Some(reason.clone()) } else { record.health.problem() };
         let has_turned = match record.health {
             Health::Passed => machine.unhealthy.remove(&record.name),
             Health::Unknown => false,

@@ -5,7 +5,7 @@ use shared::ids::FileId;
 use shared::wire::labels::Labels;
 use shared::wire::policy::Policy;
 use shared::wire::releases::Note;
-use shared::wire::rollout::{Rollout, State};
+use shared::wire::rollout::Rollout;
 
 use crate::sql::{Row, Sql};
 use crate::sqlite::DbError;
@@ -61,9 +61,8 @@ impl Store {
 }
 
 fn release(sql: &dyn Sql, latest: FileRecord) -> Result<Release, DbError> {
-    let rollout = rollouts::load(sql, &latest.id)?.filter(|rollout| {
-        rollout.candidate.base == latest.version && (rollout.is_open() || matches!(rollout.state, State::Aborted(_)))
-    });
+    let rollout = rollouts::load(sql, &latest.id)?;
+    let rollout = rollout.filter(|rollout| rollout.candidate.base == latest.version && rollout.keeps_candidate());
     let note = match &rollout {
         Some(rollout) => notes::of_rollout(sql, rollout)?,
         None => notes::of_version(sql, &latest.id, latest.version)?,

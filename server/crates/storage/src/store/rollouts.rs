@@ -69,7 +69,7 @@ impl Store {
     #[doc(hidden)]
     pub async fn candidate(&self, file: FileId) -> Result<Option<FileRecord>, StoreError> {
         let read = move |sql: &dyn Sql| {
-            let Some(rollout) = load(sql, &file)?.filter(keeps_candidate) else { return Ok(None) };
+            let Some(rollout) = load(sql, &file)?.filter(Rollout::keeps_candidate) else { return Ok(None) };
             let update = rollout.candidate.update;
             let describe =
                 |stored| FileRecord { id: update.file, version: update.version, name: update.name, ..stored };
@@ -141,7 +141,7 @@ impl Store {
             if was_open && !rollout.is_open() {
                 notes::end_rollout(sql, &rollout)?;
             }
-            if was_open && !keeps_candidate(&rollout) {
+            if was_open && !rollout.keeps_candidate() {
                 committed = committed.releasing(inner.schedule_deletion(sql, candidate_blob::release(sql, &file)?)?);
             }
             if is_deleted {
@@ -173,11 +173,6 @@ impl Store {
         };
         Ok(self.db.read(read).await?)
     }
-}
-
-/// An aborted candidate stays until the next push, rollback or deletion, so that its changes can be shown.
-fn keeps_candidate(rollout: &Rollout) -> bool {
-    rollout.is_open() || matches!(rollout.state, State::Aborted(_))
 }
 
 pub(super) fn policy(sql: &dyn Sql, file: &FileId) -> Result<Option<Policy>, DbError> {
