@@ -82,6 +82,12 @@ pub struct Failure {
     pub reason: String,
 }
 
+/// Returns what a machine's latest report says about `rollout`. After a restore, it may know a later rollout, and then
+/// ignores this one.
+pub fn progress_in(rollout: RolloutId, reported: RolloutId, progress: &Progress) -> Option<&Progress> {
+    (reported >= rollout).then_some(if reported == rollout { progress } else { &Progress::Ended })
+}
+
 /// Returns the ID under which a server's catalogue stores a file's candidate. `None` if the file's ID is too long.
 pub fn candidate_id(file: &FileId) -> Option<FileId> {
     format!("{CANDIDATE_PREFIX}{file}").parse().ok()

@@ -18,16 +18,15 @@ use shared::wire::rollout::Rollout;
 use shared::wire::roster::{MachineSource, StoredMachine};
 use shared::wire::status::{MachineInfo, NameKey, Phase};
 use shared::wire::status_message::ToMachine;
-use shared::wire::trial::{Order, Progress, RolloutId};
+use shared::wire::trial::{Order, Progress, RolloutId, progress_in};
 use shared::wire::update::FileUpdate;
 use shared::wire::zone::Zone;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::file_states::FileStates;
-use crate::roster::trials::key_of;
 use crate::standing::{Part, Presence, is_working};
-use crate::versions::VersionIndex;
+use crate::versions::{VersionIndex, key_of};
 
 /// Number of most recent timings per machine that survive a restart.
 const STORED_TIMINGS: usize = 32;
@@ -190,7 +189,8 @@ impl Machine {
     }
 
     pub(crate) fn progress(&self, file: &FileId, rollout: RolloutId) -> Option<&Progress> {
-        self.trials()?.reports.get(file).filter(|(known, _)| *known == rollout).map(|(_, progress)| progress)
+        let (reported, progress) = self.trials()?.reports.get(file)?;
+        progress_in(rollout, *reported, progress)
     }
 
     pub(crate) fn part<'a>(&'a self, id: &PeerId, rollout: &'a Rollout) -> Option<Part<'a>> {

@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 
 use crate::Fleet;
-use crate::roster::trials::key_of;
+use crate::versions::key_of;
 
 /// Longest pause between steps, which notices deadlines and the changes of other hosts.
 const TICK: Duration = Duration::from_millis(500);

@@ -4,18 +4,23 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use grapevine_base::names::name_key;
 use grapevine_storage::store::metadata::FileRecord;
 use roaring::RoaringBitmap;
 use shared::gossip::trust::{Publisher, Trust};
 use shared::ids::{FileId, Version};
 use shared::wire::labels::Labels;
-use shared::wire::status::{DigestKey, Digests, Phase, Revision};
+use shared::wire::status::{DigestKey, Digests, NameKey, Phase, Revision};
 use shared::wire::update::FileUpdate;
 
 /// Versions per file whose rollout status is kept.
 const MAX_REVISIONS: usize = 16;
 /// Number of most recent positions for which timings are kept and events are published.
 pub(crate) const RECENT_POSITIONS: u32 = 256;
+
+pub(crate) fn key_of(update: &FileUpdate) -> Option<NameKey> {
+    Some(name_key(update.owner.as_ref()?, &update.name))
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct VersionIndex {

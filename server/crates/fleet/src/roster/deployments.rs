@@ -14,7 +14,7 @@ use shared::wire::trial::Progress;
 
 use crate::machine::Machine;
 use crate::roster::Roster;
-use crate::roster::trials::key_of;
+use crate::versions::key_of;
 
 /// The rows of the catalogue that are out of date.
 #[derive(Debug, Default)]

@@ -15,7 +15,7 @@ use crate::machine::Machine;
 use crate::names::unique_names;
 use crate::rollout::{LegacyProbes, Rollout, unspecified_failure};
 use crate::roster::Roster;
-use crate::roster::trials::key_of;
+use crate::versions::key_of;
 
 /// Number of most recently changed files whose rollouts the event stream follows.
 const MAX_FOLLOWED: usize = 32;

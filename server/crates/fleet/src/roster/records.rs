@@ -10,7 +10,7 @@ use shared::wire::release_event::ReleaseEvent;
 use shared::wire::trial::{Failure, Progress, RolloutId};
 
 use crate::roster::Roster;
-use crate::roster::trials::key_of;
+use crate::versions::key_of;
 
 const RELEASES_WITHOUT_RECORDS: [&str; 3] = ["0.1.", "0.2.", "0.3."];
 

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use grapevine_base::names::name_key;
 use shared::ids::{FileId, PeerId};
 use shared::rollout::coordinator::{Observation, Observations};
 use shared::wire::deploy_report::Content;
@@ -15,6 +14,7 @@ use shared::wire::update::FileUpdate;
 
 use crate::machine::{Machine, Trials};
 use crate::roster::Roster;
+use crate::versions::key_of;
 
 impl Trials {
     pub(super) fn record(&mut self, TrialReport { file, rollout, progress }: TrialReport) {
@@ -144,8 +144,4 @@ impl Roster {
             trials.sent.insert(file, position);
         }
     }
-}
-
-pub(crate) fn key_of(update: &FileUpdate) -> Option<NameKey> {
-    Some(name_key(update.owner.as_ref()?, &update.name))
 }

@@ -10,7 +10,7 @@ use shared::wire::policy::{Policy, Stage};
 use shared::wire::rollout::{Pulse, Rollout, State};
 use shared::wire::status::Revision;
 use shared::wire::status_message::ToMachine;
-use shared::wire::trial::{Candidate, Progress, RolloutEnd};
+use shared::wire::trial::{Candidate, Progress, RolloutEnd, progress_in};
 use shared::wire::update::FileUpdate;
 use shared::wire::zone::Zone;
 
@@ -257,5 +257,5 @@ impl World {
 
 pub(crate) fn progress<'a>(connection: &'a Connection, rollout: &Rollout) -> Option<&'a Progress> {
     let trial = connection.received.as_ref()?.report.trial.as_ref()?;
-    (trial.rollout == rollout.candidate.rollout).then_some(&trial.progress)
+    progress_in(rollout.candidate.rollout, trial.rollout, &trial.progress)
 }
