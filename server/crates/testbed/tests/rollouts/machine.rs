@@ -188,7 +188,6 @@ impl Machine {
 
     fn perform(&mut self, task: Task<String>) {
         match task {
-            Task::AwaitOrphan | Task::Protect(_) => {}
             Task::Save(state) => self.state = *state,
             Task::Secure(release) => self.share(&release.dir, true, false),
             Task::Share(release) => self.share(&release.dir, false, false),
@@ -198,7 +197,7 @@ impl Machine {
             }
             Task::Unseed(release) => self.unseed(&release.dir),
             Task::KeepSeeds if matches!(self.shared, Entry::Seed(_)) => self.shared = Entry::Published,
-            Task::KeepSeeds => {}
+            Task::KeepSeeds | Task::AwaitOrphan | Task::Protect(_) => {}
             Task::Swap(release) => {
                 assert!(
                     release.as_ref().is_none_or(|it| self.rejected != Some(it.content)),
