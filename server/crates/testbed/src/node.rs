@@ -65,13 +65,14 @@ impl Node {
         node
     }
 
-    /// Starts the process again after [`Self::kill`] or [`Self::stop`].
+    /// Starts the process again. Kills it first if it is running.
     pub fn restart(&mut self) {
         self.restart_with(&[]);
     }
 
     /// Like [`Self::restart`], with extra flags for this run only.
     pub fn restart_with(&mut self, flags: &[&str]) {
+        self.process = None;
         let args: Vec<&str> = self.args.iter().map(String::as_str).chain(flags.iter().copied()).collect();
         self.process.insert(Process::start_with(&args, &self.variables)).wait_for_log(self.startup_line);
         // A server would silently move to the next port.
