@@ -50,13 +50,14 @@ impl Staged {
         Self::new(&file.id, &file.filename, stages)
     }
 
-    /// Returns the open or aborted rollout that would replace the version `latest`, if there is one.
+    /// Returns the open or aborted rollout that would replace the version `latest`, or the one that just has.
     ///
     /// # Errors
     /// Fails if a request is rejected, or the server is unavailable when the wait ends.
     pub async fn after(client: &Client, latest: &RolloutOut, query: RolloutQuery) -> Result<Option<Self>, ClientError> {
         let stages = Wait::start(client, query).retry(|| client.stages(&latest.id)).await?;
-        let stages = stages.filter(|stages| stages.would_replace(latest.version));
+        let is_just_promoted = |it: &StagesOut| it.state == StagesState::Promoted && it.base_version == latest.version;
+        let stages = stages.filter(|stages| stages.would_replace(latest.version) || is_just_promoted(stages));
         Ok(stages.map(|stages| Self::new(&latest.id, &latest.filename, stages)))
     }
 
