@@ -6,6 +6,7 @@ use crate::ids::{ContentHash, FileId, Version};
 use crate::wire::deploy_status::LiveRelease;
 use crate::wire::deployment::{DeploymentState, Release};
 use crate::wire::trial::RolloutId;
+use crate::wire::turn::HoldMark;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
@@ -20,6 +21,14 @@ pub struct State {
     /// How often the peer has started with the pending release unfinished.
     #[serde(default)]
     pub restarts: u32,
+    /// Whether `drain` may have run since the last `undrain`.
+    #[serde(default)]
+    pub must_undrain: bool,
+    /// Set while the name has a policy: how much longer to wait for a turn once no server responds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub turn_delay_ms: Option<u64>,
+    #[serde(default)]
+    pub hold: HoldMark,
 }
 
 /// The candidate of a staged rollout. The live release remains the one to return to.
@@ -34,6 +43,7 @@ pub struct TrialRelease {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TrialStep {
+    /// Only release 0.3.0 saves this step.
     Unpacked,
     /// The symlink may lead to the candidate. A restart reverts it.
     Trying,
