@@ -1,0 +1,119 @@
+//! Decides when the service may be disturbed: in a turn if the name has a policy, and never while the machine is held.
+
+use std::time::Duration;
+
+use grapevine_base::timers::scaled;
+use shared::rollout::turns::PATIENCE_MS;
+use shared::wire::deploy_report::Health;
+use shared::wire::deploy_state::State;
+use shared::wire::turn::{Claim, Need};
+use tracing::{info, warn};
+
+use crate::deploy::millis;
+use crate::deploy::sequence::Sequence;
+use crate::deploy::sequence::host::{Host, Link, Task};
+
+#[derive(Debug, Default)]
+pub(super) struct Turn {
+    pub(super) claim: Claim,
+    asked_ms: u64,
+    /// Whether the current round still wants the turn that the claim asks for.
+    pub(super) is_asking: bool,
+}
+
+impl<H: Host> Sequence<H> {
+    /// Saves what the servers have said about the policy and the hold, so that it applies without them.
+    pub(super) async fn remember_orders(&mut self) {
+        let orders = self.host.wanted().orders;
+        let turn_delay_ms = orders.latest.map_or(self.state.turn_delay_ms, |order| order.delay_ms);
+        let hold = self.state.hold.max(orders.hold);
+        if hold.is_held != self.is_held() {
+            let change = if hold.is_held { "is held, and stays as it is" } else { "is no longer held" };
+            info!("[Deploy] {} {change}", self.target.deployment.name);
+        }
+        if (turn_delay_ms, hold) != (self.state.turn_delay_ms, self.state.hold) {
+            self.insist(State { turn_delay_ms, hold, ..self.state.clone() }).await;
+        }
+    }
+
+    pub(super) fn is_held(&self) -> bool {
+        self.state.hold.is_held
+    }
+
+    /// Returns whether a change could interrupt a service that works, on a name with a policy.
+    fn is_protected(&self) -> bool {
+        let has_release = self.state.releases.live.is_some() || self.begun_trial().is_some();
+        self.state.turn_delay_ms.is_some()
+            && !self.is_one_run
+            && has_release
+            && self.link != Link::Missing
+            && self.health <= Health::Unknown
+    }
+
+    /// Returns whether a change may begin now. Otherwise asks for a turn, for as long as each round repeats the call.
+    pub(super) async fn take_turn(&mut self) -> bool {
+        self.remember_orders().await;
+        if self.is_held() {
+            return false;
+        }
+        if !self.is_protected() || self.turn.claim.need == Need::Taken {
+            return true;
+        }
+        if self.turn.claim.need != Need::Wanted {
+            self.claim(Need::Wanted);
+            self.turn.asked_ms = self.host.now_ms();
+        }
+        let is_granted = self.host.wanted().orders.granted >= self.turn.claim.number;
+        if !is_granted && self.host.now_ms() < self.turn_due_ms() {
+            self.turn.is_asking = true;
+            return false;
+        }
+        if !is_granted {
+            warn!("[Deploy] no server responds, so {} changes without a turn", self.target.deployment.name);
+        }
+        self.turn.claim.need = Need::Taken;
+        true
+    }
+
+    /// Tells the servers about a change that cannot wait, so that it counts against the policy's limit.
+    pub(super) fn seize_turn(&mut self) {
+        if self.is_protected() {
+            self.claim(Need::Taken);
+        }
+    }
+
+    pub(super) fn claim(&mut self, need: Need) {
+        self.turn.claim = Claim { number: self.host.next_claim(), need, budget_ms: self.budget_ms() };
+    }
+
+    /// Returns the longest time that a change may take, including those of the service's other deployments.
+    pub(super) fn budget_ms(&self) -> u64 {
+        self.target.budget_ms().saturating_mul(self.host.service().deployments)
+    }
+
+    /// Returns when a machine that waits proceeds without a server.
+    pub(super) fn turn_due_ms(&self) -> u64 {
+        let Some(delay_ms) = self.state.turn_delay_ms.filter(|_| self.turn.claim.need == Need::Wanted) else {
+            return u64::MAX;
+        };
+        let patience = scaled(Duration::from_millis(PATIENCE_MS.saturating_add(delay_ms)));
+        self.turn.asked_ms.max(self.host.wanted().orders.heard_ms).saturating_add(millis(patience))
+    }
+
+    /// Ends a turn once its result is known, and withdraws a claim that is no longer needed.
+    pub(super) async fn review_turn(&mut self) {
+        drop(self.host.perform(Task::UnlockService).await);
+        let latest = self.host.wanted().latest.map(|latest| latest.version);
+        let is_rejected = self.state.rejected.as_ref().is_some_and(|rejection| Some(rejection.version) == latest);
+        let failed = latest.filter(|_| is_rejected || self.health > Health::Unknown);
+        let is_undecided = self.health == Health::Unknown || (self.health == Health::Passed && self.state.must_undrain);
+        self.turn.claim.need = match self.turn.claim.need {
+            Need::Taken if is_undecided && self.linked().is_some() && !self.is_held() => Need::Taken,
+            Need::Taken => failed.map_or(Need::None, Need::Failed),
+            Need::Failed(version) if failed == Some(version) || is_undecided => Need::Failed(version),
+            Need::Wanted if self.turn.is_asking => Need::Wanted,
+            Need::None | Need::Failed(_) | Need::Wanted => Need::None,
+        };
+        self.publish();
+    }
+}
