@@ -21,7 +21,7 @@ use crate::args::trace::Trace;
 use crate::args::watch::Watch;
 use crate::commands::connection::{client, stop_signal};
 use crate::commands::rollout::{RolloutError, follow, verdict};
-use crate::commands::{BadInput, load_trust_roots};
+use crate::commands::{BadInput, connection, load_trust_roots};
 use crate::output::Output;
 
 pub(super) async fn run_status(flags: Status) -> anyhow::Result<()> {
@@ -94,7 +94,7 @@ pub(super) async fn run_machines(flags: Machines) -> anyhow::Result<()> {
         }
         Some(MachineAction::Hold { machine: MachineName { name }, message }) => {
             let held = machines::set_hold(&client, &name, Some(HoldIn { message })).await;
-            let machine = held.map_err(|error| classify(error).context(format!("failed to hold {name:?}")))?;
+            let machine = held.map_err(|error| classify_hold(error).context(format!("failed to hold {name:?}")))?;
             machines::print_hold(&machine, flags.json, &mut out)?;
         }
         Some(MachineAction::Unhold(MachineName { name })) => {
@@ -142,4 +142,9 @@ fn classify(error: ClientError) -> anyhow::Error {
         ClientError::Unresolved(_) => BadInput::Unresolved(error.to_string()).into(),
         error => error.into(),
     }
+}
+
+/// Also marks a machine that cannot obey, and a reason that is too long.
+fn classify_hold(error: ClientError) -> anyhow::Error {
+    if matches!(error, ClientError::Unresolved(_)) { classify(error) } else { connection::classify(error.into()) }
 }

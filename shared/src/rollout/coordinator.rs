@@ -1,6 +1,6 @@
 //! The server's side of a rollout. Any host may step it, so all its state is stored and times are the database's.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::format::{printable, truncated};
 use crate::ids::PeerId;
@@ -233,9 +233,11 @@ impl Rollout {
         let in_trial = self.trials.iter().filter(|(_, trial)| trial.holds_slot()).map(|(id, trial)| (id, &trial.zone));
         let in_turn = turns.beside(Some(rollout), now_ms).map(|(id, turn)| (id, &turn.zone));
         let busy: BTreeMap<_, _> = in_trial.chain(in_turn).collect();
-        let slots = self.policy.parallel(observations.deploying).saturating_sub(busy.len());
-        let wanted = slots.min(target.saturating_sub(started));
-        if wanted == 0 {
+        let mut slots = self.policy.parallel(observations.deploying).saturating_sub(busy.len());
+        let in_turn: BTreeSet<_> = busy.keys().map(|id| **id).collect();
+        let wanted = target.saturating_sub(started);
+        let is_ready_in_turn = |id| self.trials.get(id).is_some_and(|trial| trial.state == TrialState::Ready);
+        if wanted == 0 || (slots == 0 && !in_turn.iter().any(is_ready_in_turn)) {
             return;
         }
         let seed = rollout.to_be_bytes();
@@ -260,6 +262,9 @@ impl Rollout {
         let ready =
             waiting.into_iter().filter(|(id, trial)| is_ready(id, trial) && (trial.is_canary || !is_canary_late));
         let ready = ready.filter(|(_, it)| !is_by_zone || *open_zone.get_or_insert_with(|| it.zone.clone()) == it.zone);
+        // A machine whose turn has not ended, as when its restored release hangs, has its trial in that turn.
+        let ready = ready
+            .filter(|(id, _)| in_turn.contains(id) || slots.checked_sub(1).inspect(|left| slots = *left).is_some());
         ready.take(wanted).for_each(|(_, trial)| trial.grant(self.policy.soak_ms, now_ms));
     }
 

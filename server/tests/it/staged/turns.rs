@@ -195,7 +195,7 @@ async fn held_machine_changes_nothing_blocks_nothing_and_catches_up() {
 
     fleet.server.restart();
     fleet.wait_for_machine("web-1", MachineState::Online).await;
-    assert!(web.workspace.json::<MachineDetailsOut>("machines unhold web-1 --json").hold.is_none());
+    assert!(web.workspace.json::<MachineDetailsOut>("machines unhold web-1").hold.is_none());
     web.wait_for_pages(&["new"; 2]).await;
     assert!(web.workspace.run("status site --wait 1m").starts_with("site v2: 2 of 2 machines done"));
 }

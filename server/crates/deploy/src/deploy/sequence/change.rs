@@ -85,8 +85,8 @@ impl<H: Host> Sequence<H> {
         self.health_due_ms = 0;
         if let Some(linked) = self.linked() {
             self.host.run(Step::Drain, linked, pending()).await.map_err(|fault| fault.message)?;
+            self.is_drained = true;
         }
-        self.is_drained = true;
         Ok(())
     }
 
