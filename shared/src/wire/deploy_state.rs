@@ -16,6 +16,9 @@ pub struct State {
     pub rejected: Option<Rejection>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trial: Option<TrialRelease>,
+    /// The candidate that the latest change has replaced. Its workers may still be finishing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replaced: Option<Release>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failed_trial: Option<FailedTrial>,
     /// How often the peer has started with the pending release unfinished.

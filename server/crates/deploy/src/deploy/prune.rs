@@ -24,9 +24,9 @@ const MAX_LISTED: usize = 100;
 impl Releases {
     /// Deletes the releases that neither the state nor the symlink refers to, except `prepared`.
     pub(super) fn prune(&self, prepared: Option<&Release>) -> Result<(), DeployError> {
-        let State { releases: state, trial, .. } = self.load()?;
+        let State { releases: state, trial, replaced, .. } = self.load()?;
         let linked = linked_release(self.link()).ok().flatten();
-        let kept = [&state.live, &state.previous, &state.pending].into_iter().flatten();
+        let kept = [&state.live, &state.previous, &state.pending, &replaced].into_iter().flatten();
         let kept = kept.chain(trial.iter().map(|trial| &trial.release)).chain(prepared);
         let kept: Vec<&OsStr> = kept.map(|release| release.dir.as_ref()).chain(linked.as_deref()).collect();
         for entry in fs::read_dir(self.path()).into_iter().flatten().flatten() {

@@ -222,7 +222,11 @@ impl<H: Host> Sequence<H> {
     fn linked(&self) -> Option<&Release> {
         let DeploymentState { live, previous, pending } = &self.state.releases;
         let candidate = self.state.trial.iter().map(|trial| &trial.release);
-        [live, pending, previous].into_iter().flatten().chain(candidate).find(|release| self.link.leads_to(release))
+        [live, pending, previous, &self.state.replaced]
+            .into_iter()
+            .flatten()
+            .chain(candidate)
+            .find(|release| self.link.leads_to(release))
     }
 
     fn publish(&self) {

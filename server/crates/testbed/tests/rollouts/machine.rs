@@ -204,8 +204,8 @@ impl Machine {
     }
 
     fn prune(&mut self, prepared: Option<&Release>) {
-        let State { releases, trial, .. } = &self.state;
-        let kept = [&releases.live, &releases.previous, &releases.pending].into_iter().flatten();
+        let State { releases, trial, replaced, .. } = &self.state;
+        let kept = [&releases.live, &releases.previous, &releases.pending, replaced].into_iter().flatten();
         let kept = kept.chain(trial.iter().map(|trial| &trial.release)).chain(prepared).map(|release| &release.dir);
         let kept: Vec<_> = kept.chain(&self.link).cloned().collect();
         for dir in self.releases.keys().filter(|dir| !kept.contains(dir)).cloned().collect::<Vec<_>>() {

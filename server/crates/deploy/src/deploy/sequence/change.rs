@@ -105,7 +105,9 @@ impl<H: Host> Sequence<H> {
         if let Some(replaced) = state.trial.take() {
             self.participation.has_left |= replaced.rollout == self.participation.rollout();
             self.participation.must_revert = false;
-            state.releases.previous = Some(replaced.release);
+            state.replaced = Some(replaced.release);
+        } else if state.releases.pending.as_ref() != Some(release) {
+            state.replaced = None;
         }
         if let Purpose::Trial { trial, .. } = purpose {
             state.trial = Some(trial.clone());
