@@ -15,9 +15,10 @@ from grapevine_drivers import NAME, USER, Push
 from hosts import Argument, BenchmarkError
 from payloads import Payload
 
+INSTANCES = 8
 MAX_PARALLEL = 2
 SOAK_S = 2
-RELEASES = ("first", "good", service.CRASHING_RELEASE, service.LATE_RELEASE)
+RELEASES = ("first", "good", service.CRASHING_RELEASE)
 PYTHON = [sys.executable, "-I", "-S"]
 SERVICE_PORT = 8080
 NOMAD_PORT = 4646
@@ -96,9 +97,6 @@ class Deployer(Driver):
     def starts(self) -> list[Start]:
         rows = (line.split() for line in self.start_log().read_text().splitlines())
         return [Start(float(time_s), release, address, int(port)) for time_s, release, address, port in rows]
-
-    def stop_times(self) -> list[float]:
-        return sorted(float(line.split()[0]) for line in Path(f"{self.start_log()}.stops").read_text().splitlines())
 
 
 class StagedPush(Deployer, Push):
@@ -196,7 +194,7 @@ class Nomad(Deployer):
         check = {"Type": "http", "Path": "/", "Interval": NANOSECONDS, "Timeout": NANOSECONDS}
         group = {
             "Name": "web",
-            "Count": service.INSTANCES,
+            "Count": INSTANCES,
             "Update": {
                 "MaxParallel": MAX_PARALLEL,
                 "MinHealthyTime": SOAK_S * NANOSECONDS,

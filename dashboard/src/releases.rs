@@ -8,7 +8,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use shared::format::printable;
-use shared::wire::policy::{Limit, Policy, Stage};
+use shared::wire::policy::{Policy, Stage};
 use shared::wire::release_status::{ReleaseMachine, ReleaseOut, ReleaseState};
 use shared::wire::rollout::{StagesOut, StagesState};
 
@@ -89,10 +89,6 @@ pub fn matching_machines<'a>(release: &'a ReleaseOut, search: &str) -> Vec<&'a R
 
 pub fn status(release: &ReleaseOut) -> Status {
     let status = release.stages.as_ref().map_or_else(|| plain_status(release), |stages| staged_status(release, stages));
-    let remarks = [Some(status.detail), release.halted.clone(), release.held_remark()].into_iter().flatten();
-    let detail =
-        remarks.filter(|remark| !remark.is_empty()).map(|remark| printable(&remark)).collect::<Vec<_>>().join(" · ");
-    let status = Status { detail, ..status };
     if release.drifted == 0 {
         return status;
     }
@@ -103,14 +99,12 @@ pub fn status(release: &ReleaseOut) -> Status {
 
 fn plain_status(release: &ReleaseOut) -> Status {
     let ReleaseOut { version, .. } = release;
-    let total = release.total() - release.count(ReleaseState::Held);
-    let waiting = release.count(ReleaseState::Ready);
+    let total = release.total();
     let live = release.count(ReleaseState::Live);
     let failed = release.count(ReleaseState::Failed);
     let offline = release.count(ReleaseState::Offline);
     let downloading = release.count(ReleaseState::Downloading);
     let (tone, headline, detail) = match failed {
-        0 if total == 0 && release.total() > 0 => (Tone::Wait, "Every machine is held".to_owned(), String::new()),
         0 if total == 0 => (Tone::Idle, "No machine deploys this name".to_owned(), String::new()),
         1.. => (Tone::Bad, format!("✕ v{version} failed on {failed} of {total}"), worst(release)),
         0 if offline == total => (Tone::Wait, "Every machine is offline".to_owned(), worst(release)),
@@ -121,11 +115,6 @@ fn plain_status(release: &ReleaseOut) -> Status {
         0 if release.count(ReleaseState::Reconnecting) > 0 => {
             (Tone::Idle, "Machines are reconnecting".to_owned(), format!("Live on {live} of {total}"))
         }
-        0 if waiting > 0 => (
-            Tone::Wait,
-            format!("Deploying v{version} in turns"),
-            format!("Live on {live} of {total} · {waiting} waiting"),
-        ),
         0 => {
             let activity = match (downloading, release.count(ReleaseState::Deploying)) {
                 (0, 0) => "Waiting for machines to receive",
@@ -140,7 +129,7 @@ fn plain_status(release: &ReleaseOut) -> Status {
 
 fn staged_status(release: &ReleaseOut, stages: &StagesOut) -> Status {
     let position = format!("stage {} of {}", stages.stage, stages.policy.stages.len());
-    let progress = format!("{} of {} healthy", stages.healthy, release.total() - release.count(ReleaseState::Held));
+    let progress = format!("{} of {} healthy", stages.healthy, release.total());
     let reason = printable(stages.reason.as_deref().unwrap_or_default());
     let base = stages.base_version;
     let (tone, headline, detail) = match stages.state {
@@ -154,9 +143,9 @@ fn staged_status(release: &ReleaseOut, stages: &StagesOut) -> Status {
         ),
         StagesState::Paused => (Tone::Wait, format!("Paused at {position}"), format!("{progress} · {reason}")),
         StagesState::Running | StagesState::Promoted | StagesState::Superseded => {
-            let online = release.total() - release.count(ReleaseState::Offline) - release.count(ReleaseState::Held);
+            let online = release.total() - release.count(ReleaseState::Offline);
             let waiting = (online as usize).saturating_sub(stages.healthy + stages.failed + stages.trying.len());
-            let waves = waiting.div_ceil(stages.policy.parallel(stages.machines)) as u64;
+            let waves = waiting.div_ceil(stages.policy.max_parallel.max(1) as usize) as u64;
             let left = Some(waves * stages.policy.soak_ms / 1000).filter(|left| *left > 0);
             let left = left.map(|left| format!(" · at least {} left", seconds(left))).unwrap_or_default();
             (Tone::News, format!("Rolling out, {position}"), format!("{progress}{left}"))
@@ -205,7 +194,6 @@ pub fn state_label(state: ReleaseState) -> &'static str {
         ReleaseState::Pending => "pending",
         ReleaseState::Reconnecting => "reconnecting",
         ReleaseState::Offline => "offline",
-        ReleaseState::Held => "held",
     }
 }
 
@@ -223,9 +211,8 @@ pub fn named(names: &[String]) -> String {
 
 pub fn describe_policy(policy: &Policy) -> String {
     let failures = match policy.max_failures {
-        Limit::Machines(0) | Limit::Percent(0) => "stops at the first failure".to_owned(),
-        Limit::Machines(count) => format!("tolerates {}", counted(count.into(), "failure")),
-        share @ Limit::Percent(_) => format!("tolerates failures on {share}"),
+        0 => "stops at the first failure".to_owned(),
+        count => format!("tolerates {}", counted(count.into(), "failure")),
     };
     let soak = seconds(policy.soak_ms.div_ceil(1000));
     let zones = if policy.one_zone_at_a_time { " and in one zone" } else { "" };

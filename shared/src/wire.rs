@@ -72,8 +72,6 @@ pub mod status_message;
 pub mod stream;
 #[doc(hidden)]
 pub mod trial;
-#[doc(hidden)] // internal
-pub mod turn;
 pub mod update;
 #[doc(hidden)]
 pub mod zone;

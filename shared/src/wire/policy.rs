@@ -15,15 +15,13 @@ pub struct Policy {
     /// Cumulative numbers or percentages of the machines that deploy the name, or `pause`. A final `100%` is implied.
     #[schema(value_type = Vec<String>, example = json!(["1", "25%", "pause", "100%"]))]
     pub stages: Vec<Stage>,
-    /// Number of machines that may change their release at once, or a percentage such as `"25%"`.
-    #[schema(value_type = Value, example = 1)]
-    pub max_parallel: Limit,
-    /// Number of machines that may fail without aborting the rollout, or a percentage.
-    #[schema(value_type = Value, example = 0)]
-    pub max_failures: Limit,
+    /// Number of machines that may be in their trial at once.
+    pub max_parallel: u32,
+    /// Number of machines that may fail without aborting the rollout.
+    pub max_failures: u32,
     /// How long a machine must stay healthy before the next one starts.
     pub soak_ms: u64,
-    /// Whether all machines that change at once must be in one zone.
+    /// Whether all machines that are in their trial must be in one zone.
     pub one_zone_at_a_time: bool,
 }
 
@@ -36,15 +34,7 @@ pub enum Stage {
     Pause,
 }
 
-/// A number of machines, or a share of those that deploy the name.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "Written", into = "Written")]
-pub enum Limit {
-    Machines(u32),
-    Percent(u32),
-}
-
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 #[serde(untagged, expecting = "a number of machines, or text such as \"25%\" or \"pause\"")]
 enum Written {
     Number(u32),
@@ -55,8 +45,6 @@ enum Written {
 pub enum PolicyError {
     #[error("invalid stage {0:?}; expected a number of machines, a whole percentage from 1% to 100%, or `pause`")]
     Stage(String),
-    #[error("invalid limit {0:?}; expected a number of machines, or a whole percentage up to 100%")]
-    Limit(String),
     #[error("a policy needs from 1 to {MAX_STAGES} stages")]
     StageCount,
     #[error("stages are cumulative, so {later} cannot follow {earlier}")]
@@ -71,8 +59,8 @@ impl Default for Policy {
     fn default() -> Self {
         Self {
             stages: vec![Stage::Machines(1), Stage::ALL],
-            max_parallel: Limit::Machines(1),
-            max_failures: Limit::Machines(0),
+            max_parallel: 1,
+            max_failures: 0,
             soak_ms: 10_000,
             one_zone_at_a_time: false,
         }
@@ -103,85 +91,10 @@ impl Policy {
             self.stages.push(Stage::ALL);
         }
         match self {
-            Self { max_parallel: Limit::Machines(0) | Limit::Percent(0), .. } => Err(PolicyError::Parallel),
+            Self { max_parallel: 0, .. } => Err(PolicyError::Parallel),
             _ if self.stages.len() > MAX_STAGES => Err(PolicyError::StageCount),
             _ if self.soak_ms > MAX_SOAK_MS => Err(PolicyError::Soak),
             _ => Ok(self),
-        }
-    }
-
-    /// Returns how many of `total` machines may change at once.
-    pub fn parallel(&self, total: usize) -> usize {
-        self.max_parallel.of(total).max(1)
-    }
-
-    /// Returns the policy with its limits as numbers, which is the form that clients of release 0.3.0 can read.
-    #[must_use]
-    pub fn resolved(&self, total: usize) -> Self {
-        let number = |count: usize| Limit::Machines(u32::try_from(count).unwrap_or(u32::MAX));
-        Self {
-            max_parallel: number(self.parallel(total)),
-            max_failures: number(self.max_failures.of(total)),
-            ..self.clone()
-        }
-    }
-
-    /// Warns if no machine of several is left outside the first stage.
-    pub fn warning(&self, total: usize) -> Option<String> {
-        let first = self.stages.iter().find(|stage| **stage != Stage::Pause)?;
-        (total > 1 && first.covers(total)? >= total).then(|| {
-            format!(
-                "the first stage, {first}, covers all {total} machines, so none waits for a later stage; stages are \
-                 cumulative numbers of machines unless they end in %"
-            )
-        })
-    }
-}
-
-impl Limit {
-    /// Returns the limit for `total` machines, rounded down.
-    pub fn of(self, total: usize) -> usize {
-        match self {
-            Self::Machines(count) => count as usize,
-            Self::Percent(percent) => total * percent as usize / 100,
-        }
-    }
-}
-
-impl FromStr for Limit {
-    type Err = PolicyError;
-
-    fn from_str(text: &str) -> Result<Self, PolicyError> {
-        let limit = match text.trim().strip_suffix('%') {
-            Some(percent) => percent.trim().parse().ok().filter(|percent| *percent <= 100).map(Self::Percent),
-            None => text.trim().parse().ok().map(Self::Machines),
-        };
-        limit.ok_or_else(|| PolicyError::Limit(text.to_owned()))
-    }
-}
-
-impl TryFrom<Written> for Limit {
-    type Error = PolicyError;
-
-    fn try_from(written: Written) -> Result<Self, PolicyError> {
-        match written {
-            Written::Number(count) => Ok(Self::Machines(count)),
-            Written::Text(text) => text.parse(),
-        }
-    }
-}
-
-impl From<Limit> for Written {
-    fn from(limit: Limit) -> Self {
-        if let Limit::Machines(count) = limit { Self::Number(count) } else { Self::Text(limit.to_string()) }
-    }
-}
-
-impl fmt::Display for Limit {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Machines(count) => write!(f, "{count}"),
-            Self::Percent(percent) => write!(f, "{percent}%"),
         }
     }
 }
@@ -257,27 +170,6 @@ mod tests {
         for invalid in ["", "0", "0%", "101%", "2.5%", "-1", "all", "2,2", "50%,pause,25%", "100%,3"] {
             assert!(stages(invalid).is_err(), "{invalid}");
         }
-    }
-
-    #[test]
-    fn percentages_round_down_and_numbers_keep_their_json() {
-        let policy: Policy = serde_json::from_str(r#"{ "max_parallel": "25 %", "max_failures": "10%" }"#).unwrap();
-        let limits = |policy: &Policy| {
-            let json = serde_json::to_value(policy).unwrap();
-            format!("{} {}", json["max_parallel"], json["max_failures"])
-        };
-        assert_eq!(limits(&policy), r#""25%" "10%""#);
-        assert_eq!([3, 19, 20].map(|total| limits(&policy.resolved(total))), ["1 0", "4 1", "5 2"]);
-        for invalid in ["", "101%", "-1", "2.5%"] {
-            assert!(invalid.parse::<Limit>().is_err(), "{invalid}");
-        }
-        assert_eq!(Policy { max_parallel: Limit::Percent(0), ..policy }.validated(), Err(PolicyError::Parallel));
-    }
-
-    #[test]
-    fn first_stage_that_covers_several_machines_is_a_warning() {
-        let policy = Policy { stages: vec![Stage::Machines(10), Stage::Pause, Stage::ALL], ..Policy::default() };
-        assert_eq!([1, 3, 10, 11].map(|total| policy.warning(total).is_some()), [false, true, true, false]);
     }
 
     #[test]

@@ -38,15 +38,6 @@ pub struct ReleaseOut {
     /// Number of machines whose live release has drifted.
     #[serde(default)]
     pub drifted: u32,
-    /// Why machines get no turn to change to the latest version, if they do not.
-    #[serde(default)]
-    pub halted: Option<String>,
-    /// The machines that are held, each as `NAME (held by USER: MESSAGE)`.
-    #[serde(default)]
-    pub held: Vec<String>,
-    /// Under a policy, the names of the machines that are too old to wait for a turn in a rollback.
-    #[serde(default)]
-    pub unpaced: Vec<String>,
     /// Sorted by state and name. `GET /releases` lists at most one: the machine that was asked for, or else the first
     /// that has failed or is offline.
     pub machines: Vec<ReleaseMachine>,
@@ -65,7 +56,7 @@ pub enum ReleaseState {
     Deploying,
     /// It runs the latest version.
     Live,
-    /// It has the version or the candidate, and waits for its turn.
+    /// It has the candidate, and waits for its turn.
     Ready,
     Downloading,
     /// It has not reported on the latest version.
@@ -73,8 +64,6 @@ pub enum ReleaseState {
     /// It has not reported since the server started, a few seconds ago.
     Reconnecting,
     Offline,
-    /// An operator has told it to change nothing.
-    Held,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -113,7 +102,7 @@ impl ReleaseOut {
         self.counts.values().sum()
     }
 
-    /// Describes the rollout, the drift and the holds, which the delivery of the latest version does not show.
+    /// Describes the rollout and the drift, which the delivery of the latest version does not show.
     pub fn remark(&self) -> Option<String> {
         let rollout = self.stages.as_ref().map(|stages| {
             let state = match stages.state {
@@ -125,12 +114,7 @@ impl ReleaseOut {
             format!("rollout of v{} {state} in stage {} of {count}", stages.version, stages.stage)
         });
         let drift = (self.drifted > 0).then(|| format!("drift on {}", counted(self.drifted.into(), "machine")));
-        let parts = rollout.into_iter().chain(drift).chain(self.held_remark());
-        parts.reduce(|earlier, part| format!("{earlier}; {part}"))
-    }
-
-    pub fn held_remark(&self) -> Option<String> {
-        (!self.held.is_empty()).then(|| format!("not changing {}", self.held.join(", ")))
+        rollout.into_iter().chain(drift).reduce(|rollout, drift| format!("{rollout}; {drift}"))
     }
 
     /// Returns the rollout if it is running or paused.

@@ -24,7 +24,6 @@ use crate::wire::status::{
     MachineInfo, Message, NameKey, Revision, StatusError,
 };
 use crate::wire::trial::{Offer, Progress, RolloutEnd, TrialReport};
-use crate::wire::turn::{HoldMark, TurnOrder};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ToServer {
@@ -72,8 +71,6 @@ pub enum ToMachine {
     End(RolloutEnd),
     /// Replaces the list of uploads that the machine may prefetch.
     Uploads(Vec<Upload>),
-    Turn(TurnOrder),
-    Hold(HoldMark),
 }
 
 impl Message for ToServer {
@@ -107,7 +104,7 @@ impl Message for ToServer {
 }
 
 impl Message for ToMachine {
-    const KINDS: u8 = 9;
+    const KINDS: u8 = 7;
 
     fn check(&self) -> Result<(), StatusError> {
         match self {
@@ -118,7 +115,7 @@ impl Message for ToMachine {
                 limit("upload list", uploads.len(), MAX_UPLOADS)?;
                 uploads.iter().try_for_each(|upload| limit("file name", upload.update.name.len(), MAX_TEXT_BYTES))
             }
-            Self::Welcome { .. } | Self::Retry { .. } | Self::End(_) | Self::Turn(_) | Self::Hold(_) => Ok(()),
+            Self::Welcome { .. } | Self::Retry { .. } | Self::End(_) => Ok(()),
         }
     }
 }

@@ -269,7 +269,6 @@ fn api() -> OpenApiRouter<AppState> {
         .routes(routes!(policies::control))
         .routes(routes!(machines::list))
         .routes(routes!(machines::detail, machines::forget))
-        .routes(routes!(machines::hold, machines::unhold))
         .routes(routes!(recover::recover))
         .routes(routes!(republish::republish))
         .routes(routes!(republish::requeue))

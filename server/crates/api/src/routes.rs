@@ -27,4 +27,3 @@ pub mod signin;
 pub mod stream;
 pub(crate) mod troubleshooting;
 pub mod ui;
-mod versions;

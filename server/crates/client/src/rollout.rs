@@ -79,9 +79,8 @@ impl Staged {
     pub async fn follow(&mut self, client: &Client, limit: Duration, show: impl Fn(&str)) -> Result<(), ClientError> {
         let mut shown = String::new();
         let is_over = |name: &str, stages: &StagesOut| {
-            let is_open = matches!(stages.state, StagesState::Running | StagesState::Paused);
-            let line = if is_open { Some(progress(name, stages)) } else { reverting(name, stages) };
-            if let Some(line) = line.filter(|line| *line != shown && !stages.settled) {
+            let line = progress(name, stages);
+            if line != shown && matches!(stages.state, StagesState::Running | StagesState::Paused) {
                 show(&line);
                 shown = line;
             }
@@ -101,7 +100,7 @@ impl Staged {
         limit: Duration,
         is_lenient: bool,
     ) -> Result<bool, ClientError> {
-        let is_over = |_: &str, it: &StagesOut| has_reverted(it) || (it.settled && (is_lenient || it.halted.is_some()));
+        let is_over = |_: &str, stages: &StagesOut| if is_lenient { stages.settled } else { has_reverted(stages) };
         self.poll_until(client, limit, is_over).await?;
         Ok(is_over(&self.name, &self.stages))
     }
@@ -168,7 +167,8 @@ impl Staged {
 
     /// Names the machines that have not reported leaving the candidate, if there are any.
     pub fn not_reverted(&self) -> Option<String> {
-        reverting(&self.name, &self.stages)
+        let names = Some(&self.stages.reverting).filter(|names| !names.is_empty())?;
+        Some(printable(&format!("{}: not yet reverted to v{}: {}", self.name, self.stages.base_version, list(names))))
     }
 
     /// Describes the machines that will switch at the promotion, if there are any.
@@ -184,9 +184,6 @@ impl Staged {
     /// Fails if `out` cannot be written.
     pub fn print(&self, machines: Option<&RolloutOut>, out: &mut impl Write) -> io::Result<()> {
         writeln!(out, "{}", progress(&self.name, &self.stages))?;
-        if !self.stages.held.is_empty() {
-            writeln!(out, "{}", printable(&format!("{}: not changing {}", self.name, self.stages.held.join(", "))))?;
-        }
         let Some(rollout) = machines else { return Ok(()) };
         let base = self.stages.base_version;
         let is_aborted = self.stages.state == StagesState::Aborted;
@@ -241,12 +238,6 @@ pub async fn report_all(client: &Client, query: RolloutQuery) -> Result<(Deploye
             }
         }
     }
-}
-
-fn reverting(name: &str, stages: &StagesOut) -> Option<String> {
-    let names = Some(&stages.reverting).filter(|names| !names.is_empty())?;
-    let halted = stages.halted.as_ref().map(|reason| format!("; {reason}")).unwrap_or_default();
-    Some(printable(&format!("{name}: not yet reverted to v{}: {}{halted}", stages.base_version, list(names))))
 }
 
 fn has_reverted(stages: &StagesOut) -> bool {

@@ -4,8 +4,6 @@ mod background;
 mod deployers;
 mod deployments;
 mod file_states;
-#[doc(hidden)] // internal
-pub mod holds;
 pub mod link;
 mod machine;
 mod names;
@@ -50,8 +48,6 @@ use tokio::time::{Instant, sleep};
 
 use crate::deployments::Recorder;
 pub use crate::rollout::LegacyProbes;
-#[doc(hidden)] // internal
-pub use crate::rollout_driver::Audience;
 #[doc(hidden)]
 pub use crate::roster::releases::{Listed, Listing};
 pub use crate::roster::summary::FleetSummary;
@@ -196,7 +192,6 @@ impl Fleet {
             roster.forget(id);
             Ok(())
         })?;
-        self.wake_rollouts();
         Ok(self.save().await?)
     }
 

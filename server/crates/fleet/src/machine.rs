@@ -19,7 +19,6 @@ use shared::wire::roster::{MachineSource, StoredMachine};
 use shared::wire::status::{MachineInfo, NameKey, Phase};
 use shared::wire::status_message::ToMachine;
 use shared::wire::trial::{Order, Progress, RolloutId, progress_in};
-use shared::wire::turn::{Hold, HoldMark, HoldOut, TurnOrder};
 use shared::wire::update::FileUpdate;
 use shared::wire::zone::Zone;
 use tokio::sync::mpsc;
@@ -34,7 +33,6 @@ const STORED_TIMINGS: usize = 32;
 /// How long after the server's start a machine may take to report again.
 const RECONNECTION_TIME: Duration = Duration::from_secs(10);
 const RELEASES_WITHOUT_READERS: [&str; 2] = ["0.1.", "0.2."];
-const RELEASES_WITHOUT_RECORDS: [&str; 3] = ["0.1.", "0.2.", "0.3."];
 
 #[derive(Debug)]
 pub(crate) struct Machine {
@@ -62,8 +60,6 @@ pub(crate) struct Machine {
     pub(crate) records: BTreeMap<NameKey, DeploymentReport>,
     /// The names that have been announced as unhealthy, and have not passed since.
     pub(crate) unhealthy: BTreeSet<NameKey>,
-    /// The stored hold. The machine may know a later one, as after a restore.
-    pub(crate) hold: Hold,
     pub(crate) disks: Vec<Disk>,
     pub(crate) zone: Option<Zone>,
     /// The entry most recently sent to the event stream.
@@ -98,9 +94,6 @@ pub(crate) struct Trials {
     pub(crate) granted: BTreeMap<NameKey, Content>,
     /// The latest order that was sent for each file, or `None` for the rollout's end.
     pub(crate) sent: BTreeMap<FileId, (RolloutId, Option<Order>)>,
-    /// The latest order about each name's turns, and when it was sent.
-    pub(crate) told: BTreeMap<NameKey, (TurnOrder, Instant)>,
-    pub(crate) told_hold: HoldMark,
 }
 
 impl Connected {
@@ -144,7 +137,6 @@ impl Machine {
             live: BTreeMap::new(),
             records: BTreeMap::new(),
             unhealthy: BTreeSet::new(),
-            hold: Hold::default(),
             disks: Vec::new(),
             zone: None,
             published: None,
@@ -187,36 +179,6 @@ impl Machine {
         self.records = records.into_iter().map(|record| (record.name, record)).collect();
     }
 
-    /// Returns whether the peer sends no records, asks for no turn and obeys no hold.
-    pub(crate) fn is_old(&self) -> bool {
-        matches!(self.source, MachineSource::Legacy | MachineSource::Unreported)
-            || RELEASES_WITHOUT_RECORDS.iter().any(|release| self.info.version.starts_with(release))
-    }
-
-    pub(crate) fn hold_mark(&self) -> HoldMark {
-        self.records.values().map(|record| record.hold).fold(self.hold.mark, HoldMark::max)
-    }
-
-    pub(crate) fn is_held(&self) -> bool {
-        self.hold_mark().is_held && !self.is_old()
-    }
-
-    pub(crate) fn knows_hold(&self) -> bool {
-        let mark = self.hold_mark();
-        self.records.values().all(|record| record.hold == mark)
-    }
-
-    pub(crate) fn hold(&self) -> Option<HoldOut> {
-        let mark = self.hold_mark();
-        let Hold { user, message, .. } = Some(&self.hold).filter(|it| it.mark == mark).cloned().unwrap_or_default();
-        self.is_held().then(|| HoldOut {
-            since: clock::rfc3339(mark.at_ms),
-            user,
-            message,
-            confirmed: self.knows_hold(),
-        })
-    }
-
     pub(crate) fn presence(&self) -> Presence {
         let may_reconnect = self.state == MachineState::Offline && self.last_seen_ms.is_some() && !self.was_online;
         match self.state {
@@ -243,7 +205,7 @@ impl Machine {
     pub(crate) fn not_working(&self, index: &VersionIndex) -> (RoaringBitmap, RoaringBitmap) {
         let mut all = RoaringBitmap::new();
         let mut unhealthy = RoaringBitmap::new();
-        for record in self.records.values().filter(|record| !is_working(record) && !self.is_held()) {
+        for record in self.records.values().filter(|record| !is_working(record)) {
             let slot = record.runs.as_ref().and_then(|runs| index.slots(&runs.file).last());
             let position = slot.map(|slot| slot.position).filter(|it| self.files.finished().0.contains(*it));
             all.extend(position);

@@ -1,6 +1,7 @@
 //! What protects a service while its release changes, with and without a policy.
 
 use std::fs;
+use std::time::Duration;
 
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
@@ -9,10 +10,15 @@ use shared::wire::fleet::{MachineState, RolloutOut, RolloutState};
 use shared::wire::rollout::{StagesOut, StagesState};
 
 use crate::content::random_bytes;
-use crate::staged::{Web, linger};
+use crate::staged::Web;
 
 const WITH_AND_WITHOUT_POLICY: [&str; 2] = ["--soak 0", ""];
 const PAUSE_AFTER_CANARY: &str = "--stages 1,pause --soak 0";
+
+/// Gives something that must not happen the time to happen.
+async fn linger() {
+    tokio::time::sleep(Duration::from_secs(2)).await;
+}
 
 impl Web {
     /// Replaces the canary's symlink to `.env` with a file, as `sed -i` does.

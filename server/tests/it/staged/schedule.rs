@@ -204,10 +204,7 @@ impl Schedule {
             match deployed.zip(delivered) {
                 Some((ReleaseState::Healthy, state)) => Some(page) == candidate && state != RolloutState::Done,
                 Some((ReleaseState::Live | ReleaseState::Ready | ReleaseState::Failed, RolloutState::Done)) => is_live,
-                Some((ReleaseState::Failed, RolloutState::Failed)) => !is_live,
-                Some((ReleaseState::Ready | ReleaseState::Failed, RolloutState::Pending)) => {
-                    !is_live && release.halted.is_some()
-                }
+                Some((ReleaseState::Failed | ReleaseState::Ready, RolloutState::Failed)) => !is_live,
                 _ => false,
             }
         };

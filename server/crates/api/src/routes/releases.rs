@@ -105,7 +105,7 @@ pub(crate) async fn get(
 }
 
 fn describe(state: &AppState, release: Release, listed: Listed) -> ReleaseOut {
-    let Listing { counts, drifted, halted, held, old, machines } = state.swarm.fleet().release(&release, listed);
+    let Listing { counts, drifted, machines } = state.swarm.fleet().release(&release, listed);
     let Release { latest, policy, readers, rollout, note } = release;
     ReleaseOut {
         id: latest.id.to_string(),
@@ -114,14 +114,11 @@ fn describe(state: &AppState, release: Release, listed: Listed) -> ReleaseOut {
         version: latest.version.0,
         changed_at: clock::rfc3339(rollout.as_ref().map_or(latest.stored_ms, |rollout| rollout.candidate.rollout)),
         note,
-        unpaced: if policy.is_some() { old } else { Vec::new() },
         policy,
         readers,
         stages: rollout.map(|rollout| rollout_view::describe(state, &rollout)),
         counts,
         drifted,
-        halted,
-        held,
         machines,
     }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use grapevine_base::names::name_key;
 use serde::Serialize;
 use shared::ids::Version;
-use shared::wire::policy::{Limit, Policy, Stage};
+use shared::wire::policy::{Policy, Stage};
 use shared::wire::rollout::{StagesOut, StagesState};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -60,8 +60,7 @@ pub(super) async fn run(args: &BenchFleet) -> Result<StagesReport, BenchError> {
     let waves = to_f64(machines.div_ceil(max_parallel));
     let soak_ms = u64::try_from(args.idle.div_f64(waves).as_millis()).map_err(io::Error::other)?;
     let limit = u32::try_from(max_parallel).map_err(io::Error::other)?;
-    let policy =
-        Policy { stages: vec![Stage::ALL], max_parallel: Limit::Machines(limit), soak_ms, ..Policy::default() };
+    let policy = Policy { stages: vec![Stage::ALL], max_parallel: limit, soak_ms, ..Policy::default() };
     server.rest.put(&format!("/files/{}/policy", file.id), &policy).await?;
     sleep(args.rest).await;
 

@@ -6,18 +6,15 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 
-use grapevine_deploy::deploy::sequence::host::{Fault, Goal, Host, Link, Report, Service, Task, Wanted};
+use grapevine_deploy::deploy::sequence::host::{Fault, Goal, Host, Link, Report, Task, Wanted};
 use grapevine_deploy::hook::Step;
 use grapevine_tree::unpack::inventory::Drift;
 use parking_lot::Mutex;
 use shared::ids::ContentHash;
 use shared::rng::Rng;
-use shared::rollout::turns::PATIENCE_MS;
-use shared::wire::deploy_report::Health;
 use shared::wire::deploy_state::State;
 use shared::wire::deployment::{Attributes, Release};
 use shared::wire::trial::{Failure, Progress};
-use shared::wire::turn::Need;
 
 pub(crate) const TIMEOUT_MS: u64 = 20_000;
 /// How long a release that crashes works after its reload. Shorter than a soak.
@@ -81,14 +78,6 @@ pub(crate) struct Machine {
     pub(crate) rejected: Option<ContentHash>,
     pub(crate) pushed_ms: u64,
     pub(crate) steps_in_tick: u32,
-    /// Whether the load balancer sends it no requests.
-    pub(crate) is_drained: bool,
-    /// Since when a change that had to wait for its turn has kept a healthy service from its users.
-    pub(crate) disturbed_ms: Option<u64>,
-    /// Whether a health check or a trial has failed since the last change that ended well.
-    has_failed: bool,
-    last_claim: u64,
-    asked_ms: u64,
     rng: Rng,
     state: State,
     releases: BTreeMap<String, (ContentHash, Entry)>,
@@ -116,11 +105,6 @@ impl Machine {
             rejected: None,
             pushed_ms: 0,
             steps_in_tick: 0,
-            is_drained: false,
-            disturbed_ms: None,
-            has_failed: false,
-            last_claim: 0,
-            asked_ms: 0,
             rng,
             state: State::default(),
             releases: BTreeMap::new(),
@@ -161,21 +145,8 @@ impl Machine {
         }
     }
 
-    /// Fails now and then, but only for a service that is ill.
-    fn drain(&mut self) -> bool {
-        let is_cut_off = self.report.claim.need == Need::Taken && self.now_ms >= self.asked_ms + PATIENCE_MS;
-        let is_cut_off = is_cut_off && self.now_ms >= self.wanted.orders.heard_ms + PATIENCE_MS;
-        let is_healthy = !(self.is_drained || self.has_failed) && self.report.health <= Health::Unknown;
-        if self.state.turn_delay_ms.is_some() && is_healthy && !is_cut_off {
-            self.disturbed_ms = Some(self.now_ms);
-        }
-        self.is_drained = true;
-        self.now_ms >= self.illness.0 || self.rng.chance(1, 2)
-    }
-
     fn reload(&mut self, release: &Release) -> bool {
         assert_eq!(self.link.as_ref(), Some(&release.dir), "reloaded a release that is not linked");
-        assert!(self.is_drained || self.service.is_none() || self.former.is_none(), "reloaded without a drain");
         let (content, entry) = &self.releases[&release.dir];
         let found = if *entry == Entry::Link { &self.shared } else { entry };
         assert!(self.written.is_none_or(|value| *found == Entry::Written(value)), "the service's data is hidden");
@@ -203,10 +174,10 @@ impl Machine {
         }
     }
 
-    fn prune(&mut self, prepared: Option<&Release>) {
-        let State { releases, trial, replaced, .. } = &self.state;
-        let kept = [&releases.live, &releases.previous, &releases.pending, replaced].into_iter().flatten();
-        let kept = kept.chain(trial.iter().map(|trial| &trial.release)).chain(prepared).map(|release| &release.dir);
+    fn prune(&mut self) {
+        let State { releases, trial, .. } = &self.state;
+        let kept = [&releases.live, &releases.previous, &releases.pending].into_iter().flatten();
+        let kept = kept.chain(trial.iter().map(|trial| &trial.release)).map(|release| &release.dir);
         let kept: Vec<_> = kept.chain(&self.link).cloned().collect();
         for dir in self.releases.keys().filter(|dir| !kept.contains(dir)).cloned().collect::<Vec<_>>() {
             assert_ne!(self.former.as_ref(), Some(&dir), "deleted a release under its workers");
@@ -226,9 +197,8 @@ impl Machine {
             }
             Task::Unseed(release) => self.unseed(&release.dir),
             Task::KeepSeeds if matches!(self.shared, Entry::Seed(_)) => self.shared = Entry::Published,
-            Task::KeepSeeds | Task::AwaitOrphan | Task::Protect(_) | Task::LockService | Task::UnlockService => {}
+            Task::KeepSeeds | Task::AwaitOrphan | Task::Protect(_) => {}
             Task::Swap(release) => {
-                assert!(!self.state.hold.is_held, "changed a held machine");
                 assert!(
                     release.as_ref().is_none_or(|it| self.rejected != Some(it.content)),
                     "linked a rejected release"
@@ -238,7 +208,7 @@ impl Machine {
                     self.former = std::mem::replace(&mut self.link, dir);
                 }
             }
-            Task::Prune(prepared) => self.prune(prepared.as_ref()),
+            Task::Prune => self.prune(),
         }
     }
 }
@@ -269,7 +239,6 @@ impl Handle {
             if result == Some(true) {
                 machine.passed_ms = machine.now_ms;
             }
-            machine.has_failed = result.map_or(machine.has_failed, |has_passed| !has_passed);
             result.map_or(Poll::Pending, Poll::Ready)
         };
         poll_fn(poll).await
@@ -292,17 +261,6 @@ impl Host for Handle {
         poll_fn(|_| if is_over(&self.0.lock()) { Poll::Ready(()) } else { Poll::Pending }).await;
     }
 
-    fn next_claim(&self) -> u64 {
-        let mut machine = self.0.lock();
-        machine.asked_ms = machine.now_ms;
-        machine.last_claim += 1;
-        machine.last_claim
-    }
-
-    fn service(&self) -> Service {
-        Service { deployments: 1, restarted_ms: None }
-    }
-
     fn report(&self, report: Report) {
         let mut machine = self.0.lock();
         let trial = report.trial.as_ref().filter(|_| report.trial != machine.report.trial);
@@ -310,11 +268,6 @@ impl Host for Handle {
             && machine.report.runs.as_ref().is_some_and(|runs| runs.rollout >= Some(machine.pushed_ms))
         {
             machine.rejected = machine.state.releases.previous.as_ref().map(|failed| failed.content);
-        }
-        machine.has_failed |=
-            trial.is_some_and(|it| matches!(it.progress, Progress::Failed(Failure { is_reverted: false, .. })));
-        if report.health > Health::Unknown || report.runs.is_none() {
-            machine.disturbed_ms = None;
         }
         machine.report = report;
     }
@@ -331,7 +284,7 @@ impl Host for Handle {
     async fn unpack(&self, goal: &Goal, _base: Option<&Release>) -> Result<(Release, String), String> {
         self.step(1500).await;
         let mut machine = self.0.lock();
-        machine.prune(None);
+        machine.prune();
         let dir = format!("v{}-{:x}", goal.update.version, machine.rng.any());
         let entry = if goal.content.0[1].is_multiple_of(3) { Entry::Published } else { Entry::Absent };
         machine.releases.insert(dir.clone(), (goal.content, entry));
@@ -357,7 +310,7 @@ impl Host for Handle {
     }
 
     async fn perform(&self, task: Task<String>) -> Result<(), String> {
-        self.step(if matches!(task, Task::Save(_) | Task::Prune(_)) { 200 } else { 0 }).await;
+        self.step(if matches!(task, Task::Save(_) | Task::Prune) { 200 } else { 0 }).await;
         self.0.lock().perform(task);
         Ok(())
     }
@@ -367,13 +320,6 @@ impl Host for Handle {
             self.step(if step == Step::Check { 600 } else { 0 }).await;
             let has_passed = match step {
                 Step::Check => Flaw::of(release.content) != Flaw::FailsCheck,
-                Step::Drain => self.0.lock().drain(),
-                Step::Undrain => {
-                    let mut machine = self.0.lock();
-                    machine.is_drained = false;
-                    machine.disturbed_ms = None;
-                    true
-                }
                 Step::Reload => self.0.lock().reload(release),
                 Step::Health => self.check_health().await,
             };

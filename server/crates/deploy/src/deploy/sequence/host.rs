@@ -9,13 +9,12 @@ use base64::prelude::BASE64_STANDARD;
 use grapevine_tree::unpack::inventory::Drift;
 use shared::gossip::trust::{Publisher, Trust};
 use shared::ids::ContentHash;
-use shared::rollout::participant::{Orders, Participant};
+use shared::rollout::participant::Participant;
 use shared::wire::deploy_report::{Activity, Content, Health};
 use shared::wire::deploy_state::State;
 use shared::wire::deploy_status::LiveRelease;
 use shared::wire::deployment::Release;
 use shared::wire::trial::TrialReport;
-use shared::wire::turn::{Claim, HoldMark};
 use shared::wire::update::FileUpdate;
 
 use crate::hook::Step;
@@ -30,14 +29,11 @@ pub trait Host: Send + Sync {
     fn wanted(&self) -> Wanted;
     /// Completes at `until_ms`, or once [`Wanted::revision`] differs from `revision`.
     fn changed(&self, revision: u64, until_ms: u64) -> impl Future<Output = ()> + Send;
-    /// Returns a number above all that this machine has used for claims, also before a restart.
-    fn next_claim(&self) -> u64;
-    fn service(&self) -> Service;
     /// May repeat the previous report.
     fn report(&self, report: Report);
     fn observe(&self) -> impl Future<Output = Link> + Send;
     fn load(&self) -> impl Future<Output = Result<State, String>> + Send;
-    /// Creates a release in place of any prepared one, and changes nothing that the service can see. `base` supplies the unchanged files.
+    /// Creates a release, and changes nothing that the service can see. `base` supplies the unchanged files.
     fn unpack(
         &self,
         goal: &Goal,
@@ -57,14 +53,6 @@ pub trait Host: Send + Sync {
     ) -> impl Future<Output = Result<(), Fault>> + Send;
 }
 
-/// The deployments on the machine that have the same `reload`.
-#[derive(Debug, Clone, Copy)]
-pub struct Service {
-    pub deployments: u64,
-    /// When another of them was last restarting it.
-    pub restarted_ms: Option<u64>,
-}
-
 /// What the overlay and the servers want of a name.
 #[derive(Debug, Clone, Default)]
 pub struct Wanted {
@@ -81,7 +69,6 @@ pub struct Wanted {
     pub participant: Participant,
     /// The participant's candidate once it is stored, or why it cannot be downloaded.
     pub candidate: Option<Result<Goal, String>>,
-    pub orders: Orders,
     pub trust: Trust,
     pub is_stopping: bool,
 }
@@ -141,11 +128,8 @@ pub enum Task<U> {
     KeepSeeds,
     /// Point the symlink at a release, or remove it.
     Swap(Option<Release>),
-    /// Unseed and delete the releases that neither the saved state nor the symlink refers to, except a prepared one.
-    Prune(Option<Release>),
-    /// Wait until no other deployment restarts the service, and keep them from doing so.
-    LockService,
-    UnlockService,
+    /// Unseed and delete the releases that neither the saved state nor the symlink refers to.
+    Prune,
 }
 
 /// The failure of a command.
@@ -168,8 +152,6 @@ pub struct Report {
     pub drift: Option<Drift>,
     pub outcome: Option<Outcome>,
     pub trial: Option<TrialReport>,
-    pub claim: Claim,
-    pub hold: HoldMark,
 }
 
 /// The latest attempt to deploy a version.
