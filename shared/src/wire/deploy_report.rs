@@ -10,7 +10,7 @@ use crate::wire::trial::RolloutId;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeploymentReport {
     pub name: NameKey,
-    /// What the symlink leads to.
+    /// The version or candidate that the symlink leads to.
     pub runs: Option<Content>,
     pub activity: Activity,
     pub health: Health,

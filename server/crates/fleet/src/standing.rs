@@ -10,7 +10,7 @@ use shared::wire::trial::Progress;
 #[derive(Debug, Clone, Copy)]
 pub struct Facts<'a> {
     pub presence: Presence,
-    /// What the machine has reported about the version, which says nothing about what has happened since.
+    /// The machine's reported result for the version. `record` has later changes, such as a failed health check.
     pub result: RolloutState,
     /// Whether that report is a failure, even if the machine has gone offline.
     pub has_failed: bool,
@@ -34,7 +34,7 @@ pub enum Presence {
 pub struct Part<'a> {
     pub rollout: &'a Rollout,
     pub trial: &'a Trial,
-    /// What the machine reports on its present connection.
+    /// The machine's latest trial report on its present connection.
     pub progress: Option<&'a Progress>,
     /// Whether its latest record has the candidate.
     pub runs_candidate: bool,

@@ -20,7 +20,7 @@ pub(crate) const TIMEOUT_MS: u64 = 20_000;
 /// How long a release that crashes works after its reload. Shorter than a soak.
 const CRASH_AFTER_MS: u64 = 1500;
 
-/// What is wrong with a release. The first byte of its hash is its position in [`Flaw::ALL`].
+/// A simulated defect. The first byte of a release's hash is the index of its defect in [`Flaw::ALL`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Flaw {
     None,
@@ -50,7 +50,7 @@ impl Flaw {
     }
 }
 
-/// What a release, or the shared directory, has at the one shared path.
+/// The entry at the one shared path, in a release or in the shared directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Entry {
     Absent,
@@ -87,7 +87,7 @@ pub(crate) struct Machine {
     shared: Entry,
     /// The service's latest write to the shared path.
     written: Option<u64>,
-    /// What the service runs, and since when.
+    /// The content that the service has loaded, and the time of that reload.
     service: Option<(ContentHash, u64)>,
 }
 

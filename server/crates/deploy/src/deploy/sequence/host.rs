@@ -21,7 +21,7 @@ use crate::hook::Step;
 
 /// The machine that a sequence runs on. An error is a message for the operator.
 pub trait Host: Send + Sync {
-    /// What the host must remember about a release between unpacking it and going live.
+    /// The host's record of a release, from its unpacking until it is live.
     type Unpacked: Debug + Clone + Send + Sync;
 
     /// Returns the time on the monotonic clock of grants.
@@ -53,7 +53,7 @@ pub trait Host: Send + Sync {
     ) -> impl Future<Output = Result<(), Fault>> + Send;
 }
 
-/// What the overlay and the servers want of a name.
+/// The sequence's inputs: a name's latest version, and the servers' orders about it.
 #[derive(Debug, Clone, Default)]
 pub struct Wanted {
     /// Changes with any other field, and with the symlink.
