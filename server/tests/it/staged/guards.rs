@@ -1,6 +1,7 @@
 //! What protects a service while its release changes, with and without a policy.
 
 use std::fs;
+use std::io::Write as _;
 use std::time::Duration;
 
 use grapevine_testbed::fleet::Fleet;
@@ -77,7 +78,9 @@ async fn shared_file_edited_by_rename_in_a_trial_survives_the_abort() {
 #[tokio::test]
 async fn candidate_seeds_shared_paths_only_for_its_trial_unless_the_service_changes_them() {
     let fleet = Fleet::cluster(0, &[]);
-    let web = Web::start_sharing(&fleet, 2, "1m", PAUSE_AFTER_CANARY, &["settings.py", "app.db", "open.db"]).await;
+    let shared = &["settings.py", "app.db", "open.db", "late.db"];
+    let web = Web::start_sharing(&fleet, 2, "1m", PAUSE_AFTER_CANARY, shared).await;
+    web.workspace.write("site/late.db", "empty");
     web.workspace.write("site/open.db", "empty");
     web.workspace.write("site/settings.py", "debug");
     web.workspace.write("site/app.db", "empty");
@@ -89,10 +92,21 @@ async fn candidate_seeds_shared_paths_only_for_its_trial_unless_the_service_chan
 
     web.workspace.write("web-1/live/app.db", "orders");
     web.workspace.write("web-1/.live.shared/open.db-wal", "orders");
+    let mut open = fs::File::options().append(true).open(web.workspace.path("web-1/live/late.db")).unwrap();
     web.abort(&fleet).await;
     assert_eq!(web.read_shared("open.db"), ["empty"; 2], "its journal has transactions");
     assert_eq!(web.read_shared("settings.py"), [""; 2]);
     assert_eq!(web.read_shared("app.db"), ["orders"; 2]);
+
+    open.write_all(b", then written at shutdown").unwrap();
+    let rejected = |name: &str| {
+        let entries = fs::read_dir(web.workspace.path("web-1/.live.shared")).unwrap().flatten();
+        let mut renamed = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(&format!("{name}.v")));
+        renamed.next().map(|entry| fs::read_to_string(entry.path()).unwrap())
+    };
+    web.push("newer", " --now --wait 1m", 0);
+    eventually("the unchanged file is deleted", async || rejected("settings.py").is_none()).await;
+    assert_eq!(rejected("late.db").as_deref(), Some("empty, then written at shutdown"));
 }
 
 #[tokio::test]

@@ -17,8 +17,10 @@ use crate::deploy::error::DeployError;
 use crate::deploy::releases::{Releases, load_inventory};
 use crate::deploy::shared_paths::{Linker, SharedPath, sidecar};
 
-/// Of the file beside a release that lists its entries of the shared directory, each with its fingerprint.
-const EXTENSION: &str = "seeded";
+/// Extension of the file beside a release that lists its entries of the shared directory, each with its fingerprint.
+const SEEDED: &str = "seeded";
+/// The same for the entries that its rejection has renamed.
+const WITHDRAWN: &str = "withdrawn";
 
 impl Releases {
     /// Moves what the service has put at the shared paths of `release`, which has been linked, to the shared directory.
@@ -39,7 +41,7 @@ impl Releases {
     /// Links the shared paths of a new release. Without `may_seed`, skips those where the live release would see its
     /// published files.
     pub(super) fn share(&self, release: &Release, target: &Target, may_seed: bool) -> Result<(), DeployError> {
-        let record = self.dir(release).with_extension(EXTENSION);
+        let record = self.dir(release).with_extension(SEEDED);
         let mut seeds = read(&record);
         self.for_each_shared(release, target, false, |linker, shared| {
             if (may_seed || !linker.would_seed(shared))
@@ -70,24 +72,43 @@ impl Releases {
 
     pub(super) fn keep_seeds(&self) -> Result<(), DeployError> {
         let paths = fs::read_dir(self.path())?.flatten().map(|entry| entry.path());
-        for record in paths.filter(|path| path.extension().is_some_and(|found| found == EXTENSION)) {
+        for record in paths.filter(|path| path.extension().is_some_and(|found| found == SEEDED)) {
             fs::remove_file(&record).map_err(TreeError::io("delete", &record))?;
         }
         Ok(())
     }
 }
 
-/// Removes the entries that `release` has added to the shared directory, except those that have changed since.
+/// Renames the entries that `release` has added to the shared directory, except those that have changed since. They are
+/// deleted only with the release, because its service may write to an open file until it has stopped.
+pub(super) fn withdraw(release: &Path) -> Result<(), DeployError> {
+    let record = release.with_extension(WITHDRAWN);
+    let mut withdrawn = read(&record);
+    consume(&release.with_extension(SEEDED), |seed| {
+        let renamed = seed.with_added_extension(release.file_name().unwrap_or_default());
+        fs::rename(seed, &renamed)?;
+        info!("[Deploy] renamed {}, which a rejected release had supplied, to {}", seed.display(), renamed.display());
+        let found = fingerprint(&renamed)?;
+        withdrawn.push((renamed, found));
+        fs::write(&record, serde_json::to_vec(&withdrawn)?)
+    })
+}
+
+/// Deletes the entries that `release` has added to the shared directory, except those that have changed since.
 pub(super) fn unseed(release: &Path) -> Result<(), DeployError> {
-    let record = release.with_extension(EXTENSION);
-    for (seed, recorded) in read(&record) {
+    consume(&release.with_extension(SEEDED), remove_tree)?;
+    consume(&release.with_extension(WITHDRAWN), remove_tree)
+}
+
+/// Passes the unchanged entries of a record to `remove`, and deletes the record.
+fn consume(record: &Path, mut remove: impl FnMut(&Path) -> io::Result<()>) -> Result<(), DeployError> {
+    for (seed, recorded) in read(record) {
         if fingerprint(&seed).is_ok_and(|found| found == recorded) && sidecar(&seed).is_none() {
-            remove_tree(&seed).map_err(TreeError::io("delete", &seed))?;
-            info!("[Deploy] removed {}, which a rejected release had supplied", seed.display());
+            remove(&seed).map_err(TreeError::io("remove", &seed))?;
         }
     }
-    match fs::remove_file(&record) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(TreeError::io("delete", &record)(error).into()),
+    match fs::remove_file(record) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(TreeError::io("delete", record)(error).into()),
         _ => Ok(()),
     }
 }

@@ -151,7 +151,7 @@ impl Host for Worker {
             Task::Seal(unpacked) => {
                 releases.share(&unpacked.release, target, true).and_then(|()| releases.seal(&unpacked, target))
             }
-            Task::Unseed(release) => seeds::unseed(&releases.dir(&release)),
+            Task::Unseed(release) => seeds::withdraw(&releases.dir(&release)),
             Task::KeepSeeds => releases.keep_seeds(),
             Task::Swap(Some(release)) => releases.swap(&release),
             Task::Swap(None) => releases.unlink(),

@@ -122,7 +122,7 @@ pub enum Task<U> {
     Protect(U),
     /// Link the remaining shared paths, and record the release's files. Later changes are drift.
     Seal(U),
-    /// Remove what a release has put in the shared directory, unless the service has changed it.
+    /// Hide what a release has put in the shared directory, unless the service has changed it.
     Unseed(Release),
     /// Make all that releases have put in the shared directory permanent.
     KeepSeeds,
