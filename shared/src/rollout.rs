@@ -4,5 +4,7 @@
 //! version when its rollout is promoted.
 
 pub mod coordinator;
+pub mod last_good;
 pub mod participant;
 mod trial;
+pub mod turns;

@@ -72,6 +72,8 @@ pub mod status_message;
 pub mod stream;
 #[doc(hidden)]
 pub mod trial;
+#[doc(hidden)] // internal
+pub mod turn;
 pub mod update;
 #[doc(hidden)]
 pub mod zone;

@@ -1,6 +1,6 @@
 //! The server's side of a rollout. Any host may step it, so all its state is stored and times are the database's.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::format::{printable, truncated};
 use crate::ids::PeerId;
@@ -8,15 +8,16 @@ use crate::wire::policy::Policy;
 use crate::wire::release_event::ReleaseEvent;
 use crate::wire::rollout::{Pause, Pulse, Rollout, StagesState, State, Trial, TrialState};
 use crate::wire::status_message::ToMachine;
-use crate::wire::trial::{Candidate, Offer, Order, Progress, RolloutEnd};
+use crate::wire::trial::{Candidate, Offer, Order, Progress, RolloutEnd, RolloutId, progress_in};
+use crate::wire::turn::{Claim, Turns};
 use crate::wire::zone::Zone;
 
 /// How often a server renews the [`Pulse`] while any rollout is active.
 pub const HEARTBEAT_MS: u64 = 2000;
 /// A longer gap in the pulse means that no server was running.
 pub const OUTAGE_MS: u64 = 6000;
-/// For a machine whose report of its budget a restore has lost: four commands with the default timeout.
-const ASSUMED_BUDGET_MS: u64 = 240_000;
+/// For a machine whose budget is not on record: four commands with the default timeout.
+pub(super) const ASSUMED_BUDGET_MS: u64 = 240_000;
 const MAX_REASON_BYTES: usize = 2048;
 
 /// One host's view of the machines that deploy the name.
@@ -26,7 +27,20 @@ pub struct Observations {
     pub deploying: usize,
     /// Those that are connected and can take part.
     pub online: BTreeMap<PeerId, Observation>,
+    /// Those that take no part for now. An excused one can also be in `online`.
+    pub away: BTreeMap<PeerId, Absence>,
+    /// Whether the latest version may have failed in a machine's turn. No further turn is then granted.
+    pub is_halted: bool,
     pub pulse: Pulse,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Absence {
+    /// Its peer has shut down cleanly, between two changes.
+    Stopped,
+    /// It is held, or may not read the name.
+    Excused,
+    Forgotten,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,8 +48,22 @@ pub struct Observation {
     pub name: String,
     pub is_canary: bool,
     pub zone: Option<Zone>,
-    /// Its latest report about this rollout.
-    pub progress: Option<Progress>,
+    /// Its latest report about a rollout of the file.
+    pub trial: Option<(RolloutId, Progress)>,
+    /// `None` for a peer of release 0.3.0.
+    pub claim: Option<Claim>,
+}
+
+impl Observations {
+    /// Counts the machines that a percentage limit refers to. Those that are stopped or offline may serve nobody.
+    pub(super) fn serving(&self) -> usize {
+        self.online.keys().filter(|id| !self.away.contains_key(id)).count()
+    }
+
+    fn progress(&self, machine: &PeerId, rollout: RolloutId) -> Option<&Progress> {
+        let (known, progress) = self.online.get(machine)?.trial.as_ref()?;
+        progress_in(rollout, *known, progress)
+    }
 }
 
 impl Pulse {
@@ -85,7 +113,7 @@ impl Rollout {
 
     /// Applies the observations and hands out grants. Returns whether the rollout has changed, which the mere passing
     /// of time does not cause.
-    pub fn step(&mut self, observations: &Observations, now_ms: u64) -> bool {
+    pub(super) fn step(&mut self, observations: &Observations, turns: &Turns, now_ms: u64) -> bool {
         if !self.is_active() {
             return false;
         }
@@ -99,11 +127,15 @@ impl Rollout {
         if had_outage {
             self.recover(stopped_ms, now_ms);
         }
+        if observations.serving() > 0 {
+            // The limits then stay fixed, in the form that release 0.3.0 can read.
+            self.policy = self.policy.resolved(observations.serving());
+        }
         self.observe(observations, now_ms);
         if self.is_open() {
             self.trials.values_mut().for_each(|trial| trial.expire(now_ms));
-            self.abort_on_failures();
-            self.advance(observations, now_ms);
+            self.abort_on_failures(observations.serving());
+            self.advance(observations, turns, now_ms);
         }
         let is_newly_gone = |trial: &Trial| trial.is_present(before.stepped_ms) && !trial.is_present(now_ms);
         if *self == idle && !had_outage && !before.trials.values().any(is_newly_gone) {
@@ -119,16 +151,22 @@ impl Rollout {
 
     fn observe(&mut self, observations: &Observations, now_ms: u64) {
         let is_open = self.is_open();
-        for (id, observation) in observations.online.iter().filter(|_| is_open) {
+        for (id, observation) in
+            observations.online.iter().filter(|(id, _)| is_open && !observations.away.contains_key(id))
+        {
             self.trials.entry(*id).or_insert_with(|| Trial::new(&observation.name, observation.is_canary, now_ms));
         }
         for (id, trial) in &mut self.trials {
-            let Some(observation) = observations.online.get(id) else {
+            if let Some(absence) = observations.away.get(id) {
+                trial.leave(*absence);
+            }
+            let Some(observation) = observations.online.get(id).filter(|_| !observations.away.contains_key(id)) else {
                 trial.is_heard = false;
                 continue;
             };
+            let progress = observations.progress(id, self.candidate.rollout);
             // The delay limits the writes while another host misses the machine.
-            if now_ms.saturating_sub(trial.heard_ms) >= HEARTBEAT_MS {
+            if std::mem::take(&mut trial.is_away) || now_ms.saturating_sub(trial.heard_ms) >= HEARTBEAT_MS {
                 trial.is_heard = true;
                 trial.heard_ms = now_ms;
             }
@@ -136,7 +174,7 @@ impl Rollout {
                 trial.zone.clone_from(&observation.zone);
             }
             // Only a restore from a backup makes a server forget a grant.
-            if let Some(Progress::Trying { attempt } | Progress::Healthy { attempt }) = observation.progress
+            if let Some(&(Progress::Trying { attempt } | Progress::Healthy { attempt })) = progress
                 && attempt > trial.attempt
                 && trial.is_waiting()
             {
@@ -147,7 +185,7 @@ impl Rollout {
                 trial.attempt = attempt;
                 trial.is_excused = true;
             }
-            if let Some(progress) = &observation.progress {
+            if let Some(progress) = progress {
                 trial.observe(progress, is_open);
             }
         }
@@ -161,23 +199,22 @@ impl Rollout {
         }
     }
 
-    fn abort_on_failures(&mut self) {
+    fn abort_on_failures(&mut self, serving: usize) {
         let mut failures = self.trials.values().filter_map(|trial| Some((&trial.name, trial.failure()?)));
         let count = failures.clone().count();
         let is_gone = |trial: &Trial| trial.failure().is_some() || !trial.is_present(self.stepped_ms);
         let have_all_failed = self.trials.values().all(is_gone);
         if let Some((name, reason)) = failures.next()
-            && (count > self.policy.max_failures as usize || have_all_failed)
+            && (count > self.policy.failure_limit().of(serving) || have_all_failed)
         {
             let reason = format!("{name} failed: {}", reason.lines().next().unwrap_or_default());
             self.abort(&reason);
         }
     }
 
-    fn advance(&mut self, observations: &Observations, now_ms: u64) {
+    fn advance(&mut self, observations: &Observations, turns: &Turns, now_ms: u64) {
         let is_in_doubt = |(id, trial): (&PeerId, &Trial)| {
-            let progress = observations.online.get(id).and_then(|observation| observation.progress.as_ref());
-            trial.state == TrialState::Confirmed && !trial.is_passing(progress)
+            trial.is_confirmed() && !trial.is_passing(observations.progress(id, self.candidate.rollout))
         };
         if self.trials.iter().any(is_in_doubt) {
             return;
@@ -187,8 +224,8 @@ impl Rollout {
             let Some(target) = stage.covers(observations.deploying.max(self.trials.len())) else {
                 return self.state = State::Paused(Pause::Stage);
             };
-            self.grant(target, observations, now_ms);
-            let confirmed = self.count(|trial| trial.state == TrialState::Confirmed);
+            self.grant(target, observations, turns, now_ms);
+            let confirmed = self.count(Trial::is_confirmed);
             let is_awaited = |trial: &Trial| trial.is_waiting() && trial.is_present(now_ms);
             let is_complete = confirmed >= target || self.count(is_awaited) == 0;
             if confirmed == 0 || !is_complete || self.count(Trial::holds_slot) > 0 {
@@ -199,16 +236,23 @@ impl Rollout {
     }
 
     /// Starts trials until `target` machines have one: canaries first, and the others in an order of this rollout's own.
-    fn grant(&mut self, target: usize, observations: &Observations, now_ms: u64) {
-        let started = self.count(|trial| matches!(trial.state, TrialState::Trying(_) | TrialState::Confirmed));
-        let slots = (self.policy.max_parallel as usize).saturating_sub(self.count(Trial::holds_slot));
-        let wanted = slots.min(target.saturating_sub(started));
-        if wanted == 0 {
+    fn grant(&mut self, target: usize, observations: &Observations, turns: &Turns, now_ms: u64) {
+        let rollout = self.candidate.rollout;
+        let started = self.count(|trial| matches!(trial.state, TrialState::Trying(_)) || trial.is_confirmed());
+        let in_trial = self.trials.iter().filter(|(_, trial)| trial.holds_slot()).map(|(id, trial)| (id, &trial.zone));
+        let in_turn = turns.beside(Some(rollout), now_ms).map(|(id, turn)| (id, &turn.zone));
+        let busy: BTreeMap<_, _> = in_trial.chain(in_turn).collect();
+        let limit = self.policy.parallel(observations.serving());
+        let mut slots = limit.saturating_sub(busy.len());
+        let in_turn: BTreeSet<_> = busy.keys().map(|id| **id).collect();
+        let mut wanted = target.saturating_sub(started).min(limit.saturating_sub(self.count(Trial::holds_slot)));
+        let is_ready_in_turn = |id| self.trials.get(id).is_some_and(|trial| trial.state == TrialState::Ready);
+        if wanted == 0 || (slots == 0 && !in_turn.iter().any(is_ready_in_turn)) {
             return;
         }
-        let seed = self.candidate.rollout.to_be_bytes();
+        let seed = rollout.to_be_bytes();
         let is_by_zone = self.policy.one_zone_at_a_time;
-        let mut open_zone = self.trials.values().find(|trial| trial.holds_slot()).map(|trial| trial.zone.clone());
+        let mut zones: BTreeSet<_> = busy.into_values().cloned().collect();
         let waiting = self.trials.iter_mut().filter(|(_, trial)| trial.is_waiting() && trial.is_present(now_ms));
         let mut waiting: Vec<_> = waiting.collect();
         waiting.sort_by_cached_key(|(id, trial)| {
@@ -220,15 +264,24 @@ impl Rollout {
         });
         let is_ready = |id: &PeerId, trial: &Trial| {
             // A machine that has restarted prepares again.
-            let progress = observations.online.get(id).and_then(|observation| observation.progress.as_ref());
+            let progress = observations.progress(id, rollout);
             trial.state == TrialState::Ready && matches!(progress, Some(Progress::Ready { .. } | Progress::Failed(_)))
         };
         // The rest of one zone must not overtake another zone's canary.
         let is_canary_late = waiting.iter().any(|(id, trial)| trial.is_canary && (is_by_zone || !is_ready(id, trial)));
         let ready =
             waiting.into_iter().filter(|(id, trial)| is_ready(id, trial) && (trial.is_canary || !is_canary_late));
-        let ready = ready.filter(|(_, it)| !is_by_zone || *open_zone.get_or_insert_with(|| it.zone.clone()) == it.zone);
-        ready.take(wanted).for_each(|(_, trial)| trial.grant(self.policy.soak_ms, now_ms));
+        // A machine whose turn has not ended, as when its restored release hangs, has its trial in that turn.
+        for (id, trial) in ready {
+            let has_turn = in_turn.contains(id);
+            let is_in_zone = !is_by_zone || zones.iter().all(|zone| *zone == trial.zone);
+            if wanted > 0 && is_in_zone && (has_turn || slots > 0) {
+                zones.insert(trial.zone.clone());
+                wanted -= 1;
+                slots -= usize::from(!has_turn);
+                trial.grant(self.policy.soak_ms, now_ms);
+            }
+        }
     }
 
     fn count(&self, matches: impl Fn(&Trial) -> bool) -> usize {

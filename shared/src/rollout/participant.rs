@@ -2,6 +2,26 @@
 
 use crate::ids::{FileId, Version};
 use crate::wire::trial::{Candidate, Offer, Order, RolloutEnd, RolloutId};
+use crate::wire::turn::{HoldMark, TurnOrder};
+
+/// How long a service that is starting may go on after its rollout was replaced. It need not then restart twice.
+const REPLACED_GRACE_MS: u64 = 10_000;
+
+/// What the servers have said about one name's turns.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Orders {
+    pub latest: Option<TurnOrder>,
+    /// The greatest claim that has been granted.
+    pub granted: u64,
+    pub heard_ms: u64,
+    pub hold: HoldMark,
+}
+
+impl Orders {
+    pub fn receive(&mut self, order: TurnOrder, now_ms: u64) {
+        *self = Self { latest: Some(order), granted: self.granted.max(order.granted), heard_ms: now_ms, ..*self };
+    }
+}
 
 /// The newest rollout of one name. Times are milliseconds on the machine's monotonic clock.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -9,6 +29,8 @@ pub struct Participant {
     rollout: RolloutId,
     file: Option<FileId>,
     candidate: Option<Candidate>,
+    /// When the candidate was first offered.
+    offered_ms: u64,
     grant: Option<Grant>,
     end: Option<End>,
 }
@@ -36,6 +58,8 @@ pub enum Verdict {
     Expired,
     /// The file has a version after the base, and the trial was not confirmed.
     MovedOn,
+    /// Another rollout is open. A candidate that is not healthy by this time must be left.
+    Replaced(u64),
     Aborted,
 }
 
@@ -51,7 +75,9 @@ impl Participant {
         if candidate.rollout < self.rollout {
             return;
         }
-        self.candidate = Some(candidate);
+        if self.candidate.replace(candidate).is_none() {
+            self.offered_ms = now_ms;
+        }
         // A repeated grant must not extend the deadline.
         if let Order::Try { attempt, is_confirmed } = order
             && self.grant.is_none_or(|known| known.order() < order)
@@ -86,11 +112,12 @@ impl Participant {
         self.grant.filter(|grant| grant.deadline_ms.is_none()).map(|grant| grant.attempt)
     }
 
-    /// Returns whether a machine must leave the confirmed candidate of `rollout`, which would replace `base`.
+    /// Returns whether a machine must leave the confirmed candidate of `rollout`, which would replace `base`. While a
+    /// later rollout is open, it stays until its trial there.
     pub fn withdraws(&self, rollout: RolloutId, base: Version) -> bool {
         // The next rollout can overtake the version that this candidate has become.
-        let awaits_version = self.candidate().is_some_and(|next| next.base > base);
-        (self.rollout == rollout && self.end == Some(End::Aborted)) || (self.rollout > rollout && !awaits_version)
+        let awaits_version = self.candidate.as_ref().is_some_and(|next| next.base > base);
+        self.rollout >= rollout && self.end == Some(End::Aborted) && !awaits_version
     }
 
     pub fn is_open(&self, rollout: RolloutId) -> bool {
@@ -104,6 +131,9 @@ impl Participant {
     }
 
     pub fn verdict(&self, rollout: RolloutId, attempt: u32, now_ms: u64) -> Verdict {
+        if self.rollout > rollout && self.end.is_none() {
+            return Verdict::Replaced(self.offered_ms + REPLACED_GRACE_MS);
+        }
         if self.rollout != rollout || self.end == Some(End::Aborted) {
             return Verdict::Aborted;
         }

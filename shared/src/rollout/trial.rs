@@ -1,12 +1,13 @@
 //! The server's state transitions for one machine in a rollout.
 
+use crate::rollout::coordinator::Absence;
 use crate::wire::rollout::{Lease, Trial, TrialState};
 use crate::wire::trial::{Failure, Progress};
 
 /// Time after which a machine that no server hears is gone. Covers a short restart and a reconnection.
 const SILENCE_MS: u64 = 12_000;
 /// Allowance for a grant or a report to travel. A status connection that is slower is closed.
-const TRANSIT_MS: u64 = 10_000;
+pub(super) const TRANSIT_MS: u64 = 10_000;
 
 impl Trial {
     pub(super) fn new(name: &str, is_canary: bool, now_ms: u64) -> Self {
@@ -17,6 +18,7 @@ impl Trial {
             state: TrialState::Preparing,
             attempt: 0,
             is_heard: true,
+            is_away: false,
             heard_ms: now_ms,
             budget_ms: 0,
             is_excused: false,
@@ -24,7 +26,12 @@ impl Trial {
     }
 
     pub fn is_present(&self, now_ms: u64) -> bool {
-        self.is_heard || now_ms.saturating_sub(self.heard_ms) <= SILENCE_MS
+        !self.is_away && (self.is_heard || now_ms.saturating_sub(self.heard_ms) <= SILENCE_MS)
+    }
+
+    /// Returns whether the machine has passed its trial, and is still part of the rollout.
+    pub(super) fn is_confirmed(&self) -> bool {
+        self.state == TrialState::Confirmed && !self.is_away
     }
 
     pub fn is_waiting(&self) -> bool {
@@ -51,7 +58,7 @@ impl Trial {
         self.lease().is_some()
     }
 
-    fn lease(&self) -> Option<Lease> {
+    pub(super) fn lease(&self) -> Option<Lease> {
         match self.state {
             TrialState::Trying(lease) => Some(lease),
             TrialState::Failed { lease, .. } => lease,
@@ -65,6 +72,26 @@ impl Trial {
         self.state = TrialState::Trying(Lease { deadline_ms, end_ms });
         self.attempt += 1;
         self.is_excused = false;
+    }
+
+    /// Takes the machine out of the rollout, unless it has stopped during its trial, which a bad release can cause.
+    pub(super) fn leave(&mut self, absence: Absence) {
+        match &mut self.state {
+            TrialState::Trying(_) if absence == Absence::Stopped => return,
+            // It may keep the candidate. If it returns without it, it gets another trial.
+            TrialState::Trying(_) => {
+                self.state = TrialState::Confirmed;
+                self.is_excused = true;
+            }
+            TrialState::Failed { lease, .. } if absence != Absence::Stopped => *lease = None,
+            TrialState::Preparing
+            | TrialState::Ready
+            | TrialState::Confirmed
+            | TrialState::Failed { .. }
+            | TrialState::Reverted => {}
+        }
+        self.is_away = true;
+        self.is_heard = false;
     }
 
     /// Applies a report. Hosts may hold reports of different ages, so a report never moves a trial backwards.
@@ -113,7 +140,7 @@ impl Trial {
                 *lease = lease.filter(|lease| now_ms < lease.end_ms);
                 return;
             }
-            TrialState::Trying(_) | TrialState::Confirmed if !self.is_present(now_ms) => {
+            TrialState::Trying(_) | TrialState::Confirmed if !self.is_away && !self.is_present(now_ms) => {
                 "it stopped reporting while it ran the candidate"
             }
             // The grant may never have arrived.

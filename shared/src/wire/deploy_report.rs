@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{FileId, Version};
 use crate::wire::status::NameKey;
 use crate::wire::trial::RolloutId;
+use crate::wire::turn::{Claim, HoldMark};
 
 /// Replaces the machine's previous record of the name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,6 +17,8 @@ pub struct DeploymentReport {
     pub health: Health,
     /// How the live release differs from the published content.
     pub drift: Option<String>,
+    pub claim: Claim,
+    pub hold: HoldMark,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +62,12 @@ impl Health {
 }
 
 impl DeploymentReport {
+    /// Describes an idle deployment without drift, a claim or a hold.
+    pub fn new(name: NameKey, runs: Option<Content>, health: Health) -> Self {
+        let claim = Claim::default();
+        Self { name, runs, activity: Activity::Idle, health, drift: None, claim, hold: HoldMark::default() }
+    }
+
     /// Returns the candidate, if the machine runs one.
     pub fn candidate(&self) -> Option<&Content> {
         self.runs.as_ref().filter(|content| content.rollout.is_some())
@@ -74,6 +83,8 @@ impl DeploymentReport {
             activity: self.activity.max(other.activity),
             health: self.health.max(other.health),
             drift: self.drift.or(other.drift),
+            claim: self.claim.merge(other.claim),
+            hold: self.hold.min(other.hold),
         }
     }
 }

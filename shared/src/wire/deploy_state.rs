@@ -6,6 +6,7 @@ use crate::ids::{ContentHash, FileId, Version};
 use crate::wire::deploy_status::LiveRelease;
 use crate::wire::deployment::{DeploymentState, Release};
 use crate::wire::trial::RolloutId;
+use crate::wire::turn::HoldMark;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
@@ -15,11 +16,25 @@ pub struct State {
     pub rejected: Option<Rejection>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trial: Option<TrialRelease>,
+    /// The candidate that the latest change has replaced. Its workers may still be finishing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replaced: Option<Release>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failed_trial: Option<FailedTrial>,
+    /// The version that has failed in the machine's latest turn, which keeps other machines from changing to it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failed_turn: Option<Version>,
     /// How often the peer has started with the pending release unfinished.
     #[serde(default)]
     pub restarts: u32,
+    /// Whether `drain` may have run since the last `undrain`.
+    #[serde(default)]
+    pub must_undrain: bool,
+    /// Set while the name has a policy: how much longer to wait for a turn once no server responds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub turn_delay_ms: Option<u64>,
+    #[serde(default)]
+    pub hold: HoldMark,
 }
 
 /// The candidate of a staged rollout. The live release remains the one to return to.
@@ -34,6 +49,7 @@ pub struct TrialRelease {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TrialStep {
+    /// Only release 0.3.0 saves this step.
     Unpacked,
     /// The symlink may lead to the candidate. A restart reverts it.
     Trying,

@@ -8,6 +8,7 @@ use crate::wire::fleet::MachineOut;
 use crate::wire::labels::Labels;
 use crate::wire::releases::{AbortedOut, Note};
 use crate::wire::rest::FileOut;
+use crate::wire::turn::HoldOut;
 use crate::wire::zone::Zone;
 
 /// Explains why a machine with [`DeployCondition::UnknownName`] is skipped in a rollout. Clients show such machines.
@@ -52,6 +53,8 @@ pub struct MachineDetailsOut {
     #[serde(default)]
     #[schema(value_type = Option<String>)]
     pub zone: Option<Zone>,
+    #[serde(default)]
+    pub hold: Option<HoldOut>,
 }
 
 /// How a version fared on the machines that deploy its name. Others were still busy when it was superseded.
@@ -74,6 +77,13 @@ pub struct VersionOut {
     /// Number of machines in the roster that run this version now.
     #[serde(default)]
     pub running: u32,
+    /// Why a rollback should not return to this version, as a phrase that follows its number.
+    #[serde(default)]
+    pub objection: Option<String>,
+    /// Whether this is the default of a rollback: the newest retained version without an objection whose content
+    /// differs from the latest.
+    #[serde(default)]
+    pub last_good: Option<bool>,
     #[serde(flatten)]
     pub note: Note,
     /// The staged rollouts that began on top of this version and did not replace it, newest first. The latest 100 of a

@@ -15,13 +15,19 @@ pub struct Policy {
     /// Cumulative numbers or percentages of the machines that deploy the name, or `pause`. A final `100%` is implied.
     #[schema(value_type = Vec<String>, example = json!(["1", "25%", "pause", "100%"]))]
     pub stages: Vec<Stage>,
-    /// Number of machines that may be in their trial at once.
+    /// Number of machines that may change their release at once.
     pub max_parallel: u32,
+    /// A percentage of the online machines, which applies instead of `max_parallel`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_parallel_percent: Option<u32>,
     /// Number of machines that may fail without aborting the rollout.
     pub max_failures: u32,
+    /// A percentage of the online machines, which applies instead of `max_failures`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_failures_percent: Option<u32>,
     /// How long a machine must stay healthy before the next one starts.
     pub soak_ms: u64,
-    /// Whether all machines that are in their trial must be in one zone.
+    /// Whether all machines that change at once must be in one zone.
     pub one_zone_at_a_time: bool,
 }
 
@@ -32,6 +38,13 @@ pub enum Stage {
     Percent(u32),
     /// Waits for an operator.
     Pause,
+}
+
+/// A number of machines, or a share of the online machines that deploy the name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Limit {
+    Machines(u32),
+    Percent(u32),
 }
 
 #[derive(Deserialize)]
@@ -45,6 +58,8 @@ enum Written {
 pub enum PolicyError {
     #[error("invalid stage {0:?}; expected a number of machines, a whole percentage from 1% to 100%, or `pause`")]
     Stage(String),
+    #[error("invalid limit {0:?}; expected a number of machines, or a whole percentage up to 100%")]
+    Limit(String),
     #[error("a policy needs from 1 to {MAX_STAGES} stages")]
     StageCount,
     #[error("stages are cumulative, so {later} cannot follow {earlier}")]
@@ -60,7 +75,9 @@ impl Default for Policy {
         Self {
             stages: vec![Stage::Machines(1), Stage::ALL],
             max_parallel: 1,
+            max_parallel_percent: None,
             max_failures: 0,
+            max_failures_percent: None,
             soak_ms: 10_000,
             one_zone_at_a_time: false,
         }
@@ -91,10 +108,88 @@ impl Policy {
             self.stages.push(Stage::ALL);
         }
         match self {
-            Self { max_parallel: 0, .. } => Err(PolicyError::Parallel),
+            Self { max_parallel: 0, .. } | Self { max_parallel_percent: Some(0), .. } => Err(PolicyError::Parallel),
+            Self { max_parallel_percent: Some(percent @ 101..), .. }
+            | Self { max_failures_percent: Some(percent @ 101..), .. } => {
+                Err(PolicyError::Limit(format!("{percent}%")))
+            }
             _ if self.stages.len() > MAX_STAGES => Err(PolicyError::StageCount),
             _ if self.soak_ms > MAX_SOAK_MS => Err(PolicyError::Soak),
             _ => Ok(self),
+        }
+    }
+
+    pub fn parallel_limit(&self) -> Limit {
+        self.max_parallel_percent.map_or(Limit::Machines(self.max_parallel), Limit::Percent)
+    }
+
+    pub fn failure_limit(&self) -> Limit {
+        self.max_failures_percent.map_or(Limit::Machines(self.max_failures), Limit::Percent)
+    }
+
+    /// A percentage leaves the strictest number beside it.
+    #[must_use]
+    pub fn with_limits(self, parallel: Limit, failures: Limit) -> Self {
+        let split = |limit, strictest| match limit {
+            Limit::Machines(count) => (count, None),
+            Limit::Percent(percent) => (strictest, Some(percent)),
+        };
+        let (max_parallel, max_parallel_percent) = split(parallel, 1);
+        let (max_failures, max_failures_percent) = split(failures, 0);
+        Self { max_parallel, max_parallel_percent, max_failures, max_failures_percent, ..self }
+    }
+
+    /// Returns how many of `total` machines may change at once.
+    pub fn parallel(&self, total: usize) -> usize {
+        self.parallel_limit().of(total).max(1)
+    }
+
+    /// Returns the policy with its limits as numbers, which is the form that release 0.3.0 can read.
+    #[must_use]
+    pub fn resolved(&self, total: usize) -> Self {
+        let number = |count: usize| Limit::Machines(u32::try_from(count).unwrap_or(u32::MAX));
+        self.clone().with_limits(number(self.parallel(total)), number(self.failure_limit().of(total)))
+    }
+
+    /// Warns if no machine of several is left outside the first stage.
+    pub fn warning(&self, total: usize) -> Option<String> {
+        let first = self.stages.iter().find(|stage| **stage != Stage::Pause)?;
+        (total > 1 && first.covers(total)? >= total).then(|| {
+            format!(
+                "the first stage, {first}, covers all {total} machines, so none waits for a later stage; stages are \
+                 cumulative numbers of machines unless they end in %"
+            )
+        })
+    }
+}
+
+impl Limit {
+    /// Returns the limit for `total` machines, rounded down.
+    pub fn of(self, total: usize) -> usize {
+        match self {
+            Self::Machines(count) => count as usize,
+            Self::Percent(percent) => total * percent as usize / 100,
+        }
+    }
+}
+
+impl FromStr for Limit {
+    type Err = PolicyError;
+
+    fn from_str(text: &str) -> Result<Self, PolicyError> {
+        let limit = match text.trim().strip_suffix('%') {
+            Some(percent) => percent.trim().parse().ok().filter(|percent| *percent <= 100).map(Self::Percent),
+            None => text.trim().parse().ok().map(Self::Machines),
+        };
+        limit.ok_or_else(|| PolicyError::Limit(text.to_owned()))
+    }
+}
+
+impl fmt::Display for Limit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Machines(count) => write!(f, "{count}"),
+            Self::Percent(percent) => write!(f, "{percent}%"),
         }
     }
 }
@@ -170,6 +265,26 @@ mod tests {
         for invalid in ["", "0", "0%", "101%", "2.5%", "-1", "all", "2,2", "50%,pause,25%", "100%,3"] {
             assert!(stages(invalid).is_err(), "{invalid}");
         }
+    }
+
+    #[test]
+    fn percentages_round_down_and_numbers_keep_their_json() {
+        let policy = Policy::default().with_limits("25 %".parse().unwrap(), "10%".parse().unwrap());
+        let limits = |policy: Policy| format!("{} {}", policy.parallel_limit(), policy.failure_limit());
+        assert_eq!([3, 19, 20].map(|total| limits(policy.resolved(total))), ["1 0", "4 1", "5 2"]);
+        assert!(!serde_json::to_string(&policy.resolved(3)).unwrap().contains("percent"));
+        for invalid in ["", "101%", "-1", "2.5%"] {
+            assert!(invalid.parse::<Limit>().is_err(), "{invalid}");
+        }
+        for invalid in [0, 101] {
+            assert!(Policy { max_parallel_percent: Some(invalid), ..policy.clone() }.validated().is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn first_stage_that_covers_several_machines_is_a_warning() {
+        let policy = Policy { stages: vec![Stage::Machines(10), Stage::Pause, Stage::ALL], ..Policy::default() };
+        assert_eq!([1, 3, 10, 11].map(|total| policy.warning(total).is_some()), [false, true, true, false]);
     }
 
     #[test]

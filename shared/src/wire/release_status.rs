@@ -25,19 +25,31 @@ pub struct ReleaseOut {
     pub changed_at: String,
     /// The note of the same change.
     pub note: Note,
-    /// The policy for the next upload.
+    /// The policy for the next upload, with its limits as numbers.
     pub policy: Option<Policy>,
+    /// The same policy as it was set, in which a limit may be a percentage.
+    #[serde(default)]
+    pub stored_policy: Option<Policy>,
     /// For a confidential name, the labels that a machine needs.
     #[serde(default)]
     #[schema(value_type = Option<Vec<String>>)]
     pub readers: Option<Labels>,
     /// The open or aborted rollout on top of the latest version.
     pub stages: Option<StagesOut>,
-    /// Numbers of machines by state. States without machines are omitted.
+    /// Numbers of machines by state, without the held ones. States without machines are omitted.
     pub counts: BTreeMap<ReleaseState, u32>,
     /// Number of machines whose live release has drifted.
     #[serde(default)]
     pub drifted: u32,
+    /// Why machines get no turn to change to the latest version, if they do not.
+    #[serde(default)]
+    pub halted: Option<String>,
+    /// The machines that are held, each as `NAME (held by USER: MESSAGE)`.
+    #[serde(default)]
+    pub held: Vec<String>,
+    /// Under a policy, the names of the machines that are too old to wait for a turn in a rollback.
+    #[serde(default)]
+    pub unpaced: Vec<String>,
     /// Sorted by state and name. `GET /releases` lists at most one: the machine that was asked for, or else the first
     /// that has failed or is offline.
     pub machines: Vec<ReleaseMachine>,
@@ -56,10 +68,10 @@ pub enum ReleaseState {
     Deploying,
     /// It runs the latest version.
     Live,
-    /// It has the candidate, and waits for its turn.
+    /// It has the version or the candidate, and waits for its turn.
     Ready,
     Downloading,
-    /// It has not reported on the latest version.
+    /// It has not reported on the latest version, or is held.
     Pending,
     /// It has not reported since the server started, a few seconds ago.
     Reconnecting,
@@ -73,6 +85,8 @@ pub struct ReleaseMachine {
     pub id: PeerId,
     pub name: String,
     pub state: ReleaseState,
+    #[serde(default)]
+    pub held: bool,
     /// The version that it runs. A candidate has the number that it would become.
     pub live_version: Option<u64>,
     /// Why it failed, followed by the end of the command's output, if any.
@@ -102,7 +116,11 @@ impl ReleaseOut {
         self.counts.values().sum()
     }
 
-    /// Describes the rollout and the drift, which the delivery of the latest version does not show.
+    pub fn is_deployed(&self) -> bool {
+        self.total() > 0 || !self.held.is_empty()
+    }
+
+    /// Describes the rollout, the drift and the holds, which the delivery of the latest version does not show.
     pub fn remark(&self) -> Option<String> {
         let rollout = self.stages.as_ref().map(|stages| {
             let state = match stages.state {
@@ -114,7 +132,12 @@ impl ReleaseOut {
             format!("rollout of v{} {state} in stage {} of {count}", stages.version, stages.stage)
         });
         let drift = (self.drifted > 0).then(|| format!("drift on {}", counted(self.drifted.into(), "machine")));
-        rollout.into_iter().chain(drift).reduce(|rollout, drift| format!("{rollout}; {drift}"))
+        let parts = rollout.into_iter().chain(drift).chain(self.held_remark());
+        parts.reduce(|earlier, part| format!("{earlier}; {part}"))
+    }
+
+    pub fn held_remark(&self) -> Option<String> {
+        (!self.held.is_empty()).then(|| format!("not changing {}", self.held.join(", ")))
     }
 
     /// Returns the rollout if it is running or paused.

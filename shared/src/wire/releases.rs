@@ -18,6 +18,9 @@ pub struct Note {
     pub message: Option<String>,
     /// Set unless the content was uploaded.
     pub origin: Option<Origin>,
+    /// Set if this version narrowed the readers: machines that are now excluded may have the versions up to this number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exposed_until: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -61,6 +61,7 @@ pub struct Pulse {
 
 /// One machine in a rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "the stored format")]
 pub struct Trial {
     pub name: String,
     pub is_canary: bool,
@@ -72,6 +73,9 @@ pub struct Trial {
     /// Whether it is online. A host that misses it clears this, and one that hears it sets it again.
     #[serde(default)]
     pub is_heard: bool,
+    /// Whether it was stopped cleanly, held or forgotten. It then counts neither for nor against the candidate.
+    #[serde(default)]
+    pub is_away: bool,
     /// When it was last known to be online.
     pub heard_ms: u64,
     /// The longest time that its commands may take.
@@ -132,7 +136,13 @@ pub struct StagesOut {
     pub preparing: Vec<String>,
     /// After an abort, names of the machines that have not reported leaving the candidate.
     pub reverting: Vec<String>,
-    /// Whether the rollout has ended, and no online machine is still reverting.
+    /// Why those machines get no turn to revert, if they do not.
+    #[serde(default)]
+    pub halted: Option<String>,
+    /// The machines that are held, each as `NAME (held by USER: MESSAGE)`.
+    #[serde(default)]
+    pub held: Vec<String>,
+    /// Whether the rollout has ended, and no online machine is still reverting or about to.
     pub settled: bool,
     /// Names of the online machines that take the file but not part in stages. They switch at promotion.
     pub unstaged: Vec<String>,

@@ -24,6 +24,7 @@ use crate::wire::status::{
     MachineInfo, Message, NameKey, Revision, StatusError,
 };
 use crate::wire::trial::{Offer, Progress, RolloutEnd, TrialReport};
+use crate::wire::turn::{HoldMark, TurnOrder};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ToServer {
@@ -71,6 +72,8 @@ pub enum ToMachine {
     End(RolloutEnd),
     /// Replaces the list of uploads that the machine may prefetch.
     Uploads(Vec<Upload>),
+    Turn(TurnOrder),
+    Hold(HoldMark),
 }
 
 impl Message for ToServer {
@@ -104,7 +107,7 @@ impl Message for ToServer {
 }
 
 impl Message for ToMachine {
-    const KINDS: u8 = 7;
+    const KINDS: u8 = 9;
 
     fn check(&self) -> Result<(), StatusError> {
         match self {
@@ -115,7 +118,7 @@ impl Message for ToMachine {
                 limit("upload list", uploads.len(), MAX_UPLOADS)?;
                 uploads.iter().try_for_each(|upload| limit("file name", upload.update.name.len(), MAX_TEXT_BYTES))
             }
-            Self::Welcome { .. } | Self::Retry { .. } | Self::End(_) => Ok(()),
+            Self::Welcome { .. } | Self::Retry { .. } | Self::End(_) | Self::Turn(_) | Self::Hold(_) => Ok(()),
         }
     }
 }

@@ -73,6 +73,13 @@ pub enum Progress {
     Ended,
 }
 
+impl Progress {
+    /// Returns whether the machine has finished with the candidate, and does not run it.
+    pub fn has_left(&self) -> bool {
+        matches!(self, Self::Ended | Self::Failed(Failure { is_reverted: true, .. }))
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Failure {
     /// Whether the machine has returned to its previous release.

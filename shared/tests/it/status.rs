@@ -14,6 +14,7 @@ use shared::wire::status::{
 };
 use shared::wire::status_message::{ToMachine, ToServer, pages};
 use shared::wire::trial::{self, Candidate, Failure, Offer, Order, RolloutEnd, TrialReport};
+use shared::wire::turn::{Claim, HoldMark, Need, TurnOrder};
 use shared::wire::update::FileUpdate;
 
 use crate::corpus::check;
@@ -78,6 +79,8 @@ fn unhealthy(reason: String) -> ToServer {
         activity: Activity::Reverting,
         health: Health::Unhealthy(reason),
         drift: Some("1 file".to_owned()),
+        claim: Claim { number: 5, need: Need::Failed(Version(2)), budget_ms: 9000 },
+        hold: HoldMark { at_ms: 3, is_held: true },
     })
 }
 
@@ -139,6 +142,8 @@ fn corpus_has_every_message_to_a_machine() {
         offer(upload().update),
         ToMachine::End(RolloutEnd { file, rollout: 7, has_moved_on: true }),
         ToMachine::Uploads(vec![upload()]),
+        ToMachine::Turn(TurnOrder { name: info().deployments[0], delay_ms: Some(300), granted: 5 }),
+        ToMachine::Hold(HoldMark { at_ms: 3, is_held: true }),
     ];
     check_all::<_, ServerMessage>("server", messages);
 }
