@@ -5,10 +5,11 @@
 //! owners and commands come only from the local configuration.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use grapevine_base::clock;
 use grapevine_base::error_chain::explain;
 use grapevine_base::names::QualifiedName;
 use grapevine_base::shutdown::Tasks;
@@ -19,8 +20,7 @@ use shared::ids::FileId;
 use shared::wire::deployment::Attributes;
 use shared::wire::signed::SignedUpdate;
 use shared::wire::status::{NameKey, Revision};
-use shared::wire::status_message::ToServer;
-use shared::wire::trial::{Offer, RolloutEnd};
+use shared::wire::status_message::{ToMachine, ToServer};
 use shared::wire::update::FileUpdate;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
@@ -43,6 +43,7 @@ mod releases;
 mod seeds;
 #[doc(hidden)] // internal
 pub mod sequence;
+mod service;
 #[doc(hidden)]
 pub mod shared_paths;
 mod status;
@@ -83,6 +84,10 @@ pub struct Target {
     pub shared: Vec<SharedPath>,
     /// Succeeds while the service works.
     pub health: Option<Program>,
+    /// Takes the machine out of its load balancer before each swap.
+    pub drain: Option<Program>,
+    /// Puts it back once the service is healthy.
+    pub undrain: Option<Program>,
     /// Whether the machine goes first in staged rollouts.
     pub is_canary: bool,
 }
@@ -98,11 +103,12 @@ impl Target {
         blake3::hash(settings.to_string().as_bytes()).to_string()
     }
 
-    /// Returns the longest time that a trial's commands may take, apart from the soak.
+    /// Returns the longest time that the commands of one change may take, apart from the soak.
     fn budget_ms(&self) -> u64 {
         let Deployment { check, reload, timeout, .. } = &self.deployment;
         // The last health check may begin just before the start-up deadline.
-        let commands = [check, reload, &self.health, &self.health].into_iter().flatten().count() as u64;
+        let commands = [check, &self.drain, reload, &self.health, &self.health, &self.undrain];
+        let commands = commands.into_iter().flatten().count() as u64;
         millis(*timeout).saturating_mul(commands)
     }
 }
@@ -113,7 +119,7 @@ fn millis(duration: Duration) -> u64 {
 
 impl From<Deployment> for Target {
     fn from(deployment: Deployment) -> Self {
-        Self { deployment, shared: Vec::new(), health: None, is_canary: false }
+        Self { deployment, shared: Vec::new(), health: None, drain: None, undrain: None, is_canary: false }
     }
 }
 
@@ -138,6 +144,7 @@ pub struct Deployer {
     has_caught_up: AtomicBool,
     disk_threads: Semaphore,
     started: Instant,
+    last_claim: AtomicU64,
     /// The names for which this machine goes first.
     canary_for: Vec<NameKey>,
     results: ExportResults,
@@ -159,6 +166,7 @@ impl Deployer {
             has_caught_up: AtomicBool::new(false),
             disk_threads: Semaphore::new(MAX_DISK_THREADS),
             started: Instant::now(),
+            last_claim: AtomicU64::new(clock::now_ms()),
             canary_for: targets
                 .iter()
                 .filter(|target| target.is_canary)
@@ -171,8 +179,9 @@ impl Deployer {
         deployer.publish_trials(&deployer.statuses.lock());
         deployer.results.set_deployer(&deployer);
         deployer.results.set_directories(dirs);
-        for (index, target) in targets.into_iter().enumerate() {
-            tasks.spawn(worker::run(Arc::clone(&deployer), index, target));
+        let services = service::group(&targets);
+        for (index, (target, service)) in targets.into_iter().zip(services).enumerate() {
+            tasks.spawn(worker::run(Arc::clone(&deployer), index, target, service));
         }
         tasks.spawn(tasks.token().clone().run_until_cancelled_owned(symlinks::watch(Arc::clone(&deployer), links)));
         deployer
@@ -332,12 +341,17 @@ impl Requests for Deployer {
         candidates.retry(file, revision).inspect(|update| self.results.publish_retry(update, false)).is_some()
     }
 
-    fn offer(&self, offer: Offer) {
-        self.change(|candidates| candidates.receive_offer(offer, self.now_ms()));
-    }
-
-    fn end_rollout(&self, end: RolloutEnd) {
-        let reporter = self.statuses.lock().reporter(&end.file);
-        self.change(|candidates| candidates.receive_end(&end, reporter));
+    fn obey(&self, request: ToMachine) {
+        let now_ms = self.now_ms();
+        match request {
+            ToMachine::Offer(offer) => self.change(|candidates| candidates.receive_offer(*offer, now_ms)),
+            ToMachine::End(end) => {
+                let reporter = self.statuses.lock().reporter(&end.file);
+                self.change(|candidates| candidates.receive_end(&end, reporter));
+            }
+            ToMachine::Turn(order) => self.candidates.lock().receive_turn(order, now_ms),
+            ToMachine::Hold(mark) => self.candidates.lock().receive_hold(mark),
+            _ => {}
+        }
     }
 }

@@ -63,14 +63,18 @@ pub(crate) struct HookArgs {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
     Check,
+    Drain,
     Reload,
     Health,
+    Undrain,
 }
 
 impl Step {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Check => "check",
+            Self::Drain => "drain",
+            Self::Undrain => "undrain",
             Self::Reload => "reload",
             Self::Health => "health",
         }

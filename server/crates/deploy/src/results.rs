@@ -9,8 +9,7 @@ use shared::ids::FileId;
 use shared::wire::deploy_report::DeploymentReport;
 use shared::wire::deploy_status::{DeployCondition, LiveRelease};
 use shared::wire::status::Revision;
-use shared::wire::status_message::ToServer;
-use shared::wire::trial::{Offer, RolloutEnd};
+use shared::wire::status_message::{ToMachine, ToServer};
 use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
 
@@ -35,8 +34,8 @@ pub trait Subscriber: Debug + Send + Sync {
 pub trait Requests: Debug + Send + Sync {
     /// Retries a version and repairs its drift. Returns whether a result will follow.
     fn retry(&self, file: &FileId, revision: Revision) -> bool;
-    fn offer(&self, offer: Offer);
-    fn end_rollout(&self, end: RolloutEnd);
+    /// Applies a request about a rollout, a turn or a hold.
+    fn obey(&self, request: ToMachine);
 }
 
 /// The state of all deployments.

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use grapevine_base::names::QualifiedName;
 use shared::gossip::trust::{Publisher, Trust};
 use shared::ids::FileId;
-use shared::rollout::participant::Participant;
+use shared::rollout::participant::{Orders, Participant};
 use shared::wire::signed::SignedUpdate;
 use shared::wire::status::Revision;
 use shared::wire::trial::{self, Offer, RolloutEnd};
+use shared::wire::turn::{HoldMark, TurnOrder};
 use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
 
@@ -38,6 +39,7 @@ struct Named {
     pushes: u64,
     pushed: Option<(FileId, Revision)>,
     participant: Participant,
+    orders: Orders,
     /// The rollout's candidate, while its content is wanted.
     offered: Option<Arc<FileUpdate>>,
     /// The directory that has its blob, or why it cannot be downloaded.
@@ -170,6 +172,20 @@ impl Candidates {
         true
     }
 
+    pub(super) fn receive_turn(&mut self, order: TurnOrder, now_ms: u64) {
+        if let Some((_, named)) = self.names.iter_mut().find(|(name, _)| name.key() == order.name) {
+            named.orders.receive(order, now_ms);
+            named.wake();
+        }
+    }
+
+    pub(super) fn receive_hold(&mut self, mark: HoldMark) {
+        for named in self.names.values_mut() {
+            named.orders.hold = named.orders.hold.max(mark);
+            named.wake();
+        }
+    }
+
     /// Records the download of a candidate's content.
     pub(super) fn downloaded(&mut self, candidate: &FileUpdate, blob_dir: Result<Arc<Path>, String>) {
         let named = name_of(candidate).and_then(|name| self.names.get_mut(&name));
@@ -210,6 +226,7 @@ impl Candidates {
             pushes: if is_pushed { named.pushes } else { 0 },
             participant: named.participant.clone(),
             candidate,
+            orders: named.orders,
             trust: self.trust.clone(),
             is_stopping: false,
         }

@@ -11,6 +11,7 @@ use grapevine_tree::remove::{remove_tree, remove_tree_with};
 use grapevine_tree::unpack::inventory::Inventory;
 use shared::format::{counted, printable};
 use shared::wire::deploy_state::State;
+use shared::wire::deployment::Release;
 use tracing::warn;
 
 use crate::deploy::error::DeployError;
@@ -21,12 +22,12 @@ use crate::deploy::seeds::unseed;
 const MAX_LISTED: usize = 100;
 
 impl Releases {
-    /// Deletes the releases that neither the state nor the symlink refers to.
-    pub(super) fn prune(&self) -> Result<(), DeployError> {
-        let State { releases: state, trial, .. } = self.load()?;
+    /// Deletes the releases that neither the state nor the symlink refers to, except `prepared`.
+    pub(super) fn prune(&self, prepared: Option<&Release>) -> Result<(), DeployError> {
+        let State { releases: state, trial, replaced, .. } = self.load()?;
         let linked = linked_release(self.link()).ok().flatten();
-        let kept = [&state.live, &state.previous, &state.pending].into_iter().flatten();
-        let kept = kept.chain(trial.iter().map(|trial| &trial.release));
+        let kept = [&state.live, &state.previous, &state.pending, &replaced].into_iter().flatten();
+        let kept = kept.chain(trial.iter().map(|trial| &trial.release)).chain(prepared);
         let kept: Vec<&OsStr> = kept.map(|release| release.dir.as_ref()).chain(linked.as_deref()).collect();
         for entry in fs::read_dir(self.path()).into_iter().flatten().flatten() {
             let name = entry.file_name();

@@ -1,7 +1,7 @@
 //! Decides every step of one deployment. Does no I/O: a [`Host`] supplies the time and the inputs, and runs the steps.
 //!
 //! The state machine is an `async fn` that awaits only its host, so it needs no runtime. Dropping it is a crash.
-//! `version` and `trial` decide what should run, and `change` is the only way to get there.
+//! `version` and `trial` decide what should run, `turn` decides when, and `change` is the only way to get there.
 
 use grapevine_tree::unpack::inventory::Drift;
 use shared::rng::Rng;
@@ -9,10 +9,12 @@ use shared::wire::deploy_report::{Activity, Content, Health};
 use shared::wire::deploy_state::{State, TrialRelease, TrialStep};
 use shared::wire::deployment::{DeploymentState, Release};
 use shared::wire::trial::Progress;
+use shared::wire::turn::Need;
 
 use crate::deploy::Target;
-use crate::deploy::sequence::host::{Host, Link, Outcome, Report, Task};
+use crate::deploy::sequence::host::{Goal, Host, Link, Outcome, Report, Task};
 use crate::deploy::sequence::trial::Participation;
+use crate::deploy::sequence::turn::Turn;
 use crate::deploy::sequence::version::Pursuit;
 
 mod change;
@@ -20,13 +22,24 @@ mod guard;
 mod health;
 pub mod host;
 mod trial;
+mod turn;
 mod version;
 
+/// A release that is unpacked, and waits for its turn.
+#[derive(Debug, Clone)]
+struct Prepared<U> {
+    goal: Goal,
+    release: Release,
+    unpacked: U,
+}
+
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts, not states")]
 pub struct Sequence<H: Host> {
     host: H,
     target: Target,
     rng: Rng,
+    is_one_run: bool,
     /// The revision of the inputs that the current round began with.
     revision: u64,
     state: State,
@@ -42,22 +55,31 @@ pub struct Sequence<H: Host> {
     health_took_ms: u64,
     /// When the first health check since the latest result began. Cancelling a check must not renew a pass.
     unanswered_since_ms: Option<u64>,
+    /// When the latest health check that passed began, unless the release has changed since.
+    passed_ms: Option<u64>,
+    /// When the service was reloaded, until its health check has passed or timed out.
+    starting_since_ms: Option<u64>,
+    /// When `drain` succeeded, unless `undrain` has run since.
+    drained_ms: Option<u64>,
     drift: Option<Drift>,
+    turn: Turn,
+    prepared: Option<Prepared<H::Unpacked>>,
     pursuit: Pursuit,
-    participation: Participation<H::Unpacked>,
+    participation: Participation,
     /// The linked release until it is live, because it can write to the live one through hard links.
     on_probation: Option<H::Unpacked>,
     must_prune: bool,
 }
 
 impl<H: Host> Sequence<H> {
-    /// With `is_pushed`, a version that was rejected before the start is tried again.
-    pub fn new(host: H, target: Target, is_pushed: bool, rng: Rng) -> Self {
+    /// With `is_one_run`, it takes no turns, and tries a version again that was rejected before the start.
+    pub fn new(host: H, target: Target, is_one_run: bool, rng: Rng) -> Self {
         Self {
             host,
             health: if target.health.is_some() { Health::Unknown } else { Health::Passed },
             target,
             rng,
+            is_one_run,
             revision: 0,
             state: State::default(),
             is_loaded: false,
@@ -67,8 +89,13 @@ impl<H: Host> Sequence<H> {
             health_due_ms: 0,
             health_took_ms: 0,
             unanswered_since_ms: None,
+            passed_ms: None,
+            starting_since_ms: None,
+            drained_ms: None,
             drift: None,
-            pursuit: Pursuit::new(is_pushed),
+            turn: Turn::default(),
+            prepared: None,
+            pursuit: Pursuit::new(is_one_run),
             participation: Participation::default(),
             on_probation: None,
             must_prune: false,
@@ -84,7 +111,8 @@ impl<H: Host> Sequence<H> {
             }
             self.revision = wanted.revision;
             Box::pin(self.round()).await;
-            self.host.changed(self.revision, self.pursuit.due_ms().min(self.health_due_ms)).await;
+            let attempt_ms = if self.is_held() { u64::MAX } else { self.pursuit.due_ms() };
+            self.host.changed(self.revision, attempt_ms.min(self.health_due_ms).min(self.turn_due_ms())).await;
         }
     }
 
@@ -92,17 +120,26 @@ impl<H: Host> Sequence<H> {
     async fn round(&mut self) {
         self.link = self.host.observe().await;
         let loaded = self.load().await;
+        self.turn.is_asking = false;
         if loaded.is_ok() {
-            self.settle_trial().await;
+            self.remember_orders().await;
         }
-        self.follow_version(&loaded).await;
-        self.follow_offer(&loaded).await;
+        if self.is_held() {
+            self.decline();
+        } else {
+            if loaded.is_ok() {
+                self.settle_trial().await;
+            }
+            self.follow_version(&loaded).await;
+            self.follow_offer(&loaded).await;
+        }
+        self.review_turn().await;
         self.watch_health().await;
-        self.publish();
+        self.review_turn().await;
         // After the report, because deleting a large release takes time.
         if std::mem::take(&mut self.must_prune) {
             // The attempt has reported an unreadable state.
-            drop(self.host.perform(Task::Prune).await);
+            drop(self.host.perform(Task::Prune(self.prepared.as_ref().map(|it| it.release.clone()))).await);
         }
     }
 
@@ -114,8 +151,16 @@ impl<H: Host> Sequence<H> {
             self.state = state;
         }
         if !std::mem::replace(&mut self.is_loaded, true) {
+            if self.state.trial.as_ref().is_some_and(|trial| trial.step == TrialStep::Unpacked) {
+                self.insist(State { trial: None, ..self.state.clone() }).await;
+            }
             self.recall_trial();
-            if self.state.releases.pending.is_some() {
+            self.claim(self.state.failed_turn.map_or(Need::None, Need::Failed));
+            let is_trying = self.begun_trial().is_some_and(|trial| trial.step == TrialStep::Trying);
+            if is_trying || self.state.must_undrain || self.state.releases.pending.is_some() {
+                self.seize_turn();
+            }
+            if self.state.releases.pending.is_some() && self.begun_trial().is_none() {
                 self.health = Health::Unknown;
                 self.insist(State { restarts: self.state.restarts + 1, ..self.state.clone() }).await;
             }
@@ -141,19 +186,50 @@ impl<H: Host> Sequence<H> {
         }
     }
 
+    /// Returns the release of `goal`, and unpacks it unless that has been done.
+    async fn prepare(&mut self, goal: &Goal) -> Result<Prepared<H::Unpacked>, String> {
+        if let Some(prepared) = self.prepared.clone().filter(|prepared| prepared.goal == *goal) {
+            return Ok(prepared);
+        }
+        self.discard_prepared();
+        let DeploymentState { live, pending, .. } = &self.state.releases;
+        let (release, unpacked) = self.host.unpack(goal, live.as_ref().or(pending.as_ref())).await?;
+        Ok(self.prepared.insert(Prepared { goal: goal.clone(), release, unpacked }).clone())
+    }
+
+    /// Takes the release of `goal` in order to change to it. The service may have written to it while it waited.
+    async fn take_prepared(&mut self, goal: &Goal, has_waited: bool) -> Result<Prepared<H::Unpacked>, String> {
+        let mut prepared = self.prepare(goal).await?;
+        if has_waited && self.host.is_stale(&prepared.unpacked).await {
+            self.discard_prepared();
+            prepared = self.prepare(goal).await?;
+        }
+        self.discard_prepared();
+        Ok(prepared)
+    }
+
+    fn discard_prepared(&mut self) {
+        self.prepared = None;
+        self.must_prune = true;
+    }
+
     fn is_live(&self, release: &Release) -> bool {
         self.state.releases.live.as_ref().is_some_and(|live| live.dir == release.dir)
     }
 
     /// Returns the trial, if the service may run its candidate.
     fn begun_trial(&self) -> Option<&TrialRelease> {
-        self.state.trial.as_ref().filter(|trial| trial.step != TrialStep::Unpacked)
+        self.state.trial.as_ref()
     }
 
     fn linked(&self) -> Option<&Release> {
         let DeploymentState { live, previous, pending } = &self.state.releases;
         let candidate = self.state.trial.iter().map(|trial| &trial.release);
-        [live, pending, previous].into_iter().flatten().chain(candidate).find(|release| self.link.leads_to(release))
+        [live, pending, previous, &self.state.replaced]
+            .into_iter()
+            .flatten()
+            .chain(candidate)
+            .find(|release| self.link.leads_to(release))
     }
 
     fn publish(&self) {
@@ -165,7 +241,8 @@ impl<H: Host> Sequence<H> {
         let runs = self.linked().map(|it| Content { file: it.file.clone(), version: it.version, rollout });
         let health = if runs.is_some() { health.clone() } else { Health::Unknown };
         let mut trial = self.participation.report.clone();
-        if let Some(trial) = trial.as_mut().filter(|_| health != Health::Passed)
+        if health != Health::Passed
+            && let Some(trial) = &mut trial
             && let Progress::Healthy { attempt } = trial.progress
         {
             trial.progress = Progress::Trying { attempt };
@@ -183,6 +260,8 @@ impl<H: Host> Sequence<H> {
             drift: self.drift.clone(),
             outcome: self.pursuit.outcome.clone().map(explain),
             trial,
+            claim: self.turn.claim,
+            hold: self.state.hold,
         }
     }
 

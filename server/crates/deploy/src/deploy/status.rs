@@ -127,9 +127,13 @@ impl Statuses {
     }
 }
 
-fn record(name: &QualifiedName, Report { runs, activity, health, drift, .. }: &Report) -> DeploymentReport {
+fn record(
+    name: &QualifiedName,
+    Report { runs, activity, health, drift, claim, hold, .. }: &Report,
+) -> DeploymentReport {
     let drift = drift.as_ref().map(|drift| truncated(&describe(drift), MAX_TEXT_BYTES).to_owned());
-    DeploymentReport { name: name.key(), runs: runs.clone(), activity: *activity, health: health.clone(), drift }
+    let idle = DeploymentReport::new(name.key(), runs.clone(), health.clone());
+    DeploymentReport { activity: *activity, drift, claim: *claim, hold: *hold, ..idle }
 }
 
 fn describe(Drift { count, first }: &Drift) -> String {

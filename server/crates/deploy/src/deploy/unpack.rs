@@ -120,7 +120,7 @@ impl Releases {
             if let Some(old) = state.releases.previous.take_if(frees_enough) {
                 info!("[Deploy] deleting {} to make room for a new release", self.dir(&old).display());
                 self.save(&state)?;
-                self.prune()?;
+                self.prune(None)?;
             }
         }
         Ok(fits(needed_bytes).map_err(TreeError::io("unpack into", self.path()))?)

@@ -1,6 +1,7 @@
 //! Runs one deployment's sequence on this machine's disk, clock and processes.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use grapevine_tree::unpack::inventory::Drift;
@@ -13,7 +14,8 @@ use tokio::time::{sleep, timeout};
 use crate::deploy::error::{DeployError, command_message};
 use crate::deploy::releases::{Releases, linked_release};
 use crate::deploy::sequence::Sequence;
-use crate::deploy::sequence::host::{Fault, Goal, Host, Link, Report, Task, Wanted};
+use crate::deploy::sequence::host::{Fault, Goal, Host, Link, Report, Service, Task, Wanted};
+use crate::deploy::service::Member;
 use crate::deploy::unpack::Unpacked;
 use crate::deploy::{Deployer, Program, Target, seeds, symlinks};
 use crate::hook::{Hook, HookArgs, Step, orphan};
@@ -26,15 +28,21 @@ struct Worker {
     deployer: Arc<Deployer>,
     index: usize,
     target: Arc<Target>,
+    member: Member,
     /// Opened on first use, and then kept for its lock.
     releases: Mutex<Option<Arc<Releases>>>,
 }
 
-pub(super) async fn run(deployer: Arc<Deployer>, index: usize, target: Target) {
+pub(super) async fn run(deployer: Arc<Deployer>, index: usize, target: Target, member: Member) {
     let shutdown = deployer.tasks.token().clone();
-    let is_pushed = deployer.options.is_one_run;
-    let worker =
-        Worker { deployer: Arc::clone(&deployer), index, target: Arc::new(target.clone()), releases: Mutex::default() };
+    let is_one_run = deployer.options.is_one_run;
+    let worker = Worker {
+        deployer: Arc::clone(&deployer),
+        index,
+        target: Arc::new(target.clone()),
+        member,
+        releases: Mutex::default(),
+    };
     let rng = Rng::from_seed(getrandom::u64().unwrap_or_default());
     let stop = async {
         shutdown.cancelled().await;
@@ -42,7 +50,7 @@ pub(super) async fn run(deployer: Arc<Deployer>, index: usize, target: Target) {
         sleep(SHUTDOWN_GRACE).await;
     };
     tokio::select! {
-        () = Sequence::new(worker, target, is_pushed, rng).run() => {}
+        () = Sequence::new(worker, target, is_one_run, rng).run() => {}
         () = stop => {}
     }
 }
@@ -80,6 +88,15 @@ impl Host for Worker {
         drop(timeout(pause, changed.wait_for(|now| *now != revision)).await);
     }
 
+    fn next_claim(&self) -> u64 {
+        // Starts at the time of day, which has advanced further than this counter by the next start.
+        self.deployer.last_claim.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    fn service(&self) -> Service {
+        self.member.service()
+    }
+
     fn report(&self, report: Report) {
         self.deployer.report(self.index, report);
     }
@@ -111,7 +128,7 @@ impl Host for Worker {
         let index = self.index;
         let unpack = move |releases: &Releases, target: &Target| {
             // A crash may have left a partial release.
-            releases.prune()?;
+            releases.prune(None)?;
             let early = deployer.early_copies.take(index, goal.update.manifest);
             releases.unpack(&goal, base.as_ref(), early, target, deployer.options.keep_free_bytes)
         };
@@ -139,31 +156,20 @@ impl Host for Worker {
             Task::AwaitOrphan => {
                 orphan::finish(&self.releases()?.command_marker(), self.target.deployment.timeout).await;
             }
-            Task::Secure(_) | Task::Share(_) if self.target.shared.is_empty() => return Ok(()),
-            _ => {}
+            Task::LockService => self.member.lock().await,
+            Task::UnlockService => self.member.unlock(self.now_ms()),
+            Task::Secure(_) | Task::Share(_) if self.target.shared.is_empty() => {}
+            task => return self.on_disk(move |releases, target| perform(task, releases, target)).await,
         }
-        let perform = move |releases: &Releases, target: &Target| match task {
-            Task::AwaitOrphan => Ok(()),
-            Task::Save(state) => releases.save(&state),
-            Task::Secure(release) => releases.secure(&release, target),
-            Task::Share(release) => releases.share(&release, target, false),
-            Task::Protect(unpacked) => releases.protect_base(&unpacked),
-            Task::Seal(unpacked) => {
-                releases.share(&unpacked.release, target, true).and_then(|()| releases.seal(&unpacked, target))
-            }
-            Task::Unseed(release) => seeds::withdraw(&releases.dir(&release)),
-            Task::KeepSeeds => releases.keep_seeds(),
-            Task::Swap(Some(release)) => releases.swap(&release),
-            Task::Swap(None) => releases.unlink(),
-            Task::Prune => releases.prune(),
-        };
-        self.on_disk(perform).await
+        Ok(())
     }
 
     async fn run(&self, step: Step, release: &Release, cancel: impl Future<Output = ()> + Send) -> Result<(), Fault> {
         let deployment = &self.target.deployment;
         let program = match step {
             Step::Check => &deployment.check,
+            Step::Drain => &self.target.drain,
+            Step::Undrain => &self.target.undrain,
             Step::Reload => &deployment.reload,
             Step::Health => &self.target.health,
         };
@@ -182,5 +188,23 @@ impl Host for Worker {
             let failure = failure.relative_to(&dir);
             Fault { headline: failure.headline().to_owned(), message: command_message(step, &failure) }
         })
+    }
+}
+
+fn perform(task: Task<Arc<Unpacked>>, releases: &Releases, target: &Target) -> Result<(), DeployError> {
+    match task {
+        Task::AwaitOrphan | Task::LockService | Task::UnlockService => Ok(()),
+        Task::Save(state) => releases.save(&state),
+        Task::Secure(release) => releases.secure(&release, target),
+        Task::Share(release) => releases.share(&release, target, false),
+        Task::Protect(unpacked) => releases.protect_base(&unpacked),
+        Task::Seal(unpacked) => {
+            releases.share(&unpacked.release, target, true).and_then(|()| releases.seal(&unpacked, target))
+        }
+        Task::Unseed(release) => seeds::withdraw(&releases.dir(&release)),
+        Task::KeepSeeds => releases.keep_seeds(),
+        Task::Swap(Some(release)) => releases.swap(&release),
+        Task::Swap(None) => releases.unlink(),
+        Task::Prune(prepared) => releases.prune(prepared.as_ref()),
     }
 }

@@ -8,6 +8,7 @@ use std::future::pending;
 use shared::wire::deploy_report::{Activity, Health};
 use shared::wire::deploy_state::{State, TrialRelease, TrialStep};
 use shared::wire::deployment::{DeploymentState, Release};
+use shared::wire::trial::Progress;
 use tracing::{info, warn};
 
 use crate::deploy::sequence::Sequence;
@@ -32,11 +33,21 @@ impl<H: Host> Sequence<H> {
             if let Some(unpacked) = unpacked {
                 self.check(purpose, release, unpacked).await?;
             }
+            // A `drain` that needs the service must not keep a failed release in place.
+            if let Err(message) = self.drain(release).await
+                && (self.health == Health::Passed || (self.health == Health::Unknown && unpacked.is_some()))
+            {
+                return Err(Stop::Failed(message));
+            }
+            if let Some(unpacked) = unpacked {
+                self.seal(purpose, release, unpacked).await?;
+            }
             self.save_intent(purpose, release).await?;
             self.swap(Some(release), unpacked.is_none()).await?;
             self.on_probation = unpacked.cloned();
             self.reload(purpose, release).await?;
             self.await_health(purpose, release).await?;
+            self.review_turn().await;
             self.soak(purpose, release).await?;
             self.settle(purpose, release).await
         };
@@ -60,15 +71,52 @@ impl<H: Host> Sequence<H> {
             self.host.perform(Task::Protect(unpacked.clone())).await?;
         }
         self.proceed(purpose, release)?;
-        checked.map_err(|fault| fault.message)?;
-        self.host.perform(Task::Seal(unpacked.clone())).await?;
-        self.proceed(purpose, release)
+        Ok(checked.map_err(|fault| fault.message)?)
+    }
+
+    /// Waits for the service's other deployments, and takes the machine out of its load balancer. The next health check
+    /// that passes puts it back.
+    pub(super) async fn drain(&mut self, next: &Release) -> Result<(), String> {
+        self.host.perform(Task::LockService).await?;
+        // Another deployment of the service may have undrained it since.
+        if self.target.drain.is_none() || self.drained_ms > self.host.service().restarted_ms {
+            return Ok(());
+        }
+        self.insist(State { must_undrain: true, ..self.state.clone() }).await;
+        self.health_due_ms = 0;
+        match self.host.run(Step::Drain, self.linked().unwrap_or(next), pending()).await {
+            Ok(()) => self.drained_ms = Some(self.host.now_ms()),
+            // The service may not have started yet.
+            Err(_) if self.linked().is_none() => {}
+            Err(fault) => return Err(fault.message),
+        }
+        Ok(())
+    }
+
+    /// Lets a new release supply the shared paths that nothing else has, in place of a candidate that it replaces.
+    async fn seal(&mut self, purpose: &Purpose, release: &Release, unpacked: &H::Unpacked) -> Result<(), Stop> {
+        self.proceed(purpose, release)?;
+        if let Some(trial) = self.begun_trial() {
+            self.attempt_task(Task::Secure(trial.release.clone())).await;
+            self.attempt_task(Task::Unseed(trial.release.clone())).await;
+        }
+        Ok(self.host.perform(Task::Seal(unpacked.clone())).await?)
     }
 
     async fn save_intent(&mut self, purpose: &Purpose, release: &Release) -> Result<(), Stop> {
         let mut state = self.state.clone();
+        if let Some(replaced) = state.trial.take() {
+            self.participation.has_left |= replaced.rollout == self.participation.rollout();
+            self.participation.must_revert = false;
+            state.replaced = Some(replaced.release);
+        } else if state.releases.pending.as_ref() != Some(release) {
+            state.replaced = None;
+        }
+        if state.releases.pending.as_ref() != Some(release) {
+            state.restarts = 0;
+        }
         if let Purpose::Trial { trial, .. } = purpose {
-            state.trial = Some(TrialRelease { step: TrialStep::Trying, ..trial.clone() });
+            state.trial = Some(trial.clone());
         } else {
             let replaced = state.releases.pending.replace(release.clone());
             // A first release that has failed is still linked, and may have workers.
@@ -97,13 +145,17 @@ impl<H: Host> Sequence<H> {
         self.link = self.host.observe().await;
         swapped?;
         self.health = Health::Unknown;
+        self.passed_ms = None;
         self.health_due_ms = 0;
         self.publish();
-        for secured in former.into_iter().chain(release.filter(|_| is_retained).cloned()) {
-            self.attempt_task(Task::Secure(secured)).await;
+        if let Some(former) = former {
+            self.attempt_task(Task::Secure(former)).await;
         }
-        if let Some(rejected) = self.state.releases.previous.clone().filter(|_| is_retained) {
-            self.attempt_task(Task::Unseed(rejected)).await;
+        if is_retained && let Some(release) = release {
+            self.attempt_task(Task::Secure(release.clone())).await;
+        }
+        if is_retained && let Some(rejected) = &self.state.releases.previous {
+            self.attempt_task(Task::Unseed(rejected.clone())).await;
         }
         // A first release stays linked even if it fails.
         if self.state.releases.live.is_none() && self.begun_trial().is_none() && release.is_some() {
@@ -124,6 +176,7 @@ impl<H: Host> Sequence<H> {
         } else if !is_revert && self.state.releases.live.is_some() {
             return Err(Stop::Failed(format!("reload: the peer restarted {MAX_RESTARTS} times before it finished")));
         }
+        self.starting_since_ms = Some(self.host.now_ms());
         if is_revert {
             // A restart need not reload it again.
             let releases = DeploymentState { pending: None, ..self.state.releases.clone() };
@@ -137,6 +190,7 @@ impl<H: Host> Sequence<H> {
             Purpose::Trial { trial, attempt, .. } => {
                 let trial = TrialRelease { step: TrialStep::Confirmed { attempt: *attempt }, ..trial.clone() };
                 self.save(State { trial: Some(trial), ..self.state.clone() }).await?;
+                self.set_progress(Progress::Healthy { attempt: *attempt });
             }
             Purpose::Version => self.accept(release.clone()).await,
             Purpose::Revert | Purpose::Watch(_) if self.health == Health::Passed => self.log_live(release),
@@ -151,7 +205,10 @@ impl<H: Host> Sequence<H> {
         let DeploymentState { live, previous, pending } = self.state.releases.clone();
         let previous = live.or(pending.filter(|pending| pending.dir != release.dir)).or(previous);
         let releases = DeploymentState { live: Some(release.clone()), previous, pending: None };
-        self.insist(State { releases, ..State::default() }).await;
+        let state = self.state.clone();
+        // A candidate that has failed here may yet be promoted.
+        let failed_trial = self.state.failed_trial.clone().filter(|it| it.rejection.version > release.version);
+        self.insist(State { releases, rejected: None, trial: None, failed_trial, restarts: 0, ..state }).await;
         self.on_probation = None;
         self.drift = None;
         self.must_prune = true;
@@ -168,8 +225,11 @@ impl<H: Host> Sequence<H> {
     pub(super) async fn revert(&mut self, failed: Release, state: State) {
         let DeploymentState { live, pending, .. } = state.releases.clone();
         let base = live.clone().or(pending);
-        let releases = DeploymentState { live, previous: Some(failed), pending: base.clone() };
+        // After a crash, the symlink may still lead to the candidate that `failed` was to replace.
+        let former = self.linked().filter(|linked| Some(*linked) != base.as_ref()).cloned().unwrap_or(failed);
+        let releases = DeploymentState { live, previous: Some(former), pending: base.clone() };
         self.health = Health::Unknown;
+        self.seize_turn();
         self.insist(State { releases, trial: None, restarts: 0, ..state }).await;
         // A failure leaves the base pending, so the next attempt repeats and reports it.
         match base {

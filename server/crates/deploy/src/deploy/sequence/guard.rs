@@ -30,7 +30,7 @@ pub(super) enum Stop {
     Expired(u32),
     /// Something else is wanted.
     Cancelled,
-    /// The server has confirmed the trial, or the name has a version after its base.
+    /// The trial is over, and the candidate may stay until the next change.
     Decided,
 }
 
@@ -57,6 +57,7 @@ impl<H: Host> Sequence<H> {
                 wanted.is_stopping
                     || (&then.version, then.pushes) != (&wanted.version, wanted.pushes)
                     || (&then.participant, &then.candidate) != (&wanted.participant, &wanted.candidate)
+                    || (then.orders.granted, then.orders.hold) != (wanted.orders.granted, wanted.orders.hold)
             }
         };
         if is_cancelled { Err(Stop::Cancelled) } else { Ok(u64::MAX) }
@@ -68,10 +69,27 @@ impl<H: Host> Sequence<H> {
 
     fn trial_allowance(&self, trial: &TrialRelease, attempt: u32, wanted: &Wanted) -> Result<u64, Stop> {
         let latest = wanted.latest.as_ref().filter(|latest| latest.file == trial.release.file);
-        match wanted.participant.verdict(trial.rollout, attempt, self.host.now_ms()) {
-            Verdict::Confirmed | Verdict::MovedOn => Err(Stop::Decided),
-            _ if latest.is_some_and(|latest| latest.version > trial.base) => Err(Stop::Decided),
-            Verdict::Aborted => Err(Stop::Cancelled),
+        let now_ms = self.host.now_ms();
+        let is_linked = self.link.leads_to(&trial.release);
+        let is_over = latest.is_some_and(|latest| latest.version > trial.base);
+        let is_held = wanted.orders.hold.max(self.state.hold).is_held;
+        let is_working = is_linked && self.passed_ms.is_some();
+        // Leaving a candidate that works is another change, which needs a turn.
+        let end = if is_working { Stop::Decided } else { Stop::Cancelled };
+        match wanted.participant.verdict(trial.rollout, attempt, now_ms) {
+            Verdict::Replaced(until_ms) if is_linked && !is_working && now_ms < until_ms => Ok(until_ms),
+            Verdict::MovedOn | Verdict::Replaced(_) | Verdict::Aborted => Err(end),
+            _ if is_over || (is_held && is_working) => Err(end),
+            _ if is_held && !is_linked => Err(Stop::Expired(attempt)),
+            Verdict::Confirmed if is_working => Err(Stop::Decided),
+            // The server confirms the trial of a machine that is held, which finishes a change that it has begun.
+            Verdict::Confirmed => {
+                if is_linked {
+                    Ok(u64::MAX)
+                } else {
+                    Err(Stop::Expired(attempt))
+                }
+            }
             Verdict::Expired => Err(Stop::Expired(attempt)),
             _ if wanted.is_stopping => Err(Stop::Failed("the peer stopped during its trial".to_owned())),
             Verdict::Until(deadline_ms) => Ok(deadline_ms),

@@ -1,16 +1,18 @@
 //! Runs the health check: while a release starts, during its soak, and for as long as it stays.
 
+use std::future::pending;
 use std::time::Duration;
 
 use grapevine_base::timers::scaled;
 use shared::wire::deploy_report::Health;
+use shared::wire::deploy_state::State;
 use shared::wire::deployment::Release;
 use shared::wire::trial::Progress;
 
 use crate::deploy::millis;
 use crate::deploy::sequence::Sequence;
 use crate::deploy::sequence::guard::{Purpose, Stop};
-use crate::deploy::sequence::host::{Fault, Host};
+use crate::deploy::sequence::host::{Fault, Host, Task};
 use crate::hook::Step;
 
 /// The pause between the checks of a service that is starting is a tenth of the time so far, within these limits.
@@ -25,7 +27,7 @@ const LIVE_INTERVAL: Duration = Duration::from_secs(10);
 const OVERDUE_MS: u64 = 5000;
 
 impl<H: Host> Sequence<H> {
-    /// Runs the check once. The outer error means that it was cancelled.
+    /// Runs the check once, and `undrain` if it passes. The outer error means that it was cancelled.
     async fn probe(&mut self, purpose: &Purpose, release: &Release) -> Result<Result<(), Fault>, Stop> {
         let started_ms = self.host.now_ms();
         let overdue_ms = *self.unanswered_since_ms.get_or_insert(started_ms) + OVERDUE_MS.max(2 * self.health_took_ms);
@@ -37,12 +39,17 @@ impl<H: Host> Sequence<H> {
                 drop(self.wait(purpose, release, u64::MAX).await);
             }
         };
-        let result = self.host.run(Step::Health, release, cancel).await;
+        let mut result = self.host.run(Step::Health, release, cancel).await;
+        if result.is_ok() && self.state.must_undrain {
+            result = self.undrain(release).await;
+        }
         if is_overdue && self.health == Health::Passed {
             self.health = Health::Unknown;
         }
         if result.is_ok() {
             self.health = Health::Passed;
+            self.passed_ms = Some(started_ms);
+            self.starting_since_ms = None;
             self.health_took_ms = self.host.now_ms() - started_ms;
         } else {
             self.proceed(purpose, release)?;
@@ -53,9 +60,28 @@ impl<H: Host> Sequence<H> {
         Ok(result)
     }
 
+    async fn undrain(&mut self, release: &Release) -> Result<(), Fault> {
+        drop(self.host.perform(Task::LockService).await);
+        self.drained_ms = None;
+        let undrained = self.host.run(Step::Undrain, release, pending()).await;
+        undrained.map_err(|fault| Fault { headline: format!("undrain: {}", fault.headline), ..fault })?;
+        self.insist(State { must_undrain: false, ..self.state.clone() }).await;
+        Ok(())
+    }
+
+    /// A service may still work after a failed swap or reload. Its users get it back, but the failure stays on record.
+    async fn undrain_after_failure(&mut self, purpose: &Purpose, release: &Release) {
+        let cancel = async { drop(self.wait(purpose, release, u64::MAX).await) };
+        if self.host.run(Step::Health, release, cancel).await.is_ok() {
+            drop(self.undrain(release).await);
+        }
+        self.schedule_health();
+    }
+
     fn schedule_health(&mut self) {
         let pause_ms = if self.begun_trial().is_some() { CANDIDATE_INTERVAL_MS } else { millis(scaled(LIVE_INTERVAL)) };
-        self.health_due_ms = self.target.health.as_ref().map_or(u64::MAX, |_| self.host.now_ms() + pause_ms);
+        let has_work = self.target.health.is_some() || self.state.must_undrain;
+        self.health_due_ms = if has_work { self.host.now_ms() + pause_ms } else { u64::MAX };
     }
 
     /// Repeats the check until it passes, or the deployment's timeout is over.
@@ -76,7 +102,7 @@ impl<H: Host> Sequence<H> {
     /// A failure of the live release is only reported, because there is nothing to return to and its cause may be
     /// elsewhere.
     fn fail_health(&mut self, purpose: &Purpose, fault: Fault) -> Result<(), Stop> {
-        if matches!(purpose, Purpose::Revert | Purpose::Watch(_)) && self.begun_trial().is_none() {
+        if matches!(purpose, Purpose::Revert | Purpose::Watch(_)) && (self.begun_trial().is_none() || self.is_held()) {
             self.health = Health::Unhealthy(fault.headline);
             return Ok(());
         }
@@ -86,20 +112,36 @@ impl<H: Host> Sequence<H> {
 
     async fn check_at(&mut self, at_ms: u64, purpose: &Purpose, release: &Release) -> Result<(), Stop> {
         self.wait(purpose, release, at_ms).await?;
-        self.probe(purpose, release).await?.or_else(|fault| self.fail_health(purpose, fault))
+        while let Err(fault) = self.probe(purpose, release).await? {
+            // Another deployment or a cancelled change has restarted the service, which has not come back yet.
+            let restarted_ms = self.host.service().restarted_ms.filter(|at_ms| Some(*at_ms) >= self.passed_ms);
+            let restarted_ms = restarted_ms.max(self.starting_since_ms);
+            let now_ms = self.host.now_ms();
+            if restarted_ms.is_none_or(|at_ms| now_ms.saturating_sub(at_ms) >= millis(self.target.deployment.timeout)) {
+                return self.fail_health(purpose, fault);
+            }
+            self.health = self.health.clone().max(Health::Unknown);
+            self.publish();
+            self.wait(purpose, release, now_ms + MIN_SOAK_INTERVAL_MS).await?;
+        }
+        Ok(())
     }
 
-    /// Succeeds once a candidate has been healthy throughout its soak, and the server has accepted that.
+    /// Succeeds once a candidate has been healthy throughout its soak and the server has accepted that, or its trial
+    /// has ended while it works.
     pub(super) async fn soak(&mut self, purpose: &Purpose, release: &Release) -> Result<(), Stop> {
         let Purpose::Trial { attempt, soak_ms, .. } = *purpose else { return Ok(()) };
         let interval_ms = (soak_ms / CHECKS_PER_SOAK).clamp(MIN_SOAK_INTERVAL_MS, CANDIDATE_INTERVAL_MS);
         let end_ms = self.host.now_ms().saturating_add(soak_ms);
-        while self.host.now_ms() < end_ms {
-            self.check_at(end_ms.min(self.host.now_ms() + interval_ms), purpose, release).await?;
-        }
-        self.set_progress(Progress::Healthy { attempt });
         loop {
-            match self.check_at(self.host.now_ms() + CANDIDATE_INTERVAL_MS, purpose, release).await {
+            let now_ms = self.host.now_ms();
+            let at_ms = if now_ms < end_ms {
+                end_ms.min(now_ms + interval_ms)
+            } else {
+                self.set_progress(Progress::Healthy { attempt });
+                now_ms + CANDIDATE_INTERVAL_MS
+            };
+            match self.check_at(at_ms, purpose, release).await {
                 Ok(()) => {}
                 Err(Stop::Decided) => return Ok(()),
                 Err(stop) => return Err(stop),
@@ -112,20 +154,28 @@ impl<H: Host> Sequence<H> {
         if self.host.now_ms() < self.health_due_ms {
             return true;
         }
-        let is_settled =
-            |it: &&Release| self.begun_trial().is_some() || (self.is_live(it) && self.state.releases.pending.is_none());
-        let Some(release) = self.linked().filter(is_settled).cloned() else {
-            self.schedule_health();
-            return true;
+        let is_live = |it: &Release| self.is_live(it) && self.state.releases.pending.is_none();
+        let is_settled = self.linked().is_some_and(|it| self.begun_trial().is_some() || is_live(it));
+        let release = match self.linked() {
+            Some(release) if is_settled || self.state.must_undrain => release.clone(),
+            Some(_) | None => {
+                self.schedule_health();
+                return true;
+            }
         };
         let wanted = self.host.wanted();
         // The round that follows has more urgent work.
         if wanted.revision != self.revision {
             return false;
         }
-        match self.check_at(0, &Purpose::Watch(Box::new(wanted)), &release).await {
+        let purpose = Purpose::Watch(Box::new(wanted));
+        if !is_settled {
+            self.undrain_after_failure(&purpose, &release).await;
+            return true;
+        }
+        match self.check_at(0, &purpose, &release).await {
             Ok(()) => {}
-            Err(stop @ Stop::Failed(_)) => self.leave_trial(stop).await,
+            Err(stop @ Stop::Failed(_)) => self.leave_candidate(&stop).await,
             Err(_) => return false,
         }
         true

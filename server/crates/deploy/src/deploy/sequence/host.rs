@@ -9,12 +9,13 @@ use base64::prelude::BASE64_STANDARD;
 use grapevine_tree::unpack::inventory::Drift;
 use shared::gossip::trust::{Publisher, Trust};
 use shared::ids::ContentHash;
-use shared::rollout::participant::Participant;
+use shared::rollout::participant::{Orders, Participant};
 use shared::wire::deploy_report::{Activity, Content, Health};
 use shared::wire::deploy_state::State;
 use shared::wire::deploy_status::LiveRelease;
 use shared::wire::deployment::Release;
 use shared::wire::trial::TrialReport;
+use shared::wire::turn::{Claim, HoldMark};
 use shared::wire::update::FileUpdate;
 
 use crate::hook::Step;
@@ -29,11 +30,14 @@ pub trait Host: Send + Sync {
     fn wanted(&self) -> Wanted;
     /// Completes at `until_ms`, or once [`Wanted::revision`] differs from `revision`.
     fn changed(&self, revision: u64, until_ms: u64) -> impl Future<Output = ()> + Send;
+    /// Returns a number above all that this machine has used for claims, also before a restart.
+    fn next_claim(&self) -> u64;
+    fn service(&self) -> Service;
     /// May repeat the previous report.
     fn report(&self, report: Report);
     fn observe(&self) -> impl Future<Output = Link> + Send;
     fn load(&self) -> impl Future<Output = Result<State, String>> + Send;
-    /// Creates a release, and changes nothing that the service can see. `base` supplies the unchanged files.
+    /// Creates a release in place of any prepared one, and changes nothing that the service can see. `base` supplies the unchanged files.
     fn unpack(
         &self,
         goal: &Goal,
@@ -53,6 +57,14 @@ pub trait Host: Send + Sync {
     ) -> impl Future<Output = Result<(), Fault>> + Send;
 }
 
+/// The deployments on the machine that have the same `reload`.
+#[derive(Debug, Clone, Copy)]
+pub struct Service {
+    pub deployments: u64,
+    /// When another of them was last restarting it.
+    pub restarted_ms: Option<u64>,
+}
+
 /// The sequence's inputs: a name's latest version, and the servers' orders about it.
 #[derive(Debug, Clone, Default)]
 pub struct Wanted {
@@ -69,6 +81,7 @@ pub struct Wanted {
     pub participant: Participant,
     /// The participant's candidate once it is stored, or why it cannot be downloaded.
     pub candidate: Option<Result<Goal, String>>,
+    pub orders: Orders,
     pub trust: Trust,
     pub is_stopping: bool,
 }
@@ -128,8 +141,11 @@ pub enum Task<U> {
     KeepSeeds,
     /// Point the symlink at a release, or remove it.
     Swap(Option<Release>),
-    /// Unseed and delete the releases that neither the saved state nor the symlink refers to.
-    Prune,
+    /// Unseed and delete the releases that neither the saved state nor the symlink refers to, except a prepared one.
+    Prune(Option<Release>),
+    /// Wait until no other deployment restarts the service, and keep them from doing so.
+    LockService,
+    UnlockService,
 }
 
 /// The failure of a command.
@@ -152,6 +168,8 @@ pub struct Report {
     pub drift: Option<Drift>,
     pub outcome: Option<Outcome>,
     pub trial: Option<TrialReport>,
+    pub claim: Claim,
+    pub hold: HoldMark,
 }
 
 /// The latest attempt to deploy a version.

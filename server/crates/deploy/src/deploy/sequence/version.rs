@@ -12,9 +12,9 @@ use shared::wire::deployment::{DeploymentState, Release};
 use tracing::warn;
 
 use crate::deploy::millis;
-use crate::deploy::sequence::Sequence;
 use crate::deploy::sequence::guard::Stop;
 use crate::deploy::sequence::host::{Goal, Host, Link, Outcome, Task, Wanted};
+use crate::deploy::sequence::{Prepared, Sequence};
 
 const BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), longest: Duration::from_mins(5) };
 /// For a service that may be down.
@@ -34,6 +34,8 @@ pub(super) struct Pursuit {
     is_pushed: bool,
     /// Whether drift is to be repaired. Stays set through retries.
     must_repair: bool,
+    /// Whether the latest attempt stopped for lack of a turn.
+    pub(super) is_waiting: bool,
     /// Consecutive failures with the present inputs.
     failures: u32,
     /// When to retry, or else to search for drift.
@@ -50,6 +52,13 @@ impl Pursuit {
         if self.handled.is_some() { self.due_ms } else { 0 }
     }
 
+    /// Shows why the machine does not get to the version.
+    pub(super) fn fail(&mut self, message: String) {
+        if let Some(outcome) = &mut self.outcome {
+            outcome.result = Some(Err(message));
+        }
+    }
+
     pub(super) fn restart(&mut self) {
         self.handled = None;
     }
@@ -62,6 +71,7 @@ enum Failure {
     /// Only a push leads to another attempt.
     Rejected(String),
     Superseded,
+    Waiting,
 }
 
 impl From<String> for Failure {
@@ -77,13 +87,18 @@ impl<H: Host> Sequence<H> {
         let started_ms = self.host.now_ms();
         let is_pushed = wanted.pushes > self.pursuit.pushes;
         let is_new = is_pushed || self.pursuit.handled != Some((wanted.version.clone(), self.link.clone()));
-        if wanted.is_stopping || !(is_new || started_ms >= self.pursuit.due_ms) {
+        if wanted.is_stopping {
+            return;
+        }
+        let was_waiting = self.pursuit.is_waiting;
+        let is_due = is_new || if was_waiting { self.take_turn().await } else { started_ms >= self.pursuit.due_ms };
+        if !is_due {
             return;
         }
         if is_new {
             self.begin(&wanted, is_pushed);
         }
-        let is_search = !is_new && self.pursuit.failures == 0;
+        let is_search = !is_new && !was_waiting && self.pursuit.failures == 0;
         self.must_prune |= !is_search;
         let mut result = match loaded {
             Ok(()) => self.attempt(&wanted).await,
@@ -96,6 +111,17 @@ impl<H: Host> Sequence<H> {
         }
         let searched_ms = if is_search { self.host.now_ms() - started_ms } else { 0 };
         self.conclude(wanted, result, searched_ms);
+    }
+
+    /// Makes `peer --once` fail on a held machine, instead of waiting.
+    pub(super) fn decline(&mut self) {
+        let Wanted { version, pushes, .. } = self.host.wanted();
+        if self.is_one_run
+            && let Some(goal) = version
+        {
+            let result = Some(Err("the machine is held; run `grapevine machines unhold`".to_owned()));
+            self.pursuit.outcome = Some(Outcome { update: goal.update, pushes, result });
+        }
     }
 
     fn begin(&mut self, wanted: &Wanted, is_pushed: bool) {
@@ -111,7 +137,15 @@ impl<H: Host> Sequence<H> {
     }
 
     fn conclude(&mut self, wanted: Wanted, result: Result<(), Failure>, searched_ms: u64) {
+        self.pursuit.is_waiting = matches!(result, Err(Failure::Waiting));
+        if !self.pursuit.is_waiting && self.prepared.as_ref().is_some_and(|it| !self.is_offered(&it.goal)) {
+            self.discard_prepared();
+        }
         let (result, pause_ms) = match result {
+            Err(Failure::Waiting) => {
+                self.pursuit.due_ms = u64::MAX;
+                return self.pursuit.handled = Some((wanted.version, self.link.clone()));
+            }
             Err(Failure::Superseded) => return self.pursuit.restart(),
             Ok(()) => {
                 self.pursuit.failures = 0;
@@ -156,19 +190,26 @@ impl<H: Host> Sequence<H> {
             self.insist(State { rejected: None, failed_trial: None, ..self.state.clone() }).await;
         }
         let live = self.state.releases.live.clone();
-        if self.begun_trial().is_some() {
-            let has_base = goal.is_none_or(|goal| live.is_some_and(|live| self.has_content(&live, goal)));
-            return if has_base { Ok(()) } else { Err(Failure::Rejected("a candidate runs instead".to_owned())) };
-        }
-        let unlinked = live.filter(|live| !self.link.leads_to(live));
-        if let Some(release) = self.state.releases.pending.clone().or(unlinked) {
+        if let Some(trial) = self.begun_trial() {
+            match goal.filter(|goal| live.as_ref().is_none_or(|live| !self.has_content(live, goal))) {
+                Some(goal) if trial.release.file != goal.update.file || goal.update.version > trial.base => {}
+                Some(_) => return Err(Failure::Rejected("a candidate runs instead".to_owned())),
+                None => return Ok(()),
+            }
+        } else if let Some(release) = self.state.releases.pending.clone().or(live.filter(|it| !self.link.leads_to(it)))
+        {
+            if self.state.releases.pending.is_none() && !self.take_turn().await {
+                return Err(Failure::Waiting);
+            }
             let result = self.deploy(&release, None).await;
             if goal.is_none_or(|goal| self.has_content(&release, goal)) {
                 result?;
             }
         }
         let Some(goal) = goal else { return Ok(()) };
-        if let Some(live) = self.state.releases.live.clone() {
+        if self.begun_trial().is_none()
+            && let Some(live) = self.state.releases.live.clone()
+        {
             refuse_downgrade(&live, goal, wanted)?;
             self.host.perform(Task::Secure(live.clone())).await?;
             if !self.has_content(&live, goal) && self.pursuit.failures > 0 {
@@ -183,14 +224,12 @@ impl<H: Host> Sequence<H> {
             }
             return Err(Failure::Rejected(rejection.message));
         }
-        let (release, unpacked) = self.unpack(goal).await?;
+        self.prepare(goal).await?;
+        if !self.take_turn().await {
+            return Err(Failure::Waiting);
+        }
+        let Prepared { release, unpacked, .. } = self.take_prepared(goal, self.pursuit.is_waiting).await?;
         self.deploy(&release, Some(&unpacked)).await
-    }
-
-    pub(super) async fn unpack(&mut self, goal: &Goal) -> Result<(Release, H::Unpacked), String> {
-        self.must_prune = true;
-        let DeploymentState { live, pending, .. } = &self.state.releases;
-        self.host.unpack(goal, live.as_ref().or(pending.as_ref())).await
     }
 
     /// Changes to `release`, and reverts if that fails. A release with no predecessor stays linked, because its service
@@ -201,7 +240,9 @@ impl<H: Host> Sequence<H> {
         match stop {
             Stop::Failed(message) if can_revert => {
                 let rejection = self.reject(release, &message);
-                self.revert(release.clone(), State { rejected: Some(rejection.clone()), ..self.state.clone() }).await;
+                let failed_turn = self.state.turn_delay_ms.is_some().then_some(release.version);
+                let state = State { rejected: Some(rejection.clone()), failed_turn, ..self.state.clone() };
+                self.revert(release.clone(), state).await;
                 Err(Failure::Rejected(rejection.message))
             }
             Stop::Failed(message) => Err(Failure::Transient(message)),
@@ -225,7 +266,9 @@ impl<H: Host> Sequence<H> {
             Err(_) => {}
         }
         if must_repair && self.drift.is_some() {
-            warn!("[Deploy] {} was modified locally; deploying it again", self.target.deployment.path.display());
+            if !self.pursuit.is_waiting {
+                warn!("[Deploy] {} was modified locally; deploying it again", self.target.deployment.path.display());
+            }
             self.pursuit.outcome = Some(Outcome { update: Arc::clone(&goal.update), pushes, result: None });
             self.publish();
             return Ok(false);

@@ -89,8 +89,9 @@ impl Channel {
                     ToMachine::Refused { reason } => break Err(LinkError::Refused(reason)),
                     ToMachine::Welcome { .. } => break Err(LinkError::NotAServer),
                     ToMachine::Retry { file, revision } => tracker.retry(&file, revision),
-                    ToMachine::Offer(offer) => drop(tracker.deployer().inspect(|deployer| deployer.offer(*offer))),
-                    ToMachine::End(end) => drop(tracker.deployer().inspect(|deployer| deployer.end_rollout(end))),
+                    request @ (ToMachine::Offer(_) | ToMachine::End(_) | ToMachine::Turn(_) | ToMachine::Hold(_)) => {
+                        tracker.deployer().inspect(|deployer| deployer.obey(request));
+                    }
                     ToMachine::Uploads(uploads) => {
                         if let Some(source) = source {
                             source.prefetch(uploads);
