@@ -48,6 +48,8 @@ mod sha256;
 mod signing;
 pub mod startup;
 pub mod status;
+#[doc(hidden)] // internal
+pub mod turns;
 
 use std::collections::BTreeSet;
 use std::path::Path;

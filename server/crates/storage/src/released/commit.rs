@@ -51,7 +51,7 @@ impl Store {
         version: Version,
     ) -> Result<Published, StoreError> {
         let origin = Some(Origin::Rollback { version: version.0 });
-        let note = Note { publisher: Some(user.to_string()), message: None, origin };
+        let note = Note { publisher: Some(user.to_string()), origin, ..Note::default() };
         let request = Request { precondition, note, ..Request::new(user, Target::File(file)) };
         self.commit_at_once(request, Content::Version(version)).await.map(Published::of)
     }

@@ -25,7 +25,7 @@ use crate::store::error::{NameConflict, StoreError};
 use crate::store::metadata::{self, FileRecord};
 use crate::store::precondition::Precondition;
 use crate::store::readers::{self, Readers, ReadersError};
-use crate::store::{NewContent, Store, StoreInner, candidate_blob, notes, rollouts};
+use crate::store::{NewContent, Store, StoreInner, candidate_blob, notes, rollouts, turns};
 
 /// Where, how and why content is published.
 #[derive(Debug, Clone)]
@@ -59,8 +59,10 @@ pub enum Target {
 /// How to treat a policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Staging {
-    /// Publish at once.
+    /// Publish at once, and let all machines change at once.
     Bypass,
+    /// Publish at once. The machines take turns.
+    Paced,
     Obey,
     /// Like [`Self::Obey`], but no online machine could try a candidate.
     Impossible,
@@ -245,6 +247,9 @@ impl StoreInner {
         let source = Source::of(sql, content, latest.as_ref())?;
         let Plan { step, readers } = self.plan(sql, request, latest.clone(), Some(source.hash()), source.upload())?;
         let ends_rollout = matches!(step, Step::Create(..) | Step::Update(_) | Step::Keep(_));
+        if let Some(latest) = latest.as_ref().filter(|_| !matches!(step, Step::Repeat(_))) {
+            rollouts::set_urgent(sql, &latest.id, request.staging == Staging::Bypass)?;
+        }
         let committed = match step {
             Step::Create(id, version) => self.create(sql, id, version, &request.user, source)?,
             Step::Update(latest) => self.update(sql, latest, source)?,
@@ -254,13 +259,14 @@ impl StoreInner {
             }
             Step::Stage(latest, policy) => self.stage(sql, latest, source, policy, &request.note)?,
             Step::Join(latest, rollout) => {
-                let file = source.candidate(latest, rollouts::now_ms(sql)?)?;
+                let file = source.candidate(latest, turns::now_ms(sql)?)?;
                 self.refresh(sql, source)?;
                 Committed::unchanged(Outcome::new(file, Effect::Staged(rollout)))
             }
         };
         if let Outcome { file, effect: Effect::Created | Effect::Updated, .. } = committed.value() {
-            notes::add_for_version(sql, &file.id, file.version, &request.note)?;
+            let exposed_until = readers::exposed_until(sql, latest.as_ref(), file, readers.as_ref())?;
+            notes::add_for_version(sql, &file.id, file.version, &Note { exposed_until, ..request.note.clone() })?;
             readers.iter().try_for_each(|labels| readers::set(sql, file, labels))?;
         }
         if ends_rollout && let Some(base) = latest {
@@ -300,7 +306,7 @@ impl StoreInner {
         policy: Policy,
         note: &Note,
     ) -> Result<Committed<Outcome>, StoreError> {
-        let now_ms = rollouts::now_ms(sql)?;
+        let now_ms = turns::now_ms(sql)?;
         let base = latest.version;
         let file = source.candidate(latest, now_ms)?;
         let started_ms =

@@ -7,7 +7,7 @@ use rusqlite::params;
 use shared::ids::{FileId, PeerId, Version};
 use shared::wire::deploy_status::{LiveRelease, Outcome};
 
-use crate::sql::{Row, Sql, column_error, to_column};
+use crate::sql::{Row, Sql, column_error, encoding_error, to_column};
 use crate::sqlite::DbError;
 use crate::store::Store;
 use crate::store::error::StoreError;
@@ -17,13 +17,16 @@ use crate::store::error::StoreError;
 pub struct DeploymentChanges {
     /// Replaces the versions of a file that a machine runs. It has several if it deploys a name at several paths.
     pub live: BTreeMap<(PeerId, FileId), BTreeSet<Version>>,
-    pub outcomes: BTreeMap<(FileId, Version), Outcome>,
+    /// Each with the machines that have failed.
+    pub outcomes: BTreeMap<(FileId, Version), (Outcome, Vec<PeerId>)>,
 }
 
 /// The recorded deployment results of a version.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct VersionResults {
     pub outcome: Option<Outcome>,
+    /// The machines that have failed, unless release 0.3.0 recorded the outcome.
+    pub failed: Vec<PeerId>,
     /// Number of machines that run it.
     pub running: u32,
 }
@@ -47,10 +50,16 @@ impl DeploymentChanges {
         // A host that has just started knows fewer results than are stored.
         let upsert = "INSERT INTO outcomes (file, version, live, failed, offline) VALUES (?1, ?2, ?3, ?4, ?5)
                       ON CONFLICT (file, version) DO UPDATE SET live = ?3, failed = ?4, offline = ?5
-                      WHERE excluded.live + excluded.failed >= outcomes.live + outcomes.failed";
-        self.outcomes.iter().try_for_each(|((file, version), outcome)| {
+                      WHERE excluded.live + excluded.failed >= outcomes.live + outcomes.failed
+                         OR excluded.failed > outcomes.failed";
+        let name = "INSERT INTO failures (file, version, machines)
+                    SELECT file, version, ?5 FROM outcomes WHERE file = ?1 AND version = ?2 AND live = ?3 AND failed = ?4
+                    ON CONFLICT (file, version) DO UPDATE SET machines = ?5";
+        self.outcomes.iter().try_for_each(|((file, version), (outcome, machines))| {
             let [live, failed, offline] = [outcome.live, outcome.failed, outcome.offline].map(i64::from);
-            sql.submit(upsert, params![file.as_str(), to_column(version.0), live, failed, offline])
+            sql.submit(upsert, params![file.as_str(), to_column(version.0), live, failed, offline])?;
+            let machines = serde_json::to_string(machines).map_err(encoding_error)?;
+            sql.submit(name, params![file.as_str(), to_column(version.0), live, failed, machines])
         })
     }
 }
@@ -84,6 +93,11 @@ impl Store {
             sql.for_each(select, range, &mut |row| {
                 let outcome = Outcome { live: row.get(1)?, failed: row.get(2)?, offline: row.get(3)? };
                 results.entry(version(row, 0)?).or_default().outcome = Some(outcome);
+                Ok(())
+            })?;
+            let select = "SELECT version, machines FROM failures WHERE file = ?1 AND version >= ?2 AND version <= ?3";
+            sql.for_each(select, range, &mut |row| {
+                results.entry(version(row, 0)?).or_default().failed = row.json(1)?;
                 Ok(())
             })?;
             let select = "SELECT version, count(*) FROM live_versions

@@ -242,6 +242,18 @@ pub(super) fn set(sql: &dyn Sql, file: &FileRecord, labels: &Labels) -> Result<(
     )
 }
 
+/// If `labels` narrow the readers of `before`, returns the last version whose content the wider audience has seen.
+pub(super) fn exposed_until(
+    sql: &dyn Sql,
+    before: Option<&FileRecord>,
+    after: &FileRecord,
+    labels: Option<&Labels>,
+) -> Result<Option<u64>, DbError> {
+    let Some((before, labels)) = before.zip(labels) else { return Ok(None) };
+    let is_narrower = of_file(sql, &before.id)?.is_some_and(|former| !former.has_all(labels));
+    Ok(is_narrower.then_some(if before.content == after.content { after.version.0 } else { before.version.0 }))
+}
+
 /// Returns whether `name` is another name for `file`, and one of the two is confidential.
 pub(super) fn forbids_rename(sql: &dyn Sql, file: &FileRecord, name: &str) -> Result<bool, DbError> {
     let name = nfc(name);

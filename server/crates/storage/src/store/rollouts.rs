@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use rusqlite::params;
 use shared::ids::{FileId, UserId};
+use shared::rollout::turns::Coordination;
 use shared::wire::policy::Policy;
 use shared::wire::rollout::{Pause, Pulse, Rollout, State};
 
@@ -13,7 +14,8 @@ use crate::store::catalogue::Committed;
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord};
 use crate::store::precondition::Precondition;
-use crate::store::{Store, candidate_blob, lock_if_owner, notes};
+use crate::store::turns::now_ms;
+use crate::store::{Store, StoreInner, candidate_blob, lock_if_owner, notes, turns};
 
 /// Key in `meta` for the [`Pulse`].
 const PULSE: &str = "rollout_pulse";
@@ -52,6 +54,8 @@ impl Store {
             if let Some(policy) = &policy {
                 let json = serde_json::to_string(policy).map_err(encoding_error)?;
                 sql.submit("INSERT INTO policies (file, policy) VALUES (?1, ?2)", params![file.as_str(), json])?;
+            } else {
+                sql.submit("DELETE FROM turns WHERE file = ?1", params![file.as_str()])?;
             }
             Ok(latest)
         };
@@ -78,17 +82,6 @@ impl Store {
         Ok(self.db.read(read).await?)
     }
 
-    /// Returns the rollouts that need steps, and the database's time.
-    #[doc(hidden)]
-    pub async fn active_rollouts(&self) -> Result<(Vec<Rollout>, u64), StoreError> {
-        let read = |sql: &dyn Sql| {
-            let rollouts = sql.all("SELECT rollout FROM rollouts WHERE is_active = 1", &[], |row| row.json(0))?;
-            let now_ms = if rollouts.is_empty() { 0 } else { now_ms(sql)? };
-            Ok::<_, DbError>((rollouts, now_ms))
-        };
-        Ok(self.db.read(read).await?)
-    }
-
     /// Records that this host has been stepping the rollouts since `awake_since`, and returns the result.
     #[doc(hidden)] // internal
     pub async fn renew_pulse(&self, awake_since: Instant) -> Result<Pulse, StoreError> {
@@ -106,50 +99,39 @@ impl Store {
         Ok(self.db.write(renew).await?)
     }
 
-    /// Changes a file's rollout, given the database's time, and publishes its candidate if it has passed. Returns the
-    /// rollout and that time.
-    ///
-    /// # Errors
-    /// Returns [`StoreError::NotFound`] if there is no rollout.
-    #[doc(hidden)]
-    pub async fn change_rollout(
+    /// Changes a file's rollout and turns, given the database's time, and publishes the candidate if it has passed.
+    /// Returns the result and that time.
+    #[doc(hidden)] // internal
+    pub async fn coordinate(
         &self,
         file: FileId,
-        change: impl FnOnce(&mut Rollout, u64) + Send + 'static,
-    ) -> Result<(Rollout, u64), StoreError> {
+        change: impl FnOnce(&mut Coordination, u64) + Send + 'static,
+    ) -> Result<(Coordination, u64), StoreError> {
         self.change(None, move |inner, sql| {
             metadata::lock_file(sql, &file)?;
-            let mut rollout = load(sql, &file)?.ok_or(StoreError::NotFound)?;
-            let was_open = rollout.is_open();
+            let before = Coordination {
+                rollout: load(sql, &file)?,
+                policy: policy(sql, &file)?,
+                turns: turns::load(sql, &file)?,
+            };
+            let mut after = before.clone();
             let latest = metadata::latest(sql, &file)?;
-            let is_deleted = latest.is_none();
-            let base = latest.filter(|latest| latest.version == rollout.candidate.base);
-            if was_open && base.is_none() {
+            if let Some(rollout) = after.rollout.as_mut().filter(|rollout| rollout.is_open())
+                && latest.as_ref().is_none_or(|latest| latest.version != rollout.candidate.base)
+            {
                 rollout.state = State::Superseded;
             }
             let now_ms = now_ms(sql)?;
-            change(&mut rollout, now_ms);
-            let mut committed = Committed::unchanged(());
-            if rollout.state == State::Passed
-                && let Some(base) = base
+            change(&mut after, now_ms);
+            if after.turns != before.turns {
+                turns::save(sql, &file, &after.turns)?;
+            }
+            let committed = match after.rollout.as_mut().zip(before.rollout).filter(|(after, before)| *after != before)
             {
-                let candidate = candidate_blob::load(sql, &file)?.ok_or(StoreError::NotFound)?;
-                let content = FileRecord { name: base.name.clone(), ..candidate };
-                let promoted = inner.append_version(sql, base, content)?;
-                committed = promoted.map(|promoted| rollout.state = State::Promoted(promoted.version));
-            }
-            if was_open && !rollout.is_open() {
-                notes::end_rollout(sql, &rollout)?;
-            }
-            if was_open && !rollout.keeps_candidate() {
-                committed = committed.releasing(inner.schedule_deletion(sql, candidate_blob::release(sql, &file)?)?);
-            }
-            if is_deleted {
-                sql.submit("DELETE FROM rollouts WHERE file = ?1", params![file.as_str()])?;
-            } else {
-                save(sql, &rollout)?;
-            }
-            Ok(committed.map(|()| (rollout, now_ms)))
+                Some((rollout, before)) => inner.update_rollout(sql, rollout, before.is_open(), latest)?,
+                None => Committed::unchanged(()),
+            };
+            Ok(committed.map(|()| (after, now_ms)))
         })
         .await
     }
@@ -175,6 +157,48 @@ impl Store {
     }
 }
 
+impl StoreInner {
+    fn update_rollout(
+        &self,
+        sql: &dyn Sql,
+        rollout: &mut Rollout,
+        was_open: bool,
+        latest: Option<FileRecord>,
+    ) -> Result<Committed<()>, StoreError> {
+        let file = rollout.candidate.update.file.clone();
+        let is_deleted = latest.is_none();
+        let mut committed = Committed::unchanged(());
+        if let Some(base) = latest.filter(|_| rollout.state == State::Passed) {
+            let candidate = candidate_blob::load(sql, &file)?.ok_or(StoreError::NotFound)?;
+            let content = FileRecord { name: base.name.clone(), ..candidate };
+            let promoted = self.append_version(sql, base, content)?;
+            committed = promoted.map(|promoted| rollout.state = State::Promoted(promoted.version));
+        }
+        if was_open && !rollout.is_open() {
+            notes::end_rollout(sql, rollout)?;
+        }
+        if was_open && !rollout.keeps_candidate() {
+            committed = committed.releasing(self.schedule_deletion(sql, candidate_blob::release(sql, &file)?)?);
+        }
+        if is_deleted {
+            sql.submit("DELETE FROM rollouts WHERE file = ?1", params![file.as_str()])?;
+        } else {
+            save(sql, rollout)?;
+        }
+        Ok(committed)
+    }
+}
+
+/// Records whether a commit to a file had `--now`.
+pub(super) fn set_urgent(sql: &dyn Sql, file: &FileId, is_urgent: bool) -> Result<(), DbError> {
+    if policy(sql, file)?.is_none() {
+        return Ok(());
+    }
+    let mut turns = turns::load(sql, file)?;
+    turns.set_urgent(is_urgent, now_ms(sql)?);
+    turns::save(sql, file, &turns)
+}
+
 pub(super) fn policy(sql: &dyn Sql, file: &FileId) -> Result<Option<Policy>, DbError> {
     sql.optional("SELECT policy FROM policies WHERE file = ?1", params![file.as_str()], |row| row.json(0))
 }
@@ -197,12 +221,4 @@ pub(super) fn save(sql: &dyn Sql, rollout: &Rollout) -> Result<(), DbError> {
                   ON CONFLICT (file) DO UPDATE SET state = ?2, is_active = ?3, due_ms = ?4, rollout = ?5";
     let file = &rollout.candidate.update.file;
     sql.submit(upsert, params![file.as_str(), state, i64::from(rollout.is_active()), due_ms, json])
-}
-
-/// Hosts that share a database use its clock, so that theirs need not agree.
-pub(super) fn now_ms(sql: &dyn Sql) -> Result<u64, DbError> {
-    if sql.sqlite().is_some() {
-        return Ok(grapevine_base::clock::now_ms());
-    }
-    sql.scalar("SELECT (extract(epoch FROM clock_timestamp()) * 1000)::bigint", &[]).map(i64::cast_unsigned)
 }

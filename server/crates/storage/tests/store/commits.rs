@@ -47,7 +47,7 @@ fn rollout(outcome: Outcome) -> Rollout {
 
 pub(crate) async fn every_target_gets_its_note_and_readers(backend: &impl Backend) {
     let store = backend.open().await;
-    let note = Note { publisher: Some("root".to_owned()), message: Some("why".to_owned()), origin: None };
+    let note = Note { publisher: Some("root".to_owned()), message: Some("why".to_owned()), ..Note::default() };
     let with_note = |request| Request { note: note.clone(), ..request };
     let readers = Readers::Set("role=db".parse().unwrap());
     let first = upload(&store, with_note(Request { readers, ..by_name("a") }), "a", b"one").await.unwrap().file;
@@ -89,7 +89,10 @@ pub(crate) async fn every_target_obeys_the_policy(backend: &impl Backend) {
     assert_eq!(upload(&store, retry, "a", b"two").await.unwrap().effect, Effect::Unchanged);
     assert_eq!(state(&store, &base).await, State::Running);
 
-    store.change_rollout(base.id.clone(), |rollout, _now| rollout.state = State::Passed).await.unwrap();
+    store
+        .coordinate(base.id.clone(), |stored, _now| stored.rollout.as_mut().unwrap().state = State::Passed)
+        .await
+        .unwrap();
     let promoted = store.named(name("a")).await.unwrap();
     assert_eq!((promoted.version, read(&store, &promoted).await.unwrap()), (Version(3), b"four".to_vec()));
     upload(&store, by_name("a"), "a", b"five").await.unwrap();
@@ -148,9 +151,12 @@ pub(crate) async fn key_replays_every_outcome(backend: &impl Backend) {
 
     set_policy(&store, &file).await;
     push("promoted", "six").await.unwrap();
-    store.change_rollout(file.id.clone(), |rollout, _now| rollout.state = State::Passed).await.unwrap();
+    store
+        .coordinate(file.id.clone(), |stored, _now| stored.rollout.as_mut().unwrap().state = State::Passed)
+        .await
+        .unwrap();
     push("aborted", "seven").await.unwrap();
-    store.change_rollout(file.id.clone(), |rollout, _now| rollout.abort("no")).await.unwrap();
+    store.coordinate(file.id.clone(), |stored, _now| stored.rollout.as_mut().unwrap().abort("no")).await.unwrap();
     let aborted = State::Aborted("no".to_owned());
     assert_eq!(rollout(push("aborted", "seven").await.unwrap()).state, aborted);
     push("replaced", "eight").await.unwrap();

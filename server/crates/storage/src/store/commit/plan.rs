@@ -143,7 +143,7 @@ fn plan_rollout(
     {
         return Err(StoreError::VersionMismatch { current: latest.version }.into());
     }
-    if request.staging == Staging::Bypass || has_content(latest, hash) {
+    if matches!(request.staging, Staging::Bypass | Staging::Paced) || has_content(latest, hash) {
         return Ok(None);
     }
     let Some(policy) = rollouts::policy(sql, &latest.id)? else { return Ok(None) };

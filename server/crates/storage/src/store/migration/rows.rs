@@ -16,7 +16,7 @@ pub(super) struct Table {
 }
 
 /// In the order of their foreign keys.
-pub(super) const TABLES: [Table; 14] = [
+pub(super) const TABLES: [Table; 17] = [
     Table {
         name: "meta",
         columns: "key, value",
@@ -38,6 +38,9 @@ pub(super) const TABLES: [Table; 14] = [
     Table { name: "outbox", columns: "message_id, event, created_ms, dead_reason", filter: "" },
     Table { name: "live_versions", columns: "file, version, machine", filter: "" },
     Table { name: "outcomes", columns: "file, version, live, failed, offline", filter: "" },
+    Table { name: "failures", columns: "file, version, machines", filter: "" },
+    Table { name: "turns", columns: "file, turns", filter: "" },
+    Table { name: "holds", columns: "machine, hold", filter: "" },
     Table { name: "policies", columns: "file, policy", filter: "" },
     Table { name: "rollouts", columns: "file, state, is_active, due_ms, rollout", filter: "" },
     Table { name: "version_notes", columns: "file, version, note", filter: "" },

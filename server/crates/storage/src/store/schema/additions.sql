@@ -86,3 +86,23 @@ CREATE TABLE IF NOT EXISTS idempotency_outcomes (
     PRIMARY KEY (user, key),
     FOREIGN KEY (user, key) REFERENCES idempotency (user, key) ON DELETE CASCADE
 ) STRICT;
+
+-- Which machines may change a file that has a policy, as JSON.
+CREATE TABLE IF NOT EXISTS turns (
+    file TEXT PRIMARY KEY,
+    turns TEXT NOT NULL
+) STRICT;
+
+-- Each machine's latest hold, as JSON. One that has ended stays, so that an offline machine learns of that.
+CREATE TABLE IF NOT EXISTS holds (
+    machine TEXT PRIMARY KEY,
+    hold TEXT NOT NULL
+) STRICT;
+
+-- The IDs of the machines that `outcomes` counts as failed, as JSON.
+CREATE TABLE IF NOT EXISTS failures (
+    file TEXT NOT NULL,
+    version INTEGER NOT NULL,
+    machines TEXT NOT NULL,
+    PRIMARY KEY (file, version)
+) STRICT;
