@@ -70,12 +70,13 @@ use crate::routes::{
 /// Minimum size at which JSON is compressed. Smaller bodies fit in one packet anyway.
 pub(crate) const MIN_COMPRESS_BYTES: u64 = 1024;
 /// Routes whose names release 0.1.0 accepted as a base path. Under such a base path, they require the prefix.
-const UNRESERVED_ROUTES: [&str; 11] = [
+const UNRESERVED_ROUTES: [&str; 12] = [
     "/checks/{*name}",
     "/chunks/{*name}",
     "/commits/{key}",
     "/machines",
     "/machines/{id}",
+    "/machines/{id}/hold",
     "/me",
     "/metrics",
     "/names",
@@ -269,6 +270,7 @@ fn api() -> OpenApiRouter<AppState> {
         .routes(routes!(policies::control))
         .routes(routes!(machines::list))
         .routes(routes!(machines::detail, machines::forget))
+        .routes(routes!(machines::hold, machines::unhold))
         .routes(routes!(recover::recover))
         .routes(routes!(republish::republish))
         .routes(routes!(republish::requeue))

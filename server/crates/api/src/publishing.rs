@@ -75,11 +75,10 @@ pub(crate) async fn commit(
     } else if outcome.effect == Effect::Updated && !outcome.is_replayed {
         fleet.pardon_trials(&outcome.file);
     }
+    fleet.wake_rollouts();
     let stages = if matches!(outcome.effect, Effect::Staged(_)) {
-        fleet.wake_rollouts();
         Some("staged")
-    } else if request.staging == Staging::Bypass {
-        fleet.wake_rollouts();
+    } else if matches!(request.staging, Staging::Bypass | Staging::Paced) {
         // The version is committed, so a failed read must not fail the request.
         let has_policy = state.store.policy(outcome.file.id.clone()).await.map_or(true, |policy| policy.is_some());
         has_policy.then_some("bypassed")
@@ -115,7 +114,7 @@ async fn prepare(state: &AppState, mut request: Request) -> Result<Request, ApiE
     // A version that has just gone live must not be pruned.
     fleet.record_deployments().await;
     let can_stage = match latest {
-        Ok(latest) => fleet.can_stage(name_key(&latest.owner, &latest.name), Some(&latest.id)),
+        Ok(latest) => fleet.can_stage(name_key(&latest.owner, &latest.name), &latest.id),
         // A new name has no policy.
         Err(StoreError::NotFound) => true,
         Err(error) => return Err(error.into()),

@@ -1,7 +1,7 @@
 //! Describes staged rollouts in the API.
 
 use grapevine_base::clock;
-use grapevine_fleet::LegacyProbes;
+use grapevine_fleet::{Audience, LegacyProbes};
 use grapevine_storage::store::metadata::FileRecord;
 use shared::format::printable;
 use shared::wire::fleet::{MachineState, RolloutCounts, RolloutMachine, RolloutOut, RolloutState};
@@ -11,13 +11,12 @@ use shared::wire::rollout::{Rollout, StagesOut, State, Trial};
 use crate::AppState;
 
 pub(crate) fn describe(state: &AppState, rollout: &Rollout) -> StagesOut {
-    let (machines, unstaged) = state.swarm.fleet().audience(rollout);
+    let Audience { machines, unstaged, reverting, is_reverting, halted, held } = state.swarm.fleet().audience(rollout);
     let states = state.swarm.fleet().trial_states(rollout);
     let names = |wanted: ReleaseState| -> Vec<_> {
         let trials = rollout.trials.iter().filter(|(id, _)| states.get(id) == Some(&wanted));
         trials.map(|(_, trial)| trial.name.clone()).collect()
     };
-    let reverting = state.swarm.fleet().reverting(rollout);
     let (state, reason) = rollout.summary();
     let update = &rollout.candidate.update;
     StagesOut {
@@ -25,17 +24,19 @@ pub(crate) fn describe(state: &AppState, rollout: &Rollout) -> StagesOut {
         state,
         reason,
         stage: rollout.stage_number(),
-        policy: rollout.policy.clone(),
+        policy: rollout.policy.resolved(machines),
         base_version: rollout.candidate.base.0,
         version: if let State::Promoted(version) = rollout.state { version.0 } else { update.version.0 },
         content_hash: update.content.map(|hash| hash.to_string()).unwrap_or_default(),
-        machines: machines.max(rollout.trials.len()),
+        machines: machines.max(rollout.trials.values().filter(|trial| !trial.is_away).count()),
         healthy: names(ReleaseState::Healthy).len(),
         failed: names(ReleaseState::Failed).len(),
         trying: names(ReleaseState::Trying),
         preparing: names(ReleaseState::Downloading),
         reverting,
-        settled: !rollout.is_active(),
+        settled: halted.is_some() || !(rollout.is_active() || is_reverting),
+        halted,
+        held,
         unstaged,
     }
 }

@@ -27,3 +27,4 @@ pub mod signin;
 pub mod stream;
 pub(crate) mod troubleshooting;
 pub mod ui;
+mod versions;

@@ -101,12 +101,13 @@ impl Fleet {
         self.0.roster.lock().trial_states(rollout)
     }
 
-    /// Returns the names of the machines that have yet to leave the candidate of an undone rollout.
+    /// Counts those of `machines` that have been forgotten, or are held or may not read `file`.
     #[doc(hidden)] // internal
-    pub fn reverting(&self, rollout: &Rollout) -> Vec<String> {
+    pub fn excused(&self, file: &FileId, machines: &[PeerId]) -> u32 {
         let roster = self.0.roster.lock();
-        let parts = rollout.trials.keys().filter_map(|id| roster.machines().get(id)?.part(id, rollout));
-        parts.filter(|part| rollout.is_undone() && part.is_on_candidate()).map(|part| part.trial.name.clone()).collect()
+        let deploying = roster.key_of_file(file).into_iter().flat_map(|key| roster.deploying(key, file));
+        let counted = deploying.filter(|(id, machine)| machines.contains(id) && !machine.is_held()).count();
+        u32::try_from(machines.len().saturating_sub(counted)).unwrap_or(u32::MAX)
     }
 
     #[doc(hidden)]

@@ -4,6 +4,8 @@ mod background;
 mod deployers;
 mod deployments;
 mod file_states;
+#[doc(hidden)] // internal
+pub mod holds;
 pub mod link;
 mod machine;
 mod names;
@@ -48,6 +50,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::deployments::Recorder;
 pub use crate::rollout::LegacyProbes;
+#[doc(hidden)] // internal
+pub use crate::rollout_driver::Audience;
 #[doc(hidden)]
 pub use crate::roster::releases::{Listed, Listing};
 pub use crate::roster::summary::FleetSummary;
@@ -192,6 +196,7 @@ impl Fleet {
             roster.forget(id);
             Ok(())
         })?;
+        self.wake_rollouts();
         Ok(self.save().await?)
     }
 

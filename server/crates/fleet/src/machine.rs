@@ -19,6 +19,7 @@ use shared::wire::roster::{MachineSource, StoredMachine};
 use shared::wire::status::{MachineInfo, NameKey, Phase};
 use shared::wire::status_message::ToMachine;
 use shared::wire::trial::{Order, Progress, RolloutId, progress_in};
+use shared::wire::turn::{Hold, HoldMark, HoldOut, TurnOrder};
 use shared::wire::update::FileUpdate;
 use shared::wire::zone::Zone;
 use tokio::sync::mpsc;
@@ -33,6 +34,7 @@ const STORED_TIMINGS: usize = 32;
 /// How long after the server's start a machine may take to report again.
 const RECONNECTION_TIME: Duration = Duration::from_secs(10);
 const RELEASES_WITHOUT_READERS: [&str; 2] = ["0.1.", "0.2."];
+const RELEASES_WITHOUT_RECORDS: [&str; 3] = ["0.1.", "0.2.", "0.3."];
 
 #[derive(Debug)]
 pub(crate) struct Machine {
@@ -60,6 +62,10 @@ pub(crate) struct Machine {
     pub(crate) records: BTreeMap<NameKey, DeploymentReport>,
     /// The names that have been announced as unhealthy, and have not passed since.
     pub(crate) unhealthy: BTreeSet<NameKey>,
+    /// For each name, the last version that was unhealthy here and did not recover. It stays failed after the next change.
+    pub(crate) unrecovered: BTreeMap<NameKey, Version>,
+    /// The stored hold. The machine may know a later one, as after a restore.
+    pub(crate) hold: Hold,
     pub(crate) disks: Vec<Disk>,
     pub(crate) zone: Option<Zone>,
     /// The entry most recently sent to the event stream.
@@ -94,6 +100,9 @@ pub(crate) struct Trials {
     pub(crate) granted: BTreeMap<NameKey, Content>,
     /// The latest order that was sent for each file, or `None` for the rollout's end.
     pub(crate) sent: BTreeMap<FileId, (RolloutId, Option<Order>)>,
+    /// The latest order about each name's turns, and when it was sent.
+    pub(crate) told: BTreeMap<NameKey, (TurnOrder, Instant)>,
+    pub(crate) told_hold: HoldMark,
 }
 
 impl Connected {
@@ -137,6 +146,8 @@ impl Machine {
             live: BTreeMap::new(),
             records: BTreeMap::new(),
             unhealthy: BTreeSet::new(),
+            unrecovered: BTreeMap::new(),
+            hold: Hold::default(),
             disks: Vec::new(),
             zone: None,
             published: None,
@@ -170,13 +181,56 @@ impl Machine {
         self.filter = info.patterns.as_deref().and_then(NameFilter::from_report);
         self.records.retain(|name, _| info.deployments.contains(name));
         self.unhealthy.retain(|name| info.deployments.contains(name));
+        self.unrecovered.retain(|name, _| info.deployments.contains(name));
         self.info = info;
     }
 
     /// Adopts the records that were stored, or that another host received.
     pub(crate) fn restore_records(&mut self, records: Vec<DeploymentReport>) {
         self.unhealthy = records.iter().filter(|it| it.health > Health::Unknown).map(|it| it.name).collect();
+        for record in &records {
+            self.note_health(record);
+        }
         self.records = records.into_iter().map(|record| (record.name, record)).collect();
+    }
+
+    pub(crate) fn note_health(&mut self, record: &DeploymentReport) {
+        let Some(runs) = record.runs.as_ref().filter(|runs| runs.rollout.is_none()) else { return };
+        if record.health > Health::Unknown && !record.hold.is_held {
+            self.unrecovered.insert(record.name, runs.version);
+        } else if record.health == Health::Passed && self.unrecovered.get(&record.name) == Some(&runs.version) {
+            self.unrecovered.remove(&record.name);
+        }
+    }
+
+    /// Returns whether the peer sends no records, asks for no turn and obeys no hold.
+    pub(crate) fn is_old(&self) -> bool {
+        matches!(self.source, MachineSource::Legacy | MachineSource::Unreported)
+            || RELEASES_WITHOUT_RECORDS.iter().any(|release| self.info.version.starts_with(release))
+    }
+
+    pub(crate) fn hold_mark(&self) -> HoldMark {
+        self.records.values().map(|record| record.hold).fold(self.hold.mark, HoldMark::max)
+    }
+
+    pub(crate) fn is_held(&self) -> bool {
+        self.hold_mark().is_held && !self.is_old()
+    }
+
+    pub(crate) fn knows_hold(&self) -> bool {
+        let mark = self.hold_mark();
+        self.records.values().all(|record| record.hold == mark)
+    }
+
+    pub(crate) fn hold(&self) -> Option<HoldOut> {
+        let mark = self.hold_mark();
+        let Hold { user, message, .. } = Some(&self.hold).filter(|it| it.mark == mark).cloned().unwrap_or_default();
+        self.is_held().then(|| HoldOut {
+            since: clock::rfc3339(mark.at_ms),
+            user,
+            message,
+            confirmed: self.knows_hold(),
+        })
     }
 
     pub(crate) fn presence(&self) -> Presence {
@@ -205,7 +259,7 @@ impl Machine {
     pub(crate) fn not_working(&self, index: &VersionIndex) -> (RoaringBitmap, RoaringBitmap) {
         let mut all = RoaringBitmap::new();
         let mut unhealthy = RoaringBitmap::new();
-        for record in self.records.values().filter(|record| !is_working(record)) {
+        for record in self.records.values().filter(|record| !is_working(record) && !self.is_held()) {
             let slot = record.runs.as_ref().and_then(|runs| index.slots(&runs.file).last());
             let position = slot.map(|slot| slot.position).filter(|it| self.files.finished().0.contains(*it));
             all.extend(position);

@@ -13,10 +13,11 @@ use shared::wire::release_status::ReleaseState;
 use shared::wire::rollout::Rollout as StagedRollout;
 use shared::wire::roster::MachineSource;
 use shared::wire::status::{NameKey, Phase, Revision};
+use shared::wire::turn::Need;
 
 use crate::file_states::FileState;
 use crate::machine::Machine;
-use crate::standing::Facts;
+use crate::standing::{Facts, is_working};
 use crate::versions::Slot;
 
 /// The results of probing legacy peers for one file version.
@@ -44,6 +45,10 @@ pub(crate) struct Rollout<'a> {
     /// The highest version that this server stored or verified. `None` unless the file is signed.
     pub(crate) highest_signed: Option<Version>,
     pub(crate) legacy: &'a LegacyProbes,
+    /// Why machines get no turn to change to the latest version.
+    pub(crate) halt: Option<String>,
+    /// The members that were invited as ephemeral.
+    pub(crate) enrolled: &'a BTreeMap<PeerId, bool>,
 }
 
 /// One machine's state in a rollout, and the evidence for it.
@@ -89,13 +94,16 @@ impl Rollout<'_> {
         };
         let exclusion = machine.exclusion(self.readers);
         let holds = holds && exclusion.is_none();
+        let record = self.record(machine).filter(|_| other.is_none());
+        let has_departed = machine.state == MachineState::Stopped && self.enrolled.get(id) == Some(&true);
         let result = match phase {
             _ if exclusion.is_some() && machine.deploys(self.owner, self.name) => RolloutState::Failed,
             _ if exclusion.is_some() => RolloutState::Skipped,
             Some(Phase::Skipped) => RolloutState::Skipped,
             None if !machine.selects(self.owner, self.name) => RolloutState::Skipped,
             Some(_) if other.is_none() && machine.is_retrying(self.file) => RolloutState::Fetching,
-            Some(Phase::Done) if !is_conflict => RolloutState::Done,
+            Some(Phase::Done) if !is_conflict && (!has_departed || record.is_none_or(is_working)) => RolloutState::Done,
+            _ if has_departed => RolloutState::Skipped,
             _ if !machine.is_online() => RolloutState::Offline,
             _ if is_conflict => RolloutState::Failed,
             Some(Phase::DownloadFailed | Phase::ExportFailed) => RolloutState::Failed,
@@ -105,9 +113,11 @@ impl Rollout<'_> {
             None if machine.source == MachineSource::Legacy => RolloutState::Legacy,
             _ => RolloutState::Pending,
         };
-        let record = self.record(machine).filter(|_| other.is_none());
         let has_failed = phase.is_some_and(Phase::is_failure);
-        let facts = Facts { presence: machine.presence(), result, has_failed, holds, record, part: None };
+        let is_held = machine.is_held() && machine.deploys(self.owner, self.name);
+        let is_halted = self.halt.is_some();
+        let presence = machine.presence();
+        let facts = Facts { presence, result, has_failed, holds, record, part: None, is_held, is_halted };
         Assessment { state: facts.standing().delivery, facts, reported, other, is_conflict, exclusion }
     }
 
@@ -183,8 +193,16 @@ impl Rollout<'_> {
     fn detail(&self, machine: &Machine, assessment: &Assessment<'_>, held_bytes: Option<u64>) -> String {
         let share = |held_bytes| format!("{} of {}", format::bytes(held_bytes), format::bytes(self.size_bytes));
         let deploys = machine.deploys(self.owner, self.name);
-        let Facts { result, holds, record, .. } = assessment.facts;
+        let Facts { result, holds, record, is_held, .. } = assessment.facts;
+        let is_waiting = record.is_some_and(|record| record.claim.need == Need::Wanted);
         match assessment.state {
+            _ if is_held => machine.hold().map(|hold| hold.describe()).unwrap_or_default(),
+            RolloutState::Pending | RolloutState::Fetching if is_waiting => {
+                self.halt.clone().unwrap_or_else(|| "waiting for its turn".to_owned())
+            }
+            RolloutState::Skipped if deploys && machine.state == MachineState::Stopped => {
+                format!("ephemeral; {}", absence(machine))
+            }
             RolloutState::Failed => error(assessment).unwrap_or_default().lines().take(1).collect(),
             _ if assessment.exclusion.is_some() => assessment.exclusion.clone().unwrap_or_default(),
             RolloutState::Offline => match error(assessment).as_deref().and_then(|error| error.lines().next()) {

@@ -1,4 +1,4 @@
-//! Drives staged rollouts: steps them with what machines report, and tells the machines what is committed. Internal.
+//! Drives rollouts and turns: steps them with what machines report, and tells the machines what is committed. Internal.
 //!
 //! Hosts that share a database all do this. A step locks the file, so none needs to lead.
 
@@ -9,9 +9,11 @@ use std::time::Duration;
 use grapevine_base::error_chain::explain;
 use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
+use grapevine_storage::store::turns::Agenda;
 use shared::format::printable;
-use shared::ids::{FileId, PeerId};
-use shared::rollout::coordinator::{HEARTBEAT_MS, Observations};
+use shared::ids::{FileId, PeerId, Version};
+use shared::rollout::coordinator::{HEARTBEAT_MS, Observation, Observations};
+use shared::rollout::turns::Coordination;
 use shared::wire::release_event::ReleaseEvent;
 use shared::wire::rollout::{Pulse, Rollout, State};
 use shared::wire::status::NameKey;
@@ -23,12 +25,26 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 
 use crate::Fleet;
+use crate::machine::Machine;
+use crate::standing::Part;
 use crate::versions::key_of;
 
 /// Longest pause between steps, which notices deadlines and the changes of other hosts.
 const TICK: Duration = Duration::from_millis(500);
 /// Beyond this, a host that was suspended or waited for its database counts as having been down.
 const MAX_STALL: Duration = Duration::from_secs(10);
+
+/// The machines that deploy a rollout's name. See [`shared::wire::rollout::StagesOut`].
+#[derive(Debug, Default)]
+pub struct Audience {
+    pub machines: usize,
+    pub unstaged: Vec<String>,
+    pub reverting: Vec<String>,
+    /// Whether any of `reverting` is online.
+    pub is_reverting: bool,
+    pub halted: Option<String>,
+    pub held: Vec<String>,
+}
 
 struct Driver {
     fleet: Fleet,
@@ -67,20 +83,28 @@ impl Fleet {
 
     /// Returns whether an online machine could try a candidate for the name.
     #[doc(hidden)]
-    pub fn can_stage(&self, name: NameKey, file: Option<&FileId>) -> bool {
-        !self.0.roster.lock().observations(name, file, None).online.is_empty()
+    pub fn can_stage(&self, name: NameKey, file: &FileId) -> bool {
+        self.0.roster.lock().deploying(name, file).any(|(_, machine)| machine.trials().is_some() && !machine.is_held())
     }
 
-    /// Returns the number of machines that deploy a rollout's name, and the online machines that wait for its promotion.
     #[doc(hidden)]
-    pub fn audience(&self, rollout: &Rollout) -> (usize, Vec<String>) {
-        (self.observations(rollout).deploying, self.0.roster.lock().unstaged(&rollout.candidate.update))
-    }
-
-    fn observations(&self, Rollout { candidate, .. }: &Rollout) -> Observations {
-        let observe =
-            |key| self.0.roster.lock().observations(key, Some(&candidate.update.file), Some(candidate.rollout));
-        key_of(&candidate.update).map(observe).unwrap_or_default()
+    pub fn audience(&self, rollout: &Rollout) -> Audience {
+        let update = &rollout.candidate.update;
+        let Some(key) = key_of(update) else { return Audience::default() };
+        let roster = self.0.roster.lock();
+        let deploying = || roster.deploying(key, &update.file).filter(|(_, machine)| !machine.is_held());
+        let is_reverting = |(id, machine): &(&PeerId, &Machine)| {
+            let runs_candidate = || machine.records.get(&key).is_some_and(|record| record.candidate().is_some());
+            rollout.is_undone() && machine.part(id, rollout).map_or_else(runs_candidate, Part::is_on_candidate)
+        };
+        Audience {
+            machines: deploying().count(),
+            unstaged: roster.unstaged(update),
+            reverting: deploying().filter(is_reverting).map(|(_, machine)| machine.name.clone()).collect(),
+            is_reverting: deploying().filter(is_reverting).any(|(_, machine)| machine.is_online()),
+            halted: roster.halt(&update.file).filter(|_| rollout.is_undone()),
+            held: roster.held(key, &update.file),
+        }
     }
 }
 
@@ -125,25 +149,33 @@ impl Driver {
     async fn step_all(&mut self) -> Result<bool, StoreError> {
         // Read before the database, which therefore has every rollout that these reports can be about.
         let mut unended = self.fleet.0.roster.lock().unended_trials();
-        let (active, read_ms) = self.store.active_rollouts().await?;
+        let Agenda { mut files, holds, now_ms: read_ms } = self.store.agenda().await?;
         let read_at = Instant::now();
-        let is_idle = active.is_empty() && unended.is_empty();
-        self.serve_candidates(&active);
-        let files: Vec<_> = active.iter().map(|rollout| rollout.candidate.update.file.clone()).collect();
-        let latest = self.store.latest_versions(&files).await?;
-        let mut ended: BTreeSet<_> = self.announced.keys().cloned().collect();
-        for rollout in active {
-            ended.remove(&rollout.candidate.update.file);
-            self.announce(&rollout);
-            let now_ms = read_ms + u64::try_from(read_at.elapsed().as_millis()).unwrap_or_default();
-            let has_base = latest.get(&rollout.candidate.update.file) == Some(&rollout.candidate.base);
-            let (rollout, now_ms) = self.step(rollout, has_base, now_ms).await?;
-            if rollout.is_open() {
-                unended.remove(&(rollout.candidate.update.file.clone(), rollout.candidate.rollout));
+        let claimed = self.fleet.update(|roster| {
+            for (machine, hold) in holds {
+                roster.set_hold(machine, hold);
             }
-            self.fleet.0.roster.lock().send_offers(&rollout, now_ms);
-            self.announce(&rollout);
+            roster.announce_policies(&files)
+        });
+        let reported: BTreeSet<_> = unended.keys().map(|(file, _)| file).chain(&claimed).collect();
+        files.retain(|file, it| it.rollout.is_some() || !it.turns.holders.is_empty() || reported.contains(file));
+        let is_idle = files.is_empty() && reported.is_empty();
+        self.serve_candidates(&files);
+        let latest = self.store.latest_versions(&files.keys().chain(&claimed).cloned().collect::<Vec<_>>()).await?;
+        // Machines also ask about the names of other servers in the overlay.
+        for file in claimed.into_iter().filter(|file| latest.contains_key(file)) {
+            files.entry(file).or_default();
         }
+        let mut ended: BTreeSet<_> = self.announced.keys().cloned().collect();
+        for (file, coordination) in files {
+            let now_ms = read_ms + u64::try_from(read_at.elapsed().as_millis()).unwrap_or_default();
+            ended.retain(|it| *it != file || coordination.rollout.is_none());
+            let (open, withheld) = self.drive(&file, coordination, latest.get(&file).copied(), now_ms).await?;
+            for ((_, rollout), machines) in unended.range_mut((file.clone(), 0)..=(file, RolloutId::MAX)) {
+                machines.retain(|machine| open != Some(*rollout) && !withheld.contains(machine));
+            }
+        }
+        unended.retain(|_, machines| !machines.is_empty());
         for file in ended {
             match self.store.staged_rollout(file.clone()).await? {
                 Some(stored) => self.announce(&stored),
@@ -157,8 +189,44 @@ impl Driver {
         Ok(is_idle)
     }
 
-    fn serve_candidates(&self, active: &[Rollout]) {
-        let open = active.iter().filter(|it| it.is_open() && self.fleet.0.roster.lock().knows_base(it));
+    /// Steps one file, and tells its machines the result. Returns its open rollout, and the peers of release 0.3.0 that
+    /// must hear nothing before their turn.
+    async fn drive(
+        &mut self,
+        file: &FileId,
+        mut coordination: Coordination,
+        latest: Option<Version>,
+        now_ms: u64,
+    ) -> Result<(Option<RolloutId>, BTreeSet<PeerId>), StoreError> {
+        let is_active = coordination.rollout.is_some();
+        let pulse = if let Some(rollout) = &coordination.rollout {
+            self.announce(rollout);
+            self.beat().await?
+        } else {
+            coordination.rollout = self.store.staged_rollout(file.clone()).await?;
+            Pulse::default()
+        };
+        let of_rollout =
+            coordination.rollout.as_ref().filter(|_| is_active).and_then(|it| key_of(&it.candidate.update));
+        let key = of_rollout.or_else(|| self.fleet.0.roster.lock().key_of_file(file));
+        let trials = coordination.rollout.iter().flat_map(|rollout| rollout.trials.keys());
+        let known = trials.chain(coordination.turns.holders.keys());
+        let seen = key.map(|key| self.fleet.0.roster.lock().observations(key, file, known)).unwrap_or_default();
+        let observations = Arc::new(Observations { pulse, ..seen });
+        let (stepped, now_ms) = self.step(file, coordination, latest, &observations, now_ms).await?;
+        let is_withheld = |(id, seen): &(&PeerId, &Observation)| seen.claim.is_none() && stepped.is_waiting(id, seen);
+        let withheld = observations.online.iter().filter(is_withheld).map(|(id, _)| *id).collect();
+        self.fleet.0.roster.lock().answer_claims(file, key, stepped.policy.as_ref().map(|_| &stepped.turns));
+        if let Some(rollout) = stepped.rollout.as_ref().filter(|rollout| is_active || rollout.is_open()) {
+            self.fleet.0.roster.lock().send_offers(rollout, &withheld, now_ms);
+            self.announce(rollout);
+        }
+        Ok((stepped.rollout.filter(Rollout::is_open).map(|rollout| rollout.candidate.rollout), withheld))
+    }
+
+    fn serve_candidates(&self, files: &BTreeMap<FileId, Coordination>) {
+        let active = files.values().filter_map(|coordination| coordination.rollout.as_ref());
+        let open = active.filter(|it| it.is_open() && self.fleet.0.roster.lock().knows_base(it));
         let candidates: Vec<_> = open.map(|rollout| Arc::new(rollout.candidate.update.clone())).collect();
         self.fleet.0.candidates.send_if_modified(|known| std::mem::replace(known, candidates) != *known);
     }
@@ -199,7 +267,9 @@ impl Driver {
         let stored = store.staged_rollout(file.clone()).await?.filter(|stored| stored.candidate.rollout == rollout);
         if stored.as_ref().is_some_and(|stored| stored.is_undone() && !stored.is_active()) {
             let returned = machines.clone();
-            store.change_rollout(file.clone(), move |stored, now_ms| stored.hear(&returned, now_ms)).await?;
+            let hear =
+                move |it: &mut Coordination, now_ms| it.rollout.iter_mut().for_each(|it| it.hear(&returned, now_ms));
+            store.coordinate(file.clone(), hear).await?;
         }
         // Without a row, as after a restore, the machines return to what the catalogue has.
         let has_moved_on = stored.is_some_and(|stored| !stored.is_undone() && latest > stored.candidate.base);
@@ -211,23 +281,29 @@ impl Driver {
         Ok(())
     }
 
-    /// Commits a step unless it would change nothing. Returns the stored rollout and the database's time.
-    /// The store ends an open rollout whose base is no longer the latest version.
-    async fn step(&mut self, rollout: Rollout, has_base: bool, now_ms: u64) -> Result<(Rollout, u64), StoreError> {
-        let pulse = self.beat().await?;
-        let observations = Observations { pulse, ..self.fleet.observations(&rollout) };
-        if (has_base || !rollout.is_open()) && !rollout.clone().step(&observations, now_ms) {
-            return Ok((rollout, now_ms));
+    /// Commits a step unless it would change nothing. Returns what is stored, and the database's time.
+    async fn step(
+        &self,
+        file: &FileId,
+        known: Coordination,
+        latest: Option<Version>,
+        observations: &Arc<Observations>,
+        now_ms: u64,
+    ) -> Result<(Coordination, u64), StoreError> {
+        let mut tried = known.clone();
+        tried.step(observations, now_ms);
+        // The store ends an open rollout whose base is no longer the latest version.
+        let has_base = known.rollout.as_ref().is_none_or(|it| !it.is_open() || latest == Some(it.candidate.base));
+        if has_base && tried == known {
+            return Ok((known, now_ms));
         }
-        let id = rollout.candidate.rollout;
-        let step = move |stored: &mut Rollout, now_ms| {
-            if stored.candidate.rollout == id {
-                stored.step(&observations, now_ms);
-            }
-        };
-        let (stepped, now_ms) = self.store.change_rollout(rollout.candidate.update.file.clone(), step).await?;
-        if stepped.state != rollout.state {
-            log_state(&stepped);
+        let observations = Arc::clone(observations);
+        let step = move |stored: &mut Coordination, now_ms| stored.step(&observations, now_ms);
+        let (stepped, now_ms) = self.store.coordinate(file.clone(), step).await?;
+        if let Some(rollout) =
+            stepped.rollout.as_ref().filter(|it| known.rollout.is_some_and(|was| was.state != it.state))
+        {
+            log_state(rollout);
         }
         Ok((stepped, now_ms))
     }

@@ -13,6 +13,7 @@ pub(crate) mod summary;
 #[cfg(test)]
 mod tests;
 pub(crate) mod trials;
+mod turns;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -246,6 +247,8 @@ impl Roster {
             is_overtaken,
             highest_signed,
             legacy,
+            halt: self.halt(&file.id).filter(|_| latest == file.version),
+            enrolled: &self.enrolled,
         }
     }
 

@@ -65,7 +65,7 @@ impl Session {
     pub fn handle(&self, message: ToServer) -> Result<Option<Digests>, Refusal> {
         match message {
             ToServer::Heartbeat => self.fleet.0.roster.lock().report(self.ticket, message),
-            ToServer::Join { .. } | ToServer::Trial(_) => {
+            ToServer::Join { .. } | ToServer::Trial(_) | ToServer::Deployment(_) | ToServer::Goodbye => {
                 self.fleet.update(|roster| roster.report(self.ticket, message)).inspect(|_| self.fleet.wake_rollouts())
             }
             message => self.fleet.update(|roster| roster.report(self.ticket, message)),

@@ -6,8 +6,10 @@ use shared::wire::fleet::RolloutState;
 use shared::wire::release_status::ReleaseState;
 use shared::wire::rollout::{Rollout, State, Trial, TrialState};
 use shared::wire::trial::Progress;
+use shared::wire::turn::Need;
 
 #[derive(Debug, Clone, Copy)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts, not states")]
 pub struct Facts<'a> {
     pub presence: Presence,
     /// The machine's reported result for the version. `record` has later changes, such as a failed health check.
@@ -19,6 +21,10 @@ pub struct Facts<'a> {
     /// `None` if it does not deploy the name, or has moved on to a newer version.
     pub record: Option<&'a DeploymentReport>,
     pub part: Option<Part<'a>>,
+    /// Whether it is held, and deploys the name.
+    pub is_held: bool,
+    /// Whether the version has failed in another machine's turn, so that this one gets none.
+    pub is_halted: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,7 +56,11 @@ pub struct Standing {
 
 impl Facts<'_> {
     pub fn standing(&self) -> Standing {
+        if self.is_held {
+            return Standing { delivery: RolloutState::Skipped, release: ReleaseState::Pending };
+        }
         let is_online = self.presence == Presence::Online;
+        let is_waiting = is_online && self.record.is_some_and(|record| record.claim.need == Need::Wanted);
         let is_unhealthy = self.record.is_some_and(|record| record.health > Health::Unknown);
         let delivery = match self.result {
             RolloutState::Done if self.record.is_none_or(is_working) => RolloutState::Done,
@@ -59,28 +69,36 @@ impl Facts<'_> {
             RolloutState::Done => RolloutState::Fetching,
             result => result,
         };
+        let is_stuck = is_waiting && self.is_halted && delivery == RolloutState::Fetching;
+        let delivery = if is_stuck { RolloutState::Pending } else { delivery };
         let of_version = match delivery {
             RolloutState::Offline if self.has_failed || is_unhealthy => ReleaseState::Failed,
             _ if !is_online => self.presence.absence(),
             RolloutState::Failed => ReleaseState::Failed,
             RolloutState::Done => ReleaseState::Live,
+            _ if is_waiting => ReleaseState::Ready,
             RolloutState::Fetching if self.holds => ReleaseState::Deploying,
             RolloutState::Fetching => ReleaseState::Downloading,
             RolloutState::Pending | RolloutState::Legacy | RolloutState::Offline | RolloutState::Skipped => {
                 ReleaseState::Pending
             }
         };
-        let hides_failure = |state: &ReleaseState| {
-            of_version == ReleaseState::Failed && matches!(state, ReleaseState::Downloading | ReleaseState::Ready)
+        let says_less = |state: &ReleaseState| match state {
+            ReleaseState::Downloading | ReleaseState::Ready => of_version == ReleaseState::Failed,
+            ReleaseState::Deploying => is_waiting || of_version == ReleaseState::Failed,
+            _ => false,
         };
-        let of_rollout = self.part.and_then(|part| part.state(self.presence)).filter(|state| !hides_failure(state));
+        let of_rollout = self.part.and_then(|part| part.state(self.presence)).filter(|state| !says_less(state));
         Standing { delivery, release: of_rollout.unwrap_or(of_version) }
     }
 }
 
 /// Returns whether the machine runs a version, and that is known to work.
 pub(crate) fn is_working(record: &DeploymentReport) -> bool {
-    record.health == Health::Passed && record.candidate().is_none() && record.activity != Activity::Reverting
+    record.health == Health::Passed
+        && record.candidate().is_none()
+        && record.activity != Activity::Reverting
+        && record.claim.need != Need::Wanted
 }
 
 impl Presence {
@@ -92,7 +110,7 @@ impl Presence {
 impl Part<'_> {
     /// Returns whether the machine has yet to leave the candidate. The trials of an inactive rollout can be out of date.
     pub fn is_on_candidate(self) -> bool {
-        self.trial.may_run_candidate() && (self.rollout.is_active() || self.runs_candidate)
+        self.runs_candidate || (self.trial.may_run_candidate() && self.rollout.is_active() && !self.trial.is_away)
     }
 
     /// Returns `None` if the rollout no longer matters to the machine.

@@ -50,7 +50,7 @@ enum Permission {
 }
 
 /// Each route with its read and write permissions. Unlisted routes require [`Permission::Admin`].
-const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 51] = [
+const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 52] = [
     ("/checks/{*name}", Permission::Read, Permission::WriteFiles),
     ("/chunks/{*name}", Permission::Read, Permission::WriteFiles),
     ("/commits/{key}", Permission::Read, Permission::WriteFiles),
@@ -79,6 +79,7 @@ const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 51] = [
     ("/lab/runs/{id}", Permission::Read, Permission::Admin),
     ("/machines", Permission::Read, Permission::Admin),
     ("/machines/{id}", Permission::Read, Permission::Admin),
+    ("/machines/{id}/hold", Permission::Read, Permission::Admin),
     ("/me", Permission::Health, Permission::Health),
     ("/metrics", Permission::Health, Permission::Health),
     ("/names", Permission::Read, Permission::WriteFiles),
@@ -368,7 +369,7 @@ impl Publisher {
     pub(crate) fn note(&self, message: Option<&str>) -> Result<Note, ApiError> {
         let message =
             releases::message(message.unwrap_or_default()).map_err(|error| ApiError::Invalid(error.to_string()))?;
-        Ok(Note { publisher: Some(self.0.to_string()), message, origin: None })
+        Ok(Note { publisher: Some(self.0.to_string()), message, ..Note::default() })
     }
 }
 

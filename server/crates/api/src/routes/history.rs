@@ -10,9 +10,6 @@ use axum::http::{HeaderMap, Response};
 use axum::response::IntoResponse;
 use dashboard::terminal;
 use grapevine_storage::store::commit::{Content, Request, Staging, Target};
-use grapevine_storage::store::deployments::VersionResults;
-use grapevine_storage::store::metadata::FileRecord;
-use grapevine_storage::store::notes::VersionNotes;
 use serde::Deserialize;
 use shared::ids::Version;
 use shared::wire::deploy_status::VersionOut;
@@ -27,7 +24,10 @@ use crate::extract::path::Path;
 use crate::headers::{pagination, preconditions};
 use crate::middleware::auth::{Caller, Publisher, StatusScope};
 use crate::middleware::cache::Describes;
-use crate::routes::files::{describe, describe_latest, respond};
+use crate::middleware::scope::TokenScope;
+use crate::routes::files::{describe_latest, respond};
+use crate::routes::policies::UndoQuery;
+use crate::routes::versions;
 use crate::{AppState, file_id, probe, publishing};
 
 /// Query parameters for listing versions.
@@ -128,36 +128,22 @@ pub(crate) async fn history(
     let limit = pagination::limit(limit)?;
     let before = before.map(Version::try_from).transpose()?;
     let (latest, _) = state.store.file_in(scope, file_id(&id)?, None).await?;
-    let (newest, mut versions) = state.store.history(latest.id.clone(), latest.owner, before, limit + 1).await?;
-    let link = pagination::paginate(&mut versions, limit, |last| {
+    let (_, mut records) = state.store.history(latest.id.clone(), latest.owner.clone(), before, limit + 1).await?;
+    let link = pagination::paginate(&mut records, limit, |last| {
         format!("/files/{}/history?limit={limit}&before={}", last.id, last.version)
     });
-    let fleet = state.swarm.fleet();
-    fleet.record_deployments().await;
-    let [first, last] = [versions.last(), versions.first()].map(|file| file.map_or(newest, |file| file.version));
-    let results = state.store.version_results(latest.id.clone(), first..=last).await?;
-    // A machine in a trial reports the base as its live version, because it may return to it.
-    let on_candidate = fleet.on_candidate(&latest.id, newest);
-    let mut notes = state.store.notes(latest.id, first..=last).await?;
-    let describe = |record: &FileRecord| {
-        let file = if record.version == newest { describe_latest(fleet, record) } else { describe(record) };
-        let VersionResults { outcome, running } = results.get(&record.version).copied().unwrap_or_default();
-        let VersionNotes { note, aborted } = notes.remove(&record.version.0).unwrap_or_default();
-        let running = if record.version == newest { running.saturating_sub(on_candidate) } else { running };
-        VersionOut { file, outcome, running, note, aborted }
-    };
-    let versions: Vec<VersionOut> = versions.iter().map(describe).collect();
+    let versions = versions::page(&state, &latest, &records).await?;
     Ok((link, Json(versions)).into_response())
 }
 
 /// Roll back to an earlier version
 ///
 /// Publishes the content of a retained version as a new version. Creates none if the latest version has that content,
-/// so the request is safe to repeat. It bypasses any policy, and ends an open staged rollout.
+/// so the request is safe to repeat. It ends an open staged rollout. Under a policy, the machines take turns.
 #[utoipa::path(post, path = "/files/{id}/rollback", tag = "files", security(("user" = [])),
     params(("id" = String, Path, description = "File ID"),
         ("if-match" = Option<String>, Header, description = "The expected `ETag` of the latest version"),
-        ("idempotency-key" = Option<String>, Header, description = "A unique string that makes the request safe to repeat; see `GET /commits/{key}`")),
+        ("idempotency-key" = Option<String>, Header, description = "A unique string that makes the request safe to repeat; see `GET /commits/{key}`"), UndoQuery),
     request_body = RollbackIn,
     responses(
         (status = 200, description = "Version added, or content unchanged", body = PublishOut,
@@ -176,19 +162,25 @@ pub(crate) async fn history(
         (status = 503, description = "The catalogue was moved or removed, or a commit failed and may still take effect"),
         (status = 507, description = "The disk is full"),
     ))]
+#[expect(clippy::too_many_arguments, reason = "extractors")]
 pub(crate) async fn rollback(
     State(state): State<AppState>,
     Caller(user): Caller,
     publisher: Publisher,
+    scope: TokenScope,
     Path(id): Path<String>,
+    query: Result<Query<UndoQuery>, QueryRejection>,
     headers: HeaderMap,
     body: Result<JsonBody<RollbackIn>, ApiError>,
 ) -> Result<Response<Body>, ApiError> {
     let id = file_id(&id)?;
+    let Query(UndoQuery { now }) = query?;
+    scope.forbid("bypass the turns", now)?;
+    let staging = if now { Staging::Bypass } else { Staging::Paced };
     let version = Version::try_from(body?.0.version)?;
     let note = Note { origin: Some(Origin::Rollback { version: version.0 }), ..publisher.note(None)? };
     let precondition = preconditions::optional(&headers);
-    let request = Request { precondition, staging: Staging::Bypass, note, ..Request::new(user, Target::File(id)) };
+    let request = Request { precondition, staging, note, ..Request::new(user, Target::File(id)) };
     publishing::run(state, request, headers, async move |state, request, _headers| {
         publishing::wait_for_machines(&state).await;
         let committed = publishing::commit(&state, request, Content::Version(version)).await?;

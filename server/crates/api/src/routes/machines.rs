@@ -1,4 +1,4 @@
-//! Routes to list and forget the machines in the roster.
+//! Routes to list, hold and forget the machines in the roster.
 
 use axum::Json;
 use axum::body::Body;
@@ -8,14 +8,19 @@ use axum::http::{Response, StatusCode};
 use axum::response::IntoResponse as _;
 use grapevine_base::names::QualifiedName;
 use grapevine_base::unicode::fold;
+use grapevine_fleet::holds::HoldError;
 use grapevine_storage::accounts::SignedIn;
 use serde::Deserialize;
+use shared::ids::PeerId;
 use shared::wire::deploy_status::MachineDetailsOut;
 use shared::wire::fleet::{MachineOut, MachineState};
+use shared::wire::releases;
+use shared::wire::turn::{Hold, HoldIn, HoldMark};
 use utoipa::IntoParams;
 
 use crate::AppState;
 use crate::error::ApiError;
+use crate::extract::json::JsonBody;
 use crate::extract::path::Path;
 use crate::headers::pagination;
 use crate::middleware::auth::sees_all_files;
@@ -135,6 +140,67 @@ pub(crate) async fn forget(State(state): State<AppState>, Path(id): Path<String>
     Ok(StatusCode::NO_CONTENT)
 }
 
+/// Hold a machine
+///
+/// The machine keeps downloading and serving, but changes no deployment, and blocks no stage or wait. An offline machine
+/// obeys once it has reconnected.
+#[utoipa::path(put, path = "/machines/{id}/hold", tag = "machines",
+    params(("id" = String, Path, description = "Peer ID")),
+    request_body = HoldIn,
+    responses(
+        (status = 200, description = "The machine", body = inline(MachineDetailsOut)),
+        (status = 403, description = "Requires the admin role, or cross-origin request rejected"),
+        (status = 404, description = "Machine not found"),
+        (status = 408, description = "Timed out reading the request body"),
+        (status = 409, description = "The machine has no deployment, or is too old to obey"),
+        (status = 413, description = "The body is larger than 64 KiB"),
+        (status = 415, description = "The body must be uncompressed application/json"),
+        (status = 422, description = "The message is too long, or a field is unknown"),
+    ))]
+pub(crate) async fn hold(
+    State(state): State<AppState>,
+    identity: Option<Extension<SignedIn>>,
+    Path(id): Path<String>,
+    body: Result<JsonBody<HoldIn>, ApiError>,
+) -> Result<Json<MachineDetailsOut>, ApiError> {
+    let machine = peer_id(&id)?;
+    let message = releases::message(&body?.0.message.unwrap_or_default())
+        .map_err(|error| ApiError::Invalid(error.to_string()))?;
+    let user = identity.as_deref().map(|caller| caller.user.to_string());
+    let hold = Hold { mark: HoldMark { at_ms: 0, is_held: true }, user, message };
+    set_hold(&state, machine, hold).await?;
+    detail(State(state), identity, Path(id)).await
+}
+
+/// End a machine's hold
+///
+/// The machine catches up, in its turn if a name has a policy.
+#[utoipa::path(delete, path = "/machines/{id}/hold", tag = "machines",
+    params(("id" = String, Path, description = "Peer ID")),
+    responses(
+        (status = 200, description = "The machine", body = inline(MachineDetailsOut)),
+        (status = 403, description = "Requires the admin role, or cross-origin request rejected"),
+        (status = 404, description = "Machine not found"),
+    ))]
+pub(crate) async fn unhold(
+    State(state): State<AppState>,
+    identity: Option<Extension<SignedIn>>,
+    Path(id): Path<String>,
+) -> Result<Json<MachineDetailsOut>, ApiError> {
+    set_hold(&state, peer_id(&id)?, Hold::default()).await?;
+    detail(State(state), identity, Path(id)).await
+}
+
+async fn set_hold(state: &AppState, machine: PeerId, hold: Hold) -> Result<(), ApiError> {
+    let fleet = state.swarm.fleet().clone();
+    let store = state.store.clone();
+    state.tasks.spawn(async move { fleet.set_hold(&store, machine, hold).await }).await?.map_err(|error| match error {
+        HoldError::NotFound => ApiError::NotFound,
+        HoldError::TooOld(_) | HoldError::NoDeployment(_) => ApiError::Conflict(error.to_string()),
+        HoldError::Store(error) => error.into(),
+    })
+}
+
 /// `search` must be folded.
 fn matches(machine: &MachineOut, search: &str) -> bool {
     fold(&machine.name).contains(search)
@@ -151,6 +217,7 @@ fn describe(state: &AppState, mut machine: MachineOut, identity: Option<&SignedI
         disks: state.swarm.fleet().disks(machine.id),
         labels: state.swarm.fleet().labels(machine.id),
         zone: state.swarm.fleet().zone(machine.id),
+        hold: state.swarm.fleet().hold(machine.id),
         machine,
     }
 }

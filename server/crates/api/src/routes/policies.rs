@@ -12,8 +12,9 @@ use axum::response::IntoResponse as _;
 use grapevine_base::flag_values;
 use grapevine_storage::accounts::SignedIn;
 use serde::Deserialize;
+use shared::rollout::turns::Coordination;
 use shared::wire::policy::Policy;
-use shared::wire::rollout::{Rollout, StagesOut};
+use shared::wire::rollout::StagesOut;
 use tokio::select;
 use tokio::time::{Instant, sleep_until};
 use utoipa::{IntoParams, ToSchema};
@@ -24,6 +25,7 @@ use crate::extract::json::JsonBody;
 use crate::extract::path::Path;
 use crate::middleware::audit::Subject;
 use crate::middleware::auth::{Caller, Publisher, StatusScope};
+use crate::middleware::scope::TokenScope;
 use crate::routes::files::{owned_file, run_to_completion};
 use crate::{AppState, file_id, rollout_view};
 
@@ -75,6 +77,7 @@ pub(crate) async fn set_policy(
     let id = file_id(&id)?;
     let policy = body?.0.validated().map_err(|error| ApiError::Invalid(error.to_string()))?;
     let file = state.store.set_policy(id, user, Some(policy.clone())).await?;
+    state.swarm.fleet().wake_rollouts();
     Ok((Subject::of(&file), Json(policy)).into_response())
 }
 
@@ -95,6 +98,7 @@ pub(crate) async fn clear_policy(
     Path(id): Path<String>,
 ) -> Result<Response<Body>, ApiError> {
     let file = state.store.set_policy(file_id(&id)?, user, None).await?;
+    state.swarm.fleet().wake_rollouts();
     Ok((StatusCode::NO_CONTENT, Subject::of(&file)).into_response())
 }
 
@@ -178,40 +182,63 @@ pub(crate) enum Action {
     Abort,
 }
 
+/// Query parameters for an abort or a rollback. Unknown parameters are ignored, as in release 0.3.0.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct UndoQuery {
+    /// Let all machines revert at once, instead of taking turns under the policy.
+    #[serde(default)]
+    pub(crate) now: bool,
+}
+
 /// Pause, resume or abort a staged rollout
 ///
 /// A pause lets running trials finish. An abort returns every machine to the last good version. Each is safe to repeat,
 /// except that `resume` passes the next `pause` stage once the rollout has reached it.
 #[utoipa::path(post, path = "/files/{id}/stages/{action}", tag = "rollouts", security(("user" = [])),
-    params(("id" = String, Path, description = "File ID"), ("action" = inline(Action), Path, description = "What to do")),
+    params(("id" = String, Path, description = "File ID"), ("action" = inline(Action), Path, description = "What to do"), UndoQuery),
     responses(
         (status = 200, description = "The rollout", body = StagesOut),
         (status = 401, description = "Authentication required"),
         (status = 403, description = "Only the owner may control the rollout"),
         (status = 404, description = "The file or the action does not exist, or you do not have access"),
         (status = 409, description = "The file has no open rollout"),
+        (status = 422, description = "`now` is invalid, or the action is not `abort`"),
     ))]
 pub(crate) async fn control(
     State(state): State<AppState>,
     Caller(user): Caller,
     Publisher(actor): Publisher,
     Path((id, action)): Path<(String, Action)>,
+    scope: TokenScope,
+    query: Result<Query<UndoQuery>, QueryRejection>,
 ) -> Result<Response<Body>, ApiError> {
+    let Query(UndoQuery { now }) = query?;
+    scope.forbid("bypass the turns", now)?;
+    if now && !matches!(action, Action::Abort) {
+        return Err(ApiError::Invalid("`now` applies only to an abort".to_owned()));
+    }
     let file = owned_file(&state, &id, &user).await?;
     let not_open = || {
         let reason =
             format!("{} has no open staged rollout; `grapevine history` shows how the last one ended", file.name);
         ApiError::Rejected(StatusCode::CONFLICT, reason)
     };
-    state.store.staged_rollout(file.id.clone()).await?.ok_or_else(not_open)?;
-    let change = move |rollout: &mut Rollout, now_ms| match action {
-        Action::Pause => rollout.pause(),
-        Action::Resume => rollout.resume(now_ms),
-        Action::Abort => rollout.abort(&format!("{actor} aborted it")),
+    let change = move |Coordination { rollout, turns, .. }: &mut Coordination, now_ms| {
+        let Some(rollout) = rollout else { return };
+        match action {
+            Action::Pause => rollout.pause(),
+            Action::Resume => rollout.resume(now_ms),
+            Action::Abort => rollout.abort(&format!("{actor} aborted it")),
+        }
+        if now && rollout.keeps_candidate() {
+            turns.set_urgent(true, now_ms);
+        }
     };
     let store = state.store.clone();
     let id = file.id.clone();
-    let (rollout, _) = run_to_completion(&state, async move { store.change_rollout(id, change).await }).await?;
+    let (changed, _) = run_to_completion(&state, async move { store.coordinate(id, change).await }).await?;
+    let rollout = changed.rollout.ok_or_else(not_open)?;
     state.swarm.fleet().wake_rollouts();
     let is_aborted = matches!((action, &rollout.state), (Action::Abort, shared::wire::rollout::State::Aborted(_)));
     if !(rollout.is_open() || is_aborted) {

@@ -24,6 +24,7 @@ use crate::middleware::audit::Subject;
 use crate::middleware::auth::{Caller, Publisher};
 use crate::middleware::scope::TokenScope;
 use crate::routes::files::respond;
+use crate::routes::versions::check_default_source;
 use crate::{AppState, file_id, publishing};
 
 /// Publish a version under another name
@@ -48,7 +49,8 @@ use crate::{AppState, file_id, publishing};
         (status = 404, description = "The file or version does not exist, or you do not have access"),
         (status = 408, description = "Timed out reading the request body"),
         (status = 409, description = "The version's content was pruned, only one of the two is a directory, no online \
-            machine could try a candidate, or more machines could read the target"),
+            machine could try a candidate, more machines could read the target, or without `version`, the source has \
+            failed everywhere or has an open or aborted rollout"),
         (status = 410, description = "The file that this idempotency key changed has been deleted"),
         (status = 413, description = "The body is larger than 64 KiB"),
         (status = 415, description = "The body must be uncompressed application/json"),
@@ -80,6 +82,9 @@ pub(crate) async fn promote(
             return Ok(respond(&state, (outcome, subject), identity));
         }
         let source = state.store.file(id, name.owner.clone(), version).await?;
+        if version.is_none() {
+            check_default_source(&state, &source).await?;
+        }
         publish(&state, name, request, source).await
     })
     .await

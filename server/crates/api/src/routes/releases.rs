@@ -11,7 +11,7 @@ use grapevine_fleet::{Listed, Listing};
 use grapevine_storage::store::releases::Release;
 use serde::Deserialize;
 use shared::ids::PeerId;
-use shared::wire::release_status::ReleaseOut;
+use shared::wire::release_status::{ReleaseOut, ReleaseState};
 use tokio::task::yield_now;
 use utoipa::IntoParams;
 
@@ -68,7 +68,7 @@ pub(crate) async fn list(
         let (batch, last) = state.store.releases(scope.clone(), after, SCAN_BATCH).await?;
         for release in batch.into_iter().filter(|release| token.has(&release.latest)) {
             let release = describe(&state, release, only.map_or(Listed::Worst, Listed::Only));
-            if only.map_or(release.total() > 0, |_| !release.machines.is_empty()) {
+            if only.map_or(release.is_deployed(), |_| !release.machines.is_empty()) {
                 releases.push(release);
             }
             // Each name takes a pass over the roster.
@@ -105,8 +105,9 @@ pub(crate) async fn get(
 }
 
 fn describe(state: &AppState, release: Release, listed: Listed) -> ReleaseOut {
-    let Listing { counts, drifted, machines } = state.swarm.fleet().release(&release, listed);
+    let Listing { counts, drifted, halted, held, old, machines } = state.swarm.fleet().release(&release, listed);
     let Release { latest, policy, readers, rollout, note } = release;
+    let online = counts.iter().filter(|(state, _)| **state != ReleaseState::Offline).map(|(_, count)| *count as usize);
     ReleaseOut {
         id: latest.id.to_string(),
         owner_id: latest.owner.to_string(),
@@ -114,11 +115,15 @@ fn describe(state: &AppState, release: Release, listed: Listed) -> ReleaseOut {
         version: latest.version.0,
         changed_at: clock::rfc3339(rollout.as_ref().map_or(latest.stored_ms, |rollout| rollout.candidate.rollout)),
         note,
-        policy,
+        unpaced: if policy.is_some() { old } else { Vec::new() },
+        policy: policy.as_ref().map(|policy| policy.resolved(online.sum())),
+        stored_policy: policy,
         readers,
         stages: rollout.map(|rollout| rollout_view::describe(state, &rollout)),
         counts,
         drifted,
+        halted,
+        held,
         machines,
     }
 }

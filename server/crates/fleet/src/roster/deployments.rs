@@ -6,15 +6,13 @@ use grapevine_base::names::name_key;
 use grapevine_storage::store::deployments::DeploymentChanges;
 use grapevine_storage::store::metadata::FileRecord;
 use shared::ids::{FileId, PeerId, Version};
-use shared::wire::deploy_report::Health;
 use shared::wire::deploy_status::{Details, LiveRelease, Outcome};
-use shared::wire::status::{FileReport, NameKey, Phase};
+use shared::wire::status::{FileReport, Phase};
 use shared::wire::status_message::ToMachine;
 use shared::wire::trial::Progress;
 
 use crate::machine::Machine;
 use crate::roster::Roster;
-use crate::versions::key_of;
 
 /// The rows of the catalogue that are out of date.
 #[derive(Debug, Default)]
@@ -70,7 +68,7 @@ impl Roster {
 
     /// Starts the outcome of a new version, and infers the live version of machines that have not reported one.
     pub(super) fn note_version(&mut self, file: &FileId, version: Version) {
-        let Some(key) = self.name_key(file) else { return };
+        let Some(key) = self.key_of_file(file) else { return };
         let slots = self.index.slots(file);
         for (id, machine) in self.machines.iter_mut().filter(|(_, machine)| machine.info.deployments.contains(&key)) {
             self.unrecorded.outcomes.insert((file.clone(), version));
@@ -117,25 +115,20 @@ impl Roster {
         }
     }
 
-    fn outcome(&self, file: &FileId, version: Version) -> Option<Outcome> {
-        let key = self.name_key(file)?;
+    fn outcome(&self, file: &FileId, version: Version) -> Option<(Outcome, Vec<PeerId>)> {
+        let key = self.key_of_file(file)?;
         let slot = self.index.slots(file).iter().rfind(|slot| slot.revision.version == version)?;
         let mut outcome = Outcome::default();
-        for machine in self.machines.values().filter(|machine| machine.info.deployments.contains(&key)) {
-            let record = machine.records.get(&key).filter(|record| record.health > Health::Unknown);
-            let is_unhealthy = record.and_then(|record| record.runs.as_ref()).is_some_and(|it| it.version == version);
+        let mut failed = Vec::new();
+        for (id, machine) in self.machines.iter().filter(|(_, machine)| machine.info.deployments.contains(&key)) {
+            let is_unhealthy = machine.unrecovered.get(&key) == Some(&version);
             match machine.files.phase(slot.position) {
-                Some(Phase::Done) if is_unhealthy => outcome.failed += 1,
-                Some(Phase::Done) => outcome.live += 1,
-                Some(phase) if phase.is_failure() => outcome.failed += 1,
+                Some(Phase::Done) if !is_unhealthy => outcome.live += 1,
+                Some(phase) if phase == Phase::Done || phase.is_failure() => failed.push(*id),
                 _ => outcome.offline += u32::from(!machine.is_online()),
             }
         }
-        Some(outcome)
-    }
-
-    fn name_key(&self, file: &FileId) -> Option<NameKey> {
-        key_of(self.index.latest(file).filter(|update| !update.deleted)?)
+        Some((Outcome { failed: u32::try_from(failed.len()).unwrap_or(u32::MAX), ..outcome }, failed))
     }
 
     /// Lets the machines on which a candidate has failed try a version that was pushed instead of promoted, in case it

@@ -112,6 +112,8 @@ impl Roster {
             is_overtaken: false,
             highest_signed: self.index.signed_version(file),
             legacy: &LegacyProbes::default(),
+            halt: self.halt(file),
+            enrolled: &self.enrolled,
         };
         let counts = Some(rollout.counts(&self.machines));
         if std::mem::replace(published, counts) != counts {

@@ -12,8 +12,6 @@ use shared::wire::trial::{Failure, Progress, RolloutId};
 use crate::roster::Roster;
 use crate::versions::key_of;
 
-const RELEASES_WITHOUT_RECORDS: [&str; 3] = ["0.1.", "0.2.", "0.3."];
-
 impl Roster {
     pub(super) fn set_record(&mut self, peer: PeerId, record: DeploymentReport) {
         let Some(machine) = self.machines.get_mut(&peer).filter(|it| it.info.deployments.contains(&record.name)) else {
@@ -22,6 +20,9 @@ impl Roster {
         if machine.records.insert(record.name, record.clone()).as_ref() == Some(&record) {
             return;
         }
+        let was_unrecovered = machine.unrecovered.get(&record.name).copied();
+        machine.note_health(&record);
+        let has_new_result = machine.unrecovered.get(&record.name).copied() != was_unrecovered;
         let error =
             if let Health::Unhealthy(reason) = &record.health { Some(reason.clone()) } else { record.health.problem() };
         let has_turned = match record.health {
@@ -31,8 +32,8 @@ impl Roster {
         };
         self.files_changed = true;
         self.mark_unsaved(peer);
-        let Some(Content { file, version, rollout }) = record.runs else { return };
-        if has_turned && rollout.is_none() {
+        let Some(Content { file, version, .. }) = record.runs else { return };
+        if has_new_result {
             self.note_outcome(&file, version);
         }
         let event = if has_turned { ReleaseEvent::Health { peer, error } } else { ReleaseEvent::Progress };
@@ -45,9 +46,11 @@ impl Roster {
         for (name, candidate) in granted.unwrap_or_default() {
             let known = self.machines.get(&peer).and_then(|machine| machine.records.get(&name)?.runs.as_ref());
             if known.is_none_or(|runs| runs.version < candidate.version) {
-                let runs = Some(candidate);
-                let activity = Activity::Activating;
-                self.set_record(peer, DeploymentReport { name, runs, activity, health: Health::Unknown, drift: None });
+                let hold = self.machines.get(&peer).and_then(|it| it.records.get(&name)).map(|record| record.hold);
+                let idle = DeploymentReport::new(name, Some(candidate), Health::Unknown);
+                let record =
+                    DeploymentReport { activity: Activity::Activating, hold: hold.unwrap_or_default(), ..idle };
+                self.set_record(peer, record);
             }
         }
     }
@@ -57,22 +60,13 @@ impl Roster {
         let latest = self.index.latest(file)?;
         let version = if rollout.is_some() { latest.version.next()? } else { latest.version };
         let runs = Some(Content { file: file.clone(), version, rollout });
-        Some(DeploymentReport {
-            name: key_of(latest)?,
-            runs,
-            activity: Activity::Idle,
-            health: Health::Passed,
-            drift: None,
-        })
+        Some(DeploymentReport::new(key_of(latest)?, runs, Health::Passed))
     }
 
     /// Derives the records of a peer up to release 0.3.0, which sends none, and names its unhealthy deployments in the
     /// text of a condition.
     pub(super) fn convert_records(&mut self, peer: PeerId) {
-        let Some(machine) = self.machines.get(&peer) else { return };
-        if !RELEASES_WITHOUT_RECORDS.iter().any(|release| machine.info.version.starts_with(release)) {
-            return;
-        }
+        let Some(machine) = self.machines.get(&peer).filter(|machine| machine.is_old()) else { return };
         let condition = machine.info.conditions.iter().find(|it| it.name == DeployCondition::Unhealthy.code());
         let parts = || condition.into_iter().flat_map(|condition| condition.detail.split("; "));
         let convert = |(file, versions): (&FileId, &BTreeSet<_>)| {

@@ -25,6 +25,10 @@ pub enum Listed {
 pub struct Listing {
     pub counts: BTreeMap<ReleaseState, u32>,
     pub drifted: u32,
+    pub halted: Option<String>,
+    pub held: Vec<String>,
+    /// The machines that never ask for a turn.
+    pub old: Vec<String>,
     pub machines: Vec<ReleaseMachine>,
 }
 
@@ -35,12 +39,15 @@ impl Roster {
         let base = self.rollout_of(latest, latest.version, &legacy);
         let key = name_key(&latest.owner, &latest.name);
         let drift = |machine: &Machine| machine.records.get(&key)?.drift.clone();
-        let mut listing = Listing::default();
+        let mut listing = Listing { halted: base.halt.clone(), held: self.held(key, &latest.id), ..Listing::default() };
         let mut rows = Vec::new();
         for (id, machine) in self.machines.iter().filter(|(_, machine)| machine.info.deployments.contains(&key)) {
             let Some(state) = base.release_state(id, machine, staged) else { continue };
-            *listing.counts.entry(state).or_default() += 1;
+            if !machine.is_held() {
+                *listing.counts.entry(state).or_default() += 1;
+            }
             listing.drifted += u32::from(drift(machine).is_some());
+            listing.old.extend(machine.is_old().then(|| machine.name.clone()));
             rows.push((state, id, machine));
         }
         match listed {
@@ -57,6 +64,7 @@ impl Roster {
                 id: *id,
                 name: machine.name.clone(),
                 state,
+                held: machine.is_held(),
                 live_version: base.current_version(machine).map(|version| version.0),
                 error: failure.map(str::to_owned).or_else(|| base.error(id, machine)),
                 drift: drift(machine),
@@ -69,7 +77,7 @@ impl Roster {
     pub(crate) fn trial_states(&self, rollout: &Rollout) -> BTreeMap<PeerId, ReleaseState> {
         let forgotten = Machine::unreported();
         let state = |id: &PeerId| {
-            let machine = self.machines.get(id).unwrap_or(&forgotten);
+            let machine = Some(self.machines.get(id).unwrap_or(&forgotten)).filter(|machine| !machine.is_held())?;
             Some((*id, machine.part(id, rollout)?.state(machine.presence())?))
         };
         rollout.trials.keys().filter_map(state).collect()

@@ -1,24 +1,27 @@
 //! Holds what connected machines report about staged rollouts, and sends them the server's requests.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use shared::ids::{FileId, PeerId};
-use shared::rollout::coordinator::{Observation, Observations};
+use shared::rollout::coordinator::{Absence, Observation, Observations};
 use shared::wire::deploy_report::Content;
-use shared::wire::rollout::{Pulse, Rollout};
+use shared::wire::fleet::MachineState;
+use shared::wire::rollout::Rollout;
 use shared::wire::roster::MachineSource;
 use shared::wire::status::{MAX_DEPLOYMENTS, NameKey};
 use shared::wire::status_message::ToMachine;
-use shared::wire::trial::{Candidate, Failure, Order, Progress, RolloutId, TrialReport};
+use shared::wire::trial::{Candidate, Order, Progress, RolloutId, TrialReport};
+use shared::wire::turn::Need;
 use shared::wire::update::FileUpdate;
 
 use crate::machine::{Machine, Trials};
 use crate::roster::Roster;
+use crate::standing::Presence;
 use crate::versions::key_of;
 
 impl Trials {
     pub(super) fn record(&mut self, TrialReport { file, rollout, progress }: TrialReport) {
-        let has_left = matches!(progress, Progress::Ended | Progress::Failed(Failure { is_reverted: true, .. }));
+        let has_left = progress.has_left();
         self.granted.retain(|_, it| it.file != file || (Some(rollout), has_left) <= (it.rollout, false));
         let reports = &mut self.reports;
         if reports.len() >= MAX_DEPLOYMENTS && !reports.contains_key(&file) {
@@ -31,26 +34,48 @@ impl Trials {
 }
 
 impl Roster {
-    /// Describes the machines that deploy the name `key`, with their reports about `rollout`.
-    pub(crate) fn observations(
+    /// Returns the machines that deploy the name `key`, and may read its file.
+    pub(crate) fn deploying(&self, key: NameKey, file: &FileId) -> impl Iterator<Item = (&PeerId, &Machine)> {
+        let readers = self.index.readers(file);
+        self.machines
+            .iter()
+            .filter(move |(_, it)| it.info.deployments.contains(&key) && it.exclusion(readers).is_none())
+    }
+
+    /// Describes all machines that deploy the name. Of the forgotten ones, it lists those in `known`.
+    pub(crate) fn observations<'a>(
         &mut self,
         key: NameKey,
-        file: Option<&FileId>,
-        rollout: Option<RolloutId>,
+        file: &FileId,
+        known: impl Iterator<Item = &'a PeerId>,
     ) -> Observations {
         self.refresh_names();
-        let readers = file.and_then(|file| self.index.readers(file));
-        let takes_part =
-            |machine: &Machine| machine.info.deployments.contains(&key) && machine.exclusion(readers).is_none();
-        let deploying = || self.machines.iter().filter(|(_, machine)| takes_part(machine));
-        let observe = |machine: &Machine| {
-            let trials = machine.trials()?;
-            let progress = file.zip(rollout).and_then(|(file, rollout)| machine.progress(file, rollout)).cloned();
-            let is_canary = trials.canary_for.contains(&key);
-            Some(Observation { name: machine.name.clone(), is_canary, zone: machine.zone.clone(), progress })
-        };
-        let online = deploying().filter_map(|(id, machine)| Some((*id, observe(machine)?))).collect();
-        Observations { deploying: deploying().count(), online, pulse: Pulse::default() }
+        let mut seen = Observations { is_halted: self.halting(key, file).is_some(), ..Observations::default() };
+        seen.away.extend(known.filter(|id| self.forgotten.contains_key(id)).map(|id| (*id, Absence::Forgotten)));
+        let readers = self.index.readers(file);
+        for (id, machine) in self.machines.iter().filter(|(_, machine)| machine.info.deployments.contains(&key)) {
+            let is_excused = machine.is_held() || machine.exclusion(readers).is_some();
+            let claim = machine.records.get(&key).map(|record| record.claim).unwrap_or_default();
+            if is_excused {
+                seen.away.insert(*id, Absence::Excused);
+            } else if machine.state == MachineState::Stopped && claim.need != Need::Taken {
+                seen.away.insert(*id, Absence::Stopped);
+            }
+            seen.deploying += usize::from(!is_excused);
+            // After a restart, the server does not know yet whether this machine has failed in its turn.
+            seen.is_halted |= !is_excused && machine.presence() == Presence::Reconnecting;
+            seen.online.extend(machine.trials().map(|trials| {
+                let observation = Observation {
+                    name: machine.name.clone(),
+                    is_canary: trials.canary_for.contains(&key),
+                    zone: machine.zone.clone(),
+                    trial: trials.reports.get(file).cloned(),
+                    claim: (!machine.is_old()).then_some(claim),
+                };
+                (*id, observation)
+            }));
+        }
+        seen
     }
 
     /// Returns the names of the online machines that will take a candidate only when it is promoted. Omits the
@@ -98,10 +123,10 @@ impl Roster {
         self.index.latest(&candidate.update.file).is_some_and(|latest| latest.version >= candidate.base)
     }
 
-    /// Sends every machine in a rollout its position, if that has changed.
-    pub(crate) fn send_offers(&mut self, rollout: &Rollout, now_ms: u64) {
+    /// Sends every machine in a rollout its position, if that has changed and it is not in `withheld`.
+    pub(crate) fn send_offers(&mut self, rollout: &Rollout, withheld: &BTreeSet<PeerId>, now_ms: u64) {
         let file = &rollout.candidate.update.file;
-        for id in rollout.trials.keys() {
+        for id in rollout.trials.keys().filter(|id| !withheld.contains(id)) {
             let is_reader = |machine: &Machine| machine.exclusion(self.index.readers(file)).is_none();
             let may_know = self.knows_base(rollout) && self.machines.get(id).is_some_and(is_reader);
             let is_allowed = |request: &ToMachine| may_know || matches!(request, ToMachine::End(_));

@@ -1,0 +1,63 @@
+//! Holds machines, so that they change no deployment. Internal.
+
+use std::time::Duration;
+
+use grapevine_storage::store::Store;
+use grapevine_storage::store::error::StoreError;
+use shared::format::printable;
+use shared::ids::PeerId;
+use shared::wire::turn::{Hold, HoldMark, HoldOut};
+use tokio::time::timeout;
+
+use crate::Fleet;
+
+/// How long a request waits for an online machine to confirm.
+const CONFIRMATION_TIME: Duration = Duration::from_secs(5);
+
+#[derive(Debug, thiserror::Error)]
+pub enum HoldError {
+    #[error("the machine is not in the roster")]
+    NotFound,
+    #[error("{0} is too old to obey a hold; upgrade it to Grapevine 0.4.0, or stop its peer")]
+    TooOld(String),
+    #[error("{0} has no deployment, and a hold does not stop exports or downloads")]
+    NoDeployment(String),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+impl Fleet {
+    #[doc(hidden)] // internal
+    pub fn hold(&self, machine: PeerId) -> Option<HoldOut> {
+        self.0.roster.lock().machines().get(&machine)?.hold()
+    }
+
+    /// Begins or ends a hold, and waits briefly for the machine to confirm. The store chooses the hold's time.
+    #[doc(hidden)] // internal
+    pub async fn set_hold(&self, store: &Store, id: PeerId, hold: Hold) -> Result<(), HoldError> {
+        let known = self.update(|roster| {
+            let machine = roster.machines().get(&id).ok_or(HoldError::NotFound)?;
+            match printable(&machine.name) {
+                name if hold.mark.is_held && machine.is_old() => Err(HoldError::TooOld(name)),
+                name if hold.mark.is_held && machine.info.deployments.is_empty() => Err(HoldError::NoDeployment(name)),
+                _ => Ok(machine.hold_mark()),
+            }
+        })?;
+        let mark = HoldMark { at_ms: known.at_ms, ..hold.mark };
+        let stored = store.set_hold(id, Hold { mark, ..hold }).await?;
+        let mut changes = self.changes();
+        self.update(|roster| roster.set_hold(id, stored));
+        self.wake_rollouts();
+        let is_due = || {
+            self.0
+                .roster
+                .lock()
+                .machines()
+                .get(&id)
+                .is_some_and(|it| it.is_online() && !it.is_old() && !it.knows_hold())
+        };
+        let confirmed = async { while is_due() && changes.changed().await.is_ok() {} };
+        drop(timeout(CONFIRMATION_TIME, confirmed).await);
+        Ok(())
+    }
+}
