@@ -173,10 +173,12 @@ pub enum Command {
         grapevine promote staging/app prod/app --version 7")]
     Promote(Promote),
     /// Publish the content of an earlier version as a new version.
-    #[command(after_help = "Bypasses any policy. Exit statuses are those of `push`.\n\n\
-        Examples:\n  grapevine rollback web/nginx --wait 2m\n  grapevine rollback web/nginx --to 7")]
+    #[command(
+        after_help = "Under a policy, machines take turns, without stages or a soak. Exit statuses are those of `push`.\n\n\
+        Examples:\n  grapevine rollback web/nginx --wait 2m\n  grapevine rollback web/nginx --to 7"
+    )]
     Rollback(Rollback),
-    /// List the machines in a server's roster, or forget one.
+    /// List the machines in a server's roster, or hold or forget one.
     #[command(after_help = "Examples:\n  \
         grapevine machines\n  \
         grapevine machines --json --url https://files.example.com")]

@@ -14,7 +14,7 @@ use shared::wire::deployment::Attributes;
 use shared::wire::status::MAX_DEPLOYMENTS;
 use toml::{Table, Value};
 
-const KEYS: &str = "name, path, check, reload, health, canary, timeout, shared, owner, group and mode";
+const KEYS: &str = "name, path, check, reload, health, drain, undrain, canary, timeout, shared, owner, group and mode";
 const DEFAULT_TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(super) fn target(text: &str) -> Result<Target, String> {
@@ -30,6 +30,8 @@ pub(super) fn target(text: &str) -> Result<Target, String> {
     let check = field(&mut table, "check", program)?;
     let reload = field(&mut table, "reload", program)?;
     let health = field(&mut table, "health", program)?;
+    let drain = field(&mut table, "drain", program)?;
+    let undrain = field(&mut table, "undrain", program)?;
     let is_canary = field(&mut table, "canary", boolean)?.unwrap_or(false);
     let shared = field(&mut table, "shared", shared_paths)?.unwrap_or_default();
     let timeout = field(&mut table, "timeout", timeout)?.unwrap_or(DEFAULT_TIMEOUT);
@@ -42,7 +44,11 @@ pub(super) fn target(text: &str) -> Result<Target, String> {
         return Err(format!("unknown key {key:?}; the keys are {KEYS}"));
     }
     let (name, path) = name.zip(path).ok_or("a deployment needs a name and a path")?;
-    Ok(Target { deployment: Deployment { name, path, check, reload, timeout, attributes }, shared, health, is_canary })
+    if drain.is_some() != undrain.is_some() {
+        return Err("a deployment needs both drain and undrain, or neither".to_owned());
+    }
+    let deployment = Deployment { name, path, check, reload, timeout, attributes };
+    Ok(Target { deployment, shared, health, drain, undrain, is_canary })
 }
 
 /// Returns an error message if the deployments cannot run together.
@@ -169,6 +175,7 @@ mod tests {
         for (keys, expected) in [
             (r#"relaod = ["true"]"#, r#"unknown key "relaod""#),
             (r#"reload = "systemctl reload nginx""#, "reload: write the command as a list"),
+            (r#"drain = ["true"]"#, "a deployment needs both drain and undrain"),
             ("check = []", "check: expected a command"),
             (r#"check = ["/absent"]"#, "check: /absent: program not found"),
             (r#"group = "absent-group""#, "group: \"absent-group\" does not exist"),

@@ -5,12 +5,13 @@ use clap::{Args, Subcommand};
 use shared::wire::labels::Labels;
 
 use crate::args::ServerFlags;
+use crate::args::values::message;
 
 /// Arguments of `grapevine machines`. Flags other than the filter are global, so that they also work after a subcommand.
 #[derive(Debug, Clone, Args)]
 #[command(mut_args(|arg| if arg.get_id() == "label" { arg } else { arg.global(true) }))]
 pub struct Machines {
-    /// Print JSON: an array of machines, or the machine that was forgotten.
+    /// Print JSON: an array of machines, or the machine that was held or forgotten.
     #[arg(long, env = "GRAPEVINE_MACHINES_JSON")]
     pub json: bool,
     /// List only the machines that have this label (repeatable).
@@ -27,9 +28,24 @@ pub enum MachineAction {
     /// Remove an offline or stopped machine from the roster, so that rollouts no longer wait for it. It is listed again
     /// if it reconnects.
     #[command(after_help = "Examples:\n  grapevine machines forget web-3")]
-    Forget {
-        /// The machine's full name, its ID, or a unique ID prefix of at least four digits.
-        #[arg(value_name = "NAME", value_parser = NonEmptyStringValueParser::new(), env = "GRAPEVINE_MACHINES_NAME")]
-        name: String,
+    Forget(MachineName),
+    /// Stop a machine from changing its deployments, for example to debug it. It blocks no stage or wait meanwhile.
+    #[command(after_help = "Examples:\n  grapevine machines hold web-3 -m debugging")]
+    Hold {
+        #[command(flatten)]
+        machine: MachineName,
+        /// Reason to show in reports, of at most 1,000 bytes.
+        #[arg(short, long, value_name = "WHY", value_parser = message, allow_hyphen_values = true, env = "GRAPEVINE_MACHINES_MESSAGE")]
+        message: Option<String>,
     },
+    /// End a machine's hold. It catches up in its turn.
+    #[command(after_help = "Examples:\n  grapevine machines unhold web-3")]
+    Unhold(MachineName),
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct MachineName {
+    /// The machine's full name, its ID, or a unique ID prefix of at least four digits.
+    #[arg(value_name = "NAME", value_parser = NonEmptyStringValueParser::new(), env = "GRAPEVINE_MACHINES_NAME")]
+    pub name: String,
 }

@@ -113,10 +113,13 @@ pub struct Rollback {
     /// Name to roll back or, for an admin, `OWNER/NAME`.
     #[arg(value_name = "NAME", env = "GRAPEVINE_ROLLBACK_NAME")]
     pub name: Name,
-    /// Version whose content to publish. Defaults to the newest one that was deployed without failures and differs
-    /// from the latest.
+    /// Version whose content to publish. Defaults to the last good one: the newest that was deployed without failures
+    /// and differs from the latest.
     #[arg(long, value_name = "N", value_parser = version, env = "GRAPEVINE_ROLLBACK_TO")]
     pub to: Option<Version>,
+    /// Restart all machines at once, instead of in turns under the policy.
+    #[arg(long, env = "GRAPEVINE_ROLLBACK_NOW")]
+    pub now: bool,
     #[command(flatten)]
     pub waiting: WaitFlags,
     #[command(flatten)]
@@ -148,7 +151,8 @@ pub struct Promote {
     /// Name to publish it under or, for an admin, `OWNER/NAME`.
     #[arg(value_name = "TARGET", env = "GRAPEVINE_PROMOTE_TARGET")]
     pub target: Name,
-    /// Version of SOURCE to publish. Defaults to the latest.
+    /// Version of SOURCE to publish. Defaults to the latest, unless that has only failed or has an open or aborted
+    /// rollout.
     #[arg(long, value_name = "N", value_parser = version, env = "GRAPEVINE_PROMOTE_VERSION")]
     pub version: Option<Version>,
     /// Message for the history, of at most 1,000 bytes. Defaults to that of the version.

@@ -53,7 +53,7 @@ fn connection(command: &mut Command) -> Option<(&mut Endpoint, &ClientFlags)> {
         | Command::Rollout(
             Rollout::Pause(RolloutFlags { common, .. })
             | Rollout::Resume(RolloutFlags { common, .. })
-            | Rollout::Abort(RolloutFlags { common, .. }),
+            | Rollout::Abort { flags: RolloutFlags { common, .. }, .. },
         )
         | Command::Promote(Promote { common, .. })
         | Command::Rollback(Rollback { common, .. }) => Some((&mut common.server.url, &common.server.client)),

@@ -6,7 +6,7 @@ use clap::builder::BoolishValueParser;
 use clap::{Args, Subcommand};
 use grapevine_base::flag_values::duration;
 use grapevine_base::names::Name;
-use shared::wire::policy::{Policy, Stage};
+use shared::wire::policy::{Limit, Policy, Stage};
 
 use crate::args::names::NameFlags;
 
@@ -20,16 +20,16 @@ pub struct PolicyFlags {
     /// `grapevine rollout resume`. A final 100% is implied.
     #[arg(long, value_name = "LIST", value_delimiter = ',', env = "GRAPEVINE_POLICY_STAGES")]
     pub stages: Vec<Stage>,
-    /// Number of machines that may be in their trial at once.
+    /// Number or percentage of machines that may change their release at once, in a rollout or on the way back.
     #[arg(long, value_name = "N", env = "GRAPEVINE_POLICY_MAX_PARALLEL")]
-    pub max_parallel: Option<u32>,
-    /// Number of machines that may fail without aborting the rollout.
+    pub max_parallel: Option<Limit>,
+    /// Number or percentage of machines that may fail without aborting the rollout.
     #[arg(long, value_name = "N", env = "GRAPEVINE_POLICY_MAX_FAILURES")]
-    pub max_failures: Option<u32>,
+    pub max_failures: Option<Limit>,
     /// How long each machine must stay healthy before another one starts.
     #[arg(long, value_name = "DURATION", value_parser = duration, env = "GRAPEVINE_POLICY_SOAK")]
     pub soak: Option<Duration>,
-    /// Never have machines of two zones in their trial at once. `--one-zone-at-a-time=false` lifts that.
+    /// Never change machines of two zones at once. `--one-zone-at-a-time=false` lifts that.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_parser = BoolishValueParser::new(), hide_possible_values = true, env = "GRAPEVINE_POLICY_ONE_ZONE_AT_A_TIME")]
     pub one_zone_at_a_time: Option<bool>,
@@ -61,7 +61,13 @@ pub enum Rollout {
     Resume(RolloutFlags),
     /// Return every machine to the last good version.
     #[command(after_help = "Examples:\n  grapevine rollout abort web/nginx")]
-    Abort(RolloutFlags),
+    Abort {
+        #[command(flatten)]
+        flags: RolloutFlags,
+        /// Restart all machines at once, instead of in turns under the policy.
+        #[arg(long, env = "GRAPEVINE_ROLLOUT_NOW")]
+        now: bool,
+    },
 }
 
 impl PolicyFlags {
@@ -81,12 +87,14 @@ impl PolicyFlags {
     }
 
     pub(crate) fn applied_to(&self, policy: Policy) -> Policy {
+        let parallel = self.max_parallel.unwrap_or(policy.parallel_limit());
+        let failures = self.max_failures.unwrap_or(policy.failure_limit());
+        let policy = policy.with_limits(parallel, failures);
         Policy {
-            max_parallel: self.max_parallel.unwrap_or(policy.max_parallel),
-            max_failures: self.max_failures.unwrap_or(policy.max_failures),
             soak_ms: self.soak.map_or(policy.soak_ms, |soak| u64::try_from(soak.as_millis()).unwrap_or(u64::MAX)),
             one_zone_at_a_time: self.one_zone_at_a_time.unwrap_or(policy.one_zone_at_a_time),
             stages: if self.stages.is_empty() { policy.stages } else { self.stages.clone() },
+            ..policy
         }
     }
 }

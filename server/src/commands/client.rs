@@ -11,16 +11,17 @@ use grapevine_client::status::{Incomplete, Report};
 use grapevine_client::watch::Style;
 use grapevine_client::{machines, republish, trace, watch};
 use shared::wire::rollout::WithStages;
+use shared::wire::turn::HoldIn;
 use tokio::time::Instant;
 
-use crate::args::machines::{MachineAction, Machines};
+use crate::args::machines::{MachineAction, MachineName, Machines};
 use crate::args::republish::Republish;
 use crate::args::status::Status;
 use crate::args::trace::Trace;
 use crate::args::watch::Watch;
 use crate::commands::connection::{client, stop_signal};
 use crate::commands::rollout::{RolloutError, follow, verdict};
-use crate::commands::{BadInput, load_trust_roots};
+use crate::commands::{BadInput, connection, load_trust_roots};
 use crate::output::Output;
 
 pub(super) async fn run_status(flags: Status) -> anyhow::Result<()> {
@@ -86,10 +87,20 @@ pub(super) async fn run_machines(flags: Machines) -> anyhow::Result<()> {
                 machines::print_server_rejections(&client, &mut out).await?;
             }
         }
-        Some(MachineAction::Forget { name }) => {
+        Some(MachineAction::Forget(MachineName { name })) => {
             let forgotten = machines::forget(&client, &name).await;
             let machine = forgotten.map_err(|error| classify(error).context(format!("failed to forget {name:?}")))?;
             machines::print_forgotten(&machine, flags.json, &mut out)?;
+        }
+        Some(MachineAction::Hold { machine: MachineName { name }, message }) => {
+            let held = machines::set_hold(&client, &name, Some(HoldIn { message })).await;
+            let machine = held.map_err(|error| classify_hold(error).context(format!("failed to hold {name:?}")))?;
+            machines::print_hold(&machine, flags.json, &mut out)?;
+        }
+        Some(MachineAction::Unhold(MachineName { name })) => {
+            let ended = machines::set_hold(&client, &name, None).await;
+            let machine = ended.map_err(|error| classify(error).context(format!("failed to unhold {name:?}")))?;
+            machines::print_hold(&machine, flags.json, &mut out)?;
         }
     }
     Ok(())
@@ -131,4 +142,9 @@ fn classify(error: ClientError) -> anyhow::Error {
         ClientError::Unresolved(_) => BadInput::Unresolved(error.to_string()).into(),
         error => error.into(),
     }
+}
+
+/// Also marks a machine that cannot obey, and a reason that is too long.
+fn classify_hold(error: ClientError) -> anyhow::Error {
+    if matches!(error, ClientError::Unresolved(_)) { classify(error) } else { connection::classify(error.into()) }
 }

@@ -136,9 +136,9 @@ async fn report_staged(
     verdict.map_or_else(|| Ok(printed?), Err)
 }
 
-pub(super) async fn roll_back(Rollback { name, to, waiting, common }: Rollback) -> anyhow::Result<()> {
+pub(super) async fn roll_back(Rollback { name, to, now, waiting, common }: Rollback) -> anyhow::Result<()> {
     let (session, name) = address(&common, name, Access::Existing).await?;
-    let (published, restored) = session.roll_back(&name, to.map(|version| version.0)).await.map_err(classify)?;
+    let (published, restored) = session.restore(&name, to.map(|version| version.0), now).await.map_err(classify)?;
     report(&session, published, Some(restored), &waiting, common.json).await
 }
 

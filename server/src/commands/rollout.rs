@@ -10,6 +10,7 @@ use grapevine_client::publish::print;
 use grapevine_client::rollout::{self, Staged};
 use grapevine_client::status::Incomplete;
 use shared::wire::rollout::StagesState;
+use tracing::warn;
 
 use crate::args::rollout::{PolicyFlags, Rollout, RolloutFlags};
 use crate::commands::connection::{address, classify, stop_signal};
@@ -46,12 +47,18 @@ pub(super) async fn policy(flags: PolicyFlags) -> anyhow::Result<()> {
         session.set_policy(&name, Some(flags.applied_to(current.unwrap_or_default()))).await
     };
     let policy = change.await.map_err(classify)?;
+    let release = session.release(&name).await.map_err(classify)?;
+    if let Some(warning) =
+        policy.as_ref().zip(release.as_ref()).and_then(|(policy, it)| policy.warning(it.total() as usize))
+    {
+        warn!("{warning}");
+    }
     let mut out = Output::default();
     if flags.common.json {
         return Ok(print::json(&policy, &mut out)?);
     }
     writeln!(out, "{}", rollout::describe_policy(name.as_str(), policy.as_ref()))?;
-    if let Some(readers) = session.readers(&name).await.map_err(classify)? {
+    if let Some(readers) = release.and_then(|release| release.readers) {
         writeln!(out, "{name}: confidential; the readers are the machines with {readers}")?;
     }
     Ok(())
@@ -61,7 +68,7 @@ pub(super) async fn control(command: Rollout) -> anyhow::Result<()> {
     let (action, RolloutFlags { name, common }) = match command {
         Rollout::Pause(flags) => ("pause", flags),
         Rollout::Resume(flags) => ("resume", flags),
-        Rollout::Abort(flags) => ("abort", flags),
+        Rollout::Abort { flags, now } => (if now { "abort?now=true" } else { "abort" }, flags),
     };
     let (session, name) = address(&common, name, Access::Existing).await?;
     let stages = session.control_rollout(&name, action).await.map_err(classify)?;

@@ -201,7 +201,8 @@ pub mod limits {
 }
 
 pub mod machines {
-    pub use crate::args::machines::MachineAction;
+    use clap::builder::NonEmptyStringValueParser;
+
     use crate::args::{ServerFlags, machines as current};
     use crate::released::frozen::{Released, Unreleased};
 
@@ -210,6 +211,30 @@ pub mod machines {
         server: ServerFlags,
         action: Option<MachineAction>,
     } without { label });
+
+    #[derive(Debug, Clone, clap::Subcommand)]
+    pub enum MachineAction {
+        /// Remove an offline or stopped machine from the roster.
+        Forget {
+            /// The machine's full name, its ID, or a unique ID prefix of at least four digits.
+            #[arg(value_name = "NAME", value_parser = NonEmptyStringValueParser::new(), env = "GRAPEVINE_MACHINES_NAME")]
+            name: String,
+        },
+    }
+
+    impl Released<Option<current::MachineAction>> for Option<MachineAction> {
+        fn into_current(self) -> Option<current::MachineAction> {
+            self.map(|MachineAction::Forget { name }| current::MachineAction::Forget(current::MachineName { name }))
+        }
+
+        fn from_current(current: Option<current::MachineAction>) -> Result<Self, Unreleased> {
+            match current {
+                None => Ok(None),
+                Some(current::MachineAction::Forget(machine)) => Ok(Some(MachineAction::Forget { name: machine.name })),
+                Some(_) => Err(Unreleased("this command".to_owned())),
+            }
+        }
+    }
 }
 
 pub mod names {
@@ -217,9 +242,10 @@ pub mod names {
 
     use grapevine_base::names::Name;
     use grapevine_tree::exclude::Exclude;
+    use shared::ids::Version;
 
     use crate::args;
-    pub use crate::args::names::{History, NameFlags, Pull, Remove, Rollback, WaitFlags};
+    pub use crate::args::names::{History, NameFlags, Pull, Remove, WaitFlags};
     use crate::released::frozen::{Released, Unreleased};
 
     frozen_struct!(#[derive(Debug)] Push = args::push::Push {
@@ -236,6 +262,13 @@ pub mod names {
         prefix: Option<String>,
         common: NameFlags,
     } without { all });
+
+    frozen_struct!(#[derive(Debug)] Rollback = args::names::Rollback {
+        name: Name,
+        to: Option<Version>,
+        waiting: WaitFlags,
+        common: NameFlags,
+    } without { now });
 }
 
 pub mod peer {

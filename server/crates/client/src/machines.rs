@@ -1,4 +1,4 @@
-//! `grapevine machines`: lists the roster and forgets machines.
+//! `grapevine machines`: lists the roster, and holds and forgets machines.
 
 use std::io::{self, Write};
 
@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use shared::format::{self, counted, printable};
 use shared::wire::deploy_status::{Disk, MachineDetailsOut};
 use shared::wire::fleet::{MachineCounts, MachineOut};
+use shared::wire::turn::{HoldIn, HoldOut};
 
 use crate::client::Client;
 use crate::error::ClientError;
@@ -88,6 +89,33 @@ pub fn print_forgotten(machine: &MachineOut, json: bool, out: &mut impl Write) -
     writeln!(out, "Forgot machine {} ({}).", printable(&machine.name), machine.id.short())
 }
 
+/// Holds the machine that `name` identifies or, without `hold`, ends its hold. Internal.
+///
+/// # Errors
+/// Fails if `name` does not identify one machine, the machine cannot obey, or a request fails.
+#[doc(hidden)] // internal
+pub async fn set_hold(client: &Client, name: &str, hold: Option<HoldIn>) -> Result<MachineDetailsOut, ClientError> {
+    let machines = client.machines().await?;
+    client.set_hold(find(&machines, name).map_err(ClientError::Unresolved)?.id, hold.as_ref()).await
+}
+
+/// Prints the result of [`set_hold`].
+///
+/// # Errors
+/// Fails if `out` cannot be written.
+#[doc(hidden)] // internal
+pub fn print_hold(details: &MachineDetailsOut, json: bool, out: &mut impl Write) -> io::Result<()> {
+    if json {
+        return print_json(details, out);
+    }
+    let name = printable(&details.machine.name);
+    match &details.hold {
+        Some(hold) if hold.confirmed => writeln!(out, "{name}: {}", hold.describe()),
+        Some(hold) => writeln!(out, "{name}: {}; it has not confirmed, and obeys once it reconnects", hold.describe()),
+        None => writeln!(out, "{name}: not held; it catches up in its turn"),
+    }
+}
+
 /// Returns a summary such as `3 of 5 machines online, 2 offline`.
 pub(crate) fn summary(counts: MachineCounts) -> String {
     if counts.total() == 0 {
@@ -123,7 +151,7 @@ fn find<'a>(machines: &'a [MachineOut], name: &str) -> Result<&'a MachineOut, St
     Err(format!("{problem}; did you mean {}?", names.join(" or ")))
 }
 
-fn row(MachineDetailsOut { machine, disks, labels, zone }: &MachineDetailsOut, now: Timestamp) -> [String; 11] {
+fn row(MachineDetailsOut { machine, disks, labels, zone, hold }: &MachineDetailsOut, now: Timestamp) -> [String; 11] {
     let or_dash = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
     let ago =
         |time: Timestamp| format!("{} ago", format::age(now.duration_since(time).as_secs().try_into().unwrap_or(0)));
@@ -138,7 +166,7 @@ fn row(MachineDetailsOut { machine, disks, labels, zone }: &MachineDetailsOut, n
         or_dash(machine.files_behind.map(|count| count.to_string())),
         zone.as_ref().map(ToString::to_string).unwrap_or_default(),
         labels.to_string(),
-        notes(machine),
+        notes(machine, hold.as_ref()),
     ]
 }
 
@@ -152,7 +180,8 @@ fn describe_disks(disks: &[Disk]) -> Option<String> {
     (distinct.len() > 1).then(|| distinct.iter().map(describe).collect::<Vec<_>>().join(", "))
 }
 
-fn notes(machine: &MachineOut) -> String {
+fn notes(machine: &MachineOut, hold: Option<&HoldOut>) -> String {
+    let hold = hold.map(HoldOut::describe);
     let failed = format!("{} failed", counted(machine.files_failed.into(), "file"));
     let has_reported = machine.last_seen.is_some() && !machine.legacy;
     let properties = [
@@ -164,7 +193,7 @@ fn notes(machine: &MachineOut) -> String {
     ];
     let conditions = machine.conditions.iter().map(|condition| condition.name.as_str());
     let properties = properties.into_iter().filter_map(|(applies, note)| applies.then_some(note));
-    conditions.chain(properties).collect::<Vec<_>>().join(", ")
+    hold.as_deref().into_iter().chain(conditions).chain(properties).collect::<Vec<_>>().join(", ")
 }
 
 #[doc(hidden)]

@@ -79,8 +79,9 @@ impl Staged {
     pub async fn follow(&mut self, client: &Client, limit: Duration, show: impl Fn(&str)) -> Result<(), ClientError> {
         let mut shown = String::new();
         let is_over = |name: &str, stages: &StagesOut| {
-            let line = progress(name, stages);
-            if line != shown && matches!(stages.state, StagesState::Running | StagesState::Paused) {
+            let is_open = matches!(stages.state, StagesState::Running | StagesState::Paused);
+            let line = if is_open { Some(progress(name, stages)) } else { reverting(name, stages) };
+            if let Some(line) = line.filter(|line| *line != shown && !stages.settled) {
                 show(&line);
                 shown = line;
             }
@@ -100,7 +101,7 @@ impl Staged {
         limit: Duration,
         is_lenient: bool,
     ) -> Result<bool, ClientError> {
-        let is_over = |_: &str, stages: &StagesOut| if is_lenient { stages.settled } else { has_reverted(stages) };
+        let is_over = |_: &str, it: &StagesOut| has_reverted(it) || (it.settled && (is_lenient || it.halted.is_some()));
         self.poll_until(client, limit, is_over).await?;
         Ok(is_over(&self.name, &self.stages))
     }
@@ -167,8 +168,7 @@ impl Staged {
 
     /// Names the machines that have not reported leaving the candidate, if there are any.
     pub fn not_reverted(&self) -> Option<String> {
-        let names = Some(&self.stages.reverting).filter(|names| !names.is_empty())?;
-        Some(printable(&format!("{}: not yet reverted to v{}: {}", self.name, self.stages.base_version, list(names))))
+        reverting(&self.name, &self.stages)
     }
 
     /// Describes the machines that will switch at the promotion, if there are any.
@@ -184,6 +184,9 @@ impl Staged {
     /// Fails if `out` cannot be written.
     pub fn print(&self, machines: Option<&RolloutOut>, out: &mut impl Write) -> io::Result<()> {
         writeln!(out, "{}", progress(&self.name, &self.stages))?;
+        if !self.stages.held.is_empty() {
+            writeln!(out, "{}", printable(&format!("{}: not changing {}", self.name, self.stages.held.join(", "))))?;
+        }
         let Some(rollout) = machines else { return Ok(()) };
         let base = self.stages.base_version;
         let is_aborted = self.stages.state == StagesState::Aborted;
@@ -195,7 +198,11 @@ impl Staged {
         let name = printable(&self.name);
         if !self.down.is_empty() {
             let too = if is_aborted { " too" } else { "" };
-            writeln!(out, "{name}: v{base} fails{too}, so the service may be down on these machines:")?;
+            if self.down.iter().all(|machine| machine.current_version.is_some_and(|version| version != base)) {
+                writeln!(out, "{name}: v{base} is not live on these machines, which run another release:")?;
+            } else {
+                writeln!(out, "{name}: v{base} fails{too}, so the service may be down on these machines:")?;
+            }
             let restored = RolloutOut { version: base, machines: self.down.clone(), ..rollout.clone() };
             report::print_rows(&restored, |_| true, out)?;
         }
@@ -240,6 +247,12 @@ pub async fn report_all(client: &Client, query: RolloutQuery) -> Result<(Deploye
     }
 }
 
+fn reverting(name: &str, stages: &StagesOut) -> Option<String> {
+    let names = Some(&stages.reverting).filter(|names| !names.is_empty())?;
+    let halted = stages.halted.as_ref().map(|reason| format!("; {reason}")).unwrap_or_default();
+    Some(printable(&format!("{name}: not yet reverted to v{}: {}{halted}", stages.base_version, list(names))))
+}
+
 fn has_reverted(stages: &StagesOut) -> bool {
     stages.settled && stages.reverting.is_empty()
 }
@@ -271,14 +284,14 @@ pub fn progress(name: &str, stages: &StagesOut) -> String {
 /// Describes a policy as the flags that set it.
 pub fn describe_policy(name: &str, policy: Option<&Policy>) -> String {
     let name = printable(name);
-    let Some(Policy { stages, max_parallel, max_failures, soak_ms, one_zone_at_a_time }) = policy else {
+    let Some(policy @ Policy { stages, soak_ms, one_zone_at_a_time, .. }) = policy else {
         return format!("{name}: no policy; a push reaches all machines at once");
     };
     let stages = stages.iter().map(Stage::to_string).collect::<Vec<_>>().join(",");
     let units = [(3_600_000, "h"), (60_000, "m"), (1000, "s")];
     let (size, unit) = units.into_iter().find(|(size, _)| soak_ms >= size && soak_ms % size == 0).unwrap_or((1, "ms"));
     let soak = soak_ms / size;
-    let limits = format!("--max-parallel {max_parallel} --max-failures {max_failures}");
+    let limits = format!("--max-parallel {} --max-failures {}", policy.parallel_limit(), policy.failure_limit());
     let zones = if *one_zone_at_a_time { " --one-zone-at-a-time" } else { "" };
     format!("{name}: --stages {stages} {limits} --soak {soak}{unit}{zones}")
 }

@@ -116,8 +116,15 @@ impl Client {
     }
 
     /// Publishes the content of an earlier version, provided that `latest` is still the latest.
-    pub(crate) async fn restore(&self, latest: &FileOut, version: u64, id: &str) -> Result<Committed, ClientError> {
-        let request = self.request(Method::POST, &format!("/files/{}/rollback", percent_encode(&latest.id)));
+    pub(crate) async fn restore(
+        &self,
+        latest: &FileOut,
+        version: u64,
+        is_now: bool,
+        id: &str,
+    ) -> Result<Committed, ClientError> {
+        let query = if is_now { "?now=true" } else { "" };
+        let request = self.request(Method::POST, &format!("/files/{}/rollback{query}", percent_encode(&latest.id)));
         let request = request.header(IF_MATCH, etag(latest)).header(IDEMPOTENCY_KEY, id).json(&RollbackIn { version });
         self.exchange(request, STALL_TIMEOUT).await?.json()
     }

@@ -73,9 +73,13 @@ impl Client {
         }
     }
 
+    pub(crate) async fn release(&self, id: &str) -> Result<Option<ReleaseOut>, ClientError> {
+        self.optional(&path(id, "release")).await
+    }
+
     /// Returns the selector of a confidential file.
     pub(crate) async fn readers(&self, id: &str) -> Result<Option<Labels>, ClientError> {
-        Ok(self.optional::<ReleaseOut>(&path(id, "release")).await?.and_then(|release| release.readers))
+        Ok(self.release(id).await?.and_then(|release| release.readers))
     }
 
     /// Returns whether the server belongs to a cluster and knows confidential names.

@@ -11,6 +11,7 @@ use shared::ids::PeerId;
 use shared::wire::deploy_status::MachineDetailsOut;
 use shared::wire::fleet::{MachineCondition, MachineOut, RolloutOut};
 use shared::wire::rest::{FileOut, RepublishOut};
+use shared::wire::turn::HoldIn;
 use url::form_urlencoded::byte_serialize;
 
 use crate::client::{Client, REQUEST_TIMEOUT};
@@ -91,6 +92,15 @@ impl Client {
     /// Fails if the request fails, or the machine is online or unknown.
     pub async fn forget_machine(&self, id: PeerId) -> Result<(), ClientError> {
         self.fetch(Method::DELETE, &format!("/machines/{id}"), REQUEST_TIMEOUT).await.map(drop)
+    }
+
+    pub(crate) async fn set_hold(&self, id: PeerId, hold: Option<&HoldIn>) -> Result<MachineDetailsOut, ClientError> {
+        let path = format!("/machines/{id}/hold");
+        let request = match hold {
+            Some(hold) => self.request(Method::PUT, &path).json(hold),
+            None => self.request(Method::DELETE, &path),
+        };
+        self.exchange(request, REQUEST_TIMEOUT).await?.json()
     }
 
     /// Returns the rollout counts of all visible files, newest first, optionally only those called exactly `name`.

@@ -1,8 +1,8 @@
 //! `grapevine policy` and `grapevine rollout`. Internal.
 
 use grapevine_base::names::Name;
-use shared::wire::labels::Labels;
 use shared::wire::policy::Policy;
+use shared::wire::release_status::ReleaseOut;
 use shared::wire::rest::FileOut;
 use shared::wire::rollout::StagesOut;
 
@@ -18,14 +18,14 @@ impl Session {
         Ok(self.retry().run(async || self.client.policy(&id).await).await?)
     }
 
-    /// Returns the selector of a confidential name.
+    /// Returns a name's readers and machines, unless the server is too old.
     ///
     /// # Errors
     /// Fails if a request fails or the name does not exist.
     #[doc(hidden)]
-    pub async fn readers(&self, name: &Name) -> Result<Option<Labels>, PublishError> {
+    pub async fn release(&self, name: &Name) -> Result<Option<ReleaseOut>, PublishError> {
         let id = self.policy_holder(name).await?;
-        Ok(self.retry().run(async || self.client.readers(&id).await).await?)
+        Ok(self.retry().run(async || self.client.release(&id).await).await?)
     }
 
     /// Sets or clears a name's policy, and returns it as it is stored.
@@ -42,7 +42,7 @@ impl Session {
         Ok(self.retry().run(set).await?)
     }
 
-    /// Sends `pause`, `resume` or `abort`, only once: a repeated `resume` could pass a further pause.
+    /// Sends `pause`, `resume`, `abort` or `abort?now=true`, only once: a repeated `resume` could pass a further pause.
     ///
     /// # Errors
     /// Fails if a request fails, or the name has no open rollout.

@@ -35,11 +35,12 @@ pub fn published(
     }
 }
 
-/// Prints the counts, the expected machines that are not done, and those that may have a mistyped name.
+/// Prints the counts, the expected machines that are not done, and those that are skipped although they run a version or
+/// may have a mistyped name.
 pub fn rollout(rollout: &RolloutOut, out: &mut impl Write) -> io::Result<()> {
     let is_open = |machine: &RolloutMachine| match machine.state {
         RolloutState::Done => false,
-        RolloutState::Skipped => machine.detail == UNKNOWN_NAME_DETAIL,
+        RolloutState::Skipped => machine.current_version.is_some() || machine.detail == UNKNOWN_NAME_DETAIL,
         _ => true,
     };
     report::print(rollout, is_open, out)
@@ -69,7 +70,7 @@ pub fn own_names(files: &[FileOut], deployed: &Deployed, out: &mut impl Write) -
 pub fn versions(versions: &[VersionOut], out: &mut impl Write) -> io::Result<()> {
     let is_deployed = versions.iter().any(|version| version.outcome.is_some() || version.running > 0);
     let mut rows = Vec::new();
-    for VersionOut { file, outcome, running, note, aborted } in versions {
+    for VersionOut { file, outcome, running, note, aborted, .. } in versions {
         rows.extend(aborted.iter().map(|rollout| {
             let outcome =
                 rollout.reason.as_ref().map_or_else(|| "superseded".to_owned(), |reason| format!("aborted: {reason}"));

@@ -81,7 +81,7 @@ impl Session {
         if before.is_none() {
             self.refuse_second_name(target).await?;
         }
-        let body = PromoteIn { target: target.to_string(), version: Some(file.version), message };
+        let body = PromoteIn { target: target.to_string(), version, message };
         let commit = Commit::new(self, target, before.as_ref()).await?;
         match commit.run(&file.content_hash, async || self.client.promote(&file.id, &body, &commit.id).await).await {
             Err(PublishError::Client(error)) if error.is_not_found() => {

@@ -1,62 +1,85 @@
-//! Chooses the version that `rollback` returns to by default.
+//! `grapevine rollback`: chooses the version, and publishes its content again.
 
+use grapevine_base::names::Name;
+use shared::rollout::last_good::judge;
 use shared::wire::deploy_status::VersionOut;
+use shared::wire::names::PublishOut;
+use shared::wire::rest::FileOut;
 
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum NoTarget {
-    /// No earlier content is retained.
-    Pruned,
-    /// Each earlier version failed on some machine, or never went live.
-    Unproven,
-}
+use crate::publish::commit::Commit;
+use crate::publish::error::PublishError;
+use crate::publish::{Session, warn};
 
-/// Returns the newest retained version that went live without failures and differs from the latest. Versions from
-/// before any machine reported count as good. `history` is sorted newest first.
-pub(super) fn target(history: &[VersionOut]) -> Result<&VersionOut, NoTarget> {
-    let latest = history.first().ok_or(NoTarget::Pruned)?;
-    let has_results = |version: &&VersionOut| version.outcome.is_some_and(|outcome| outcome.live + outcome.failed > 0);
-    let first_reported = history.iter().rfind(has_results).map_or(u64::MAX, |version| version.file.version);
-    let is_good = |version: &&VersionOut| {
-        let is_proven = version.outcome.is_some_and(|outcome| outcome.live > 0 && outcome.failed == 0);
-        is_proven || version.file.version < first_reported
-    };
-    let differs = |version: &&VersionOut| !version.file.pruned && version.file.content_hash != latest.file.content_hash;
-    let mut candidates = history.iter().filter(differs).peekable();
-    candidates.peek().ok_or(NoTarget::Pruned)?;
-    candidates.find(is_good).ok_or(NoTarget::Unproven)
-}
+/// Number of newest versions among which `rollback` looks for its default target.
+const MAX_DEPTH: usize = 500;
+/// Number of skipped versions that are explained.
+const MAX_EXPLAINED: usize = 5;
 
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    /// Each version, oldest first, is its content (empty if pruned) and its numbers of live and failed machines.
-    fn choose(versions: &[(&str, u32, u32)]) -> Result<u64, NoTarget> {
-        let version = |(index, (content, live, failed)): (usize, &(&str, u32, u32))| {
-            let version = json!({
-                "id": "f", "filename": "site", "owner_id": "ci", "version": index + 1, "size_bytes": 1,
-                "content_type": "", "content_hash": content, "pruned": content.is_empty(), "created_at": "",
-                "updated_at": "", "outcome": { "live": live, "failed": failed, "offline": 0 },
-            });
-            serde_json::from_value(version).unwrap()
+impl Session {
+    /// Publishes the content of version `to` again, by default the last good one. Returns the result and that version's
+    /// number. While a staged rollout is open or aborted, the latest version is the last good one.
+    ///
+    /// # Errors
+    /// Fails if a request fails, the version is not retained, or the name gains a version meanwhile.
+    #[doc(hidden)] // internal
+    pub async fn restore(&self, name: &Name, to: Option<u64>, is_now: bool) -> Result<(PublishOut, u64), PublishError> {
+        let latest = self.latest(name).await?;
+        let target = match to {
+            Some(version) => self.chosen(name, &latest, version).await?,
+            None if self.has_candidate(&latest).await? => self.chosen(name, &latest, latest.version).await?,
+            None => self.last_good(name, &latest).await?,
         };
-        let history: Vec<VersionOut> = versions.iter().enumerate().rev().map(version).collect();
-        target(&history).map(|version| version.file.version)
+        if !is_now && let Ok(Some(note)) = self.unpaced(&latest, &target).await {
+            warn(&note);
+        }
+        let commit = Commit::new(self, name, Some(&latest)).await?;
+        let restore = async || self.client.restore(&latest, target.version, is_now, &commit.id).await;
+        Ok((commit.run(&target.content_hash, restore).await?.report, target.version))
     }
 
-    #[test]
-    fn versions_that_failed_or_never_went_live_are_skipped() {
-        assert_eq!(choose(&[("a", 2, 0), ("b", 1, 1), ("c", 0, 0), ("d", 2, 0)]), Ok(1));
-        assert_eq!(choose(&[("a", 2, 0), ("b", 2, 0), ("c", 0, 2), ("b", 2, 0)]), Ok(1));
-        assert_eq!(choose(&[("", 2, 0), ("b", 0, 2), ("c", 2, 0)]), Err(NoTarget::Unproven));
-        assert_eq!(choose(&[("", 2, 0), ("b", 2, 0)]), Err(NoTarget::Pruned));
+    /// Returns the versions up to `latest`, newest first, with the server's verdicts.
+    async fn judged(&self, latest: &FileOut) -> Result<Vec<VersionOut>, PublishError> {
+        let mut history = self.retry().run(async || self.client.versions(&latest.id, MAX_DEPTH).await).await?;
+        history.retain(|version| version.file.version <= latest.version);
+        // Servers up to release 0.3.0 give none.
+        if history.iter().all(|version| version.last_good.is_none()) {
+            judge(&mut history, |_| 0);
+        }
+        Ok(history)
     }
 
-    #[test]
-    fn versions_from_before_the_first_report_are_trusted() {
-        assert_eq!(choose(&[("a", 0, 0), ("b", 0, 0), ("c", 0, 0)]), Ok(2));
-        assert_eq!(choose(&[("a", 0, 0), ("b", 0, 1), ("c", 0, 1)]), Ok(1));
+    async fn chosen(&self, name: &Name, latest: &FileOut, version: u64) -> Result<FileOut, PublishError> {
+        let target = self.version(name, latest, version).await?;
+        let judged = self.judged(latest).await?.into_iter().find(|it| it.file.version == version);
+        if let Some(objection) = judged.and_then(|it| it.objection) {
+            warn(&format!("v{version} {objection}"));
+        }
+        Ok(target)
+    }
+
+    async fn last_good(&self, name: &Name, latest: &FileOut) -> Result<FileOut, PublishError> {
+        let history = self.judged(latest).await?;
+        let is_other = |it: &&VersionOut| !it.file.pruned && it.file.content_hash != latest.content_hash;
+        let mut others = history.iter().filter(is_other);
+        for skipped in others.clone().take_while(|it| it.last_good != Some(true)).take(MAX_EXPLAINED) {
+            warn(&format!(
+                "skipping v{}, which {}",
+                skipped.file.version,
+                skipped.objection.as_deref().unwrap_or_default()
+            ));
+        }
+        let problem = match others.clone().find(|it| it.last_good == Some(true)) {
+            Some(good) => return Ok(good.file.clone()),
+            None if others.next().is_none() => "has no earlier version whose content is retained",
+            None => "has no earlier version that is known to be good; see `grapevine history`, and pass --to",
+        };
+        Err(PublishError::Refused(format!("{name} {problem}")))
+    }
+
+    /// Names the machines that would deploy `target` without waiting for a turn.
+    async fn unpaced(&self, latest: &FileOut, target: &FileOut) -> Result<Option<String>, PublishError> {
+        let release = self.client.release(&latest.id).await?.filter(|_| target.content_hash != latest.content_hash);
+        let names = release.map(|release| release.unpaced).filter(|names| !names.is_empty());
+        Ok(names.map(|names| format!("too old to take turns, so they restart together: {}", names.join(", "))))
     }
 }

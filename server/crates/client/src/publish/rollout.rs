@@ -108,8 +108,8 @@ impl Session {
         let mut blocked_since = None;
         let is_decided = |RolloutOut { counts, .. }: &RolloutOut| {
             progress.set(counts.done.into(), counts.expected.into(), counts.to_string());
-            // Machines in progress still get their result into the report.
-            let is_blocked = quorum.is_blocked(counts) && counts.pending + counts.fetching == 0;
+            // Machines in progress still get their result into the report. Those that get no turn are pending.
+            let is_blocked = quorum.is_blocked(counts) && counts.fetching == 0;
             blocked_since = is_blocked.then(|| blocked_since.unwrap_or_else(Instant::now));
             quorum.is_met(counts) || blocked_since.is_some_and(|since| since.elapsed() >= FAILURE_GRACE)
         };

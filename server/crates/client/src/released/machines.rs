@@ -12,6 +12,6 @@ use crate::machines::print_roster;
 /// Fails if `out` cannot be written.
 pub fn print(machines: Vec<MachineOut>, json: bool, out: &mut impl Write) -> io::Result<()> {
     let without_disks =
-        |machine| MachineDetailsOut { machine, disks: Vec::new(), labels: Labels::default(), zone: None };
+        |machine| MachineDetailsOut { hold: None, machine, disks: Vec::new(), labels: Labels::default(), zone: None };
     print_roster(machines.into_iter().map(without_disks).collect(), json, out)
 }

@@ -20,11 +20,15 @@ use crate::status::wait::Wait;
 
 impl Client {
     pub async fn roll_back(&self, latest: &FileOut, version: u64) -> Result<PublishOut, ClientError> {
-        Ok(self.restore(latest, version, &new_commit_id()?).await?.report)
+        Ok(self.restore(latest, version, false, &new_commit_id()?).await?.report)
     }
 }
 
 impl Session {
+    pub async fn roll_back(&self, name: &Name, to: Option<u64>) -> Result<(PublishOut, u64), PublishError> {
+        self.restore(name, to, false).await
+    }
+
     pub async fn history(&self, name: &Name) -> Result<Vec<FileOut>, PublishError> {
         let latest = self.latest(name).await?;
         Ok(self.retry().run(async || self.client.history(&latest.id, |_| true).await).await?)

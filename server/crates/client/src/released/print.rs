@@ -30,6 +30,8 @@ pub fn names(files: &[FileOut], out: &mut impl Write) -> io::Result<()> {
 /// Fails if `out` cannot be written.
 pub fn history(versions: &[FileOut], out: &mut impl Write) -> io::Result<()> {
     let plain = |file: &FileOut| VersionOut {
+        objection: None,
+        last_good: None,
         file: file.clone(),
         outcome: None,
         running: 0,
