@@ -8,7 +8,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use shared::format::printable;
-use shared::wire::policy::{Policy, Stage};
+use shared::wire::policy::{Limit, Policy, Stage};
 use shared::wire::release_status::{ReleaseMachine, ReleaseOut, ReleaseState};
 use shared::wire::rollout::{StagesOut, StagesState};
 
@@ -82,13 +82,17 @@ pub fn matching<'a>(all: &'a [ReleaseOut], search: &str, only_attention: bool) -
 pub fn matching_machines<'a>(release: &'a ReleaseOut, search: &str) -> Vec<&'a ReleaseMachine> {
     let search = fold(search.trim());
     let is_match = |machine: &&ReleaseMachine| {
-        fold(&machine.name).contains(&search) || state_label(machine.state) == search || live_version(machine) == search
+        fold(&machine.name).contains(&search) || machine_label(machine) == search || live_version(machine) == search
     };
     release.machines.iter().filter(is_match).collect()
 }
 
 pub fn status(release: &ReleaseOut) -> Status {
     let status = release.stages.as_ref().map_or_else(|| plain_status(release), |stages| staged_status(release, stages));
+    let remarks = [Some(status.detail), release.halted.clone(), release.held_remark()].into_iter().flatten();
+    let detail =
+        remarks.filter(|remark| !remark.is_empty()).map(|remark| printable(&remark)).collect::<Vec<_>>().join(" · ");
+    let status = Status { detail, ..status };
     if release.drifted == 0 {
         return status;
     }
@@ -100,11 +104,13 @@ pub fn status(release: &ReleaseOut) -> Status {
 fn plain_status(release: &ReleaseOut) -> Status {
     let ReleaseOut { version, .. } = release;
     let total = release.total();
+    let waiting = release.count(ReleaseState::Ready);
     let live = release.count(ReleaseState::Live);
     let failed = release.count(ReleaseState::Failed);
     let offline = release.count(ReleaseState::Offline);
     let downloading = release.count(ReleaseState::Downloading);
     let (tone, headline, detail) = match failed {
+        0 if total == 0 && release.is_deployed() => (Tone::Wait, "Every machine is held".to_owned(), String::new()),
         0 if total == 0 => (Tone::Idle, "No machine deploys this name".to_owned(), String::new()),
         1.. => (Tone::Bad, format!("✕ v{version} failed on {failed} of {total}"), worst(release)),
         0 if offline == total => (Tone::Wait, "Every machine is offline".to_owned(), worst(release)),
@@ -115,6 +121,11 @@ fn plain_status(release: &ReleaseOut) -> Status {
         0 if release.count(ReleaseState::Reconnecting) > 0 => {
             (Tone::Idle, "Machines are reconnecting".to_owned(), format!("Live on {live} of {total}"))
         }
+        0 if waiting > 0 => (
+            Tone::Wait,
+            format!("Deploying v{version} in turns"),
+            format!("Live on {live} of {total} · {waiting} waiting"),
+        ),
         0 => {
             let activity = match (downloading, release.count(ReleaseState::Deploying)) {
                 (0, 0) => "Waiting for machines to receive",
@@ -145,7 +156,7 @@ fn staged_status(release: &ReleaseOut, stages: &StagesOut) -> Status {
         StagesState::Running | StagesState::Promoted | StagesState::Superseded => {
             let online = release.total() - release.count(ReleaseState::Offline);
             let waiting = (online as usize).saturating_sub(stages.healthy + stages.failed + stages.trying.len());
-            let waves = waiting.div_ceil(stages.policy.max_parallel.max(1) as usize) as u64;
+            let waves = waiting.div_ceil(stages.policy.parallel(stages.machines)) as u64;
             let left = Some(waves * stages.policy.soak_ms / 1000).filter(|left| *left > 0);
             let left = left.map(|left| format!(" · at least {} left", seconds(left))).unwrap_or_default();
             (Tone::News, format!("Rolling out, {position}"), format!("{progress}{left}"))
@@ -197,6 +208,10 @@ pub fn state_label(state: ReleaseState) -> &'static str {
     }
 }
 
+pub fn machine_label(machine: &ReleaseMachine) -> &'static str {
+    if machine.held { "held" } else { state_label(machine.state) }
+}
+
 /// Returns counts such as `1 failed, 11 live`.
 pub fn tally(cells: &[(ReleaseState, u32)]) -> String {
     cells.iter().map(|(state, count)| format!("{count} {}", state_label(*state))).collect::<Vec<_>>().join(", ")
@@ -210,13 +225,18 @@ pub fn named(names: &[String]) -> String {
 }
 
 pub fn describe_policy(policy: &Policy) -> String {
-    let failures = match policy.max_failures {
-        0 => "stops at the first failure".to_owned(),
-        count => format!("tolerates {}", counted(count.into(), "failure")),
+    let failures = match policy.failure_limit() {
+        Limit::Machines(0) | Limit::Percent(0) => "stops at the first failure".to_owned(),
+        Limit::Machines(count) => format!("tolerates {}", counted(count.into(), "failure")),
+        share @ Limit::Percent(_) => format!("tolerates failures on {share}"),
     };
     let soak = seconds(policy.soak_ms.div_ceil(1000));
     let zones = if policy.one_zone_at_a_time { " and in one zone" } else { "" };
-    format!("stages {}; at most {} at once{zones}, {soak} soak, {failures}", stage_list(policy), policy.max_parallel)
+    format!(
+        "stages {}; at most {} at once{zones}, {soak} soak, {failures}",
+        stage_list(policy),
+        policy.parallel_limit()
+    )
 }
 
 pub fn stage_list(policy: &Policy) -> String {
@@ -226,7 +246,8 @@ pub fn stage_list(policy: &Policy) -> String {
 /// Fills the stages with the machines, those that are furthest first.
 pub fn stage_boxes(release: &ReleaseOut, stages: &StagesOut) -> Vec<StageBox> {
     let is_aborted = stages.state == StagesState::Aborted;
-    let mut ordered: Vec<_> = release.machines.iter().map(|machine| machine.state).collect();
+    let mut ordered: Vec<_> =
+        release.machines.iter().filter(|machine| !machine.held).map(|machine| machine.state).collect();
     // A tolerated failure does not count towards its stage, so it must not push healthy machines into a later one.
     ordered.sort_by_key(|state| (!matches!(state, ReleaseState::Healthy | ReleaseState::Trying), *state));
     if is_aborted {

@@ -70,7 +70,7 @@ pub(crate) fn track_failed_rollouts(session: Session) -> impl Fn() -> Vec<(Rollo
             let mut linked = Vec::new();
             for rollout in page.items.into_iter().filter(|rollout| rollout.counts.failed > 0).take(MAX_ALARMS) {
                 let Ok(file) = rollout.id.parse::<FileId>() else { continue };
-                let is_deployed = rest::releases::get(&rollout.id).await.is_ok_and(|release| release.total() > 0);
+                let is_deployed = rest::releases::get(&rollout.id).await.is_ok_and(|release| release.is_deployed());
                 let href = if is_deployed { route::release(&file) } else { route::rollout(&file) };
                 linked.push((rollout, href));
             }

@@ -18,8 +18,6 @@ pub struct PolicyText {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FormError {
-    #[error("numbers of machines must be whole numbers")]
-    Count,
     #[error("the soak must be a number of seconds")]
     Soak,
     #[error(transparent)]
@@ -30,8 +28,8 @@ impl PolicyText {
     pub fn of(policy: &Policy) -> Self {
         Self {
             stages: stage_list(policy),
-            max_parallel: policy.max_parallel.to_string(),
-            max_failures: policy.max_failures.to_string(),
+            max_parallel: policy.parallel_limit().to_string(),
+            max_failures: policy.failure_limit().to_string(),
             soak: Duration::from_millis(policy.soak_ms).as_secs_f64().to_string(),
             one_zone_at_a_time: policy.one_zone_at_a_time,
         }
@@ -40,17 +38,15 @@ impl PolicyText {
     /// # Errors
     /// Fails if a field or the policy is invalid.
     pub fn parse(&self) -> Result<Policy, FormError> {
-        let count = |text: &str| text.trim().parse().map_err(|_invalid| FormError::Count);
         let seconds = self.soak.trim().trim_end_matches('s').trim_end().parse().ok();
         let soak = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()).ok_or(FormError::Soak)?;
         let policy = Policy {
             stages: self.stages.split(',').map(str::parse).collect::<Result<_, _>>()?,
-            max_parallel: count(&self.max_parallel)?,
-            max_failures: count(&self.max_failures)?,
             soak_ms: u64::try_from(soak.as_millis()).unwrap_or(u64::MAX),
             one_zone_at_a_time: self.one_zone_at_a_time,
+            ..Policy::default()
         };
-        Ok(policy.validated()?)
+        Ok(policy.with_limits(self.max_parallel.parse()?, self.max_failures.parse()?).validated()?)
     }
 }
 
@@ -73,6 +69,9 @@ mod tests {
         for soak in ["", "-1", "2m", "NaN"] {
             assert_eq!(PolicyText { soak: soak.to_owned(), ..text.clone() }.parse(), Err(FormError::Soak));
         }
-        assert_eq!(PolicyText { max_parallel: "1.5".to_owned(), ..text }.parse(), Err(FormError::Count));
+        assert_eq!(
+            PolicyText { max_parallel: "1.5".to_owned(), ..text }.parse(),
+            Err(PolicyError::Limit("1.5".to_owned()).into())
+        );
     }
 }

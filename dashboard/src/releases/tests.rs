@@ -102,7 +102,8 @@ fn content_that_ever_failed_is_not_a_good_version() {
         })
     };
     let versions = [(7, "a", 0, 1), (6, "b", 1, 2), (5, "b", 3, 0), (4, "c", 0, 0), (3, "e", 3, 0), (2, "d", 3, 0)];
-    let history: Vec<VersionOut> = serde_json::from_str(&json!(versions.map(version)).to_string()).unwrap();
+    let mut history: Vec<VersionOut> = serde_json::from_str(&json!(versions.map(version)).to_string()).unwrap();
+    shared::rollout::last_good::judge(&mut history, |_| 0);
     assert_eq!(history::last_good(&history), Some(2));
     let release = release("a", &[("failed", 2), ("live", 1)], None);
     let outcomes = [0, 1].map(|index| history::current_outcome(&history[index], &release).1);
@@ -111,8 +112,8 @@ fn content_that_ever_failed_is_not_a_good_version() {
         [6, 5, 3, 2].map(|target| history::warning(&history, target).unwrap_or_default()),
         [
             "v6 failed on 2 machines.",
-            "v5 has the same content as v6, which failed on 2 machines.",
-            "A rollout of the content of v3 was aborted: web failed",
+            "v5 has the content of v6, which failed on 2 machines.",
+            "v3 has the content of a rollout that was aborted: web failed.",
             "",
         ]
     );

@@ -172,7 +172,7 @@ pub fn remark(release: &ReleaseOut) -> Option<AnyView> {
 }
 
 fn state(machine: &ReleaseMachine) -> AnyView {
-    let label = state_label(machine.state);
+    let label = releases::machine_label(machine);
     view! { <span class="cell-key"><span><i data-cell=label></i>{label}</span></span> }.into_any()
 }
 

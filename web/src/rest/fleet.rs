@@ -5,7 +5,8 @@ use dashboard::fleet::MachineLabels;
 use serde::Deserialize;
 use shared::ids::{FileId, PeerId, UserId};
 use shared::wire::deploy_status::MachineDetailsOut;
-use shared::wire::fleet::{MachineOut, RolloutOut};
+use shared::wire::fleet::{MachineCondition, MachineOut, RolloutOut};
+use shared::wire::turn::HoldIn;
 
 use crate::rest::file_path;
 pub use crate::rest::request::Page;
@@ -19,11 +20,28 @@ pub async fn machines() -> Result<Vec<MachineOut>, RestError> {
     all_pages("/machines", "").await
 }
 
+/// The condition as which [`labelled_machines`] shows a hold.
+pub(crate) const HELD: &str = "held";
+
 pub(crate) async fn labelled_machines() -> Result<(Vec<MachineOut>, MachineLabels), RestError> {
     let all: Vec<MachineDetailsOut> = all_pages("/machines", "").await?;
     let labelled = all.iter().filter(|details| !details.labels.is_empty());
     let labels = labelled.map(|details| (details.machine.id, details.labels.clone())).collect();
-    Ok((all.into_iter().map(|details| details.machine).collect(), labels))
+    let with_hold = |MachineDetailsOut { mut machine, hold, .. }| {
+        machine.conditions.extend(hold.map(|hold| MachineCondition { name: HELD.to_owned(), detail: hold.describe() }));
+        machine
+    };
+    Ok((all.into_iter().map(with_hold).collect(), labels))
+}
+
+/// Begins a hold with this reason, or ends it.
+pub(crate) async fn set_hold(machine: PeerId, message: Option<String>) -> Result<(), RestError> {
+    let path = format!("/machines/{machine}/hold");
+    let request = match message {
+        Some(message) => ApiRequest::without_user("PUT", &path).with_json(&HoldIn { message: Some(message) }),
+        None => ApiRequest::without_user("DELETE", &path),
+    };
+    request.send().await.map(drop)
 }
 
 /// Fetches the machines that deploy `name` of `owner`.

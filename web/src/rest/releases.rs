@@ -4,6 +4,7 @@ use dashboard::api::RestError;
 use serde::de::IgnoredAny;
 use shared::ids::{PeerId, UserId};
 use shared::wire::deploy_status::VersionOut;
+use shared::wire::names::RollbackIn;
 use shared::wire::policy::Policy;
 use shared::wire::release_status::ReleaseOut;
 use shared::wire::releases::DiffOut;
@@ -44,6 +45,15 @@ pub(crate) async fn preview(user: &UserId, name: &str, content: &File) -> Result
 /// `action` is `pause`, `resume` or `abort`.
 pub(crate) async fn control(user: &UserId, id: &str, action: &str) -> Result<(), RestError> {
     ApiRequest::new("POST", &format!("{}/stages/{action}", file_path(id)), user).send().await.map(drop)
+}
+
+/// Grants all turns at once, for the revert after an abort or the change to the latest `version`.
+pub(crate) async fn hurry(user: &UserId, id: &str, is_aborted: bool, version: u64) -> Result<(), RestError> {
+    if is_aborted {
+        return control(user, id, "abort?now=true").await;
+    }
+    let request = ApiRequest::new("POST", &format!("{}/rollback?now=true", file_path(id)), user);
+    request.with_header("if-match", format!("\"{version}\"")).with_json(&RollbackIn { version }).send().await.map(drop)
 }
 
 pub(crate) async fn set_policy(user: &UserId, id: &str, policy: Option<&Policy>) -> Result<(), RestError> {

@@ -1,13 +1,16 @@
-//! The details panel of one machine, with the action that forgets it.
+//! The details panel of one machine, with the actions that hold and forget it.
 
 use dashboard::route::Tab;
 use dashboard::views;
+use leptos::ev::SubmitEvent;
 use leptos::prelude::*;
 use shared::ids::PeerId;
 use shared::wire::fleet::MachineState;
+use shared::wire::release_status::ReleaseOut;
 
 use super::Roster;
 use crate::components::focus;
+use crate::components::list_controls::text_field;
 use crate::components::reactive::{click, flag, memo, part, text};
 use crate::components::shell_commands::Curl;
 use crate::pages::requests::RequestScope;
@@ -27,12 +30,17 @@ pub(super) fn panel(session: Session, roster: Roster, id: PeerId) -> AnyView {
         [format!("curl {url}")].into_iter().chain(can_forget.get().then(|| format!("curl -X DELETE {url}"))).collect()
     });
     let label = move |peer: &PeerId| session.model.with_untracked(|model| model.peer_label(peer));
-    let deployments = Fetched::new();
+    let deployments = Fetched::<Vec<ReleaseOut>>::new();
     refetch_on_fleet_change(
         session,
         || Some(()),
         move |()| async move { deployments.set(rest::releases::list(Some(id)).await) },
     );
+    let is_held =
+        memo(move || machine.get().is_some_and(|it| it.conditions.iter().any(|it| it.name == rest::fleet::HELD)));
+    let can_hold = memo(move || {
+        user::permissions().admin && (is_held.get() || deployments.map(|all| !all.is_empty()) == Some(true))
+    });
     focus_soon("machine-title");
     view! {
         <section class="machine" aria-labelledby="machine-title" data-testid="machine-details">
@@ -44,8 +52,33 @@ pub(super) fn panel(session: Session, roster: Roster, id: PeerId) -> AnyView {
             {part(move || roster.map(|all| views::machines::details(all, id, age_s, &label)))}
             {part(move || deployments.status("the deployments"))}
             {part(move || deployments.map(|releases| views::releases::deployments(releases)))}
+            <div hidden=flag(move || !can_hold.get())>{hold_form(session, id, name, is_held)}</div>
             <div hidden=flag(move || !can_forget.get())>{forget_button(session, id, name)}</div>
         </section>
+    }
+    .into_any()
+}
+
+fn hold_form(session: Session, id: PeerId, name: Memo<String>, is_held: Memo<bool>) -> AnyView {
+    let requests = RequestScope::new();
+    let reason = RwSignal::new(String::new());
+    let submit = move |event: SubmitEvent| {
+        event.prevent_default();
+        if session.may_act() {
+            let message = (!is_held.get_untracked()).then(|| reason.get_untracked());
+            let done =
+                format!("{} is {}.", name.get_untracked(), if message.is_some() { "held" } else { "no longer held" });
+            reason.set(String::new());
+            requests.run(async move {
+                session.report(rest::fleet::set_hold(id, message).await, done);
+            });
+        }
+    };
+    view! {
+        <form class="inline" aria-label="Hold" on:submit=submit>
+            {part(move || (!is_held.get()).then(|| text_field("Reason for a hold", "hold-reason", reason)))}
+            <button type="submit" data-testid="hold">{text(move || if is_held.get() { "End the hold" } else { "Hold" })}</button>
+        </form>
     }
     .into_any()
 }

@@ -3,6 +3,7 @@
 use dashboard::api::RestError;
 use dashboard::format::counted;
 use dashboard::releases::history::warning;
+use dashboard::releases::named;
 use dashboard::views;
 use leptos::prelude::*;
 use shared::wire::releases::DiffOut;
@@ -88,7 +89,12 @@ fn confirmation(page: NamePage, to: u64, latest: FileOut) -> AnyView {
         let machines = counted(page.release.map(|release| release.total().into()).unwrap_or(0), "machine");
         let is_open = page.release.map(|release| release.open_stages().is_some()) == Some(true);
         let rollout = if is_open { " This ends the open rollout." } else { "" };
-        format!("Replace v{from} with the content of v{to} on {machines}, all at once?{rollout}")
+        let limit =
+            page.release.map(|it| it.policy.as_ref().map(|policy| policy.parallel(it.total() as usize))).flatten();
+        let pace = limit.map_or_else(|| "all at once".to_owned(), |limit| format!("{limit} at a time"));
+        let old = page.release.map(|release| named(&release.unpaced)).filter(|names| !names.is_empty());
+        let old = old.map(|names| format!(" Too old to take turns: {names}.")).unwrap_or_default();
+        format!("Replace v{from} with the content of v{to} on {machines}, {pace}?{rollout}{old}")
     };
     let warning = move || page.history.map(|history| warning(&history.items, to)).flatten().unwrap_or_default();
     let confirm = move |_| {

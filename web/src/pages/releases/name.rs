@@ -30,7 +30,7 @@ pub(super) fn page(session: Session, uploads: Uploads, file: &FileId) -> AnyView
         view! { <span class="name">{qualified(release)}</span>" "<span class="muted">{views::releases::versions(release)}</span> }
     };
     let summary = |release: &ReleaseOut| {
-        let policy = release.open_stages().map(|stages| &stages.policy).or(release.policy.as_ref());
+        let policy = release.open_stages().map(|stages| &stages.policy).or(release.stored_policy.as_ref());
         let policy = policy.map_or_else(|| "none; all machines at once".to_owned(), describe_policy);
         view! {
             <p data-testid="release-change">{views::releases::change(&release.note, &release.changed_at, age_s)}</p>
@@ -83,6 +83,16 @@ fn controls(page: NamePage, uploads: Uploads, is_editing: RwSignal<bool>) -> Any
             page.release.map(|release| release.stages.is_none() && release.count(ReleaseState::Failed) > 0)?;
         page.history.map(|history| last_good(&history.items)).flatten().filter(|_| has_failed)
     });
+    let is_in_turns =
+        memo(move || page.release.map(|it| it.open_stages().is_none() && it.count(ReleaseState::Ready) > 0));
+    let hurry = move |_| {
+        let Some((is_aborted, version)) = untrack(|| page.release.map(|it| (it.stages.is_some(), it.version))) else {
+            return;
+        };
+        page.send("All machines change now.", async move |user, id| {
+            rest::releases::hurry(&user, &id, is_aborted, version).await
+        });
+    };
     let publish = move |_| {
         let name = untrack(|| page.release.map(|release| format!("{}/{}", release.owner_id, release.filename)));
         uploads.add_draft(Draft { name: name.unwrap_or_default(), ..Draft::default() });
@@ -101,6 +111,9 @@ fn controls(page: NamePage, uploads: Uploads, is_editing: RwSignal<bool>) -> Any
             on:click=click(move |_| remedy.get().into_iter().for_each(|version| changes::ask_rollback(page, version)))
         >
             {text(move || format!("Roll back to v{}…", remedy.get().unwrap_or(0)))}
+        </button>
+        <button type="button" class="danger" data-testid="change-now" hidden=flag(move || is_in_turns.get() != Some(true)) on:click=click(hurry)>
+            "Change all machines now"
         </button>
         <button
             type="button"

@@ -14,7 +14,7 @@ use crate::rest;
 pub(super) const BUTTON_ID: &str = "policy-button";
 
 pub(super) fn form(page: NamePage, is_open: RwSignal<bool>) -> AnyView {
-    let stored = untrack(|| page.release.map(|release| release.policy.clone())).flatten();
+    let stored = untrack(|| page.release.map(|release| release.stored_policy.clone())).flatten();
     let has_policy = stored.is_some();
     let initial = PolicyText::of(&stored.unwrap_or_default());
     let stages = RwSignal::new(initial.stages);
