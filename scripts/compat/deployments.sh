@@ -12,7 +12,8 @@ ops-listen = "127.0.0.1:0"
 name = "alice/site"
 path = "$1-live"
 check = ["sh", "-c", 'echo "check \$GRAPEVINE_VERSION" >>"\$0"; test ! -e broken', "$PWD/$1.hooks"]
-reload = ["sh", "-c", 'echo "reload \$GRAPEVINE_VERSION" >>"\$0"', "$PWD/$1.hooks"]
+reload = ["sh", "-c", '''echo "reload \$GRAPEVINE_VERSION" >>"\$0"
+    if [ -e "\$1" ]; then echo down >>"\$1"; sleep 0.5; echo up >>"\$1"; fi''', "$PWD/$1.hooks", "$PWD/slow-reloads"]
 TOML
 }
 

@@ -75,6 +75,7 @@ mixed_rollouts() {
     expect_fleet version-1 "$canary,check 3,reload 3" "$rest,check 3,reload 3"
 
     bypass_stages "$other"
+    if [ "$1" = new ]; then pace_old_peers; fi
     stop first second third bridge server
 }
 
@@ -92,6 +93,20 @@ bypass_stages() {
     reports '.filename == "copy" and .version == 1' "$1" promote site copy --version 1
     client "$1" pull copy pulled >>client.log
     diff -r version-1 pulled
+}
+
+# Continues bypass_stages with a new server. The old peers "first" and "second" revert one at a time, and cannot be held.
+pace_old_peers() {
+    if client "$NEW" machines hold first >>client.log; then die "an old peer was held"; fi
+    client "$NEW" policy site --stages 100%,pause --soak 0 >>client.log
+    push_candidate "$NEW" late
+    : >slow-reloads
+    client "$NEW" rollout abort site >>client.log
+    expect_push late 1
+    [ "$(paste -sd, slow-reloads)" = down,up,down,up,down,up ] || die "the reverts overlapped: $(paste -sd, slow-reloads)"
+    rm slow-reloads
+    client "$NEW" rollback site --to 1 --wait "$TIMEOUT_SECONDS" >>client.log
+    grep -q 'too old to take turns.*first' client.log || die "the rollback did not name the old peers"
 }
 
 # upgrade_during_rollout resume|abort PROCESS...: upgrades the server and the canary in this order, while the canary runs a

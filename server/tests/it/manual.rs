@@ -141,7 +141,7 @@ async fn quick_start_exports_an_upload() {
 #[tokio::test]
 async fn fleet_examples_check_and_forget_a_machine() {
     let (machine, [api, local, _origin]) = (Machine::new(), free_ports());
-    let [status, _promote, _config, _start, _control, _bypass, list, forget] = examples("docs/ROLLOUTS.md", &[]);
+    let [status, .., list, forget] = examples::<15>("docs/ROLLOUTS.md", &[]);
     let _server = machine.serve(api, local);
     let peer = format!("grapevine peer --port 0 --peer 127.0.0.1:{local} --machine-name web-2");
     let peer = machine.start(&peer, "[Status] reporting");

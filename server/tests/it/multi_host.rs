@@ -34,6 +34,8 @@ use crate::deployments::live_versions::live_versions_outlast_retention_and_resta
 use crate::releases::history_tells_who_published_what_and_how_it_went;
 use crate::staged::faults::other_host_finishes_the_rollout;
 use crate::staged::schedule::random_operations_break_no_promise;
+use crate::staged::targets::broken_machine_counts_until_it_is_held_or_forgotten;
+use crate::staged::turns::other_host_keeps_the_turns;
 use crate::support::app::assert_problem;
 use crate::swarm::prefetch::prefetched_content_goes_live_only_after_its_commit;
 
@@ -252,6 +254,19 @@ async fn staged_rollout_survives_the_loss_of_a_host() {
     let [mut a, b] = storage.two_hosts(&[]);
     other_host_finishes_the_rollout(&mut a, &b).await;
     storage.wait_until_tidy(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn turns_survive_the_loss_of_a_host() {
+    let storage = Storage::new();
+    let [mut a, b] = storage.two_hosts(&[]);
+    other_host_keeps_the_turns(&mut a, &b).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn last_good_version_on_shared_storage() {
+    let storage = Storage::new();
+    broken_machine_counts_until_it_is_held_or_forgotten(storage.first_host(&[])).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,6 +1,7 @@
 //! Staged rollouts, on peers that are separate processes in a cluster.
 
 use std::process::Child;
+use std::time::Duration;
 
 use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::fleet::Fleet;
@@ -18,6 +19,8 @@ mod guards;
 mod health;
 mod load_balancer;
 pub(crate) mod schedule;
+pub(crate) mod targets;
+pub(crate) mod turns;
 mod views;
 
 /// Takes a step and a machine. A reload logs the machine and the release's `page`. The health check fails for a page
@@ -26,16 +29,29 @@ mod views;
 /// - `sick-MACHINE`: every health check fails. The reload of the page `migration` creates this file.
 /// - `hold`: the health check of a page that contains `new` creates `held`, and waits.
 /// - `crash-MACHINE`: such a page passes only the first health check after a reload.
+/// - `migrated`: only a page that begins with `schema` is healthy.
+/// - `broken-MACHINE`: only the page `good` is healthy.
+/// - `refuse-drain` and `slow-drain`: `drain`, which is logged like `undrain`, fails or hangs.
+/// - `refuse-reload`: every reload fails.
 /// - `restart`: a reload stops the peer that runs it.
 const COMMAND: &str = r#"#!/bin/sh
 root=$(dirname "$0")
 if [ "$1" = reload ]; then
     echo "$2 $(cat page)" >>"$root/reloads"
     rm -rf "$root/passed-$2"
+    if [ -e "$root/refuse-reload" ]; then exit 1; fi
     if grep -q ^migration page; then touch "$root/sick-$2"; fi
     if [ -e "$root/restart" ] && grep -qx grapevine /proc/$PPID/comm; then kill $PPID; fi
     exit
 fi
+if [ "$1" != health ]; then
+    echo "$2 $1 $(cat page)" >>"$root/reloads"
+    if [ "$1" = drain ] && [ -e "$root/refuse-drain" ]; then echo refused >&2; exit 1; fi
+    if [ "$1" = drain ] && [ -e "$root/slow-drain" ]; then exec sleep 30; fi
+    exit
+fi
+if [ -e "$root/migrated" ]; then grep -q ^schema page || exit; fi
+if [ -e "$root/broken-$2" ]; then grep -qx good page || exit; fi
 while [ -e "$root/hold" ] && grep -q new page; do touch "$root/held"; sleep 0.05; done
 if grep -q ^hang page; then exec sleep 30; fi
 if grep -q ^bad page || [ -e "$root/sick-$2" ]; then echo "connection refused" >&2; exit 1; fi
@@ -48,6 +64,13 @@ pub(crate) struct Web {
     workspace: Workspace,
     file: FileOut,
     shared: &'static [&'static str],
+    /// Whether further machines have `drain` and `undrain`.
+    drains: bool,
+}
+
+/// Gives something that must not happen the time to happen.
+async fn linger() {
+    tokio::time::sleep(Duration::from_secs(2)).await;
 }
 
 impl Web {
@@ -62,7 +85,9 @@ impl Web {
         for _ in 0..count {
             web.add_machine(fleet, timeout).await;
         }
-        web.workspace.run("status site --wait 1m");
+        if count > 0 {
+            web.workspace.run("status site --wait 1m");
+        }
         web.take_reloads();
         if !policy.is_empty() {
             web.workspace.run(&format!("policy site {policy}"));
@@ -75,7 +100,7 @@ impl Web {
         write_script(workspace.path("command"), COMMAND);
         workspace.write("site/page", "good");
         let file = workspace.json(&format!("push site{push_flags}"));
-        Self { machines: Vec::new(), workspace, file, shared: &[] }
+        Self { machines: Vec::new(), workspace, file, shared: &[], drains: false }
     }
 
     async fn add_machine(&mut self, fleet: &Fleet, timeout: &str) {
@@ -86,12 +111,13 @@ impl Web {
 
     fn table(&self, name: &str, timeout: &str) -> String {
         let root = self.workspace.path("").display().to_string();
-        let [reload, health] =
-            ["reload", "health"].map(|step| format!("{step} = ['{root}command', '{step}', '{name}']"));
+        let steps = ["reload", "health", "drain", "undrain"].into_iter().take(if self.drains { 4 } else { 2 });
+        let commands = steps.map(|step| format!("{step} = ['{root}command', '{step}', '{name}']"));
+        let commands = commands.collect::<Vec<_>>().join(", ");
         let canary = name == "web-1";
         let shared = self.shared;
         format!(
-            "{{ name = 'alice/site', path = '{root}{name}/live', {reload}, {health}, timeout = '{timeout}', \
+            "{{ name = 'alice/site', path = '{root}{name}/live', {commands}, timeout = '{timeout}', \
              canary = {canary}, shared = {shared:?} }}"
         )
     }
@@ -111,7 +137,7 @@ impl Web {
         (1..=self.machines.len()).map(|number| self.workspace.read(&format!("web-{number}/live/page"))).collect()
     }
 
-    async fn wait_for_pages(&self, pages: &[&str]) {
+    pub(crate) async fn wait_for_pages(&self, pages: &[&str]) {
         eventually(&format!("the machines run {pages:?}"), async || self.pages() == pages).await;
     }
 

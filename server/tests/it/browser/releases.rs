@@ -1,5 +1,6 @@
 //! The Releases view, with deploying peers in separate processes.
 
+use dashboard::route;
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
@@ -10,6 +11,7 @@ use shared::wire::fleet::MachineState;
 use super::directories::check_appearance;
 use crate::access::add_user_with_token;
 use crate::release_events::emit;
+use crate::staged::Web;
 use crate::support::app::App;
 use crate::support::browser::Browser;
 
@@ -160,6 +162,30 @@ async fn staged_rollout_is_published_paused_aborted_and_resumed() {
     browser.click_button("Resume").await;
     browser.wait_for_text("release-status", "Live on 3 of 3").await;
     wait_for_content(&workspace.path("web-3/site.conf"), "listen 443 ssl;\nlisten 443 quic;\n").await;
+    assert_eq!(browser.console_errors().await, Vec::<String>::new());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn operator_holds_a_machine_and_hurries_a_rollback() {
+    let fleet = Fleet::open(0, &[]);
+    let web = Web::start(&fleet, 3, "5m", "--soak 0").await;
+    let machine = fleet.wait_for_machine("web-3", MachineState::Online).await;
+    let browser = Browser::open(&format!("{}/ui/{}", fleet.url, route::machine(&machine.id))).await;
+    enter(&browser, "#hold-reason", &format!("replacing a disk{ENTER}")).await;
+    browser.wait_for_text("machine-details", "held: replacing a disk").await;
+    check_appearance(&browser, "machine-held").await;
+
+    web.stall_rollback(&fleet, 1).await;
+    browser.click("[data-testid='machine-deployments'] a").await;
+    browser.wait_for_text("release-status", "1 waiting · not changing web-3 (held: replacing a disk)").await;
+    check_appearance(&browser, "releases-turns").await;
+    browser.click("[data-testid='change-now']").await;
+    web.wait_for_pages(&["new", "new", "good"]).await;
+
+    browser.click(&format!("[data-testid='release-machines'] [href='{}']", route::machine(&machine.id))).await;
+    browser.wait_for_text("hold", "End the hold").await;
+    browser.click("[data-testid='hold']").await;
+    web.wait_for_pages(&["new"; 3]).await;
     assert_eq!(browser.console_errors().await, Vec::<String>::new());
 }
 

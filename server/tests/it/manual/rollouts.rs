@@ -2,21 +2,25 @@
 
 use std::fs;
 
+use grapevine_testbed::nginx::Nginx;
 use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::process::write_script;
 
-use crate::manual::{Machine, examples};
+use crate::manual::{Machine, examples, replace_ports, root};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rollout_examples_promote_abort_and_bypass() {
     let machine = Machine::new();
     let [api, local, _origin] = free_ports();
-    let [_status, promote, config, start, control, bypass, _list, _forget] = examples("docs/ROLLOUTS.md", &[]);
+    let [_status, promote, config, start, control, undo, bypass, hold, _, _, _, _, _, _list, _forget] =
+        examples("docs/ROLLOUTS.md", &[]);
     let _server = machine.serve(api, local);
     machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api} GRAPEVINE_USER=ci"));
     machine.run("mkdir site && echo one >site/page && grapevine push ./site --name web/site");
     let config = config.replace("/srv/", "srv/").replace("systemctl", "true").replace("curl", "true");
     fs::write(machine.path("site.toml"), config).unwrap();
     let command = format!("grapevine peer --port 0 --peer 127.0.0.1:{local} --data-dir machine --config site.toml");
+    let command = format!("{command} --machine-name web-3");
     let _peer = machine.start(&command, "[Status] reporting");
     machine.wait_for_file("srv/site/live/page", "one\n").await;
     machine.run("grapevine status web/site --wait 1m");
@@ -40,5 +44,56 @@ async fn rollout_examples_promote_abort_and_bypass() {
     let report = machine.run(&bypass);
     assert!(report.contains("web/site v3: 2 of 2 machines done\n"), "{report}");
     assert!(report.contains("web/site: no policy"), "{report}");
-    assert_eq!(machine.read("srv/site/live/page"), "two\n");
+    assert!(machine.run(&undo).contains("web/site v5: published the content of v1"));
+    machine.wait_for_file("srv/site/live/page", "one\n").await;
+    assert_eq!(machine.run(&hold), "web-3: held: debugging a leak\nweb-3: not held; it catches up in its turn\n");
+}
+
+/// Uses nginx as the service and its proxy, and a real Prometheus.
+#[tokio::test(flavor = "multi_thread")]
+async fn recipes_drain_approve_query_explain_and_migrate() {
+    let machine = Machine::new();
+    let [api, local, _origin, app, front, prometheus] = free_ports();
+    let ports = [(8080, app), (9090, prometheus)];
+    let [_, _, _, _, _, _, _, _, drain, approve, query, logs, migrate, _, _] = examples("docs/ROLLOUTS.md", &ports);
+    let dir = machine.path("").display().to_string();
+    let page = fs::read_to_string(root().join("docs/ROLLOUTS.md")).unwrap();
+    let location = page.split("```nginx\n").nth(1).unwrap().split("```").next().unwrap();
+    let location = replace_ports(location, &ports).replace("/run/site/", &dir);
+    let service = format!("server {{ listen 127.0.0.1:{app}; if (-f {dir}sick) {{ return 500; }} return 200; }}");
+    let _nginx = Nginx::start(&format!("{service} server {{ listen 127.0.0.1:{front}; {location} }}"), front).await;
+    fs::write(machine.path("prometheus.yml"), "").unwrap();
+    let _prometheus = machine.start(&format!("prometheus --config.file=prometheus.yml --storage.tsdb.path=tsdb --web.listen-address=127.0.0.1:{prometheus}"), "Server is ready");
+    write_script(machine.path("target/debug/journalctl"), "#!/bin/sh\necho cannot open the database\n");
+    write_script(machine.path("migrate"), "#!/bin/sh\necho migrated >site/page\n");
+    let _server = machine.serve(api, local);
+    machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api} GRAPEVINE_USER=ci"));
+    machine.run("mkdir site && echo one >site/page && grapevine push ./site --name web/site");
+    let start_peer = |keys: &str| {
+        let probe = format!("curl -s -o /dev/null -w %{{http_code}} http://127.0.0.1:{front} >{dir}status");
+        let table = format!("name = 'ci/web/site'\npath = 'live'\ntimeout = 3\nreload = ['sh', '-c', '{probe}']");
+        fs::write(machine.path("site.toml"), format!("[[peer.deploy]]\n{table}\n{keys}")).unwrap();
+        let command = format!("grapevine peer --port 0 --peer 127.0.0.1:{local} --data-dir machine --config site.toml");
+        machine.start(&command, "[Status] reporting")
+    };
+
+    let peer = start_peer(&format!("{}{query}", drain.replace("/run/site/", &dir)));
+    machine.run("grapevine status web/site --wait 1m && grapevine policy web/site --stages 1,pause --soak 0");
+    machine.run("echo two >site/page && grapevine push ./site --name web/site");
+    machine.run("until (grapevine status web/site || true) | grep paused; do sleep 0.1; done");
+    assert_eq!(machine.read("status"), "503");
+    machine.run(&format!("curl -s http://127.0.0.1:{front}"));
+    assert!(machine.run(&approve).contains("web/site v2: 2 of 2 machines done"));
+    machine.run("grapevine policy web/site --stages 1");
+    machine.run(&migrate);
+    assert_eq!(machine.read("live/page"), "migrated\n");
+    drop(peer);
+
+    let failure = |text: &str| format!("until (grapevine status web/site || true) | grep '{text}'; do sleep 0.1; done");
+    let peer = start_peer(&query.replace("query=rate", "query=vector(1) or rate"));
+    machine.run(&failure("unhealthy"));
+    drop(peer);
+    machine.run("touch sick");
+    let _peer = start_peer(&logs);
+    machine.run(&failure("cannot open the database"));
 }

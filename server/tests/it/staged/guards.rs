@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::io::Write as _;
-use std::time::Duration;
 
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
@@ -11,15 +10,10 @@ use shared::wire::fleet::{MachineState, RolloutOut, RolloutState};
 use shared::wire::rollout::{StagesOut, StagesState};
 
 use crate::content::random_bytes;
-use crate::staged::Web;
+use crate::staged::{Web, linger};
 
 const WITH_AND_WITHOUT_POLICY: [&str; 2] = ["--soak 0", ""];
 const PAUSE_AFTER_CANARY: &str = "--stages 1,pause --soak 0";
-
-/// Gives something that must not happen the time to happen.
-async fn linger() {
-    tokio::time::sleep(Duration::from_secs(2)).await;
-}
 
 impl Web {
     /// Replaces the canary's symlink to `.env` with a file, as `sed -i` does.

@@ -204,7 +204,10 @@ impl Schedule {
             match deployed.zip(delivered) {
                 Some((ReleaseState::Healthy, state)) => Some(page) == candidate && state != RolloutState::Done,
                 Some((ReleaseState::Live | ReleaseState::Ready | ReleaseState::Failed, RolloutState::Done)) => is_live,
-                Some((ReleaseState::Failed | ReleaseState::Ready, RolloutState::Failed)) => !is_live,
+                Some((ReleaseState::Failed, RolloutState::Failed)) => !is_live,
+                Some((ReleaseState::Ready | ReleaseState::Failed, RolloutState::Pending)) => {
+                    !is_live && release.halted.is_some()
+                }
                 _ => false,
             }
         };

@@ -3,20 +3,26 @@
 use std::collections::BTreeMap;
 use std::future::{pending, poll_fn};
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::task::Poll;
 
-use grapevine_deploy::deploy::sequence::host::{Fault, Goal, Host, Link, Report, Task, Wanted};
+use grapevine_deploy::deploy::sequence::host::{Fault, Goal, Host, Link, Report, Service, Task, Wanted};
 use grapevine_deploy::hook::Step;
 use grapevine_tree::unpack::inventory::Drift;
 use parking_lot::Mutex;
 use shared::ids::ContentHash;
 use shared::rng::Rng;
+use shared::rollout::turns::PATIENCE_MS;
+use shared::wire::deploy_report::Health;
 use shared::wire::deploy_state::State;
 use shared::wire::deployment::{Attributes, Release};
 use shared::wire::trial::{Failure, Progress};
+use shared::wire::turn::Need;
+
+pub(crate) static IS_TRACED: LazyLock<bool> = LazyLock::new(|| std::env::var_os("GRAPEVINE_TRACE").is_some());
 
 pub(crate) const TIMEOUT_MS: u64 = 20_000;
+pub(crate) const OVERDUE_MS: u64 = 5000;
 /// How long a release that crashes works after its reload. Shorter than a soak.
 const CRASH_AFTER_MS: u64 = 1500;
 
@@ -73,11 +79,21 @@ pub(crate) struct Machine {
     pub(crate) dies_in: Option<u64>,
     /// Until when the service fails whatever it runs, and whether its health check hangs meanwhile.
     pub(crate) illness: (u64, bool),
-    pub(crate) passed_ms: u64,
+    passed_ms: u64,
+    /// How long that health check took. The next one is overdue only after twice this time.
+    check_took_ms: u64,
     /// A candidate that has failed here, and has not been pushed since.
     pub(crate) rejected: Option<ContentHash>,
     pub(crate) pushed_ms: u64,
     pub(crate) steps_in_tick: u32,
+    /// Whether the load balancer sends it no requests.
+    pub(crate) is_drained: bool,
+    /// Since when a change that had to wait for its turn has kept a healthy service from its users.
+    pub(crate) disturbed_ms: Option<u64>,
+    /// Whether a health check or a trial has failed since the last change that ended well.
+    has_failed: bool,
+    last_claim: u64,
+    asked_ms: u64,
     rng: Rng,
     state: State,
     releases: BTreeMap<String, (ContentHash, Entry)>,
@@ -102,9 +118,15 @@ impl Machine {
             dies_in: None,
             illness: (0, false),
             passed_ms: 0,
+            check_took_ms: 0,
             rejected: None,
             pushed_ms: 0,
             steps_in_tick: 0,
+            is_drained: false,
+            disturbed_ms: None,
+            has_failed: false,
+            last_claim: 0,
+            asked_ms: 0,
             rng,
             state: State::default(),
             releases: BTreeMap::new(),
@@ -136,6 +158,11 @@ impl Machine {
         }
     }
 
+    /// Returns the age of the latest pass, without the time that the next check may take beyond the usual.
+    pub(crate) fn pass_age_ms(&self) -> u64 {
+        (self.now_ms - self.passed_ms).saturating_sub((2 * self.check_took_ms).saturating_sub(OVERDUE_MS))
+    }
+
     /// Lets the service write to the shared path, in place or by replacing the link.
     pub(crate) fn write(&mut self, value: u64, is_in_place: bool) {
         let Some((_, entry)) = self.link.as_ref().and_then(|link| self.releases.get_mut(link)) else { return };
@@ -145,8 +172,22 @@ impl Machine {
         }
     }
 
+    /// Fails now and then, but only for a service that is ill.
+    fn drain(&mut self) -> bool {
+        let is_cut_off = self.report.claim.need == Need::Taken && self.now_ms >= self.asked_ms + PATIENCE_MS;
+        let is_cut_off = is_cut_off && self.now_ms >= self.wanted.orders.heard_ms + PATIENCE_MS;
+        let is_healthy = !(self.is_drained || self.has_failed) && self.report.health <= Health::Unknown;
+        let has_release = self.state.releases.live.is_some() || self.state.trial.is_some();
+        if self.state.turn_delay_ms.is_some() && has_release && is_healthy && !is_cut_off {
+            self.disturbed_ms = Some(self.now_ms);
+        }
+        self.is_drained = true;
+        self.now_ms >= self.illness.0 || self.rng.chance(1, 2)
+    }
+
     fn reload(&mut self, release: &Release) -> bool {
         assert_eq!(self.link.as_ref(), Some(&release.dir), "reloaded a release that is not linked");
+        assert!(self.is_drained || self.service.is_none() || self.former.is_none(), "reloaded without a drain");
         let (content, entry) = &self.releases[&release.dir];
         let found = if *entry == Entry::Link { &self.shared } else { entry };
         assert!(self.written.is_none_or(|value| *found == Entry::Written(value)), "the service's data is hidden");
@@ -174,10 +215,10 @@ impl Machine {
         }
     }
 
-    fn prune(&mut self) {
-        let State { releases, trial, .. } = &self.state;
-        let kept = [&releases.live, &releases.previous, &releases.pending].into_iter().flatten();
-        let kept = kept.chain(trial.iter().map(|trial| &trial.release)).map(|release| &release.dir);
+    fn prune(&mut self, prepared: Option<&Release>) {
+        let State { releases, trial, replaced, .. } = &self.state;
+        let kept = [&releases.live, &releases.previous, &releases.pending, replaced].into_iter().flatten();
+        let kept = kept.chain(trial.iter().map(|trial| &trial.release)).chain(prepared).map(|release| &release.dir);
         let kept: Vec<_> = kept.chain(&self.link).cloned().collect();
         for dir in self.releases.keys().filter(|dir| !kept.contains(dir)).cloned().collect::<Vec<_>>() {
             assert_ne!(self.former.as_ref(), Some(&dir), "deleted a release under its workers");
@@ -186,7 +227,14 @@ impl Machine {
         }
     }
 
+    pub(crate) fn trace(&self, event: impl FnOnce() -> String) {
+        if *IS_TRACED {
+            println!("{} machine {}: {}", self.now_ms, self.number, event());
+        }
+    }
+
     fn perform(&mut self, task: Task<String>) {
+        self.trace(|| format!("{task:?}"));
         match task {
             Task::Save(state) => self.state = *state,
             Task::Secure(release) => self.share(&release.dir, true, false),
@@ -197,8 +245,9 @@ impl Machine {
             }
             Task::Unseed(release) => self.unseed(&release.dir),
             Task::KeepSeeds if matches!(self.shared, Entry::Seed(_)) => self.shared = Entry::Published,
-            Task::KeepSeeds | Task::AwaitOrphan | Task::Protect(_) => {}
+            Task::KeepSeeds | Task::AwaitOrphan | Task::Protect(_) | Task::LockService | Task::UnlockService => {}
             Task::Swap(release) => {
+                assert!(!self.state.hold.is_held, "changed a held machine");
                 assert!(
                     release.as_ref().is_none_or(|it| self.rejected != Some(it.content)),
                     "linked a rejected release"
@@ -208,7 +257,7 @@ impl Machine {
                     self.former = std::mem::replace(&mut self.link, dir);
                 }
             }
-            Task::Prune => self.prune(),
+            Task::Prune(prepared) => self.prune(prepared.as_ref()),
         }
     }
 }
@@ -232,13 +281,16 @@ impl Handle {
     }
 
     async fn check_health(&self) -> bool {
-        let deadline_ms = self.now_ms() + TIMEOUT_MS;
+        let started_ms = self.now_ms();
+        let deadline_ms = started_ms + TIMEOUT_MS;
         let poll = |_: &mut std::task::Context<'_>| {
             let mut machine = self.0.lock();
             let result = machine.health().or((machine.now_ms >= deadline_ms).then_some(false));
             if result == Some(true) {
                 machine.passed_ms = machine.now_ms;
+                machine.check_took_ms = machine.now_ms - started_ms;
             }
+            machine.has_failed = result.map_or(machine.has_failed, |has_passed| !has_passed);
             result.map_or(Poll::Pending, Poll::Ready)
         };
         poll_fn(poll).await
@@ -261,6 +313,17 @@ impl Host for Handle {
         poll_fn(|_| if is_over(&self.0.lock()) { Poll::Ready(()) } else { Poll::Pending }).await;
     }
 
+    fn next_claim(&self) -> u64 {
+        let mut machine = self.0.lock();
+        machine.asked_ms = machine.now_ms;
+        machine.last_claim += 1;
+        machine.last_claim
+    }
+
+    fn service(&self) -> Service {
+        Service { deployments: 1, restarted_ms: None }
+    }
+
     fn report(&self, report: Report) {
         let mut machine = self.0.lock();
         let trial = report.trial.as_ref().filter(|_| report.trial != machine.report.trial);
@@ -268,6 +331,15 @@ impl Host for Handle {
             && machine.report.runs.as_ref().is_some_and(|runs| runs.rollout >= Some(machine.pushed_ms))
         {
             machine.rejected = machine.state.releases.previous.as_ref().map(|failed| failed.content);
+        }
+        machine.has_failed |=
+            trial.is_some_and(|it| matches!(it.progress, Progress::Failed(Failure { is_reverted: false, .. })));
+        // A machine without a release to return to needs no turn for its further attempts.
+        if report.health > Health::Unknown || report.runs.is_none() || (machine.has_failed && report.live.is_none()) {
+            machine.disturbed_ms = None;
+        }
+        if report != machine.report {
+            machine.trace(|| format!("{report:?}"));
         }
         machine.report = report;
     }
@@ -284,7 +356,7 @@ impl Host for Handle {
     async fn unpack(&self, goal: &Goal, _base: Option<&Release>) -> Result<(Release, String), String> {
         self.step(1500).await;
         let mut machine = self.0.lock();
-        machine.prune();
+        machine.prune(None);
         let dir = format!("v{}-{:x}", goal.update.version, machine.rng.any());
         let entry = if goal.content.0[1].is_multiple_of(3) { Entry::Published } else { Entry::Absent };
         machine.releases.insert(dir.clone(), (goal.content, entry));
@@ -310,7 +382,7 @@ impl Host for Handle {
     }
 
     async fn perform(&self, task: Task<String>) -> Result<(), String> {
-        self.step(if matches!(task, Task::Save(_) | Task::Prune) { 200 } else { 0 }).await;
+        self.step(if matches!(task, Task::Save(_) | Task::Prune(_)) { 200 } else { 0 }).await;
         self.0.lock().perform(task);
         Ok(())
     }
@@ -320,6 +392,13 @@ impl Host for Handle {
             self.step(if step == Step::Check { 600 } else { 0 }).await;
             let has_passed = match step {
                 Step::Check => Flaw::of(release.content) != Flaw::FailsCheck,
+                Step::Drain => self.0.lock().drain(),
+                Step::Undrain => {
+                    let mut machine = self.0.lock();
+                    machine.is_drained = false;
+                    machine.disturbed_ms = None;
+                    true
+                }
                 Step::Reload => self.0.lock().reload(release),
                 Step::Health => self.check_health().await,
             };
@@ -332,6 +411,8 @@ impl Host for Handle {
             ready @ Poll::Ready(_) => ready,
         };
         let fault = || Fault { headline: "failed".to_owned(), message: format!("{step:?} failed") };
-        poll_fn(poll).await.then_some(()).ok_or_else(fault)
+        let has_passed = poll_fn(poll).await;
+        self.0.lock().trace(|| format!("{step:?} of {} passed: {has_passed}", release.dir));
+        has_passed.then_some(()).ok_or_else(fault)
     }
 }

@@ -1,6 +1,7 @@
 //! A seeded simulation of deployments and rollouts, with the real sequence, coordinator and state function.
 //!
-//! `GRAPEVINE_SEEDS=FIRST..END` chooses the seeds. The simulated disks check the promises about data themselves.
+//! `GRAPEVINE_SEEDS=FIRST..END` chooses the seeds, and `GRAPEVINE_TRACE=1` prints every step.
+//! The simulated disks check the promises about data themselves.
 #![cfg(test)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,35 +12,32 @@ use shared::wire::deploy_report::{Activity, DeploymentReport};
 use shared::wire::fleet::RolloutState;
 use shared::wire::release_status::ReleaseState;
 use shared::wire::rollout::{Rollout, State, TrialState};
-use shared::wire::status::NameKey;
 use shared::wire::trial::Progress;
+use shared::wire::turn::HoldMark;
 
-use crate::machine::Flaw;
+use crate::machine::{Flaw, OVERDUE_MS};
 use crate::peer::Peer;
-use crate::world::{World, progress, zone};
+use crate::world::{World, name, progress, zone};
 
 mod machine;
 mod peer;
 mod world;
 
 const FAULTS_MS: u64 = 240_000;
+/// The least time for which a turn lasts if its machine does not end it.
+const TURN_MS: u64 = 100_000;
 const SETTLING_MS: u64 = 600_000;
 /// The longest that a pass may count: the interval of checks, the time until one is overdue, and the report's delay.
-const CANDIDATE_PASS_MS: u64 = 2000 + 5000 + 3000;
-const LIVE_PASS_MS: u64 = 10_000 + 5000 + 3000;
+const CANDIDATE_PASS_MS: u64 = 2000 + OVERDUE_MS + 3000;
+const LIVE_PASS_MS: u64 = 10_000 + OVERDUE_MS + 3000;
 
 /// Returns a machine's state as the first host sees it, once all its reports have arrived there.
 fn standing(world: &World, peer: &Peer) -> Option<Standing> {
     let connection = &peer.connections[0];
     let status = connection.received.as_ref().filter(|status| **status == peer.status)?;
     let report = status.report.clone();
-    let record = DeploymentReport {
-        name: NameKey::new(&"ci".parse().unwrap(), "site"),
-        runs: report.runs,
-        activity: report.activity,
-        health: report.health,
-        drift: None,
-    };
+    let idle = DeploymentReport::new(name(), report.runs, report.health);
+    let record = DeploymentReport { activity: report.activity, claim: report.claim, ..idle };
     let result = match status.result.filter(|(version, _)| *version == world.latest.version) {
         None => RolloutState::Pending,
         Some((_, None)) => RolloutState::Fetching,
@@ -57,7 +55,12 @@ fn standing(world: &World, peer: &Peer) -> Option<Standing> {
         })
     });
     let has_failed = result == RolloutState::Failed;
-    Some(Facts { presence: Presence::Online, result, has_failed, holds: true, record: Some(&record), part }.standing())
+    let is_held = peer.hold.is_held;
+    let is_halted = world.is_halted(0);
+    let presence = Presence::Online;
+    Some(
+        Facts { presence, result, has_failed, holds: true, record: Some(&record), part, is_held, is_halted }.standing(),
+    )
 }
 
 /// Checks the promises after every tick.
@@ -67,22 +70,43 @@ struct Checker {
     soaked: BTreeMap<PeerId, (u64, u32)>,
     promoted: BTreeSet<u64>,
     aborted: BTreeSet<u64>,
+    /// Ticks in which the limit applied, and as many machines as it allows were disturbed.
+    ticks_at_limit: u64,
 }
 
 impl Checker {
     fn tick(&mut self, world: &mut World) {
         world.tick();
         world.peers.iter().for_each(|peer| check_views(world, peer));
+        self.check_turns(world);
         if let Some(rollout) = &world.rollout {
             self.check_limits(world, rollout);
             self.check_ending(world, rollout);
         }
     }
 
+    /// Under a policy, no more healthy machines are out of the load balancer than it allows, in either direction.
+    fn check_turns(&mut self, world: &World) {
+        let is_unlimited = world.now_ms < world.unlimited_until_ms.max(world.turns.urgent_until_ms);
+        let Some(policy) = world.policy.as_ref().filter(|_| !is_unlimited) else { return };
+        let is_disturbed = |peer: &&Peer| {
+            // The server does not wait for a machine that it believes to be held.
+            let is_counted = |since_ms: u64| world.now_ms < since_ms + TURN_MS && !was_held(peer, since_ms);
+            peer.machine().disturbed_ms.is_some_and(is_counted)
+        };
+        let disturbed: Vec<_> = world.peers.iter().filter(is_disturbed).map(|peer| peer.id).collect();
+        let policies = world.rollout.iter().map(|rollout| &rollout.policy).chain([policy]);
+        let limit = policies.clone().map(|policy| policy.parallel(world.peers.len())).max().unwrap();
+        assert!(disturbed.len() <= limit, "disturbed at {}: {disturbed:?}\n{:#?}", world.now_ms, world.turns);
+        let zones: BTreeSet<_> = disturbed.iter().copied().map(zone).collect();
+        assert!(zones.len() <= 1 || !policies.into_iter().all(|it| it.one_zone_at_a_time), "disturbed {zones:?}");
+        self.ticks_at_limit += u64::from(disturbed.len() == limit);
+    }
+
     fn check_limits(&mut self, world: &World, rollout: &Rollout) {
         let id = rollout.candidate.rollout;
         let mut in_trial = Vec::new();
-        for peer in world.peers.iter().filter(|peer| peer.is_running()) {
+        for peer in world.peers.iter().filter(|peer| peer.is_running() && !was_held(peer, id)) {
             let report = &peer.status.report;
             let is_linked = report.runs.as_ref().is_some_and(|runs| runs.rollout == Some(id));
             match report.trial.as_ref().filter(|_| is_linked && report.activity == Activity::Activating) {
@@ -95,7 +119,7 @@ impl Checker {
                 _ => {}
             }
         }
-        assert!(in_trial.len() <= rollout.policy.max_parallel as usize, "too many trials: {in_trial:?}");
+        assert!(in_trial.len() <= rollout.policy.parallel(world.peers.len()), "too many trials: {in_trial:?}");
         let zones: BTreeSet<_> = in_trial.into_iter().map(zone).collect();
         assert!(zones.len() <= 1 || !rollout.policy.one_zone_at_a_time, "trials in {zones:?}");
     }
@@ -107,10 +131,11 @@ impl Checker {
             self.aborted.insert(rollout.candidate.rollout);
         }
         if matches!(rollout.state, State::Promoted(_)) && self.promoted.insert(rollout.candidate.rollout) {
-            let is_confirmed =
-                |peer: &&Peer| rollout.trials.get(&peer.id).is_some_and(|it| it.state == TrialState::Confirmed);
+            let is_confirmed = |peer: &&Peer| {
+                rollout.trials.get(&peer.id).is_some_and(|it| it.state == TrialState::Confirmed && !it.is_away)
+            };
             for peer in world.peers.iter().filter(is_confirmed) {
-                assert!(world.now_ms - peer.machine().passed_ms <= CANDIDATE_PASS_MS, "promoted without a recent pass");
+                assert!(peer.machine().pass_age_ms() <= CANDIDATE_PASS_MS, "promoted without a recent pass");
             }
         }
     }
@@ -121,6 +146,17 @@ impl Checker {
         let mut quiet_since_ms = world.now_ms;
         while world.now_ms < quiet_since_ms + 15_000 {
             world.control(Rollout::resume);
+            if world.is_halted(0) && !world.rollout.as_ref().is_some_and(Rollout::is_open) {
+                world.set_urgent(true);
+            }
+            for hold in world
+                .peers
+                .iter_mut()
+                .map(|peer| &mut peer.hold)
+                .filter(|it| it.is_held && world.now_ms > it.at_ms + 60_000)
+            {
+                *hold = HoldMark { at_ms: world.now_ms, is_held: false };
+            }
             self.tick(world);
             let is_settled = |peer: &Peer| {
                 let machine = peer.machine();
@@ -141,10 +177,15 @@ impl Checker {
     }
 }
 
+/// Returns whether a machine has been held at any time since shortly before `since_ms`.
+fn was_held(peer: &Peer, since_ms: u64) -> bool {
+    peer.hold.is_held || (peer.hold.at_ms > 0 && peer.hold.at_ms + 5000 >= since_ms)
+}
+
 fn check_views(world: &World, peer: &Peer) {
     let Some(Standing { delivery, release }) = standing(world, peer) else { return };
     let machine = peer.machine();
-    let pass_age_ms = world.now_ms - machine.passed_ms;
+    let pass_age_ms = machine.pass_age_ms();
     assert!(release != ReleaseState::Live || delivery == RolloutState::Done, "live, but {delivery:?}");
     // A wait succeeds when every machine is done.
     if delivery == RolloutState::Done {
@@ -179,11 +220,12 @@ fn run(seed: u64) -> Checker {
 
     // Whatever has happened, a good release reaches every reader.
     let content = world.new_content(Flaw::None);
-    world.push(content, !world.peers.iter().any(|peer| peer.is_reader));
+    world.push(content, false, !world.peers.iter().any(|peer| peer.is_reader));
     checker.settle(&mut world);
     for peer in world.peers.iter().filter(|peer| peer.is_reader) {
         let state = standing(&world, peer).map(|standing| standing.release);
         let machine = peer.machine();
+        assert!(!machine.is_drained, "a healthy machine stays drained: {machine:#?}");
         assert_eq!(
             (state, machine.runs()),
             (Some(ReleaseState::Live), Some(content)),
@@ -201,12 +243,15 @@ fn random_operations_and_faults_break_no_promise() {
     let seeds = first.parse().unwrap()..end.parse().unwrap();
     let mut promotions = 0;
     let mut aborts = 0;
+    let mut ticks_at_limit = 0;
     for seed in seeds.clone() {
         let checker = std::panic::catch_unwind(|| run(seed)).unwrap_or_else(|_| panic!("seed {seed} failed"));
         promotions += checker.promoted.len();
         aborts += checker.aborted.len();
+        ticks_at_limit += checker.ticks_at_limit;
     }
     let count = seeds.count();
     println!("{count} seeds: {promotions} promotions and {aborts} aborts");
     assert!(count < 100 || promotions.min(aborts) > count, "both endings need coverage");
+    assert!(count < 100 || ticks_at_limit > 10 * count as u64, "the limit needs coverage");
 }

@@ -15,6 +15,7 @@ use shared::ids::{PeerId, Version};
 use shared::rng::Rng;
 use shared::wire::deployment::Attributes;
 use shared::wire::status_message::ToMachine;
+use shared::wire::turn::{Claim, HoldMark, TurnOrder};
 use shared::wire::update::FileUpdate;
 
 use crate::machine::{Flaw, Handle, Machine, TIMEOUT_MS};
@@ -38,12 +39,16 @@ pub(crate) struct Connection {
     pub(crate) reports: VecDeque<(u64, Status)>,
     pub(crate) received: Option<Status>,
     pub(crate) requested: Option<ToMachine>,
+    pub(crate) told: Option<(TurnOrder, u64)>,
+    pub(crate) told_hold: HoldMark,
+    /// The latest claim that the host has received, on any connection.
+    pub(crate) claim: Claim,
     sent: Option<Status>,
 }
 
 impl Connection {
     pub(crate) fn cut(&mut self, until_ms: u64) {
-        *self = Self { down_until_ms: self.down_until_ms.max(until_ms), ..Self::default() };
+        *self = Self { down_until_ms: self.down_until_ms.max(until_ms), claim: self.claim, ..Self::default() };
     }
 }
 
@@ -51,10 +56,14 @@ pub(crate) struct Peer {
     pub(crate) id: PeerId,
     pub(crate) connections: [Connection; 2],
     pub(crate) is_reader: bool,
+    pub(crate) hold: HoldMark,
+    /// Whether the process has ended with a goodbye.
+    pub(crate) has_stopped: bool,
     pub(crate) status: Status,
     /// When the process starts again after it has ended.
     pub(crate) restart_ms: u64,
     handle: Handle,
+    offered: Option<Arc<FileUpdate>>,
     process: Option<Pin<Box<dyn Future<Output = ()>>>>,
     stop_ms: u64,
 }
@@ -65,9 +74,12 @@ impl Peer {
             id: PeerId([number; 32]),
             connections: Default::default(),
             is_reader: true,
+            hold: HoldMark::default(),
+            has_stopped: false,
             status: Status::default(),
             restart_ms: 0,
             handle: Handle(Arc::new(Mutex::new(Machine::new(number, Rng::from_seed(rng.any()))))),
+            offered: None,
             process: None,
             stop_ms: u64::MAX,
         }
@@ -89,6 +101,7 @@ impl Peer {
     }
 
     pub(crate) fn kill(&mut self) {
+        self.machine().trace(|| "ends".to_owned());
         self.process = None;
         self.connections.iter_mut().for_each(|connection| connection.cut(0));
     }
@@ -101,6 +114,7 @@ impl Peer {
         machine.dies_in = None;
         self.status = Status::default();
         self.stop_ms = u64::MAX;
+        self.has_stopped = false;
         let program = || Some(Program { path: "/command".into(), args: Vec::new() });
         let deployment = Deployment {
             name: "ci/site".parse().unwrap(),
@@ -111,7 +125,8 @@ impl Peer {
             attributes: Attributes::default(),
         };
         let shared = machine.shares.then(|| ".env".parse().unwrap()).into_iter().collect();
-        let target = Target { deployment, shared, health: program(), is_canary: false };
+        let target =
+            Target { deployment, shared, health: program(), drain: program(), undrain: program(), is_canary: false };
         self.process =
             Some(Box::pin(Sequence::new(self.handle.clone(), target, false, Rng::from_seed(rng.any())).run()));
     }
@@ -128,6 +143,9 @@ impl Peer {
         let Some(process) = &mut self.process else { return };
         let has_ended = process.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready();
         if has_ended || now_ms >= self.stop_ms || self.machine().dies_in == Some(0) {
+            self.has_stopped = has_ended;
+            let claim = self.machine().report.claim;
+            self.connections.iter_mut().filter(|it| has_ended && it.received.is_some()).for_each(|it| it.claim = claim);
             return self.kill();
         }
         self.update_status();
@@ -151,21 +169,25 @@ impl Peer {
 
     fn receive(&mut self, latest: &Arc<FileUpdate>, now_ms: u64, rng: &mut Rng) {
         let mut machine = self.handle.0.lock();
-        let wanted = &mut machine.wanted;
         for connection in &mut self.connections {
             while let Some((_, request)) = connection.requests.pop_front_if(|(at_ms, _)| *at_ms <= now_ms) {
+                machine.trace(|| format!("receives {request:?}"));
+                let wanted = &mut machine.wanted;
                 match request {
                     ToMachine::Offer(offer) => wanted.participant.receive_offer(*offer, now_ms),
                     ToMachine::End(end) => wanted.participant.receive_end(&end),
+                    ToMachine::Turn(order) => wanted.orders.receive(order, now_ms),
+                    ToMachine::Hold(mark) => wanted.orders.hold = wanted.orders.hold.max(mark),
                     _ => wanted.pushes += 1,
                 }
                 wanted.revision += 1;
             }
         }
+        let wanted = &mut machine.wanted;
         let offered = wanted.participant.candidate().map(|candidate| Arc::new(candidate.update.clone()));
-        wanted
-            .candidate
-            .take_if(|known| offered.is_none() || known.as_ref().is_ok_and(|it| Some(&it.update) != offered.as_ref()));
+        if std::mem::replace(&mut self.offered, offered.clone()) != offered {
+            wanted.candidate = None;
+        }
         // Announcements and downloads take their own time.
         if self.connections.iter().all(|connection| connection.down_until_ms > now_ms) || !rng.chance(1, 4) {
             return;
@@ -183,6 +205,10 @@ impl Peer {
             return;
         }
         wanted.revision += 1;
+        let Wanted { latest, version, candidate, .. } = &machine.wanted;
+        machine.trace(|| {
+            format!("has {:?}", (latest.as_ref().map(|it| it.version), version.is_some(), candidate.is_some()))
+        });
     }
 }
 
