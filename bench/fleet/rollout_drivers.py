@@ -15,10 +15,9 @@ from grapevine_drivers import NAME, USER, Push
 from hosts import Argument, BenchmarkError
 from payloads import Payload
 
-INSTANCES = 8
 MAX_PARALLEL = 2
 SOAK_S = 2
-RELEASES = ("first", "good", service.CRASHING_RELEASE)
+RELEASES = ("first", "good", service.CRASHING_RELEASE, service.LATE_RELEASE)
 PYTHON = [sys.executable, "-I", "-S"]
 SERVICE_PORT = 8080
 NOMAD_PORT = 4646
@@ -97,6 +96,9 @@ class Deployer(Driver):
     def starts(self) -> list[Start]:
         rows = (line.split() for line in self.start_log().read_text().splitlines())
         return [Start(float(time_s), release, address, int(port)) for time_s, release, address, port in rows]
+
+    def stop_times(self) -> list[float]:
+        return sorted(float(line.split()[0]) for line in Path(f"{self.start_log()}.stops").read_text().splitlines())
 
 
 class StagedPush(Deployer, Push):
@@ -194,7 +196,7 @@ class Nomad(Deployer):
         check = {"Type": "http", "Path": "/", "Interval": NANOSECONDS, "Timeout": NANOSECONDS}
         group = {
             "Name": "web",
-            "Count": INSTANCES,
+            "Count": service.INSTANCES,
             "Update": {
                 "MaxParallel": MAX_PARALLEL,
                 "MinHealthyTime": SOAK_S * NANOSECONDS,

@@ -13,6 +13,7 @@ import statistics
 import sys
 import tempfile
 import time
+from itertools import accumulate
 from pathlib import Path
 
 from driver import SETTLE_S, Setup
@@ -20,7 +21,6 @@ from fleet import DEFAULT_BINARY, DEFAULT_SCRATCH, absolute, positive
 from hosts import MAX_HOSTS, BenchmarkError, Hosts, isolate, run
 from measure import Fields, time_limit
 from rollout_drivers import (
-    INSTANCES,
     MAX_PARALLEL,
     SOAK_S,
     Deployer,
@@ -31,10 +31,10 @@ from rollout_drivers import (
     request,
 )
 from rows import describe_commit, describe_hardware
-from service import CRASHING_RELEASE
+from service import CRASHING_RELEASE, INSTANCES, LATE_RELEASE
 
 DRIVERS: dict[str, type[Deployer]] = {"grapevine": StagedPush, "nomad": Nomad, "nomad_unchecked": UncheckedNomad}
-TIMEOUT_S = 120
+TIMEOUT_S = 240
 SOAKS_S = INSTANCES / MAX_PARALLEL * SOAK_S
 # The label and number format of each field.
 ROWS = {
@@ -43,6 +43,8 @@ ROWS = {
     "crashed_instances": ("Instances that ever run the crashing release", ".0f"),
     "recovered_s": ("From that push until all serve the good release, s", ".2f"),
     "reported_s": ("From that push until the tool reports the end, s", ".2f"),
+    "most_down": ("Most instances down at once during a late abort", ".0f"),
+    "handover_s": ("Longest time from one recovery to the next restart, s", ".2f"),
     "load": ("Load average at the end of the run", ".1f"),
 }
 
@@ -106,6 +108,24 @@ def measure_crashing_release(driver: Deployer) -> Fields:
     }
 
 
+def measure_late_abort(driver: Deployer) -> Fields:
+    began_s = next_release(driver, "100%")
+    Path(f"{driver.start_log()}.slow").touch()
+    driver.deliver_and_revert()
+    time.sleep(SETTLE_S)
+    expect_good_release(driver)
+    starts = [start for start in driver.starts() if start.time_s > began_s]
+    last_s = max(start.time_s for start in starts if start.release == LATE_RELEASE)
+    ups = sorted(start.time_s for start in starts if start.time_s > last_s)
+    downs = [time_s for time_s in driver.stop_times() if time_s > last_s]
+    changes = sorted([(time_s, 1) for time_s in downs] + [(time_s, -1) for time_s in ups])
+    return {
+        "most_down": max(accumulate(change for _, change in changes)),
+        # Each recovery frees the slot of the instance that is `MAX_PARALLEL` places later.
+        "handover_s": max(down_s - up_s for up_s, down_s in zip(ups, downs[MAX_PARALLEL:], strict=False)),
+    }
+
+
 def run_tool(tool: str, hosts: Hosts, args: argparse.Namespace) -> Fields:
     binary = args.binary if tool == "grapevine" else args.nomad
     with tempfile.TemporaryDirectory(prefix="rollouts-", dir=args.scratch) as scratch:
@@ -115,7 +135,7 @@ def run_tool(tool: str, hosts: Hosts, args: argparse.Namespace) -> Fields:
             with time_limit(f"a run of {tool}", TIMEOUT_S):
                 driver.start()
                 driver.deliver()
-                fields = measure_good_release(driver) | measure_crashing_release(driver)
+                fields = measure_good_release(driver) | measure_crashing_release(driver) | measure_late_abort(driver)
             return fields | {"load": os.getloadavg()[0]}
         finally:
             hosts.stop()
