@@ -62,11 +62,11 @@ pub enum Rollout {
     /// Return every machine to the last good version.
     #[command(after_help = "Examples:\n  grapevine rollout abort web/nginx")]
     Abort {
-        #[command(flatten)]
-        flags: RolloutFlags,
         /// Restart all machines at once, instead of in turns under the policy.
         #[arg(long, env = "GRAPEVINE_ROLLOUT_NOW")]
         now: bool,
+        #[command(flatten)]
+        flags: RolloutFlags,
     },
 }
 

@@ -155,6 +155,23 @@ async fn rollback_stops_if_its_version_fails_and_a_staged_fix_still_rolls_out() 
 }
 
 #[tokio::test]
+async fn trial_of_a_fix_does_not_let_other_machines_revert() {
+    let fleet = Fleet::cluster(0, &[]);
+    let web = Web::start(&fleet, 2, "1s", "--stages 100%,pause --soak 0").await;
+    web.push("schema", "", 0);
+    web.wait_for_state(&fleet, StagesState::Paused).await;
+    web.workspace.write("migrated", "");
+    web.workspace.run("rollout abort site");
+    web.workspace.expect(1, "status site --wait 1m");
+    assert_eq!(web.pages(), ["good", "schema"]);
+    web.workspace.run("policy site --stages 1,pause");
+    web.push("schema fixed", "", 0);
+    web.wait_for_state(&fleet, StagesState::Paused).await;
+    linger().await;
+    assert_eq!(web.pages(), ["schema fixed", "schema"]);
+}
+
+#[tokio::test]
 async fn drain_and_undrain_surround_every_swap() {
     for policy in ["--soak 0", ""] {
         let fleet = Fleet::cluster(0, &[]);

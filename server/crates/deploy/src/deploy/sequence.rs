@@ -59,8 +59,8 @@ pub struct Sequence<H: Host> {
     passed_ms: Option<u64>,
     /// When the service was reloaded, until its health check has passed or timed out.
     starting_since_ms: Option<u64>,
-    /// When `drain` succeeded, unless `undrain` has run since.
-    drained_ms: Option<u64>,
+    /// Whether `drain` has succeeded, and no `undrain` can have run since.
+    is_drained: bool,
     drift: Option<Drift>,
     turn: Turn,
     prepared: Option<Prepared<H::Unpacked>>,
@@ -91,7 +91,7 @@ impl<H: Host> Sequence<H> {
             unanswered_since_ms: None,
             passed_ms: None,
             starting_since_ms: None,
-            drained_ms: None,
+            is_drained: false,
             drift: None,
             turn: Turn::default(),
             prepared: None,

@@ -52,6 +52,10 @@ impl<H: Host> Sequence<H> {
             self.settle(purpose, release).await
         };
         let result = result.await;
+        // No health check follows, but another deployment may be serving.
+        if self.state.must_undrain && self.linked().is_none() {
+            drop(self.undrain(release).await);
+        }
         self.activity = Activity::Idle;
         self.must_prune = true;
         if self.state.restarts > 0 {
@@ -78,14 +82,13 @@ impl<H: Host> Sequence<H> {
     /// that passes puts it back.
     pub(super) async fn drain(&mut self, next: &Release) -> Result<(), String> {
         self.host.perform(Task::LockService).await?;
-        // Another deployment of the service may have undrained it since.
-        if self.target.drain.is_none() || self.drained_ms > self.host.service().restarted_ms {
+        if self.target.drain.is_none() || self.is_drained {
             return Ok(());
         }
         self.insist(State { must_undrain: true, ..self.state.clone() }).await;
         self.health_due_ms = 0;
         match self.host.run(Step::Drain, self.linked().unwrap_or(next), pending()).await {
-            Ok(()) => self.drained_ms = Some(self.host.now_ms()),
+            Ok(()) => self.is_drained = true,
             // The service may not have started yet.
             Err(_) if self.linked().is_none() => {}
             Err(fault) => return Err(fault.message),

@@ -12,7 +12,7 @@ use shared::wire::trial::Progress;
 use crate::deploy::millis;
 use crate::deploy::sequence::Sequence;
 use crate::deploy::sequence::guard::{Purpose, Stop};
-use crate::deploy::sequence::host::{Fault, Host, Task};
+use crate::deploy::sequence::host::{Fault, Host};
 use crate::hook::Step;
 
 /// The pause between the checks of a service that is starting is a tenth of the time so far, within these limits.
@@ -41,7 +41,7 @@ impl<H: Host> Sequence<H> {
         };
         let mut result = self.host.run(Step::Health, release, cancel).await;
         if result.is_ok() && self.state.must_undrain {
-            result = self.undrain(release).await;
+            result = self.undrain_after_pass(release, started_ms).await;
         }
         if is_overdue && self.health == Health::Passed {
             self.health = Health::Unknown;
@@ -60,9 +60,17 @@ impl<H: Host> Sequence<H> {
         Ok(result)
     }
 
-    async fn undrain(&mut self, release: &Release) -> Result<(), Fault> {
-        drop(self.host.perform(Task::LockService).await);
-        self.drained_ms = None;
+    /// Undrains after a health check that began at `started_ms`, unless that says nothing about the service any more.
+    async fn undrain_after_pass(&mut self, release: &Release, started_ms: u64) -> Result<(), Fault> {
+        if self.host.service().restarted_ms > Some(started_ms) {
+            let message = "another deployment is restarting the service".to_owned();
+            return Err(Fault { headline: message.clone(), message });
+        }
+        self.undrain(release).await
+    }
+
+    pub(super) async fn undrain(&mut self, release: &Release) -> Result<(), Fault> {
+        self.is_drained = false;
         let undrained = self.host.run(Step::Undrain, release, pending()).await;
         undrained.map_err(|fault| Fault { headline: format!("undrain: {}", fault.headline), ..fault })?;
         self.insist(State { must_undrain: false, ..self.state.clone() }).await;
@@ -71,9 +79,11 @@ impl<H: Host> Sequence<H> {
 
     /// A service may still work after a failed swap or reload. Its users get it back, but the failure stays on record.
     async fn undrain_after_failure(&mut self, purpose: &Purpose, release: &Release) {
+        let started_ms = self.host.now_ms();
         let cancel = async { drop(self.wait(purpose, release, u64::MAX).await) };
-        if self.host.run(Step::Health, release, cancel).await.is_ok() {
-            drop(self.undrain(release).await);
+        let checked = self.host.run(Step::Health, release, cancel).await;
+        if checked.is_ok() && (self.target.health.is_some() || self.health == Health::Passed) {
+            drop(self.undrain_after_pass(release, started_ms).await);
         }
         self.schedule_health();
     }

@@ -81,7 +81,9 @@ impl<H: Host> Sequence<H> {
 
     /// Tells the servers about a change that cannot wait, so that it counts against the policy's limit.
     pub(super) fn seize_turn(&mut self) {
-        if self.is_protected() {
+        // The trial of a fix has its own lease, and must not let other machines change to the failed version.
+        let is_halting = self.host.wanted().latest.is_some_and(|it| self.turn.claim.need == Need::Failed(it.version));
+        if self.is_protected() && !is_halting {
             self.claim(Need::Taken);
         }
     }
@@ -105,6 +107,8 @@ impl<H: Host> Sequence<H> {
     /// Ends a turn once its result is known, and withdraws a claim that is no longer needed.
     pub(super) async fn review_turn(&mut self) {
         drop(self.host.perform(Task::UnlockService).await);
+        // Another deployment of the service may now undrain it.
+        self.is_drained &= self.host.service().deployments == 1;
         let is_undecided = self.health == Health::Unknown || (self.health == Health::Passed && self.state.must_undrain);
         let need = self.turn.claim.need;
         let continues = match need {
@@ -116,7 +120,7 @@ impl<H: Host> Sequence<H> {
             let is_rejected = self.state.rejected.as_ref().map(|it| it.version) == self.state.failed_turn;
             let failed_turn = match &self.host.wanted().latest {
                 Some(latest) if need == Need::Taken && self.health > Health::Unknown => Some(latest.version),
-                _ if self.health == Health::Passed && !is_rejected => None,
+                _ if self.health == Health::Passed && !is_rejected && self.begun_trial().is_none() => None,
                 _ => self.state.failed_turn,
             };
             if failed_turn != self.state.failed_turn {

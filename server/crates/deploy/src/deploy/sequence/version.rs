@@ -198,7 +198,8 @@ impl<H: Host> Sequence<H> {
             }
         } else if let Some(release) = self.state.releases.pending.clone().or(live.filter(|it| !self.link.leads_to(it)))
         {
-            if self.state.releases.pending.is_none() && !self.take_turn().await {
+            let is_interrupted = self.state.releases.pending.is_some() && self.health != Health::Passed;
+            if !is_interrupted && !self.take_turn().await {
                 return Err(Failure::Waiting);
             }
             let result = self.deploy(&release, None).await;
