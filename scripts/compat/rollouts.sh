@@ -97,7 +97,10 @@ bypass_stages() {
 
 # Continues bypass_stages with a new server. The old peers "first" and "second" revert one at a time, and cannot be held.
 pace_old_peers() {
-    if client "$NEW" machines hold first >>client.log; then die "an old peer was held"; fi
+    local old
+    old=$(client "$NEW" machines --json | jq -r --arg release "$RELEASE" 'map(select(.version == $release))[0].name')
+    if client "$NEW" machines hold "$old" >>client.log; then die "an old peer was held"; fi
+    grep -q "$old is too old to obey a hold" client.log || die "the refusal of the hold gave no reason"
     client "$NEW" policy site --stages 100%,pause --soak 0 >>client.log
     push_candidate "$NEW" late
     : >slow-reloads
@@ -106,7 +109,7 @@ pace_old_peers() {
     [ "$(paste -sd, slow-reloads)" = down,up,down,up,down,up ] || die "the reverts overlapped: $(paste -sd, slow-reloads)"
     rm slow-reloads
     client "$NEW" rollback site --to 1 --wait "$TIMEOUT_SECONDS" >>client.log
-    grep -q 'too old to take turns.*first' client.log || die "the rollback did not name the old peers"
+    grep -q "too old to take turns.*$old" client.log || die "the rollback did not name the old peers"
 }
 
 # upgrade_during_rollout resume|abort PROCESS...: upgrades the server and the canary in this order, while the canary runs a
