@@ -6,7 +6,7 @@ use serde::Deserialize;
 use shared::ids::{FileId, PeerId, UserId};
 use shared::wire::deploy_status::MachineDetailsOut;
 use shared::wire::fleet::{MachineCondition, MachineOut, RolloutOut};
-use shared::wire::turn::HoldIn;
+use shared::wire::turn::{HoldIn, HoldOut};
 
 use crate::rest::file_path;
 pub use crate::rest::request::Page;
@@ -28,7 +28,8 @@ pub(crate) async fn labelled_machines() -> Result<(Vec<MachineOut>, MachineLabel
     let labelled = all.iter().filter(|details| !details.labels.is_empty());
     let labels = labelled.map(|details| (details.machine.id, details.labels.clone())).collect();
     let with_hold = |MachineDetailsOut { mut machine, hold, .. }| {
-        machine.conditions.extend(hold.map(|hold| MachineCondition { name: HELD.to_owned(), detail: hold.describe() }));
+        let detail = hold.map(|HoldOut { since, message, .. }| message.unwrap_or_else(|| format!("since {since}")));
+        machine.conditions.extend(detail.map(|detail| MachineCondition { name: HELD.to_owned(), detail }));
         machine
     };
     Ok((all.into_iter().map(with_hold).collect(), labels))

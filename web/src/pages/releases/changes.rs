@@ -91,10 +91,10 @@ fn confirmation(page: NamePage, to: u64, latest: FileOut) -> AnyView {
         let rollout = if is_open { " This ends the open rollout." } else { "" };
         let limit =
             page.release.map(|it| it.policy.as_ref().map(|policy| policy.parallel(it.total() as usize))).flatten();
-        let pace = limit.map_or_else(|| "all at once".to_owned(), |limit| format!("{limit} at a time"));
+        let speed = limit.map_or_else(|| "all at once".to_owned(), |limit| format!("{limit} at a time"));
         let old = page.release.map(|release| named(&release.unpaced)).filter(|names| !names.is_empty());
         let old = old.map(|names| format!(" Too old to take turns: {names}.")).unwrap_or_default();
-        format!("Replace v{from} with the content of v{to} on {machines}, {pace}?{rollout}{old}")
+        format!("Replace v{from} with the content of v{to} on {machines}, {speed}?{rollout}{old}")
     };
     let warning = move || page.history.map(|history| warning(&history.items, to)).flatten().unwrap_or_default();
     let confirm = move |_| {
