@@ -17,12 +17,13 @@ pub fn outcome(version: &VersionOut) -> (Tone, String) {
     }
 }
 
-/// Like [`outcome`], but counts the failures of the latest version as the rest of the page does: as they are now.
+/// Like [`outcome`], but gives the page's current status for a latest version that has failed or is not live yet.
 pub fn current_outcome(version: &VersionOut, release: &ReleaseOut) -> (Tone, String) {
     let recorded = outcome(version);
     let now = status(release);
     let is_current = release.version == version.file.version && release.stages.is_none();
-    if is_current && (now.tone == Tone::Bad || recorded.0 == Tone::Bad) { (now.tone, now.headline) } else { recorded }
+    let is_outdated = now.tone == Tone::Bad || recorded.0 == Tone::Bad || (version.running == 0 && release.total() > 0);
+    if is_current && is_outdated { (now.tone, now.headline) } else { recorded }
 }
 
 /// Says what speaks against a rollback to version `target`.

@@ -105,6 +105,9 @@ fn content_that_ever_failed_is_not_a_good_version() {
     let mut history: Vec<VersionOut> = serde_json::from_str(&json!(versions.map(version)).to_string()).unwrap();
     shared::rollout::last_good::judge(&mut history, |_| 0);
     assert_eq!(history::last_good(&history), Some(2));
+    let starting = VersionOut { outcome: None, ..history[0].clone() };
+    let in_turns = release("a", &[("deploying", 1), ("ready", 1)], None);
+    assert_eq!(history::current_outcome(&starting, &in_turns).1, "Deploying v7 in turns");
     let release = release("a", &[("failed", 2), ("live", 1)], None);
     let outcomes = [0, 1].map(|index| history::current_outcome(&history[index], &release).1);
     assert_eq!(outcomes, ["✕ v7 failed on 2 of 3", "✕ Failed on 2 of 3"]);
