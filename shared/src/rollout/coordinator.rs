@@ -159,8 +159,10 @@ impl Rollout {
         for (id, trial) in &mut self.trials {
             if let Some(absence) = observations.away.get(id) {
                 trial.leave(*absence);
+                trial.is_heard = false;
+                continue;
             }
-            let Some(observation) = observations.online.get(id).filter(|_| !observations.away.contains_key(id)) else {
+            let Some(observation) = observations.online.get(id) else {
                 trial.is_heard = false;
                 continue;
             };

@@ -7,7 +7,7 @@ use crate::wire::turn::{HoldMark, TurnOrder};
 /// How long a service that is starting may go on after its rollout was replaced. It need not then restart twice.
 const REPLACED_GRACE_MS: u64 = 10_000;
 
-/// What the servers have said about one name's turns.
+/// The turn orders and the hold that a machine has received for one name.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Orders {
     pub latest: Option<TurnOrder>,

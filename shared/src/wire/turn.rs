@@ -32,7 +32,7 @@ pub enum Need {
     Wanted,
 }
 
-/// What a server tells a machine about a name. It repeats this while the machine waits.
+/// A name's policy status and granted turn. A server repeats this message while the machine waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TurnOrder {
     pub name: NameKey,

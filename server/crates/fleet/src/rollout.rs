@@ -94,7 +94,7 @@ impl Rollout<'_> {
         };
         let exclusion = machine.exclusion(self.readers);
         let holds = holds && exclusion.is_none();
-        let record = self.record(machine).filter(|_| other.is_none());
+        let record = if other.is_none() { self.record(machine) } else { None };
         let has_departed = machine.state == MachineState::Stopped && self.enrolled.get(id) == Some(&true);
         let result = match phase {
             _ if exclusion.is_some() && machine.deploys(self.owner, self.name) => RolloutState::Failed,

@@ -102,7 +102,7 @@ impl Fleet {
             unstaged: roster.unstaged(update),
             reverting: deploying().filter(is_reverting).map(|(_, machine)| machine.name.clone()).collect(),
             is_reverting: deploying().filter(is_reverting).any(|(_, machine)| machine.is_online()),
-            halted: roster.halt(&update.file).filter(|_| rollout.is_undone()),
+            halted: if rollout.is_undone() { roster.halt(&update.file) } else { None },
             held: roster.held(key, &update.file),
         }
     }
@@ -206,8 +206,10 @@ impl Driver {
             coordination.rollout = self.store.staged_rollout(file.clone()).await?;
             Pulse::default()
         };
-        let of_rollout =
-            coordination.rollout.as_ref().filter(|_| is_active).and_then(|it| key_of(&it.candidate.update));
+        let of_rollout = match &coordination.rollout {
+            Some(rollout) if is_active => key_of(&rollout.candidate.update),
+            Some(_) | None => None,
+        };
         let key = of_rollout.or_else(|| self.fleet.0.roster.lock().key_of_file(file));
         let trials = coordination.rollout.iter().flat_map(|rollout| rollout.trials.keys());
         let known = trials.chain(coordination.turns.holders.keys());

@@ -247,7 +247,7 @@ impl Roster {
             is_overtaken,
             highest_signed,
             legacy,
-            halt: self.halt(&file.id).filter(|_| latest == file.version),
+            halt: if latest == file.version { self.halt(&file.id) } else { None },
             enrolled: &self.enrolled,
         }
     }

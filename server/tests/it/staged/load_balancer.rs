@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 const APP: &str = r#"
 import os, pathlib, socket, sys, time
 
-time.sleep(0.3)
+time.sleep(0.3)  # a slow start, so that overlapping restarts lose requests
 page = pathlib.Path("page").read_bytes()
 pid_file = pathlib.Path(sys.argv[2])
 with socket.create_server(("127.0.0.1", int(sys.argv[1]))) as server:

@@ -122,6 +122,7 @@ async fn reverting_stops_if_the_restored_release_is_unhealthy() {
     assert!(report.contains("`grapevine rollback site --to 1 --now`"), "{report}");
     linger().await;
     fleet.server.kill();
+    // Longer than any machine would wait without the halt.
     tokio::time::sleep(Duration::from_secs(13)).await;
     assert_eq!(web.count_pages("schema"), 2, "the halt must outlast the server");
 

@@ -78,7 +78,10 @@ impl Session {
 
     /// Names the machines that would deploy `target` without waiting for a turn.
     async fn unpaced(&self, latest: &FileOut, target: &FileOut) -> Result<Option<String>, PublishError> {
-        let release = self.client.release(&latest.id).await?.filter(|_| target.content_hash != latest.content_hash);
+        if target.content_hash == latest.content_hash {
+            return Ok(None);
+        }
+        let release = self.client.release(&latest.id).await?;
         let names = release.map(|release| release.unpaced).filter(|names| !names.is_empty());
         Ok(names.map(|names| format!("too old to take turns, so they restart together: {}", names.join(", "))))
     }

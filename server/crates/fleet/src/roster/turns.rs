@@ -74,9 +74,9 @@ impl Roster {
     pub(crate) fn answer_claims(&mut self, file: &FileId, key: Option<NameKey>, turns: Option<&Turns>) {
         let is_halted = key.is_some_and(|key| self.halting(key, file).is_some());
         for (id, machine) in &mut self.machines {
-            let is_about = |record: &&DeploymentReport| match key.filter(|_| turns.is_some()) {
-                Some(key) => record.name == key,
-                None => record.runs.as_ref().is_some_and(|runs| runs.file == *file),
+            let is_about = |record: &&DeploymentReport| match key {
+                Some(key) if turns.is_some() => record.name == key,
+                Some(_) | None => record.runs.as_ref().is_some_and(|runs| runs.file == *file),
             };
             if let Some(record) = machine.records.values().filter(is_about).find(|it| it.claim.need == Need::Wanted) {
                 let granted = turns.map_or(0, |turns| turns.granted(id));

@@ -247,7 +247,9 @@ impl StoreInner {
         let source = Source::of(sql, content, latest.as_ref())?;
         let Plan { step, readers } = self.plan(sql, request, latest.clone(), Some(source.hash()), source.upload())?;
         let ends_rollout = matches!(step, Step::Create(..) | Step::Update(_) | Step::Keep(_));
-        if let Some(latest) = latest.as_ref().filter(|_| !matches!(step, Step::Repeat(_))) {
+        if !matches!(step, Step::Repeat(_))
+            && let Some(latest) = &latest
+        {
             rollouts::set_urgent(sql, &latest.id, request.staging == Staging::Bypass)?;
         }
         let committed = match step {

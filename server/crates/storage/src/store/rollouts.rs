@@ -168,7 +168,9 @@ impl StoreInner {
         let file = rollout.candidate.update.file.clone();
         let is_deleted = latest.is_none();
         let mut committed = Committed::unchanged(());
-        if let Some(base) = latest.filter(|_| rollout.state == State::Passed) {
+        if rollout.state == State::Passed
+            && let Some(base) = latest
+        {
             let candidate = candidate_blob::load(sql, &file)?.ok_or(StoreError::NotFound)?;
             let content = FileRecord { name: base.name.clone(), ..candidate };
             let promoted = self.append_version(sql, base, content)?;

@@ -87,10 +87,12 @@ impl Checker {
 
     /// Under a policy, no more healthy machines are out of the load balancer than it allows, in either direction.
     fn check_turns(&mut self, world: &World) {
-        let is_unlimited = world.now_ms < world.unlimited_until_ms.max(world.turns.urgent_until_ms);
-        let Some(policy) = world.policy.as_ref().filter(|_| !is_unlimited) else { return };
+        if world.now_ms < world.unlimited_until_ms.max(world.turns.urgent_until_ms) {
+            return;
+        }
+        let Some(policy) = &world.policy else { return };
         let is_disturbed = |peer: &&Peer| {
-            // The server does not wait for a machine that it believes to be held.
+            // A hold frees the machine's slot at once, although its change may still be finishing.
             let is_counted = |since_ms: u64| world.now_ms < since_ms + TURN_MS && !was_held(peer, since_ms);
             peer.machine().disturbed_ms.is_some_and(is_counted)
         };

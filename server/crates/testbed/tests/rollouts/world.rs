@@ -120,7 +120,10 @@ impl World {
             connections
                 .filter(|it| it.received.is_some())
                 .for_each(|it| it.requests.push_back((now_ms, retry.clone())));
-        } else if let Some(policy) = self.policy.clone().filter(|_| !is_now && !is_rollback) {
+        } else if !is_now
+            && !is_rollback
+            && let Some(policy) = self.policy.clone()
+        {
             let candidate = Candidate { rollout: self.now_ms, base: self.latest.version, update: next };
             self.rollout = Some(Rollout::new(candidate, policy, self.now_ms));
         } else {

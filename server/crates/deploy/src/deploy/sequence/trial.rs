@@ -199,8 +199,7 @@ impl<H: Host> Sequence<H> {
         if self.is_on_own_candidate() {
             self.end_participation(stop);
         }
-        let (reason, expired) = cause(stop);
-        let rejection = reason.filter(|_| expired.is_none()).map(|reason| self.reject(&release, reason));
+        let rejection = if let Stop::Failed(reason) = stop { Some(self.reject(&release, reason)) } else { None };
         let failed_trial = rejection.map(|rejection| FailedTrial { rollout, content: release.content, rejection });
         self.participation.must_revert = false;
         self.revert(release, State { failed_trial, ..self.state.clone() }).await;
