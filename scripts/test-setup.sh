@@ -89,6 +89,10 @@ have_network_tools || { have apt-get && apt_install iproute2 nftables; } || die 
 have prometheus && have promtool || { have apt-get && install_quietly prometheus; } || die "the tests need prometheus and promtool"
 have systemd-analyze || { have apt-get && install_quietly systemd; } || die "the tests need systemd-analyze"
 have strace || { have apt-get && apt_install strace; } || die "the tests need strace"
+have bindfs || { have apt-get && apt_install bindfs; } || die "the tests need bindfs"
+have mkfs.btrfs || [ -x /usr/sbin/mkfs.btrfs ] || { have apt-get && apt_install btrfs-progs; } || die "the tests need mkfs.btrfs"
+have mkfs.xfs || [ -x /usr/sbin/mkfs.xfs ] || { have apt-get && apt_install xfsprogs; } || die "the tests need mkfs.xfs"
+have git || { have apt-get && apt_install git; } || die "the tests need git"
 have_postgres || { have apt-get && install_postgres; } || die "the tests need PostgreSQL 13 or later: initdb, postgres and psql"
 have pgbouncer || [ -x /usr/sbin/pgbouncer ] || { have apt-get && install_quietly pgbouncer; } || die "the tests need pgbouncer"
 have_seaweedfs || install_seaweedfs

@@ -9,9 +9,11 @@ use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::process::write_script;
 use grapevine_testbed::wait::eventually;
 use shared::wire::deploy_status::MachineDetailsOut;
+use shared::wire::fleet::MachineState;
 
+use crate::content::random_bytes;
 use crate::deployments::Site;
-use crate::support::disk::{DiskFiller, small_disk};
+use crate::support::disk::{DiskFiller, Mount, leave_free, small_disk};
 
 #[tokio::test]
 async fn clean_up_spares_mounted_volumes_and_logs_added_files() {
@@ -169,6 +171,36 @@ async fn predecessor_gives_way_on_a_small_disk_whose_space_is_reported() {
     assert!(table.contains("0 B (deployment-1), ") && table.contains(" (data)"), "{table}");
     let metrics = reqwest::get(format!("http://{ops}/metrics")).await.unwrap().text().await.unwrap();
     assert!(metrics.contains("grapevine_disk_free_bytes{directory=\"deployment-1\"} 0\n"), "{metrics}");
+}
+
+/// These file systems clone files, and free deleted ones in the background.
+#[tokio::test]
+async fn predecessor_gives_way_on_btrfs_and_xfs_only_if_that_frees_enough() {
+    let Some(disk) = small_disk(1) else { return };
+    for kind in ["btrfs", "xfs"] {
+        let fleet = Fleet::cluster(0, &[]);
+        let workspace = Workspace::new(&fleet);
+        let Some(_mounted) = Mount::image(kind, &workspace.path("image"), &disk) else { return };
+        let _web =
+            fleet.peer("web", &["--keep-free", "0", "--deploy", &format!("alice/model={}/live", disk.display())]);
+        fleet.wait_for_machine("web", MachineState::Online).await;
+        let push = |file: &str, seed: u64, mib: usize, status: i32| {
+            workspace.write(file, random_bytes(seed, mib << 20));
+            workspace.expect(status, "push model --wait 1m")
+        };
+        push("model/weights", 1, 20, 0);
+        push("model/weights", 2, 20, 0);
+        leave_free(&disk, "filler", 6 << 20);
+        workspace.run("policy model --soak 0");
+        push("model/weights", 3, 16, 0);
+
+        push("model/small", 4, 0, 0);
+        leave_free(&disk, "more", 6 << 20);
+        let predecessor =
+            |entry: fs::DirEntry| entry.path().is_dir() && entry.file_name().as_encoded_bytes().starts_with(b"v3-");
+        push("model/large", 5, 12, 1);
+        assert!(fs::read_dir(disk.join(".live.releases")).unwrap().flatten().any(predecessor), "{kind}");
+    }
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@ use std::fs::{File, Metadata};
 use std::io::Write as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use crate::support::rerun::rerun_current_test;
 use crate::support::unshare::unshare;
@@ -28,6 +29,54 @@ pub(crate) fn small_disk(mib: u32) -> Option<PathBuf> {
             .env(MOUNT_VAR, dir.path()),
     );
     None
+}
+
+/// Returns whether the test may mount through `device`. Containers often have none, so the test is then skipped.
+pub(crate) fn has_device(device: &str) -> bool {
+    let is_usable = File::options().write(true).open(device).is_ok();
+    if !is_usable {
+        eprintln!("SKIPPED: {device} is not available");
+    }
+    is_usable
+}
+
+/// A file system that is unmounted when dropped.
+pub(crate) struct Mount(PathBuf);
+
+impl Mount {
+    /// Runs `command` with the mount point as its last argument.
+    pub(crate) fn new(command: &mut Command, at: &Path) -> Self {
+        assert!(command.arg(at).status().unwrap().success(), "{command:?}");
+        Self(at.to_owned())
+    }
+
+    /// Creates a file system of the given kind in the file `image`. Returns `None` if the host cannot mount it.
+    pub(crate) fn image(kind: &str, image: &Path, at: &Path) -> Option<Self> {
+        // XFS needs 300 MiB.
+        File::create(image).unwrap().set_len(320 << 20).unwrap();
+        assert!(Command::new(format!("/usr/sbin/mkfs.{kind}")).arg("-q").arg(image).status().unwrap().success());
+        let is_mounted = Command::new("mount").args(["-o", "loop"]).arg(image).arg(at).status().unwrap().success();
+        if !is_mounted {
+            eprintln!("SKIPPED: mounting {kind} needs root, loop devices and the kernel's driver");
+        }
+        is_mounted.then(|| Self(at.to_owned()))
+    }
+}
+
+impl Drop for Mount {
+    fn drop(&mut self) {
+        drop(Command::new("umount").arg("--lazy").arg(&self.0).status());
+    }
+}
+
+/// Fills a disk with the file `name`, except for `free_bytes`.
+pub(crate) fn leave_free(dir: &Path, name: &str, free_bytes: u64) {
+    let file = File::create(dir.join(name)).unwrap();
+    rustix::fs::syncfs(&file).unwrap();
+    let disk = rustix::fs::statvfs(dir).unwrap();
+    rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, disk.f_bavail * disk.f_frsize - free_bytes)
+        .unwrap();
+    rustix::fs::syncfs(&file).unwrap();
 }
 
 /// A file that uses all free space on a disk. Deleted when dropped.

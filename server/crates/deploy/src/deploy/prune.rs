@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::fs;
+use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -75,8 +75,13 @@ fn delete(release: &Path) {
     }
 }
 
-/// Estimates the space that deleting `release` frees: that of its files without other links.
-pub(super) fn exclusive_bytes(release: &Path) -> u64 {
+/// Estimates the space that deleting `release` frees: that of its files without other links or a clone in `live`.
+pub(super) fn exclusive_bytes(release: &Path, live: Option<&Path>) -> u64 {
+    // Only a reused file has the same modification time in two releases.
+    let is_cloned = |path: &Path, found: &Metadata| {
+        let twin = live.and_then(|live| live.join(path.strip_prefix(release).ok()?).symlink_metadata().ok());
+        twin.is_some_and(|twin| (twin.len(), twin.modified().ok()) == (found.len(), found.modified().ok()))
+    };
     let Ok(root) = release.symlink_metadata() else { return 0 };
     let mut pending = vec![release.to_owned()];
     let mut bytes = 0;
@@ -86,7 +91,7 @@ pub(super) fn exclusive_bytes(release: &Path) -> u64 {
             if found.is_dir() {
                 pending.push(entry.path());
             }
-            if found.is_dir() || found.nlink() == 1 {
+            if found.is_dir() || (found.nlink() == 1 && !is_cloned(&entry.path(), &found)) {
                 bytes += found.blocks() * 512;
             }
         }

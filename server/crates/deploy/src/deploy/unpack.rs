@@ -113,8 +113,9 @@ impl Releases {
         let fits = |bytes| check_free_space(self.path(), bytes, keep_free_bytes);
         if fits(needed_bytes).is_err() {
             let mut state = self.load()?;
+            let live = state.releases.live.as_ref().map(|live| self.dir(live));
             let frees_enough = |old: &mut Release| {
-                let freed_bytes = exclusive_bytes(&self.dir(old));
+                let freed_bytes = exclusive_bytes(&self.dir(old), live.as_deref());
                 fits(needed_bytes.saturating_sub(freed_bytes)).is_ok()
             };
             if let Some(old) = state.releases.previous.take_if(frees_enough) {
