@@ -15,6 +15,7 @@ pub(crate) mod live_versions;
 mod once;
 mod python_service;
 mod service_data;
+mod shared_data;
 
 /// Logs `STEP RELEASE LIVE`, with the text of `page` in the release and at the live path. Then fails if the release has
 /// a file `fail-STEP`, or waits while the workspace has a file `hold-STEP`. A reload also fails while the workspace has a

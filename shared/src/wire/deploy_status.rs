@@ -101,10 +101,12 @@ pub enum DeployCondition {
     Drift,
     /// The `health` command of a live release fails.
     Unhealthy,
+    /// A path in `shared` keeps no data, or hides a published directory.
+    SharedPath,
 }
 
 impl DeployCondition {
-    pub const ALL: [Self; 3] = [Self::UnknownName, Self::Drift, Self::Unhealthy];
+    pub const ALL: [Self; 4] = [Self::UnknownName, Self::Drift, Self::Unhealthy, Self::SharedPath];
 
     /// Returns the name used in JSON, metrics and the troubleshooting page.
     pub fn code(self) -> &'static str {
@@ -112,6 +114,7 @@ impl DeployCondition {
             Self::UnknownName => "deployment_unknown_name",
             Self::Drift => "deployment_drift",
             Self::Unhealthy => "deployment_unhealthy",
+            Self::SharedPath => "deployment_shared_path",
         }
     }
 }

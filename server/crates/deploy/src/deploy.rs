@@ -46,6 +46,7 @@ pub mod sequence;
 mod service;
 #[doc(hidden)]
 pub mod shared_paths;
+mod shared_review;
 mod status;
 mod symlinks;
 mod unpack;
@@ -260,6 +261,13 @@ impl Deployer {
         let Some(result) = result else { return self.results.publish_retry(&update, true) };
         if let Some(all) = candidates.finish(index, &update, result) {
             self.results.publish_deployment(&update, all.as_ref().map_err(String::as_str).copied());
+        }
+    }
+
+    fn report_shared_problem(&self, index: usize, problem: Option<String>) {
+        let mut statuses = self.statuses.lock();
+        if statuses.set_shared_problem(index, problem) {
+            self.results.set_summary(statuses.summary());
         }
     }
 

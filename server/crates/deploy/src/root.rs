@@ -46,5 +46,15 @@ impl Root {
 pub(crate) fn make_reachable(dir: &Path) -> io::Result<()> {
     let mode = fs::metadata(dir)?.mode();
     // For a user outside the directory's group, any change of mode clears the setgid bit.
-    if mode & 0o777 == 0o755 { Ok(()) } else { fs::set_permissions(dir, Permissions::from_mode(mode & SETGID | 0o755)) }
+    if mode & 0o777 == 0o755 { Ok(()) } else { set_mode(&File::open(dir)?, mode & SETGID | 0o755) }
+}
+
+/// Does without the setgid bit where that is forbidden, as under the packaged unit's `RestrictSUIDSGID`.
+pub(crate) fn set_mode(entry: &File, mode: u32) -> io::Result<()> {
+    match entry.set_permissions(Permissions::from_mode(mode)) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied && mode & SETGID != 0 => {
+            set_mode(entry, mode & !SETGID)
+        }
+        set => set,
+    }
 }

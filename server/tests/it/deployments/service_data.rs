@@ -242,21 +242,6 @@ async fn first_accepted_release_seeds_shared_paths_that_the_group_may_write() {
 }
 
 #[tokio::test]
-async fn shared_directory_may_be_on_another_disk() {
-    let Some(disk) = small_disk(1) else { return };
-    let site = Site::start("shared = 'data'", &[]).await;
-    fs::create_dir_all(site.workspace.path("srv")).unwrap();
-    std::os::unix::fs::symlink(&disk, site.workspace.path("srv/.live.shared")).unwrap();
-    site.workspace.write("site/data/nested/seed", "seed");
-    site.push("a", 0);
-    site.workspace.write("srv/live/data/upload", "upload");
-    assert_eq!(
-        ["data/nested/seed", "data/upload"].map(|path| fs::read(disk.join(path)).unwrap()),
-        [&b"seed"[..], b"upload"]
-    );
-}
-
-#[tokio::test]
 async fn drift_is_reported_while_a_newer_version_fails() {
     let site = Site::start("", &[]).await;
     site.push("good", 0);

@@ -17,6 +17,7 @@ use tracing::warn;
 use crate::deploy::error::DeployError;
 use crate::deploy::releases::{Releases, displaced_path, index_path, inventory_path, linked_release, load_inventory};
 use crate::deploy::seeds::unseed;
+use crate::deploy::shared_review::omitted_path;
 
 /// Number of paths that the log lists for one release.
 const MAX_LISTED: usize = 100;
@@ -44,6 +45,7 @@ fn delete(release: &Path) {
         warn!("[Deploy] {}", explain(&error));
     }
     drop(fs::remove_file(index_path(release)));
+    drop(fs::remove_file(omitted_path(release)));
     // Only a release that passed its check has an inventory.
     let published = load_inventory(release).map(Inventory::into_lookup);
     let mut local: BTreeMap<PathBuf, u64> = BTreeMap::new();

@@ -168,8 +168,8 @@ impl Releases {
         self.root.path.join(COMMAND_FILE)
     }
 
-    pub(super) fn shared_name(&self) -> OsString {
-        sibling_name(&self.link, ".shared")
+    pub(super) fn shared_dir(&self) -> PathBuf {
+        self.link.with_file_name(sibling_name(&self.link, ".shared"))
     }
 
     pub(super) fn dir(&self, release: &Release) -> PathBuf {

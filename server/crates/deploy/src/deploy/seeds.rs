@@ -14,8 +14,9 @@ use tracing::info;
 
 use crate::deploy::Target;
 use crate::deploy::error::DeployError;
-use crate::deploy::releases::{Releases, load_inventory};
+use crate::deploy::releases::Releases;
 use crate::deploy::shared_paths::{Linker, SharedPath, sidecar};
+use crate::deploy::shared_review::note_omitted;
 
 /// Extension of the file beside a release that lists its entries of the shared directory, each with its fingerprint.
 const SEEDED: &str = "seeded";
@@ -25,15 +26,8 @@ const WITHDRAWN: &str = "withdrawn";
 impl Releases {
     /// Moves what the service has put at the shared paths of `release`, which has been linked, to the shared directory.
     pub(super) fn secure(&self, release: &Release, target: &Target) -> Result<(), DeployError> {
-        let dir = self.dir(release);
-        let is_local = |path: &Path| {
-            let found = load_inventory(&dir).zip(rustix::fs::lstat(dir.join(path)).ok());
-            found.is_some_and(|(inventory, stat)| inventory.into_lookup().local_part(path, &stat).is_some())
-        };
         self.for_each_shared(release, target, true, |linker, shared| {
-            if linker.is_replaced(shared) && is_local(shared.as_ref()) {
-                linker.set_aside(shared)?;
-            }
+            linker.accept_replacement(shared)?;
             linker.link(shared).map(drop)
         })
     }
@@ -44,6 +38,7 @@ impl Releases {
         let record = self.dir(release).with_extension(SEEDED);
         let mut seeds = read(&record);
         self.for_each_shared(release, target, false, |linker, shared| {
+            note_omitted(linker, shared, &self.shared_dir());
             if (may_seed || !linker.would_seed(shared))
                 && let Some(seed) = linker.link(shared)?
                 && let Ok(found) = fingerprint(&seed)
@@ -62,8 +57,8 @@ impl Releases {
         is_live: bool,
         mut link: impl FnMut(&Linker<'_>, &SharedPath) -> io::Result<()>,
     ) -> Result<(), DeployError> {
-        let attributes = target.deployment.attributes;
-        let linker = Linker { release: &self.dir(release), store: &self.shared_name(), attributes, is_live };
+        let dir = self.dir(release);
+        let linker = self.linker(&dir, target, is_live);
         for shared in target.shared.iter().filter(|_| release.is_directory) {
             link(&linker, shared).map_err(TreeError::io("share", &self.link().join(shared)))?;
         }

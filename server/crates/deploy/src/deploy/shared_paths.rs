@@ -1,21 +1,31 @@
 //! Links paths in each release to a directory that outlives the releases. All functions block.
 
-use std::ffi::OsStr;
-use std::fs::{self, File, Metadata, Permissions};
+use std::cell::OnceCell;
+use std::ffi::OsString;
+use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown, symlink};
+use std::os::unix::fs::{MetadataExt as _, fchown, symlink};
 use std::path::{Component, Path, PathBuf};
 use std::str::FromStr;
 
 use grapevine_tree::remove::remove_tree;
+use grapevine_tree::unpack::inventory::{Inventory, Lookup};
 use grapevine_tree::writable::with_writable;
-use rustix::fs::{CWD, Mode, OFlags, RenameFlags, mkdirat, openat, renameat, renameat_with, symlinkat};
+use rustix::fs::{Mode, OFlags, Stat, lstat, mkdirat, openat, symlinkat};
 use rustix::io::Errno;
+use rustix::process::geteuid;
+use shared::format::printable;
 use shared::wire::deployment::Attributes;
 use tracing::{info, warn};
 
-use crate::root::{SETGID, make_reachable};
+use crate::deploy::releases::load_inventory;
+pub(super) use crate::deploy::shared_paths::entries::is_unused;
+use crate::deploy::shared_paths::entries::{exchange, hand_over, hand_over_tree, replaced_name, with_suffix};
+use crate::root::set_mode;
+
+mod entries;
+mod merge;
 
 /// Files beside an open SQLite database, which hold transactions and would stay behind.
 const SQLITE_SIDECARS: [&str; 2] = ["-wal", "-journal"];
@@ -42,6 +52,16 @@ impl FromStr for SharedPath {
     }
 }
 
+impl SharedPath {
+    /// Returns a warning if the path was probably meant as a list, a pattern or a shell word.
+    pub fn mistake(&self) -> Option<String> {
+        let text = self.path.to_string_lossy();
+        let is_odd = text.starts_with('~') || text.contains([',', ';', ' ', '{', '[', '?', '$', '\\', '"', '\'']);
+        let remedy = r#"list each path inside the release by itself, as in ["uploads", "logs"]"#;
+        is_odd.then(|| format!("the shared path {text:?} is taken literally; {remedy}"))
+    }
+}
+
 impl AsRef<Path> for SharedPath {
     fn as_ref(&self) -> &Path {
         &self.path
@@ -52,55 +72,128 @@ impl AsRef<Path> for SharedPath {
 pub(super) struct Linker<'a> {
     pub(super) release: &'a Path,
     /// The name of the shared directory, which is beside the directory of releases.
-    pub(super) store: &'a OsStr,
+    pub(super) store: OsString,
     pub(super) attributes: Attributes,
     /// A live release may hold the service's data, whereas a new one holds only published files.
     pub(super) is_live: bool,
+    pub(super) published: OnceCell<Option<Lookup>>,
 }
 
 impl Linker<'_> {
     /// Replaces the path with a link. What it holds moves to the shared directory if that has nothing there yet.
     /// Returns that entry of the shared directory if it is new.
     pub(super) fn link(&self, shared: &SharedPath) -> io::Result<Option<PathBuf>> {
-        let target = up(shared.path.iter().count() + 1).join(self.store).join(&shared.path);
-        let store = self.store_path()?;
-        let stored = store.join(&shared.path);
-        let inside = self.release.join(&shared.path);
-        let name = shared.path.file_name().unwrap_or_default();
-        let parent = self.open_parent(&shared.path)?;
-        create_parents(&stored)?;
-        if fs::read_link(&stored).is_ok_and(|found| found == target) {
-            // A crash interrupted `exchange`.
-            fs::remove_file(&stored)?;
+        let path = &shared.path;
+        // An earlier configuration has shared a directory above it.
+        if path.ancestors().skip(1).any(|outer| self.is_linked(outer)) {
+            return Ok(None);
+        }
+        let stored = self.store_path()?.join(path);
+        let inside = self.release.join(path);
+        let parent = self.open_parent(path)?;
+        entries::create_parents(&stored)?;
+        self.remove_unfinished(path, &stored)?;
+        if self.is_live {
+            self.finish_merge(&parent, path)?;
+        }
+        if inside.is_symlink() && !self.is_linked(path) && self.keep_link(&inside, &stored)? {
+            return Ok(None);
         }
         let is_new = stored.symlink_metadata().is_err();
-        match inside.symlink_metadata() {
-            Ok(found) if found.is_symlink() && (self.is_live || fs::read_link(&inside)? == target) => {}
-            Ok(found) if !found.is_symlink() && self.is_vacant(&stored) => {
-                self.move_out(&parent, &inside, &stored, &target)?;
-            }
-            Ok(_) if self.is_live && fs::remove_dir(&inside).is_err() => {
-                let message = format!("{} exists too; merge the data into it, and delete this path", stored.display());
-                return Err(io::Error::new(ErrorKind::AlreadyExists, message));
-            }
-            _ => with_writable(&parent, || {
-                if !self.is_live {
-                    remove_tree(&inside)?;
-                }
-                Ok(symlinkat(&target, &parent, name)?)
-            })?,
+        let found = inside.symlink_metadata().ok().filter(|found| !found.is_symlink());
+        if is_new && !found.as_ref().map_or(shared.is_directory, Metadata::is_dir) {
+            self.open_up_parent(path)?;
+        }
+        let target = self.target(path);
+        match found {
+            _ if self.is_linked(path) => {}
+            Some(_) if self.is_vacant(&stored) => self.move_out(&parent, &inside, &stored, &target)?,
+            Some(_) if self.is_live && !self.links(path).is_empty() => self.merge(&parent, path)?,
+            Some(_) if self.is_live && fs::remove_dir(&inside).is_err() => return Err(conflict(&stored)),
+            _ => self.replace_with_link(&parent, &inside, &target)?,
         }
         if shared.is_directory && stored.symlink_metadata().is_err() {
-            fs::create_dir(&stored).and_then(|()| make_reachable(&stored)).and_then(|()| self.hand_over(&stored))?;
-        } else if is_new && !stored.is_dir() {
-            // A service may need to create the file, or a journal beside it.
-            self.hand_over(stored.parent().unwrap_or(&store))?;
+            entries::create_directory(&stored, self.attributes)?;
         }
         Ok(is_new.then_some(stored))
     }
 
+    /// Returns the text of the link at `path`.
+    fn target(&self, path: &Path) -> PathBuf {
+        up(path.iter().count() + 1).join(&self.store).join(path)
+    }
+
+    fn is_linked(&self, path: &Path) -> bool {
+        fs::read_link(self.release.join(path)).is_ok_and(|found| found == self.target(path))
+    }
+
+    /// Returns the release's links to the shared directory at or below `path`.
+    pub(super) fn links(&self, path: &Path) -> Vec<PathBuf> {
+        if self.is_linked(path) {
+            return vec![path.to_owned()];
+        }
+        let is_directory = self.release.join(path).symlink_metadata().is_ok_and(|found| found.is_dir());
+        let Some(store) = self.store_path().ok().filter(|store| is_directory && store.exists()) else {
+            return Vec::new();
+        };
+        let children = fs::read_dir(store.join(path)).into_iter().flatten().flatten();
+        children.flat_map(|child| self.links(&path.join(child.file_name()))).collect()
+    }
+
+    /// Returns the inventory, if the release has one, and the metadata at `location` to look up in it.
+    fn inspect(&self, location: &Path) -> Option<(&Lookup, Stat)> {
+        let published = self.published.get_or_init(|| load_inventory(self.release).map(Inventory::into_lookup));
+        published.as_ref().zip(lstat(location).ok())
+    }
+
+    /// Removes the link that a crash in [`exchange`] has left.
+    fn remove_unfinished(&self, path: &Path, stored: &Path) -> io::Result<()> {
+        if fs::read_link(stored).is_ok_and(|found| found == self.target(path)) {
+            fs::remove_file(stored)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Returns whether a symlink that the publisher or the operator has made stays. The shared directory takes over
+    /// a live one that leaves the releases, so that later releases reach the same data.
+    fn keep_link(&self, inside: &Path, stored: &Path) -> io::Result<bool> {
+        let destination = destination(inside)?;
+        let leads_to_store = destination == stored
+            || fs::read_link(stored).is_ok_and(|found| found == destination)
+            || inside.canonicalize().is_ok_and(|found| stored.canonicalize().is_ok_and(|it| it == found));
+        if leads_to_store || (!self.is_live && is_unused(stored)) {
+            return Ok(true);
+        }
+        if !self.is_live {
+            let destination = printable(&destination.to_string_lossy());
+            warn!("[Deploy] left out the published link to {destination}, because {} is in use", stored.display());
+            return Ok(false);
+        }
+        if destination.starts_with(fs::canonicalize(self.release.join(up(1)))?) {
+            return Ok(true);
+        }
+        if self.is_vacant(stored) { symlink(destination, stored).map(|()| true) } else { Err(conflict(stored)) }
+    }
+
+    /// A service may need to create a shared file, or a journal beside it.
+    fn open_up_parent(&self, path: &Path) -> io::Result<()> {
+        let dir: PathBuf =
+            self.store_path()?.canonicalize()?.join(path.parent().unwrap_or(path)).components().collect();
+        let found = dir.symlink_metadata()?;
+        let is_ours = found.is_dir() && [0, geteuid().as_raw()].contains(&found.uid());
+        if is_ours { hand_over(&dir, self.attributes) } else { Ok(()) }
+    }
+
+    /// Hands over an entry that the service uses, unless another user has made it.
+    fn claim(&self, path: &Path) -> io::Result<()> {
+        let found = path.symlink_metadata()?;
+        let is_ours = (found.is_dir() || found.is_file()) && found.uid() == geteuid().as_raw();
+        if is_ours { hand_over(path, self.attributes) } else { Ok(()) }
+    }
+
     fn store_path(&self) -> io::Result<PathBuf> {
-        Ok(fs::canonicalize(self.release.join(up(2)))?.join(self.store))
+        Ok(fs::canonicalize(self.release.join(up(2)))?.join(&self.store))
     }
 
     /// Returns what the release and the shared directory have at the path.
@@ -114,29 +207,27 @@ impl Linker<'_> {
         matches!(self.entries(shared), [Some(inside), None] if !inside.is_symlink())
     }
 
-    /// Returns whether the release has a file in place of its link to a shared file, as after `sed -i`.
-    pub(super) fn is_replaced(&self, shared: &SharedPath) -> bool {
-        matches!(self.entries(shared), [Some(inside), Some(stored)] if inside.is_file() && stored.is_file())
+    /// Makes way for a file that a program has put in place of the link to a shared file, as `sed -i` does.
+    pub(super) fn accept_replacement(&self, shared: &SharedPath) -> io::Result<()> {
+        let inside = self.release.join(shared);
+        let is_replaced =
+            matches!(self.entries(shared), [Some(found), Some(stored)] if found.is_file() && stored.is_file());
+        let is_local = |(published, stat): (&Lookup, Stat)| published.local_part(&shared.path, &stat).is_some();
+        let is_inside_link = shared.path.ancestors().any(|outer| self.is_linked(outer));
+        if !is_replaced || is_inside_link || !self.inspect(&inside).is_some_and(is_local) {
+            return Ok(());
+        }
+        self.open_parent(&shared.path)?;
+        self.set_aside(&inside, &self.store_path()?.join(shared))
     }
 
     /// Renames a shared file, so that the release's can take its place.
-    pub(super) fn set_aside(&self, shared: &SharedPath) -> io::Result<()> {
-        self.open_parent(&shared.path)?;
-        self.refuse_open_database(&self.release.join(shared))?;
-        let stored = self.store_path()?.join(shared);
-        self.refuse_open_database(&stored)?;
-        let mut kept = with_suffix(&stored, ".replaced");
-        let mut number = 0;
-        while kept.symlink_metadata().is_ok() {
-            number += 1;
-            kept = with_suffix(&stored, &format!(".replaced.{number}"));
-        }
-        fs::rename(&stored, &kept)?;
-        warn!(
-            "[Deploy] a program replaced the link to {}; its earlier content is in {}",
-            stored.display(),
-            kept.display()
-        );
+    fn set_aside(&self, inside: &Path, stored: &Path) -> io::Result<()> {
+        self.refuse_open_database(inside)?;
+        self.refuse_open_database(stored)?;
+        let kept = replaced_name(stored);
+        fs::rename(stored, &kept)?;
+        warn!("[Deploy] the release has a newer {}; its earlier content is in {}", stored.display(), kept.display());
         Ok(())
     }
 
@@ -147,6 +238,11 @@ impl Linker<'_> {
 
     fn move_out(&self, parent: &File, inside: &Path, stored: &Path, target: &Path) -> io::Result<()> {
         self.refuse_open_database(inside)?;
+        if self.is_live {
+            self.claim(inside)?;
+        } else {
+            hand_over_tree(inside, self.attributes)?;
+        }
         let name = inside.file_name().unwrap_or_default();
         match with_writable(parent, || exchange(parent, name, stored, target)) {
             Ok(()) => info!("[Deploy] moved {} to {}", inside.display(), stored.display()),
@@ -158,37 +254,25 @@ impl Linker<'_> {
                 return Err(io::Error::other(format!("it is not on the shared directory's file system; {remedy}")));
             }
             Err(_) => {
-                copy_tree(inside, stored)?;
-                with_writable(parent, || remove_tree(inside).and_then(|()| Ok(symlinkat(target, parent, name)?)))?;
+                entries::copy(inside, stored, self.attributes)?;
+                self.replace_with_link(parent, inside, target)?;
             }
         }
-        if self.is_live { Ok(()) } else { self.hand_over_tree(stored) }
+        Ok(())
+    }
+
+    fn replace_with_link(&self, parent: &File, inside: &Path, target: &Path) -> io::Result<()> {
+        with_writable(parent, || {
+            if !self.is_live {
+                remove_tree(inside)?;
+            }
+            Ok(symlinkat(target, parent, inside.file_name().unwrap_or_default())?)
+        })
     }
 
     /// An empty directory gives way to a service's data, but not to published files.
     fn is_vacant(&self, stored: &Path) -> bool {
         stored.symlink_metadata().is_err() || (self.is_live && fs::remove_dir(stored).is_ok())
-    }
-
-    /// Lets the configured owner and group write to a new entry of the shared directory.
-    fn hand_over(&self, path: &Path) -> io::Result<()> {
-        let entry = File::from(openat(CWD, path, OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?);
-        fchown(&entry, self.attributes.uid, self.attributes.gid)?;
-        let found = entry.metadata()?;
-        if self.attributes.gid.is_some() {
-            let added = if found.is_dir() { SETGID | 0o070 } else { 0o060 };
-            entry.set_permissions(Permissions::from_mode(found.mode() | added))?;
-        }
-        Ok(())
-    }
-
-    /// Works upwards, so that the service cannot replace an entry with a symlink meanwhile.
-    fn hand_over_tree(&self, path: &Path) -> io::Result<()> {
-        let found = path.symlink_metadata()?;
-        if found.is_dir() {
-            fs::read_dir(path)?.try_for_each(|child| self.hand_over_tree(&child?.path()))?;
-        }
-        if found.is_symlink() { Ok(()) } else { self.hand_over(path) }
     }
 
     /// Opens or creates the directories above `path`. Follows no symlinks, because the publisher controls them.
@@ -200,7 +284,7 @@ impl Linker<'_> {
                     with_writable(&dir, || Ok(mkdirat(&dir, name, Mode::RWXU)?))?;
                     let created = File::from(openat(&dir, name, flags, Mode::empty())?);
                     fchown(&created, self.attributes.uid, self.attributes.gid)?;
-                    created.set_permissions(dir.metadata()?.permissions()).map(|()| created)
+                    set_mode(&created, dir.metadata()?.mode()).map(|()| created)
                 }
                 opened => Ok(opened?.into()),
             }
@@ -217,116 +301,21 @@ fn up(levels: usize) -> PathBuf {
     std::iter::repeat_n("..", levels).collect()
 }
 
-fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    [path.as_os_str(), suffix.as_ref()].join(OsStr::new("")).into()
+/// Returns the absolute target of a symlink, which need not exist.
+fn destination(link: &Path) -> io::Result<PathBuf> {
+    let mut dir = link.parent().unwrap_or(link).canonicalize()?;
+    let text = fs::read_link(link)?;
+    let mut parts = text.components().peekable();
+    while parts.next_if_eq(&Component::ParentDir).is_some() {
+        dir.pop();
+    }
+    Ok(dir.join(parts.collect::<PathBuf>()))
 }
 
-fn create_parents(path: &Path) -> io::Result<()> {
-    let missing: Vec<_> = path.ancestors().skip(1).take_while(|dir| !dir.exists()).collect();
-    missing.into_iter().rev().try_for_each(|dir| fs::create_dir(dir).and_then(|()| make_reachable(dir)))
-}
-
-fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
-    let found = from.symlink_metadata()?;
-    if found.is_symlink() {
-        return symlink(fs::read_link(from)?, to);
-    }
-    if !found.is_dir() {
-        return fs::copy(from, to).map(drop);
-    }
-    fs::create_dir(to)?;
-    for child in fs::read_dir(from)? {
-        let name = child?.file_name();
-        copy_tree(&from.join(&name), &to.join(&name))?;
-    }
-    fs::set_permissions(to, found.permissions())
-}
-
-/// Moves an entry to `stored` and leaves a link to `target`, in one step where the file system allows that.
-fn exchange(parent: &File, name: &OsStr, stored: &Path, target: &Path) -> io::Result<()> {
-    symlink(target, stored)?;
-    if let Err(error) = renameat_with(parent, name, CWD, stored, RenameFlags::EXCHANGE) {
-        fs::remove_file(stored)?;
-        if !matches!(error, Errno::INVAL | Errno::NOSYS) {
-            return Err(error.into());
-        }
-        renameat(parent, name, CWD, stored)?;
-        symlinkat(target, parent, name)?;
-    }
-    with_writable(&File::open(stored.parent().unwrap_or(stored))?, || Ok(()))
+fn conflict(stored: &Path) -> io::Error {
+    let message = format!("{} exists too; merge the data into it, and delete this path", stored.display());
+    io::Error::new(ErrorKind::AlreadyExists, message)
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    struct Deployment(tempfile::TempDir);
-
-    impl Deployment {
-        fn with(files: &[&str]) -> Self {
-            let dir = tempfile::tempdir().unwrap();
-            fs::create_dir_all(dir.path().join("releases/v1")).unwrap();
-            for file in files {
-                fs::create_dir_all(dir.path().join(file).parent().unwrap()).unwrap();
-                fs::write(dir.path().join(file), file).unwrap();
-            }
-            Self(dir)
-        }
-
-        fn link(&self, path: &str, is_live: bool) -> io::Result<()> {
-            let release = &self.0.path().join("releases/v1");
-            let linker = Linker { release, store: "shared".as_ref(), attributes: Attributes::default(), is_live };
-            linker.link(&path.parse().unwrap()).map(drop)
-        }
-
-        fn read(&self, path: &str) -> Option<String> {
-            fs::read_to_string(self.0.path().join(path)).ok()
-        }
-    }
-
-    #[test]
-    fn missing_path_becomes_a_directory_unless_it_looks_like_a_file() {
-        let deployment = Deployment::with(&[]);
-        for (path, written) in [("var/uploads", "var/uploads/a"), ("./conf.d/", "conf.d/a"), ("app.db", "app.db")] {
-            deployment.link(path, false).unwrap();
-            deployment.link(path, true).unwrap();
-            fs::write(deployment.0.path().join("releases/v1").join(written), "data").unwrap();
-            assert_eq!(deployment.read(&format!("shared/{written}")).as_deref(), Some("data"));
-        }
-    }
-
-    #[test]
-    fn published_files_only_seed_the_shared_directory() {
-        let deployment = Deployment::with(&["releases/v1/new/a", "releases/v1/old/a", "shared/old/a"]);
-        for (path, expected) in [("new", "releases/v1/new/a"), ("old", "shared/old/a")] {
-            deployment.link(path, false).unwrap();
-            assert_eq!(deployment.read(&format!("releases/v1/{path}/a")).as_deref(), Some(expected));
-            assert_eq!(deployment.read(&format!("shared/{path}/a")).as_deref(), Some(expected));
-        }
-    }
-
-    #[test]
-    fn data_in_a_live_release_is_never_discarded() {
-        let deployment = Deployment::with(&["releases/v1/data/a", "shared/data/b"]);
-        assert_eq!(deployment.link("data", true).unwrap_err().kind(), ErrorKind::AlreadyExists);
-        fs::remove_file(deployment.0.path().join("shared/data/b")).unwrap();
-        deployment.link("data", true).unwrap();
-        assert_eq!(deployment.read("shared/data/a").as_deref(), Some("releases/v1/data/a"));
-    }
-
-    #[test]
-    fn open_database_stays_where_it_is() {
-        let deployment = Deployment::with(&["releases/v1/app.db", "releases/v1/app.db-wal"]);
-        assert!(deployment.link("app.db", true).unwrap_err().to_string().ends_with("stop the service first"));
-        assert_eq!(deployment.read("shared/app.db"), None);
-    }
-
-    #[test]
-    fn neither_the_configuration_nor_a_published_symlink_leaves_the_release() {
-        assert!(["", ".", "/a", "../a", "a/../b", "*.log"].iter().all(|path| path.parse::<SharedPath>().is_err()));
-        let deployment = Deployment::with(&["outside/data/a"]);
-        symlink("../../outside", deployment.0.path().join("releases/v1/var")).unwrap();
-        assert!(deployment.link("var/data", false).is_err());
-        assert!(deployment.read("outside/data/a").is_some());
-    }
-}
+mod tests;

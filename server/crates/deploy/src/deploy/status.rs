@@ -24,13 +24,14 @@ pub(super) struct Statuses {
     deployments: Vec<(QualifiedName, Option<Report>)>,
     /// The deployments that have been unhealthy since their last pass, with the latest reason.
     unhealthy: BTreeMap<usize, String>,
+    shared_problems: BTreeMap<usize, String>,
     unknown: BTreeSet<QualifiedName>,
 }
 
 impl Statuses {
     pub(super) fn new(names: Vec<QualifiedName>) -> Self {
         let deployments = names.into_iter().map(|name| (name, None)).collect();
-        Self { deployments, unhealthy: BTreeMap::new(), unknown: BTreeSet::new() }
+        Self { deployments, unhealthy: BTreeMap::new(), shared_problems: BTreeMap::new(), unknown: BTreeSet::new() }
     }
 
     /// Returns the previous report.
@@ -57,6 +58,20 @@ impl Statuses {
             warn!("[Deploy] {name} has not been published; check the owner and the name");
         }
         std::mem::replace(&mut self.unknown, names) != self.unknown
+    }
+
+    /// Returns whether the summary has changed.
+    pub(super) fn set_shared_problem(&mut self, index: usize, problem: Option<String>) -> bool {
+        let Some(((name, _), problem)) = self.deployments.get(index).zip(problem) else {
+            return self.shared_problems.remove(&index).is_some();
+        };
+        let detail = printable(&format!("{name}: {problem}"));
+        let is_new = self.shared_problems.get(&index) != Some(&detail);
+        if is_new {
+            warn!("[Deploy] {detail}");
+            self.shared_problems.insert(index, detail);
+        }
+        is_new
     }
 
     pub(super) fn link(&self, index: usize) -> Option<&Link> {
@@ -121,6 +136,7 @@ impl Statuses {
             (DeployCondition::UnknownName, join(unknown)),
             (DeployCondition::Drift, join(drifted)),
             (DeployCondition::Unhealthy, join(unhealthy)),
+            (DeployCondition::SharedPath, join(self.shared_problems.values().cloned())),
         ];
         let conditions = conditions.into_iter().filter(|(_, detail)| !detail.is_empty()).collect();
         Summary { live, conditions, records: records.collect() }

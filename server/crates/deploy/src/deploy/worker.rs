@@ -159,6 +159,13 @@ impl Host for Worker {
             Task::LockService => self.member.lock().await,
             Task::UnlockService => self.member.unlock(self.now_ms()),
             Task::Secure(_) | Task::Share(_) if self.target.shared.is_empty() => {}
+            task @ (Task::Secure(_) | Task::Swap(_)) if !self.target.shared.is_empty() => {
+                let review = move |releases: &Releases, target: &Target| {
+                    perform(task, releases, target).map(|()| releases.shared_problem(target))
+                };
+                let problem = self.on_disk(review).await?;
+                self.deployer.report_shared_problem(self.index, problem);
+            }
             task => return self.on_disk(move |releases, target| perform(task, releases, target)).await,
         }
         Ok(())
@@ -199,6 +206,7 @@ fn perform(task: Task<Arc<Unpacked>>, releases: &Releases, target: &Target) -> R
         Task::Share(release) => releases.share(&release, target, false),
         Task::Protect(unpacked) => releases.protect_base(&unpacked),
         Task::Seal(unpacked) => {
+            releases.warn_about_unshared(&unpacked.release, target);
             releases.share(&unpacked.release, target, true).and_then(|()| releases.seal(&unpacked, target))
         }
         Task::Unseed(release) => seeds::withdraw(&releases.dir(&release)),
