@@ -35,6 +35,9 @@ pub struct Push {
     /// pushes inherit them. Needs a cluster that requires signatures, and a name that was never public.
     #[arg(long, value_name = "LABELS", env = "GRAPEVINE_PUSH_READERS")]
     pub readers: Vec<Labels>,
+    /// The variable or key that should have given the readers, but is empty.
+    #[arg(skip)]
+    pub empty_readers: Option<String>,
     /// Omit a directory's entries that match a glob pattern (repeatable). A pattern without a slash matches names at
     /// any depth, one with a slash matches from the root, and a trailing slash matches only directories.
     /// Braces, comma-separated lists and paths as the shell completes them work too.

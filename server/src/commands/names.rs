@@ -49,6 +49,7 @@ pub(super) async fn push(flags: Push) -> anyhow::Result<()> {
         message: flags.message,
         if_version: flags.if_version,
         readers,
+        empty_readers: flags.empty_readers,
     };
     if flags.dry_run {
         let (name, diff) = session.preview(request).await.map_err(classify)?;

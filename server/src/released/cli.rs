@@ -256,7 +256,7 @@ pub mod names {
         allow_kind_change: bool,
         waiting: WaitFlags,
         common: NameFlags,
-    } without { message, dry_run, readers, exclude_from, follow_links, rescan, if_version, now });
+    } without { message, dry_run, readers, empty_readers, exclude_from, follow_links, rescan, if_version, now });
 
     frozen_struct!(#[derive(Debug)] List = args::names::List {
         prefix: Option<String>,

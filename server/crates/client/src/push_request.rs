@@ -25,4 +25,6 @@ pub struct PushRequest {
     pub if_version: Option<u64>,
     /// The labels that a machine needs to get the name. By default, the name keeps its readers.
     pub readers: Option<Labels>,
+    /// The variable or key that should have given the readers, but is empty.
+    pub empty_readers: Option<String>,
 }

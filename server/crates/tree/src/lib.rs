@@ -17,4 +17,6 @@ pub mod writable;
 pub use self::error::TreeError;
 
 #[cfg(test)]
+mod git_tests;
+#[cfg(test)]
 mod tests;

@@ -5,7 +5,7 @@ use std::io::Write;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use rustix::io::Errno;
 use shared::wire::directory::{self, DirectoryError, Entry, Kind, Rules, TRAILER};
@@ -14,10 +14,12 @@ use crate::error::TreeError;
 use crate::exclude::Exclude;
 use crate::exclude::filter::{Filter, Hits};
 use crate::pack::contents::{Contents, Item, read_error};
+use crate::pack::fresh::Fresh;
 use crate::pack::warnings::Warnings;
 
 #[doc(hidden)] // internal
 pub mod contents;
+mod fresh;
 mod warnings;
 
 const BUFFER_BYTES: usize = 128 * 1024;
@@ -53,7 +55,7 @@ impl Source {
     pub fn open(path: &Path, options: ScanOptions) -> Result<Self, TreeError> {
         let ScanOptions { excludes, exclude_from, follow_links } = options;
         let path = path.canonicalize().map_err(TreeError::io("read", path))?;
-        let mut filter = Filter::new(&path, excludes, exclude_from)?;
+        let mut filter = Filter::new(&path, excludes, &exclude_from)?;
         let mut ambiguous = Vec::new();
         // Each repetition leaves fewer patterns with several readings.
         loop {
@@ -121,7 +123,17 @@ impl Source {
     #[doc(hidden)]
     pub fn check_unchanged(&self) -> Result<(), TreeError> {
         let (now, _hits) = Walk::new(&self.path, &self.filter, self.contents.follow_links).run()?;
-        self.contents.first_difference(&now).map_or(Ok(()), |path| Err(TreeError::Changed(path)))
+        self.contents.compare(&now)
+    }
+
+    /// Hashes every file, so that a new change time alone, as from another job's hard link, no longer counts as a
+    /// change. Everything that was read before is invalid.
+    ///
+    /// # Errors
+    /// Fails if a file is unreadable or has been written to.
+    #[doc(hidden)] // internal
+    pub fn compare_by_content(&self) -> Result<(), TreeError> {
+        self.contents.hash_files()
     }
 }
 
@@ -134,6 +146,7 @@ struct Walk<'a> {
     /// The device and inode numbers of the directories that contain the current entry.
     ancestors: Vec<(u64, u64)>,
     rules: Rules,
+    fresh: Fresh,
     contents: Contents,
 }
 
@@ -147,18 +160,21 @@ impl<'a> Walk<'a> {
             hits: Hits::default(),
             ancestors: ancestors.collect(),
             rules: Rules::default(),
+            fresh: Fresh::default(),
             contents: Contents {
                 root: root.to_owned(),
                 follow_links,
                 is_archive: false,
                 size_bytes: 0,
                 items: Vec::new(),
+                hashes: OnceLock::new(),
             },
         }
     }
 
     fn run(mut self) -> Result<(Contents, Hits), TreeError> {
-        let found = fs::symlink_metadata(self.root).map_err(TreeError::io("read", self.root))?;
+        let found = fs::symlink_metadata(self.root).and_then(|found| self.fresh.metadata(self.root, found));
+        let found = found.map_err(TreeError::io("read", self.root))?;
         if found.is_dir() {
             self.contents.is_archive = true;
             self.contents.size_bytes = directory::preamble().len() as u64;
@@ -228,6 +244,7 @@ impl<'a> Walk<'a> {
             if follow_links && found.is_symlink() {
                 found = self.follow(&location, &path)?;
             }
+            let found = self.fresh.metadata(&location, found).map_err(read_error(&location))?;
             self.entry(&location, path, &found)?;
         }
         Ok(())

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
-use grapevine_testbed::client::Workspace;
+use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::wait::eventually;
 use shared::wire::rest::FileOut;
@@ -77,6 +77,27 @@ async fn push_warns_about_a_private_key_that_the_whole_cluster_gets() {
     let workspace = Workspace::new(&open);
     workspace.write("key.pem", KEY);
     assert!(!warns(&workspace, "push key.pem"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn empty_readers_never_publish_a_key() {
+    let fleet = Fleet::cluster(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    let push = |args: &str, status| {
+        let outcome = Outcome::from(workspace.command(args).env("GRAPEVINE_PUSH_READERS", "").output().unwrap());
+        assert_eq!(outcome.status, Some(status), "{outcome:?}");
+        outcome.stderr
+    };
+    workspace.write("tls/large", vec![1; 2 << 20]);
+    assert!(push("push tls", 0).contains("GRAPEVINE_PUSH_READERS is empty, so every machine can read tls"));
+    workspace.write("tls/key.pem", KEY);
+    assert!(!push("push tls --name secret --readers role=db", 0).contains("is empty"));
+    assert!(push("push tls --name secret", 0).contains("secret keeps its readers: role=db"));
+    // By now, the cache knows the key's file.
+    assert!(push("push tls", 2).contains("private key"));
+    workspace.write("empty.toml", "[push]\nreaders = []");
+    workspace.refuses("push tls/key.pem --config empty.toml", "`readers` in empty.toml is empty");
+    assert_eq!(workspace.json::<Vec<FileOut>>("history tls").len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,13 +1,15 @@
 //! What `push` takes from a directory: exclusions, symlinks and permissions.
 
-use std::fs::{self, Permissions};
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _, symlink};
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::fleet::Fleet;
 use shared::wire::names::{EntryKind, EntryOut, PushReport};
+
+use crate::support::disk::{Mount, has_device, small_disk};
 
 const FILES: [&str; 6] = [".env", "app/[slug]/page", "index.html", "node_modules/a/b.js", "tls.key", "tls.pem"];
 
@@ -159,7 +161,58 @@ fn private_and_world_writable_entries_are_reported() {
         let warnings = site.warnings("push site");
         assert_eq!(warnings.len(), usize::from(expected.is_some()), "{warnings:?}");
         assert!(expected.is_none_or(|text| warnings[0].contains(text)), "{warnings:?}");
-        // A deployment sets the mode of a single file.
-        assert_eq!(site.warnings("push site/page"), [""; 0]);
+        let warnings = site.warnings("push site/page");
+        assert_eq!(warnings.len(), usize::from(page == 0o600), "{warnings:?}");
+        assert!(warnings.iter().all(|warning| warning.contains("site/page (0600)")), "{warnings:?}");
     }
+}
+
+#[tokio::test]
+async fn gitignore_above_the_directory_applies_from_its_own() {
+    let files = [".env", "Icon/index.js", "local.ini", "vendor/jquery.js"];
+    let site = Site::new(&files);
+    site.workspace.write("site/.gitignore", "local.ini");
+    for (name, omitted) in [(".gitignore", ".env"), ("rules", "vendor/jquery.js")] {
+        site.workspace.write(name, "*/.env\n!/.env\n/vendor\nIcon\r\r\n");
+        let (found, warning) = site.omitted(&mut site.push(&["--exclude-from", name]), &files).await;
+        assert_eq!(found, [omitted]);
+        assert_eq!(warning.contains("another .gitignore: local.ini;"), name == ".gitignore", "{warning}");
+    }
+}
+
+#[test]
+fn hard_links_by_another_job_do_not_fail_a_push() {
+    let site = Site::new(&["page"]);
+    site.workspace.write("site/module", vec![1; 2 << 20]);
+    let mut push = site.push(&[]).stdout(Stdio::null()).spawn().unwrap();
+    while push.try_wait().unwrap().is_none() {
+        fs::hard_link(site.workspace.path("site/module"), site.workspace.path("link")).unwrap();
+        fs::remove_file(site.workspace.path("link")).unwrap();
+    }
+    assert!(push.wait().unwrap().success());
+    site.workspace.run("pull site copy");
+    assert!(fs::read(site.workspace.path("copy/module")).unwrap() == vec![1; 2 << 20]);
+}
+
+#[test]
+fn cached_attributes_do_not_hide_a_change() {
+    let Some(mount) = small_disk(1) else { return };
+    if !has_device("/dev/fuse") {
+        return;
+    }
+    let site = Site::new(&["page"]);
+    site.workspace.write("site/weights", vec![1; 3 << 20]);
+    let _mounted =
+        Mount::new(Command::new("bindfs").args(["-o", "attr_timeout=600"]).arg(site.workspace.path("site")), &mount);
+    let push = format!("push {} --name site", mount.display());
+    site.workspace.run(&push);
+    File::options()
+        .write(true)
+        .open(site.workspace.path("site/weights"))
+        .unwrap()
+        .write_all_at(b"new", 1 << 20)
+        .unwrap();
+    site.workspace.run(&push);
+    site.workspace.run("pull site copy");
+    assert!(site.workspace.read("copy/weights") == site.workspace.read("site/weights"));
 }

@@ -34,7 +34,7 @@ use crate::publish::delta::Delta;
 use crate::publish::error::PublishError;
 use crate::publish::progress::Progress;
 use crate::publish::retry::Retry;
-use crate::publish::secrets::{KeySearch, warn_about_former_readers};
+use crate::publish::secrets::{KeySearch, private_file_warning, warn_about_former_readers};
 use crate::publish::{Session, warn};
 use crate::push_request::PushRequest;
 
@@ -56,7 +56,8 @@ struct Prepared {
     before: Option<FileOut>,
     cache: Option<Cache>,
     keys: KeySearch,
-    _spooled: Option<NamedTempFile>,
+    /// The copy of a stream.
+    spooled: Option<NamedTempFile>,
 }
 
 /// The content that one attempt uploaded.
@@ -96,10 +97,7 @@ impl Session {
         match self.send(&prepared, Some(&commit.id), recover).await {
             // Without a hash, the server has verified the chunks.
             Ok((published, hash)) if hash.is_none_or(|it| it.to_string() == published.report.file.content_hash) => {
-                match readers {
-                    Some(readers) => self.warn_without_readers(readers).await,
-                    None => self.warn_about_keys(&prepared.keys, &prepared.name, Some(&published.report.file)).await,
-                }
+                self.warn_about_readers(&prepared, Some(&published.report.file)).await;
                 former_readers.iter().zip(readers).for_each(|(before, now)| warn_about_former_readers(before, now));
                 Ok(published)
             }
@@ -125,11 +123,18 @@ impl Session {
         }
         let recover = async |error, retry: &mut Retry, _sent| Ok(retry.pause(error).await.map(|()| None)?);
         let (diff, _hash) = self.send(&prepared, None, recover).await?;
-        match &prepared.request.readers {
-            Some(readers) => self.warn_without_readers(readers).await,
-            None => self.warn_about_keys(&prepared.keys, &prepared.name, prepared.before.as_ref()).await,
-        }
+        self.warn_about_readers(&prepared, prepared.before.as_ref()).await;
         Ok((prepared.name, diff))
+    }
+
+    /// `file` is `None` if the name does not exist yet.
+    async fn warn_about_readers(&self, prepared: &Prepared, file: Option<&FileOut>) {
+        let Prepared { request, name, source, keys, spooled, .. } = prepared;
+        if let Some(readers) = &request.readers {
+            return self.warn_without_readers(readers).await;
+        }
+        let private_file = if spooled.is_none() { private_file_warning(&request.path, source) } else { None };
+        self.warn_if_public(name, file, keys, private_file).await;
     }
 
     async fn prepare(&self, request: PushRequest) -> Result<Prepared, PublishError> {
@@ -150,18 +155,37 @@ impl Session {
             warn(&warning);
         }
         let cache = if spooled.is_none() { Cache::of(source.contents().root()) } else { None };
-        Ok(Prepared { request, name, source, before, cache, keys: KeySearch::default(), _spooled: spooled })
+        Ok(Prepared { request, name, source, before, cache, keys: KeySearch::default(), spooled })
     }
 
-    /// Uploads until the server responds, or `recover` finds the result of a failed attempt. Without an `id`, the upload
-    /// is a dry run. Also returns the content's hash, if it was computed.
+    /// Like [`Self::send_once`], but reads a source again if only its change times have moved.
     async fn send<T: DeserializeOwned>(
         &self,
         prepared: &Prepared,
         id: Option<&str>,
         recover: impl AsyncFn(ClientError, &mut Retry, Sent) -> Result<Option<T>, PublishError>,
     ) -> Result<(T, Option<ContentHash>), PublishError> {
-        let Prepared { name, source, .. } = prepared;
+        let sent = self.send_once(prepared, id, &recover).await;
+        if !matches!(sent, Err(PublishError::Source(TreeError::Changed(_)))) {
+            return sent;
+        }
+        let source = Arc::clone(&prepared.source);
+        spawn_blocking(move || source.compare_by_content()).await?.map_err(PublishError::Source)?;
+        self.send_once(prepared, id, &recover).await
+    }
+
+    /// Uploads until the server responds, or `recover` finds the result of a failed attempt. Without an `id`, the upload
+    /// is a dry run. Also returns the content's hash, if it was computed.
+    async fn send_once<T: DeserializeOwned>(
+        &self,
+        prepared: &Prepared,
+        id: Option<&str>,
+        recover: &impl AsyncFn(ClientError, &mut Retry, Sent) -> Result<Option<T>, PublishError>,
+    ) -> Result<(T, Option<ContentHash>), PublishError> {
+        let Prepared { request, name, source, before, .. } = prepared;
+        if let Some(setting) = &request.empty_readers {
+            self.check_empty_readers(setting, name, before.as_ref(), source).await?;
+        }
         let mut retry = self.retry();
         let mut most_known = 0;
         let mut may_refer = true;

@@ -1,14 +1,19 @@
 //! Warns about secrets that reach, or have reached, more machines than they should.
 
+use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use grapevine_base::names::Name;
+use grapevine_tree::pack::Source;
 use memchr::memmem;
-use shared::format::printable;
 use shared::wire::labels::Labels;
 use shared::wire::rest::FileOut;
+use tokio::task::spawn_blocking;
 
+use crate::publish::error::PublishError;
 use crate::publish::{Session, warn};
 
 const BEGIN: &[u8] = b"-----BEGIN ";
@@ -31,6 +36,21 @@ impl KeySearch {
         }
         self.tail = bytes.get(bytes.len().saturating_sub(OVERLAP_BYTES)..).unwrap_or_default().to_vec();
     }
+
+    fn is_found(&self) -> bool {
+        self.is_found.load(Ordering::Relaxed)
+    }
+}
+
+impl Write for KeySearch {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.feed(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Requires data on the next line, so that code and documents that only mention the header do not count.
@@ -45,22 +65,70 @@ fn has_key(bytes: &[u8]) -> bool {
     })
 }
 
-/// A failed request only costs the warning.
+/// Returns a warning if the source is a single file that only its owner can read.
+pub(super) fn private_file_warning(path: &Path, source: &Source) -> Option<String> {
+    let mode = path.metadata().ok()?.mode() & 0o777;
+    (!source.is_directory() && mode & 0o044 == 0).then(|| {
+        format!(
+            "only its owner can read {} ({mode:04o}), but a single file carries no permissions, so machines deploy it \
+             as 0644; if it is secret, set the deployment's `mode` and push it under a new name with --readers",
+            path.display()
+        )
+    })
+}
+
 impl Session {
-    /// `file` is `None` if the name does not exist yet.
-    pub(super) async fn warn_about_keys(&self, search: &KeySearch, name: &Name, file: Option<&FileOut>) {
+    /// Says who can read a name whose readers were meant to come from `setting`, and refuses to make a key public.
+    pub(super) async fn check_empty_readers(
+        &self,
+        setting: &str,
+        name: &Name,
+        before: Option<&FileOut>,
+        source: &Arc<Source>,
+    ) -> Result<(), PublishError> {
+        if let Some(before) = before
+            && let Some(readers) = self.retry().run(async || self.client.readers(&before.id).await).await?
+        {
+            warn(&format!("{setting} is empty, so {name} keeps its readers: {readers}"));
+            return Ok(());
+        }
+        // The upload skips the files that the cache knows.
+        let source = Arc::clone(source);
+        let search = move || {
+            let mut search = KeySearch::default();
+            source.write(&mut search).map(|()| search.is_found())
+        };
+        let problem = format!("{setting} is empty, so every machine can read {name}");
+        if spawn_blocking(search).await?.map_err(PublishError::Source)? {
+            let remedy = "nothing was published. Give the readers, or remove that setting";
+            return Err(PublishError::Refused(format!("{problem}, which would contain a private key; {remedy}")));
+        }
+        warn(&problem);
+        Ok(())
+    }
+
+    /// Warns about a private key or file, unless the name is confidential. A failed request only costs the warning.
+    pub(super) async fn warn_if_public(
+        &self,
+        name: &Name,
+        file: Option<&FileOut>,
+        keys: &KeySearch,
+        private_file: Option<String>,
+    ) {
         let is_public = async || match file {
             Some(file) => matches!(self.client.readers(&file.id).await, Ok(None)),
             None => true,
         };
-        if search.is_found.load(Ordering::Relaxed)
-            && is_public().await
-            && matches!(self.client.has_cluster().await, Ok(true))
-        {
+        if !(keys.is_found() || private_file.is_some()) || !is_public().await {
+            return;
+        }
+        if let Some(warning) = private_file {
+            warn(&warning);
+        }
+        if keys.is_found() && matches!(self.client.has_cluster().await, Ok(true)) {
             warn(&format!(
-                "{} contains a private key, and every machine in the cluster can read a name without --readers. If the \
-                 key has been published, replace it and push it under a new name with --readers",
-                printable(name.as_str())
+                "{name} contains a private key, and every machine in the cluster can read a name without --readers. If \
+                 the key has been published, replace it and push it under a new name with --readers"
             ));
         }
     }
@@ -90,7 +158,7 @@ mod tests {
         for part in parts {
             search.feed(part.as_bytes());
         }
-        search.is_found.load(Ordering::Relaxed)
+        search.is_found()
     }
 
     #[test]

@@ -1,18 +1,22 @@
 //! Applies all exclusions to one directory, and finds those that did not work as they were probably meant.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use ignore::gitignore::Gitignore;
-
 use crate::error::TreeError;
+use crate::exclude::gitignore::RuleFile;
 use crate::exclude::glob::Glob;
-use crate::exclude::{Exclude, gitignore, typed_path};
+use crate::exclude::{Exclude, typed_path};
 
 #[derive(Debug, Clone)]
 pub(crate) struct Filter {
+    root: PathBuf,
     patterns: Vec<Readings>,
-    files: Vec<(PathBuf, Gitignore)>,
+    /// Those that apply from a deeper directory come first.
+    files: Vec<RuleFile>,
 }
 
 /// The ways to read one [`Exclude`].
@@ -37,16 +41,22 @@ enum Rule {
 
 impl Filter {
     /// Starts with every reading of each pattern. `root` must be canonical.
-    pub(crate) fn new(root: &Path, excludes: Vec<Exclude>, files: Vec<PathBuf>) -> Result<Self, TreeError> {
-        let files = files.into_iter().map(|file| gitignore::read(&file, root).map(|rules| (file, rules)));
+    pub(crate) fn new(root: &Path, excludes: Vec<Exclude>, files: &[PathBuf]) -> Result<Self, TreeError> {
+        let mut files = files.iter().map(|file| RuleFile::read(file, root)).collect::<Result<Vec<_>, _>>()?;
+        files.sort_by_key(|file| Reverse(file.base.as_os_str().len()));
         let patterns = excludes.into_iter().map(|exclude| Readings::new(exclude, root)).collect();
-        Ok(Self { patterns, files: files.collect::<Result<_, _>>()? })
+        Ok(Self { root: root.to_owned(), patterns, files })
+    }
+
+    /// Returns the directory of the highest file that is read as git does.
+    pub(crate) fn git_base(&self) -> Option<&Path> {
+        self.files.iter().rfind(|file| file.follows_git).map(|file| &*file.base)
     }
 
     /// Returns whether the entry at `path` is excluded, and adds every rule that matches it to `hits`.
     pub(crate) fn excludes(&self, path: &[u8], is_directory: bool, hits: &mut Hits) -> bool {
-        let path = String::from_utf8_lossy(path);
-        let fits = |glob: &Glob| glob.matches(&path, is_directory);
+        let text = String::from_utf8_lossy(path);
+        let fits = |glob: &Glob| glob.matches(&text, is_directory);
         let mut matched = Vec::new();
         for (pattern, Readings { literal, items, .. }) in self.patterns.iter().enumerate() {
             if literal.as_ref().is_some_and(fits) {
@@ -56,9 +66,15 @@ impl Filter {
                 matched.extend(items.map(|(item, _)| Rule::Item { pattern, item }));
             }
         }
-        let files = self.files.iter().enumerate();
-        let files = files.filter(|(_, (_, rules))| rules.matched(&*path, is_directory).is_ignore());
-        matched.extend(files.map(|(file, _)| Rule::File(file)));
+        // As in git, the deepest `.gitignore` with a matching rule decides for them all.
+        let mut has_git_decided = false;
+        for (index, file) in self.files.iter().enumerate() {
+            let verdict = file.verdict(&self.root.join(OsStr::from_bytes(path)), is_directory);
+            if verdict == Some(true) && !(file.follows_git && has_git_decided) {
+                matched.push(Rule::File(index));
+            }
+            has_git_decided |= file.follows_git && verdict.is_some();
+        }
         let is_excluded = !matched.is_empty();
         hits.0.extend(matched);
         is_excluded
@@ -90,7 +106,7 @@ impl Filter {
             }
         }
         let files = self.files.iter().enumerate().filter(|(file, _)| !hits.0.contains(&Rule::File(*file)));
-        unmatched.extend(files.map(|(_, (file, _))| format!("--exclude-from {}", file.display())));
+        unmatched.extend(files.map(|(_, file)| format!("--exclude-from {}", file.path.display())));
         unmatched
     }
 }

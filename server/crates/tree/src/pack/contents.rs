@@ -6,6 +6,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::fs::{Mode, OFlags};
@@ -26,11 +27,15 @@ pub struct Contents {
     pub(super) is_archive: bool,
     pub(super) size_bytes: u64,
     pub(super) items: Vec<Item>,
+    /// The hash of each item that is a file, once change times have proved unreliable.
+    pub(super) hashes: OnceLock<Vec<Option<blake3::Hash>>>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Item {
     pub(super) listed: Listed,
+    /// The stamp without the change time.
+    written: Option<Stamp>,
     /// The time from which any write changes the stamp. `None` for whole seconds, which images often set to a constant.
     settled: Option<SystemTime>,
 }
@@ -50,6 +55,7 @@ impl Item {
         let changed = Duration::new(u64::try_from(found.ctime()).unwrap_or_default(), nanos);
         Self {
             listed: Listed { entry, start, offset, stamp: is_file.then(|| stamp(found)) },
+            written: is_file.then(|| stamp_with(found, [0; 2])),
             settled: UNIX_EPOCH.checked_add(changed.saturating_add(TIME_RESOLUTION)).filter(|_| is_file && nanos > 0),
         }
     }
@@ -86,6 +92,9 @@ impl Contents {
     /// Returns the parts of the content that have not changed since `earlier` was made.
     pub fn matches(&self, earlier: &TreeIndex) -> Matches {
         let mut matches = Matches::default();
+        if self.hashes.get().is_some() {
+            return matches;
+        }
         let mut entries = earlier.listing.entries().peekable();
         let earlier_bytes = earlier.manifest.size_bytes();
         let was_archive = entries.peek().is_some_and(|root| root.entry.kind == Kind::Directory);
@@ -107,13 +116,51 @@ impl Contents {
         matches
     }
 
-    /// Returns the path of a file that differs in a later scan, or that of the source for any other change.
-    pub(super) fn first_difference(&self, later: &Self) -> Option<PathBuf> {
-        match self.items.iter().zip(&later.items).find(|(before, now)| before != now) {
-            Some((before, now)) if before.listed.entry.path == now.listed.entry.path => Some(self.locate(&now.listed)),
-            None if self.items.len() == later.items.len() => None,
-            Some(_) | None => Some(self.root.clone()),
+    /// Fails if a `later` scan differs. The error names the file that has changed, or else the source.
+    pub(super) fn compare(&self, later: &Self) -> Result<(), TreeError> {
+        for (index, (before, now)) in self.items.iter().zip(&later.items).enumerate() {
+            if before.listed.entry.path != now.listed.entry.path {
+                return Err(TreeError::Changed(self.root.clone()));
+            }
+            let hash = self.hashes.get().and_then(|hashes| *hashes.get(index)?);
+            if before != now && (hash.is_none() || hash != self.hash(before)?) {
+                return Err(TreeError::Changed(self.locate(&now.listed)));
+            }
         }
+        if self.items.len() == later.items.len() { Ok(()) } else { Err(TreeError::Changed(self.root.clone())) }
+    }
+
+    pub(super) fn hash_files(&self) -> Result<(), TreeError> {
+        let hashes = self.items.iter().map(|item| self.hash(item)).collect::<Result<_, _>>()?;
+        self.hashes.get_or_init(|| hashes);
+        Ok(())
+    }
+
+    /// Returns `None` unless the item is a file.
+    fn hash(&self, item: &Item) -> Result<Option<blake3::Hash>, TreeError> {
+        if item.written.is_none() {
+            return Ok(None);
+        }
+        let mut hasher = blake3::Hasher::new();
+        hasher.update_reader(self.open(item, true)?).map_err(read_error(&self.locate(&item.listed)))?;
+        Ok(Some(hasher.finalize()))
+    }
+
+    /// Fails if the file is not the one that was scanned.
+    fn open(&self, item: &Item, ignores_change_time: bool) -> Result<File, TreeError> {
+        let location = self.locate(&item.listed);
+        // The entry may have been replaced by a symlink or a pipe.
+        let mut flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        flags.set(OFlags::NOFOLLOW, !self.follow_links);
+        let opened = rustix::fs::open(&location, flags, Mode::empty()).map_err(io::Error::from);
+        let file = File::from(opened.map_err(read_error(&location))?);
+        let found = file.metadata().map_err(read_error(&location))?;
+        let is_same = if ignores_change_time {
+            item.written == Some(stamp_with(&found, [0; 2]))
+        } else {
+            item.listed.stamp == Some(stamp(&found))
+        };
+        if is_same { Ok(file) } else { Err(TreeError::Changed(location)) }
     }
 
     fn locate(&self, listed: &Listed) -> PathBuf {
@@ -141,33 +188,24 @@ impl Reader<'_> {
             }
         }
         let first = contents.items.partition_point(|item| item.listed.end() <= offset);
-        for Item { listed, .. } in contents.items.iter().skip(first).take_while(|item| item.listed.start < end) {
+        for item @ Item { listed, .. } in contents.items.iter().skip(first).take_while(|item| item.listed.start < end) {
             if offset < listed.offset {
                 paste(&listed.entry.header(), listed.start, buffer, offset);
             }
             if let Some((part, skipped)) = overlap(listed.offset, listed.entry.size_bytes(), buffer, offset) {
-                self.read_file(listed, part, skipped)?;
+                self.read_file(item, part, skipped)?;
             }
         }
         Ok(())
     }
 
-    fn read_file(&mut self, listed: &Listed, buffer: &mut [u8], offset: u64) -> Result<(), TreeError> {
-        let location = self.contents.locate(listed);
-        let file = if let Some((_, file)) = self.open.take().filter(|(at, _)| *at == listed.offset) {
-            file
-        } else {
-            // The entry may have been replaced by a symlink or a pipe.
-            let mut flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
-            flags.set(OFlags::NOFOLLOW, !self.contents.follow_links);
-            let opened = rustix::fs::open(&location, flags, Mode::empty()).map_err(io::Error::from);
-            let file = File::from(opened.map_err(read_error(&location))?);
-            if Some(stamp(&file.metadata().map_err(read_error(&location))?)) != listed.stamp {
-                return Err(TreeError::Changed(location));
-            }
-            file
+    fn read_file(&mut self, item: &Item, buffer: &mut [u8], offset: u64) -> Result<(), TreeError> {
+        let listed = &item.listed;
+        let file = match self.open.take() {
+            Some((at, file)) if at == listed.offset => file,
+            _ => self.contents.open(item, self.contents.hashes.get().is_some())?,
         };
-        file.read_exact_at(buffer, offset).map_err(read_error(&location))?;
+        file.read_exact_at(buffer, offset).map_err(read_error(&self.contents.locate(listed)))?;
         self.open = Some((listed.offset, file));
         Ok(())
     }
@@ -191,7 +229,11 @@ fn paste(bytes: &[u8], start: u64, buffer: &mut [u8], offset: u64) {
 
 /// Hashes the `stat` fields that change when a file is written or replaced.
 fn stamp(found: &Metadata) -> Stamp {
-    let times = [found.mtime(), found.mtime_nsec(), found.ctime(), found.ctime_nsec()].map(i64::to_le_bytes);
+    stamp_with(found, [found.ctime(), found.ctime_nsec()])
+}
+
+fn stamp_with(found: &Metadata, [ctime, ctime_nsec]: [i64; 2]) -> Stamp {
+    let times = [found.mtime(), found.mtime_nsec(), ctime, ctime_nsec].map(i64::to_le_bytes);
     let fields = [times, [found.dev(), found.ino(), found.len(), found.mode().into()].map(u64::to_le_bytes)];
     blake3::hash(fields.as_flattened().as_flattened()).as_bytes().first_chunk().copied().unwrap_or_default()
 }

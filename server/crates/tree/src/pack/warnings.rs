@@ -8,6 +8,7 @@ use shared::format::printable;
 use shared::wire::directory::{Entry, Kind};
 
 use crate::exclude::filter::{Filter, Hits};
+use crate::exclude::gitignore::{GITIGNORE, RuleFile};
 
 /// Number of paths or patterns that one warning names.
 const MAX_EXAMPLES: usize = 3;
@@ -17,10 +18,13 @@ const STICKY: u32 = 0o1000;
 pub(super) struct Warnings {
     pub(super) unmatched: Examples,
     pub(super) ambiguous: Examples,
+    ignored: Examples,
     outside_links: Examples,
     dead_links: Examples,
     private: Examples,
     world_writable: Examples,
+    /// The `.gitignore` files above the current entry, from the top, whether or not the push names them.
+    gitignores: Vec<RuleFile>,
 }
 
 /// The first few items of one kind, and the number of the others.
@@ -34,6 +38,12 @@ impl Warnings {
     /// Examines an entry of the directory at the canonical `root`.
     pub(super) fn inspect(&mut self, entry: &Entry, root: &Path, filter: &Filter) {
         let path = Path::new(OsStr::from_bytes(if entry.path.is_empty() { b"." } else { &entry.path }));
+        if let Some(top) = filter.git_base() {
+            let location = root.join(OsStr::from_bytes(&entry.path));
+            if self.is_ignored_by_git(&location, entry, top) {
+                self.ignored.add(|| path.display().to_string());
+            }
+        }
         let needed = match &entry.kind {
             Kind::Symlink { target } => {
                 let target = Path::new(OsStr::from_bytes(target));
@@ -57,6 +67,17 @@ impl Warnings {
         }
     }
 
+    /// Must be called for the entries in the order of the walk.
+    fn is_ignored_by_git(&mut self, location: &Path, entry: &Entry, top: &Path) -> bool {
+        let is_directory = entry.kind == Kind::Directory;
+        self.gitignores.retain(|file| location.starts_with(&file.base));
+        let verdict = self.gitignores.iter().rev().find_map(|file| file.verdict(location, is_directory));
+        let levels = if entry.path.is_empty() { usize::MAX } else { usize::from(is_directory) };
+        let entered: Vec<_> = location.ancestors().take(levels).take_while(|dir| dir.starts_with(top)).collect();
+        self.gitignores.extend(entered.iter().rev().filter_map(|dir| RuleFile::read(&dir.join(GITIGNORE), dir).ok()));
+        verdict == Some(true)
+    }
+
     /// Returns at most one line for each kind of warning.
     pub(super) fn lines(&self) -> Vec<String> {
         let kinds = [
@@ -65,6 +86,11 @@ impl Warnings {
                 &self.ambiguous,
                 "exclusions that match as written, and so are not read as lists or shell paths",
                 "to omit those entries too, give each as a pattern from the root, such as /build",
+            ),
+            (
+                &self.ignored,
+                "entries that git ignores because of another .gitignore",
+                "to omit them, pass --exclude-from for that file too",
             ),
             (
                 &self.outside_links,
