@@ -364,6 +364,16 @@ impl Command {
         }
     }
 
+    /// Describes the values that are valid, but probably mistakes.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        match self {
+            Self::Serve(serve) => serve.contents.content.warnings(),
+            Self::Peer(peer) => peer.contents.content.warnings(),
+            Self::Token(TokenCommand::Create(create)) => create.warnings(),
+            _ => Vec::new(),
+        }
+    }
+
     /// A benchmark's child processes use their standard streams for control messages.
     pub fn log_output(&self) -> LogOutput {
         if matches!(self, Self::Bench(Bench::Child(_))) { LogOutput::Nowhere } else { LogOutput::Terminal }

@@ -231,7 +231,6 @@ fn bad_flag(error: impl std::fmt::Display) -> anyhow::Error {
 }
 
 fn run_server(flags: Serve) -> anyhow::Result<()> {
-    warn_about_patterns(&flags.contents);
     let open_files = rlimit::raise_limit();
     with_transfer_threads(|transfers| {
         block_on(async { serve::run(flags, service_signals()?, open_files, transfers).await })
@@ -239,7 +238,6 @@ fn run_server(flags: Serve) -> anyhow::Result<()> {
 }
 
 fn run_peer(flags: Peer) -> anyhow::Result<()> {
-    warn_about_patterns(&flags.contents);
     let stores_files = flags.data_dir.is_some();
     // A peer runs as a single task, so moving it between threads would only add overhead.
     let run = |transfers| block_on_one_thread(async { peer::run(flags, service_signals()?, transfers).await });
@@ -353,12 +351,6 @@ async fn start_exporter(
     let work = export::start(config, Arc::clone(&exporter), token).await.context("failed to start exporting files")?;
     tasks.spawn(work);
     Ok(Some(exporter))
-}
-
-fn warn_about_patterns(flags: &ContentFlags) {
-    for warning in flags.content.warnings() {
-        warn!("{warning}");
-    }
 }
 
 fn transfer_policy(flags: &ContentFlags) -> TransferPolicy {

@@ -15,6 +15,8 @@ use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches};
 use grapevine_base::secret::redact;
 use grapevine_base::text::unquote;
 use grapevine_client::endpoint::Endpoint;
+use grapevine_deploy::deploy::Target;
+use grapevine_deploy::deploy::shared_paths::SharedPath;
 
 use crate::args::setup::Config;
 use crate::args::{self, Cli, URL_FLAG, help};
@@ -30,6 +32,17 @@ pub mod packaged;
 /// URL schemes in the `<SERVICE>_PORT` variables that Kubernetes injects into pods.
 const SERVICE_SCHEMES: [&str; 3] = ["tcp://", "udp://", "sctp://"];
 
+/// Flags that restrict a command, each with the consequence of leaving it out. An unset CI secret is an empty variable.
+const RESTRICTIONS: [(&str, &str, &str); 7] = [
+    ("token", "scope", "the token reaches every name that its user does"),
+    ("token", "read-only", "the token can write"),
+    ("token", "expires", "the token is valid until it is revoked"),
+    ("push", "exclude", "it excludes nothing"),
+    ("push", "exclude-from", "it excludes nothing"),
+    ("push", "if-version", "the push replaces any version"),
+    ("push", "dry-run", "the push is published"),
+];
+
 /// A command that reads every top-level key and requires no argument.
 const TOP_LEVEL_READER: &str = "fsck";
 
@@ -40,6 +53,8 @@ pub struct Invocation {
     pub cli: Cli,
     /// Messages to log once logging is initialised.
     pub notes: Vec<String>,
+    /// The same for settings that are valid, but probably mistakes.
+    pub warnings: Vec<String>,
 }
 
 /// An error loading the configuration. Every variant except [`ConfigError::Help`] displays as one line.
@@ -75,22 +90,27 @@ pub fn load(
     args: impl IntoIterator<Item = OsString>,
     variable: impl Fn(&str) -> Option<OsString>,
 ) -> Result<Invocation, ConfigError> {
-    parse(&args.into_iter().collect::<Vec<_>>(), &variable)?.map_err(ConfigError::Flags)
+    parse(&args.into_iter().collect::<Vec<_>>(), &variable)?
+        .map_err(|review| ConfigError::Flags(review.missing.unwrap_or_default()))
 }
 
-/// Parses every command's table in the file at `path` as that command would. Returns the tables' names, each with a
-/// message if the command needs further arguments.
-///
-/// # Errors
-/// Returns the first error.
-pub fn check(
+/// The findings about one command's table.
+pub(crate) struct Review {
+    pub(crate) warnings: Vec<String>,
+    /// A message, if the command needs further arguments.
+    pub(crate) missing: Option<String>,
+}
+
+/// Parses every command's table in the file at `path` as that command would.
+pub(crate) fn check_tables(
     path: &Path,
     variable: impl Fn(&str) -> Option<OsString>,
-) -> Result<Vec<(String, Option<String>)>, ConfigError> {
+) -> Result<Vec<(String, Review)>, ConfigError> {
     let check_table = |table: &str| {
         let command = ["grapevine"].into_iter().chain(table.split('.')).chain(["--config"]).map(OsString::from);
         match parse(&command.chain([path.into()]).collect::<Vec<_>>(), &variable) {
-            Ok(parsed) => Ok((table.to_owned(), parsed.err())),
+            Ok(Ok(Invocation { warnings, .. })) => Ok((table.to_owned(), Review { warnings, missing: None })),
+            Ok(Err(review)) => Ok((table.to_owned(), review)),
             Err(ConfigError::Flags(message)) if table != TOP_LEVEL_READER => {
                 Err(ConfigError::Flags(format!("[{table}]: {message}")))
             }
@@ -99,16 +119,22 @@ pub fn check(
     };
     let root = Cli::command();
     let file = ConfigFile::read(path, &root)?;
-    check_table(TOP_LEVEL_READER)?;
+    check_table(TOP_LEVEL_READER).map(drop)?;
     file.command_tables(&root).map(check_table).collect()
 }
 
-/// Like [`load`], but returns the message for missing arguments as the inner error.
+/// Like [`load`], but returns missing arguments as the inner error.
 fn parse(
     args: &[OsString],
     variable: &dyn Fn(&str) -> Option<OsString>,
-) -> Result<Result<Invocation, String>, ConfigError> {
-    let mut layers = Layers { variable, presets: Vec::new(), lines: Lines::default(), service_links: BTreeMap::new() };
+) -> Result<Result<Invocation, Review>, ConfigError> {
+    let mut layers = Layers {
+        variable,
+        presets: Vec::new(),
+        empty: Vec::new(),
+        lines: Lines::default(),
+        service_links: BTreeMap::new(),
+    };
     let mut definition = Cli::command();
     // A lenient first pass finds the file and the command, while required flags may still be missing.
     if let Ok(lenient) = layers.with_environment(definition.clone()).ignore_errors(true).try_get_matches_from(args) {
@@ -135,7 +161,11 @@ fn parse(
                     Err(ConfigError::Help(help.filter(|help| help.kind() == error.kind()).unwrap_or(error)))
                 }
                 ErrorKind::DisplayVersion => Err(ConfigError::Help(error)),
-                ErrorKind::MissingRequiredArgument => Ok(Err(layers.format_error(error, &command))),
+                ErrorKind::MissingRequiredArgument => {
+                    let missing = Some(layers.format_error(error, &command));
+                    let lenient = layers.with_environment(definition).ignore_errors(true).try_get_matches_from(args);
+                    Ok(Err(Review { warnings: lenient.iter().flat_map(shared_path_warnings).collect(), missing }))
+                }
                 _ => Err(ConfigError::Flags(layers.format_error(error, &command))),
             };
         }
@@ -143,7 +173,18 @@ fn parse(
     let mut cli =
         Cli::from_arg_matches(&matches).map_err(|error| ConfigError::Flags(layers.format_error(error, &command)))?;
     complete(&mut cli, &matches, &layers)?;
-    Ok(Ok(Invocation { cli, notes: layers.notes(&definition, &matches) }))
+    let restrictions = RESTRICTIONS.iter().filter(|(command, ..)| matches.subcommand_name() == Some(command));
+    let empty = restrictions.filter_map(|(_, flag, consequence)| {
+        Some(format!("{} is empty, so {consequence}", layers.empty_source(&matches, flag)?))
+    });
+    let warnings = empty.chain(cli.command.warnings()).chain(shared_path_warnings(&matches)).collect();
+    Ok(Ok(Invocation { cli, notes: layers.notes(&definition, &matches), warnings }))
+}
+
+/// Works on an incomplete command too, such as a peer whose port is not in the file.
+fn shared_path_warnings(matches: &ArgMatches) -> impl Iterator<Item = String> {
+    let targets = innermost(matches).try_get_many::<Target>("deploy").into_iter().flatten().flatten();
+    targets.flat_map(|target| &target.shared).filter_map(SharedPath::mistake)
 }
 
 /// Fills the fields that clap cannot, and checks the combination of flags.
@@ -161,6 +202,7 @@ fn complete(
         }
         args::Command::Bridge(bridge) => bridge.amqp_url = amqp_urls(matches).unwrap_or_default(),
         args::Command::Peer(peer) => peer.content_given = layers.is_given(matches, "content"),
+        args::Command::Push(push) => push.empty_readers = layers.empty_source(matches, "readers"),
         args::Command::Config(Config::Check(check)) => check.file = check.file.take().or(config.clone()),
         _ => {}
     }
@@ -198,6 +240,8 @@ struct Layers<'a> {
     variable: &'a dyn Fn(&str) -> Option<OsString>,
     /// Values applied so far, kept so that errors can name their source.
     presets: Vec<Preset>,
+    /// The flags whose variable or list is empty, each with the name of that source.
+    empty: Vec<(String, String)>,
     lines: Lines,
     /// Ignored Kubernetes service variables, by name.
     service_links: BTreeMap<String, OsString>,
@@ -224,6 +268,13 @@ impl Layers<'_> {
             || self.presets.iter().any(|preset| preset.flag == flag)
     }
 
+    /// Returns the empty variable or list of a flag that the selected command has, unless another source sets it.
+    fn empty_source(&self, matches: &ArgMatches, flag: &str) -> Option<String> {
+        let has_flag = innermost(matches).try_contains_id(&flag.replace('-', "_")).is_ok();
+        let (_, source) = self.empty.iter().find(|(empty, _)| empty == flag)?;
+        (has_flag && !self.is_given(matches, flag)).then(|| source.clone())
+    }
+
     /// Applies environment variables in place of clap, in order to skip empty values and Kubernetes service links.
     fn with_environment(&mut self, command: Command) -> Command {
         command.mut_args(|arg| self.with_variable(arg)).mut_subcommands(|child| self.with_environment(child))
@@ -235,8 +286,12 @@ impl Layers<'_> {
         }
         let Some(name) = arg.get_env().and_then(OsStr::to_str).map(str::to_owned) else { return arg };
         arg = arg.env(Resettable::Reset);
-        match (self.variable)(&name).map(unquote_variable).filter(|value| !value.is_empty()) {
+        match (self.variable)(&name).map(unquote_variable) {
             None => arg,
+            Some(value) if value.is_empty() => {
+                self.empty.push((arg_name(&arg).to_owned(), name));
+                arg
+            }
             // The positional URL reads the same variable.
             Some(_) if arg.get_id() == URL_FLAG => arg,
             Some(value) if is_service_link(&name, &value) => {
@@ -264,7 +319,13 @@ impl Layers<'_> {
             |Setting { key, value }| (OsString::from(value), Source::File { path: file.path.to_owned(), key });
         // Unlike `mut_arg`, this keeps positional arguments in order.
         command = command.mut_args(|arg| match values.remove(arg.get_id()) {
-            Some(texts) => self.preset(arg, texts.into_iter().map(with_source).collect()),
+            Some(texts) => {
+                if texts.is_empty() {
+                    let flag = arg_name(&arg);
+                    self.empty.push((flag.to_owned(), format!("`{flag}` in {}", file.path.display())));
+                }
+                self.preset(arg, texts.into_iter().map(with_source).collect())
+            }
             None => arg,
         });
         if let Some((name, matches)) = matches.subcommand()

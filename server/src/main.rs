@@ -11,7 +11,7 @@ use server::commands::once::OnceError;
 use server::commands::rollout::RolloutError;
 use server::config::{self, ConfigError, Invocation};
 use server::{commands, init, logging, output};
-use tracing::info;
+use tracing::{info, warn};
 
 /// Exit status for usage and configuration errors.
 const BAD_INPUT: u8 = 2;
@@ -25,7 +25,7 @@ fn main() -> ExitCode {
             }
         }
     }
-    let Invocation { cli, notes } = match config::load(std::env::args_os(), |name| std::env::var_os(name)) {
+    let Invocation { cli, notes, warnings } = match config::load(std::env::args_os(), |name| std::env::var_os(name)) {
         Ok(invocation) => invocation,
         Err(ConfigError::Help(error)) => {
             // clap chooses stdout or stderr. Ignore write errors: the terminal may be closed.
@@ -37,6 +37,9 @@ fn main() -> ExitCode {
     logging::start(cli.log_format, std::env::var_os("NO_COLOR").as_deref(), cli.command.log_output());
     for note in notes {
         info!("{note}");
+    }
+    for warning in warnings {
+        warn!("{warning}");
     }
     match commands::execute(cli.command) {
         Ok(()) => ExitCode::SUCCESS,

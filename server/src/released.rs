@@ -29,10 +29,12 @@ pub(crate) mod commands {
 
 pub(crate) mod config {
     use std::ffi::OsString;
+    use std::path::Path;
 
     use super::cli::Cli;
     use super::frozen::Released as _;
-    use crate::config::{ConfigError, Invocation, load};
+    use crate::args::Command;
+    use crate::config::{ConfigError, Invocation, check_tables, load};
 
     #[derive(Debug)]
     pub struct Settings {
@@ -49,9 +51,25 @@ pub(crate) mod config {
         args: impl IntoIterator<Item = OsString>,
         variable: impl Fn(&str) -> Option<OsString>,
     ) -> Result<Settings, ConfigError> {
-        let Invocation { cli, notes } = load(args, variable)?;
+        let Invocation { mut cli, mut notes, warnings } = load(args, variable)?;
+        notes.extend(warnings);
+        if let Command::Push(push) = &mut cli.command {
+            notes.extend(push.empty_readers.take().map(|setting| format!("{setting} is empty")));
+        }
         let cli = Cli::from_current(cli).map_err(|error| ConfigError::Flags(error.to_string()))?;
         Ok(Settings { cli, notes })
+    }
+
+    /// Parses every command's table in the file at `path` as that command would. Returns the tables' names, each with a
+    /// message if the command needs further arguments.
+    ///
+    /// # Errors
+    /// Returns the first error.
+    pub fn check(
+        path: &Path,
+        variable: impl Fn(&str) -> Option<OsString>,
+    ) -> Result<Vec<(String, Option<String>)>, ConfigError> {
+        Ok(check_tables(path, variable)?.into_iter().map(|(table, review)| (table, review.missing)).collect())
     }
 }
 

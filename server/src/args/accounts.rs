@@ -4,8 +4,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use glob::Pattern;
 use grapevine_base::flag_values::period;
-use grapevine_base::name_filter::{FilterError, NameFilter};
+use grapevine_base::name_filter::{FilterError, NameFilter, mistake};
 use shared::ids::UserId;
 use shared::wire::accounts::UserRole;
 
@@ -135,6 +136,22 @@ pub struct RevokeToken {
     pub id: String,
     #[command(flatten)]
     pub directory: DataDirFlag,
+}
+
+impl CreateToken {
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let owner = format!("{}/", self.name);
+        let warning = |pattern: &Pattern| {
+            let text = pattern.as_str();
+            let reason = match text.strip_prefix(&owner) {
+                Some(rest) => format!("matches only names that start with {owner}; omit the owner, as in {rest:?}"),
+                None => mistake(text)?.to_owned(),
+            };
+            Some(format!("--scope {text:?} {reason}"))
+        };
+        let filters: Vec<_> = self.scope.iter().filter_map(|text| NameFilter::parse(text).ok()).collect();
+        filters.iter().flat_map(NameFilter::patterns).filter_map(warning).collect()
+    }
 }
 
 fn pattern(text: &str) -> Result<String, FilterError> {

@@ -5,7 +5,7 @@ use std::str::FromStr;
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use glob::Pattern;
-use grapevine_base::name_filter::NameFilter;
+use grapevine_base::name_filter::{NameFilter, mistake};
 
 const FLAG: &str = "content";
 
@@ -33,16 +33,10 @@ impl ContentSelection {
     pub(crate) fn warnings(&self) -> Vec<String> {
         let warning = |pattern: &Pattern| {
             let text = pattern.as_str();
-            let reason = if text.starts_with('!') {
-                "matches only names that start with `!`; patterns cannot exclude files"
+            let reason = if let Some(reason) = mistake(text) {
+                reason
             } else if text.contains('/') && !text.starts_with("**/") {
                 "matches only names that contain `/`; the owner is not part of the name"
-            } else if text.trim_start_matches('[').starts_with(['"', '\'']) {
-                "has quotes, which are matched literally"
-            } else if text.matches('{').count() != text.matches('}').count() {
-                "has an unpaired brace, which is matched literally"
-            } else if [" *.", ";*", "|*"].iter().any(|separator| text.contains(separator)) && !text.contains(',') {
-                "is a single pattern; separate patterns with commas"
             } else if ["all", "none"].iter().any(|keyword| text.eq_ignore_ascii_case(keyword)) {
                 "is a file name when it is part of a comma-separated list"
             } else {

@@ -14,9 +14,10 @@ use crate::output::Output;
 
 pub(super) fn check_config(Check { file }: &Check) -> anyhow::Result<()> {
     let path = file.as_deref().unwrap_or(Path::new(packaged::CONFIG_FILE));
-    let tables = config::check(path, |name| std::env::var_os(name)).map_err(BadInput::Config)?;
+    let tables = config::check_tables(path, |name| std::env::var_os(name)).map_err(BadInput::Config)?;
     let mut out = Output::default();
-    for (table, missing) in tables {
+    for (table, config::Review { warnings, missing }) in tables {
+        warnings.iter().try_for_each(|warning| writeln!(out, "[{table}] warning: {warning}"))?;
         match missing {
             None => writeln!(out, "[{table}] ok")?,
             Some(message) => writeln!(out, "[{table}] ok, but not enough to run the command: {message}")?,

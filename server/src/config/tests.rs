@@ -216,7 +216,7 @@ fn kubernetes_service_links_are_ignored_and_logged() {
     let link = ("GRAPEVINE_PORT", "tcp://10.0.0.7:8000");
     let others = [("GRAPEVINE_SERVICE_HOST", "10.0.0.7"), ("GRAPEVINE_PORT_8000_TCP", "tcp://10.0.0.7:8000")];
     let variables = [link, ("GRAPEVINE_PEER_PORT", "tcp://10.0.0.8:9001"), others[0], others[1]];
-    let Invocation { cli, notes } = read_with("", &[], &variables).unwrap();
+    let Invocation { cli, notes, .. } = read_with("", &[], &variables).unwrap();
     let args::Command::Serve(serve) = cli.command else { panic!("expected the serve command") };
     assert_eq!((serve.port, serve.peer_port), (8000, 9001));
     assert_eq!(notes.len(), 2, "{notes:?}");

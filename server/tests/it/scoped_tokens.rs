@@ -190,3 +190,26 @@ async fn only_a_refused_check_is_audited() {
     let log = std::fs::read_to_string(scoped.fleet.server.dir().join("audit.log")).unwrap();
     assert!(log.contains("/checks/db/private") && !log.contains("/checks/web/site"), "{log}");
 }
+
+#[test]
+fn scope_that_is_empty_or_matches_nothing_causes_a_warning() {
+    let workspace = Workspace::offline();
+    workspace.run("user add ci --role admin --data-dir data");
+    for (scope, expected) in [
+        ("", "GRAPEVINE_TOKEN_SCOPE is empty, so the token reaches every name that its user does"),
+        ("ci/web/*", r#"omit the owner, as in "web/*""#),
+        ("db/*,/web/*", r#""/web/*" matches no pushed name"#),
+        ("web/", "matches no pushed name"),
+        ("web/* db/*", "separate patterns with commas"),
+        ("web/*,{a,b}.conf", ""),
+    ] {
+        let mut create = workspace.command("token create ci --data-dir data");
+        let outcome = Outcome::from(create.env("GRAPEVINE_TOKEN_SCOPE", scope).output().unwrap());
+        assert_eq!(
+            (outcome.stdout.lines().count(), outcome.stderr.is_empty()),
+            (1, expected.is_empty()),
+            "{outcome:?}"
+        );
+        assert!(outcome.stderr.contains(expected), "{outcome:?}");
+    }
+}

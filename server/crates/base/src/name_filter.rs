@@ -76,6 +76,24 @@ impl FromIterator<Pattern> for NameFilter {
     }
 }
 
+/// Says why a valid pattern probably does not match what its author expects.
+#[doc(hidden)] // internal
+pub fn mistake(pattern: &str) -> Option<&'static str> {
+    Some(if pattern.starts_with('!') {
+        "matches only names that start with `!`; patterns cannot exclude files"
+    } else if pattern.trim_start_matches('[').starts_with(['"', '\'']) {
+        "has quotes, which are matched literally"
+    } else if pattern.matches('{').count() != pattern.matches('}').count() {
+        "has an unpaired brace, which is matched literally"
+    } else if [" *.", "* ", ";*", "*;", "|*", "*|"].iter().any(|it| pattern.contains(it)) && !pattern.contains(',') {
+        "is a single pattern; separate patterns with commas"
+    } else if !pattern.contains(',') && pattern.split('/').any(|segment| ["", ".", ".."].contains(&segment)) {
+        "matches no pushed name, which has no slash at either end; write it like web/*"
+    } else {
+        return None;
+    })
+}
+
 /// Returns the NFC form of `text` if it differs.
 fn composed(text: &str) -> Option<String> {
     (!is_nfc(text)).then(|| text.nfc().collect())
