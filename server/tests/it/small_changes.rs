@@ -140,6 +140,28 @@ async fn each_side_reads_and_stores_in_proportion_to_the_change() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn change_needs_room_only_for_itself() {
+    let fleet = Fleet::cluster(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    let peer = deploying_peer(&fleet, &workspace, &["--disk-quota", "15MiB"]).await;
+    write_site(&workspace, 4 << 20);
+    workspace.run("push site --wait 1m");
+    // During a rollout, the machine must keep the last good version too.
+    workspace.run("policy site --soak 0");
+    for number in 0..3 {
+        workspace.write(&format!("site/d{number}/new"), "new");
+        workspace.run("push site --wait 1m");
+        assert_live(&workspace);
+    }
+    for (seed, name) in [(1, "a"), (2, "b")] {
+        workspace.write(&format!("site/large/{name}"), random_bytes(2000 + seed, 4 << 20));
+    }
+    let report = workspace.expect(1, "push site --wait 1m").stdout;
+    assert!(report.contains("space"), "{report}");
+    assert!(stored_bytes(peer.dir()) < 15 * MIB);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn local_edits_and_edits_by_a_check_never_carry_over() {
     let fleet = Fleet::cluster(0, &[]);
     let workspace = Workspace::new(&fleet);

@@ -190,7 +190,7 @@ mod tests {
             matches.push(Match { to: rest, from: rest, len: SIZE - rest });
             layout = plan(SIZE, &matches, &layout, Packing::Dense);
             assert_eq!(Layout::decode(&layout.encode()).map(|it| it.size_bytes()), Some(SIZE));
-            assert!(layout.unused_bytes() <= SIZE / 4);
+            assert!(layout.packs.iter().map(|pack| pack.data_bytes).sum::<u64>() <= SIZE + SIZE / 4);
             written += layout.packs[0].data_bytes;
         }
         assert!(written / 3000 < SIZE / 300, "{} bytes per version", written / 3000);

@@ -75,11 +75,6 @@ impl Layout {
         self.packs.len() > 1
     }
 
-    /// Returns the space by which the packs exceed the blob.
-    pub fn unused_bytes(&self) -> u64 {
-        self.packs.iter().map(|pack| pack.data_bytes).fold(0, u64::saturating_add).saturating_sub(self.size_bytes())
-    }
-
     pub fn extents(&self) -> &[Extent] {
         &self.extents
     }

@@ -29,6 +29,7 @@ use grapevine_blob::{Blob, directory};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use shared::ids::ContentHash;
+use shared::wire::layout::Pack;
 use tracing::{info, warn};
 
 use crate::blobs::damage::{BlobFault, Inode};
@@ -286,12 +287,12 @@ impl BlobStore {
 
 /// A stored copy of a blob. Internal.
 #[doc(hidden)]
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct Inspected {
     pub inode: Inode,
     pub size_bytes: u64,
-    /// The space that its packs occupy beyond its size.
-    pub unused_bytes: u64,
+    /// Empty for a plain blob.
+    pub packs: Vec<Pack>,
 }
 
 /// Looks for a blob in `dir` without reading its data. Performs blocking I/O. Internal.
@@ -303,13 +304,13 @@ pub fn inspect(dir: &Path, hash: ContentHash) -> Result<Inspected, BlobError> {
     let failed = BlobError::io("inspect a blob");
     match fs::symlink_metadata(directory::plain_path(dir, hash)) {
         Ok(found) if found.is_file() => {
-            Ok(Inspected { inode: Inode::of(&found), size_bytes: found.len(), unused_bytes: 0 })
+            Ok(Inspected { inode: Inode::of(&found), size_bytes: found.len(), packs: Vec::new() })
         }
         Ok(_) => Err(BlobError::Bad(BlobFault::NotAFile)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let blob = directory::open(dir, hash)?;
             let inode = Inode::of(&blob.metadata().map_err(failed)?);
-            Ok(Inspected { inode, size_bytes: blob.size_bytes(), unused_bytes: blob.layout().unused_bytes() })
+            Ok(Inspected { inode, size_bytes: blob.size_bytes(), packs: blob.layout().packs().to_vec() })
         }
         Err(error) => Err(failed(error)),
     }

@@ -21,7 +21,7 @@ use grapevine_blob::directory::{self, remove};
 use grapevine_blob::{Blob, sharing};
 use grapevine_storage::blobs::damage::Inode;
 use grapevine_storage::blobs::error::BlobError;
-use grapevine_storage::blobs::{free_name, hashes_in, inspect, manifests};
+use grapevine_storage::blobs::{Inspected, free_name, hashes_in, inspect, manifests};
 use grapevine_tree::bulk_sync;
 use parking_lot::Mutex;
 use shared::content::bitset::BitSet;
@@ -57,15 +57,15 @@ pub(super) type PreviousVersions = BTreeMap<ManifestHash, Vec<(ManifestHash, Com
 pub(super) struct BlobDir {
     dir: Arc<Path>,
     pub(super) shared_blobs: SharedBlobs,
-    /// The space that the packs of each layered blob occupy beyond its size.
-    unused: Arc<Mutex<BTreeMap<ContentHash, u64>>>,
+    /// The layered blobs, as of the last [`Self::find`] of each.
+    pub(super) layered: Arc<Mutex<BTreeMap<ContentHash, Inspected>>>,
 }
 
 impl BlobDir {
     /// Registers `dir` so that other peers in this process can hard-link its blobs.
     pub(super) fn new(dir: PathBuf, shared_blobs: SharedBlobs) -> Self {
         shared_blobs.add(&dir);
-        Self { dir: dir.into(), shared_blobs, unused: Arc::default() }
+        Self { dir: dir.into(), shared_blobs, layered: Arc::default() }
     }
 
     pub(super) fn dir(&self) -> Arc<Path> {
@@ -80,16 +80,12 @@ impl BlobDir {
     /// Returns the inode of a complete blob if its file exists and has the expected size.
     pub(super) fn find(&self, content: ContentHash, size_bytes: u64) -> Option<Inode> {
         let found = inspect(&self.dir, content).ok().filter(|found| found.size_bytes == size_bytes);
-        match found.filter(|found| found.unused_bytes > 0) {
-            Some(found) => self.unused.lock().insert(content, found.unused_bytes),
-            None => self.unused.lock().remove(&content),
+        let inode = found.as_ref().map(|found| found.inode);
+        match found.filter(|found| !found.packs.is_empty()) {
+            Some(found) => self.layered.lock().insert(content, found),
+            None => self.layered.lock().remove(&content),
         };
-        found.map(|found| found.inode)
-    }
-
-    /// Returns the space that complete blobs occupy beyond their sizes, as of the last [`Self::find`] of each.
-    pub(super) fn unused_bytes(&self) -> u64 {
-        self.unused.lock().values().sum()
+        inode
     }
 
     /// Whether any peer in this process stores the blob on the same file system, or is downloading it.
@@ -282,7 +278,7 @@ impl BlobDir {
         gone.extend(self.move_to_trash(&partial.with_extension("new"))?);
         gone.extend(self.move_to_trash(&partial.with_extension(DAMAGED_EXTENSION))?);
         if let Some(content) = content {
-            self.unused.lock().remove(&content);
+            self.layered.lock().remove(&content);
             manifests::remove(&self.dir, content);
             gone.extend(self.move_to_trash(&self.complete_path(content))?);
         }

@@ -112,6 +112,8 @@ impl BlobRecord {
 pub(super) struct Activity {
     /// While a download is pending, the previous versions whose chunks it can reuse.
     pub(super) previous: Option<Vec<ManifestHash>>,
+    /// Set once the download does not fit as a whole.
+    pub(super) inherited: Option<Inherited>,
     /// Whether a peer has recently offered a chunk of that download.
     pub(super) is_offered: bool,
     /// Whether a prefetch has every chunk, and its verification waits for a version or candidate.
@@ -126,6 +128,14 @@ pub(super) struct Activity {
     pub(super) is_caching: bool,
     /// Whether a disk job is rechecking or checkpointing the blob.
     pub(super) is_busy: bool,
+}
+
+/// The bytes of a download that need no space, because they stay in the packs of its previous version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Inherited {
+    pub(super) bytes: u64,
+    /// Until the manifest is known, `bytes` is an upper bound.
+    pub(super) is_exact: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -176,6 +186,7 @@ impl Activity {
     /// Ends the pending download. Returns its previous versions.
     pub(super) fn take_previous(&mut self) -> Vec<ManifestHash> {
         self.is_offered = false;
+        self.inherited = None;
         self.previous.take().unwrap_or_default()
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use grapevine_blob::{Blob, sharing};
 use shared::content::bitset::BitSet;
 use shared::content::manifest::Manifest;
-use shared::content::sharing::{MIN_SHARED_BYTES, Matches};
+use shared::content::sharing::{MIN_SHARED_BYTES, Matches, Packing, plan};
 use shared::ids::ChunkHash;
 
 use crate::transfer::blob_file::BlobFile;
@@ -25,10 +25,9 @@ pub(super) fn share_packs(
     manifest: &Manifest,
     previous: &[Arc<LocalBlob>],
 ) -> io::Result<BlobFile> {
-    let base =
-        previous.iter().rfind(|base| base.file.is_complete()).filter(|_| manifest.size_bytes() >= MIN_SHARED_BYTES);
-    let Some(base) = base.filter(|_| chunks.count() < manifest.chunks()) else {
-        return Ok(BlobFile::partial(Blob::plain(file)?, chunks));
+    let base = match base(manifest, previous) {
+        Some(base) if chunks.count() < manifest.chunks() => base,
+        Some(_) | None => return Ok(BlobFile::partial(Blob::plain(file)?, chunks)),
     };
     let blob = sharing::layer(file, base.file.blob(), &Matches::between(manifest, &base.manifest))?;
     for chunk in 0..manifest.chunks() {
@@ -37,6 +36,18 @@ pub(super) fn share_packs(
         }
     }
     Ok(BlobFile::partial(blob, chunks))
+}
+
+fn base<'a>(manifest: &Manifest, previous: &'a [Arc<LocalBlob>]) -> Option<&'a Arc<LocalBlob>> {
+    previous.iter().rfind(|base| base.file.is_complete() && manifest.size_bytes() >= MIN_SHARED_BYTES)
+}
+
+/// Returns the bytes that [`share_packs`] will leave in the packs of a previous version.
+pub(super) fn inherited_bytes(manifest: &Manifest, previous: &[Arc<LocalBlob>]) -> u64 {
+    let Some(base) = base(manifest, previous) else { return 0 };
+    let matches = Matches::between(manifest, &base.manifest);
+    let layout = plan(manifest.size_bytes(), &matches, base.file.blob().layout(), Packing::Sparse);
+    layout.extents().iter().filter(|extent| extent.pack != 0).map(|extent| extent.len).sum()
 }
 
 /// Returns the chunks that consist of zeros. The chunker cuts a run of zeros into chunks of its maximum size, which is a

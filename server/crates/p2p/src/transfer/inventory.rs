@@ -60,9 +60,17 @@ impl BlobInventory {
         self.inner.lock().partial.get(&name).cloned()
     }
 
+    /// Returns the space that the complete blobs occupy. A pack counts once, however many of them share it.
     pub(super) fn size_bytes(&self) -> u64 {
-        let unused_bytes = self.blob_dir.unused_bytes();
-        self.inner.lock().size_bytes + unused_bytes
+        let inner = self.inner.lock();
+        let layered = self.blob_dir.layered.lock();
+        let is_stored = |content: &ContentHash| inner.ref_counts.contains_key(content);
+        let stored = || layered.iter().filter(|(content, _)| is_stored(content)).map(|(_, blob)| blob);
+        // A plain blob is the pack that is named after its hash.
+        let is_plain = |name: &str| name.parse().is_ok_and(|it| is_stored(&it) && !layered.contains_key(&it));
+        let packs = stored().flat_map(|blob| &blob.packs).filter(|pack| !is_plain(&pack.name));
+        let packs: BTreeMap<_, _> = packs.map(|pack| (&pack.name, pack.data_bytes)).collect();
+        inner.size_bytes.saturating_sub(stored().map(|blob| blob.size_bytes).sum()) + packs.values().sum::<u64>()
     }
 
     pub(super) fn all_partial(&self) -> Vec<Arc<LocalBlob>> {

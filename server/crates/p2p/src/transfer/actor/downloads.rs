@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use grapevine_base::transfer_policy::Follow;
 use shared::content::io::Input;
+use shared::content::sharing::MIN_SHARED_BYTES;
 use shared::ids::ManifestHash;
 use shared::wire::content::{ContentMessage, Held};
 use shared::wire::update::FileUpdate;
@@ -16,7 +17,7 @@ use tracing::{debug, info, warn};
 use crate::transfer::actor::jobs::{JobResult, Verdict};
 use crate::transfer::actor::{Actor, MAINTENANCE_INTERVAL};
 use crate::transfer::blob_dir::{BlobDir, CompleteBlob, PreviousVersions};
-use crate::transfer::blob_record::{Activity, Missing, Purpose};
+use crate::transfer::blob_record::{Activity, Missing, Purpose, Stall};
 use crate::transfer::blob_table::Change;
 use crate::transfer::events::{ContentEvent, WRITE_FAILED};
 use crate::transfer::file_io::is_data_loss;
@@ -215,6 +216,9 @@ impl Actor {
             self.update_space_budget(now);
         }
         self.feed(Input::Want { manifest: name, content, size_bytes, is_near });
+        if has_previous && size_bytes >= MIN_SHARED_BYTES && self.blobs.activity(name).stall == Some(Stall::NoSpace) {
+            self.update_space_budget(now);
+        }
     }
 
     /// Starts a suspended download again, with the same previous versions.
@@ -237,6 +241,9 @@ impl Actor {
     pub(super) fn prepare(&mut self, name: ManifestHash) {
         let Some(manifest) = self.fetcher.manifest(name).cloned() else { return };
         let previous = self.blobs.activity(name).previous.clone().unwrap_or_default();
+        if !self.confirm_inheritance(&manifest, &previous) {
+            return;
+        }
         let inventory = Arc::clone(&self.inventory);
         // Downloading what the process already has would use its links to other machines.
         let mut sources = self.contacts.neighbours().chain(self.links.values().map(|link| link.peer));

@@ -3,12 +3,15 @@
 use std::collections::BTreeMap;
 
 use shared::content::io::Input;
+use shared::content::manifest::Manifest;
+use shared::content::sharing::MIN_SHARED_BYTES;
 use shared::ids::ManifestHash;
 use shared::wire::content::ContentMessage;
 use tokio::time::Instant;
 
 use crate::transfer::actor::Actor;
-use crate::transfer::blob_record::{List, Stall};
+use crate::transfer::blob_record::{Inherited, List, Stall};
+use crate::transfer::delta::inherited_bytes;
 use crate::transfer::events::NO_SPACE;
 use crate::transfer::space_budget::SpaceBudget;
 
@@ -27,23 +30,66 @@ impl Actor {
     pub(super) fn update_space_budget(&mut self, now: Instant) -> PartialSizes {
         self.space.checked_at = Some(now);
         let mut partials = self.inventory.blob_dir.partial_sizes();
+        let mut inherited = BTreeMap::new();
         // Block counts miss compressed data and files that a commit has just renamed.
         for blob in self.inventory.all_partial() {
+            let name = blob.manifest.name();
+            let shared = blob.file.blob().layout().extents().iter().filter(|extent| extent.pack != 0);
+            let shared_bytes = shared.map(|extent| extent.len).sum();
             let stored_bytes = if blob.file.is_complete() {
                 blob.manifest.size_bytes()
             } else {
                 blob.runs().into_iter().map(|run| blob.len_bytes(run)).sum()
             };
-            let size = partials.entry(blob.manifest.name()).or_default();
-            *size = stored_bytes.max(*size);
-        }
-        for (name, bytes) in &partials {
-            self.fetcher.set_allocated(*name, *bytes);
+            let size = partials.entry(name).or_default();
+            *size = stored_bytes.saturating_sub(shared_bytes).max(*size);
+            inherited.insert(name, shared_bytes);
         }
         let used_bytes = partials.values().copied().fold(self.inventory.size_bytes(), u64::saturating_add);
         self.space.budget = SpaceBudget::measure(&self.inventory.blob_dir.dir(), &self.policy, used_bytes);
+        for name in self.blobs.list(List::Downloading).collect::<Vec<_>>() {
+            if !inherited.contains_key(&name) {
+                inherited.extend(self.expect_inheritance(name).map(|bytes| (name, bytes)));
+            }
+        }
+        let mut allocated = inherited;
+        for (name, bytes) in &partials {
+            *allocated.entry(*name).or_default() += bytes;
+        }
+        for (name, bytes) in allocated {
+            self.fetcher.set_allocated(name, bytes);
+        }
         self.feed(Input::Room { bytes: self.space.budget.available_bytes() });
         partials
+    }
+
+    /// Lets a download that does not fit as a whole fetch its manifest, if it has a previous version to build on.
+    fn expect_inheritance(&mut self, name: ManifestHash) -> Option<u64> {
+        let activity = self.blobs.activity(name);
+        if let Some(inherited) = activity.inherited {
+            return Some(inherited.bytes);
+        }
+        if self.fetcher.space_needed(name)? <= self.space.budget.available_bytes() {
+            return None;
+        }
+        let base = activity.previous.iter().flatten().rev().find_map(|old| self.inventory.complete(*old));
+        let bytes = base.map(|base| base.size_bytes).filter(|bytes| *bytes >= MIN_SHARED_BYTES)?;
+        self.blobs.update(name, |activity| activity.inherited = Some(Inherited { bytes, is_exact: false }));
+        Some(bytes)
+    }
+
+    /// Replaces the estimate of [`Self::expect_inheritance`] before anything is written. Returns whether the download
+    /// still fits.
+    pub(super) fn confirm_inheritance(&mut self, manifest: &Manifest, previous: &[ManifestHash]) -> bool {
+        let name = manifest.name();
+        if self.blobs.activity(name).inherited.is_none_or(|inherited| inherited.is_exact) {
+            return true;
+        }
+        let previous: Vec<_> = previous.iter().filter_map(|old| self.inventory.find(*old)).collect();
+        let bytes = inherited_bytes(manifest, &previous);
+        self.blobs.update(name, |activity| activity.inherited = Some(Inherited { bytes, is_exact: true }));
+        self.update_space_budget(Instant::now());
+        self.fetcher.active().any(|active| active == name)
     }
 
     /// Returns the reason for a stall, with the current figures if that is lack of space.
@@ -124,7 +170,9 @@ impl Actor {
             let unused = activity.previous.iter().flatten().filter(|old| !self.blobs.is_needed(**old));
             let incomplete = unused.clone().filter_map(|old| Some((*old, *partials.get(old)?)));
             let complete = unused.filter_map(|old| Some((*old, self.inventory.complete(*old)?.size_bytes)));
-            let (mut rest, mut evicted) = (balance - needed, Vec::new());
+            // Without its previous version, the download inherits nothing.
+            let mut rest = balance - needed - activity.inherited.map_or(0, |inherited| i128::from(inherited.bytes));
+            let mut evicted = Vec::new();
             for (old, bytes) in incomplete.chain(complete) {
                 if rest < 0 {
                     rest += i128::from(bytes);
@@ -145,7 +193,10 @@ impl Actor {
             if let Some(blob) = self.inventory.partial(name) {
                 blob.close_bases();
             }
-            self.blobs.update(name, |activity| activity.previous.get_or_insert_default().retain(|other| *other != old));
+            self.blobs.update(name, |activity| {
+                activity.previous.get_or_insert_default().retain(|other| *other != old);
+                activity.inherited = activity.inherited.map(|_| Inherited { bytes: 0, is_exact: false });
+            });
             self.release_blob(old);
         }
     }
