@@ -1,6 +1,7 @@
 //! A small change to a large tree costs little on the client, the server and the peers, which are separate processes.
 
 pub(crate) mod model;
+pub(crate) mod repair;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -74,6 +74,19 @@ fn exists(path: &Path) -> bool {
 }
 
 pub fn open(dir: &Path, hash: ContentHash) -> Result<Blob, OpenError> {
+    open_with(dir, hash, open_layered)
+}
+
+/// Like [`open`], but accepts a pack that is too short. Reads of its missing part fail.
+pub fn open_damaged(dir: &Path, hash: ContentHash) -> Result<Blob, OpenError> {
+    open_with(dir, hash, |path| open_layers(path, true))
+}
+
+fn open_with(
+    dir: &Path,
+    hash: ContentHash,
+    open_layered: fn(&Path) -> Result<Blob, OpenError>,
+) -> Result<Blob, OpenError> {
     let attempt = || match open_file(CWD, &plain_path(dir, hash)) {
         Ok((file, len)) => Ok(Blob::new(Layout::whole(hash.to_string(), len), Arc::new(file), Vec::new())),
         Err(OpenError::Missing) => open_layered(&layered_path(dir, hash)),
@@ -107,6 +120,10 @@ fn open_file(dir: impl AsFd, path: &Path) -> Result<(File, u64), OpenError> {
 }
 
 fn open_layered(path: &Path) -> Result<Blob, OpenError> {
+    open_layers(path, false)
+}
+
+fn open_layers(path: &Path, may_be_short: bool) -> Result<Blob, OpenError> {
     let dir = open_entry(CWD, path, OFlags::DIRECTORY)?;
     let open = |name: &str| match open_file(&dir, Path::new(name)) {
         Err(OpenError::Missing | OpenError::NotABlob) => Ok(None),
@@ -122,7 +139,7 @@ fn open_layered(path: &Path) -> Result<Blob, OpenError> {
     let len = |pack: usize| packs.get(pack).and_then(Option::as_ref).map_or(0, |(_, len)| *len);
     let found = layout.extents().iter().map(|it| it.len.min(len(it.pack).saturating_sub(it.offset))).sum();
     let expected = layout.size_bytes();
-    if found < expected {
+    if found < expected && !may_be_short {
         return Err(OpenError::Incomplete { found, expected });
     }
     let files: Option<Vec<_>> = packs.into_iter().map(|pack| Some(Arc::new(pack?.0))).collect();

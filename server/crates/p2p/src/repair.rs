@@ -1,21 +1,21 @@
-//! Repairs the server's missing or corrupt blobs by downloading verified copies from peers.
+//! Repairs the server's missing or corrupt blobs from its other versions and from peers, chunk by chunk.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::io::Cursor;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, pin_mut};
+use futures_util::{TryStreamExt as _, stream};
 use grapevine_base::error_chain::explain;
 use grapevine_base::events::Hub;
 use grapevine_net::pki::Cluster;
 use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
+use grapevine_storage::store::salvage::Salvage;
 use shared::backoff::Backoff;
+use shared::content::manifest::Manifest;
 use shared::ids::{ContentHash, ManifestHash, PeerId};
 use shared::rng::Rng;
-use shared::wire::directory;
 use shared::wire::labels::Labels;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -34,7 +34,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 enum RepairError {
     #[error(transparent)]
     Peer(#[from] BlobClientError),
-    #[error("failed to store the downloaded blob")]
+    #[error("failed to store the repaired blob")]
     Store(#[from] StoreError),
 }
 
@@ -60,27 +60,52 @@ impl Repairer {
             sleep(POLL_INTERVAL).await;
             let bad = self.store.bad_contents();
             self.failed.retain(|content, _| bad.contains(content));
+            let mut has_progressed = false;
             for content in bad {
-                if self.failed.get(&content).is_none_or(|(_, at)| *at <= Instant::now()) && !self.repair(content).await
-                {
-                    if let Err(error) = self.store.repair_failed(content).await {
-                        debug!(%content, "failed to prune the versions of a missing blob: {}", explain(&error));
-                    }
-                    let (attempts, at) = self.failed.entry(content).or_insert((0, Instant::now()));
-                    *at = Instant::now() + BACKOFF.delay(*attempts, &mut self.rng);
-                    *attempts = attempts.saturating_add(1);
+                if self.failed.get(&content).is_some_and(|(_, at)| *at > Instant::now()) {
+                    continue;
                 }
+                if self.repair(content).await {
+                    has_progressed = true;
+                } else {
+                    self.postpone(content).await;
+                }
+            }
+            // A repaired blob may have the chunks that older versions lack.
+            if has_progressed {
+                self.failed.clear();
             }
         }
     }
 
-    /// Tries each reachable peer in turn. Returns whether the blob was repaired.
+    async fn postpone(&mut self, content: ContentHash) {
+        if let Err(error) = self.store.repair_failed(content).await {
+            debug!(%content, "failed to prune the versions of a missing blob: {}", explain(&error));
+        }
+        let (attempts, at) = self.failed.entry(content).or_insert((0, Instant::now()));
+        *at = Instant::now() + BACKOFF.delay(*attempts, &mut self.rng);
+        *attempts = attempts.saturating_add(1);
+    }
+
+    /// Tries the server's own data, and then each reachable peer in turn. Returns whether the blob was repaired.
     async fn repair(&self, content: ContentHash) -> bool {
+        let mut salvage = None;
+        // This reads the whole blob, so a retry does it only once a peer can help.
+        if !self.failed.contains_key(&content) {
+            match self.repair_locally(content, &mut salvage).await {
+                Ok(true) => {
+                    info!(%content, "repaired a missing or corrupt blob from other versions");
+                    return true;
+                }
+                Ok(false) => {}
+                Err(error) => debug!(%content, "failed to repair a blob from other versions: {}", explain(&error)),
+            }
+        }
         let Ok(Some(manifest)) = self.store.manifest_of(content).await else { return false };
         let Ok(readers) = self.store.readers_of_content(content).await else { return false };
         let peers = self.hub.read(|overview| overview.reachable().collect::<Vec<_>>());
         for (peer, addr) in peers {
-            match self.fetch(manifest, &readers, peer, addr).await {
+            match self.fetch(manifest, &readers, (peer, addr), &mut salvage).await {
                 Ok(()) => {
                     info!(%content, "repaired a missing or corrupt blob from peer {}", peer.short());
                     return true;
@@ -93,13 +118,40 @@ impl Repairer {
         false
     }
 
+    async fn repair_locally(&self, content: ContentHash, salvage: &mut Option<Salvage>) -> Result<bool, StoreError> {
+        let Some(manifest) = self.store.manifest_of_bad(content).await? else { return Ok(false) };
+        let salvage = salvage.insert(self.store.salvage(manifest).await?);
+        if salvage.missing().count() > 0 {
+            return Ok(false);
+        }
+        salvage.complete(stream::empty()).await.map(|()| true)
+    }
+
     async fn fetch(
+        &self,
+        name: ManifestHash,
+        readers: &[Labels],
+        peer: (PeerId, SocketAddr),
+        salvage: &mut Option<Salvage>,
+    ) -> Result<(), RepairError> {
+        let salvage = if let Some(salvage) = salvage {
+            salvage
+        } else {
+            // The connection would not outlast the reading of a large blob.
+            let (_, manifest) = self.connect(name, readers, peer).await?;
+            salvage.insert(self.store.salvage(manifest).await?)
+        };
+        let (client, manifest) = self.connect(name, readers, peer).await?;
+        salvage.complete(client.read_chunks(manifest, salvage.missing()).err_into()).await
+    }
+
+    /// Fails unless the peer has the whole blob.
+    async fn connect(
         &self,
         manifest: ManifestHash,
         readers: &[Labels],
-        peer: PeerId,
-        addr: SocketAddr,
-    ) -> Result<(), RepairError> {
+        (peer, addr): (PeerId, SocketAddr),
+    ) -> Result<(BlobClient, Manifest), BlobClientError> {
         let query = async {
             let client = BlobClient::open(addr, peer, &blob_client::client_identity(&self.cluster)?).await?;
             let mut client = client.cleared_for(readers)?;
@@ -108,18 +160,6 @@ impl Repairer {
             if is_complete { Ok((client, manifest)) } else { Err(BlobClientError::Lacks) }
         };
         let timed_out = |_elapsed| BlobClientError::Unreachable("timed out waiting for a response".to_owned());
-        let (client, manifest) = timeout(RESPONSE_TIMEOUT, query).await.map_err(timed_out)??;
-        let mut incoming = self.store.receive(manifest.size_bytes()).await?;
-        let chunks = client.read(manifest);
-        pin_mut!(chunks);
-        let mut is_directory = None;
-        while let Some(chunk) = chunks.next().await {
-            let chunk = chunk?;
-            is_directory.get_or_insert_with(|| directory::is_directory(&mut Cursor::new(&chunk)).unwrap_or_default());
-            incoming.write(chunk).await.map_err(StoreError::from)?;
-        }
-        let blob = incoming.finish().await.map_err(StoreError::from)?;
-        self.store.set_recovered_kind(blob.hash, is_directory.unwrap_or_default()).await?;
-        Ok(self.store.bring_back(blob).await?)
+        timeout(RESPONSE_TIMEOUT, query).await.map_err(timed_out)?
     }
 }

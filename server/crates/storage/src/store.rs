@@ -42,6 +42,8 @@ mod recovery;
 pub mod releases;
 #[doc(hidden)]
 pub mod rollouts;
+#[doc(hidden)] // internal
+pub mod salvage;
 pub mod schema;
 mod search;
 mod sha256;

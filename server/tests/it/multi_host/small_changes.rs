@@ -3,14 +3,20 @@
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::wait::eventually;
+use shared::wire::fleet::MachineState;
 
 use crate::multi_host::{Storage, run};
-use crate::small_changes::{archive, model, stored_bytes, write_site};
+use crate::small_changes::repair::Versions;
+use crate::small_changes::{archive, deploying_peer, model, stored_bytes, write_site};
 
 const MIB: u64 = 1 << 20;
 
 fn bucket_bytes(storage: &Storage) -> u64 {
     storage.bucket.blobs().iter().filter_map(|key| storage.bucket.read(key)).map(|object| object.len() as u64).sum()
+}
+
+fn largest_object(storage: &Storage) -> String {
+    storage.bucket.blobs().into_iter().max_by_key(|key| storage.bucket.read(key).map(|it| it.len())).unwrap()
 }
 
 async fn assert_serves(host: &Fleet, workspace: &Workspace) {
@@ -53,8 +59,7 @@ async fn small_change_moves_little_once_no_older_host_runs() {
     assert!(push("site/d3/new").await < MIB);
     eventually("only the packs in use are left", async || bucket_bytes(&storage) < 13 * MIB).await;
 
-    let largest =
-        storage.bucket.blobs().into_iter().max_by_key(|key| storage.bucket.read(key).map(|it| it.len())).unwrap();
+    let largest = largest_object(&storage);
     assert_serves(&storage.another_host(&a, &[]), &workspace).await;
     storage.bucket.delete(&largest);
     assert!(push("site/d4/new").await > 10 * MIB, "a missing pack is not inherited");
@@ -77,4 +82,22 @@ async fn migration_keeps_the_sharing() {
     host.server.variables = storage.variables();
     host.server.restart();
     assert_serves(&host, &workspace).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damage_in_a_shared_object_is_repaired_in_every_version() {
+    let storage = Storage::new();
+    let mut first = storage.first_host(&[]);
+    let workspace = Workspace::new(&first);
+    let _peer = deploying_peer(&first, &workspace, &[]).await;
+    let versions = Versions::push(&workspace, " --wait 1m");
+    let key = largest_object(&storage);
+    let mut object = storage.bucket.read(&key).unwrap();
+    object[6 << 20] ^= 1;
+    storage.bucket.write(&key, &object);
+    // This host has nothing in its cache.
+    let second = storage.another_host(&first, &[]);
+    second.wait_for_machine("web", MachineState::Online).await;
+    first.server.stop();
+    versions.expect_repair(&second).await;
 }

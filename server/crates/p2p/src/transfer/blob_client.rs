@@ -14,6 +14,7 @@ use grapevine_net::dial::Resolver;
 use grapevine_net::pki::Cluster;
 use grapevine_net::pki::certificates::LeafKind;
 use grapevine_net::pki::credentials::Credentials;
+use shared::content::bitset::BitSet;
 use shared::content::manifest::Manifest;
 use shared::ids::{ChunkHash, ClusterName, ManifestHash, PeerId};
 use shared::wire::content::frame::encode;
@@ -213,7 +214,17 @@ impl BlobClient {
 
     /// Streams a blob, verifying each chunk.
     pub fn read(self, manifest: Manifest) -> impl Stream<Item = Result<Bytes, BlobClientError>> + Send {
-        let download = Download { client: self, manifest, next: 0, requested_end: 0, announced_end: 0 };
+        let all = BitSet::below(manifest.chunks());
+        self.read_chunks(manifest, all)
+    }
+
+    /// Like [`Self::read`], for only the `wanted` chunks.
+    pub(crate) fn read_chunks(
+        self,
+        manifest: Manifest,
+        wanted: BitSet,
+    ) -> impl Stream<Item = Result<Bytes, BlobClientError>> + Send {
+        let download = Download { client: self, manifest, wanted, next: 0, requested_end: 0, announced_end: 0 };
         stream::try_unfold(download, async |mut download| {
             let timed_out = |_elapsed| BlobClientError::Unreachable("timed out waiting for a chunk".to_owned());
             let chunk = timeout(CHUNK_TIMEOUT, download.chunk()).await.map_err(timed_out)??;
@@ -242,6 +253,7 @@ fn len_bytes(manifest: &Manifest, run: Run) -> u64 {
 struct Download {
     client: BlobClient,
     manifest: Manifest,
+    wanted: BitSet,
     /// Index of the next chunk to read.
     next: u32,
     /// Exclusive end of the chunks requested so far.
@@ -252,6 +264,12 @@ struct Download {
 
 impl Download {
     async fn chunk(&mut self) -> Result<Option<Bytes>, BlobClientError> {
+        // A request covers only wanted chunks, so none is outstanding here.
+        while self.next < self.manifest.chunks() && !self.wanted.contains(self.next) {
+            self.next += 1;
+            self.requested_end = self.next;
+            self.announced_end = self.next;
+        }
         let Some(location) = self.manifest.chunk(self.next) else { return Ok(None) };
         if self.next == self.requested_end {
             self.request_chunks().await?;
@@ -276,7 +294,7 @@ impl Download {
 
     async fn request_chunks(&mut self) -> Result<(), BlobClientError> {
         let (first, mut bytes) = (self.next, 0);
-        while self.requested_end < self.manifest.chunks() && (self.requested_end == first || bytes < REQUEST_BYTES) {
+        while self.wanted.contains(self.requested_end) && (self.requested_end == first || bytes < REQUEST_BYTES) {
             bytes += self.manifest.len_bytes(self.requested_end);
             self.requested_end += 1;
         }

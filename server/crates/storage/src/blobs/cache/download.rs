@@ -47,6 +47,23 @@ impl Cache {
         progress: &watch::Sender<Arrival>,
     ) -> Result<u64, BlobError> {
         let _permit = self.permits.acquire().await.map_err(|_closed| BlobError::Interrupted)?;
+        let (draft, scanned) = self.assemble(hash, progress).await?;
+        let size_bytes = draft.blob.size_bytes();
+        let cache = Arc::clone(self);
+        blocking(move || cache.install(draft, hash, &scanned)).await.map(|()| size_bytes)
+    }
+
+    /// Downloads a damaged blob to an unnamed file, for its intact chunks.
+    pub(crate) async fn download_unverified(self: &Arc<Self>, hash: ContentHash) -> Result<Blob, BlobError> {
+        let _permit = self.permits.acquire().await.map_err(|_closed| BlobError::Interrupted)?;
+        Ok(self.assemble(hash, &watch::Sender::default()).await?.0.blob)
+    }
+
+    async fn assemble(
+        self: &Arc<Self>,
+        hash: ContentHash,
+        progress: &watch::Sender<Arrival>,
+    ) -> Result<(Draft, Scanned), BlobError> {
         let (located, own) = self.open_object(hash).await?;
         let manifest = manifests::parse_valid(&located.manifest, hash).ok_or(BlobError::Bad(BlobFault::Missing))?;
         let manifest = Arc::new(manifest);
@@ -75,8 +92,7 @@ impl Cache {
             self.receive(object, &draft.blob, missing, is_sequential.then_some(progress)).await?;
         }
         progress.send_modify(|arrival| arrival.bytes = located.size_bytes);
-        let cache = Arc::clone(self);
-        blocking(move || cache.install(draft, hash, &scanned)).await.map(|()| located.size_bytes)
+        Ok((draft, scanned))
     }
 
     async fn open_object(&self, hash: ContentHash) -> Result<(Located, Object), BlobError> {
