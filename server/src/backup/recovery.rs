@@ -2,6 +2,7 @@
 //! until it has their newer versions. Otherwise it would issue version numbers that peers already have.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
@@ -20,6 +21,7 @@ use grapevine_storage::store::error::StoreError;
 use shared::wire::backup::RestoreMarker;
 use shared::wire::condition::Condition;
 use shared::wire::fleet::{MachineOut, MachineState};
+use shared::wire::update::FileUpdate;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
@@ -31,6 +33,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Time for the other machines to reconnect after the first, including those enrolled after the backup.
 const RECONNECT_GRACE: Duration = Duration::from_secs(10);
+/// Further time for a reader to open a confidential version. There may be none, if no machine wanted the name.
+const OPENING_GRACE: Duration = Duration::from_secs(10);
 /// Number of machines from the roster that a restored server dials.
 const MAX_CONTACTS: usize = 16;
 
@@ -84,19 +88,26 @@ impl Recovery {
             self.hub.raise(Condition::Restoring, self.reporting().describe());
         }
         tasks.spawn(tasks.token().clone().run_until_cancelled_owned(async move {
-            while let Err(error) = self.recover().await {
-                warn!("failed to recover after the restore, will retry: {}", explain(&error));
+            let unopened = loop {
+                match self.recover().await {
+                    Ok(unopened) => break unopened,
+                    Err(error) => warn!("failed to recover after the restore, will retry: {}", explain(&error)),
+                }
                 sleep(RETRY_INTERVAL).await;
-            }
+            };
             match fs::remove_file(self.data_dir.join(MARKER_FILE)) {
                 Ok(()) => info!("finished recovering after the restore"),
                 Err(error) => warn!("failed to remove {MARKER_FILE}, so the next start will recover again: {error}"),
             }
+            self.await_readers(unopened).await;
         }));
     }
 
-    async fn recover(&self) -> Result<(), StoreError> {
+    /// Returns the confidential versions that no reader has opened.
+    async fn recover(&self) -> Result<Vec<Arc<FileUpdate>>, StoreError> {
         let mut first_report = None;
+        let mut first_search = None;
+        let mut unopened = Vec::new();
         while self.hub.is_active(Condition::Restoring) {
             sleep(POLL_INTERVAL).await;
             let reporting = self.reporting();
@@ -114,11 +125,10 @@ impl Recovery {
             let Some(entries) = entries.filter(|entries| self.supervisor.fleet().is_covered_by(entries)) else {
                 continue;
             };
-            if let count @ 1.. = self.store.count_unopened(&entries) {
-                let detail = format!(
-                    "writes are refused until a reader of {count} confidential name(s) is online. Send POST /recover to \
-                     continue without their latest versions"
-                );
+            unopened = self.store.unopened(&entries);
+            if !unopened.is_empty() && first_search.get_or_insert_with(Instant::now).elapsed() < scaled(OPENING_GRACE) {
+                let count = unopened.len();
+                let detail = format!("writes are refused while readers of {count} confidential name(s) are sought");
                 self.hub.begin(Condition::Restoring, detail);
                 continue;
             }
@@ -129,10 +139,22 @@ impl Recovery {
             } else {
                 self.store.compare(&entries).await;
             }
+            self.supervisor.fleet().recover_policies(&self.store).await?;
             self.hub.clear(Condition::Restoring);
         }
         // The local peers start empty, and the broker may have lost the events that had left the outbox.
-        self.store.republish(0).await.map(drop)
+        self.store.republish(0).await.map(|_count| unopened)
+    }
+
+    /// Recovers confidential versions whose readers return later. A push supersedes them, and inherits their readers.
+    async fn await_readers(&self, mut versions: Vec<Arc<FileUpdate>>) {
+        while !versions.is_empty() && self.hub.is_active(Condition::CatalogueBehind) {
+            sleep(scaled(RETRY_INTERVAL)).await;
+            let unopened = self.store.unopened(&versions);
+            if unopened.len() < versions.len() && self.store.recover(&versions, self.store.node()).await.is_ok() {
+                versions = unopened;
+            }
+        }
     }
 
     /// Peers delete a version's content once it is superseded, so writes must wait until the server has asked for it.

@@ -18,6 +18,7 @@ use crate::content::random_bytes;
 mod labels;
 mod publishing;
 mod requests;
+mod restore;
 
 /// Begins the content of every confidential version.
 const MARKER: &str = "correct horse battery staple";
@@ -225,41 +226,4 @@ async fn narrowing_removes_the_copies_of_former_readers() {
     let is_excluded = async || teams.workspace.expect(1, "status tls").stdout.contains("lacks the label env=test");
     eventually("the former reader is reported as excluded", is_excluded).await;
     teams.wait_for_key("prod/live", "2").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn readers_survive_a_restore_and_a_key_rotation() {
-    let mut fleet = Fleet::cluster(1, &[]);
-    let teams = Teams::new(&fleet);
-    let db = teams.machine(&fleet, "db", "role=db,env=prod").await;
-    let web = teams.machine(&fleet, "web", "role=web").await;
-    let mut versions = vec![teams.push("1", " --readers role=db --wait 1m")];
-    let data_dir = fleet.server.dir().display().to_string();
-    teams.workspace.run(&format!("backup b --data-dir {data_dir}"));
-    // The backup has neither this version with its readers nor this name.
-    versions.push(teams.push("2", " --readers role=db,env=prod --wait 1m"));
-    teams.workspace.write("password", MARKER);
-    versions.push(teams.workspace.json("push password --readers role=db --wait 1m"));
-    fleet.server.kill();
-    fs::remove_dir_all(&data_dir).unwrap();
-    teams.workspace.run(&format!("restore b --data-dir {data_dir}"));
-    fleet.server.restart();
-    fleet.server.process().wait_for_log("finished recovering after the restore");
-    assert_eq!(teams.workspace.run("pull password -"), MARKER);
-    assert!(teams.workspace.run("policy tls").contains("env=prod,role=db"));
-    teams.workspace.write("password", format!("{MARKER} 2"));
-    versions.push(teams.workspace.json("push password --wait 1m"));
-
-    cluster_command(fleet.server.dir(), &["rotate"]);
-    for machine in [&db, &web] {
-        machine.process().wait_for_log("the CA key was rotated");
-    }
-    versions.push(teams.push("3", ""));
-    teams.wait_for_key("db/export", "3").await;
-    let _new = teams.machine(&fleet, "new", "role=db,env=prod").await;
-    let has_password = async || teams.workspace.read("new/export/alice/password") == format!("{MARKER} 2");
-    eventually("a new reader has the version from before the rotation", has_password).await;
-    web.wait_for_file(&fleet.upload("public", b"for everyone").await, b"for everyone");
-    assert_none(&teams.traces("web", &web, &versions));
-    assert_none(&traces(&fleet.server.dir().join("peers/1"), &versions));
 }

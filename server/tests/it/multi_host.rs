@@ -32,7 +32,7 @@ use crate::confidential::only_readers_get_a_name_through_its_whole_life;
 use crate::content::random_bytes;
 use crate::deployments::live_versions::live_versions_outlast_retention_and_restarts;
 use crate::releases::history_tells_who_published_what_and_how_it_went;
-use crate::staged::faults::other_host_finishes_the_rollout;
+use crate::staged::faults::{machines_return_a_newer_policy, other_host_finishes_the_rollout};
 use crate::staged::schedule::random_operations_break_no_promise;
 use crate::staged::targets::broken_machine_counts_until_it_is_held_or_forgotten;
 use crate::staged::turns::other_host_keeps_the_turns;
@@ -254,6 +254,19 @@ async fn staged_rollout_survives_the_loss_of_a_host() {
     let [mut a, b] = storage.two_hosts(&[]);
     other_host_finishes_the_rollout(&mut a, &b).await;
     storage.wait_until_tidy(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restored_database_recovers_a_newer_policy() {
+    let storage = Storage::new();
+    let copy = Storage { bucket: storage.bucket.clone(), ..Storage::with_short_timers() };
+    let restore = |host: &mut Fleet, _: &_| {
+        host.server.kill();
+        host.server.variables = copy.variables();
+        host.server.restart();
+    };
+    let back_up = |_: &_| storage.database.copy_to(&copy.database);
+    machines_return_a_newer_policy(&mut storage.first_host(&[]), back_up, restore).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{FileId, Version};
 use crate::wire::status::NameKey;
 use crate::wire::trial::RolloutId;
-use crate::wire::turn::{Claim, HoldMark};
+use crate::wire::turn::{Claim, HoldMark, PolicyRecord};
 
 /// Replaces the machine's previous record of the name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,6 +19,7 @@ pub struct DeploymentReport {
     pub drift: Option<String>,
     pub claim: Claim,
     pub hold: HoldMark,
+    pub policy: Option<Box<PolicyRecord>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,7 +66,16 @@ impl DeploymentReport {
     /// Describes an idle deployment without drift, a claim or a hold.
     pub fn new(name: NameKey, runs: Option<Content>, health: Health) -> Self {
         let claim = Claim::default();
-        Self { name, runs, activity: Activity::Idle, health, drift: None, claim, hold: HoldMark::default() }
+        Self {
+            name,
+            runs,
+            activity: Activity::Idle,
+            health,
+            drift: None,
+            claim,
+            hold: HoldMark::default(),
+            policy: None,
+        }
     }
 
     /// Returns the candidate, if the machine runs one.
@@ -85,6 +95,7 @@ impl DeploymentReport {
             drift: self.drift.or(other.drift),
             claim: self.claim.merge(other.claim),
             hold: self.hold.min(other.hold),
+            policy: self.policy.max(other.policy),
         }
     }
 }

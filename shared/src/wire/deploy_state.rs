@@ -6,7 +6,7 @@ use crate::ids::{ContentHash, FileId, Version};
 use crate::wire::deploy_status::LiveRelease;
 use crate::wire::deployment::{DeploymentState, Release};
 use crate::wire::trial::RolloutId;
-use crate::wire::turn::HoldMark;
+use crate::wire::turn::{HoldMark, PolicyRecord};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
@@ -35,6 +35,8 @@ pub struct State {
     pub turn_delay_ms: Option<u64>,
     #[serde(default)]
     pub hold: HoldMark,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub policy: Option<Box<PolicyRecord>>,
 }
 
 /// The candidate of a staged rollout. The live release remains the one to return to.

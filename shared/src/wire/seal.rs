@@ -2,7 +2,8 @@
 //!
 //! The record is a [`FileUpdate`] without owner or content, on which older peers take no action. Its `name` is a
 //! [`Seal`], which has a salted digest instead of the content's hashes. Readers get those, as an [`Opening`], from
-//! another reader or a server.
+//! another reader or a server. A deletion keeps its owner and has a seal as its name too, so that the overlay remembers
+//! the readers.
 
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{ContentHash, FileId, ManifestHash, UserId, Version};
 use crate::wire::labels::Labels;
-use crate::wire::queue::FileEvent;
+use crate::wire::queue::{ChangeKind, FileEvent};
 use crate::wire::update::{FileUpdate, MAX_NAME_BYTES};
 
 /// No other name begins with a slash. A peer treats a record with another number like an older peer does.
@@ -40,8 +41,16 @@ pub struct Opening {
 impl Seal {
     /// Returns the seal of a control record, or `None` for any other update.
     pub fn of(record: &FileUpdate) -> Option<Self> {
-        let json = record.name.strip_prefix(PREFIX).filter(|_| record.owner.is_none() && !record.deleted)?;
-        serde_json::from_str(json).ok().filter(|seal: &Self| !seal.readers.is_empty())
+        if record.owner.is_none() && !record.deleted { Self::decode(&record.name) } else { None }
+    }
+
+    /// Returns the seal of a confidential name's deletion, or `None` for any other update.
+    pub fn of_deletion(update: &FileUpdate) -> Option<Self> {
+        if update.deleted { Self::decode(&update.name) } else { None }
+    }
+
+    fn decode(name: &str) -> Option<Self> {
+        serde_json::from_str(name.strip_prefix(PREFIX)?).ok().filter(|seal: &Self| !seal.readers.is_empty())
     }
 
     /// Returns whether the seals of all versions of a name fit into a record.
@@ -56,10 +65,14 @@ impl Seal {
         seal.encode().len() <= MAX_NAME_BYTES
     }
 
-    /// Replaces everything in `event` that depends on the content. A deletion has nothing to hide.
+    /// Replaces everything in `event` that depends on the content.
     pub fn apply(event: &mut FileEvent, readers: Labels, salt: Salt) {
         let manifest = event.manifest.take().unwrap_or(ManifestHash([0; 32]));
-        let Some((content, owner)) = event.content_hash.take().zip(event.owner.clone()) else { return };
+        let content = event.content_hash.take();
+        if content.is_none() && event.event != ChangeKind::Deleted {
+            return;
+        }
+        let Some(owner) = event.owner.clone() else { return };
         let mut seal = Self {
             digest: ManifestHash([0; 32]),
             size_bytes: std::mem::take(&mut event.size_bytes),
@@ -67,8 +80,10 @@ impl Seal {
             owner,
             name: event.name.take().unwrap_or_default(),
         };
-        seal.digest = seal.digest_of(&event.file_id, event.version, &Opening { salt, content, manifest });
-        event.owner = None;
+        if let Some(content) = content {
+            seal.digest = seal.digest_of(&event.file_id, event.version, &Opening { salt, content, manifest });
+            event.owner = None;
+        }
         event.name = Some(seal.encode());
     }
 
@@ -110,9 +125,11 @@ impl Seal {
     }
 }
 
-/// Replaces a control record with its version as every member sees it. Returns any other update as it is.
+/// Replaces a control record or sealed deletion with its version as every member sees it. Returns any other update as it is.
 pub fn public_view(update: &Arc<FileUpdate>) -> Arc<FileUpdate> {
-    Seal::of(update).map_or_else(|| Arc::clone(update), |seal| Arc::new(seal.version(update, None)))
+    Seal::of(update)
+        .or_else(|| Seal::of_deletion(update))
+        .map_or_else(|| Arc::clone(update), |seal| Arc::new(seal.version(update, None)))
 }
 
 impl Opening {
@@ -161,6 +178,17 @@ mod tests {
         let opening = Opening::decode(&OPENING.encode()).unwrap();
         assert!(seal.is_opened_by(&record, &opening));
         assert_eq!(Some(seal.version(&record, Some(&opening))), event().to_update());
+    }
+
+    #[test]
+    fn deletion_keeps_its_readers_and_is_no_control_record() {
+        let plain = FileEvent { event: ChangeKind::Deleted, content_hash: None, manifest: None, ..event() };
+        let mut sealed = plain.clone();
+        Seal::apply(&mut sealed, "role=db".parse().unwrap(), OPENING.salt);
+        let deletion = Arc::new(sealed.to_update().unwrap());
+        assert!(deletion.deleted && deletion.owner.is_some() && Seal::of(&deletion).is_none());
+        assert_eq!(Seal::of_deletion(&deletion).unwrap().readers.to_string(), "role=db");
+        assert_eq!(*public_view(&deletion), plain.to_update().unwrap());
     }
 
     #[test]

@@ -24,7 +24,10 @@ use crate::wire::status::{
     MachineInfo, Message, NameKey, Revision, StatusError,
 };
 use crate::wire::trial::{Offer, Progress, RolloutEnd, TrialReport};
-use crate::wire::turn::{HoldMark, TurnOrder};
+use crate::wire::turn::{HoldMark, PolicyRecord, TurnOrder};
+
+/// Far above the size of the longest policy with its proof.
+pub const MAX_POLICY_BYTES: usize = 4096;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ToServer {
@@ -74,6 +77,7 @@ pub enum ToMachine {
     Uploads(Vec<Upload>),
     Turn(TurnOrder),
     Hold(HoldMark),
+    Policy(NameKey, Box<PolicyRecord>),
 }
 
 impl Message for ToServer {
@@ -95,7 +99,8 @@ impl Message for ToServer {
             Self::Trial(TrialReport { progress: Progress::Failed(failure), .. }) => {
                 limit("failure reason", failure.reason.len(), MAX_TEXT_BYTES)
             }
-            Self::Deployment(DeploymentReport { health, drift, .. }) => {
+            Self::Deployment(DeploymentReport { health, drift, policy, .. }) => {
+                policy.as_deref().map_or(Ok(()), check_policy)?;
                 if let Health::Unhealthy(reason) | Health::ReloadFailed(reason) = health {
                     limit("failure reason", reason.len(), MAX_TEXT_BYTES)?;
                 }
@@ -107,7 +112,7 @@ impl Message for ToServer {
 }
 
 impl Message for ToMachine {
-    const KINDS: u8 = 9;
+    const KINDS: u8 = 10;
 
     fn check(&self) -> Result<(), StatusError> {
         match self {
@@ -118,9 +123,14 @@ impl Message for ToMachine {
                 limit("upload list", uploads.len(), MAX_UPLOADS)?;
                 uploads.iter().try_for_each(|upload| limit("file name", upload.update.name.len(), MAX_TEXT_BYTES))
             }
+            Self::Policy(_, record) => check_policy(record),
             Self::Welcome { .. } | Self::Retry { .. } | Self::End(_) | Self::Turn(_) | Self::Hold(_) => Ok(()),
         }
     }
+}
+
+fn check_policy(record: &PolicyRecord) -> Result<(), StatusError> {
+    limit("policy", record.policy.len() + record.proof.len(), MAX_POLICY_BYTES)
 }
 
 fn check_info(info: &MachineInfo) -> Result<(), StatusError> {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::ids::{PeerId, Version};
+use crate::ids::{FileId, PeerId, Version};
 use crate::wire::status::NameKey;
 use crate::wire::trial::RolloutId;
 use crate::wire::zone::Zone;
@@ -40,6 +40,18 @@ pub struct TurnOrder {
     pub delay_ms: Option<u64>,
     /// The number of the claim that may proceed, or 0.
     pub granted: u64,
+}
+
+/// The latest change to a file's policy. Machines keep it unread, so that a server can recover it after a restore.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct PolicyRecord {
+    /// Servers and machines each keep the later of two records.
+    pub at_ms: u64,
+    pub file: FileId,
+    /// The policy in JSON, or `null`.
+    pub policy: String,
+    /// The server's public key and its signature, in Base64.
+    pub proof: String,
 }
 
 /// The turns of a file that has a policy, as they are stored. Times are Unix milliseconds on the database's clock.

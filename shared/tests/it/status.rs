@@ -12,9 +12,9 @@ use shared::wire::status::{
     Arrival, DigestKey, FileReport, Hello, MAX_DEPLOYMENTS, MAX_FRAME_BYTES, MAX_ITEMS, MAX_NAME_BYTES, MAX_TEXT_BYTES,
     MachineInfo, Message, NameKey, Phase, Progress, Rejections, Report, Revision, ServerMessage, StatusError,
 };
-use shared::wire::status_message::{ToMachine, ToServer, pages};
+use shared::wire::status_message::{MAX_POLICY_BYTES, ToMachine, ToServer, pages};
 use shared::wire::trial::{self, Candidate, Failure, Offer, Order, RolloutEnd, TrialReport};
-use shared::wire::turn::{Claim, HoldMark, Need, TurnOrder};
+use shared::wire::turn::{Claim, HoldMark, Need, PolicyRecord, TurnOrder};
 use shared::wire::update::FileUpdate;
 
 use crate::corpus::check;
@@ -72,8 +72,12 @@ fn failed_trial(reason: String) -> ToServer {
     ToServer::Trial(TrialReport { file: "f".parse().unwrap(), rollout: 7, progress })
 }
 
-fn unhealthy(reason: String) -> ToServer {
-    ToServer::Deployment(DeploymentReport {
+fn policy(proof: String) -> Box<PolicyRecord> {
+    Box::new(PolicyRecord { at_ms: 4, file: "f".parse().unwrap(), policy: "null".to_owned(), proof })
+}
+
+fn unhealthy(reason: String) -> DeploymentReport {
+    DeploymentReport {
         name: info().deployments[0],
         runs: Some(Content { file: "f".parse().unwrap(), version: Version(2), rollout: Some(7) }),
         activity: Activity::Reverting,
@@ -81,7 +85,8 @@ fn unhealthy(reason: String) -> ToServer {
         drift: Some("1 file".to_owned()),
         claim: Claim { number: 5, need: Need::Failed(Version(2)), budget_ms: 9000 },
         hold: HoldMark { at_ms: 3, is_held: true },
-    })
+        policy: Some(policy("AA==".to_owned())),
+    }
 }
 
 fn upload() -> Upload {
@@ -126,7 +131,7 @@ fn corpus_has_every_message_to_a_server() {
         ToServer::Details(Details { live, disks, zone: "eu-1".parse().ok() }),
         ToServer::Join { canary_for: info().deployments },
         failed_trial("late".to_owned()),
-        unhealthy("down".to_owned()),
+        ToServer::Deployment(unhealthy("down".to_owned())),
     ];
     check_all::<_, Report>("report", messages);
 }
@@ -144,6 +149,7 @@ fn corpus_has_every_message_to_a_machine() {
         ToMachine::Uploads(vec![upload()]),
         ToMachine::Turn(TurnOrder { name: info().deployments[0], delay_ms: Some(300), granted: 5 }),
         ToMachine::Hold(HoldMark { at_ms: 3, is_held: true }),
+        ToMachine::Policy(info().deployments[0], policy("AA==".to_owned())),
     ];
     check_all::<_, ServerMessage>("server", messages);
 }
@@ -165,7 +171,10 @@ fn oversized_fields_are_rejected() {
     assert_oversized(&details(0, MAX_ITEMS + 1));
     assert_oversized(&ToServer::Join { canary_for: info().deployments.repeat(MAX_DEPLOYMENTS + 1) });
     assert_oversized(&failed_trial(long_text()));
-    assert_oversized(&unhealthy(long_text()));
+    assert_oversized(&ToServer::Deployment(unhealthy(long_text())));
+    let long_policy = policy("A".repeat(MAX_POLICY_BYTES));
+    assert_oversized(&ToMachine::Policy(info().deployments[0], long_policy.clone()));
+    assert_oversized(&ToServer::Deployment(DeploymentReport { policy: Some(long_policy), ..unhealthy(String::new()) }));
     assert_oversized(&offer(FileUpdate { name: long_text(), ..upload().update }));
     assert_oversized(&ToMachine::Uploads(vec![upload(); MAX_UPLOADS + 1]));
     assert_oversized(&Report::Files(vec![file(MAX_ITEMS + 1, 0)]));

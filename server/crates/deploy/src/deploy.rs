@@ -359,6 +359,7 @@ impl Requests for Deployer {
             }
             ToMachine::Turn(order) => self.candidates.lock().receive_turn(order, now_ms),
             ToMachine::Hold(mark) => self.candidates.lock().receive_hold(mark),
+            ToMachine::Policy(name, record) => self.candidates.lock().receive_policy(name, record),
             _ => {}
         }
     }

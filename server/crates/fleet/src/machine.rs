@@ -103,6 +103,8 @@ pub(crate) struct Trials {
     /// The latest order about each name's turns, and when it was sent.
     pub(crate) told: BTreeMap<NameKey, (TurnOrder, Instant)>,
     pub(crate) told_hold: HoldMark,
+    /// The time of the latest policy record that was sent for each name.
+    pub(crate) told_policies: BTreeMap<NameKey, u64>,
 }
 
 impl Connected {

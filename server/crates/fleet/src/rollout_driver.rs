@@ -69,6 +69,13 @@ impl Fleet {
         );
     }
 
+    /// Adopts the policies that machines remember and `store` lacks, as the next step would.
+    #[doc(hidden)]
+    pub async fn recover_policies(&self, store: &Store) -> Result<(), StoreError> {
+        let newer = self.0.roster.lock().exchange_policies(&BTreeMap::new());
+        store.recover_policies(newer).await.map(drop)
+    }
+
     /// Makes the next step happen now.
     #[doc(hidden)]
     pub fn wake_rollouts(&self) {
@@ -149,8 +156,12 @@ impl Driver {
     async fn step_all(&mut self) -> Result<bool, StoreError> {
         // Read before the database, which therefore has every rollout that these reports can be about.
         let mut unended = self.fleet.0.roster.lock().unended_trials();
-        let Agenda { mut files, holds, now_ms: read_ms } = self.store.agenda().await?;
+        let Agenda { mut files, holds, policies, now_ms: read_ms } = self.store.agenda().await?;
         let read_at = Instant::now();
+        let newer = self.fleet.0.roster.lock().exchange_policies(&policies);
+        if self.store.recover_policies(newer).await? {
+            return Ok(false);
+        }
         let claimed = self.fleet.update(|roster| {
             for (machine, hold) in holds {
                 roster.set_hold(machine, hold);

@@ -81,6 +81,14 @@ impl dyn Sql + '_ {
         self.optional(query, params, |row| row.get(0))?.ok_or(rusqlite::Error::QueryReturnedNoRows.into())
     }
 
+    /// Hosts that share a database use its clock, so that theirs need not agree.
+    pub(crate) fn now_ms(&self) -> Result<u64, DbError> {
+        if self.sqlite().is_some() {
+            return Ok(grapevine_base::clock::now_ms());
+        }
+        self.scalar("SELECT (extract(epoch FROM clock_timestamp()) * 1000)::bigint", &[]).map(i64::cast_unsigned)
+    }
+
     /// Makes other transactions that lock the same subject wait until this one ends. SQLite has only one writer.
     ///
     /// To avoid deadlocks, lock in this order: key or name, file, content.

@@ -34,6 +34,7 @@ pub mod names;
 #[doc(hidden)]
 pub mod notes;
 pub mod outbox;
+mod policies;
 pub mod precondition;
 #[doc(hidden)]
 pub mod readers;
@@ -292,7 +293,7 @@ impl Store {
         self.change(None, move |inner, connection| {
             let latest = lock_if_owner(connection, &file, &user, &precondition)?;
             // The policy and the readers belong to the file, so the name would lose them.
-            if rollouts::policy(connection, &file)?.is_some() || readers::of_file(connection, &file)?.is_some() {
+            if policies::load(connection, &file)?.is_some() || readers::of_file(connection, &file)?.is_some() {
                 names::refuse_successors(connection, &latest)?;
             }
             inner.delete(connection, latest)

@@ -2,8 +2,9 @@
 
 use std::fs;
 
-use grapevine_testbed::client::Workspace;
+use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::node::Node;
 use grapevine_testbed::wait::eventually;
 use shared::wire::fleet::MachineState;
 use shared::wire::rollout::StagesState;
@@ -121,6 +122,52 @@ async fn restored_server_continues_a_rollout_in_its_backup_and_ends_one_that_is_
     web.wait_for_pages(&["new 2", "new 2"]).await;
     web.workspace.run("status site --wait 1m");
     assert_eq!(web.take_reloads(), ["web-1 new 1", "web-1 good", "web-1 new 2", "web-2 new 2"]);
+}
+
+/// `back_up` saves the server's state, and `restore` restarts the server from it.
+pub(crate) async fn machines_return_a_newer_policy(
+    fleet: &mut Fleet,
+    back_up: impl Fn(&Workspace),
+    restore: impl Fn(&mut Fleet, &Workspace),
+) {
+    let mut web = Web::start(fleet, 2, "1s", "").await;
+    back_up(&web.workspace);
+    web.workspace.run("policy site --stages 1,100% --soak 123ms");
+    let policy = web.workspace.run("policy site");
+    web.push("good 2", " --wait 1m", 0);
+    web.machines.iter_mut().for_each(Node::kill);
+    restore(fleet, &web.workspace);
+    web.machines.iter_mut().for_each(Node::restart);
+    eventually("the policy is back", async || web.workspace.run("policy site") == policy).await;
+    let is_recovered = async || {
+        fleet.post("/recover").await;
+        Outcome::from(web.workspace.command("status site").output().unwrap()).stdout.starts_with("site v2: 2 of 2")
+    };
+    eventually("the version is back", is_recovered).await;
+    web.take_reloads();
+    web.push("bad", " --wait 1m --retry-for 1m", 1);
+    assert_eq!(web.take_reloads(), ["web-1 bad", "web-1 good 2"]);
+
+    web.machines[1].kill();
+    web.workspace.run("policy site --clear");
+    let cleared = web.workspace.run("policy site");
+    web.machines[1].restart();
+    web.push("good 3", " --wait 1m", 0);
+    assert_eq!(web.workspace.run("policy site"), cleared, "an older record does not return");
+}
+
+#[tokio::test]
+async fn restored_server_recovers_a_policy_that_is_newer_than_its_backup() {
+    let mut fleet = Fleet::cluster(0, &[]);
+    let data = fleet.server.dir().display().to_string();
+    let back_up = |workspace: &Workspace| drop(workspace.run(&format!("backup b --data-dir {data}")));
+    let restore = |fleet: &mut Fleet, workspace: &Workspace| {
+        fleet.server.kill();
+        fs::remove_dir_all(&data).unwrap();
+        workspace.run(&format!("restore b --data-dir {data}"));
+        fleet.server.restart();
+    };
+    machines_return_a_newer_policy(&mut fleet, back_up, restore).await;
 }
 
 /// The hosts share a database. The one that took the upload dies during the first trial.

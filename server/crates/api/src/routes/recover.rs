@@ -62,6 +62,7 @@ pub(crate) async fn recover(
     // Use a task so that recovery completes even if the client disconnects.
     let task = state.tasks.spawn(async move { store.recover(&known, origin).await });
     let files = task.await??;
+    state.swarm.fleet().recover_policies(&state.store).await?;
     if origin == local_id {
         state.hub.clear(Condition::Restoring);
     }

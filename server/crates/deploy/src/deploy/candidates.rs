@@ -9,9 +9,9 @@ use shared::gossip::trust::{Publisher, Trust};
 use shared::ids::FileId;
 use shared::rollout::participant::{Orders, Participant};
 use shared::wire::signed::SignedUpdate;
-use shared::wire::status::Revision;
+use shared::wire::status::{NameKey, Revision};
 use shared::wire::trial::{self, Offer, RolloutEnd};
-use shared::wire::turn::{HoldMark, TurnOrder};
+use shared::wire::turn::{HoldMark, PolicyRecord, TurnOrder};
 use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
 
@@ -40,6 +40,7 @@ struct Named {
     pushed: Option<(FileId, Revision)>,
     participant: Participant,
     orders: Orders,
+    policy: Option<Box<PolicyRecord>>,
     /// The rollout's candidate, while its content is wanted.
     offered: Option<Arc<FileUpdate>>,
     /// The directory that has its blob, or why it cannot be downloaded.
@@ -179,6 +180,13 @@ impl Candidates {
         }
     }
 
+    pub(super) fn receive_policy(&mut self, key: NameKey, record: Box<PolicyRecord>) {
+        if let Some((_, named)) = self.names.iter_mut().find(|(name, _)| name.key() == key) {
+            named.policy = named.policy.take().max(Some(record));
+            named.wake();
+        }
+    }
+
     pub(super) fn receive_hold(&mut self, mark: HoldMark) {
         for named in self.names.values_mut() {
             named.orders.hold = named.orders.hold.max(mark);
@@ -227,6 +235,7 @@ impl Candidates {
             participant: named.participant.clone(),
             candidate,
             orders: named.orders,
+            policy: named.policy.clone(),
             trust: self.trust.clone(),
             is_stopping: false,
         }

@@ -262,6 +262,7 @@ impl<H: Host> Sequence<H> {
             trial,
             claim: self.turn.claim,
             hold: self.state.hold,
+            policy: self.state.policy.clone(),
         }
     }
 

@@ -145,11 +145,11 @@ impl Statuses {
 
 fn record(
     name: &QualifiedName,
-    Report { runs, activity, health, drift, claim, hold, .. }: &Report,
+    Report { runs, activity, health, drift, claim, hold, policy, .. }: &Report,
 ) -> DeploymentReport {
     let drift = drift.as_ref().map(|drift| truncated(&describe(drift), MAX_TEXT_BYTES).to_owned());
     let idle = DeploymentReport::new(name.key(), runs.clone(), health.clone());
-    DeploymentReport { activity: *activity, drift, claim: *claim, hold: *hold, ..idle }
+    DeploymentReport { activity: *activity, drift, claim: *claim, hold: *hold, policy: policy.clone(), ..idle }
 }
 
 fn describe(Drift { count, first }: &Drift) -> String {

@@ -11,7 +11,7 @@ use shared::wire::deploy_report::DeploymentReport;
 use shared::wire::release_event::ReleaseEvent;
 use shared::wire::status::NameKey;
 use shared::wire::status_message::ToMachine;
-use shared::wire::turn::{Hold, Need, TurnOrder, Turns};
+use shared::wire::turn::{Hold, Need, PolicyRecord, TurnOrder, Turns};
 use tokio::time::Instant;
 
 use crate::machine::Machine;
@@ -68,6 +68,25 @@ impl Roster {
             claimed.extend(machine.records.values().filter(|record| record.claim.need >= Need::Taken).filter_map(file));
         }
         claimed
+    }
+
+    /// Sends the machines the `stored` records that they lack. Returns those of theirs that are newer.
+    pub(crate) fn exchange_policies(&mut self, stored: &BTreeMap<FileId, PolicyRecord>) -> BTreeSet<PolicyRecord> {
+        let named: BTreeMap<_, _> = stored.values().filter_map(|it| Some((self.key_of_file(&it.file)?, it))).collect();
+        for machine in self.machines.values_mut().filter(|machine| !machine.is_old()) {
+            for (name, record) in machine.info.deployments.iter().filter_map(|name| named.get_key_value(name)) {
+                if let Some(open) = &mut machine.connection
+                    && open.trials.as_ref().is_some_and(|trials| trials.told_policies.get(name) < Some(&record.at_ms))
+                    && open.request(ToMachine::Policy(*name, Box::new((*record).clone())))
+                    && let Some(trials) = &mut open.trials
+                {
+                    trials.told_policies.insert(*name, record.at_ms);
+                }
+            }
+        }
+        let reported = self.machines.values().flat_map(|it| it.records.values()).filter_map(|it| it.policy.as_deref());
+        let is_newer = |record: &&PolicyRecord| stored.get(&record.file).is_none_or(|it| it.at_ms < record.at_ms);
+        reported.filter(is_newer).filter(|record| self.key_of_file(&record.file).is_some()).cloned().collect()
     }
 
     /// Answers the machines that ask for a turn to change `file`. Without `turns`, it has no policy.

@@ -17,7 +17,7 @@ use grapevine_storage::store::Store;
 use shared::gossip::catalogue::Catalogue;
 use shared::ids::{FileId, PeerId};
 use shared::wire::labels::Labels;
-use shared::wire::seal::{Opening, Seal};
+use shared::wire::seal::{Opening, Seal, public_view};
 use shared::wire::signed::SignedUpdate;
 use shared::wire::update::FileUpdate;
 use tokio::sync::{mpsc, watch};
@@ -130,7 +130,7 @@ impl Confidential {
     /// Returns a catalogue entry as every member may see it.
     pub(super) fn public(&self, update: &Arc<FileUpdate>) -> Arc<FileUpdate> {
         let entry = self.files.get(&update.file).filter(|entry| entry.record == *update);
-        Arc::clone(entry.map_or(update, |entry| &entry.public))
+        entry.map_or_else(|| public_view(update), |entry| Arc::clone(&entry.public))
     }
 
     /// Starts opening records. Must directly follow the start of `transfer`, before that learns of any other peer.
@@ -160,17 +160,18 @@ impl Confidential {
         }
     }
 
-    /// Takes note of a new catalogue entry. Returns the version that it stands for, if it is a control record.
+    /// Takes note of a new catalogue entry. Returns the version that it stands for, if it has a seal.
     pub(super) fn apply(&mut self, record: &Arc<FileUpdate>) -> Option<Arc<FileUpdate>> {
         if let Some(known) = self.files.get(&record.file).filter(|known| known.record == *record) {
             return Some(Arc::clone(&known.public));
         }
         let was_sealed = self.remove(&record.file);
         let Some(seal) = Seal::of(record) else {
-            if was_sealed {
+            let deletion = Seal::of_deletion(record).map(|_| public_view(record));
+            if was_sealed || deletion.is_some() {
                 self.end(record);
             }
-            return None;
+            return deletion;
         };
         let public = Arc::new(seal.version(record, None));
         let restriction = Restriction { seal, exclusion: None };
@@ -184,7 +185,9 @@ impl Confidential {
     /// Passes the signature of a catalogue entry to the observers.
     pub(super) fn signed(&mut self, signed: &SignedUpdate) {
         let entry = self.files.get_mut(&signed.update.file).filter(|entry| entry.record == signed.update);
-        let Some(entry) = entry else { return self.observers.signed(signed) };
+        let Some(entry) = entry else {
+            return self.observers.signed(&SignedUpdate { update: public_view(&signed.update), ..signed.clone() });
+        };
         let public = SignedUpdate { update: Arc::clone(&entry.public), signature: signed.signature.clone() };
         self.observers.signed(entry.signed.insert(public));
         self.reveal(&signed.update.file);
@@ -253,7 +256,7 @@ impl Confidential {
     fn end(&self, update: &Arc<FileUpdate>) {
         self.observers.confidential(update, None);
         if let Some(transfer) = &self.transfer {
-            transfer.news().changed(update);
+            transfer.news().changed(&public_view(update));
             transfer.news().restrict(&update.file, None);
         }
     }

@@ -167,7 +167,9 @@ impl Observer for OriginEventPublisher {
     }
 
     fn confidential(&self, update: &Arc<FileUpdate>, restriction: Option<&Restriction>) {
-        restriction.inspect(|restriction| self.1.heard_seal(update, &restriction.seal, None));
+        if let Some(seal) = restriction.map(|it| it.seal.clone()).or_else(|| Seal::of_deletion(update)) {
+            self.1.heard_seal(update, &seal, None);
+        }
     }
 
     fn opened(&self, update: &Arc<FileUpdate>, (seal, opening): (&Seal, Opening), _signature: Option<&Signature>) {

@@ -25,7 +25,7 @@ use crate::store::error::{NameConflict, StoreError};
 use crate::store::metadata::{self, FileRecord};
 use crate::store::precondition::Precondition;
 use crate::store::readers::{self, Readers, ReadersError};
-use crate::store::{NewContent, Store, StoreInner, candidate_blob, notes, rollouts, turns};
+use crate::store::{NewContent, Store, StoreInner, candidate_blob, notes, rollouts};
 
 /// Where, how and why content is published.
 #[derive(Debug, Clone)]
@@ -261,7 +261,7 @@ impl StoreInner {
             }
             Step::Stage(latest, policy) => self.stage(sql, latest, source, policy, &request.note)?,
             Step::Join(latest, rollout) => {
-                let file = source.candidate(latest, turns::now_ms(sql)?)?;
+                let file = source.candidate(latest, sql.now_ms()?)?;
                 self.refresh(sql, source)?;
                 Committed::unchanged(Outcome::new(file, Effect::Staged(rollout)))
             }
@@ -308,7 +308,7 @@ impl StoreInner {
         policy: Policy,
         note: &Note,
     ) -> Result<Committed<Outcome>, StoreError> {
-        let now_ms = turns::now_ms(sql)?;
+        let now_ms = sql.now_ms()?;
         let base = latest.version;
         let file = source.candidate(latest, now_ms)?;
         let started_ms =

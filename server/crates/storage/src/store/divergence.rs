@@ -94,9 +94,17 @@ impl Divergence {
     /// Returns the condition message, or `None` if the catalogue is up to date.
     fn explain(&self) -> Option<String> {
         let local = |gap: &VersionGap| gap.local.map_or_else(|| "none".to_owned(), |local| format!("v{local}"));
+        let hint = |file: &FileId| {
+            let sealed = self.entries.get(file).filter(|it| it.content.is_none() && it.size_bytes > 0 && !it.deleted);
+            sealed
+                .map(|it| format!("; if no reader has the confidential {:?}, push it again", it.name))
+                .unwrap_or_default()
+        };
         let named = self.files.iter().take(MAX_LISTED);
         let named: Vec<String> = named
-            .map(|(file, gap)| format!("{file} (catalogue: {}, peers: v{})", local(gap), gap.peer_version))
+            .map(|(file, gap)| {
+                format!("{file} (catalogue: {}, peers: v{}{})", local(gap), gap.peer_version, hint(file))
+            })
             .collect();
         let more = if self.files.len() > MAX_LISTED { ", and others" } else { "" };
         (!named.is_empty()).then(|| {

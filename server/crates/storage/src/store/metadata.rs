@@ -354,7 +354,7 @@ pub(super) fn advance(
     Ok(sql.execute(update, params![file.as_str(), to_column(from.0), to_column(to.0), deleted])? == 1)
 }
 
-/// Drops a deleted file's shares, outcomes, policy and blob references. Returns the blobs, which other files may still reference.
+/// Drops a deleted file's shares, outcomes and blob references. Returns the blobs, which other files may still reference.
 pub(super) fn release_blobs(sql: &dyn Sql, file: &FileId) -> Result<Vec<ContentHash>, DbError> {
     let file = params![file.as_str()];
     let select = "SELECT DISTINCT content FROM versions WHERE file = ?1 AND content IS NOT NULL";
@@ -364,7 +364,6 @@ pub(super) fn release_blobs(sql: &dyn Sql, file: &FileId) -> Result<Vec<ContentH
     sql.submit("DELETE FROM outcomes WHERE file = ?1", file)?;
     sql.submit("DELETE FROM failures WHERE file = ?1", file)?;
     sql.submit("DELETE FROM turns WHERE file = ?1", file)?;
-    sql.submit("DELETE FROM policies WHERE file = ?1", file)?;
     // The next step ends an active one.
     sql.submit("DELETE FROM rollouts WHERE file = ?1 AND is_active = 0", file)?;
     Ok(blobs)

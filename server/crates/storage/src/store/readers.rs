@@ -69,14 +69,17 @@ pub(super) struct PeerSeals(BTreeMap<FileId, PeerSeal>);
 #[derive(Debug, Clone)]
 struct PeerSeal {
     version: Version,
+    is_deleted: bool,
     seal: Seal,
     opening: Option<Opening>,
 }
 
 impl PeerSeals {
-    fn newest_named(&self, name: &QualifiedName) -> Option<(Version, Labels)> {
+    pub(super) fn newest_named(&self, name: &QualifiedName) -> Option<(Version, Labels)> {
         let named = self.0.values().filter(|it| it.seal.owner == name.owner && it.seal.name == name.name.as_str());
-        named.max_by_key(|known| known.version).map(|known| (known.version, known.seal.readers.clone()))
+        // A deletion counts only until a newer file has the name.
+        let current = named.rev().enumerate().filter(|(newer, known)| *newer == 0 || !known.is_deleted);
+        current.map(|(_, known)| (known.version, known.seal.readers.clone())).max_by_key(|(version, _)| *version)
     }
 
     /// Adds the content to a confidential version, if the origin peer has opened it.
@@ -87,20 +90,21 @@ impl PeerSeals {
 }
 
 impl Store {
-    /// Records a control record of the origin peer. Must precede [`Store::heard`].
+    /// Records a control record or sealed deletion of the origin peer. Must precede [`Store::heard`].
     #[doc(hidden)]
     pub fn heard_seal(&self, update: &FileUpdate, seal: &Seal, opening: Option<Opening>) {
         let mut seals = self.inner.peer_seals.lock();
         let opening = opening.or_else(|| seals.0.get(&update.file).filter(|known| known.seal == *seal)?.opening);
-        seals.0.insert(update.file.clone(), PeerSeal { version: update.version, seal: seal.clone(), opening });
+        let known = PeerSeal { version: update.version, is_deleted: update.deleted, seal: seal.clone(), opening };
+        seals.0.insert(update.file.clone(), known);
     }
 
-    /// Counts this server's confidential versions among `entries` whose hashes no reader has supplied yet.
+    /// Returns this server's confidential versions among `entries` whose hashes no reader has supplied yet.
     #[doc(hidden)]
-    pub fn count_unopened(&self, entries: &[Arc<FileUpdate>]) -> usize {
+    pub fn unopened(&self, entries: &[Arc<FileUpdate>]) -> Vec<Arc<FileUpdate>> {
         let seals = self.inner.peer_seals.lock();
         let own = entries.iter().filter(|update| update.origin == self.node() && !update.deleted);
-        own.filter(|update| seals.0.contains_key(&update.file) && seals.reveal(update).is_none()).count()
+        own.filter(|update| seals.0.contains_key(&update.file) && seals.reveal(update).is_none()).cloned().collect()
     }
 
     /// Returns the selector of a confidential file. The caller checks access to the file.
@@ -189,7 +193,7 @@ impl StoreInner {
 
     /// Stores the readers that the peers have for a newer version of `file` than the catalogue.
     pub(super) fn adopt_readers(&self, sql: &dyn Sql, file: &FileId) -> Result<(), DbError> {
-        let Some(PeerSeal { version, seal, opening }) = self.peer_seals.lock().0.get(file).cloned() else {
+        let Some(PeerSeal { version, seal, opening, .. }) = self.peer_seals.lock().0.get(file).cloned() else {
             return Ok(());
         };
         let salt = encode_salt(opening.map_or_else(new_salt, |opening| Ok(opening.salt))?);

@@ -12,7 +12,7 @@ use crate::sqlite::DbError;
 use crate::store::error::StoreError;
 use crate::store::metadata::FileRecord;
 use crate::store::status::FileScope;
-use crate::store::{Store, notes, readers, rollouts};
+use crate::store::{Store, notes, policies, readers, rollouts};
 
 #[derive(Debug)]
 pub struct Release {
@@ -68,5 +68,5 @@ fn release(sql: &dyn Sql, latest: FileRecord) -> Result<Release, DbError> {
         None => notes::of_version(sql, &latest.id, latest.version)?,
     };
     let readers = readers::of_file(sql, &latest.id)?;
-    Ok(Release { policy: rollouts::policy(sql, &latest.id)?, readers, latest, rollout, note })
+    Ok(Release { policy: policies::load(sql, &latest.id)?, readers, latest, rollout, note })
 }

@@ -1,11 +1,10 @@
-//! Stores policies and staged rollouts. A file has at most one of each. Internal.
+//! Stores staged rollouts. A file has at most one. Internal.
 
 use std::time::Instant;
 
 use rusqlite::params;
-use shared::ids::{FileId, UserId};
+use shared::ids::FileId;
 use shared::rollout::turns::Coordination;
-use shared::wire::policy::Policy;
 use shared::wire::rollout::{Pause, Pulse, Rollout, State};
 
 use crate::sql::{Sql, encoding_error, to_column};
@@ -13,9 +12,7 @@ use crate::sqlite::DbError;
 use crate::store::catalogue::Committed;
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord};
-use crate::store::precondition::Precondition;
-use crate::store::turns::now_ms;
-use crate::store::{Store, StoreInner, candidate_blob, lock_if_owner, notes, turns};
+use crate::store::{Store, StoreInner, candidate_blob, notes, policies, turns};
 
 /// Key in `meta` for the [`Pulse`].
 const PULSE: &str = "rollout_pulse";
@@ -31,37 +28,6 @@ pub struct RolloutSummary {
 }
 
 impl Store {
-    /// The caller checks access to the file.
-    #[doc(hidden)]
-    pub async fn policy(&self, file: FileId) -> Result<Option<Policy>, StoreError> {
-        Ok(self.db.read(move |sql| policy(sql, &file)).await?)
-    }
-
-    /// Sets or clears the policy for later uploads, and returns the file.
-    ///
-    /// # Errors
-    /// Fails if `user` is not the owner, or on a database error.
-    #[doc(hidden)]
-    pub async fn set_policy(
-        &self,
-        file: FileId,
-        user: UserId,
-        policy: Option<Policy>,
-    ) -> Result<FileRecord, StoreError> {
-        let set = move |sql: &dyn Sql| {
-            let latest = lock_if_owner(sql, &file, &user, &Precondition::ANY)?;
-            sql.submit("DELETE FROM policies WHERE file = ?1", params![file.as_str()])?;
-            if let Some(policy) = &policy {
-                let json = serde_json::to_string(policy).map_err(encoding_error)?;
-                sql.submit("INSERT INTO policies (file, policy) VALUES (?1, ?2)", params![file.as_str(), json])?;
-            } else {
-                sql.submit("DELETE FROM turns WHERE file = ?1", params![file.as_str()])?;
-            }
-            Ok(latest)
-        };
-        self.db.write(set).await
-    }
-
     /// Returns a file's latest rollout. The caller checks access to the file.
     #[doc(hidden)]
     pub async fn staged_rollout(&self, file: FileId) -> Result<Option<Rollout>, StoreError> {
@@ -91,7 +57,7 @@ impl Store {
             sql.submit(lock, params![PULSE])?;
             let stored: String = sql.scalar("SELECT value FROM meta WHERE key = ?1", params![PULSE])?;
             let mut pulse: Pulse = serde_json::from_str(&stored).unwrap_or_default();
-            pulse.beat(u64::try_from(awake_since.elapsed().as_millis()).unwrap_or(u64::MAX), now_ms(sql)?);
+            pulse.beat(u64::try_from(awake_since.elapsed().as_millis()).unwrap_or(u64::MAX), sql.now_ms()?);
             let json = serde_json::to_string(&pulse).map_err(encoding_error)?;
             sql.submit("UPDATE meta SET value = ?2 WHERE key = ?1", params![PULSE, json])?;
             Ok::<_, DbError>(pulse)
@@ -111,7 +77,7 @@ impl Store {
             metadata::lock_file(sql, &file)?;
             let before = Coordination {
                 rollout: load(sql, &file)?,
-                policy: policy(sql, &file)?,
+                policy: policies::load(sql, &file)?,
                 turns: turns::load(sql, &file)?,
             };
             let mut after = before.clone();
@@ -121,7 +87,7 @@ impl Store {
             {
                 rollout.state = State::Superseded;
             }
-            let now_ms = now_ms(sql)?;
+            let now_ms = sql.now_ms()?;
             change(&mut after, now_ms);
             if after.turns != before.turns {
                 turns::save(sql, &file, &after.turns)?;
@@ -144,7 +110,7 @@ impl Store {
                 Ok::<_, DbError>(count.cast_unsigned())
             };
             let due_ms: Option<i64> = sql.scalar("SELECT min(due_ms) FROM rollouts WHERE is_active = 1", &[])?;
-            let stalled_ms = now_ms(sql)?.saturating_sub(due_ms.map_or(u64::MAX, i64::cast_unsigned));
+            let stalled_ms = sql.now_ms()?.saturating_sub(due_ms.map_or(u64::MAX, i64::cast_unsigned));
             let summary = RolloutSummary {
                 running: count("running")?,
                 paused: count("paused")?,
@@ -193,16 +159,12 @@ impl StoreInner {
 
 /// Records whether a commit to a file had `--now`.
 pub(super) fn set_urgent(sql: &dyn Sql, file: &FileId, is_urgent: bool) -> Result<(), DbError> {
-    if policy(sql, file)?.is_none() {
+    if policies::load(sql, file)?.is_none() {
         return Ok(());
     }
     let mut turns = turns::load(sql, file)?;
-    turns.set_urgent(is_urgent, now_ms(sql)?);
+    turns.set_urgent(is_urgent, sql.now_ms()?);
     turns::save(sql, file, &turns)
-}
-
-pub(super) fn policy(sql: &dyn Sql, file: &FileId) -> Result<Option<Policy>, DbError> {
-    sql.optional("SELECT policy FROM policies WHERE file = ?1", params![file.as_str()], |row| row.json(0))
 }
 
 pub(super) fn load(sql: &dyn Sql, file: &FileId) -> Result<Option<Rollout>, DbError> {

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use rusqlite::params;
 use shared::ids::{FileId, PeerId};
 use shared::rollout::turns::Coordination;
-use shared::wire::turn::{Hold, HoldMark, Turns};
+use shared::wire::turn::{Hold, HoldMark, PolicyRecord, Turns};
 
 use crate::sql::{Row, Sql, encoding_error};
 use crate::sqlite::DbError;
-use crate::store::Store;
 use crate::store::error::StoreError;
+use crate::store::{Store, policies};
 
 /// All that the next step of the rollouts and turns depends on.
 #[derive(Debug, Default)]
@@ -18,6 +18,7 @@ pub struct Agenda {
     /// The files that have a policy or an active rollout. An inactive one is left out.
     pub files: BTreeMap<FileId, Coordination>,
     pub holds: Vec<(PeerId, Hold)>,
+    pub policies: BTreeMap<FileId, PolicyRecord>,
     pub now_ms: u64,
 }
 
@@ -42,7 +43,7 @@ impl Store {
             })?;
             let holds =
                 sql.all("SELECT machine, hold FROM holds", &[], |row: &dyn Row| Ok((row.parsed(0)?, row.json(1)?)))?;
-            Ok::<_, DbError>(Agenda { files, holds, now_ms: now_ms(sql)? })
+            Ok::<_, DbError>(Agenda { files, holds, policies: policies::records(sql)?, now_ms: sql.now_ms()? })
         };
         Ok(self.db.read(read).await?)
     }
@@ -56,7 +57,7 @@ impl Store {
             let select = "SELECT hold FROM holds WHERE machine = ?1";
             let previous: Hold = sql.optional(select, params![machine], |row| row.json(0))?.unwrap_or_default();
             let after_ms = previous.mark.at_ms.max(hold.mark.at_ms).saturating_add(1);
-            hold.mark = HoldMark { at_ms: now_ms(sql)?.max(after_ms), ..hold.mark };
+            hold.mark = HoldMark { at_ms: sql.now_ms()?.max(after_ms), ..hold.mark };
             let upsert =
                 "INSERT INTO holds (machine, hold) VALUES (?1, ?2) ON CONFLICT (machine) DO UPDATE SET hold = ?2";
             sql.submit(upsert, params![machine, serde_json::to_string(&hold).map_err(encoding_error)?])?;
@@ -74,12 +75,4 @@ pub(super) fn load(sql: &dyn Sql, file: &FileId) -> Result<Turns, DbError> {
 pub(super) fn save(sql: &dyn Sql, file: &FileId, turns: &Turns) -> Result<(), DbError> {
     let upsert = "INSERT INTO turns (file, turns) VALUES (?1, ?2) ON CONFLICT (file) DO UPDATE SET turns = ?2";
     sql.submit(upsert, params![file.as_str(), serde_json::to_string(turns).map_err(encoding_error)?])
-}
-
-/// Hosts that share a database use its clock, so that theirs need not agree.
-pub(super) fn now_ms(sql: &dyn Sql) -> Result<u64, DbError> {
-    if sql.sqlite().is_some() {
-        return Ok(grapevine_base::clock::now_ms());
-    }
-    sql.scalar("SELECT (extract(epoch FROM clock_timestamp()) * 1000)::bigint", &[]).map(i64::cast_unsigned)
 }

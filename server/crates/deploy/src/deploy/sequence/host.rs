@@ -15,7 +15,7 @@ use shared::wire::deploy_state::State;
 use shared::wire::deploy_status::LiveRelease;
 use shared::wire::deployment::Release;
 use shared::wire::trial::TrialReport;
-use shared::wire::turn::{Claim, HoldMark};
+use shared::wire::turn::{Claim, HoldMark, PolicyRecord};
 use shared::wire::update::FileUpdate;
 
 use crate::hook::Step;
@@ -82,6 +82,7 @@ pub struct Wanted {
     /// The participant's candidate once it is stored, or why it cannot be downloaded.
     pub candidate: Option<Result<Goal, String>>,
     pub orders: Orders,
+    pub policy: Option<Box<PolicyRecord>>,
     pub trust: Trust,
     pub is_stopping: bool,
 }
@@ -170,6 +171,7 @@ pub struct Report {
     pub trial: Option<TrialReport>,
     pub claim: Claim,
     pub hold: HoldMark,
+    pub policy: Option<Box<PolicyRecord>>,
 }
 
 /// The latest attempt to deploy a version.

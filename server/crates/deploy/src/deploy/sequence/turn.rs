@@ -11,7 +11,7 @@ use tracing::{info, warn};
 
 use crate::deploy::millis;
 use crate::deploy::sequence::Sequence;
-use crate::deploy::sequence::host::{Host, Link, Task};
+use crate::deploy::sequence::host::{Host, Link, Task, Wanted};
 
 #[derive(Debug, Default)]
 pub(super) struct Turn {
@@ -24,15 +24,16 @@ pub(super) struct Turn {
 impl<H: Host> Sequence<H> {
     /// Saves what the servers have said about the policy and the hold, so that it applies without them.
     pub(super) async fn remember_orders(&mut self) {
-        let orders = self.host.wanted().orders;
+        let Wanted { orders, policy, .. } = self.host.wanted();
+        let policy = policy.max(self.state.policy.clone());
         let turn_delay_ms = orders.latest.map_or(self.state.turn_delay_ms, |order| order.delay_ms);
         let hold = self.state.hold.max(orders.hold);
         if hold.is_held != self.is_held() {
             let change = if hold.is_held { "is held, and stays as it is" } else { "is no longer held" };
             info!("[Deploy] {} {change}", self.target.deployment.name);
         }
-        if (turn_delay_ms, hold) != (self.state.turn_delay_ms, self.state.hold) {
-            self.insist(State { turn_delay_ms, hold, ..self.state.clone() }).await;
+        if (turn_delay_ms, hold, &policy) != (self.state.turn_delay_ms, self.state.hold, &self.state.policy) {
+            self.insist(State { turn_delay_ms, hold, policy, ..self.state.clone() }).await;
         }
     }
 

@@ -89,7 +89,11 @@ impl Channel {
                     ToMachine::Refused { reason } => break Err(LinkError::Refused(reason)),
                     ToMachine::Welcome { .. } => break Err(LinkError::NotAServer),
                     ToMachine::Retry { file, revision } => tracker.retry(&file, revision),
-                    request @ (ToMachine::Offer(_) | ToMachine::End(_) | ToMachine::Turn(_) | ToMachine::Hold(_)) => {
+                    request @ (ToMachine::Offer(_)
+                    | ToMachine::End(_)
+                    | ToMachine::Turn(_)
+                    | ToMachine::Hold(_)
+                    | ToMachine::Policy(..)) => {
                         tracker.deployer().inspect(|deployer| deployer.obey(request));
                     }
                     ToMachine::Uploads(uploads) => {

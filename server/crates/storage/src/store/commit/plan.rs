@@ -13,7 +13,7 @@ use crate::store::error::StoreError;
 use crate::store::metadata::FileRecord;
 use crate::store::precondition::{Precondition, Versions};
 use crate::store::readers::{self, ReadersError};
-use crate::store::{NewContent, StoreInner, lock_if_owner, names, new_file_id, rollouts, search};
+use crate::store::{NewContent, StoreInner, lock_if_owner, names, new_file_id, policies, rollouts, search};
 
 pub(super) struct Plan {
     pub(super) step: Step,
@@ -119,7 +119,10 @@ impl StoreInner {
             Some(update) => precondition.check(update.version).map(|()| (update.file.clone(), Some(update.version)))?,
             None if latest.is_some() => return Ok(None),
             // Numbering continues after a deletion, so that an `ETag` of this name never means other content.
-            None if may_create => (new_file_id()?, search::last_version_named(sql, name)?),
+            None if may_create => {
+                let on_peers = self.peer_seals.lock().newest_named(name).map(|(version, _)| version);
+                (new_file_id()?, search::last_version_named(sql, name)?.max(on_peers))
+            }
             None => return Err(StoreError::NotFound),
         };
         let version = last.map_or(Some(Version::FIRST), Version::next).ok_or(StoreError::NoMoreVersions)?;
@@ -146,7 +149,7 @@ fn plan_rollout(
     if matches!(request.staging, Staging::Bypass | Staging::Paced) || has_content(latest, hash) {
         return Ok(None);
     }
-    let Some(policy) = rollouts::policy(sql, &latest.id)? else { return Ok(None) };
+    let Some(policy) = policies::load(sql, &latest.id)? else { return Ok(None) };
     if changes_readers {
         return Err(ReadersError::Staged.into());
     }
@@ -184,13 +187,13 @@ fn plan_replacement(
 
 /// Returns the name with a policy that would refer to another file if `file` were renamed to `new_name`.
 fn taken_over(sql: &dyn Sql, file: &FileRecord, new_name: &str) -> Result<Option<Name>, StoreError> {
-    if rollouts::policy(sql, &file.id)?.is_some() && !names::successors(sql, file)?.is_empty() {
+    if policies::load(sql, &file.id)?.is_some() && !names::successors(sql, file)?.is_empty() {
         return Ok(file.name.parse().ok());
     }
     let Ok(name) = new_name.parse() else { return Ok(None) };
     let name = QualifiedName { owner: file.owner.clone(), name };
     match search::named(sql, &name, 1)?.pop() {
-        Some(oldest) if file.id < oldest.id && rollouts::policy(sql, &oldest.id)?.is_some() => Ok(Some(name.name)),
+        Some(oldest) if file.id < oldest.id && policies::load(sql, &oldest.id)?.is_some() => Ok(Some(name.name)),
         _ => Ok(None),
     }
 }

@@ -1,0 +1,157 @@
+//! Stores policies, and recovers those that a restored catalogue lacks from the records that machines keep. Internal.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use grapevine_base::identity::{Key, peer_id_of, verify_bound};
+use rusqlite::params;
+use shared::format::printable;
+use shared::ids::{FileId, PeerId, UserId};
+use shared::wire::policy::Policy;
+use shared::wire::turn::PolicyRecord;
+use tracing::warn;
+
+use crate::sql::{Sql, encoding_error};
+use crate::sqlite::DbError;
+use crate::store::error::StoreError;
+use crate::store::metadata::{self, FileRecord};
+use crate::store::precondition::Precondition;
+use crate::store::{Store, lock_if_owner};
+
+impl Store {
+    /// The caller checks access to the file.
+    #[doc(hidden)]
+    pub async fn policy(&self, file: FileId) -> Result<Option<Policy>, StoreError> {
+        Ok(self.db.read(move |sql| load(sql, &file)).await?)
+    }
+
+    /// Sets or clears the policy for later uploads, and returns the file.
+    ///
+    /// # Errors
+    /// Fails if `user` is not the owner, or on a database error.
+    #[doc(hidden)]
+    pub async fn set_policy(
+        &self,
+        file: FileId,
+        user: UserId,
+        policy: Option<Policy>,
+    ) -> Result<FileRecord, StoreError> {
+        let inner = Arc::clone(&self.inner);
+        let set = move |sql: &dyn Sql| {
+            let latest = lock_if_owner(sql, &file, &user, &Precondition::ANY)?;
+            let at_ms = sql.now_ms()?.max(changed_ms(sql, &file)? + 1);
+            save(sql, &sign(&inner.key, file, at_ms, policy.as_ref())?, policy.as_ref())?;
+            Ok(latest)
+        };
+        self.db.write(set).await
+    }
+
+    /// Adopts those of `records` that this installation has signed, and that are newer than the catalogue. Returns
+    /// whether there were any.
+    #[doc(hidden)] // internal
+    pub async fn recover_policies(&self, records: BTreeSet<PolicyRecord>) -> Result<bool, StoreError> {
+        if records.is_empty() {
+            return Ok(false);
+        }
+        let mut has_changed = false;
+        let origins = self.origins().await?;
+        for record in records {
+            let Some(Change { policy }) = verify(&record, &origins) else { continue };
+            let adopt = move |sql: &dyn Sql| {
+                metadata::lock_file(sql, &record.file)?;
+                let Some(latest) = metadata::latest(sql, &record.file)? else { return Ok(None) };
+                if changed_ms(sql, &record.file)? >= record.at_ms {
+                    return Ok(None);
+                }
+                save(sql, &record, policy.as_ref()).map(|()| Some(latest.name))
+            };
+            if let Some(name) = self.db.write(adopt).await? {
+                warn!("[Rollout] recovered the latest change to the policy of {} from a machine", printable(&name));
+                has_changed = true;
+            }
+        }
+        Ok(has_changed)
+    }
+}
+
+pub(super) fn load(sql: &dyn Sql, file: &FileId) -> Result<Option<Policy>, DbError> {
+    sql.optional("SELECT policy FROM policies WHERE file = ?1", params![file.as_str()], |row| row.json(0))
+}
+
+pub(super) fn records(sql: &dyn Sql) -> Result<BTreeMap<FileId, PolicyRecord>, DbError> {
+    let all: Vec<PolicyRecord> = sql.all("SELECT value FROM meta WHERE key LIKE 'policy:%'", &[], |row| row.json(0))?;
+    Ok(all.into_iter().map(|record| (record.file.clone(), record)).collect())
+}
+
+pub(super) fn remove(sql: &dyn Sql, file: &FileId) -> Result<(), DbError> {
+    sql.submit("DELETE FROM policies WHERE file = ?1", params![file.as_str()])?;
+    sql.submit("DELETE FROM meta WHERE key = ?1", params![key(file)])
+}
+
+/// The record is in `meta`, where it outlives a cleared policy and older releases ignore it.
+fn key(file: &FileId) -> String {
+    format!("policy:{file}")
+}
+
+fn changed_ms(sql: &dyn Sql, file: &FileId) -> Result<u64, DbError> {
+    let record = sql.optional("SELECT value FROM meta WHERE key = ?1", params![key(file)], |row| row.json(0))?;
+    Ok(record.map_or(0, |record: PolicyRecord| record.at_ms))
+}
+
+fn save(sql: &dyn Sql, record: &PolicyRecord, policy: Option<&Policy>) -> Result<(), DbError> {
+    let file = &record.file;
+    remove(sql, file)?;
+    let json = serde_json::to_string(record).map_err(encoding_error)?;
+    sql.submit("INSERT INTO meta (key, value) VALUES (?1, ?2)", params![key(file), json])?;
+    let Some(policy) = policy else { return sql.submit("DELETE FROM turns WHERE file = ?1", params![file.as_str()]) };
+    let json = serde_json::to_string(policy).map_err(encoding_error)?;
+    sql.submit("INSERT INTO policies (file, policy) VALUES (?1, ?2)", params![file.as_str(), json])
+}
+
+/// The content of an authentic record.
+struct Change {
+    /// `None` if it was cleared.
+    policy: Option<Policy>,
+}
+
+fn binding(file: &FileId, at_ms: u64) -> String {
+    format!("grapevine policy {file} {at_ms} ")
+}
+
+fn sign(key: &Key, file: FileId, at_ms: u64, policy: Option<&Policy>) -> Result<PolicyRecord, DbError> {
+    let policy = serde_json::to_string(&policy).map_err(encoding_error)?;
+    let signature = key.sign_bound(binding(&file, at_ms).as_bytes(), policy.as_bytes());
+    let signature = signature.map_err(|error| DbError::Rejected(format!("failed to sign a policy: {error}")))?;
+    let proof = BASE64_STANDARD.encode([&key.public()[..], &signature].concat());
+    Ok(PolicyRecord { file, at_ms, policy, proof })
+}
+
+fn verify(record: &PolicyRecord, origins: &[PeerId]) -> Option<Change> {
+    let proof = BASE64_STANDARD.decode(&record.proof).ok()?;
+    let (public, signature) = proof.split_first_chunk()?;
+    let is_authentic = origins.contains(&peer_id_of(public))
+        && verify_bound(public, binding(&record.file, record.at_ms).as_bytes(), record.policy.as_bytes(), signature);
+    if is_authentic { Some(Change { policy: serde_json::from_str(&record.policy).ok()? }) } else { None }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_unchanged_record_of_this_installation_is_authentic() {
+        let key = Key::generate().unwrap();
+        let record = sign(&key, "f".parse().unwrap(), 5, Some(&Policy::default())).unwrap();
+        assert_eq!(verify(&record, &[key.peer()]).unwrap().policy, Some(Policy::default()));
+        assert!(verify(&record, &[PeerId([1; 32])]).is_none());
+        for forged in [
+            PolicyRecord { file: "g".parse().unwrap(), ..record.clone() },
+            PolicyRecord { at_ms: 6, ..record.clone() },
+            PolicyRecord { policy: "null".to_owned(), ..record },
+        ] {
+            assert!(verify(&forged, &[key.peer()]).is_none(), "{forged:?}");
+        }
+    }
+}
