@@ -59,7 +59,7 @@ async fn recipes_drain_approve_query_explain_and_migrate() {
     let dir = machine.path("").display().to_string();
     let page = fs::read_to_string(root().join("docs/ROLLOUTS.md")).unwrap();
     let location = page.split("```nginx\n").nth(1).unwrap().split("```").next().unwrap();
-    let location = replace_ports(location, &ports).replace("/run/site/", &dir);
+    let location = replace_ports(location, &ports).replace("/srv/site/", &dir);
     let service = format!("server {{ listen 127.0.0.1:{app}; if (-f {dir}sick) {{ return 500; }} return 200; }}");
     let _nginx = Nginx::start(&format!("{service} server {{ listen 127.0.0.1:{front}; {location} }}"), front).await;
     fs::write(machine.path("prometheus.yml"), "").unwrap();
@@ -77,7 +77,7 @@ async fn recipes_drain_approve_query_explain_and_migrate() {
         machine.start(&command, "[Status] reporting")
     };
 
-    let peer = start_peer(&format!("{}{query}", drain.replace("/run/site/", &dir)));
+    let peer = start_peer(&format!("{}{query}", drain.replace("/srv/site/", &dir)));
     machine.run("grapevine status web/site --wait 1m && grapevine policy web/site --stages 1,pause --soak 0");
     machine.run("echo two >site/page && grapevine push ./site --name web/site");
     machine.run("until (grapevine status web/site || true) | grep paused; do sleep 0.1; done");
