@@ -4,6 +4,7 @@
 ROOTS=${GRAPEVINE_TEST_ROOTS:-$WORK/roots}
 # A clean environment keeps the caller's GRAPEVINE_ variables out of the tests.
 CLEAN_ENV=(env -i PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin LANG=C.UTF-8 DEBIAN_FRONTEND=noninteractive)
+MACHINE_PACKAGES="ca-certificates curl dbus man-db nginx-light polkitd python3 sudo systemd systemd-sysv"
 
 # provision ROOT SCRIPT: runs a shell script in ROOT, on the host's network.
 provision() {
@@ -13,12 +14,12 @@ provision() {
 
 create_roots() {
     local suite
-    [ ! -e "$ROOTS/complete" ] || return 0
+    if grep -qsxF "$MACHINE_PACKAGES" "$ROOTS/complete"; then return; fi
     # The host's release, because the binary needs the host's C library.
     suite=$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)
     say "creating Debian $suite roots"
     mkdir -p "$ROOTS"
-    rm -rf --one-file-system "$ROOTS/minimal" "$ROOTS/machine"
+    rm -rf --one-file-system "$ROOTS/complete" "$ROOTS/minimal" "$ROOTS/machine"
     debootstrap --variant=minbase "$suite" "$ROOTS/minimal" >"$WORK/debootstrap.log" 2>&1 ||
         die "debootstrap failed: $(tail "$WORK/debootstrap.log")"
 
@@ -26,15 +27,14 @@ create_roots() {
     provision "$ROOTS/machine" '
         printf "#!/bin/sh\nexit 101\n" >/usr/sbin/policy-rc.d
         chmod +x /usr/sbin/policy-rc.d
-        apt-get install --yes --no-install-recommends \
-            ca-certificates curl dbus man-db nginx-light polkitd sudo systemd systemd-sysv
+        apt-get install --yes --no-install-recommends '"$MACHINE_PACKAGES"'
         rm /usr/sbin/policy-rc.d
         systemctl disable nginx
         : >/etc/machine-id
         useradd --create-home admin
         echo "admin ALL=(ALL) NOPASSWD: ALL" >/etc/sudoers.d/admin
         echo "APT::Get::Assume-Yes true;" >/etc/apt/apt.conf.d/assume-yes'
-    touch "$ROOTS/complete"
+    echo "$MACHINE_PACKAGES" >"$ROOTS/complete"
 }
 
 # overlay LOWER TARGET: mounts a writable copy of LOWER at TARGET.

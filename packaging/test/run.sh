@@ -4,6 +4,7 @@
 set -euo pipefail
 umask 022
 . scripts/say.sh
+. scripts/manual.sh
 [ $$ = 1 ] || die "run this script with make test-package"
 . packaging/test/checks.sh
 . packaging/test/roots.sh
@@ -12,6 +13,7 @@ umask 022
 . packaging/test/manual.sh
 . packaging/test/container.sh
 . packaging/test/service-tests.sh
+. packaging/test/deployment-tests.sh
 . packaging/test/image-tests.sh
 
 PACKAGES=$1

@@ -9,6 +9,10 @@ SERVICE_TESTS=(
     services_run_in_a_sandbox
     crash_restarts_but_invalid_configuration_does_not
     drop_in_allows_a_deployment
+    nginx_check_rejects_a_broken_release
+    service_writes_to_shared_paths
+    command_repairs_shared_paths
+    crashing_release_is_reverted
     backup_restores_a_lost_server
     tarball_runs_a_peer
     second_role_runs_beside_the_server
@@ -98,30 +102,6 @@ crash_restarts_but_invalid_configuration_does_not() {
     on web3 systemctl start grapevine-peer
 }
 
-push_site() {
-    as_admin server "mkdir -p nginx
-        echo 'server { listen 8080; return $1; }' >nginx/site.conf
-        grapevine push nginx --name web/nginx --wait 1m"
-}
-
-drop_in_allows_a_deployment() {
-    on web1 sh -c 'echo "include /etc/nginx/live/*.conf;" >/etc/nginx/conf.d/live.conf && systemctl start nginx'
-    push_site 201
-    follow web1 "Deployments" 1
-    on web1 systemctl restart grapevine-peer
-    eventually as_admin server "grep 'Read-only file system' <(grapevine status ci/web/nginx)"
-
-    follow web1 "Deployments" 2 3 4
-    eventually prints 201 http_status web1 8080/
-    eventually as_admin server "grapevine status ci/web/nginx"
-    # The third release makes the peer delete the first, which it does not own.
-    push_site 202
-    push_site 204
-    eventually prints 204 http_status web1 8080/
-    prints root:www-data on web1 stat -c %U:%G /etc/nginx/live/site.conf
-    eventually prints 2 on web1 sh -c 'find /etc/nginx/.live.releases -name site.conf | wc -l'
-}
-
 backup_restores_a_lost_server() {
     follow server "Back up and restore" 1
     follow server "Back up and restore" 2
@@ -187,7 +167,7 @@ removal_keeps_the_data() {
 
     on web2 apt purge grapevine
     on web2 test ! -e /etc/grapevine
-    prints "" on web2 find /etc/systemd/system -name 'grapevine-*'
+    prints /etc/systemd/system/grapevine-peer.service.d on web2 find /etc/systemd/system -name 'grapevine-*'
     prints "$key" on web2 sha256sum /var/lib/grapevine/identity.key
     prints upgraded on web2 cat /srv/grapevine/ci/hello.txt
 

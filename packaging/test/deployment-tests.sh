@@ -1,0 +1,147 @@
+# shellcheck shell=bash
+# Tests of the manual's deployments under the packaged peer. SERVICE_TESTS has their order.
+
+# append MACHINE FILE: appends standard input to a file.
+append() { on "$1" tee --append "$2"; }
+
+start_nginx() {
+    on "$1" sed -i 's|^http {|&\ninclude /etc/nginx/live/*.conf;|' /etc/nginx/nginx.conf
+    on "$1" systemctl start nginx
+}
+
+# push_nginx DIRECTIVES
+push_nginx() {
+    as_admin server "mkdir -p nginx
+        echo 'server { listen 8080; $1; }' >nginx/site.conf
+        grapevine push nginx --name web/nginx --wait 1m"
+}
+
+drop_in_allows_a_deployment() {
+    start_nginx web1
+    push_nginx 'return 201'
+    follow web1 "Deployments" 1
+    on web1 systemctl restart grapevine-peer
+    eventually as_admin server "grep 'Read-only file system' <(grapevine status ci/web/nginx)"
+
+    follow web1 "Deployments" 2 3 4
+    eventually prints 201 http_status web1 8080/
+    eventually as_admin server "grapevine status ci/web/nginx"
+    # The third release makes the peer delete the first, which it does not own.
+    push_nginx 'return 202'
+    push_nginx 'return 204'
+    eventually prints 204 http_status web1 8080/
+    prints root:www-data on web1 stat -c %U:%G /etc/nginx/live/site.conf
+    eventually prints 2 on web1 sh -c 'find /etc/nginx/.live.releases -name site.conf | wc -l'
+}
+
+# web1 has the deployment from SERVICE.md, and web3 gets the one from DEPLOYMENTS.md.
+nginx_check_rejects_a_broken_release() {
+    local name
+    start_nginx web3
+    on web1 cat /usr/local/bin/check-nginx | on web3 install /dev/stdin /usr/local/bin/check-nginx
+    example DEPLOYMENTS.md "Deployments" 2 | sed -n '/^\[\[peer.deploy/,$p' | append web3 "$CONFIG"
+    follow web3 "Deployments" 2 3 4
+    eventually prints 204 http_status web3 8080/
+
+    exits_with 1 push_nginx 'retrun 500'
+    for name in web1 web3; do
+        as_admin server "grep '$name.* check: .*unknown directive \"retrun\"' <(grapevine status ci/web/nginx)"
+        prints 204 http_status "$name" 8080/
+    done
+    # The check has to open this log and this privileged port before nginx has them.
+    push_nginx 'listen 81; access_log /var/log/nginx/site.log; return 200'
+    for name in web1 web3; do eventually prints 200 http_status "$name" 81/; done
+}
+
+# install_application NAME: sets up web2 as the manual says for "shop". The peer gets no capabilities.
+install_application() {
+    on web2 useradd --system "$1"
+    on web2 install -d -o grapevine "/srv/$1"
+    example DEPLOYMENTS.md "Deploy an application with state" 2 | sed "s/shop/$1/g" |
+        append web2 "/etc/systemd/system/$1.service"
+    on web2 mkdir -p /etc/systemd/system/grapevine-peer.service.d
+    printf '%s\n' '[Service]' "ReadWritePaths=/srv/$1" "SupplementaryGroups=$1 systemd-journal" |
+        append web2 "/etc/systemd/system/grapevine-peer.service.d/$1.conf"
+    as_admin web2 "$(example SERVICE.md "Deployments" 3 | sed "s/50-grapevine/50-$1/; s/nginx/$1/; s/reload/restart/")"
+    follow web2 "Deployments" 4
+    prints "" property web2 peer AmbientCapabilities
+    eventually prints 200 http_status web2 9751/health
+}
+
+# The release supplies the directory "uploads" and the file "settings.ini", and lacks "data" and "shop.db".
+service_writes_to_shared_paths() {
+    local push version path written=(uploads/new uploads/avatars/{default,new} data/new settings.ini shop.db)
+    as_admin server "mkdir -p shop/uploads/avatars
+        touch shop/uploads/avatars/default shop/settings.ini
+        python3 -m venv --without-pip shop/.venv"
+    as_admin server "cat >shop/shop.py" <<PYTHON
+import pathlib, signal
+
+if __name__ == "__main__":
+    for path in "${written[*]}".split():
+        with open(path, "a") as file:
+            file.write(pathlib.Path("version").read_text())
+    signal.pause()
+PYTHON
+    example DEPLOYMENTS.md "Deploy an application with state" 1 | sed 's/^shared = \[/&"settings.ini", "shop.db", /' |
+        append web2 "$CONFIG"
+    install_application shop
+
+    push=$(example DEPLOYMENTS.md "Deploy an application with state" 3)
+    # The third release makes the peer delete the first.
+    for version in 1 2 3; do
+        as_admin server "echo $version >shop/version && ${push/--exclude \/uploads/}"
+        for path in "${written[@]}"; do eventually prints "$(seq "$version")" on web2 cat "/srv/shop/live/$path"; done
+    done
+    prints shop on web2 stat -c %U /srv/shop/.live.shared/data/new
+    prints "" on web2 find /srv/shop/.live.shared -mindepth 1 '(' ! -group shop -o -perm -o=w ')'
+    eventually prints 2 on web2 sh -c 'find /srv/shop/.live.releases -name shop.py | wc -l'
+    as_admin server "$push"
+}
+
+# Under the packaged unit, release 0.3.0 set the group of shared directories but not their mode.
+command_repairs_shared_paths() {
+    local write=(on web2 setpriv --reuid shop --regid shop --clear-groups touch /srv/shop/live/uploads/avatars/repaired)
+    on web2 chmod -R g-w /srv/shop/.live.shared
+    exits_with 1 "${write[@]}"
+    as_admin web2 "$(example UPGRADING.md "From 0.3.0 to 0.4.0" 1)"
+    "${write[@]}"
+}
+
+# push_application STATEMENT: pushes a web server that first runs the Python statement.
+push_application() {
+    as_admin server "cat >site/site_app.py && grapevine push site --name web/site --wait 2m" <<PYTHON
+import http.server, os, sys
+
+$1
+print("drained:", os.path.exists("/srv/site/drained"), flush=True)
+http.server.HTTPServer(("127.0.0.1", 8080), http.server.SimpleHTTPRequestHandler).serve_forever()
+PYTHON
+}
+
+# The deployment and the recipes of ROLLOUTS.md.
+crashing_release_is_reverted() {
+    as_admin server "mkdir site && touch site/healthz && python3 -m venv --without-pip site/.venv"
+    {
+        example ROLLOUTS.md "Check health and choose canaries" 1 | grep -v '^health'
+        example ROLLOUTS.md "Drain behind a load balancer" 1
+        example ROLLOUTS.md "Show the service's log in a failure" 1
+        # With the drain, the revert comes within the 10 seconds of systemd's default start limit.
+        echo 'timeout = "5s"'
+    } | append web2 "$CONFIG"
+    install_application site
+    # Python has its own module "site".
+    on web2 sed -i 's/-m site$/-m site_app/' /etc/systemd/system/site.service
+    on web2 systemctl daemon-reload
+    push_application pass
+
+    # Starts the limit's interval with the crashing release.
+    on web2 systemctl reset-failed site
+    exits_with 1 push_application 'sys.exit("failed to open the database")' | tee "$WORK/report"
+    exits_with 1 grep 'may be down' "$WORK/report"
+    grep 'failed to open the database' "$WORK/report"
+    prints 200 http_status web2 8080/healthz
+    eventually on web2 test ! -e /srv/site/drained
+    prints $'drained: True\ndrained: True' on web2 journalctl --unit site --output cat --grep drained
+    push_application pass
+}
