@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs each earlier release with the working tree on loopback: in mixed overlays, and through a rolling upgrade.
+# Runs each earlier release with the working tree on loopback: in mixed overlays, and through an upgrade and a rollback.
 # Needs curl, jq and RabbitMQ; starts a private RabbitMQ node.
 #
 # Usage: scripts/compat.sh [RELEASE...]    (default: every release)
@@ -20,6 +20,7 @@ for name in "${!BINARIES[@]}"; do BINARIES[$name]=${BINARIES[$name]:+$(realpath 
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # shellcheck source=/dev/null
 . scripts/say.sh
+. scripts/manual.sh
 . scripts/compat/harness.sh
 . scripts/compat/overlay.sh
 . scripts/compat/legacy.sh
@@ -28,6 +29,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/compat/rollouts.sh
 . scripts/compat/confidential.sh
 . scripts/compat/zones.sh
+. scripts/compat/rollback.sh
 
 TARGET=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 NEW=${BINARIES[new]}
@@ -79,6 +81,7 @@ run_scenarios() {
         confidential_name new "$NEW" "$NEW"
     fi
     zoned_fleet
+    roll_back
 }
 
 if [ $# = 0 ]; then set -- 0.1.0 0.2.0 0.3.0; fi

@@ -87,11 +87,11 @@ begin() {
     URL=http://127.0.0.1:0
 }
 
-# start_server BINARY: a restarted server keeps its addresses.
+# start_server BINARY [FLAG...]: a restarted server keeps its addresses.
 start_server() {
     SERVER=$1
     start server "$SERVER" serve --port "${URL##*:}" --peer-port "${ENTRY#*:}" --peers 1 --data-dir server \
-        --no-bridge "${BROKER[@]}"
+        --no-bridge "${BROKER[@]}" "${@:2}"
     eventually logged server 'Grapevine is ready'
     URL=$(grep -m1 -oP 'Grapevine is ready: open \Khttp://[0-9.:]+' server.log)
     ENTRY=$(address server)
