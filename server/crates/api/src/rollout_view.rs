@@ -44,11 +44,14 @@ pub(crate) fn describe(state: &AppState, rollout: &Rollout) -> StagesOut {
 /// Describes every machine's progress with a candidate. None is done before the promotion.
 ///
 /// A client that `is_waiting` here does not know stages. To end its wait after an abort, the machines that have not
-/// failed are skipped, and without a failure the candidate is superseded.
+/// failed are skipped. If none has, they all fail, because the client must exit with status 1.
 pub(crate) fn machines(state: &AppState, base: &FileRecord, rollout: &Rollout, is_waiting: bool) -> RolloutOut {
     let mut out = state.swarm.fleet().rollout(base, base.version, &LegacyProbes::default());
     let states = state.swarm.fleet().trial_states(rollout);
-    let describe = |base: RolloutMachine| row(states.get(&base.id).copied(), base, rollout, is_waiting);
+    let has_failure = states.values().any(|state| *state == ReleaseState::Failed);
+    let is_blameless = matches!(rollout.state, State::Aborted(_)) && !has_failure;
+    let ended = is_waiting.then_some(if is_blameless { RolloutState::Failed } else { RolloutState::Skipped });
+    let describe = |base: RolloutMachine| row(states.get(&base.id).copied(), base, rollout, ended);
     out.machines = out.machines.into_iter().map(describe).collect();
     out.machines.sort_by(|a, b| (a.state, a.error.is_none(), &a.name).cmp(&(b.state, b.error.is_none(), &b.name)));
     let mut counts = RolloutCounts::default();
@@ -66,14 +69,24 @@ pub(crate) fn machines(state: &AppState, base: &FileRecord, rollout: &Rollout, i
     }
 }
 
-fn row(state: Option<ReleaseState>, base: RolloutMachine, rollout: &Rollout, is_waiting: bool) -> RolloutMachine {
+/// `ended` replaces the state of a machine that has not failed, once the rollout is over.
+fn row(
+    state: Option<ReleaseState>,
+    base: RolloutMachine,
+    rollout: &Rollout,
+    ended: Option<RolloutState>,
+) -> RolloutMachine {
     let error = rollout.trials.get(&base.id).and_then(Trial::failure).map(str::to_owned);
     let (state, detail) = match state {
         _ if base.state == RolloutState::Skipped => (base.state, base.detail.as_str()),
         Some(ReleaseState::Failed) => {
             (RolloutState::Failed, error.iter().flat_map(|it| it.lines()).next().unwrap_or_default())
         }
-        _ if !rollout.is_open() && is_waiting => (RolloutState::Skipped, "the rollout was aborted"),
+        _ if !rollout.is_open()
+            && let Some(ended) = ended =>
+        {
+            (ended, "the rollout was aborted")
+        }
         _ if base.machine_state != MachineState::Online => (RolloutState::Offline, base.detail.as_str()),
         _ if !rollout.is_open() => (RolloutState::Pending, "the rollout was aborted"),
         Some(ReleaseState::Trying) => (RolloutState::Fetching, "trying the candidate"),
