@@ -30,12 +30,8 @@ impl FreeSpace {
 /// # Errors
 /// Fails with [`io::ErrorKind::StorageFull`] if they do not.
 pub fn check_free_space(dir: &Path, size_bytes: u64, keep_free_bytes: Option<u64>) -> io::Result<()> {
-    let measure =
-        || FreeSpace::of(dir, keep_free_bytes).map_or(u64::MAX, |it| it.free_bytes.saturating_sub(it.keep_free_bytes));
-    let mut available = measure();
-    if size_bytes > available && release_deleted(dir) {
-        available = measure();
-    }
+    let space = FreeSpace::of(dir, keep_free_bytes);
+    let available = space.map_or(u64::MAX, |space| space.free_bytes.saturating_sub(space.keep_free_bytes));
     if size_bytes <= available {
         return Ok(());
     }
@@ -49,13 +45,13 @@ pub fn check_free_space(dir: &Path, size_bytes: u64, keep_free_bytes: Option<u64
 
 /// Btrfs and XFS free the blocks of deleted files only in the background. Returns whether that was finished now.
 #[cfg(target_os = "linux")]
-fn release_deleted(dir: &Path) -> bool {
+pub fn release_deleted(dir: &Path) -> bool {
     const BTRFS_AND_XFS: [i128; 2] = [0x9123_683e, 0x5846_5342];
     rustix::fs::statfs(dir).is_ok_and(|disk| BTRFS_AND_XFS.contains(&disk.f_type.into()))
         && std::fs::File::open(dir).is_ok_and(|dir| rustix::fs::syncfs(dir).is_ok())
 }
 
 #[cfg(not(target_os = "linux"))]
-fn release_deleted(_dir: &Path) -> bool {
+pub fn release_deleted(_dir: &Path) -> bool {
     false
 }

@@ -50,7 +50,9 @@ async fn link_to_another_disk_is_kept_even_by_a_release_without_it() {
     site.workspace.write("site/page", "");
     symlink(site.workspace.path("nfs"), site.workspace.path("site/uploads")).unwrap();
     site.push("a", 0);
-    site.reconfigure("[]", "['uploads']");
+    site.reconfigure("[]", "['uploads/avatars']");
+    assert!(site.push("below the link", 1).contains("uploads is a symlink or a file; share it instead"));
+    site.reconfigure("/avatars", "");
     site.push("b", 0);
     assert_eq!(site.workspace.read("srv/live/uploads/photo"), "photo");
     fs::remove_file(site.workspace.path("site/uploads")).unwrap();
@@ -115,4 +117,17 @@ async fn directory_that_a_release_adds_is_reported_until_it_exists() {
     fs::create_dir(site.workspace.path("srv/live/storage/avatars")).unwrap();
     site.push("c", 0);
     site.fleet.wait_for_machines(|machines| machines[0].conditions.is_empty()).await;
+}
+
+#[tokio::test]
+async fn link_in_a_rejected_release_does_not_redirect_the_data() {
+    let site = Site::start("shared = ['uploads']", &[]).await;
+    site.push("good", 0);
+    site.workspace.write("elsewhere/photo", "photo");
+    site.workspace.write("reject-bad", "");
+    symlink(site.workspace.path("elsewhere"), site.workspace.path("site/uploads")).unwrap();
+    site.push("bad", 1);
+    site.workspace.write("srv/live/uploads/new", "new");
+    assert!(site.workspace.path("srv/.live.shared/uploads/new").exists());
+    assert!(!site.workspace.path("elsewhere/new").exists());
 }

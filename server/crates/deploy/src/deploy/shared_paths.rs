@@ -1,6 +1,5 @@
 //! Links paths in each release to a directory that outlives the releases. All functions block.
 
-use std::cell::OnceCell;
 use std::ffi::OsString;
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind};
@@ -10,9 +9,8 @@ use std::path::{Component, Path, PathBuf};
 use std::str::FromStr;
 
 use grapevine_tree::remove::remove_tree;
-use grapevine_tree::unpack::inventory::{Inventory, Lookup};
 use grapevine_tree::writable::with_writable;
-use rustix::fs::{Mode, OFlags, Stat, lstat, mkdirat, openat, symlinkat};
+use rustix::fs::{Mode, OFlags, lstat, mkdirat, openat, symlinkat};
 use rustix::io::Errno;
 use rustix::process::geteuid;
 use shared::format::printable;
@@ -20,7 +18,6 @@ use shared::wire::deployment::Attributes;
 use tracing::{info, warn};
 
 use crate::deploy::releases::load_inventory;
-pub(super) use crate::deploy::shared_paths::entries::is_unused;
 use crate::deploy::shared_paths::entries::{exchange, hand_over, hand_over_tree, replaced_name, with_suffix};
 use crate::root::set_mode;
 
@@ -76,7 +73,6 @@ pub(super) struct Linker<'a> {
     pub(super) attributes: Attributes,
     /// A live release may hold the service's data, whereas a new one holds only published files.
     pub(super) is_live: bool,
-    pub(super) published: OnceCell<Option<Lookup>>,
 }
 
 impl Linker<'_> {
@@ -96,10 +92,10 @@ impl Linker<'_> {
         if self.is_live {
             self.finish_merge(&parent, path)?;
         }
-        if inside.is_symlink() && !self.is_linked(path) && self.keep_link(&inside, &stored)? {
-            return Ok(None);
-        }
         let is_new = stored.symlink_metadata().is_err();
+        if inside.is_symlink() && !self.is_linked(path) && self.keep_link(&inside, &stored)? {
+            return Ok((is_new && stored.is_symlink()).then_some(stored));
+        }
         let found = inside.symlink_metadata().ok().filter(|found| !found.is_symlink());
         if is_new && !found.as_ref().map_or(shared.is_directory, Metadata::is_dir) {
             self.open_up_parent(path)?;
@@ -107,8 +103,8 @@ impl Linker<'_> {
         let target = self.target(path);
         match found {
             _ if self.is_linked(path) => {}
-            Some(_) if self.is_vacant(&stored) => self.move_out(&parent, &inside, &stored, &target)?,
             Some(_) if self.is_live && !self.links(path).is_empty() => self.merge(&parent, path)?,
+            Some(_) if self.is_vacant(&stored) => self.move_out(&parent, &inside, &stored, &target)?,
             Some(_) if self.is_live && fs::remove_dir(&inside).is_err() => return Err(conflict(&stored)),
             _ => self.replace_with_link(&parent, &inside, &target)?,
         }
@@ -132,18 +128,13 @@ impl Linker<'_> {
         if self.is_linked(path) {
             return vec![path.to_owned()];
         }
-        let is_directory = self.release.join(path).symlink_metadata().is_ok_and(|found| found.is_dir());
-        let Some(store) = self.store_path().ok().filter(|store| is_directory && store.exists()) else {
+        let inside = self.release.join(path);
+        let is_directory = inside.symlink_metadata().is_ok_and(|found| found.is_dir());
+        if !is_directory || !self.store_path().is_ok_and(|store| store.join(path).is_dir()) {
             return Vec::new();
-        };
-        let children = fs::read_dir(store.join(path)).into_iter().flatten().flatten();
+        }
+        let children = fs::read_dir(inside).into_iter().flatten().flatten();
         children.flat_map(|child| self.links(&path.join(child.file_name()))).collect()
-    }
-
-    /// Returns the inventory, if the release has one, and the metadata at `location` to look up in it.
-    fn inspect(&self, location: &Path) -> Option<(&Lookup, Stat)> {
-        let published = self.published.get_or_init(|| load_inventory(self.release).map(Inventory::into_lookup));
-        published.as_ref().zip(lstat(location).ok())
     }
 
     /// Removes the link that a crash in [`exchange`] has left.
@@ -156,24 +147,29 @@ impl Linker<'_> {
     }
 
     /// Returns whether a symlink that the publisher or the operator has made stays. The shared directory takes over
-    /// a live one that leaves the releases, so that later releases reach the same data.
+    /// one that leaves the releases, so that later releases reach the same data.
     fn keep_link(&self, inside: &Path, stored: &Path) -> io::Result<bool> {
-        let destination = destination(inside)?;
+        let releases = fs::canonicalize(self.release.join(up(1)))?;
+        let mut destination = destination(inside)?;
+        if destination.starts_with(&releases) {
+            destination = inside.canonicalize().unwrap_or(destination);
+        }
         let leads_to_store = destination == stored
             || fs::read_link(stored).is_ok_and(|found| found == destination)
             || inside.canonicalize().is_ok_and(|found| stored.canonicalize().is_ok_and(|it| it == found));
-        if leads_to_store || (!self.is_live && is_unused(stored)) {
+        let stays_inside = destination.starts_with(&releases);
+        if leads_to_store || (self.is_live && stays_inside) {
             return Ok(true);
         }
-        if !self.is_live {
-            let destination = printable(&destination.to_string_lossy());
-            warn!("[Deploy] left out the published link to {destination}, because {} is in use", stored.display());
-            return Ok(false);
+        if !stays_inside && (self.is_live || inside.exists()) && self.is_vacant(stored) {
+            return symlink(destination, stored).map(|()| true);
         }
-        if destination.starts_with(fs::canonicalize(self.release.join(up(1)))?) {
-            return Ok(true);
+        if self.is_live {
+            return Err(conflict(stored));
         }
-        if self.is_vacant(stored) { symlink(destination, stored).map(|()| true) } else { Err(conflict(stored)) }
+        let destination = printable(&destination.to_string_lossy());
+        warn!("[Deploy] replaced the published link to {destination} with one to {}", stored.display());
+        Ok(false)
     }
 
     /// A service may need to create a shared file, or a journal beside it.
@@ -204,7 +200,7 @@ impl Linker<'_> {
 
     /// Returns whether [`Self::link`] would move something from the release to the shared directory.
     pub(super) fn would_seed(&self, shared: &SharedPath) -> bool {
-        matches!(self.entries(shared), [Some(inside), None] if !inside.is_symlink())
+        matches!(self.entries(shared), [Some(_), None]) && !self.is_linked(&shared.path)
     }
 
     /// Makes way for a file that a program has put in place of the link to a shared file, as `sed -i` does.
@@ -212,9 +208,12 @@ impl Linker<'_> {
         let inside = self.release.join(shared);
         let is_replaced =
             matches!(self.entries(shared), [Some(found), Some(stored)] if found.is_file() && stored.is_file());
-        let is_local = |(published, stat): (&Lookup, Stat)| published.local_part(&shared.path, &stat).is_some();
+        let is_local = || {
+            let found = load_inventory(self.release).zip(lstat(&inside).ok());
+            found.is_some_and(|(inventory, stat)| inventory.into_lookup().local_part(&shared.path, &stat).is_some())
+        };
         let is_inside_link = shared.path.ancestors().any(|outer| self.is_linked(outer));
-        if !is_replaced || is_inside_link || !self.inspect(&inside).is_some_and(is_local) {
+        if !is_replaced || is_inside_link || !is_local() {
             return Ok(());
         }
         self.open_parent(&shared.path)?;
@@ -227,7 +226,7 @@ impl Linker<'_> {
         self.refuse_open_database(stored)?;
         let kept = replaced_name(stored);
         fs::rename(stored, &kept)?;
-        warn!("[Deploy] the release has a newer {}; its earlier content is in {}", stored.display(), kept.display());
+        warn!("[Deploy] the release has its own {}; its earlier content is in {}", stored.display(), kept.display());
         Ok(())
     }
 
@@ -285,6 +284,10 @@ impl Linker<'_> {
                     let created = File::from(openat(&dir, name, flags, Mode::empty())?);
                     fchown(&created, self.attributes.uid, self.attributes.gid)?;
                     set_mode(&created, dir.metadata()?.mode()).map(|()| created)
+                }
+                Err(Errno::NOTDIR | Errno::LOOP) => {
+                    let name = name.display();
+                    Err(io::Error::other(format!("{name} is a symlink or a file; share it instead of a path below it")))
                 }
                 opened => Ok(opened?.into()),
             }

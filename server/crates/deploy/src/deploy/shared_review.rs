@@ -1,6 +1,5 @@
 //! Finds where `shared` does not do what the operator or the publisher expects. All functions block.
 
-use std::cell::OnceCell;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -10,9 +9,9 @@ use tracing::warn;
 
 use crate::deploy::Target;
 use crate::deploy::releases::{Releases, linked_release};
-use crate::deploy::shared_paths::{Linker, SharedPath, is_unused};
+use crate::deploy::shared_paths::{Linker, SharedPath};
 
-/// Number of omitted entries that are recorded for each shared path.
+/// Number of omitted files, and of directories, that are reported for each shared path.
 const MAX_OMITTED: usize = 100;
 
 /// Returns the file that lists the published directories that a release has left out.
@@ -49,16 +48,23 @@ pub(super) fn note_omitted(linker: &Linker<'_>, shared: &SharedPath, store: &Pat
 
 fn find_missing([release, store]: [&Path; 2], path: &Path, missing: &mut Vec<PathBuf>) {
     let is_placeholder = [".keep", ".gitkeep", ".gitignore"].iter().any(|name| path.ends_with(name));
-    if is_placeholder || missing.len() >= MAX_OMITTED {
+    let is_directory = release.join(path).symlink_metadata().is_ok_and(|found| found.is_dir());
+    if is_placeholder || missing.len() >= MAX_OMITTED * (1 + usize::from(is_directory)) {
         return;
     }
     if is_missing(&store.join(path)) {
         missing.push(path.to_owned());
-    } else if release.join(path).symlink_metadata().is_ok_and(|found| found.is_dir()) {
+    } else if is_directory {
         for child in fs::read_dir(release.join(path)).into_iter().flatten().flatten() {
             find_missing([release, store], &path.join(child.file_name()), missing);
         }
     }
+}
+
+/// Returns whether `path` is missing or an empty directory.
+fn is_unused(path: &Path) -> bool {
+    let is_empty = || fs::read_dir(path).is_ok_and(|mut children| children.next().is_none());
+    path.symlink_metadata().ok().is_none_or(|found| found.is_dir() && is_empty())
 }
 
 /// The peer may not be allowed to look into the service's directories.
@@ -69,7 +75,7 @@ fn is_missing(path: &Path) -> bool {
 impl Releases {
     pub(super) fn linker<'a>(&self, release: &'a Path, target: &Target, is_live: bool) -> Linker<'a> {
         let store = self.shared_dir().file_name().unwrap_or_default().to_owned();
-        Linker { release, store, attributes: target.deployment.attributes, is_live, published: OnceCell::new() }
+        Linker { release, store, attributes: target.deployment.attributes, is_live }
     }
 
     fn linked_dir(&self) -> Option<PathBuf> {

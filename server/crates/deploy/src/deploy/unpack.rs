@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-use grapevine_base::free_space::check_free_space;
+use grapevine_base::free_space::{check_free_space, release_deleted};
 use grapevine_blob::{Blob, directory};
 use grapevine_tree::TreeError;
 use grapevine_tree::unpack::Plan;
@@ -110,7 +110,9 @@ impl Releases {
 
     /// Deletes the previous release if the new one fits only without it.
     fn make_room(&self, needed_bytes: u64, keep_free_bytes: Option<u64>) -> Result<(), DeployError> {
-        let fits = |bytes| check_free_space(self.path(), bytes, keep_free_bytes);
+        let check = |bytes| check_free_space(self.path(), bytes, keep_free_bytes);
+        let fits =
+            |bytes| check(bytes).or_else(|full| if release_deleted(self.path()) { check(bytes) } else { Err(full) });
         if fits(needed_bytes).is_err() {
             let mut state = self.load()?;
             let live = state.releases.live.as_ref().map(|live| self.dir(live));

@@ -128,11 +128,6 @@ impl Lookup {
         drift
     }
 
-    /// Returns whether the entry at `path` is still as it was published.
-    pub fn is_unchanged(&self, path: &Path, stat: &Stat) -> bool {
-        self.0.get(&digest(path.as_os_str().as_bytes())) == Some(&stamp(Some(stat)))
-    }
-
     /// Returns the outermost part of a file's `path` that was not published, or all of it if the file was modified.
     pub fn local_part<'a>(&self, path: &'a Path, stat: &Stat) -> Option<&'a Path> {
         let recorded = |path: &Path| self.0.get(&digest(path.as_os_str().as_bytes()));

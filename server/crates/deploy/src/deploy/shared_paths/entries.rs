@@ -121,9 +121,3 @@ pub(super) fn replaced_name(path: &Path) -> PathBuf {
     }
     kept
 }
-
-/// Returns whether `path` is missing or an empty directory.
-pub(in crate::deploy) fn is_unused(path: &Path) -> bool {
-    let is_empty = || fs::read_dir(path).is_ok_and(|mut children| children.next().is_none());
-    path.symlink_metadata().ok().is_none_or(|found| found.is_dir() && is_empty())
-}

@@ -1,15 +1,14 @@
 //! Shares a live directory of which only parts were shared before, as when `storage/uploads` becomes `storage`.
 
-use std::fs::{self, File, Metadata};
+use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
 use grapevine_tree::remove::remove_tree;
 use grapevine_tree::writable::with_writable;
-use tracing::warn;
 
 use crate::deploy::shared_paths::Linker;
-use crate::deploy::shared_paths::entries::{exchange, replaced_name, temporary};
+use crate::deploy::shared_paths::entries::{exchange, temporary};
 
 impl Linker<'_> {
     /// Replaces each entry with a link, and then the directory itself, so that the service never misses a file.
@@ -52,27 +51,15 @@ impl Linker<'_> {
             match stored.symlink_metadata() {
                 Err(_) => self.move_out(&parent, &inside, &stored, &target)?,
                 Ok(_) if found.is_dir() && stored.is_dir() => self.merge_children(&inside, &path)?,
-                Ok(_)
-                    if self.inspect(&inside).is_some_and(|(published, stat)| published.is_unchanged(&path, &stat)) => {}
-                Ok(other) if is_newer(&found, &other) => {
+                // Placeholders such as `.keep`.
+                Ok(other) if [&found, &other].iter().all(|it| it.is_file() && it.len() == 0) => {}
+                // The running service keeps the file that it has been using.
+                Ok(_) => {
                     self.set_aside(&inside, &stored)?;
                     self.move_out(&parent, &inside, &stored, &target)?;
-                }
-                Ok(_) => {
-                    let kept = replaced_name(&stored);
-                    self.move_out(&parent, &inside, &kept, &target)?;
-                    warn!(
-                        "[Deploy] {} is newer than the release's copy, which is in {}",
-                        stored.display(),
-                        kept.display()
-                    );
                 }
             }
         }
         Ok(())
     }
-}
-
-fn is_newer(one: &Metadata, other: &Metadata) -> bool {
-    one.modified().ok() >= other.modified().ok()
 }

@@ -18,7 +18,7 @@ impl Deployment {
     fn link(&self, path: &str, is_live: bool) -> io::Result<()> {
         let release = &self.0.path().join("releases/v1");
         let attributes = Attributes::default();
-        let linker = Linker { release, store: "shared".into(), attributes, is_live, published: OnceCell::new() };
+        let linker = Linker { release, store: "shared".into(), attributes, is_live };
         linker.link(&path.parse().unwrap()).map(drop)
     }
 
@@ -79,13 +79,36 @@ fn live_link_to_another_disk_outlasts_its_release() {
     for (path, target) in [("uploads", "../../disk"), ("used", "../../disk"), ("alias", "uploads")] {
         symlink(target, deployment.0.path().join("releases/v1").join(path)).unwrap();
     }
-    for is_live in [false, true, true] {
+    for is_live in [true, true, false] {
         ["uploads", "alias"].into_iter().try_for_each(|path| deployment.link(path, is_live)).unwrap();
-        assert!(deployment.read("releases/v1/alias/photo").is_some());
-        assert_eq!(deployment.read("shared/uploads/photo").is_some(), is_live);
+        for path in ["releases/v1/alias/photo", "shared/uploads/photo", "shared/alias/photo"] {
+            assert!(deployment.read(path).is_some(), "{path}");
+        }
     }
-    assert!(deployment.0.path().join("shared/alias").symlink_metadata().is_err());
     assert_eq!(deployment.link("used", true).unwrap_err().kind(), ErrorKind::AlreadyExists);
+}
+
+#[test]
+fn published_link_only_seeds_a_missing_path_with_existing_data_elsewhere() {
+    let deployment = Deployment::with(&["disk/photo", "releases/v1/data/a"]);
+    fs::create_dir_all(deployment.0.path().join("shared/empty")).unwrap();
+    for (path, target) in [("new", "../../disk"), ("empty", "../../disk"), ("dangling", "/absent"), ("inner", "data")] {
+        symlink(target, deployment.0.path().join("releases/v1").join(path)).unwrap();
+        deployment.link(path, false).unwrap();
+        deployment.link(path, true).unwrap();
+        fs::write(deployment.0.path().join("releases/v1").join(path).join("upload"), path).unwrap();
+        assert_eq!(deployment.read(&format!("shared/{path}/upload")).as_deref(), Some(path));
+    }
+    assert_eq!(deployment.read("disk/upload").as_deref(), Some("new"));
+}
+
+#[test]
+fn widening_keeps_the_place_of_a_file_that_does_not_exist_yet() {
+    let deployment = Deployment::with(&["releases/v1/var/a"]);
+    deployment.link("var/app.db", true).unwrap();
+    deployment.link("var", true).unwrap();
+    fs::write(deployment.0.path().join("releases/v1/var/app.db"), "data").unwrap();
+    assert_eq!(deployment.read("shared/var/app.db").as_deref(), Some("data"));
 }
 
 #[test]
