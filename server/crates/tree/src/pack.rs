@@ -64,6 +64,8 @@ impl Source {
             walk.warnings = Some(&mut warnings);
             let (contents, hits) = walk.run()?;
             warnings.unmatched = filter.unmatched(&hits).into();
+            warnings.ineffective = filter.ineffective().into();
+            warnings.strays = filter.strays(&hits).into();
             let narrowed = filter.prefer_literals(&hits);
             if narrowed.is_empty() {
                 warnings.ambiguous = ambiguous.into();

@@ -181,6 +181,26 @@ async fn gitignore_above_the_directory_applies_from_its_own() {
 }
 
 #[test]
+fn gitignore_files_that_git_would_read_differently_cause_warnings() {
+    let site = Site::new(&[".env", "app.js", "logs/today", "static/main.js"]);
+    for (path, text) in [
+        (".git/HEAD", ""),
+        (".gitignore", ".env"),
+        ("site/.gitignore", "*.pyc"),
+        ("site/logs/.gitignore", "today\n*.js"),
+    ] {
+        site.workspace.write(path, text);
+    }
+    let warnings = site.warnings("push site --exclude-from site/.gitignore");
+    assert!(matches!(&warnings[..], [only] if only.contains("another .gitignore: .env, logs/today;")), "{warnings:?}");
+    let warnings = site.warnings("push site --exclude-from site/logs/.gitignore");
+    assert!(matches!(&warnings[..], [only] if only.contains("unlike in git: site/logs/.gitignore;")), "{warnings:?}");
+    site.workspace.write(".gitignore", "*.{pem,key}\n./.env\nlogs");
+    let warnings = site.warnings("push site --exclude-from .gitignore");
+    assert!(matches!(&warnings[..], [only] if only.contains("literally: *.{pem,key}, ./.env;")), "{warnings:?}");
+}
+
+#[test]
 fn hard_links_by_another_job_do_not_fail_a_push() {
     let site = Site::new(&["page"]);
     site.workspace.write("site/module", vec![1; 2 << 20]);

@@ -170,7 +170,9 @@ impl Session {
             return sent;
         }
         let source = Arc::clone(&prepared.source);
-        spawn_blocking(move || source.compare_by_content()).await?.map_err(PublishError::Source)?;
+        spawn_blocking(move || source.compare_by_content().and_then(|()| source.check_unchanged()))
+            .await?
+            .map_err(PublishError::Source)?;
         self.send_once(prepared, id, &recover).await
     }
 

@@ -34,9 +34,16 @@ pub(crate) struct Hits(BTreeSet<Rule>);
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Rule {
-    Literal { pattern: usize },
-    Item { pattern: usize, item: usize },
+    Literal {
+        pattern: usize,
+    },
+    Item {
+        pattern: usize,
+        item: usize,
+    },
     File(usize),
+    /// A nested `.gitignore`, outside its directory.
+    Stray(usize),
 }
 
 impl Filter {
@@ -48,9 +55,10 @@ impl Filter {
         Ok(Self { root: root.to_owned(), patterns, files })
     }
 
-    /// Returns the directory of the highest file that is read as git does.
+    /// Returns the top of the repository, if any file is read as git does.
     pub(crate) fn git_base(&self) -> Option<&Path> {
-        self.files.iter().rfind(|file| file.follows_git).map(|file| &*file.base)
+        let highest = &*self.files.iter().rfind(|file| file.follows_git)?.base;
+        Some(highest.ancestors().find(|dir| dir.join(".git").exists()).unwrap_or(highest))
     }
 
     /// Returns whether the entry at `path` is excluded, and adds every rule that matches it to `hits`.
@@ -69,7 +77,13 @@ impl Filter {
         // As in git, the deepest `.gitignore` with a matching rule decides for them all.
         let mut has_git_decided = false;
         for (index, file) in self.files.iter().enumerate() {
-            let verdict = file.verdict(&self.root.join(OsStr::from_bytes(path)), is_directory);
+            let location = self.root.join(OsStr::from_bytes(path));
+            let verdict = file.verdict(&location, is_directory);
+            if verdict == Some(true)
+                && file.nested_in.as_ref().is_some_and(|dir| !location.parent().is_some_and(|it| it.starts_with(dir)))
+            {
+                hits.0.insert(Rule::Stray(index));
+            }
             if verdict == Some(true) && !(file.follows_git && has_git_decided) {
                 matched.push(Rule::File(index));
             }
@@ -105,9 +119,21 @@ impl Filter {
                 unmatched.extend(items.is_empty().then(|| text.clone()));
             }
         }
-        let files = self.files.iter().enumerate().filter(|(file, _)| !hits.0.contains(&Rule::File(*file)));
+        // A clean checkout has nothing that git ignores.
+        let files = self.files.iter().enumerate();
+        let files = files.filter(|(index, file)| !file.follows_git && !hits.0.contains(&Rule::File(*index)));
         unmatched.extend(files.map(|(_, file)| format!("--exclude-from {}", file.path.display())));
         unmatched
+    }
+
+    pub(crate) fn ineffective(&self) -> Vec<String> {
+        self.files.iter().flat_map(|file| file.ineffective.clone()).collect()
+    }
+
+    /// Returns the nested `.gitignore` files that excluded an entry outside their directory.
+    pub(crate) fn strays(&self, hits: &Hits) -> Vec<String> {
+        let files = self.files.iter().enumerate().filter(|(index, _)| hits.0.contains(&Rule::Stray(*index)));
+        files.map(|(_, file)| file.path.display().to_string()).collect()
     }
 }
 

@@ -19,6 +19,10 @@ pub(crate) struct RuleFile {
     pub(crate) base: PathBuf,
     /// Whether this is a `.gitignore` at or above the pushed directory, whose rules mean what they do in git.
     pub(super) follows_git: bool,
+    /// The directory of a `.gitignore` below the pushed one, to which git would confine its rules.
+    pub(super) nested_in: Option<PathBuf>,
+    /// The rules with braces or a leading `./`, which work in other files, but not in git.
+    pub(super) ineffective: Vec<String>,
     rules: Gitignore,
 }
 
@@ -32,9 +36,14 @@ impl RuleFile {
         let follows_git = file.ends_with(GITIGNORE) && root.starts_with(&dir);
         // Beside line feeds, a carriage return belongs to a name, as in the macOS rule for `Icon`.
         let end = if text.contains('\n') { '\n' } else { '\r' };
+        let mut ineffective = Vec::new();
         let mut builder = GitignoreBuilder::new(".");
         for (number, line) in (1_u64..).zip(text.split(end)) {
             let line = line.strip_suffix('\r').unwrap_or(line);
+            let has_alternatives = line.split_once('{').is_some_and(|(_, rest)| rest.contains(','));
+            if follows_git && !line.starts_with('#') && (has_alternatives || line.starts_with("./")) {
+                ineffective.push(line.to_owned());
+            }
             let rules =
                 if follows_git { Vec::from_iter(git_pattern::translate(line)) } else { readings(line, &dir, root) };
             for rule in rules {
@@ -43,7 +52,10 @@ impl RuleFile {
             }
         }
         let rules = builder.build().map_err(|error| failed(io::Error::other(error)))?;
-        Ok(Self { path: file.to_owned(), base: if follows_git { dir } else { root.to_owned() }, follows_git, rules })
+        let is_nested = file.ends_with(GITIGNORE) && !follows_git && dir.starts_with(root);
+        let nested_in = is_nested.then(|| dir.clone());
+        let base = if follows_git { dir } else { root.to_owned() };
+        Ok(Self { path: file.to_owned(), base, follows_git, nested_in, ineffective, rules })
     }
 
     /// Returns whether the last rule that matches the absolute `location` excludes it, or `None` if none matches.

@@ -18,6 +18,8 @@ const STICKY: u32 = 0o1000;
 pub(super) struct Warnings {
     pub(super) unmatched: Examples,
     pub(super) ambiguous: Examples,
+    pub(super) ineffective: Examples,
+    pub(super) strays: Examples,
     ignored: Examples,
     outside_links: Examples,
     dead_links: Examples,
@@ -38,11 +40,8 @@ impl Warnings {
     /// Examines an entry of the directory at the canonical `root`.
     pub(super) fn inspect(&mut self, entry: &Entry, root: &Path, filter: &Filter) {
         let path = Path::new(OsStr::from_bytes(if entry.path.is_empty() { b"." } else { &entry.path }));
-        if let Some(top) = filter.git_base() {
-            let location = root.join(OsStr::from_bytes(&entry.path));
-            if self.is_ignored_by_git(&location, entry, top) {
-                self.ignored.add(|| path.display().to_string());
-            }
+        if self.is_ignored_by_git(entry, root, filter) {
+            self.ignored.add(|| path.display().to_string());
         }
         let needed = match &entry.kind {
             Kind::Symlink { target } => {
@@ -68,13 +67,24 @@ impl Warnings {
     }
 
     /// Must be called for the entries in the order of the walk.
-    fn is_ignored_by_git(&mut self, location: &Path, entry: &Entry, top: &Path) -> bool {
+    fn is_ignored_by_git(&mut self, entry: &Entry, root: &Path, filter: &Filter) -> bool {
+        let read = |dir: &Path| RuleFile::read(&dir.join(GITIGNORE), dir).ok();
+        if entry.path.is_empty() {
+            let top = filter.git_base();
+            let dirs = root.ancestors().take_while(|dir| top.is_some_and(|top| dir.starts_with(top)));
+            self.gitignores = dirs.filter_map(read).collect();
+            self.gitignores.reverse();
+        }
+        if entry.path.is_empty() || self.gitignores.is_empty() {
+            return false;
+        }
+        let location = root.join(OsStr::from_bytes(&entry.path));
         let is_directory = entry.kind == Kind::Directory;
         self.gitignores.retain(|file| location.starts_with(&file.base));
-        let verdict = self.gitignores.iter().rev().find_map(|file| file.verdict(location, is_directory));
-        let levels = if entry.path.is_empty() { usize::MAX } else { usize::from(is_directory) };
-        let entered: Vec<_> = location.ancestors().take(levels).take_while(|dir| dir.starts_with(top)).collect();
-        self.gitignores.extend(entered.iter().rev().filter_map(|dir| RuleFile::read(&dir.join(GITIGNORE), dir).ok()));
+        let verdict = self.gitignores.iter().rev().find_map(|file| file.verdict(&location, is_directory));
+        if is_directory {
+            self.gitignores.extend(read(&location));
+        }
         verdict == Some(true)
     }
 
@@ -90,7 +100,13 @@ impl Warnings {
             (
                 &self.ignored,
                 "entries that git ignores because of another .gitignore",
-                "to omit them, pass --exclude-from for that file too",
+                "to omit them, pass --exclude, or --exclude-from for a file at or above the pushed directory",
+            ),
+            (&self.ineffective, ".gitignore rules in which git reads braces and ./ literally", "rewrite them"),
+            (
+                &self.strays,
+                "a .gitignore below the pushed directory also excludes entries outside its own, unlike in git",
+                "pass --exclude instead",
             ),
             (
                 &self.outside_links,
