@@ -56,25 +56,21 @@ struct Repairer {
 
 impl Repairer {
     async fn watch(mut self) -> Infallible {
+        let mut known = Vec::new();
         loop {
             sleep(POLL_INTERVAL).await;
             let bad = self.store.bad_contents();
-            self.failed.retain(|content, _| bad.contains(content));
-            let mut has_progressed = false;
-            for content in bad {
-                if self.failed.get(&content).is_some_and(|(_, at)| *at > Instant::now()) {
-                    continue;
-                }
-                if self.repair(content).await {
-                    has_progressed = true;
-                } else {
+            // A blob that was repaired in any way may have the chunks that other versions lack.
+            if known.iter().any(|content| !bad.contains(content)) {
+                self.failed.clear();
+            }
+            for &content in &bad {
+                if self.failed.get(&content).is_none_or(|(_, at)| *at <= Instant::now()) && !self.repair(content).await
+                {
                     self.postpone(content).await;
                 }
             }
-            // A repaired blob may have the chunks that older versions lack.
-            if has_progressed {
-                self.failed.clear();
-            }
+            known = bad;
         }
     }
 

@@ -80,8 +80,10 @@ async fn pushing_the_latest_version_again_repairs_the_older_ones() {
     let workspace = Workspace::new(&fleet);
     let versions = Versions::push(&workspace, "");
     edit_in_place(&largest_pack(fleet.server.dir()), b"damage", 6 * MIB);
+    assert!(!versions.is_intact(&fleet, 2).await);
+    fleet.server.process().wait_for_log(&blake3::hash(&versions.archives[3]).to_string());
     workspace.run("push site --rescan");
-    versions.expect_repair(&fleet).await;
+    versions.wait_until_intact(&fleet).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

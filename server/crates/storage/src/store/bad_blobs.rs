@@ -36,7 +36,12 @@ pub struct BadBlobs {
 
 impl BadBlobs {
     pub fn new(hub: Hub) -> Self {
-        Self { hub, hint: "Run `grapevine fsck` to list them", known: Mutex::default(), tried: Mutex::default() }
+        Self {
+            hub,
+            hint: "With the server stopped, `grapevine fsck` lists them",
+            known: Mutex::default(),
+            tried: Mutex::default(),
+        }
     }
 
     pub(crate) fn in_bucket(hub: Hub) -> Self {
@@ -105,7 +110,7 @@ impl BadBlobs {
         let (subject, example) = if count == 1 { ("blob is", "namely") } else { ("blobs are", "including") };
         let detail = format!(
             "{count}{more} {subject} missing or damaged, {example} {content} of {files}: {fault}. Blobs are \
-             repaired automatically from peers that have a copy, or when the same content is uploaded again. {}",
+             repaired automatically from other versions and peers, or when the same content is uploaded again. {}",
             self.hint
         );
         self.hub.raise(Condition::BadContents, detail);
