@@ -99,7 +99,9 @@ impl Recovery {
                 Ok(()) => info!("finished recovering after the restore"),
                 Err(error) => warn!("failed to remove {MARKER_FILE}, so the next start will recover again: {error}"),
             }
-            self.await_readers(unopened).await;
+            if self.supervisor.cluster().requires_signatures() {
+                self.await_readers(unopened).await;
+            }
         }));
     }
 

@@ -29,7 +29,10 @@ pub(super) fn back_up(Backup { dir, verify, data_dir }: &Backup) -> anyhow::Resu
     let create::Created { manifest, copied, damage } = create::run(data_dir, dir).map_err(classify)?;
     writeln!(out, "Wrote a backup to {shown}: {}; copied {}.", describe(&manifest), counted(copied, "new blob"))?;
     if !damage.is_empty() {
-        bail!("the backup omits {} of the server; run `grapevine fsck` for details", print(&damage)?);
+        bail!(
+            "the backup omits {} of the server; to repair them, restart the server after `grapevine fsck --repair`",
+            print(&damage)?
+        );
     }
     Ok(())
 }
@@ -59,7 +62,11 @@ pub(super) fn restore(Restore { dir, data_dir, skip_damaged }: &Restore) -> anyh
         )?;
     }
     writeln!(out, "Make sure that the original server is permanently stopped, then start this one.")?;
-    Ok(writeln!(out, "Repeat any token revocations and account changes made since the backup.")?)
+    Ok(writeln!(
+        out,
+        "Repeat any token revocations, and changes to accounts and labels, made since the backup. \
+         Machines return only the policies of the names that they deploy."
+    )?)
 }
 
 /// Prints one line per damaged file, and returns their count in words.

@@ -111,7 +111,8 @@ impl Divergence {
             format!(
                 "the catalogue is behind the peers for {} file(s): {}{more}. Either an older catalogue was \
                  restored or another server published them. Recover this server's files with POST /recover or \
-                 from the dashboard, or restore a newer copy of the catalogue",
+                 from the dashboard, or restore a newer copy of the catalogue. Until then, a name that the catalogue \
+                 lacks has no policy",
                 self.files.len(),
                 named.join(", ")
             )

@@ -58,7 +58,13 @@ impl Store {
         let mut has_changed = false;
         let origins = self.origins().await?;
         for record in records {
-            let Some(Change { policy }) = verify(&record, &origins) else { continue };
+            let file = record.file.clone();
+            if self.db.read(move |sql| metadata::latest(sql, &file)).await?.is_none()
+                || !is_authentic(&record, &origins)
+            {
+                continue;
+            }
+            let Ok(policy) = serde_json::from_str::<Option<Policy>>(&record.policy) else { continue };
             let adopt = move |sql: &dyn Sql| {
                 metadata::lock_file(sql, &record.file)?;
                 let Some(latest) = metadata::latest(sql, &record.file)? else { return Ok(None) };
@@ -110,12 +116,6 @@ fn save(sql: &dyn Sql, record: &PolicyRecord, policy: Option<&Policy>) -> Result
     sql.submit("INSERT INTO policies (file, policy) VALUES (?1, ?2)", params![file.as_str(), json])
 }
 
-/// The content of an authentic record.
-struct Change {
-    /// `None` if it was cleared.
-    policy: Option<Policy>,
-}
-
 fn binding(file: &FileId, at_ms: u64) -> String {
     format!("grapevine policy {file} {at_ms} ")
 }
@@ -128,12 +128,11 @@ fn sign(key: &Key, file: FileId, at_ms: u64, policy: Option<&Policy>) -> Result<
     Ok(PolicyRecord { file, at_ms, policy, proof })
 }
 
-fn verify(record: &PolicyRecord, origins: &[PeerId]) -> Option<Change> {
-    let proof = BASE64_STANDARD.decode(&record.proof).ok()?;
-    let (public, signature) = proof.split_first_chunk()?;
-    let is_authentic = origins.contains(&peer_id_of(public))
-        && verify_bound(public, binding(&record.file, record.at_ms).as_bytes(), record.policy.as_bytes(), signature);
-    if is_authentic { Some(Change { policy: serde_json::from_str(&record.policy).ok()? }) } else { None }
+fn is_authentic(record: &PolicyRecord, origins: &[PeerId]) -> bool {
+    let proof = BASE64_STANDARD.decode(&record.proof).unwrap_or_default();
+    let Some((public, signature)) = proof.split_first_chunk() else { return false };
+    origins.contains(&peer_id_of(public))
+        && verify_bound(public, binding(&record.file, record.at_ms).as_bytes(), record.policy.as_bytes(), signature)
 }
 
 #[cfg(test)]
@@ -144,14 +143,14 @@ mod tests {
     fn only_an_unchanged_record_of_this_installation_is_authentic() {
         let key = Key::generate().unwrap();
         let record = sign(&key, "f".parse().unwrap(), 5, Some(&Policy::default())).unwrap();
-        assert_eq!(verify(&record, &[key.peer()]).unwrap().policy, Some(Policy::default()));
-        assert!(verify(&record, &[PeerId([1; 32])]).is_none());
+        assert!(is_authentic(&record, &[key.peer()]));
+        assert!(!is_authentic(&record, &[PeerId([1; 32])]));
         for forged in [
             PolicyRecord { file: "g".parse().unwrap(), ..record.clone() },
             PolicyRecord { at_ms: 6, ..record.clone() },
             PolicyRecord { policy: "null".to_owned(), ..record },
         ] {
-            assert!(verify(&forged, &[key.peer()]).is_none(), "{forged:?}");
+            assert!(!is_authentic(&forged, &[key.peer()]), "{forged:?}");
         }
     }
 }
