@@ -154,6 +154,12 @@ impl Bucket for S3 {
         })
     }
 
+    fn size_bytes<'a>(&'a self, key: &'a str) -> Request<'a, Option<u64>> {
+        Box::pin(
+            async move { Ok(optional(RESPONSE_TIMEOUT, self.client.head(&self.path(key))).await?.map(|it| it.size)) },
+        )
+    }
+
     fn put<'a>(&'a self, key: &'a str, bytes: Bytes) -> Request<'a, ()> {
         Box::pin(async move {
             required(upload_timeout(&bytes), self.client.put(&self.path(key), bytes.into())).await.map(drop)

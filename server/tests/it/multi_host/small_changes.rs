@@ -2,6 +2,7 @@
 
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::proxy::Proxy;
 use grapevine_testbed::wait::eventually;
 use shared::wire::fleet::MachineState;
 
@@ -63,6 +64,21 @@ async fn small_change_moves_little_once_no_older_host_runs() {
     assert_serves(&storage.another_host(&a, &[]), &workspace).await;
     storage.bucket.delete(&largest);
     assert!(push("site/d4/new").await > 10 * MIB, "a missing pack is not inherited");
+}
+
+#[test]
+fn push_checks_the_packs_that_it_shares_without_a_download() {
+    let storage = Storage::new();
+    let storage = Storage { bucket_proxy: Proxy::recording(storage.bucket.s3_port), ..storage };
+    let host = storage.first_host(&[]);
+    let workspace = Workspace::new(&host);
+    write_site(&workspace, 4 << 20);
+    workspace.run("push site");
+    workspace.write("site/new", "new");
+    workspace.run("push site");
+    let path = storage.bucket.url().replace("s3:/", "");
+    let requests = ["GET", "HEAD"].map(|method| storage.bucket_proxy.count(&format!("{method} {path}/blobs/")));
+    assert_eq!(requests, [0, 1]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -17,6 +17,12 @@ pub trait Bucket: Debug + Send + Sync {
 
     fn get<'a>(&'a self, key: &'a str) -> Request<'a, Option<Object>>;
 
+    /// Returns the size of an object, if it exists. Override it with a request that starts no download.
+    #[doc(hidden)] // internal
+    fn size_bytes<'a>(&'a self, key: &'a str) -> Request<'a, Option<u64>> {
+        Box::pin(async move { Ok(self.get(key).await?.map(|object| object.size_bytes)) })
+    }
+
     fn put<'a>(&'a self, key: &'a str, bytes: Bytes) -> Request<'a, ()>;
 
     /// Deletes an object if it exists.

@@ -136,9 +136,8 @@ impl Objects {
 
     /// Returns whether the bucket has every pack of a blob, with the right size.
     pub(super) async fn has_packs(&self, layout: &Layout) -> Result<bool, BlobError> {
-        let objects = try_join_all(layout.packs().iter().map(|pack| self.bucket.get(&pack.name))).await?;
-        let sizes = objects.into_iter().map(|object| object.map(|object| object.size_bytes));
-        Ok(sizes.eq(layout.packs().iter().map(|pack| Some(pack.data_bytes))))
+        let sizes = try_join_all(layout.packs().iter().map(|pack| self.bucket.size_bytes(&pack.name))).await?;
+        Ok(sizes.into_iter().eq(layout.packs().iter().map(|pack| Some(pack.data_bytes))))
     }
 
     /// Returns the other blobs that use one of the packs of `located`, those with the most packs in common first.
