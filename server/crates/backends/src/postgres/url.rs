@@ -32,8 +32,8 @@ pub(super) struct Tls {
 
 /// The parameters of a URL, by who interprets them.
 #[derive(Debug, Default)]
-struct Parameters<'a> {
-    sslmode: Option<&'a str>,
+struct Parameters {
+    sslmode: Option<String>,
     sslrootcert: Option<String>,
     sslcert: Option<String>,
     sslkey: Option<String>,
@@ -54,7 +54,12 @@ pub(super) fn parse(url: &str, variable: impl Fn(&str) -> Option<String>) -> Res
     let parameters = Parameters::parse(query)?;
     let (user, location) = address.split_at(address.find('@').map_or(0, |at| at + 1));
     let (hosts, database) = location.split_at(location.find('/').unwrap_or(location.len()));
-    let addresses = config(hosts, &parameters.addresses)?;
+    let authority = config(hosts, &[])?;
+    let addresses = config("", &parameters.addresses)?;
+    // As in libpq, a parameter replaces that part of the authority.
+    let hosts = if addresses.get_hosts().is_empty() { authority.get_hosts() } else { addresses.get_hosts() };
+    let ports = if addresses.get_ports().is_empty() { authority.get_ports() } else { addresses.get_ports() };
+    let ips = addresses.get_hostaddrs();
     let mut common = config(&format!("{user}{database}"), &parameters.others)?;
     if let Some(password) = variable("PGPASSWORD").filter(|_| common.get_password().is_none()) {
         common.password(password);
@@ -65,21 +70,22 @@ pub(super) fn parse(url: &str, variable: impl Fn(&str) -> Option<String>) -> Res
     if common.get_application_name().is_none() {
         common.application_name("grapevine");
     }
-    let is_local =
-        addresses.get_hosts().iter().all(is_local) && addresses.get_hostaddrs().iter().all(IpAddr::is_loopback);
-    let tls = parameters.tls(is_local, variable)?;
+    let is_local = hosts.iter().all(is_local) && ips.iter().all(IpAddr::is_loopback);
+    // PostgreSQL has no TLS on Unix sockets, and libpq ignores the mode there.
+    let uses_tcp = !ips.is_empty() || hosts.iter().any(|host| matches!(host, Host::Tcp(_)));
+    let tls = parameters.tls(is_local, variable)?.filter(|_| uses_tcp);
     common.ssl_mode(if tls.is_some() { SslMode::Require } else { SslMode::Disable });
     common.target_session_attrs(TargetSessionAttrs::ReadWrite);
-    Ok(Settings { servers: servers(&common, &addresses)?, tls })
+    Ok(Settings { servers: servers(&common, hosts, ips, ports)?, tls })
 }
 
-impl<'a> Parameters<'a> {
-    fn parse(query: &'a str) -> Result<Self, String> {
+impl Parameters {
+    fn parse(query: &str) -> Result<Self, String> {
         let decode = |text| Some(percent_decode_str(text).decode_utf8_lossy().into_owned());
         let mut parsed = Self::default();
         for parameter in query.split('&').filter(|parameter| !parameter.is_empty()) {
             match parameter.split_once('=') {
-                Some(("sslmode", mode)) => parsed.sslmode = Some(mode),
+                Some(("sslmode", mode)) => parsed.sslmode = decode(mode),
                 Some(("sslrootcert", path)) => parsed.sslrootcert = decode(path),
                 Some(("sslcert", path)) => parsed.sslcert = decode(path),
                 Some(("sslkey", path)) => parsed.sslkey = decode(path),
@@ -98,11 +104,14 @@ impl<'a> Parameters<'a> {
     }
 
     fn tls(self, is_local: bool, variable: impl Fn(&str) -> Option<String>) -> Result<Option<Tls>, String> {
-        match self.sslmode {
+        // The default satisfies the modes that leave the choice to the client.
+        let inherited = variable("PGSSLMODE").filter(|mode| !["allow", "prefer"].contains(&mode.as_str()));
+        let mode = self.sslmode.or(inherited);
+        match mode.as_deref() {
             None if is_local && self.sslrootcert.is_none() && self.sslcert.is_none() => return Ok(None),
             Some("disable") => return Ok(None),
             None | Some("require" | "verify-ca" | "verify-full") => {}
-            Some(_) => return Err("sslmode must be verify-full, verify-ca, require or disable".to_owned()),
+            Some(_) => return Err("sslmode or PGSSLMODE must be verify-full, verify-ca, require or disable".to_owned()),
         }
         let ca_file = self.sslrootcert.or_else(|| variable("PGSSLROOTCERT")).filter(|path| path != "system");
         let certificate = self.sslcert.or_else(|| variable("PGSSLCERT"));
@@ -112,7 +121,7 @@ impl<'a> Parameters<'a> {
         }
         Ok(Some(Tls {
             // Anyone can get a certificate from one of the system's CAs.
-            verifies_name: self.sslmode != Some("verify-ca") || ca_file.is_none(),
+            verifies_name: mode.as_deref() != Some("verify-ca") || ca_file.is_none(),
             ca_file: ca_file.map(PathBuf::from),
             identity: certificate.zip(key).map(|(certificate, key)| [certificate.into(), key.into()]),
         }))
@@ -124,14 +133,13 @@ fn config(address: &str, parameters: &[String]) -> Result<Config, String> {
     format!("postgres://{address}{query}").parse().map_err(|error| root_cause(&error))
 }
 
-/// Combines the `common` settings with each of the `addresses`.
-fn servers(common: &Config, addresses: &Config) -> Result<Vec<Config>, String> {
-    let count = addresses.get_hosts().len();
-    let ports = addresses.get_ports();
+/// Combines the `common` settings with each of the `hosts`.
+fn servers(common: &Config, hosts: &[Host], ips: &[IpAddr], ports: &[u16]) -> Result<Vec<Config>, String> {
+    let count = hosts.len();
     if count == 0 {
         return Err(FORM.to_owned());
     }
-    if ![0, 1, count].contains(&ports.len()) || ![0, count].contains(&addresses.get_hostaddrs().len()) {
+    if ![0, 1, count].contains(&ports.len()) || ![0, count].contains(&ips.len()) {
         return Err("the numbers of hosts, host addresses and ports do not match".to_owned());
     }
     let server = |(index, host): (usize, &Host)| {
@@ -140,13 +148,13 @@ fn servers(common: &Config, addresses: &Config) -> Result<Vec<Config>, String> {
             Host::Tcp(name) => config.host(name),
             Host::Unix(path) => config.host_path(path),
         };
-        if let Some(ip) = addresses.get_hostaddrs().get(index) {
+        if let Some(ip) = ips.get(index) {
             config.hostaddr(*ip);
         }
         config.port(ports.get(index).or(ports.first()).copied().unwrap_or(DEFAULT_PORT));
         config
     };
-    Ok(addresses.get_hosts().iter().enumerate().map(server).collect())
+    Ok(hosts.iter().enumerate().map(server).collect())
 }
 
 /// Returns `HOST:PORT` of one of [`Settings::servers`].
@@ -180,6 +188,8 @@ mod tests {
             ("postgres://me:pw@a:1,b/g?target_session_attrs=primary", ["a:1", "b:5432"]),
             ("postgres://me:pw@/g?host=a,b&port=1,2", ["a:1", "b:2"]),
             ("postgres://me:pw@/g?host=a%2Cb&port=1", ["a:1", "b:1"]),
+            ("postgres://me:pw@a,b:2/g?port=1", ["a:1", "b:1"]),
+            ("postgres://me:pw@c:1/g?host=a,b", ["a:1", "b:1"]),
         ] {
             let servers = parse(url).unwrap().servers;
             assert_eq!(servers.iter().map(address).collect::<Vec<_>>(), expected);
@@ -224,6 +234,21 @@ mod tests {
             assert_eq!(parse(url).unwrap().tls.is_some(), uses_tls, "{url}");
         }
         assert_eq!(parse("postgres://h/g?sslrootcert=a%20b.pem").unwrap().tls.unwrap().ca_file, Some("a b.pem".into()));
+    }
+
+    #[test]
+    fn pgsslmode_applies_unless_the_url_has_a_mode() {
+        for (url, mode, uses_tls) in [
+            ("postgres://localhost/g", "verify-full", Some(true)),
+            ("postgres://localhost/g?sslmode=disable", "verify-full", Some(false)),
+            ("postgres:///g?host=/run/postgresql", "verify-full", Some(false)),
+            ("postgres://db.example/g", "disable", Some(false)),
+            ("postgres://db.example/g", "prefer", Some(true)),
+            ("postgres://localhost/g", "verify_full", None),
+        ] {
+            let settings = super::parse(url, |name| (name == "PGSSLMODE").then(|| mode.to_owned()));
+            assert_eq!(settings.ok().map(|settings| settings.tls.is_some()), uses_tls, "{url} with {mode}");
+        }
     }
 
     #[test]
