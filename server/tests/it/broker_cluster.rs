@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::process::Process;
+use grapevine_testbed::proxy::Proxy;
 use grapevine_testbed::rabbit::Rabbit;
 use grapevine_testbed::wait::eventually;
 use shared::wire::event::PartState;
@@ -58,12 +59,25 @@ async fn delivery_survives_the_connected_node_and_lost_quorum_is_reported() {
 #[ignore = "takes a minute; `make soak` runs it"]
 async fn bridge_leaves_a_node_that_is_cut_off_from_the_majority() {
     let nodes = Box::pin(Rabbit::start_cluster::<3>()).await;
-    let urls = nodes.each_ref().map(Rabbit::url).join(",");
-    let fleet = Fleet::open(0, &["--amqp-url", &urls, "--no-bridge"]);
+    delivery_survives_isolating(&nodes[0], &nodes.each_ref().map(Rabbit::url).join(","), || ()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes a minute; `make soak` runs it"]
+async fn bridge_leaves_a_cut_off_node_behind_a_load_balancer() {
+    let nodes = Box::pin(Rabbit::start_cluster::<3>()).await;
+    let balancer = Proxy::start(nodes[0].port());
+    let url = format!("amqp://guest:guest@127.0.0.1:{}/%2f", balancer.port);
+    delivery_survives_isolating(&nodes[0], &url, || balancer.set_target(nodes[1].port())).await;
+}
+
+async fn delivery_survives_isolating(node: &Rabbit, urls: &str, reroute: impl FnOnce()) {
+    let fleet = Fleet::open(0, &["--amqp-url", urls, "--no-bridge"]);
     let peer = fleet.peer("web", &[]);
-    let _bridge = Process::start(&["bridge", "--peer", &peer.addr, "--amqp-url", &urls]);
+    let _bridge = Process::start(&["bridge", "--peer", &peer.addr, "--amqp-url", urls]);
     fleet.wait_for_machine("web", MachineState::Online).await;
     wait_until_delivered(&fleet, &fleet.upload("before", b"before").await).await;
-    nodes[0].isolate().await;
+    node.isolate().await;
+    reroute();
     wait_until_delivered(&fleet, &fleet.upload("after", b"after").await).await;
 }

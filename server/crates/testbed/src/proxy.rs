@@ -6,7 +6,7 @@ mod interruption;
 use std::io::{self, Read as _};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::thread;
 
@@ -26,6 +26,7 @@ pub struct Proxy {
 
 #[derive(Debug, Default)]
 struct State {
+    target: AtomicU16,
     is_down: AtomicBool,
     request_bytes: AtomicU64,
     response_bytes: AtomicU64,
@@ -57,14 +58,20 @@ impl Proxy {
     fn listen(target: u16, state: State) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let proxy = Self { port: listener.local_addr().unwrap().port(), state: Arc::new(state) };
+        proxy.set_target(target);
         let state = Arc::clone(&proxy.state);
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 let state = Arc::clone(&state);
-                thread::spawn(move || state.serve(&Arc::new(client), target));
+                thread::spawn(move || state.serve(&Arc::new(client)));
             }
         });
         proxy
+    }
+
+    /// Forwards new connections to `target`. Open ones stay, as with a load balancer.
+    pub fn set_target(&self, target: u16) {
+        self.state.target.store(target, Ordering::Relaxed);
     }
 
     /// While down, closes every connection.
@@ -108,8 +115,8 @@ impl Proxy {
 }
 
 impl State {
-    fn serve(&self, client: &Arc<TcpStream>, target: u16) -> io::Result<()> {
-        let server = TcpStream::connect((Ipv4Addr::LOCALHOST, target))?;
+    fn serve(&self, client: &Arc<TcpStream>) -> io::Result<()> {
+        let server = TcpStream::connect((Ipv4Addr::LOCALHOST, self.target.load(Ordering::Relaxed)))?;
         client.set_nodelay(true).and(server.set_nodelay(true))?;
         let mut clients = self.clients.lock();
         if self.is_down.load(Ordering::Relaxed) {

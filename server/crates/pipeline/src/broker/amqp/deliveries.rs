@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::future::pending;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -41,11 +40,9 @@ impl AmqpDeliveries {
     }
 }
 
-/// Completes if there are other nodes and this one has lost the queue's majority. It would just stop delivering.
+/// Completes if this node has lost the queue's majority. It would just stop delivering. Even a single URL may lead to
+/// another node next time, through a load balancer or DNS.
 async fn cut_off(broker: Amqp, node: usize, connection: Connection) -> BrokerError {
-    if !broker.nodes.has_several() {
-        return pending().await;
-    }
     loop {
         sleep(CHECK_INTERVAL).await;
         if let Err(error) = subscribe_briefly(&broker, &connection).await {

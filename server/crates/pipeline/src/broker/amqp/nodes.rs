@@ -36,10 +36,6 @@ impl Nodes {
         self.uris.first().map_or("/", |uri| &uri.vhost)
     }
 
-    pub(super) fn has_several(&self) -> bool {
-        self.uris.len() > 1
-    }
-
     pub(super) fn any_uses_tls(&self) -> bool {
         self.uris.iter().any(|uri| uri.scheme == AMQPScheme::AMQPS)
     }
