@@ -44,6 +44,7 @@ mod listener;
 mod losses;
 mod machines;
 mod manual;
+mod memory;
 mod monitoring;
 mod multi_host;
 mod name_search;

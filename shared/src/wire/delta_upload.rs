@@ -104,6 +104,12 @@ fn encode_data(tag: u8, data: &[u8], out: &mut Vec<u8>) {
 }
 
 impl Decoder {
+    /// Returns the declared length of the compressed literal or manifest that is arriving, which is kept in memory.
+    #[doc(hidden)] // internal
+    pub fn buffering_bytes(&self) -> usize {
+        self.buffered.as_ref().map_or(0, |(_, len, _)| *len)
+    }
+
     /// Consumes the next record from `input`. Returns `None` once `input` is used up.
     ///
     /// # Errors

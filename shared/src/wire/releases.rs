@@ -67,7 +67,7 @@ pub struct DiffOut {
     pub added: u64,
     pub removed: u64,
     pub changed: u64,
-    /// The first 1,000 differences, in the order of their paths.
+    /// The first 1,000 differences, in the order of their paths. Fewer if these are very long.
     pub changes: Vec<ChangeOut>,
     /// Whether the limits left any of them without its patch.
     pub patches_omitted: bool,

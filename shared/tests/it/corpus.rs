@@ -3,8 +3,10 @@
 use std::fs;
 use std::path::PathBuf;
 
+use shared::content::scanner::Scanner;
 use shared::ids::{ChunkHash, ContentHash};
 use shared::wire::content::frame::{encode as encode_content, read as read_content};
+use shared::wire::delta_upload::DeltaRecord;
 use shared::wire::frame::{Decoder, decode, encode};
 use shared::wire::json_lines;
 use shared::wire::manifest::{Chunk, Root, encode_page};
@@ -173,6 +175,17 @@ fn corpus_has_valid_and_invalid_manifests() {
     ] {
         check("manifest", name, &[&[1], &bytes[..]].concat());
     }
+}
+
+#[test]
+fn corpus_has_the_buffered_records_of_a_delta() {
+    let mut scanner = Scanner::default();
+    scanner.push(b"grape").unwrap();
+    let mut body = Vec::new();
+    DeltaRecord::Manifest(scanner.finish(ContentHash([3; 32])).unwrap().bytes).encode(&mut body);
+    DeltaRecord::Compressed(b"frame".to_vec()).encode(&mut body);
+    DeltaRecord::EndOfChunks([4; 32]).encode(&mut body);
+    check("delta_records", "records", &body);
 }
 
 #[test]

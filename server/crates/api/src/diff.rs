@@ -14,6 +14,8 @@ use shared::wire::releases::{ChangeOut, DiffOut};
 use similar::TextDiff;
 
 const MAX_CHANGES: usize = 1000;
+/// A diff or a page of entries ends once its paths and link targets have this length. JSON can make them six times as long.
+pub(crate) const MAX_LISTED_BYTES: usize = 512 << 10;
 const MAX_TEXT_BYTES: u64 = 128 << 10;
 const MAX_PATCHES: usize = 100;
 const MAX_PATCH_BYTES: usize = 512 << 10;
@@ -86,6 +88,7 @@ pub(crate) fn compare(mut old: Option<Side>, mut new: Side) -> Result<DiffOut, D
     let manifests = new.verified.manifest().zip(old.as_ref().and_then(|old| old.verified.manifest()));
     let matches = manifests.map(|(new, old)| Matches::between(new, old)).unwrap_or_default();
     let mut diff = DiffOut::default();
+    let mut listed_bytes = 0;
     let mut patches = 0;
     let mut patch_bytes = 0;
     loop {
@@ -109,7 +112,7 @@ pub(crate) fn compare(mut old: Option<Side>, mut new: Side) -> Result<DiffOut, D
             (Some(_), None) => diff.removed += 1,
             (None, _) => diff.added += 1,
         }
-        if diff.changes.len() == MAX_CHANGES {
+        if diff.changes.len() == MAX_CHANGES || listed_bytes >= MAX_LISTED_BYTES {
             continue;
         }
         let mut patch = is_same_data.then(String::new);
@@ -128,6 +131,7 @@ pub(crate) fn compare(mut old: Option<Side>, mut new: Side) -> Result<DiffOut, D
         }
         diff.patches_omitted |= patch.is_none() && (is_full || patch_bytes > MAX_PATCH_BYTES);
         let [before, after] = [before, after].map(|listed| listed.map(|listed| describe(&listed.entry)));
+        listed_bytes += before.iter().chain(&after).map(text_bytes).sum::<usize>();
         diff.changes.push(ChangeOut { before, after, patch });
     }
 }
@@ -152,6 +156,11 @@ fn has_same_data(
         }
     }
     Ok(true)
+}
+
+/// Returns what an entry counts towards [`MAX_LISTED_BYTES`].
+pub(crate) fn text_bytes(entry: &EntryOut) -> usize {
+    entry.path.len() + entry.target.as_ref().map_or(0, String::len)
 }
 
 pub(crate) fn describe(entry: &Entry) -> EntryOut {

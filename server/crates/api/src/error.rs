@@ -237,9 +237,12 @@ impl ApiError {
             Self::DiskFull => (header::RETRY_AFTER, RETRY_FULL_AFTER_S.to_string()),
             // RFC 9110, section 12.5.3: list the supported codings.
             Self::EncodedBody => (header::ACCEPT_ENCODING, "identity".to_owned()),
-            Self::KeyAtWork | Self::Crowded | Self::Restoring | Self::StorageUnavailable | Self::CommitFailed => {
-                (header::RETRY_AFTER, "1".to_owned())
-            }
+            Self::KeyAtWork
+            | Self::Crowded
+            | Self::Restoring
+            | Self::StorageUnavailable
+            | Self::CommitFailed
+            | Self::Rejected(StatusCode::SERVICE_UNAVAILABLE, _) => (header::RETRY_AFTER, "1".to_owned()),
             _ => return Vec::new(),
         };
         vec![hint]

@@ -7,6 +7,7 @@ pub mod extract;
 pub mod headers;
 pub mod limits;
 pub mod listener;
+mod memory;
 pub mod metrics;
 pub mod middleware;
 pub mod min_rate;

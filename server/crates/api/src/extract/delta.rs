@@ -18,10 +18,13 @@ use tokio::task::spawn_blocking;
 use crate::error::ApiError;
 use crate::extract::multipart::read_with_timeout;
 use crate::headers::content;
+use crate::memory::{self, Reservation};
 use crate::{AppState, prefetch};
 
 /// Shorter literals are copied, because a slice would keep its whole network buffer in memory.
 const MIN_SHARED_BYTES: usize = 32 << 10;
+/// A compressed record, its data, and the data of the previous record while it is written.
+const RECORD_BYTES: u64 = 3 * MAX_COMPRESSED_BYTES as u64;
 
 /// The content assembled so far.
 struct Assembly<'a> {
@@ -33,6 +36,8 @@ struct Assembly<'a> {
     /// The manifest that the client has announced.
     manifest: Option<ManifestHash>,
     announcement: Option<Announcement>,
+    /// For a manifest that is larger than other records.
+    manifest_memory: Option<Reservation>,
     /// Whether any of it is new to the server.
     has_literals: bool,
     is_started: bool,
@@ -55,6 +60,8 @@ pub(crate) async fn receive(
     headers: &HeaderMap,
     body: Body,
 ) -> Result<(StagedBlob, Option<Announcement>), ApiError> {
+    let known_bytes = memory::known_chunks_bytes(state, name).await?;
+    let _memory = memory::reserve(memory::UPLOAD_BYTES + RECORD_BYTES + known_bytes).await?;
     let blob = state.store.receive_delta(name, state.config.max_upload_bytes).await?;
     let mut assembly = Assembly {
         state,
@@ -63,6 +70,7 @@ pub(crate) async fn receive(
         blob,
         manifest: None,
         announcement: None,
+        manifest_memory: None,
         has_literals: false,
         is_started: false,
         end: None,
@@ -115,6 +123,10 @@ impl Assembly<'_> {
             let before = self.blob.received_bytes();
             while let Some(record) = decoder.decode(&mut rest).map_err(|error| bad_request(&error))? {
                 self.apply(record, &piece).await?;
+            }
+            if decoder.buffering_bytes() > MAX_COMPRESSED_BYTES && self.manifest_memory.is_none() {
+                // The buffer doubles as it fills, and is then parsed into a copy.
+                self.manifest_memory = Some(memory::reserve_more(3 * decoder.buffering_bytes() as u64).await?);
             }
             // The minimum rate applies to the content, of which a delta sends little.
             min_rate.pay_back(usize::try_from(self.blob.received_bytes() - before).unwrap_or(usize::MAX));

@@ -28,6 +28,7 @@ use crate::headers::content;
 use crate::headers::digest::Digests;
 use crate::headers::disposition::FormField;
 use crate::headers::single_value::single;
+use crate::memory::{self, Reservation};
 use crate::min_rate::MinRate;
 
 /// Accepted names for the file field: the documented one and a common client default.
@@ -48,7 +49,14 @@ pub async fn receive(state: &AppState, headers: &HeaderMap, body: Body) -> Resul
     }
     let form = Form::new(state, headers, body, digests)?;
     state.store.admit(announced.unwrap_or_default()).await?;
+    let _memory = reserve_upload(headers).await?;
     form.receive(state).await
+}
+
+/// Reserves the memory for storing a body as it is.
+pub(super) async fn reserve_upload(headers: &HeaderMap) -> Result<Reservation, ApiError> {
+    let bytes = content_length(headers).unwrap_or(memory::UPLOAD_BYTES);
+    memory::reserve(bytes.min(memory::UPLOAD_BYTES) + memory::manifest_bytes(bytes)).await
 }
 
 pub(crate) fn content_length(headers: &HeaderMap) -> Option<u64> {

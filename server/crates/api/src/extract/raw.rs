@@ -8,7 +8,7 @@ use grapevine_storage::store::metadata::DEFAULT_MEDIA_TYPE;
 
 use crate::AppState;
 use crate::error::ApiError;
-use crate::extract::multipart::{content_length, read_with_timeout};
+use crate::extract::multipart::{content_length, read_with_timeout, reserve_upload};
 use crate::headers::content;
 use crate::headers::single_value::single;
 
@@ -38,6 +38,7 @@ pub(crate) async fn receive(state: &AppState, headers: &HeaderMap, body: Body) -
         return Err(ApiError::TooLarge(bytes_max));
     }
     state.store.admit(announced).await?;
+    let _memory = reserve_upload(headers).await?;
     let mut blob = state.store.receive(bytes_max).await?;
     let (mut chunks, mut min_rate) = (body.into_data_stream(), state.config.limits.pace());
     while let Some(chunk) = read_with_timeout(&mut min_rate, async { chunks.next().await.transpose() }).await? {

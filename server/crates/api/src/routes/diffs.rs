@@ -1,8 +1,9 @@
 //! The route that compares two versions, and the preview of an upload.
 
-use axum::Json;
+use axum::body::Body;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
+use axum::http::Response;
 use grapevine_base::names::QualifiedName;
 use grapevine_storage::blobs::writer::StagedBlob;
 use grapevine_storage::store::error::{NameConflict, StoreError};
@@ -18,8 +19,12 @@ use utoipa::IntoParams;
 use crate::diff::{Side, compare};
 use crate::error::ApiError;
 use crate::extract::path::Path;
+use crate::memory::{self, Reservation};
 use crate::middleware::auth::Caller;
 use crate::{AppState, file_id};
+
+/// The lines of two text files, or later the largest response.
+const DIFF_BYTES: u64 = 12 << 20;
 
 /// Query parameters for comparing versions.
 #[derive(Debug, Deserialize, IntoParams)]
@@ -52,7 +57,7 @@ pub(crate) async fn diff(
     Caller(user): Caller,
     Path(id): Path<String>,
     query: Result<Query<DiffQuery>, QueryRejection>,
-) -> Result<Json<DiffOut>, ApiError> {
+) -> Result<Response<Body>, ApiError> {
     let Query(DiffQuery { from, to }) = query?;
     let latest = state.store.file(file_id(&id)?, user.clone(), None).await?;
     let new = find(&state, &latest, &user, to).await?;
@@ -60,10 +65,11 @@ pub(crate) async fn diff(
         Some(_) => Some(find(&state, &latest, &user, from).await?),
         None => state.store.history(latest.id.clone(), user, Some(new.version), 1).await?.1.pop(),
     };
+    let memory = reserve(old.as_ref(), new.size_bytes).await?;
     let side = open(&state, &new, &latest.name).await?;
     let diff = against(&state, old.as_ref(), side, &latest.name).await?;
     let diff = if state.store.readers(latest.id).await?.is_some() { without_lines(diff) } else { diff };
-    Ok(Json(DiffOut { to: Some(new.version.0), ..diff }))
+    memory.into_json(&DiffOut { to: Some(new.version.0), ..diff })
 }
 
 /// Compares an upload with the latest version of `name`.
@@ -72,11 +78,12 @@ pub(crate) async fn preview(
     name: &QualifiedName,
     upload: StagedBlob,
     sets_readers: bool,
-) -> Result<DiffOut, ApiError> {
+) -> Result<Response<Body>, ApiError> {
     let latest = match state.store.named(name.clone()).await {
         Err(StoreError::NotFound) => None,
         found => Some(found?),
     };
+    let memory = reserve(latest.as_ref(), upload.size_bytes).await?;
     let file_name = name.name.last_segment().to_owned();
     let open = move || {
         let manifest = Manifest::from_bytes(upload.manifest.name, &upload.manifest.bytes);
@@ -87,7 +94,13 @@ pub(crate) async fn preview(
         Some(latest) => state.store.readers(latest.id).await?.is_some(),
         None => false,
     };
-    Ok(if sets_readers || has_readers { without_lines(diff) } else { diff })
+    memory.into_json(&if sets_readers || has_readers { without_lines(diff) } else { diff })
+}
+
+async fn reserve(old: Option<&FileRecord>, new_bytes: u64) -> Result<Reservation, ApiError> {
+    let old_bytes = old.map_or(0, |old| old.size_bytes);
+    // Matching the two manifests takes a hash table.
+    memory::reserve(DIFF_BYTES + 2 * memory::manifest_bytes(old_bytes) + memory::manifest_bytes(new_bytes)).await
 }
 
 /// Keeps confidential content out of terminals and CI logs.

@@ -27,7 +27,7 @@ use crate::extract::path::Path;
 use crate::headers::{csp, disposition, preconditions, range};
 use crate::middleware::auth::Caller;
 use crate::routes::files::insert_header;
-use crate::{AppState, etag, file_id};
+use crate::{AppState, etag, file_id, memory};
 
 /// How long the first download of a version may wait for its SHA-256. Well below the timeouts of common proxies.
 const MAX_DIGEST_WAIT: Duration = Duration::from_secs(10);
@@ -134,10 +134,10 @@ pub(crate) async fn respond(
     let may_have_range = request.method == Method::GET && preconditions::if_range_matches(headers, file.version);
     let part = if may_have_range { range::requested(headers, file.size_bytes)? } else { None };
     let bytes = part.clone().unwrap_or(0..file.size_bytes);
-    let content = open(bytes.clone()).await?;
+    let memory = memory::reserve(memory::download_bytes(file.size_bytes)).await?;
+    let blocks = memory.attach(open(bytes.clone()).await?.into_blocks(report));
     let length = bytes.end - bytes.start;
-    let body =
-        if request.method == Method::HEAD { Body::empty() } else { Body::from_stream(content.into_blocks(report)) };
+    let body = if request.method == Method::HEAD { Body::empty() } else { blocks };
     let mut response = (content_headers(file), body).into_response();
     response.headers_mut().insert(header::CONTENT_LENGTH, length.into());
     if part.is_some() {

@@ -1,6 +1,5 @@
 //! The route that lists the entries of a published directory.
 
-use axum::Json;
 use axum::body::Body;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
@@ -14,12 +13,15 @@ use shared::wire::names::EntryOut;
 use tokio::task::spawn_blocking;
 use utoipa::IntoParams;
 
-use crate::diff::describe;
+use crate::diff::{MAX_LISTED_BYTES, describe, text_bytes};
 use crate::error::ApiError;
 use crate::extract::path::Path;
 use crate::headers::pagination;
 use crate::middleware::auth::Caller;
-use crate::{AppState, file_id};
+use crate::{AppState, file_id, memory};
+
+/// The longest page and its JSON.
+const PAGE_BYTES: u64 = 10 * MAX_LISTED_BYTES as u64;
 
 /// Query parameters for listing a directory.
 #[derive(Debug, Deserialize, IntoParams)]
@@ -28,7 +30,7 @@ use crate::{AppState, file_id};
 pub(crate) struct EntriesQuery {
     /// Version to list. Defaults to the latest.
     version: Option<u64>,
-    /// Page size, from 1 to 500. Defaults to 100.
+    /// Page size, from 1 to 500. Defaults to 100. A page with very long paths is shorter.
     limit: Option<u32>,
     /// Number of entries to skip.
     #[serde(default)]
@@ -59,22 +61,34 @@ pub(crate) async fn entries(
     let Query(EntriesQuery { version, limit, offset }) = query?;
     let (limit, version) = (pagination::limit(limit)?, version.map(Version::try_from).transpose()?);
     let file = state.store.file(file_id(&id)?, user, version).await?;
+    let memory = memory::reserve(PAGE_BYTES + memory::manifest_bytes(file.size_bytes)).await?;
     let blob = state.store.open_blob(&file).await?;
-    let mut entries = spawn_blocking(move || read_page(&blob, offset, limit + 1)).await??;
-    let link = pagination::paginate(&mut entries, limit, |_last| {
-        let offset = offset.saturating_add(limit);
+    let (mut entries, length) = spawn_blocking(move || read_page(&blob, offset, limit)).await??;
+    let link = pagination::paginate(&mut entries, length, |_last| {
+        let offset = offset.saturating_add(length);
         format!("/files/{}/entries?version={}&limit={limit}&offset={offset}", file.id, file.version)
     });
-    Ok((link, Json(entries)).into_response())
+    Ok((link, memory.into_json(&entries)?).into_response())
 }
 
-fn read_page(blob: &Blob, offset: u32, limit: u32) -> Result<Vec<EntryOut>, DirectoryError> {
-    let (mut entries, mut seen) = (Vec::new(), 0_u32);
+/// Returns a page followed by the next entry, if there is one, and the length of the page.
+fn read_page(blob: &Blob, offset: u32, limit: u32) -> Result<(Vec<EntryOut>, u32), DirectoryError> {
+    let mut entries = Vec::new();
+    let mut seen = 0_u32;
+    let mut length = 0;
+    let mut listed_bytes = 0;
     // `Err(None)` ends the read when the page is full.
     let read = directory::read(blob.reader(), |entry, _offset| {
         seen += u32::from(!entry.path.is_empty());
-        entries.extend((seen > offset).then(|| describe(entry)));
-        if seen < offset.saturating_add(limit) { Ok(()) } else { Err(None) }
+        if seen <= offset {
+            return Ok(());
+        }
+        let is_full = length == limit || listed_bytes >= MAX_LISTED_BYTES;
+        let described = describe(entry);
+        listed_bytes += text_bytes(&described);
+        entries.push(described);
+        length += u32::from(!is_full);
+        if is_full { Err(None) } else { Ok(()) }
     });
-    read.err().flatten().map_or(Ok(entries), Err)
+    read.err().flatten().map_or(Ok((entries, length)), Err)
 }

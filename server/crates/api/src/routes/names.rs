@@ -34,6 +34,7 @@ use crate::error::ApiError;
 use crate::extract::path::Path;
 use crate::extract::{delta, raw};
 use crate::headers::{pagination, preconditions};
+use crate::memory;
 use crate::middleware::audit::Subject;
 use crate::middleware::auth::{Caller, Publisher};
 use crate::middleware::scope::TokenScope;
@@ -228,7 +229,7 @@ async fn receive_and_publish(
     }
     if dry_run {
         let sets_readers = !matches!(request.readers, Readers::Inherit);
-        return Ok(Json(diffs::preview(&state, &name, received, sets_readers).await?).into_response());
+        return diffs::preview(&state, &name, received, sets_readers).await;
     }
     let content_type = match entries {
         None if is_repeat => directory::MEDIA_TYPE.to_owned(),
@@ -295,11 +296,12 @@ pub(crate) async fn list_chunks(
     Path(name): Path<String>,
 ) -> Result<Response<Body>, ApiError> {
     let name = qualify(user, &name)?;
+    let memory = memory::reserve(memory::known_chunks_bytes(&state, &name).await?).await?;
     let known = state.store.known_chunks(&name).await?;
     let prefetch = state.swarm.fleet().would_prefetch(&name).then_some([(delta_upload::PREFETCH_HEADER, "1")]);
     let mut hashes: Vec<_> = known.hashes().map(|hash| hash.0).collect();
     hashes.sort_unstable();
-    Ok(([(delta_upload::EXTENDED_HEADER, "1")], prefetch, hashes.into_flattened()).into_response())
+    Ok(([(delta_upload::EXTENDED_HEADER, "1")], prefetch, memory.into_body(hashes.into_flattened())).into_response())
 }
 
 /// Download a file by name

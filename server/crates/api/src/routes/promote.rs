@@ -25,7 +25,7 @@ use crate::middleware::auth::{Caller, Publisher};
 use crate::middleware::scope::TokenScope;
 use crate::routes::files::respond;
 use crate::routes::versions::check_default_source;
-use crate::{AppState, file_id, publishing};
+use crate::{AppState, file_id, memory, publishing};
 
 /// Publish a version under another name
 ///
@@ -115,7 +115,9 @@ async fn publish(
         ..request.note
     };
     request.readers = state.store.readers(source.id.clone()).await?.map_or(Readers::Inherit, Readers::Within);
+    let memory = memory::reserve(3 * memory::download_bytes(source.size_bytes)).await?;
     let received = state.store.stage_again(&source).await?;
+    drop(memory);
     let new = NewContent { name: name.name.to_string(), content_type: source.content_type, received };
     let committed = publishing::commit(state, request, new.into()).await?;
     Ok(respond(state, committed, identity))

@@ -25,7 +25,7 @@ use crate::middleware::auth::{Caller, StatusScope};
 use crate::probe::{self, PeerResponses};
 use crate::routes::download::content_headers;
 use crate::routes::peers::peer_id;
-use crate::{AppState, file_id};
+use crate::{AppState, file_id, memory};
 
 /// List the peers that hold a file
 ///
@@ -144,6 +144,7 @@ pub(crate) async fn from_peer(
 ) -> Result<Response<Body>, ApiError> {
     let peer = peer_id(&peer)?;
     let file = state.store.file(file_id(&file)?, user, None).await?;
+    let memory = memory::reserve(memory::download_bytes(file.size_bytes)).await?;
     let manifest = manifest(&state, &file).await?;
     let addr =
         state.hub.read(|overview| overview.peers.get(&peer).filter(|view| view.has_addr()).map(|view| view.addr));
@@ -161,7 +162,7 @@ pub(crate) async fn from_peer(
         let reason = format!("the peer's copy is incomplete: {held_bytes} of {} bytes", file.size_bytes);
         return Err(ApiError::Conflict(reason));
     }
-    let mut response = (content_headers(&file), Body::from_stream(client.read(manifest))).into_response();
+    let mut response = (content_headers(&file), memory.attach(client.read(manifest))).into_response();
     response.headers_mut().remove(header::ACCEPT_RANGES);
     response.headers_mut().insert(header::CONTENT_LENGTH, file.size_bytes.into());
     Ok(response)

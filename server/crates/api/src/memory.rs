@@ -1,0 +1,117 @@
+//! The memory budget that all requests of a process share. A request reserves its share before it allocates it.
+
+use std::time::Duration;
+
+use axum::BoxError;
+use axum::body::{Body, Bytes};
+use axum::http::{Response, StatusCode, header};
+use axum::response::IntoResponse as _;
+use futures_util::{Stream, StreamExt as _};
+use grapevine_base::names::QualifiedName;
+use grapevine_base::timers::scaled;
+use grapevine_storage::store::error::StoreError;
+use serde::Serialize;
+use shared::content::chunker::average_bytes;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::timeout;
+
+use crate::AppState;
+use crate::error::ApiError;
+
+/// Leaves room for the rest of a server within 256 MiB.
+const BUDGET_BYTES: u32 = 96 << 20;
+/// Smaller needs never wait, because the limit on connections bounds their sum.
+const UNCOUNTED_BYTES: u64 = 64 << 10;
+/// Well below the minute after which the CLI and nginx give up on a response.
+const MAX_WAIT: Duration = Duration::from_secs(20);
+/// More than a blob of 64 GiB has.
+const MAX_CHUNKS: u64 = 128 << 10;
+
+/// The buffer that a blob's writer fills, the one that it writes, and the connection's.
+pub(crate) const UPLOAD_BYTES: u64 = 1 << 20;
+
+/// One permit per byte. Requests get them in the order of their arrival.
+static BUDGET: Semaphore = Semaphore::const_new(BUDGET_BYTES as usize);
+
+/// A share of the budget, which dropping returns.
+#[derive(Debug, Default)]
+#[must_use]
+pub(crate) struct Reservation(Option<SemaphorePermit<'static>>);
+
+/// A response body that stays reserved until the client has received it.
+struct ReservedBody {
+    bytes: Vec<u8>,
+    _memory: Reservation,
+}
+
+/// Waits for `bytes` of the budget. Fails with 503 after [`MAX_WAIT`].
+pub(crate) async fn reserve(bytes: u64) -> Result<Reservation, ApiError> {
+    reserve_within(bytes, scaled(MAX_WAIT)).await
+}
+
+/// For a request that has a reservation already. If it waited, such requests could block each other.
+pub(crate) async fn reserve_more(bytes: u64) -> Result<Reservation, ApiError> {
+    reserve_within(bytes, Duration::ZERO).await
+}
+
+async fn reserve_within(bytes: u64, wait: Duration) -> Result<Reservation, ApiError> {
+    if bytes <= UNCOUNTED_BYTES {
+        return Ok(Reservation::default());
+    }
+    let permits = u32::try_from(bytes).unwrap_or(u32::MAX).min(BUDGET_BYTES);
+    let Ok(Ok(permit)) = timeout(wait, BUDGET.acquire_many(permits)).await else {
+        let reason = "the server is busy with other uploads, downloads or diffs; nothing was changed, so retry later";
+        return Err(ApiError::Rejected(StatusCode::SERVICE_UNAVAILABLE, reason.to_owned()));
+    };
+    Ok(Reservation(Some(permit)))
+}
+
+/// Estimates the memory for the manifest of a blob, both encoded and parsed.
+pub(crate) fn manifest_bytes(blob_bytes: u64) -> u64 {
+    80 * (blob_bytes / u64::from(average_bytes(0))).min(MAX_CHUNKS)
+}
+
+/// Estimates the memory for streaming a blob: its manifest, and the chunks between the disk and the socket.
+pub(crate) fn download_bytes(blob_bytes: u64) -> u64 {
+    manifest_bytes(blob_bytes) + blob_bytes.min(4 * u64::from(average_bytes(blob_bytes)))
+}
+
+/// Estimates the memory for the manifest of a name's latest version, and for a hash table of its chunks.
+pub(crate) async fn known_chunks_bytes(state: &AppState, name: &QualifiedName) -> Result<u64, ApiError> {
+    match state.store.named(name.clone()).await {
+        Err(StoreError::NotFound) => Ok(0),
+        latest => Ok(3 * manifest_bytes(latest?.size_bytes)),
+    }
+}
+
+impl Reservation {
+    /// Returns the budget that `bytes` do not need, and the rest once they are dropped.
+    pub(crate) fn into_body(mut self, mut bytes: Vec<u8>) -> Bytes {
+        bytes.shrink_to_fit();
+        if let Some(permit) = &mut self.0 {
+            drop(permit.split(permit.num_permits().saturating_sub(bytes.len())));
+        }
+        Bytes::from_owner(ReservedBody { bytes, _memory: self })
+    }
+
+    /// Returns a body that keeps the reservation until it is dropped.
+    pub(crate) fn attach<E: Into<BoxError>>(
+        self,
+        blocks: impl Stream<Item = Result<Bytes, E>> + Send + 'static,
+    ) -> Body {
+        Body::from_stream(blocks.inspect(move |_| {
+            let _held = self.0.as_ref();
+        }))
+    }
+
+    pub(crate) fn into_json(self, value: &impl Serialize) -> Result<Response<Body>, ApiError> {
+        let json = serde_json::to_vec(value).map_err(|error| ApiError::Internal(error.into()))?;
+        Ok(([(header::CONTENT_TYPE, "application/json")], self.into_body(json)).into_response())
+    }
+}
+
+impl AsRef<[u8]> for ReservedBody {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
