@@ -1,6 +1,6 @@
 //! `grapevine push`, `pull`, `ls`, `rm`, `history`, `diff`, `promote` and `rollback`.
 
-use std::io::{self, Write as _};
+use std::io::{self, IsTerminal as _, Write as _};
 
 use grapevine_base::names::Name;
 use grapevine_client::client::routes::RolloutQuery;
@@ -53,7 +53,7 @@ pub(super) async fn push(flags: Push) -> anyhow::Result<()> {
     };
     if flags.dry_run {
         let (name, diff) = session.preview(request).await.map_err(classify)?;
-        return show_diff(&name, &diff, common.json);
+        return show_diff(&name, &diff, false, common.json);
     }
     let published = session.publish(request).await.map_err(classify)?;
     report_either(&session, published, waiting, common.json).await
@@ -76,12 +76,13 @@ pub(super) async fn promote(flags: Promote) -> anyhow::Result<()> {
 pub(super) async fn diff(Diff { name, from, to, common }: Diff) -> anyhow::Result<()> {
     let (session, name) = address(&common, name, Access::Existing).await?;
     let [from, to] = [from, to].map(|version| version.map(|version| version.0));
-    show_diff(&name, &session.diff(&name, from, to).await.map_err(classify)?, common.json)
+    let diff = session.diff(&name, from, to).await.map_err(classify)?;
+    show_diff(&name, &diff, !io::stdout().is_terminal(), common.json)
 }
 
-fn show_diff(name: &Name, diff: &DiffOut, json: bool) -> anyhow::Result<()> {
+fn show_diff(name: &Name, diff: &DiffOut, as_patch: bool, json: bool) -> anyhow::Result<()> {
     let mut out = Output::default();
-    Ok(if json { print::json(diff, &mut out) } else { print_diff(name, diff, &mut out) }?)
+    Ok(if json { print::json(diff, &mut out) } else { print_diff(name, diff, as_patch, &mut out) }?)
 }
 
 /// Prints a version or the staged rollout that has begun instead.

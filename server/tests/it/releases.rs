@@ -2,6 +2,7 @@
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::process::Command;
 
 use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::fleet::Fleet;
@@ -49,10 +50,9 @@ pub(crate) async fn history_tells_who_published_what_and_how_it_went(fleet: &mut
 
     workspace.run("policy prod --stages 1,pause,100%");
     workspace.run("push site --name prod -m direct --if-version 1");
+    let patch = "diff --git a/page b/page\n--- a/page\n+++ b/page\n@@ -1 +1 @@\n-one\n+three\n";
     assert!(
-        workspace
-            .run("diff prod")
-            .contains("from v1 to v2: 1 changed\nchanged page (4 B -> 6 B)\n@@ -1 +1 @@\n-one\n+three\n")
+        workspace.run("diff prod").contains(&format!("from v1 to v2: 1 changed\nchanged page (4 B -> 6 B)\n{patch}"))
     );
     assert_eq!(history(&workspace, "prod").len(), 2, "an open rollout is not listed as aborted");
     let is_paused = |all: &Vec<ReleaseOut>| all.iter().any(|release| release.count(ReleaseState::Healthy) == 1);
@@ -119,6 +119,57 @@ async fn peers_fetch_only_the_changes_of_promoted_versions() {
     }
 }
 
+/// Runs a script that must succeed, with `grapevine` as `$GV`.
+fn shell(workspace: &Workspace, script: &str) -> Outcome {
+    let client = workspace.command("");
+    let variables = client.get_envs().filter_map(|(name, value)| Some((name, value?)));
+    let mut shell = Command::new("sh");
+    shell.args(["-ec", script]).current_dir(workspace.path("")).envs(variables).env("GV", binary());
+    let outcome = Outcome::from(shell.output().unwrap());
+    assert_eq!(outcome.status, Some(0), "{outcome:#?}");
+    outcome
+}
+
+#[test]
+fn piped_diff_applies_with_patch_and_git() {
+    let fleet = Fleet::open(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    for (path, old, new) in [
+        ("crlf", "a\r\nb\r\n", "a\r\nc\r\n"),
+        ("unended", "a\nb", "a\nb\r"),
+        ("emptied", "a\n", ""),
+        ("shifted", "b\na\n", "a\na\nb\n"),
+        ("a b/\"c\"\t\\é\n", "a\n", "\u{1b}[2J\n"),
+        ("binary", "\0a", "\0b"),
+    ] {
+        workspace.write(&format!("old/{path}"), old);
+        workspace.write(&format!("new/{path}"), new);
+    }
+    let script = r#"umask 022
+        mkdir old/gone new/added
+        echo a | tee old/gone/file new/added/file old/run new/run old/to-link new/to-file
+        touch 'old/was empty' 'new/is empty'
+        chmod 755 new/run new/added/file
+        for link in old/link old/to-file old/unlinked; do ln -s crlf $link; done
+        for link in new/link new/to-link new/linked; do ln -s run $link; done
+        latin1=$(printf 'new/\351')
+        echo a | tee old/private new/private $latin1
+        chmod 640 new/private
+        for tree in old new; do "$GV" push $tree --name site; done
+        # These changes are only listed.
+        cp -p old/binary old/private new
+        rm $latin1
+        list() { find $1 -type f -printf '%P %m\n' | sort; }
+        for apply in 'patch -p1 --fuzz 0' 'git apply'; do
+            cp -a old copy
+            "$GV" diff site | (cd copy && GIT_DIR=none $apply)
+            diff -r --no-dereference copy new
+            test "$(list copy)" = "$(list new)"
+            rm -r copy
+        done"#;
+    assert!(shell(&workspace, script).stderr.contains("the patch is incomplete"));
+}
+
 #[test]
 fn diff_and_dry_run_list_paths_modes_and_lines() {
     let fleet = Fleet::open(0, &["--keep-versions", "2"]);
@@ -146,7 +197,8 @@ fn diff_and_dry_run_list_paths_modes_and_lines() {
         changed run (mode 0644 -> 0755)\n";
     assert_eq!(workspace.run("push site --dry-run"), format!("site, from v1 to this push: {changes}"));
     workspace.run("push site --if-version 1");
-    assert_eq!(workspace.run("diff site"), format!("site, from v1 to v2: {changes}"));
+    let on_terminal = shell(&workspace, r#"script -qec '"$GV" diff site' /dev/null"#).stdout;
+    assert_eq!(on_terminal.replace("\r\n", "\n"), format!("site, from v1 to v2: {changes}"));
     assert!(workspace.run("diff site 2 v1").starts_with("site, from v2 to v1: 1 added, 1 removed, 3 changed\n"));
 
     for number in 0..1200 {

@@ -80,7 +80,7 @@ pub struct ChangeOut {
     pub before: Option<EntryOut>,
     /// `null` if it was removed.
     pub after: Option<EntryOut>,
-    /// The hunks of a unified diff. Empty if only the mode differs. `null` for an entry that is not a text file of at most
+    /// The hunks of a unified diff. Empty if only the mode differs. `null` for a path that is never a file, for a file that is not text of at most
     /// 128 KiB, and once the diff has 100 patches or 512 KiB of them.
     pub patch: Option<String>,
 }

@@ -11,7 +11,8 @@ use shared::content::tree_index::Listed;
 use shared::wire::directory::{self, DirectoryError, Entry, Kind, Rules};
 use shared::wire::names::{EntryKind, EntryOut};
 use shared::wire::releases::{ChangeOut, DiffOut};
-use similar::TextDiff;
+use similar::udiff::UnifiedHunkHeader;
+use similar::{DiffOp, DiffTag, TextDiff};
 
 const MAX_CHANGES: usize = 1000;
 /// A diff or a page of entries ends once its paths and link targets have this length. JSON can make them six times as long.
@@ -71,10 +72,10 @@ impl Side {
         Ok(bytes)
     }
 
-    /// Returns the content of a small text file. An absent entry counts as an empty one.
+    /// Returns the content of a small text file. An entry that is absent or no file counts as an empty one.
     fn text(&self, listed: Option<&Listed>) -> Result<Option<String>, DirectoryError> {
         match listed.map(|listed| (listed.offset, &listed.entry.kind)) {
-            None => Ok(Some(String::new())),
+            None | Some((_, Kind::Directory | Kind::Symlink { .. })) => Ok(Some(String::new())),
             Some((offset, Kind::File { size_bytes })) if *size_bytes <= MAX_TEXT_BYTES => {
                 Ok(String::from_utf8(self.read(offset, *size_bytes)?).ok().filter(|text| !text.contains('\0')))
             }
@@ -119,12 +120,8 @@ pub(crate) fn compare(mut old: Option<Side>, mut new: Side) -> Result<DiffOut, D
         let is_full = patches >= MAX_PATCHES || patch_bytes >= MAX_PATCH_BYTES;
         if !is_same_data && !is_full {
             let texts = old.as_ref().unwrap_or(&new).text(before.as_ref())?.zip(new.text(after.as_ref())?);
-            let text = texts.map(|(old, new)| {
-                // `diff_lines` would also split at a lone carriage return, which does not end a line of the patch.
-                let [old, new] = [&old, &new].map(|text| text.split_inclusive('\n').collect::<Vec<_>>());
-                let mut config = TextDiff::configure();
-                config.timeout(PATCH_TIME).newline_terminated(true).diff_slices(&old, &new).unified_diff().to_string()
-            });
+            let has_file = before.iter().chain(&after).any(|listed| matches!(listed.entry.kind, Kind::File { .. }));
+            let text = texts.filter(|_| has_file).map(|(old, new)| hunks(&old, &new));
             patches += usize::from(text.is_some());
             patch_bytes += text.as_ref().map_or(0, String::len);
             patch = text.filter(|_| patch_bytes <= MAX_PATCH_BYTES);
@@ -134,6 +131,30 @@ pub(crate) fn compare(mut old: Option<Side>, mut new: Side) -> Result<DiffOut, D
         listed_bytes += before.iter().chain(&after).map(text_bytes).sum::<usize>();
         diff.changes.push(ChangeOut { before, after, patch });
     }
+}
+
+/// Formats a unified diff. `similar` would take a lone carriage return for the end of a line, and miscounts the lines of
+/// a hunk that begins or ends with a change.
+fn hunks(old: &str, new: &str) -> String {
+    let [old, new] = [old, new].map(|text| text.split_inclusive('\n').collect::<Vec<_>>());
+    let diff = TextDiff::configure().timeout(PATCH_TIME).diff_slices(&old, &new);
+    let mut text = String::new();
+    for hunk in diff.unified_diff().iter_hunks() {
+        // Only a hunk at the start of the file has no context before it.
+        let context = hunk.ops().first().filter(|op| op.tag() == DiffTag::Equal);
+        let whole = DiffOp::Replace {
+            old_index: context.map_or(0, |op| op.old_range().start),
+            old_len: hunk.ops().iter().map(|op| op.old_range().len()).sum(),
+            new_index: context.map_or(0, |op| op.new_range().start),
+            new_len: hunk.ops().iter().map(|op| op.new_range().len()).sum(),
+        };
+        text.extend([&UnifiedHunkHeader::new(&[whole]).to_string(), "\n"]);
+        for line in hunk.iter_changes() {
+            let end = if line.value().ends_with('\n') { "" } else { "\n\\ No newline at end of file\n" };
+            text.extend([&line.tag().to_string(), line.value(), end]);
+        }
+    }
+    text
 }
 
 fn components(listed: &Listed) -> impl Iterator<Item = &[u8]> {

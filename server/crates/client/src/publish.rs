@@ -20,6 +20,7 @@ mod delta;
 pub mod error;
 #[doc(hidden)] // internal
 pub mod owner;
+mod patch;
 mod policy;
 pub mod print;
 mod progress;

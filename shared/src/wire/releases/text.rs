@@ -42,7 +42,8 @@ impl ChangeOut {
     pub fn headline(&self) -> (&'static str, String, String) {
         let (verb, entry, details) = match (&self.before, &self.after) {
             (Some(old), Some(new)) => {
-                let data = (self.patch.as_deref() != Some("")).then(|| format!("{} -> {}", content(old), content(new)));
+                let is_new_data = self.patch.as_deref() != Some("") || old.kind != new.kind;
+                let data = is_new_data.then(|| format!("{} -> {}", content(old), content(new)));
                 let is_new_mode = old.mode != new.mode && old.kind == new.kind;
                 let mode = is_new_mode.then(|| format!("mode {} -> {}", old.mode, new.mode));
                 ("changed", new, format!(" ({})", [data, mode].into_iter().flatten().collect::<Vec<_>>().join(", ")))

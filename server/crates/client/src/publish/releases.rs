@@ -9,12 +9,13 @@ use shared::wire::fleet::RolloutOut;
 use shared::wire::names::PublishOut;
 use shared::wire::releases::{DiffOut, PromoteIn};
 use shared::wire::rollout::{StagesState, WithStages};
+use tracing::warn;
 
 use crate::deployed::Deployed;
-use crate::publish::Session;
 use crate::publish::commit::Commit;
 use crate::publish::error::PublishError;
 use crate::publish::owner::Access;
+use crate::publish::{Session, patch};
 
 #[doc(hidden)] // internal
 impl Session {
@@ -98,15 +99,26 @@ impl Session {
     }
 }
 
-/// Prints a summary, and then each change with its patch.
-pub fn print_diff(name: &Name, diff: &DiffOut, out: &mut impl Write) -> io::Result<()> {
+/// Prints a summary, and then each change with its lines. With `as_patch`, these are exact and therefore not safe for a
+/// terminal. Programs that apply a patch skip the text around it.
+pub fn print_diff(name: &Name, diff: &DiffOut, as_patch: bool, out: &mut impl Write) -> io::Result<()> {
     let from = diff.from.map_or_else(|| "nothing".to_owned(), |version| format!("v{version}"));
     let to = diff.to.map_or_else(|| "this push".to_owned(), |version| format!("v{version}"));
     writeln!(out, "{}, from {from} to {to}: {}", printable(name.as_str()), diff.summary())?;
+    let mut is_complete = diff.omission().is_none();
     for change in &diff.changes {
         let (verb, path, details) = change.headline();
         writeln!(out, "{verb} {path}{details}")?;
-        change.lines().try_for_each(|line| writeln!(out, "{line}"))?;
+        if !as_patch {
+            change.lines().try_for_each(|line| writeln!(out, "{line}"))?;
+        } else if let Some(patch) = patch::format(change) {
+            out.write_all(patch.as_bytes())?;
+        } else {
+            is_complete = false;
+        }
+    }
+    if as_patch && !is_complete {
+        warn!("the patch is incomplete: some changes, such as to binary files, are only listed; use `grapevine pull`");
     }
     diff.omission().map_or(Ok(()), |line| writeln!(out, "{line}"))
 }
