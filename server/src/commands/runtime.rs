@@ -8,11 +8,16 @@ use tokio::runtime::{Builder, Handle};
 
 /// Worker threads for blob I/O. Not tuned: one per core of a small machine.
 const TRANSFER_THREADS: usize = 2;
+/// Tokio starts a thread with a stack of 2 MiB whenever none is idle, so busy cores soon lead to its default of 512. This
+/// is three times the connections to a shared database, each of which can occupy a thread.
+const MAX_BLOCKING_THREADS: usize = 48;
 /// How long to wait at exit for blocked calls, so that a hung file system cannot keep the process alive.
 const BLOCKED_IO_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) fn block_on(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
-    run(Builder::new_multi_thread(), command)
+    let mut builder = Builder::new_multi_thread();
+    builder.max_blocking_threads(MAX_BLOCKING_THREADS);
+    run(builder, command)
 }
 
 pub(super) fn block_on_one_thread(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
