@@ -72,8 +72,8 @@ fn failed_trial(reason: String) -> ToServer {
     ToServer::Trial(TrialReport { file: "f".parse().unwrap(), rollout: 7, progress })
 }
 
-fn policy(proof: String) -> Box<PolicyRecord> {
-    Box::new(PolicyRecord { at_ms: 4, file: "f".parse().unwrap(), policy: "null".to_owned(), proof })
+fn policy(proof: String) -> PolicyRecord {
+    PolicyRecord { at_ms: 4, file: "f".parse().unwrap(), policy: "null".to_owned(), proof }
 }
 
 fn unhealthy(reason: String) -> DeploymentReport {
@@ -85,7 +85,7 @@ fn unhealthy(reason: String) -> DeploymentReport {
         drift: Some("1 file".to_owned()),
         claim: Claim { number: 5, need: Need::Failed(Version(2)), budget_ms: 9000 },
         hold: HoldMark { at_ms: 3, is_held: true },
-        policy: Some(policy("AA==".to_owned())),
+        policy: Some(policy("AA==".to_owned()).into()),
     }
 }
 
@@ -149,7 +149,7 @@ fn corpus_has_every_message_to_a_machine() {
         ToMachine::Uploads(vec![upload()]),
         ToMachine::Turn(TurnOrder { name: info().deployments[0], delay_ms: Some(300), granted: 5 }),
         ToMachine::Hold(HoldMark { at_ms: 3, is_held: true }),
-        ToMachine::Policy(info().deployments[0], policy("AA==".to_owned())),
+        ToMachine::Policy(info().deployments[0], policy("AA==".to_owned()).into()),
     ];
     check_all::<_, ServerMessage>("server", messages);
 }
@@ -172,7 +172,7 @@ fn oversized_fields_are_rejected() {
     assert_oversized(&ToServer::Join { canary_for: info().deployments.repeat(MAX_DEPLOYMENTS + 1) });
     assert_oversized(&failed_trial(long_text()));
     assert_oversized(&ToServer::Deployment(unhealthy(long_text())));
-    let long_policy = policy("A".repeat(MAX_POLICY_BYTES));
+    let long_policy = Box::new(policy("A".repeat(MAX_POLICY_BYTES)));
     assert_oversized(&ToMachine::Policy(info().deployments[0], long_policy.clone()));
     assert_oversized(&ToServer::Deployment(DeploymentReport { policy: Some(long_policy), ..unhealthy(String::new()) }));
     assert_oversized(&offer(FileUpdate { name: long_text(), ..upload().update }));

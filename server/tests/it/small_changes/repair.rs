@@ -81,7 +81,7 @@ async fn pushing_the_latest_version_again_repairs_the_older_ones() {
     let versions = Versions::push(&workspace, "");
     edit_in_place(&largest_pack(fleet.server.dir()), b"damage", 6 * MIB);
     assert!(!versions.is_intact(&fleet, 2).await);
-    fleet.server.process().wait_for_log(&blake3::hash(&versions.archives[3]).to_string());
+    fleet.server.process().wait_for_log(blake3::hash(&versions.archives[3]).to_string());
     workspace.run("push site --rescan");
     versions.wait_until_intact(&fleet).await;
 }
