@@ -133,7 +133,7 @@ pub enum Command {
     /// Show what differs between two versions of a name.
     #[command(
         after_help = "Lists up to 1,000 changed paths and modes, with the lines of text files of up to 128 KiB.\n\n\
-        Examples:\n  grapevine diff web/nginx\n  grapevine diff web/nginx 4 7 | git apply"
+        Examples:\n  grapevine diff web/nginx\n  grapevine diff web/nginx 4 7"
     )]
     Diff(Diff),
     /// Delete a name and all its versions.

@@ -279,7 +279,13 @@ fn every_flag_can_be_set_by_variable_and_file() {
         assert_eq!(by_variable, given, "{name} by its variable");
         let by_file = flag.read_with_file(&sample).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert_eq!(by_file, given, "{name} in the file");
-        assert_eq!(flag.read(&[], Some("")).ok(), unset, "{name}: an empty variable must count as unset");
+        let mut when_empty = unset;
+        if name == "push --readers" {
+            // The push must say who can read the name instead.
+            let remembered = r#"empty_readers: Some("GRAPEVINE_PUSH_READERS")"#;
+            when_empty = when_empty.map(|unset| unset.replace("empty_readers: None", remembered));
+        }
+        assert_eq!(flag.read(&[], Some("")).ok(), when_empty, "{name}: an empty variable must count as unset");
     }
 }
 
