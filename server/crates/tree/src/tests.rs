@@ -203,11 +203,11 @@ fn any_change_during_packing_is_detected() {
 fn comparison_by_content_accepts_a_hard_link_but_not_a_write_that_restores_the_time() {
     let dir = tempdir().unwrap();
     let file = dir.path().join("source/file");
-    let fill = |byte| {
+    let rewrite = |byte| {
         write(dir.path(), "source/file", &vec![byte; 500_000], 0o644);
         File::open(&file).unwrap().set_modified(UNIX_EPOCH).unwrap();
     };
-    fill(1);
+    rewrite(1);
     let source = Source::scan(file.parent().unwrap(), Vec::new()).unwrap();
     // This waits until a change gets another change time.
     source.contents().listing();
@@ -215,7 +215,7 @@ fn comparison_by_content_accepts_a_hard_link_but_not_a_write_that_restores_the_t
     assert!(matches!(source.write(&mut Interrupting(0, Some(|| link("a")))), Err(TreeError::Changed(_))));
     source.compare_by_content().unwrap();
     source.write(&mut Interrupting(0, Some(|| link("b")))).unwrap();
-    assert!(matches!(source.write(&mut Interrupting(0, Some(|| fill(2)))), Err(TreeError::Changed(_))));
+    assert!(matches!(source.write(&mut Interrupting(0, Some(|| rewrite(2)))), Err(TreeError::Changed(_))));
     fs::write(&file, vec![3; 500_000]).unwrap();
     assert!(matches!(source.compare_by_content(), Err(TreeError::Changed(_))));
 }
