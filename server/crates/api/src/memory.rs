@@ -13,13 +13,14 @@ use grapevine_storage::store::error::StoreError;
 use serde::Serialize;
 use shared::content::chunker::average_bytes;
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use crate::AppState;
 use crate::error::ApiError;
 
 /// Leaves room for the rest of a server within 256 MiB.
 const BUDGET_BYTES: u32 = 96 << 20;
+const DOWNLOAD_BYTES: u32 = 64 << 20;
 /// Smaller needs never wait, because the limit on connections bounds their sum.
 const UNCOUNTED_BYTES: u64 = 64 << 10;
 /// Well below the minute after which the CLI and nginx give up on a response.
@@ -32,11 +33,13 @@ pub(crate) const UPLOAD_BYTES: u64 = 1 << 20;
 
 /// One permit per byte. Requests get them in the order of their arrival.
 static BUDGET: Semaphore = Semaphore::const_new(BUDGET_BYTES as usize);
+/// The part of the budget that downloads can take. They last as long as their clients like, and must not block pushes.
+static DOWNLOADS: Semaphore = Semaphore::const_new(DOWNLOAD_BYTES as usize);
 
 /// A share of the budget, which dropping returns.
 #[derive(Debug, Default)]
 #[must_use]
-pub(crate) struct Reservation(Option<SemaphorePermit<'static>>);
+pub(crate) struct Reservation(Vec<SemaphorePermit<'static>>);
 
 /// A response body that stays reserved until the client has received it.
 struct ReservedBody {
@@ -46,24 +49,41 @@ struct ReservedBody {
 
 /// Waits for `bytes` of the budget. Fails with 503 after [`MAX_WAIT`].
 pub(crate) async fn reserve(bytes: u64) -> Result<Reservation, ApiError> {
-    reserve_within(bytes, scaled(MAX_WAIT)).await
+    reserve_within(bytes, scaled(MAX_WAIT), &[(&BUDGET, BUDGET_BYTES)]).await
+}
+
+/// Like [`reserve`], for streaming a blob to a client.
+pub(crate) async fn reserve_download(blob_bytes: u64) -> Result<Reservation, ApiError> {
+    let pools = [(&DOWNLOADS, DOWNLOAD_BYTES), (&BUDGET, BUDGET_BYTES)];
+    reserve_within(download_bytes(blob_bytes), scaled(MAX_WAIT), &pools).await
 }
 
 /// For a request that has a reservation already. If it waited, such requests could block each other.
 pub(crate) async fn reserve_more(bytes: u64) -> Result<Reservation, ApiError> {
-    reserve_within(bytes, Duration::ZERO).await
+    reserve_within(bytes, Duration::ZERO, &[(&BUDGET, BUDGET_BYTES)]).await
 }
 
-async fn reserve_within(bytes: u64, wait: Duration) -> Result<Reservation, ApiError> {
+/// Takes `bytes` from each of `pools`, which come with their sizes.
+async fn reserve_within(
+    bytes: u64,
+    wait: Duration,
+    pools: &[(&'static Semaphore, u32)],
+) -> Result<Reservation, ApiError> {
+    let mut reservation = Reservation::default();
     if bytes <= UNCOUNTED_BYTES {
-        return Ok(Reservation::default());
+        return Ok(reservation);
     }
-    let permits = u32::try_from(bytes).unwrap_or(u32::MAX).min(BUDGET_BYTES);
-    let Ok(Ok(permit)) = timeout(wait, BUDGET.acquire_many(permits)).await else {
-        let reason = "the server is busy with other uploads, downloads or diffs; nothing was changed, so retry later";
-        return Err(ApiError::Rejected(StatusCode::SERVICE_UNAVAILABLE, reason.to_owned()));
-    };
-    Ok(Reservation(Some(permit)))
+    let deadline = Instant::now() + wait;
+    for (pool, size) in pools {
+        let permits = u32::try_from(bytes).unwrap_or(u32::MAX).min(*size);
+        let Ok(Ok(permit)) = timeout_at(deadline, pool.acquire_many(permits)).await else {
+            let reason =
+                "the server is busy with other uploads, downloads or diffs; nothing was changed, so retry later";
+            return Err(ApiError::Rejected(StatusCode::SERVICE_UNAVAILABLE, reason.to_owned()));
+        };
+        reservation.0.push(permit);
+    }
+    Ok(reservation)
 }
 
 /// Estimates the memory for the manifest of a blob, both encoded and parsed.
@@ -88,7 +108,7 @@ impl Reservation {
     /// Returns the budget that `bytes` do not need, and the rest once they are dropped.
     pub(crate) fn into_body(mut self, mut bytes: Vec<u8>) -> Bytes {
         bytes.shrink_to_fit();
-        if let Some(permit) = &mut self.0 {
+        for permit in &mut self.0 {
             drop(permit.split(permit.num_permits().saturating_sub(bytes.len())));
         }
         Bytes::from_owner(ReservedBody { bytes, _memory: self })
@@ -100,7 +120,7 @@ impl Reservation {
         blocks: impl Stream<Item = Result<Bytes, E>> + Send + 'static,
     ) -> Body {
         Body::from_stream(blocks.inspect(move |_| {
-            let _held = self.0.as_ref();
+            let _held = self.0.as_slice();
         }))
     }
 

@@ -134,7 +134,7 @@ pub(crate) async fn respond(
     let may_have_range = request.method == Method::GET && preconditions::if_range_matches(headers, file.version);
     let part = if may_have_range { range::requested(headers, file.size_bytes)? } else { None };
     let bytes = part.clone().unwrap_or(0..file.size_bytes);
-    let memory = memory::reserve(memory::download_bytes(file.size_bytes)).await?;
+    let memory = memory::reserve_download(if request.method == Method::HEAD { 0 } else { file.size_bytes }).await?;
     let blocks = memory.attach(open(bytes.clone()).await?.into_blocks(report));
     let length = bytes.end - bytes.start;
     let body = if request.method == Method::HEAD { Body::empty() } else { blocks };

@@ -144,7 +144,7 @@ pub(crate) async fn from_peer(
 ) -> Result<Response<Body>, ApiError> {
     let peer = peer_id(&peer)?;
     let file = state.store.file(file_id(&file)?, user, None).await?;
-    let memory = memory::reserve(memory::download_bytes(file.size_bytes)).await?;
+    let memory = memory::reserve_download(file.size_bytes).await?;
     let manifest = manifest(&state, &file).await?;
     let addr =
         state.hub.read(|overview| overview.peers.get(&peer).filter(|view| view.has_addr()).map(|view| view.addr));
