@@ -22,6 +22,7 @@ use grapevine_base::{clock, text};
 use parking_lot::Mutex;
 use shared::ids::UserId;
 use shared::wire::accounts::{Accounts, Token, UserRole};
+use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
@@ -36,6 +37,9 @@ const ID_DIGITS: usize = 12;
 const SECRET_BYTES: usize = 32;
 /// Minimum interval between updates of a token's last-used time.
 const LAST_USED_INTERVAL: Duration = Duration::from_mins(1);
+
+/// Limits the threads that record the use of tokens. With a shared database, each waits for another blocking thread.
+static RECORDERS: Semaphore = Semaphore::const_new(8);
 
 #[derive(Debug, thiserror::Error)]
 pub enum AccountsError {
@@ -263,9 +267,12 @@ impl AccountRegistry {
         if cache.last_used_ms.get(id).is_some_and(|used_ms| used_ms + every_ms > now_ms) {
             return;
         }
+        // Otherwise the token's next request tries again.
+        let Ok(permit) = RECORDERS.try_acquire() else { return };
         cache.last_used_ms.insert(id.to_owned(), now_ms);
         let (registry, id) = (self.clone(), id.to_owned());
         drop(spawn_blocking(move || {
+            let _permit = permit;
             let result = registry.change(move |accounts| {
                 accounts.tokens.get_mut(&id).into_iter().for_each(|token| token.used_ms = Some(now_ms));
                 Ok(())
