@@ -95,19 +95,38 @@ pub fn release(file: &FileId) -> String {
     format!("{RELEASES}/{file}")
 }
 
+/// Returns the URL fragment of the page of `OWNER/NAME`. It survives in a chat, which ends a URL at punctuation.
+#[doc(hidden)] // internal
+pub fn named_release(name: &str) -> String {
+    let escape = |(index, byte): (usize, u8)| {
+        let is_inner = index + 1 < name.len();
+        if byte.is_ascii_alphanumeric() || (is_inner && b"/-._".contains(&byte)) {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
+    };
+    format!("{RELEASES}/{}", name.bytes().enumerate().map(escape).collect::<String>())
+}
+
 /// A page of the Releases view.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReleasesRoute {
     List,
     Name(FileId),
+    /// The same page by `OWNER/NAME`.
+    #[doc(hidden)] // internal
+    Named(String),
 }
 
 impl ReleasesRoute {
     /// Parses a URL fragment. Returns `None` for those of other views.
     pub fn at(fragment: &str) -> Option<Self> {
         let (place, file) = fragment.split_once('/').unwrap_or((fragment, ""));
-        (place == RELEASES).then(|| file.parse().map_or(Self::List, Self::Name))
+        let page =
+            if file.contains('/') { Self::Named(file.to_owned()) } else { file.parse().map_or(Self::List, Self::Name) };
+        (place == RELEASES).then_some(page)
     }
 }
 
@@ -181,6 +200,8 @@ mod tests {
         let file = "a b".parse().unwrap();
         assert_eq!(ReleasesRoute::at(&release(&file)), Some(ReleasesRoute::Name("a b".parse().unwrap())));
         assert_eq!([RELEASES, "#machines"].map(ReleasesRoute::at), [Some(ReleasesRoute::List), None]);
+        assert_eq!(ReleasesRoute::at("#releases/ci/web/a b"), Some(ReleasesRoute::Named("ci/web/a b".to_owned())));
+        assert_eq!(named_release("ci/a.b/é %|>."), "#releases/ci/a.b/%C3%A9%20%25%7C%3E%2E");
         let view = View::at(&rollout(&file));
         assert_eq!((view.place, view.file), (Tab::Machines, Some(file)));
     }
