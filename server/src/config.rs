@@ -383,6 +383,11 @@ impl Layers<'_> {
         if is_secret(command, &flag) && !value.is_empty() {
             error.insert(ContextKind::InvalidValue, ContextValue::String("…".to_owned()));
         }
+        // A second URL after one `--notify` is as secret as the first.
+        if error.kind() == ErrorKind::UnknownArgument && arg.starts_with("http") && arg.contains("://") {
+            let origin: Vec<_> = arg.split('/').take(3).collect();
+            error.insert(ContextKind::InvalidArg, ContextValue::String(format!("{}/…", origin.join("/"))));
+        }
         let rendered = error.render().to_string();
         let message = redact(&rendered);
         let message = message.strip_prefix("error: ").unwrap_or(&message);

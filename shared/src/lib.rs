@@ -11,6 +11,8 @@ pub mod format;
 pub mod gossip;
 pub mod hybrid_clock;
 pub mod ids;
+#[doc(hidden)] // internal
+pub mod notify;
 mod released;
 pub mod rng;
 #[doc(hidden)]

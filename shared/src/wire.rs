@@ -41,6 +41,8 @@ pub mod layout;
 pub mod listing;
 pub mod manifest;
 pub mod names;
+#[doc(hidden)] // internal
+pub mod notification;
 pub mod ops;
 pub mod overview;
 pub mod peer;

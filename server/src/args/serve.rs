@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use axum::http::HeaderName;
 use clap::{ArgAction, Args, value_parser};
+use grapevine_api::notify::ReceiverUrl;
 use grapevine_api::public_url::{AllowedHost, BasePath};
 use grapevine_base::flag_values::{duration, path, size_in};
 use grapevine_net::dial::HostPort;
@@ -153,6 +154,10 @@ pub struct Serve {
     /// members invited with `--ephemeral`.
     #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = duration, env = "GRAPEVINE_MACHINE_EXPIRY", help_heading = "Status")]
     pub machine_expiry: Duration,
+    /// Post JSON to this URL when a rollout ends or pauses, a deployment fails, or a service becomes unhealthy or
+    /// recovers (repeatable). Slack and Mattermost webhooks work.
+    #[arg(long, value_name = "URL", env = "GRAPEVINE_NOTIFY", hide_env_values = true, help_heading = "Status")]
+    pub notify: Vec<ReceiverUrl>,
     /// Refuse fault injection, starting and stopping local peers, and lab runs, even for admins. Use it in production.
     #[arg(long, env = "GRAPEVINE_NO_EXPERIMENTS", help_heading = "Local peers")]
     pub no_experiments: bool,

@@ -8,6 +8,7 @@ use grapevine_api::headers::forwarded::Proxies;
 use grapevine_api::headers::idempotency::InFlightKeys;
 use grapevine_api::limits::Limits;
 use grapevine_api::monitor::Host;
+use grapevine_api::notify::{Notifier, ReceiverUrl};
 use grapevine_api::public_url::AllowedHost;
 use grapevine_api::{AppState, HttpConfig, listener};
 use grapevine_base::events::Hub;
@@ -45,8 +46,8 @@ use crate::backup::recovery::{self, Recovery};
 use crate::commands::data_dir::lock;
 use crate::commands::shared_storage::Checked;
 use crate::commands::{
-    BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, amqp, check_exposure, gossip_config, listen, membership, service,
-    shared_storage, start_exporter, start_scrub, transfer_policy,
+    BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, amqp, check_exposure, gossip_config, listen, load_trust_roots,
+    membership, service, shared_storage, start_exporter, start_scrub, transfer_policy,
 };
 
 /// Shutdown timeout for the bridge, which only has pending waits to cancel.
@@ -69,8 +70,8 @@ pub(super) async fn run(
     let requires_auth = requires_auth(&flags, storage.as_ref())?;
     check_listeners(&flags, &cluster, requires_auth)?;
     let certificate = load_certificate(&flags)?;
+    let notifier = notifier(&flags)?;
     flags.allowed_host.extend(AllowedHost::own(flags.port));
-    let scheme = if certificate.is_some() { "https" } else { "http" };
     let broker = flags.amqp_url.as_deref().map(|url| amqp(url, &flags.queue, &flags.authorities)).transpose()?;
     // Bind first, so that clients connecting during startup wait instead of being refused.
     let listener = listen(SocketAddr::new(flags.host, flags.port)).await?;
@@ -83,6 +84,7 @@ pub(super) async fn run(
     };
     shared_storage::record_cluster(&store, &cluster).await?;
     store.start_upkeep(&tasks);
+    let rollout_changes = store.rollout_changes();
     let accounts = shared_storage::follow_accounts(&flags.data_dir, &store, &tasks).await?;
     membership::spawn_maintenance(&cluster, Some(&flags.data_dir), Some(&hub), &tasks);
     let limits = limits(&flags, open_files, &hub);
@@ -117,19 +119,31 @@ pub(super) async fn run(
         tasks: tasks.clone(),
     };
     let bound = listener.local_addr().context("failed to get the listen address")?;
+    notifier.start(&state, rollout_changes, bound, &monitor);
     let router = grapevine_api::monitored_router(state, DASHBOARD, &monitor);
+    log_ready(certificate.is_some(), bound, requires_auth);
     tasks.spawn(listener::serve(listener, router, limits, certificate, tasks.clone()));
-    log_ready(scheme, bound, requires_auth);
     service::report_started();
     signals.asked_to_stop().await;
     info!("stopping");
     service::report_stopping(&monitor);
+    stop_activity(&hub, &bridge_tasks, lab).await;
+    ShutdownSequence { bridge, supervisor, tasks, store }.run().await;
+    Ok(())
+}
+
+/// Must precede the [`ShutdownSequence`].
+async fn stop_activity(hub: &Hub, bridge_tasks: &Tasks, lab: Lab) {
     hub.close();
     bridge_tasks.cancel();
     // Joins the lab's threads, which stop within milliseconds.
     drop(tokio::task::spawn_blocking(move || lab.stop()).await);
-    ShutdownSequence { bridge, supervisor, tasks, store }.run().await;
-    Ok(())
+}
+
+fn notifier(flags: &Serve) -> anyhow::Result<Notifier> {
+    let trust = load_trust_roots(flags.notify.iter().any(ReceiverUrl::is_encrypted), &flags.authorities)?;
+    Notifier::new(&flags.notify, trust.as_ref(), flags.allowed_host.first().cloned())
+        .context("failed to set up --notify")
 }
 
 fn host(flags: &Serve, https: Option<ServerCertificate>) -> Host {
@@ -173,7 +187,8 @@ async fn reconcile_with_peers(store: &Store, supervisor: &Supervisor) {
     }
 }
 
-fn log_ready(scheme: &'static str, bound: SocketAddr, requires_auth: bool) {
+fn log_ready(uses_tls: bool, bound: SocketAddr, requires_auth: bool) {
+    let scheme = if uses_tls { "https" } else { "http" };
     info!("{}", Line::Ready(Some((scheme, bound))));
     if !requires_auth {
         info!("the API is unauthenticated and trusts the X-User-Id header; run `grapevine user add` to require tokens");

@@ -372,7 +372,7 @@ pub mod serve {
         authorities: CaFlags,
         overlay: OverlayFlags,
         limits: LimitFlags,
-    } without { zone });
+    } without { zone, notify });
 
     impl Released<Box<current::Serve>> for Box<Serve> {
         fn into_current(self) -> Box<current::Serve> {

@@ -96,6 +96,7 @@ const SAMPLES: &[(&str, &str)] = &[
     ("version", "7"),
     ("wait", "2m"),
     ("zone", "eu-1"),
+    ("notify", "https://chat.example/hooks/secret"),
     ("one-zone-at-a-time", "true"),
 ];
 /// Flags that require another flag.
@@ -315,6 +316,15 @@ fn numeric_flags_reject_invalid_values() {
             let name = if flag.arg.is_positional() { flag.name().to_uppercase() } else { flag.name().to_owned() };
             assert!(!refusal.contains('\n') && refusal.contains(&name), "{}: {refusal}", flag.full_name());
         }
+    }
+}
+
+#[test]
+fn mistyped_notify_does_not_print_its_url() {
+    let url = "https://chat.example/hooks/s3cr3t";
+    for values in [&[url, url][..], &[&format!("{url},{url}")], &[&url.replace("https", "htps")]] {
+        let error = usage_error(&[&["serve", "--notify"], values].concat());
+        assert!(!error.contains("s3cr3t"), "{error}");
     }
 }
 

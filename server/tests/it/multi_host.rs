@@ -33,10 +33,12 @@ use crate::content::random_bytes;
 use crate::deployments::live_versions::live_versions_outlast_retention_and_restarts;
 use crate::releases::history_tells_who_published_what_and_how_it_went;
 use crate::staged::faults::{machines_return_a_newer_policy, other_host_finishes_the_rollout};
+use crate::staged::notifications::each_event_is_announced_once;
 use crate::staged::schedule::random_operations_break_no_promise;
 use crate::staged::targets::broken_machine_counts_until_it_is_held_or_forgotten;
 use crate::staged::turns::other_host_keeps_the_turns;
 use crate::support::app::assert_problem;
+use crate::support::receiver::Receiver;
 use crate::swarm::prefetch::prefetched_content_goes_live_only_after_its_commit;
 
 /// An empty database and bucket, which servers reach through proxies.
@@ -267,6 +269,13 @@ async fn restored_database_recovers_a_newer_policy() {
     };
     let back_up = |_: &_| storage.database.copy_to(&copy.database);
     machines_return_a_newer_policy(&mut storage.first_host(&[]), back_up, restore).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_one_host_announces_each_event() {
+    let storage = Storage::new();
+    let receiver = Receiver::start().await;
+    each_event_is_announced_once(&mut storage.two_hosts(&["--notify", &receiver.url]), &receiver).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -18,6 +18,7 @@ pub(crate) mod faults;
 mod guards;
 mod health;
 mod load_balancer;
+pub(crate) mod notifications;
 pub(crate) mod schedule;
 pub(crate) mod targets;
 pub(crate) mod turns;

@@ -7,6 +7,7 @@ pub(crate) mod disk;
 pub(crate) mod network;
 pub(crate) mod peer_client;
 pub(crate) mod raw_http;
+pub(crate) mod receiver;
 pub(crate) mod rerun;
 pub(crate) mod roster;
 pub(crate) mod unshare;

@@ -12,6 +12,8 @@ pub mod metrics;
 pub mod middleware;
 pub mod min_rate;
 pub mod monitor;
+#[doc(hidden)] // internal
+pub mod notify;
 pub mod ops;
 pub mod peer_ui;
 mod prefetch;

@@ -1,6 +1,6 @@
 //! Determines the readiness, conditions and metrics of a server, peer or bridge process.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, OnceLock};
 
@@ -10,11 +10,13 @@ use grapevine_base::transfer_policy::TransferPolicy;
 use grapevine_p2p::peer::settling::PeerStatus;
 use grapevine_p2p::peer::totals::PeerTotals;
 use parking_lot::Mutex;
-use shared::wire::condition::{Condition, Severity};
+use shared::wire::condition::{ActiveCondition, Condition, Severity};
 use shared::wire::deploy_status::DeployCondition;
 use shared::wire::event::PartState;
+use shared::wire::notification::NOTIFICATIONS_FAILING;
 use shared::wire::rest::ReadyOut;
 use tokio::task::spawn_blocking;
+use tracing::warn;
 
 use crate::AppState;
 pub use crate::metrics::host::Host;
@@ -34,6 +36,8 @@ struct Inner {
     components: OnceLock<Components>,
     /// Why the process is not ready, regardless of its components.
     waiting: Mutex<Option<&'static str>>,
+    /// The receivers of notifications whose latest request failed, by number.
+    failing_receivers: Mutex<BTreeMap<usize, ActiveCondition>>,
 }
 
 /// The running components of a process.
@@ -62,6 +66,7 @@ impl Monitor {
             requests: Arc::default(),
             components: OnceLock::new(),
             waiting: Mutex::new(Some("starting")),
+            failing_receivers: Mutex::default(),
         }))
     }
 
@@ -73,6 +78,26 @@ impl Monitor {
     /// Reports the process as not ready for `reason`. With `None`, its components decide.
     pub fn set_waiting(&self, reason: Option<&'static str>) {
         *self.0.waiting.lock() = reason;
+    }
+
+    pub(crate) fn set_receiver_failure(&self, number: usize, reason: Option<String>) {
+        let mut failing = self.0.failing_receivers.lock();
+        let earlier = failing.remove(&number);
+        let Some(reason) = reason else { return };
+        let detail = format!("receiver {number} {reason}");
+        if earlier.as_ref().is_none_or(|earlier| earlier.detail != detail) {
+            warn!("[Notify] {detail}");
+        }
+        failing
+            .insert(number, ActiveCondition { since_ms: earlier.map_or_else(clock::now_ms, |it| it.since_ms), detail });
+    }
+
+    /// Returns the condition [`NOTIFICATIONS_FAILING`], if it is active.
+    pub(crate) fn receiver_failures(&self) -> Option<ActiveCondition> {
+        self.0.failing_receivers.lock().values().cloned().reduce(|all, next| ActiveCondition {
+            since_ms: all.since_ms.min(next.since_ms),
+            detail: format!("{}; {}", all.detail, next.detail),
+        })
     }
 
     pub(crate) fn requests(&self) -> Arc<RequestMetrics> {
@@ -120,6 +145,8 @@ impl Monitor {
             }
         }
         if let (Some(Components::Server(state)), Some(report)) = (self.0.components.get(), &health.server) {
+            let labels = [NOTIFICATIONS_FAILING, Severity::Warning.code()];
+            out.add(&families::CONDITION_ACTIVE, &labels, self.receiver_failures().is_some());
             metrics::server::collect_pipeline(report, &state.store, &mut out).await;
         }
         // A slow disk or a large catalogue must not delay a peer's event loop.

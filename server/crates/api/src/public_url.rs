@@ -32,6 +32,11 @@ impl AllowedHost {
         self.name.trim_matches(['[', ']'])
     }
 
+    /// Returns the host as it appears in a URL, with its port or else `default_port`.
+    pub(crate) fn authority(&self, default_port: Option<u16>) -> String {
+        self.port.or(default_port).map_or_else(|| self.name.clone(), |port| format!("{}:{port}", self.name))
+    }
+
     /// Returns whether this entry matches `host` on any of `ports`. IPv6 addresses must be bracketed.
     pub fn covers(&self, host: &str, ports: &[u16]) -> bool {
         self.name.eq_ignore_ascii_case(host) && self.port.is_none_or(|port| ports.contains(&port))

@@ -29,11 +29,12 @@ const NOT_FOUND_STATUS: i32 = 127;
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Variables that hold this process's secrets. With `NOTIFY_SOCKET`, `systemctl` and daemons would also report to
 /// systemd in this service's name.
-const PRIVATE_VARIABLES: [&str; 7] = [
+const PRIVATE_VARIABLES: [&str; 8] = [
     "GRAPEVINE_INVITATION",
     "GRAPEVINE_CLUSTER_INVITATION",
     "GRAPEVINE_CLUSTER_RECOVERY_KEY",
     "GRAPEVINE_AMQP_URL",
+    "GRAPEVINE_NOTIFY",
     "GRAPEVINE_DATABASE_URL",
     "GRAPEVINE_BLOB_URL",
     "NOTIFY_SOCKET",

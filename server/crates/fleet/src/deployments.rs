@@ -1,6 +1,6 @@
 //! Records the results of deployments in the catalogue, where retention and rollbacks use them. Internal.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
@@ -10,6 +10,7 @@ use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::metadata::FileRecord;
 use grapevine_storage::store::releases::Release;
 use shared::ids::{FileId, PeerId, Version};
+use shared::notify::Finding;
 use shared::wire::deploy_status::Disk;
 use shared::wire::release_status::ReleaseState;
 use shared::wire::rollout::Rollout;
@@ -83,6 +84,17 @@ impl Fleet {
     #[doc(hidden)]
     pub fn release(&self, release: &Release, listed: Listed) -> Listing {
         self.0.roster.lock().release(&release.latest, release.rollout.as_ref(), listed)
+    }
+
+    /// Returns the files whose deployments have changed since the previous call.
+    #[doc(hidden)] // internal
+    pub fn take_changed_deployments(&self) -> BTreeSet<FileId> {
+        self.0.roster.lock().take_changed_deployments()
+    }
+
+    #[doc(hidden)] // internal
+    pub fn findings(&self, latest: &FileRecord) -> Vec<Finding> {
+        self.0.roster.lock().findings(latest)
     }
 
     /// Counts the machines that run a candidate, and would return to the version `base`.

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use grapevine_base::clock;
 use shared::format::{self, printable};
 use shared::ids::{FileId, PeerId, UserId, Version};
-use shared::wire::deploy_report::{Activity, DeploymentReport};
+use shared::notify::{Finding, Service};
+use shared::wire::deploy_report::{Activity, DeploymentReport, Health};
 use shared::wire::deploy_status::{DeployCondition, UNKNOWN_NAME_DETAIL};
 use shared::wire::fleet::{MachineCondition, MachineState, RolloutCounts, RolloutMachine, RolloutState};
 use shared::wire::labels::Labels;
@@ -139,6 +140,23 @@ impl Rollout<'_> {
 
     pub(crate) fn error(&self, id: &PeerId, machine: &Machine) -> Option<String> {
         error(&self.assess(id, machine))
+    }
+
+    /// Returns `None` if the name refers to another file on the machine.
+    pub(crate) fn finding(&self, id: &PeerId, machine: &Machine) -> Option<Finding> {
+        let assessment = self.assess(id, machine);
+        let Facts { result, record, .. } = assessment.facts;
+        let failure = if result == RolloutState::Failed { error(&assessment) } else { None };
+        let service = match record.and_then(|record| Some((record, record.runs.as_ref()?.version))) {
+            Some((record, _)) if record.activity != Activity::Idle || record.candidate().is_some() => Service::Unknown,
+            // A first release stays linked if it fails, which is no second piece of news.
+            Some((_, version)) if failure.is_some() && version == self.revision.version => Service::Unknown,
+            Some((record, version)) if machine.is_online() && record.health != Health::Unknown => {
+                record.health.problem().map_or(Service::Healthy(version), |reason| Service::Unhealthy(version, reason))
+            }
+            Some(_) | None => Service::Unknown,
+        };
+        (result != RolloutState::Skipped).then(|| Finding { id: *id, name: machine.name.clone(), failure, service })
     }
 
     /// Describes one machine, with times relative to `stored_ms`.

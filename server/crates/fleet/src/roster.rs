@@ -2,6 +2,7 @@
 
 mod deployments;
 mod discovery;
+mod findings;
 mod last_reports;
 mod publishing;
 mod records;

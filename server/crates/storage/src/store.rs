@@ -8,6 +8,7 @@
 //! it, or failed to add it, has a known outcome. The next start finishes such deletions after a crash. Any other
 //! unreferenced blob is quarantined, never deleted.
 
+mod announcements;
 pub mod bad_blobs;
 mod candidate_blob;
 mod catalogue;
@@ -67,8 +68,10 @@ use parking_lot::Mutex;
 use shared::hybrid_clock::{Clock, Stamp};
 use shared::ids::{ContentHash, FileId, PeerId, UserId, Version};
 use shared::wire::queue::{ChangeKind, FileEvent};
+use shared::wire::releases::Note;
 use shared::wire::rest::FileOrder;
-use tokio::sync::{Semaphore, watch};
+use shared::wire::rollout::Rollout;
+use tokio::sync::{Semaphore, broadcast, watch};
 use tokio::task;
 use uuid::Uuid;
 
@@ -164,6 +167,7 @@ struct StoreInner {
     /// Files for which peers have newer versions than the catalogue.
     divergence: Mutex<Divergence>,
     peer_seals: Mutex<PeerSeals>,
+    rollout_changes: broadcast::Sender<(Rollout, Note)>,
 }
 
 impl StoreInner {
@@ -196,6 +200,7 @@ impl StoreInner {
             lock: InodeGuard::of([dir.join(LOCK_FILE)]),
             divergence: Mutex::default(),
             peer_seals: Mutex::default(),
+            rollout_changes: broadcast::Sender::new(rollouts::MAX_UNREAD_CHANGES),
         }
     }
 }

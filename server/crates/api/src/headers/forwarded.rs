@@ -28,6 +28,10 @@ impl Proxies {
         Self { trusted: trusted.into(), user_header }
     }
 
+    pub(crate) fn is_configured(&self) -> bool {
+        !self.trusted.is_empty()
+    }
+
     pub(crate) fn authenticates_users(&self) -> bool {
         self.user_header.is_some()
     }

@@ -7,6 +7,9 @@ use axum::response::IntoResponse;
 use grapevine_base::clock;
 use grapevine_base::events::format::FLEET_CONDITIONS;
 use grapevine_storage::accounts::SignedIn;
+use serde_json::{Value, json};
+use shared::wire::condition::{ActiveCondition, Severity, TROUBLESHOOTING_PATH};
+use shared::wire::notification::NOTIFICATIONS_FAILING;
 use shared::wire::rest::{HealthOut, ReadyOut};
 
 use crate::AppState;
@@ -25,7 +28,8 @@ pub(crate) async fn health() -> Json<HealthOut> {
 /// Check that the server accepts uploads
 ///
 /// The server stays ready while the broker or bridge is unavailable, because events are queued. Failed or
-/// offline machines raise conditions but never affect readiness.
+/// offline machines raise conditions but never affect readiness. Nor does the condition
+/// `notifications_failing`, which only a server with `--notify` can have.
 #[utoipa::path(get, path = "/ready", tag = "health",
     responses(
         (status = 200, description = "The server is ready", body = ReadyOut),
@@ -33,8 +37,9 @@ pub(crate) async fn health() -> Json<HealthOut> {
     ))]
 pub(crate) async fn ready(
     State(state): State<AppState>,
+    Extension(monitor): Extension<Monitor>,
     identity: Option<Extension<SignedIn>>,
-) -> (StatusCode, Json<ReadyOut>) {
+) -> (StatusCode, Json<Value>) {
     let mut report = state.readiness().await;
     // As in the event stream, only admins and viewers see the details of fleet conditions.
     for condition in &mut report.conditions {
@@ -42,7 +47,19 @@ pub(crate) async fn ready(
             condition.detail = condition.name.to_string();
         }
     }
-    (if report.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, Json(report))
+    let mut body = json!(report);
+    // `Condition` is a released type, which cannot gain a variant.
+    if let Some(ActiveCondition { since_ms, detail }) = monitor.receiver_failures()
+        && let Some(Value::Array(conditions)) = body.get_mut("conditions")
+    {
+        let docs = state.config.base_path.join(&format!("{TROUBLESHOOTING_PATH}#{NOTIFICATIONS_FAILING}"));
+        let since = clock::rfc3339(since_ms);
+        let name = NOTIFICATIONS_FAILING;
+        conditions.push(
+            json!({ "name": name, "detail": detail, "since": since, "severity": Severity::Warning, "docs": docs }),
+        );
+    }
+    (if report.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, Json(body))
 }
 
 /// Get Prometheus metrics

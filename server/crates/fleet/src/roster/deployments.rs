@@ -19,6 +19,8 @@ use crate::roster::Roster;
 pub(crate) struct Unrecorded {
     live: BTreeSet<(PeerId, FileId)>,
     outcomes: BTreeSet<(FileId, Version)>,
+    /// The files whose deployments may be worth a notification.
+    pub(super) changed: BTreeSet<FileId>,
 }
 
 impl Roster {
@@ -105,7 +107,9 @@ impl Roster {
 
     /// Adds everything that changed since the previous call to `changes`.
     pub(crate) fn take_deployment_changes(&mut self, changes: &mut DeploymentChanges) {
-        let Unrecorded { live, outcomes } = std::mem::take(&mut self.unrecorded);
+        let live = std::mem::take(&mut self.unrecorded.live);
+        let outcomes = std::mem::take(&mut self.unrecorded.outcomes);
+        self.unrecorded.changed.extend(outcomes.iter().map(|(file, _)| file.clone()));
         for (id, file) in live {
             let versions = self.machines.get(&id).and_then(|machine| machine.live.get(&file)).cloned();
             changes.live.insert((id, file), versions.unwrap_or_default());

@@ -33,6 +33,7 @@ impl Roster {
         self.files_changed = true;
         self.mark_unsaved(peer);
         let Some(Content { file, version, .. }) = record.runs else { return };
+        self.unrecorded.changed.insert(file.clone());
         if has_new_result {
             self.note_outcome(&file, version);
         }

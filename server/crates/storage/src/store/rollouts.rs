@@ -5,7 +5,9 @@ use std::time::Instant;
 use rusqlite::params;
 use shared::ids::FileId;
 use shared::rollout::turns::Coordination;
+use shared::wire::releases::Note;
 use shared::wire::rollout::{Pause, Pulse, Rollout, State};
+use tokio::sync::broadcast;
 
 use crate::sql::{Sql, encoding_error, to_column};
 use crate::sqlite::DbError;
@@ -16,6 +18,8 @@ use crate::store::{Store, StoreInner, candidate_blob, notes, policies, turns};
 
 /// Key in `meta` for the [`Pulse`].
 const PULSE: &str = "rollout_pulse";
+/// Beyond this, a subscriber of [`Store::rollout_changes`] misses the oldest.
+pub(super) const MAX_UNREAD_CHANGES: usize = 256;
 
 /// The latest rollouts of all files, for metrics.
 #[derive(Debug, Clone, Copy, Default)]
@@ -73,7 +77,7 @@ impl Store {
         file: FileId,
         change: impl FnOnce(&mut Coordination, u64) + Send + 'static,
     ) -> Result<(Coordination, u64), StoreError> {
-        self.change(None, move |inner, sql| {
+        let stepped = self.change(None, move |inner, sql| {
             metadata::lock_file(sql, &file)?;
             let before = Coordination {
                 rollout: load(sql, &file)?,
@@ -92,14 +96,29 @@ impl Store {
             if after.turns != before.turns {
                 turns::save(sql, &file, &after.turns)?;
             }
+            let note = match (&before.rollout, &after.rollout) {
+                (Some(before), Some(after)) if before.state != after.state => Some(notes::of_rollout(sql, after)?),
+                _ => None,
+            };
             let committed = match after.rollout.as_mut().zip(before.rollout).filter(|(after, before)| *after != before)
             {
                 Some((rollout, before)) => inner.update_rollout(sql, rollout, before.is_open(), latest)?,
                 None => Committed::unchanged(()),
             };
-            Ok(committed.map(|()| (after, now_ms)))
-        })
-        .await
+            Ok::<_, StoreError>(committed.map(|()| (after, now_ms, note)))
+        });
+        let (after, now_ms, note) = stepped.await?;
+        if let Some((rollout, note)) = after.rollout.as_ref().zip(note) {
+            // There may be no subscriber.
+            drop(self.inner.rollout_changes.send((rollout.clone(), note)));
+        }
+        Ok((after, now_ms))
+    }
+
+    /// Returns each rollout whose state this host changes from now on, with its candidate's note.
+    #[doc(hidden)] // internal
+    pub fn rollout_changes(&self) -> broadcast::Receiver<(Rollout, Note)> {
+        self.inner.rollout_changes.subscribe()
     }
 
     #[doc(hidden)]

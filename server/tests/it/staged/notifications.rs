@@ -1,0 +1,100 @@
+//! `serve --notify`, with a local receiver.
+
+use std::fs;
+use std::time::Duration;
+
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::wait::eventually;
+use reqwest::StatusCode;
+use shared::wire::fleet::MachineState;
+use shared::wire::notification::NotifyEvent::{Aborted, Failed, Paused, Promoted, Recovered, Unhealthy};
+
+use crate::staged::Web;
+use crate::support::browser::Browser;
+use crate::support::receiver::{PATH, Receiver};
+
+/// Every host has `receiver`. A message too many would arrive before the next expected one.
+pub(crate) async fn each_event_is_announced_once(hosts: &mut [Fleet], receiver: &Receiver) {
+    let web = Web::start(&hosts[0], 2, "1s", "").await;
+    for host in &*hosts {
+        host.wait_for_machine("web-2", MachineState::Online).await;
+    }
+    web.push("bad", " --wait 1m", 1);
+    let failed = receiver.expect(&[Failed]).await;
+    assert_eq!((failed.name.as_str(), failed.version, failed.publisher.as_deref()), ("alice/site", 2, Some("alice")));
+    assert!(failed.reason.unwrap().contains("connection refused") && failed.machines[0].starts_with("web-"));
+
+    web.push("good 3", " --wait 1m", 0);
+    web.workspace.run("policy site --stages 1,pause --soak 0");
+    web.push("bad 4", " --wait 1m", 1);
+    let aborted = receiver.expect(&[Failed, Aborted]).await;
+    assert_eq!(
+        (aborted.version, aborted.publisher.as_deref(), &aborted.machines[..]),
+        (4, Some("alice"), &["web-1".to_owned()][..])
+    );
+    assert!(aborted.text.starts_with("The rollout of alice/site v4 by alice was aborted: web-1"), "{aborted:?}");
+
+    web.push("good 4", "", 0);
+    receiver.expect(&[Failed, Aborted, Paused]).await;
+    web.workspace.run("rollout resume site");
+    let promoted = receiver.expect(&[Failed, Aborted, Paused, Promoted]).await;
+    assert_eq!((promoted.machine_count, promoted.publisher.as_deref()), (2, Some("alice")));
+
+    web.workspace.run("status site --wait 1m");
+    web.workspace.write("sick-web-2", "");
+    assert_eq!(receiver.expect(&[Failed, Aborted, Paused, Promoted, Unhealthy]).await.machines, ["web-2"]);
+    hosts[0].server.stop();
+    hosts[0].server.restart();
+    hosts[0].wait_for_machine("web-2", MachineState::Online).await;
+    fs::remove_file(web.workspace.path("sick-web-2")).unwrap();
+    receiver.expect(&[Failed, Aborted, Paused, Promoted, Unhealthy, Recovered]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_event_is_announced_once_even_across_a_restart() {
+    let receiver = Receiver::start().await;
+    each_event_is_announced_once(&mut [Fleet::cluster(0, &["--notify", &receiver.url])], &receiver).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failing_receiver_raises_a_condition_and_delays_nothing() {
+    let receiver = Receiver::start().await;
+    // This one accepts connections, and never responds.
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let silent_url = format!("http://{}{PATH}", silent.local_addr().unwrap());
+    let fleet = Fleet::cluster(0, &["--notify", &silent_url, "--notify", &receiver.url]);
+    let web = Web::start(&fleet, 1, "1s", "--soak 0").await;
+    let text = async |path| fleet.get_response(path).await.text().await.unwrap();
+
+    receiver.refuse(StatusCode::TOO_MANY_REQUESTS);
+    web.push("good 2", " --wait 1m", 0);
+    receiver.expect(&[Promoted]).await;
+    let attempts = receiver.attempts();
+    assert!(attempts[1] - attempts[0] >= Duration::from_secs(3), "Retry-After was ignored");
+
+    receiver.refuse(StatusCode::NOT_FOUND);
+    web.push("bad", " --wait 1m", 1);
+    let has_both =
+        |ready: &str| ready.contains("receiver 1 did not respond") && ready.contains("receiver 2 returned 404");
+    eventually("both receivers are reported", async || has_both(&text("/ready").await)).await;
+    assert!(text("/metrics").await.contains(r#"{condition="notifications_failing",severity="warning"} 1"#));
+    assert!(!text("/ready").await.contains(PATH) && fleet.server.process().count(PATH) == 0);
+
+    web.push("good 3", " --wait 1m", 0);
+    let next = receiver.expect(&[Promoted, Promoted]).await;
+    assert!(next.text.starts_with("(1 earlier message dropped) alice/site v3 "), "{next:?}");
+    eventually("the second receiver has recovered", async || !text("/ready").await.contains("receiver 2")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn link_in_a_message_opens_the_failed_machines_reason() {
+    let receiver = Receiver::start().await;
+    let fleet = Fleet::cluster(0, &["--notify", &receiver.url]);
+    let web = Web::start(&fleet, 2, "1s", "--soak 0").await;
+    web.push("bad", " --wait 1m", 1);
+    let url = receiver.expect(&[Aborted]).await.url;
+    assert_eq!(url, format!("{}/ui/#releases/alice/site", fleet.url));
+    let browser = Browser::open(&url).await;
+    browser.wait_for_text("release-errors", "connection refused").await;
+    receiver.expect(&[Aborted]).await;
+}

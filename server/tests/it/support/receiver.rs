@@ -1,0 +1,66 @@
+//! A receiver of notifications on a loopback port.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use axum::http::StatusCode;
+use axum::routing::post;
+use axum::{Json, Router};
+use grapevine_testbed::wait::eventually;
+use shared::wire::notification::{Notification, NotifyEvent};
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+
+/// The secret part of the URL.
+pub(crate) const PATH: &str = "/hooks/T0123-s3cr3t";
+
+pub(crate) struct Receiver {
+    pub(crate) url: String,
+    log: Arc<Mutex<Log>>,
+    _server: JoinSet<()>,
+}
+
+#[derive(Default)]
+struct Log {
+    accepted: Vec<Notification>,
+    attempts: Vec<Instant>,
+    /// The status of the next responses, each with `Retry-After: 3`.
+    refusals: VecDeque<StatusCode>,
+}
+
+impl Receiver {
+    pub(crate) async fn start() -> Self {
+        let log = Arc::new(Mutex::new(Log::default()));
+        let shared = Arc::clone(&log);
+        let handle = async move |Json(message): Json<Notification>| {
+            let mut log = shared.lock().unwrap();
+            log.attempts.push(Instant::now());
+            let refusal = log.refusals.pop_front();
+            log.accepted.extend(refusal.is_none().then_some(message));
+            (refusal.unwrap_or(StatusCode::OK), [("retry-after", "3")])
+        };
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}{PATH}", listener.local_addr().unwrap());
+        let mut server = JoinSet::new();
+        server.spawn(async { axum::serve(listener, Router::new().route(PATH, post(handle))).await.unwrap() });
+        Self { url, log, _server: server }
+    }
+
+    pub(crate) fn refuse(&self, status: StatusCode) {
+        self.log.lock().unwrap().refusals.push_back(status);
+    }
+
+    pub(crate) fn attempts(&self) -> Vec<Instant> {
+        self.log.lock().unwrap().attempts.clone()
+    }
+
+    /// Waits for as many messages as `events` has, asserts that there are no others, and returns the last.
+    pub(crate) async fn expect(&self, events: &[NotifyEvent]) -> Notification {
+        let accepted = || self.log.lock().unwrap().accepted.clone();
+        eventually(&format!("the receiver has {events:?}"), async || accepted().len() >= events.len()).await;
+        let mut messages = accepted();
+        assert_eq!(messages.iter().map(|it| it.event).collect::<Vec<_>>(), events, "{messages:#?}");
+        messages.pop().unwrap()
+    }
+}
