@@ -140,7 +140,7 @@ fn plain_status(release: &ReleaseOut) -> Status {
 
 fn staged_status(release: &ReleaseOut, stages: &StagesOut) -> Status {
     let position = format!("stage {} of {}", stages.stage, stages.policy.stages.len());
-    let progress = format!("{} of {} healthy", stages.healthy, release.total());
+    let progress = format!("passed on {} of {} so far", stages.healthy, release.total());
     let reason = printable(stages.reason.as_deref().unwrap_or_default());
     let base = stages.base_version;
     let (tone, headline, detail) = match stages.state {

@@ -45,10 +45,10 @@ fn names_that_need_attention_come_first_and_say_why() {
         [
             "✕ Aborted; back on v7 | why · failed-0, on v6: check: odd",
             "✕ v7 failed on 2 of 3 | failed-0, on v6: check: odd",
-            "Paused at stage 2 of 4 | 1 of 2 healthy · why",
+            "Paused at stage 2 of 4 | passed on 1 of 2 so far · why",
             "Downloading v7 | Live on 1 of 3",
             "Every machine is offline | offline-0 is offline, on v6",
-            "Rolling out, stage 3 of 4 | 5 of 32 healthy · at least 18 min 0 s left",
+            "Rolling out, stage 3 of 4 | passed on 5 of 32 so far · at least 18 min 0 s left",
             "✓ Live on 31 of 32 | offline-0 is offline, on v6",
         ]
     );

@@ -51,7 +51,7 @@ pub fn log_with_releases<'a>(
         time: format::clock(entry.at_ms, utc_offset_min),
         href: has_links.then(|| Tab::moment(entry.at_ms, entry.event.file())),
         topic: entry.event.topic(),
-        sentence: entry.event.sentence(&names),
+        sentence: printable(&entry.event.sentence(&names)),
     });
     let mut rows: Vec<_> = rows.collect();
     for entry in releases {

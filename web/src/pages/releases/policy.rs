@@ -49,7 +49,7 @@ pub(super) fn form(page: NamePage, is_open: RwSignal<bool>) -> AnyView {
             {text_field("Stages", "policy-stages", stages)}
             {text_field("At once", "policy-parallel", max_parallel)}
             {text_field("Failures allowed", "policy-failures", max_failures)}
-            {text_field("Soak in seconds", "policy-soak", soak)}
+            {text_field("Soak", "policy-soak", soak)}
             <label>
                 <input
                     type="checkbox"
