@@ -5,7 +5,8 @@ use dashboard::route::{RELEASES, Tab};
 use leptos::callback::Callback;
 use leptos::prelude::*;
 use shared::wire::accounts::UserRole;
-use shared::wire::rest::FileOut;
+use shared::wire::identity::IdentityOut;
+use shared::wire::rest::{FileOut, MeOut};
 use wasm_bindgen::JsCast;
 use wasm_bindgen::closure::Closure;
 use web_sys::{HtmlElement, ResizeObserver};
@@ -19,6 +20,7 @@ use crate::pages::live::Live;
 use crate::pages::uploads::Uploads;
 use crate::refetch::is_connected_to_server;
 use crate::session::Session;
+use crate::user::Access;
 use crate::{lazy_modules, rest, server_url, tasks, user};
 
 /// The root component. Hidden views stay mounted so that they keep their state.
@@ -45,6 +47,7 @@ pub fn App() -> impl IntoView {
             class:presented=flag(move || session.presents.get())
             class:no-admin=flag(|| !user::permissions().admin)
             class:no-experiments=flag(|| !user::may_experiment())
+            class:scoped=flag(user::is_scoped)
             class:no-write=flag(|| !user::permissions().write_files)
             class:no-read-all=flag(|| !user::permissions().read_all)
             data-testid="page"
@@ -109,11 +112,13 @@ fn track_identity(session: Session) {
             return;
         }
         tasks::spawn(async move {
-            match rest::identity().await {
-                Ok(identity) => {
-                    user::set_access(identity.role, identity.reads_only, identity.no_experiments);
+            match rest::fleet::identity().await {
+                Ok(IdentityOut { me: identity, cluster, scoped }) => {
+                    let MeOut { role, reads_only, no_experiments, .. } = identity;
+                    user::set_access(Access { role, reads_only, scoped, no_experiments });
+                    session.in_cluster.set(Some(cluster.is_some()));
                     // Only admins can act as another user.
-                    let own = identity.user.filter(|_| identity.role != UserRole::Admin);
+                    let own = if role == UserRole::Admin && !scoped { None } else { identity.user };
                     if let Some(own) = own.as_deref().and_then(user::parse_user)
                         && own != session.user.get_untracked()
                     {

@@ -1,4 +1,4 @@
-//! Fetches what the event stream leaves out: file names, failed rollouts and whether the server is in a cluster.
+//! Fetches what the event stream leaves out: file names and failed rollouts.
 
 use dashboard::route;
 use gloo_timers::future::TimeoutFuture;
@@ -39,17 +39,6 @@ pub(crate) fn track_names(session: Session) {
             found.extend(wanted.into_iter().map(|file| (file, None)));
             session.learn_looked_up(found);
             TimeoutFuture::new(NAME_PAUSE_MS).await;
-        },
-    );
-}
-
-/// Sets [`Session::in_cluster`] once the server is reachable.
-pub(crate) fn track_cluster(session: Session) {
-    refetch_on_fleet_change(
-        session,
-        move || session.in_cluster.get().is_none().then_some(()),
-        move |()| async move {
-            session.in_cluster.set(rest::fleet::is_in_cluster().await.ok());
         },
     );
 }

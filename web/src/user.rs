@@ -15,21 +15,36 @@ const SIGNED_IN_KEY: &str = "grapevine.signed-in";
 const DEFAULT_USER: &str = "alice";
 const CURL_TOKEN: &str = "-H \"Authorization: Bearer $GRAPEVINE_TOKEN\" ";
 
+#[derive(Clone, Copy)]
+pub(crate) struct Access {
+    pub(crate) role: UserRole,
+    pub(crate) reads_only: bool,
+    /// Whether the token is limited to some names.
+    pub(crate) scoped: bool,
+    pub(crate) no_experiments: bool,
+}
+
 thread_local! {
-    /// The role, whether the token is read-only, and whether the server has disabled experiments. A signed-in browser
-    /// offers no actions until the server responds.
-    static ACCESS: ArcRwSignal<(UserRole, bool, bool)> = ArcRwSignal::new((UserRole::Admin, is_signed_in(), false));
+    /// A signed-in browser offers no actions until the server responds.
+    static ACCESS: ArcRwSignal<Access> =
+        ArcRwSignal::new(Access { role: UserRole::Admin, reads_only: is_signed_in(), scoped: false, no_experiments: false });
 }
 
 /// Returns the signed-in role, or `Admin` on a server without accounts. Reactive.
 pub fn role() -> UserRole {
-    ACCESS.with(Get::get).0
+    ACCESS.with(Get::get).role
 }
 
 /// Returns the actions that the signed-in role and token allow. Reactive.
 pub fn permissions() -> Permissions {
-    let (role, is_read_only, _) = ACCESS.with(Get::get);
-    Permissions::of(role, is_read_only)
+    let Access { role, reads_only, scoped, .. } = ACCESS.with(Get::get);
+    let permissions = Permissions::of(role, reads_only);
+    Permissions { admin: permissions.admin && !scoped, ..permissions }
+}
+
+/// Reactive.
+pub(crate) fn is_scoped() -> bool {
+    ACCESS.with(Get::get).scoped
 }
 
 /// Returns whether to offer fault injection, local peer actions and the lab. Reactive.
@@ -39,11 +54,11 @@ pub fn may_experiment() -> bool {
 
 /// Returns whether the server has disabled the lab, and the faults on which the lessons rely. Reactive.
 pub(crate) fn are_experiments_disabled() -> bool {
-    ACCESS.with(Get::get).2
+    ACCESS.with(Get::get).no_experiments
 }
 
-pub(crate) fn set_access(role: UserRole, is_read_only: bool, no_experiments: bool) {
-    ACCESS.with(|access| access.set((role, is_read_only, no_experiments)));
+pub(crate) fn set_access(access: Access) {
+    ACCESS.with(|current| current.set(access));
 }
 
 /// Adds the token option to a curl command that lacks it, if the server requires tokens.

@@ -16,6 +16,9 @@ pub struct IdentityOut {
     /// The cluster that machines need an invitation to join. Omitted if the server accepts any peer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
+    /// Whether the token is limited to some names.
+    #[serde(default)]
+    pub scoped: bool,
 }
 
 /// Body of `POST /tokens`.

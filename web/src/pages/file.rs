@@ -293,7 +293,7 @@ fn Shares(details: FileDetails) -> impl IntoView {
         view! {
             <li>
                 <span>{share.target_user_id}</span>
-                <button type="button" class="quiet needs-write" on:click=click(move |_| details.unshare(target.clone()))>"Revoke"</button>
+                <button type="button" class="quiet needs-write needs-unscoped" on:click=click(move |_| details.unshare(target.clone()))>"Revoke"</button>
             </li>
         }
     };

@@ -21,7 +21,6 @@ use crate::{lookups, rest, server_url};
 #[component]
 pub fn Header(session: Session) -> impl IntoView {
     lookups::track_names(session);
-    lookups::track_cluster(session);
     let failed_rollouts = lookups::track_failed_rollouts(session);
     let alarms = dynamic(move || {
         let items = failed_rollouts().into_iter().map(|(rollout, href)| views::status::failed_rollout(&rollout, href));

@@ -2,10 +2,10 @@
 
 use dashboard::api::RestError;
 use dashboard::fleet::MachineLabels;
-use serde::Deserialize;
 use shared::ids::{FileId, PeerId, UserId};
 use shared::wire::deploy_status::MachineDetailsOut;
 use shared::wire::fleet::{MachineCondition, MachineOut, RolloutOut};
+use shared::wire::identity::IdentityOut;
 use shared::wire::turn::{HoldIn, HoldOut};
 
 use crate::rest::file_path;
@@ -50,12 +50,8 @@ pub(crate) async fn deployers(owner: &UserId, name: &str) -> Result<Vec<MachineO
     all_pages("/machines", &format!("&deploys={}", js_sys::encode_uri_component(&format!("{owner}/{name}")))).await
 }
 
-pub(crate) async fn is_in_cluster() -> Result<bool, RestError> {
-    #[derive(Deserialize)]
-    struct Identity {
-        cluster: Option<String>,
-    }
-    Ok(decode::<Identity>(&ApiRequest::without_user("GET", "/me").send().await?).await?.cluster.is_some())
+pub(crate) async fn identity() -> Result<IdentityOut, RestError> {
+    decode(&ApiRequest::without_user("GET", "/me").send().await?).await
 }
 
 /// Removes a machine from the roster.

@@ -27,6 +27,7 @@ use crate::error::ApiError;
 use crate::extract::json::JsonBody;
 use crate::extract::path::Path;
 use crate::middleware::auth::requested_user;
+use crate::middleware::scope::TokenScope;
 
 const NO_ACCOUNTS: &str = "this server has no accounts; run `grapevine user add NAME --role admin` on its machine";
 
@@ -37,7 +38,11 @@ const NO_ACCOUNTS: &str = "this server has no accounts; run `grapevine user add 
         (status = 304, description = "Not modified (If-None-Match)"),
         (status = 401, description = "Authentication required"),
     ))]
-pub(crate) async fn me(State(state): State<AppState>, request: Parts) -> Result<Json<IdentityOut>, ApiError> {
+pub(crate) async fn me(
+    State(state): State<AppState>,
+    token: TokenScope,
+    request: Parts,
+) -> Result<Json<IdentityOut>, ApiError> {
     let identity = request.extensions.get::<SignedIn>();
     let (user, role, reads_only) = match identity {
         Some(identity) => (Some(identity.user.clone()), identity.role, identity.reads_only),
@@ -47,7 +52,7 @@ pub(crate) async fn me(State(state): State<AppState>, request: Parts) -> Result<
     let me = MeOut { user: user.map(|user| user.to_string()), role, reads_only, authenticated, no_experiments };
     let fleet = state.swarm.fleet();
     let cluster = fleet.cluster().role().map(|_| fleet.cluster().name().to_string());
-    Ok(Json(IdentityOut { me, cluster }))
+    Ok(Json(IdentityOut { me, cluster, scoped: token.is_limited() }))
 }
 
 /// List users
