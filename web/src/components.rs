@@ -1,6 +1,7 @@
 //! Reusable components. They take signals and callbacks, and only [`rollout`] makes API requests.
 
 pub mod badge;
+pub(crate) mod confirm;
 pub mod dropdown;
 pub mod file_row;
 pub mod focus;
@@ -14,6 +15,7 @@ pub mod playback_screen;
 pub mod player;
 pub mod reactive;
 pub mod rollout;
+pub(crate) mod row_order;
 pub mod shell_commands;
 pub mod upload;
 pub mod user_switch;

@@ -18,32 +18,35 @@ const MAX_GROUPS: usize = 10;
 /// Returns the seconds since an RFC 3339 time.
 type Age = fn(&str) -> u64;
 
-pub fn table(rows: &[&ReleaseOut], age_s: Age) -> AnyView {
-    let row = |release: &&ReleaseOut| {
-        let counts: Vec<_> = release.counts.iter().map(|(state, count)| (*state, *count)).collect();
-        view! {
-            <tr data-testid="release-row">
-                <th scope="row">{link(release)}</th>
-                <td>{versions(release)}</td>
-                <td class="reason">{status(release)}</td>
-                <td class="reason">{cells(&counts, release.total())}</td>
-                <td class="reason">{change(&release.note, &release.changed_at, age_s)}</td>
-            </tr>
-        }
-        .into_any()
-    };
+/// `rows` are table rows with the cells of [`row`].
+pub fn table(rows: AnyView) -> AnyView {
     view! {
         <table class="stacked releases">
             <thead><tr>{headers(&["Name", "Version", "State", "Machines", "Last change"])}</tr></thead>
-            <tbody>{list(rows.iter().map(row))}</tbody>
+            <tbody>{rows}</tbody>
         </table>
     }
     .into_any()
 }
 
+pub fn row(release: &ReleaseOut, age_s: Age) -> AnyView {
+    let counts: Vec<_> = release.counts.iter().map(|(state, count)| (*state, *count)).collect();
+    view! {
+        <th scope="row">{link(release)}</th>
+        <td>{versions(release)}</td>
+        <td class="reason">{status(release)}</td>
+        <td class="reason">{cells(&counts, release.total())}</td>
+        <td class="reason">{change(&release.note, &release.changed_at, age_s)}</td>
+    }
+    .into_any()
+}
+
+fn address(release: &ReleaseOut) -> String {
+    route::named_release(&format!("{}/{}", release.owner_id, release.filename))
+}
+
 fn link(release: &ReleaseOut) -> AnyView {
-    let address = release.id.parse().map(|file| route::release(&file)).ok();
-    view! { <a class="name" href=address>{qualified(release)}</a> }.into_any()
+    view! { <a class="name" href=address(release)>{qualified(release)}</a> }.into_any()
 }
 
 /// Renders the latest version, and the one that an open rollout would create.
@@ -166,9 +169,11 @@ fn drift(machine: &ReleaseMachine) -> Option<AnyView> {
 /// Renders a link to a name's page that describes its rollout and drift, if it has either.
 pub fn remark(release: &ReleaseOut) -> Option<AnyView> {
     let remark = release.remark()?;
-    let address = release.id.parse().map(|file| route::release(&file)).ok();
     let tone = releases::status(release).tone.name();
-    Some(view! { <a class="remark" data-testid="file-remark" data-tone=tone href=address>{remark}</a> }.into_any())
+    Some(
+        view! { <a class="remark" data-testid="file-remark" data-tone=tone href=address(release)>{remark}</a> }
+            .into_any(),
+    )
 }
 
 fn state(machine: &ReleaseMachine) -> AnyView {

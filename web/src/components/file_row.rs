@@ -10,6 +10,7 @@ use shared::wire::directory;
 use shared::wire::rest::FileOut;
 use web_sys::File;
 
+use crate::components::confirm::on_escape;
 use crate::components::focus;
 use crate::components::reactive::{Content, click, flag, memo, part, text};
 use crate::components::shell_commands::Curl;
@@ -233,7 +234,7 @@ fn toggle_button(
     view! {
         <button
             type="button"
-            class="quiet"
+            class="quiet needs-unscoped"
             aria-expanded=text(move || is_open().to_string())
             aria-disabled=text(move || off.get().to_string())
             node_ref=button
@@ -297,6 +298,7 @@ fn delete_panel(
     let keep = NodeRef::<Button>::new();
     keep.on_load(|keep| focus::focus(&keep));
     let close = move || close_panel(panel, toggles, toggles.delete);
+    on_escape(close);
     let confirm = move |_| {
         actions.delete.run(target_file.get_value());
         close();

@@ -14,6 +14,7 @@ use shared::wire::fleet::MachineOut;
 use crate::components::list_controls::{PAGE_ROWS, search_field, show_more};
 use crate::components::reactive::{click, effect, flag, memo, part, text};
 use crate::components::rollout::RolloutTable;
+use crate::components::row_order::RowOrder;
 use crate::components::shell_commands::{Commands, Curl};
 use crate::recent_frames::age_s;
 use crate::refetch::{Fetched, refetch_on_fleet_change};
@@ -79,8 +80,10 @@ fn list(
     let total = memo(move || {
         roster.map(|all| matching_labelled(all, &labels.read(), &search.get(), state.get()).len()).unwrap_or(0)
     });
+    let order = RowOrder::of("table.machines");
     let table = move |all: &Vec<MachineOut>| {
         let mut rows = matching_labelled(all, &labels.read(), &search.get(), state.get());
+        order.apply(&mut rows, |machine| machine.id.to_string());
         rows.truncate(limit.get());
         views::machines::labelled_table(&rows, &labels.read(), selected.get(), age_s)
     };

@@ -1,5 +1,6 @@
 //! The Releases view: the list of deployed names, and the page of one.
 
+mod actions;
 mod changes;
 mod history;
 mod name;
@@ -10,11 +11,13 @@ use dashboard::releases::{matching, needs_attention};
 use dashboard::route::ReleasesRoute;
 use dashboard::views;
 use leptos::prelude::*;
+use shared::format::printable;
 use shared::ids::FileId;
 use shared::wire::release_status::ReleaseOut;
 
 use crate::components::list_controls::{PAGE_ROWS, search_field, show_more};
 use crate::components::reactive::{click, flag, memo, part, rows, text};
+use crate::components::row_order::RowOrder;
 use crate::components::shell_commands::Curl;
 use crate::pages::uploads::{Draft, Uploads};
 use crate::recent_frames::age_s;
@@ -27,23 +30,44 @@ const TITLE_ID: &str = "releases-title";
 pub(crate) fn view(session: Session) -> AnyView {
     let uploads = expect_context::<Uploads>();
     let route = memo(move || session.address.with(|address| ReleasesRoute::at(address)));
-    let is_listed = memo(move || route.get() == Some(ReleasesRoute::List));
-    let file = move || if let Some(ReleasesRoute::Name(file)) = route.get() { vec![file] } else { Vec::new() };
+    let all = Fetched::<Vec<ReleaseOut>>::new();
+    let file = memo(move || match route.get()? {
+        ReleasesRoute::Name(file) => Some(file),
+        ReleasesRoute::Named(name) => {
+            all.map(|all| all.iter().find(|it| format!("{}/{}", it.owner_id, it.filename) == name)?.id.parse().ok())?
+        }
+        _ => None,
+    });
+    // The list also resolves a name, and shows in its place until then.
+    let is_listed = memo(move || route.with(Option::is_some) && file.with(Option::is_none));
+    // A name can come to refer to another file, so each visit resolves it again.
+    let fetched_for = StoredValue::new(None);
+    let wanted = move || match route.get()? {
+        _ if is_listed.get() => route.get(),
+        named @ ReleasesRoute::Named(_) if fetched_for.get_value().as_ref() != Some(&named) => Some(named),
+        _ => None,
+    };
+    refetch_on_fleet_change(session, wanted, move |wanted| async move {
+        all.set(rest::releases::list(None).await);
+        fetched_for.set_value(Some(wanted));
+    });
+    let unknown = move || {
+        match route.get()? {
+        ReleasesRoute::Named(name) if is_listed.get() => all.map(|_| {
+            view! { <p class="error" role="status">"No machine deploys "{printable(&name)}", or you cannot see it."</p> }
+        }),
+        _ => None,
+    }
+    };
     view! {
-        <div hidden=flag(move || !is_listed.get())>{list(session, uploads, is_listed)}</div>
-        {rows(file, FileId::to_string, move |file| name::page(session, uploads, &file))}
+        <div hidden=flag(move || !is_listed.get())>{part(unknown)}{list(session, uploads, all)}</div>
+        {rows(move || Vec::from_iter(file.get()), FileId::to_string, move |file| name::page(session, uploads, &file))}
         {uploads.tray(None, "content")}
     }
     .into_any()
 }
 
-fn list(session: Session, uploads: Uploads, is_shown: Memo<bool>) -> AnyView {
-    let all = Fetched::<Vec<ReleaseOut>>::new();
-    refetch_on_fleet_change(
-        session,
-        move || is_shown.get().then_some(()),
-        move |()| async move { all.set(rest::releases::list(None).await) },
-    );
+fn list(session: Session, uploads: Uploads, all: Fetched<Vec<ReleaseOut>>) -> AnyView {
     let search = RwSignal::new(String::new());
     let only_attention = RwSignal::new(false);
     let limit = RwSignal::new(PAGE_ROWS);
@@ -57,20 +81,27 @@ fn list(session: Session, uploads: Uploads, is_shown: Memo<bool>) -> AnyView {
             </button>
         }
     };
-    let table = move |all: &Vec<ReleaseOut>| {
+    let order = RowOrder::of("table.releases");
+    let ids = move |all: &Vec<ReleaseOut>| {
         let mut rows = matching(all, &search.get(), only_attention.get());
-        rows.truncate(limit.get());
-        match (all.is_empty(), rows.is_empty()) {
-            (true, _) => view! {
-                <p class="muted">
-                    "No machine deploys a published name that you can see. Start a peer with "
-                    <code>"--deploy OWNER/NAME=PATH"</code>", and publish that name."
-                </p>
-            }
-            .into_any(),
-            (false, true) => view! { <p class="muted">"No name matches."</p> }.into_any(),
-            (false, false) => views::releases::table(&rows, age_s),
+        order.apply(&mut rows, |release| release.id.clone());
+        rows.iter().take(limit.get()).map(|release| release.id.clone()).collect()
+    };
+    let row = move |id: String| {
+        let cells = move || all.map(|all| Some(views::releases::row(all.iter().find(|it| it.id == id)?, age_s)))?;
+        view! { <tr data-testid="release-row">{part(cells)}</tr> }
+    };
+    let table = views::releases::table(rows(move || all.map(ids).unwrap_or_default(), String::clone, row));
+    let absence = move |all: &Vec<ReleaseOut>| match (all.is_empty(), total.get() == 0) {
+        (true, _) => view! {
+            <p class="muted">
+                "No machine deploys a published name that you can see. Start a peer with "
+                <code>"--deploy OWNER/NAME=PATH"</code>", and publish that name."
+            </p>
         }
+        .into_any(),
+        (false, true) => view! { <p class="muted">"No name matches."</p> }.into_any(),
+        (false, false) => ().into_any(),
     };
     let publish = move |_| {
         uploads.add_draft(Draft { name: format!("{}/", session.user.get_untracked()), ..Draft::default() });
@@ -85,7 +116,8 @@ fn list(session: Session, uploads: Uploads, is_shown: Memo<bool>) -> AnyView {
                 <Curl lines=Signal::stored(vec![format!("curl {}/releases", server_url::api())]) />
             </div>
             {part(move || all.status("the releases"))}
-            <div>{part(move || all.map(table))}</div>
+            {part(move || all.map(absence))}
+            <div hidden=flag(move || total.get() == 0)>{table}</div>
             {show_more(limit, total)}
         </section>
     }

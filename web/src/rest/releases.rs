@@ -47,12 +47,9 @@ pub(crate) async fn control(user: &UserId, id: &str, action: &str) -> Result<(),
     ApiRequest::new("POST", &format!("{}/stages/{action}", file_path(id)), user).send().await.map(drop)
 }
 
-/// Grants all turns at once, for the revert after an abort or the change to the latest `version`.
-pub(crate) async fn hurry(user: &UserId, id: &str, is_aborted: bool, version: u64) -> Result<(), RestError> {
-    if is_aborted {
-        return control(user, id, "abort?now=true").await;
-    }
-    let request = ApiRequest::new("POST", &format!("{}/rollback?now=true", file_path(id)), user);
+/// Publishes the latest `version` again, which withdraws a candidate. `query` is empty or begins with `?`.
+pub(crate) async fn republish(user: &UserId, id: &str, version: u64, query: &str) -> Result<(), RestError> {
+    let request = ApiRequest::new("POST", &format!("{}/rollback{query}", file_path(id)), user);
     request.with_header("if-match", format!("\"{version}\"")).with_json(&RollbackIn { version }).send().await.map(drop)
 }
 

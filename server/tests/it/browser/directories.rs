@@ -123,7 +123,7 @@ async fn dropped_folder_is_deployed_listed_and_rolled_back() {
     browser.click_button("Clear").await;
     browser.wait_for_count("#roll-back-2", 0).await;
     browser.click("#roll-back-1").await;
-    browser.wait_for_text("versions", "Replace v2 with the content of v1").await;
+    browser.wait_for_text("versions", "Replace site v2 with the content of v1").await;
     check_appearance(&browser, "folder-page").await;
     browser.click("[data-testid='roll-back-confirm']").await;
     browser.wait_for_text("notice", "Rolled back site to v1, published as v3").await;

@@ -16,6 +16,7 @@ use crate::support::app::App;
 use crate::support::browser::Browser;
 
 const ENTER: &str = "\u{e007}";
+const ESCAPE: &str = "\u{e00c}";
 
 /// Starts machines that deploy `alice/web/nginx` and reject the directive `http4`.
 async fn machines(fleet: &Fleet, workspace: &Workspace, count: usize) -> Vec<Node> {
@@ -45,6 +46,7 @@ async fn sign_in(fleet: &Fleet, token: &str) -> Browser {
 }
 
 async fn enter(browser: &Browser, selector: &str, text: &str) {
+    browser.wait_until(&format!("return document.querySelector('{selector}')?.checkVisibility()")).await;
     let field = browser.find(selector).await;
     field.clear().await.unwrap();
     field.send_keys(text).await.unwrap();
@@ -75,7 +77,7 @@ async fn admin_finds_a_failure_and_rolls_back_to_the_last_good_version() {
     browser.wait_for_text("release-errors", "unknown directive").await;
     browser.wait_for_text("diff", "-http4 on;\n+http4 <b>on</b>;").await;
     browser.click("[data-roll-back='2']").await;
-    browser.wait_for_text("rollback", "v2 failed on 2 machines.").await;
+    browser.wait_for_text("rollback", "v2 failed on 2 machines. Replace alice/web/nginx v3 with").await;
     check_appearance(&browser, "releases-failed").await;
 
     browser.click("[data-testid='release-machines'] a").await;
@@ -130,21 +132,29 @@ async fn staged_rollout_is_published_paused_aborted_and_resumed() {
         enter(&browser, "#publish-message", message).await;
     };
 
-    set_policy("1, 100%", "600").await;
+    set_policy("1, 100%", "10m").await;
     publish("keepalive 45", "Keep connections open", "Goes live on 3 machines (web-1, web-2, web-3), in stages").await;
     check_appearance(&browser, "releases-publish").await;
     browser.click_button("Publish now").await;
     browser.wait_for_text("stages", "1 machine: 1 soaking").await;
     browser.click_button("Pause").await;
     browser.wait_for_text("release-status", "an operator paused it").await;
-    browser.click_button("Abort and return to v1").await;
+    browser.click_button("Abort…").await;
+    browser.wait_for_text("confirmation", "Abort the rollout of alice/web/nginx?").await;
+    check_appearance(&browser, "releases-abort").await;
+    browser.find("#action-cancel").await.send_keys(ESCAPE).await.unwrap();
+    browser.wait_for_focus("#release-title").await;
+    browser.click_button("Abort…").await;
+    browser.click_button("Abort the rollout").await;
     browser.wait_for_text("release-status", "Aborted; back on v1").await;
     browser.wait_until("return document.body.innerText.includes('Changes from v1 to v2')").await;
     browser.click(".rail [href='#files']").await;
     browser.wait_for_text("file-remark", "rollout of v2 aborted in stage 1 of 2").await;
     check_appearance(&browser, "files-aborted").await;
     browser.click("[data-testid='file-remark']").await;
-    browser.wait_for_focus("#release-title").await;
+    browser.click_button("Discard…").await;
+    browser.click_button("Discard the candidate").await;
+    browser.wait_for_text("release-status", "Live on 3 of 3").await;
 
     set_policy("1, pause, 100%", "0").await;
     publish("keepalive 50", "Keep them open for longer", "in stages 1, pause, 100%").await;
@@ -166,6 +176,56 @@ async fn staged_rollout_is_published_paused_aborted_and_resumed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn rows_keep_their_place_while_one_has_the_focus() {
+    let fleet = Fleet::cluster(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    let _app = fleet.peer("app", &["--deploy", &format!("alice/app={}", workspace.path("live").display())]);
+    let _machines = machines(&fleet, &workspace, 1).await;
+    push(&workspace, 0, "keepalive 30", "Good");
+    workspace.run("push nginx --name app --wait 1m");
+    let browser = Browser::open(&format!("{}/ui/#releases/alice/absent", fleet.url)).await;
+    browser.wait_until("return document.body.innerText.includes('No machine deploys alice/absent')").await;
+    browser.wait_for_count("[data-testid='release-row']", 2).await;
+    let first_is =
+        |name: &str| format!("return document.querySelector('table.releases a').hash == '#releases/alice/{name}'");
+    browser.eval("document.querySelector('table.releases a').focus()").await.unwrap();
+    push(&workspace, 1, "http4 on", "Bad");
+    browser.wait_for_text("release-row", "failed").await;
+    assert_eq!(browser.eval(&first_is("app")).await.unwrap(), true);
+    browser.wait_for_focus("[href='#releases/alice/app']").await;
+    browser.eval("document.activeElement.blur()").await.unwrap();
+    browser.wait_until(&first_is("web/nginx")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scoped_token_is_offered_only_what_the_server_allows_it() {
+    let fleet = Fleet::cluster(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    let _machines = machines(&fleet, &workspace, 1).await;
+    push(&workspace, 0, "keepalive 30", "Good");
+    workspace.run("policy web/nginx --soak 1h");
+    workspace.write("nginx/new", "new");
+    workspace.run("push nginx --name web/nginx");
+    add_user_with_token(fleet.server.dir(), "alice", UserRole::Admin);
+    let token = workspace.run(&format!("token create alice --scope web/* --data-dir {}", fleet.server.dir().display()));
+    let browser = Browser::open(&format!("{}/signin", fleet.url)).await;
+    check_appearance(&browser, "sign-in").await;
+    browser.find("input").await.send_keys(format!("{}\n", token.trim())).await.unwrap();
+    let offered = |view: &str| {
+        format!(
+            "[...document.querySelectorAll('{view} button')].filter(it => it.checkVisibility()).map(it => it.innerText).join()"
+        )
+    };
+    browser.click("[data-testid='release-row'] a").await;
+    browser.wait_for_text("release-status", "Rolling out").await;
+    browser.wait_until(&format!("return {} == 'Publish…'", offered(".release .deeds"))).await;
+    browser.open_view("files").await;
+    browser.wait_for_text("file-remark", "running").await;
+    let files = browser.eval(&format!("return {}", offered("main"))).await.unwrap().to_string();
+    assert!(!files.contains("Share") && !files.contains("Delete"), "{files}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn operator_holds_a_machine_and_hurries_a_rollback() {
     let fleet = Fleet::open(0, &[]);
     let web = Web::start(&fleet, 3, "5m", "--soak 0").await;
@@ -179,7 +239,8 @@ async fn operator_holds_a_machine_and_hurries_a_rollback() {
     browser.click("[data-testid='machine-deployments'] a").await;
     browser.wait_for_text("release-status", "1 waiting · not changing web-3 (held: replacing a disk)").await;
     check_appearance(&browser, "releases-turns").await;
-    browser.click("[data-testid='change-now']").await;
+    browser.click_button("Change all machines now…").await;
+    browser.click_button("Restart them all").await;
     web.wait_for_pages(&["new", "new", "good"]).await;
 
     browser.click(&format!("[data-testid='release-machines'] [href='{}']", route::machine(&machine.id))).await;

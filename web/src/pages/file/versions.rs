@@ -5,10 +5,12 @@ use dashboard::format;
 use dashboard::releases::history;
 use leptos::html::Button;
 use leptos::prelude::*;
+use shared::format::printable;
 use shared::ids::UserId;
 use shared::wire::rest::FileOut;
 
 use super::FileDetails;
+use crate::components::confirm::on_escape;
 use crate::components::file_row::{local_time, may_change};
 use crate::components::focus;
 use crate::components::reactive::{click, memo, part, rows, text};
@@ -110,14 +112,16 @@ fn confirmation(details: FileDetails, rollback: Rollback, pending: RwSignal<Opti
         // The new version may prune this one and so remove its button.
         focus::when_lost(|| focus::by_id(TITLE_ID));
     };
-    let close = move |_| {
+    let close = move || {
         pending.set(None);
         focus::when_lost(move || focus::by_id(&button_id(to)));
     };
+    on_escape(close);
+    let name = untrack(|| details.latest()).map(|latest| printable(&latest.filename)).unwrap_or_default();
     view! {
         <div class="inline" role="group" aria-label="Confirm">
             <strong data-tone="bad" role="alert">{text(move || warning.get())}</strong>
-            <span>{format!("Replace v{from} with the content of v{to} on every machine?")}</span>
+            <span>{format!("Replace {name} v{from} with the content of v{to} on every machine?")}</span>
             <button
                 type="button"
                 class="danger"
@@ -127,7 +131,7 @@ fn confirmation(details: FileDetails, rollback: Rollback, pending: RwSignal<Opti
             >
                 "Roll back"
             </button>
-            <button type="button" class="quiet" node_ref=cancel on:click=click(close)>"Cancel"</button>
+            <button type="button" class="quiet" node_ref=cancel on:click=click(move |_| close())>"Cancel"</button>
         </div>
     }
 }

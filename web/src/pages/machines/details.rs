@@ -9,6 +9,7 @@ use shared::wire::fleet::MachineState;
 use shared::wire::release_status::ReleaseOut;
 
 use super::Roster;
+use crate::components::confirm::on_escape;
 use crate::components::focus;
 use crate::components::list_controls::text_field;
 use crate::components::reactive::{click, flag, memo, part, text};
@@ -89,6 +90,11 @@ fn forget_button(session: Session, id: PeerId, name: Memo<String>) -> AnyView {
         is_confirming.set(asks);
         focus_soon(if asks { "forget-cancel" } else { "forget" });
     };
+    on_escape(move || {
+        if is_confirming.get_untracked() {
+            ask(false);
+        }
+    });
     let forget = move |_| {
         if session.may_act() {
             let done = format!("Forgot {}.", name.get_untracked());
@@ -113,7 +119,8 @@ fn forget_button(session: Session, id: PeerId, name: Memo<String>) -> AnyView {
         <div class="inline" role="group" aria-labelledby="forget-prompt" hidden=flag(move || !is_confirming.get())>
             <p id="forget-prompt">
                 "Forget "<span class="name">{text(move || name.get())}</span>
-                "? Rollouts will stop waiting for it. It reappears if it reports again."
+                "? Deliveries will stop waiting for it. It reappears if it reports again."
+                {text(move || if session.in_cluster.get() == Some(true) { " It stays a cluster member until you revoke it." } else { "" })}
             </p>
             <button type="button" class="danger" on:click=click(forget)>"Forget machine"</button>
             <button type="button" id="forget-cancel" on:click=click(move |_| ask(false))>"Cancel"</button>

@@ -3,13 +3,14 @@
 use dashboard::api::RestError;
 use dashboard::format::counted;
 use dashboard::releases::history::warning;
-use dashboard::releases::named;
+use dashboard::releases::{named, qualified};
 use dashboard::views;
 use leptos::prelude::*;
 use shared::wire::releases::DiffOut;
 use shared::wire::rest::FileOut;
 
 use super::state::{Comparison, NamePage};
+use crate::components::confirm::on_escape;
 use crate::components::focus;
 use crate::components::reactive::{click, dynamic, effect, memo, part, text};
 use crate::pages::file::versions::roll_back;
@@ -85,6 +86,7 @@ pub(super) fn section(page: NamePage) -> AnyView {
 
 fn confirmation(page: NamePage, to: u64, latest: FileOut) -> AnyView {
     let from = latest.version;
+    on_escape(move || show(page, Comparison::Newest));
     let question = move || {
         let machines = counted(page.release.map(|release| release.total().into()).unwrap_or(0), "machine");
         let is_open = page.release.map(|release| release.open_stages().is_some()) == Some(true);
@@ -94,7 +96,8 @@ fn confirmation(page: NamePage, to: u64, latest: FileOut) -> AnyView {
         let speed = limit.map_or_else(|| "all at once".to_owned(), |limit| format!("{limit} at a time"));
         let old = page.release.map(|release| named(&release.unpaced)).filter(|names| !names.is_empty());
         let old = old.map(|names| format!(" Too old to take turns: {names}.")).unwrap_or_default();
-        format!("Replace v{from} with the content of v{to} on {machines}, {speed}?{rollout}{old}")
+        let name = page.release.map(qualified).unwrap_or_default();
+        format!("Replace {name} v{from} with the content of v{to} on {machines}, {speed}?{rollout}{old}")
     };
     let warning = move || page.history.map(|history| warning(&history.items, to)).flatten().unwrap_or_default();
     let confirm = move |_| {

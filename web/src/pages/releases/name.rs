@@ -8,11 +8,12 @@ use shared::ids::FileId;
 use shared::wire::release_status::{ReleaseOut, ReleaseState};
 use shared::wire::rollout::StagesState;
 
+use super::actions::{Action, confirmation};
 use super::state::NamePage;
 use super::{changes, history, policy};
 use crate::components::focus;
 use crate::components::list_controls::{PAGE_ROWS, search_field, show_more};
-use crate::components::reactive::{click, flag, memo, part, text};
+use crate::components::reactive::{Flag, click, flag, memo, part, rows, text};
 use crate::components::shell_commands::Curl;
 use crate::pages::uploads::{Draft, Uploads};
 use crate::recent_frames::age_s;
@@ -26,6 +27,7 @@ pub(super) fn page(session: Session, uploads: Uploads, file: &FileId) -> AnyView
     request_animation_frame(|| focus::by_id(TITLE_ID).iter().for_each(focus::focus_without_scroll));
     let is_loaded = memo(move || page.release.map(|_| ()).is_some());
     let is_editing = RwSignal::new(false);
+    let pending = RwSignal::new(None);
     let title = |release: &ReleaseOut| {
         view! { <span class="name">{qualified(release)}</span>" "<span class="muted">{views::releases::versions(release)}</span> }
     };
@@ -48,10 +50,11 @@ pub(super) fn page(session: Session, uploads: Uploads, file: &FileId) -> AnyView
                 <a class="muted" href=route::RELEASES>"← Releases"</a>
                 <div class="title">
                     <h2 id=TITLE_ID tabindex="-1"><span class="hidden">"Release "</span>{part(move || page.release.map(title))}</h2>
-                    <div class="deeds" hidden=flag(move || !page.may_change())>{controls(page, uploads, is_editing)}</div>
+                    <div class="deeds" hidden=flag(move || !page.may_change())>{controls(page, uploads, is_editing, pending)}</div>
                     <Curl lines=Signal::stored(vec![format!("curl {}", format::quoted(&format!("{url}/release")))]) />
                 </div>
                 {part(move || page.release.status("this name"))}
+                {rows(move || Vec::from_iter(pending.get()), |action| format!("{action:?}"), move |action| confirmation(page, action, pending, TITLE_ID))}
                 {part(move || is_editing.get().then(|| policy::form(page, is_editing)))}
                 {part(move || page.release.map(summary))}
             </section>
@@ -65,11 +68,19 @@ pub(super) fn page(session: Session, uploads: Uploads, file: &FileId) -> AnyView
     .into_any()
 }
 
-fn controls(page: NamePage, uploads: Uploads, is_editing: RwSignal<bool>) -> AnyView {
-    let open = memo(move || {
-        page.release.map(|it| it.open_stages().map(|stages| (stages.state, stages.base_version))).flatten()
-    });
-    let is_paused = move || matches!(open.get(), Some((StagesState::Paused, _)));
+fn controls(
+    page: NamePage,
+    uploads: Uploads,
+    is_editing: RwSignal<bool>,
+    pending: RwSignal<Option<Action>>,
+) -> AnyView {
+    let state = memo(move || page.release.map(|it| it.stages.as_ref().map(|stages| stages.state)).flatten());
+    let is_open = move || matches!(state.get(), Some(StagesState::Running | StagesState::Paused));
+    let is_paused = move || state.get() == Some(StagesState::Paused);
+    let ask = move |action: Action, label: &'static str, is_offered: Flag| {
+        let open = click(move |_| pending.set(Some(action)));
+        view! { <button type="button" class="needs-unscoped" hidden=flag(move || !is_offered()) on:click=open>{label}</button> }
+    };
     let control = move |action: &'static str, done| {
         page.send(done, async move |user, id| rest::releases::control(&user, &id, action).await);
         focus::when_lost(|| focus::by_id(TITLE_ID));
@@ -85,25 +96,16 @@ fn controls(page: NamePage, uploads: Uploads, is_editing: RwSignal<bool>) -> Any
     });
     let is_in_turns =
         memo(move || page.release.map(|it| it.open_stages().is_none() && it.count(ReleaseState::Ready) > 0));
-    let hurry = move |_| {
-        let Some((is_aborted, version)) = untrack(|| page.release.map(|it| (it.stages.is_some(), it.version))) else {
-            return;
-        };
-        page.send("All machines change now.", async move |user, id| {
-            rest::releases::hurry(&user, &id, is_aborted, version).await
-        });
-    };
     let publish = move |_| {
         let name = untrack(|| page.release.map(|release| format!("{}/{}", release.owner_id, release.filename)));
         uploads.add_draft(Draft { name: name.unwrap_or_default(), ..Draft::default() });
     };
     view! {
-        <button type="button" hidden=flag(move || open.get().is_none()) on:click=click(toggle)>
+        <button type="button" class="needs-unscoped" hidden=flag(move || !is_open()) on:click=click(toggle)>
             {text(move || if is_paused() { "Resume" } else { "Pause" })}
         </button>
-        <button type="button" class="danger" hidden=flag(move || open.get().is_none()) on:click=click(move |_| control("abort", "Aborted the rollout."))>
-            {text(move || format!("Abort and return to v{}", open.get().map_or(0, |(_, base)| base)))}
-        </button>
+        {ask(Action::Abort, "Abort…", flag(is_open))}
+        {ask(Action::Dismiss, "Discard…", flag(move || state.get() == Some(StagesState::Aborted)))}
         <button
             type="button"
             class="danger"
@@ -112,12 +114,11 @@ fn controls(page: NamePage, uploads: Uploads, is_editing: RwSignal<bool>) -> Any
         >
             {text(move || format!("Roll back to v{}…", remedy.get().unwrap_or(0)))}
         </button>
-        <button type="button" class="danger" data-testid="change-now" hidden=flag(move || is_in_turns.get() != Some(true)) on:click=click(hurry)>
-            "Change all machines now"
-        </button>
+        {ask(Action::Hurry, "Change all machines now…", flag(move || is_in_turns.get() == Some(true)))}
         <button
             type="button"
             id=policy::BUTTON_ID
+            class="needs-unscoped"
             aria-expanded=text(move || is_editing.get().to_string())
             on:click=click(move |_| is_editing.update(|is_editing| *is_editing = !*is_editing))
         >

@@ -1,0 +1,104 @@
+//! The actions on a rollout that need a confirmation.
+
+use dashboard::api::RestError;
+use dashboard::releases::qualified;
+use leptos::prelude::*;
+use shared::wire::release_status::ReleaseOut;
+
+use super::state::NamePage;
+use crate::components::confirm::on_escape;
+use crate::components::focus;
+use crate::components::reactive::{click, effect, text};
+use crate::rest;
+
+const CANCEL_ID: &str = "action-cancel";
+const CHANGED: &str = "The name has changed since the question, so nothing was done.";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Action {
+    Abort,
+    /// Grants all turns at once.
+    Hurry,
+    /// Withdraws an aborted candidate.
+    Dismiss,
+}
+
+impl Action {
+    fn label(self) -> &'static str {
+        match self {
+            Self::Abort => "Abort the rollout",
+            Self::Hurry => "Restart them all",
+            Self::Dismiss => "Discard the candidate",
+        }
+    }
+
+    fn question(self, release: &ReleaseOut) -> String {
+        let name = qualified(release);
+        let version = release.version;
+        match self {
+            Self::Abort => {
+                format!("Abort the rollout of {name}? Machines that run the candidate revert to v{version}.")
+            }
+            Self::Hurry => format!("Change {name} on all waiting machines at once? The service may be down meanwhile."),
+            Self::Dismiss => format!("Discard the aborted candidate of {name}? Its history keeps the reason."),
+        }
+    }
+
+    fn send(self, page: NamePage, shown: &ReleaseOut) {
+        let done = match self {
+            Self::Abort => "Aborted the rollout.",
+            Self::Hurry => "All machines change now.",
+            Self::Dismiss => "Discarded the candidate.",
+        };
+        let asked = subject(shown);
+        page.send(done, async move |user, id| {
+            // The page can be seconds behind.
+            let release = rest::releases::get(&id).await?;
+            match self {
+                _ if subject(&release) != asked => Err(RestError::File(CHANGED.to_owned())),
+                Self::Abort => rest::releases::control(&user, &id, "abort").await,
+                Self::Hurry if release.stages.is_some() => rest::releases::control(&user, &id, "abort?now=true").await,
+                Self::Hurry => rest::releases::republish(&user, &id, release.version, "?now=true").await,
+                Self::Dismiss => rest::releases::republish(&user, &id, release.version, "").await,
+            }
+        });
+    }
+}
+
+/// Identifies the change that a question is about, and whether its rollout is open.
+fn subject(release: &ReleaseOut) -> (String, bool) {
+    (release.changed_at.clone(), release.open_stages().is_some())
+}
+
+/// `home` is the ID of the element that gets the focus back.
+pub(super) fn confirmation(
+    page: NamePage,
+    action: Action,
+    pending: RwSignal<Option<Action>>,
+    home: &'static str,
+) -> AnyView {
+    let close = move || {
+        pending.set(None);
+        focus::when_lost(move || focus::by_id(home));
+    };
+    let asked = untrack(|| page.release.map(subject));
+    effect(move || {
+        if page.release.map(subject) != asked {
+            close();
+        }
+    });
+    on_escape(close);
+    request_animation_frame(|| focus::by_id(CANCEL_ID).iter().for_each(focus::focus));
+    let confirm = move |_| {
+        untrack(|| page.release.map(|shown| action.send(page, shown)));
+        close();
+    };
+    view! {
+        <div class="inline" role="group" aria-labelledby="action-question" data-testid="confirmation">
+            <p id="action-question">{text(move || page.release.map(|it| action.question(it)).unwrap_or_default())}</p>
+            <button type="button" class="danger" on:click=click(confirm)>{action.label()}</button>
+            <button type="button" class="quiet" id=CANCEL_ID on:click=click(move |_| close())>"Cancel"</button>
+        </div>
+    }
+    .into_any()
+}
