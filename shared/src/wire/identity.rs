@@ -16,8 +16,8 @@ pub struct IdentityOut {
     /// The cluster that machines need an invitation to join. Omitted if the server accepts any peer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
-    /// Whether the token is limited to some names.
-    #[serde(default)]
+    /// Whether the token is limited to some names. Omitted if it is not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub scoped: bool,
 }
 
