@@ -7,6 +7,7 @@ use std::process::Command;
 use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::wait::eventually;
+use reqwest::Method;
 use shared::wire::rest::FileOut;
 
 use crate::small_changes::{MIB, archive, deploying_peer, edit_in_place, largest_pack, stored_bytes, write_site};
@@ -30,7 +31,9 @@ impl Versions {
     }
 
     async fn is_intact(&self, fleet: &Fleet, version: usize) -> bool {
-        let response = fleet.get_response(&format!("/files/{}?version={version}", self.file.id)).await;
+        let request = fleet.request(Method::GET, &format!("/files/{}?version={version}", self.file.id));
+        // A corrupt chunk aborts the connection, possibly before the headers are sent.
+        let Ok(response) = request.send().await else { return false };
         response.bytes().await.is_ok_and(|bytes| bytes == self.archives[version - 1])
     }
 
