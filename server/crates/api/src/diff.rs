@@ -121,7 +121,7 @@ pub(crate) fn compare(mut old: Option<Side>, mut new: Side) -> Result<DiffOut, D
         if !is_same_data && !is_full {
             let texts = old.as_ref().unwrap_or(&new).text(before.as_ref())?.zip(new.text(after.as_ref())?);
             let has_file = before.iter().chain(&after).any(|listed| matches!(listed.entry.kind, Kind::File { .. }));
-            let text = texts.filter(|_| has_file).map(|(old, new)| hunks(&old, &new));
+            let text = if has_file { texts.map(|(old, new)| hunks(&old, &new)) } else { None };
             patches += usize::from(text.is_some());
             patch_bytes += text.as_ref().map_or(0, String::len);
             patch = text.filter(|_| patch_bytes <= MAX_PATCH_BYTES);

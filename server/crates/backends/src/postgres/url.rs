@@ -73,7 +73,7 @@ pub(super) fn parse(url: &str, variable: impl Fn(&str) -> Option<String>) -> Res
     let is_local = hosts.iter().all(is_local) && ips.iter().all(IpAddr::is_loopback);
     // PostgreSQL has no TLS on Unix sockets, and libpq ignores the mode there.
     let uses_tcp = !ips.is_empty() || hosts.iter().any(|host| matches!(host, Host::Tcp(_)));
-    let tls = parameters.tls(is_local, variable)?.filter(|_| uses_tcp);
+    let tls = if uses_tcp { parameters.tls(is_local, variable)? } else { None };
     common.ssl_mode(if tls.is_some() { SslMode::Require } else { SslMode::Disable });
     common.target_session_attrs(TargetSessionAttrs::ReadWrite);
     Ok(Settings { servers: servers(&common, hosts, ips, ports)?, tls })
