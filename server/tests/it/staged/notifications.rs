@@ -8,6 +8,7 @@ use grapevine_testbed::wait::eventually;
 use reqwest::StatusCode;
 use shared::wire::fleet::MachineState;
 use shared::wire::notification::NotifyEvent::{Aborted, Failed, Paused, Promoted, Recovered, Unhealthy};
+use shared::wire::rest::ReadyOut;
 
 use crate::staged::Web;
 use crate::support::browser::Browser;
@@ -77,6 +78,7 @@ async fn failing_receiver_raises_a_condition_and_delays_nothing() {
     let has_both =
         |ready: &str| ready.contains("receiver 1 did not respond") && ready.contains("receiver 2 returned 404");
     eventually("both receivers are reported", async || has_both(&text("/ready").await)).await;
+    assert!(fleet.get::<ReadyOut>("/ready").await.ready, "the released type still parses the response");
     assert!(text("/metrics").await.contains(r#"{condition="notifications_failing",severity="warning"} 1"#));
     assert!(!text("/ready").await.contains(PATH) && fleet.server.process().count(PATH) == 0);
 

@@ -29,7 +29,7 @@ pub(crate) async fn health() -> Json<HealthOut> {
 ///
 /// The server stays ready while the broker or bridge is unavailable, because events are queued. Failed or
 /// offline machines raise conditions but never affect readiness. Nor does the condition
-/// `notifications_failing`, which only a server with `--notify` can have.
+/// `notifications_failing`, which is a field of its own while it is active.
 #[utoipa::path(get, path = "/ready", tag = "health",
     responses(
         (status = 200, description = "The server is ready", body = ReadyOut),
@@ -48,16 +48,14 @@ pub(crate) async fn ready(
         }
     }
     let mut body = json!(report);
-    // `Condition` is a released type, which cannot gain a variant.
+    // Released clients cannot parse `conditions` if it has a name that they do not know.
     if let Some(ActiveCondition { since_ms, detail }) = monitor.receiver_failures()
-        && let Some(Value::Array(conditions)) = body.get_mut("conditions")
+        && let Value::Object(fields) = &mut body
     {
         let docs = state.config.base_path.join(&format!("{TROUBLESHOOTING_PATH}#{NOTIFICATIONS_FAILING}"));
         let since = clock::rfc3339(since_ms);
-        let name = NOTIFICATIONS_FAILING;
-        conditions.push(
-            json!({ "name": name, "detail": detail, "since": since, "severity": Severity::Warning, "docs": docs }),
-        );
+        let condition = json!({ "detail": detail, "since": since, "severity": Severity::Warning, "docs": docs });
+        fields.insert(NOTIFICATIONS_FAILING.to_owned(), condition);
     }
     (if report.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, Json(body))
 }
