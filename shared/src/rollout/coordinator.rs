@@ -52,6 +52,8 @@ pub struct Observation {
     pub trial: Option<(RolloutId, Progress)>,
     /// `None` for a peer of release 0.3.0.
     pub claim: Option<Claim>,
+    /// The rollout whose candidate is live and healthy there, if any.
+    pub passes: Option<RolloutId>,
 }
 
 impl Observations {
@@ -134,8 +136,10 @@ impl Rollout {
         self.observe(observations, now_ms);
         if self.is_open() {
             self.trials.values_mut().for_each(|trial| trial.expire(now_ms));
+            self.note_stages();
             self.abort_on_failures(observations.serving());
             self.advance(observations, turns, now_ms);
+            self.note_stages();
         }
         let is_newly_gone = |trial: &Trial| trial.is_present(before.stepped_ms) && !trial.is_present(now_ms);
         if *self == idle && !had_outage && !before.trials.values().any(is_newly_gone) {
@@ -190,6 +194,16 @@ impl Rollout {
             if let Some(progress) = progress {
                 trial.observe(progress, is_open);
             }
+            if matches!(trial.state, TrialState::Trying(_)) && observation.passes == Some(self.candidate.rollout) {
+                trial.soaking_ms.get_or_insert(now_ms);
+            }
+        }
+    }
+
+    fn note_stages(&mut self) {
+        let stage = self.stage_number().saturating_sub(1);
+        for trial in self.trials.values_mut().filter(|trial| !trial.is_waiting()) {
+            trial.stage.get_or_insert(stage);
         }
     }
 
@@ -237,7 +251,7 @@ impl Rollout {
         }
     }
 
-    /// Starts trials until `target` machines have one: canaries first, and the others in an order of this rollout's own.
+    /// Starts trials until `target` machines have one.
     fn grant(&mut self, target: usize, observations: &Observations, turns: &Turns, now_ms: u64) {
         let rollout = self.candidate.rollout;
         let started = self.count(|trial| matches!(trial.state, TrialState::Trying(_)) || trial.is_confirmed());
@@ -252,18 +266,11 @@ impl Rollout {
         if wanted == 0 || (slots == 0 && !in_turn.iter().any(is_ready_in_turn)) {
             return;
         }
-        let seed = rollout.to_be_bytes();
         let is_by_zone = self.policy.one_zone_at_a_time;
         let mut zones: BTreeSet<_> = busy.into_values().cloned().collect();
         let waiting = self.trials.iter_mut().filter(|(_, trial)| trial.is_waiting() && trial.is_present(now_ms));
         let mut waiting: Vec<_> = waiting.collect();
-        waiting.sort_by_cached_key(|(id, trial)| {
-            (
-                !trial.is_canary,
-                trial.zone.clone().filter(|_| is_by_zone),
-                *blake3::Hasher::new().update(&seed).update(&id.0).finalize().as_bytes(),
-            )
-        });
+        waiting.sort_by_cached_key(|(id, trial)| rank(rollout, is_by_zone, id, trial));
         let is_ready = |id: &PeerId, trial: &Trial| {
             // A machine that has restarted prepares again.
             let progress = observations.progress(id, rollout);
@@ -307,6 +314,26 @@ impl Rollout {
     /// Returns the current stage, counted from 1.
     pub fn stage_number(&self) -> usize {
         (self.stage + 1).min(self.policy.stages.len())
+    }
+
+    /// Returns the stage of each machine, counted from 1, if `deploying` machines deploy the name. For a waiting machine
+    /// this is a forecast, which changes if another one fails or is late.
+    pub fn stages_by_machine(&self, deploying: usize) -> BTreeMap<PeerId, usize> {
+        let mut stages: BTreeMap<_, _> = self.trials.iter().filter_map(|(id, it)| Some((*id, it.stage? + 1))).collect();
+        // While the rollout continues, another machine takes the place of one that has failed.
+        let started = self.count(|trial| trial.stage.is_some() && (trial.failure().is_none() || !self.is_open()));
+        let waiting =
+            self.trials.iter().filter(|(_, trial)| trial.stage.is_none() && trial.is_present(self.stepped_ms));
+        let mut waiting: Vec<_> = waiting.collect();
+        let is_by_zone = self.policy.one_zone_at_a_time;
+        waiting.sort_by_cached_key(|(id, trial)| rank(self.candidate.rollout, is_by_zone, id, trial));
+        let total = deploying.max(self.trials.len());
+        for (place, (id, _)) in (started + 1..).zip(waiting) {
+            let mut remaining = (1..).zip(&self.policy.stages).skip(self.stage);
+            let stage = remaining.find(|(_, stage)| stage.covers(total) >= Some(place));
+            stages.extend(stage.map(|(number, _)| (*id, number)));
+        }
+        stages
     }
 
     /// Returns the event that announces the current state and stage.
@@ -358,4 +385,10 @@ impl Rollout {
         let candidate = self.candidate.clone();
         Some(ToMachine::Offer(Box::new(Offer { candidate, order, remaining_ms, soak_ms: self.policy.soak_ms })))
     }
+}
+
+/// Orders the trials: canaries first, and the others in an order of this rollout's own.
+fn rank(rollout: RolloutId, is_by_zone: bool, id: &PeerId, trial: &Trial) -> (bool, Option<Zone>, [u8; 32]) {
+    let zone = if is_by_zone { trial.zone.clone() } else { None };
+    (!trial.is_canary, zone, *blake3::Hasher::new().update(&rollout.to_be_bytes()).update(&id.0).finalize().as_bytes())
 }

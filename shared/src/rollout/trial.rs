@@ -22,6 +22,8 @@ impl Trial {
             heard_ms: now_ms,
             budget_ms: 0,
             is_excused: false,
+            stage: None,
+            soaking_ms: None,
         }
     }
 
@@ -72,6 +74,7 @@ impl Trial {
         self.state = TrialState::Trying(Lease { deadline_ms, end_ms });
         self.attempt += 1;
         self.is_excused = false;
+        self.soaking_ms = None;
     }
 
     /// Takes the machine out of the rollout, unless it has stopped during its trial, which a bad release can cause.

@@ -94,6 +94,12 @@ pub struct ReleaseMachine {
     /// How its live release differs from the published content, if it does.
     #[serde(default)]
     pub drift: Option<String>,
+    /// Its stage in the rollout, counted from 1. A forecast while it waits.
+    #[serde(default)]
+    pub stage: Option<usize>,
+    /// During its soak, when that ends (RFC 3339).
+    #[serde(default)]
+    pub soak_ends_at: Option<String>,
 }
 
 /// Adds a file's open or aborted rollout and its drift, if any, to an element of a `--json` listing.
@@ -107,7 +113,25 @@ pub struct WithRelease<'a, T> {
     pub drifted: Option<u32>,
 }
 
+/// Returns the URL fragment of the dashboard's page for `OWNER/NAME`. It survives in a chat, which ends a URL at punctuation.
+pub fn page_of(name: &str) -> String {
+    let escape = |(index, byte): (usize, u8)| {
+        let is_inner = index + 1 < name.len();
+        if byte.is_ascii_alphanumeric() || (is_inner && b"/-._".contains(&byte)) {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
+    };
+    format!("#releases/{}", name.bytes().enumerate().map(escape).collect::<String>())
+}
+
 impl ReleaseOut {
+    /// Returns `OWNER/NAME`.
+    pub fn name(&self) -> String {
+        format!("{}/{}", self.owner_id, self.filename)
+    }
+
     pub fn count(&self, state: ReleaseState) -> u32 {
         self.counts.get(&state).copied().unwrap_or(0)
     }

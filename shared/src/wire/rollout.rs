@@ -82,6 +82,12 @@ pub struct Trial {
     pub budget_ms: u64,
     /// Whether the servers were down during the latest attempt, so that its expiry is not a failure.
     pub is_excused: bool,
+    /// Index of the stage in which it stopped waiting.
+    #[serde(default)]
+    pub stage: Option<usize>,
+    /// When a server first saw it healthy on the candidate in the latest attempt.
+    #[serde(default)]
+    pub soaking_ms: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use grapevine_base::clock;
 use grapevine_base::names::name_key;
 use grapevine_storage::store::metadata::FileRecord;
 use shared::ids::PeerId;
@@ -50,6 +51,12 @@ impl Roster {
             listing.old.extend(machine.is_old().then(|| machine.name.clone()));
             rows.push((state, id, machine));
         }
+        let stages = match staged {
+            Some(staged) if !matches!(listed, Listed::Worst) => {
+                staged.stages_by_machine(listing.counts.values().map(|count| *count as usize).sum())
+            }
+            Some(_) | None => BTreeMap::new(),
+        };
         match listed {
             Listed::All => rows.sort_unstable_by_key(|(state, _, machine)| (*state, &machine.name)),
             Listed::Only(wanted) => rows.retain(|(_, id, _)| **id == wanted),
@@ -60,6 +67,7 @@ impl Roster {
         }
         let describe = |(state, id, machine): (ReleaseState, &PeerId, &Machine)| {
             let failure = staged.and_then(|staged| staged.trials.get(id)?.failure());
+            let soak_end_ms = staged.and_then(|it| Some(it.trials.get(id)?.soaking_ms? + it.policy.soak_ms));
             ReleaseMachine {
                 id: *id,
                 name: machine.name.clone(),
@@ -68,6 +76,8 @@ impl Roster {
                 live_version: base.current_version(machine).map(|version| version.0),
                 error: failure.map(str::to_owned).or_else(|| base.error(id, machine)),
                 drift: drift(machine),
+                stage: stages.get(id).copied(),
+                soak_ends_at: if state == ReleaseState::Trying { soak_end_ms.map(clock::rfc3339) } else { None },
             }
         };
         Listing { machines: rows.into_iter().map(describe).collect(), ..listing }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shared::ids::{FileId, PeerId};
 use shared::rollout::coordinator::{Absence, Observation, Observations};
 use shared::wire::deploy_report::Content;
+use shared::wire::deploy_report::Health;
 use shared::wire::fleet::MachineState;
 use shared::wire::rollout::Rollout;
 use shared::wire::roster::MachineSource;
@@ -64,6 +65,7 @@ impl Roster {
             seen.deploying += usize::from(!is_excused);
             // After a restart, the server does not know yet whether this machine has failed in its turn.
             seen.is_halted |= !is_excused && machine.presence() == Presence::Reconnecting;
+            let passing = machine.records.get(&key).filter(|record| record.health == Health::Passed);
             seen.online.extend(machine.trials().map(|trials| {
                 let observation = Observation {
                     name: machine.name.clone(),
@@ -71,6 +73,7 @@ impl Roster {
                     zone: machine.zone.clone(),
                     trial: trials.reports.get(file).cloned(),
                     claim: (!machine.is_old()).then_some(claim),
+                    passes: passing.and_then(|record| record.candidate()?.rollout),
                 };
                 (*id, observation)
             }));

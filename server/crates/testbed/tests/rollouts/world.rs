@@ -272,7 +272,14 @@ impl World {
                 let claim = Some(report.claim);
                 seen.online.insert(
                     peer.id,
-                    Observation { name: String::new(), is_canary: false, zone: zone(peer.id), trial, claim },
+                    Observation {
+                        name: String::new(),
+                        is_canary: false,
+                        zone: zone(peer.id),
+                        trial,
+                        claim,
+                        passes: None,
+                    },
                 );
             }
         }
