@@ -59,6 +59,7 @@ fn is_allowed(method: &str, path: &str) -> bool {
         "put /files/{id}",
         "post /files",
         "post /files/{id}/promote",
+        "post /files/{id}/retry",
         "post /files/{id}/rollback",
     ];
     (method == "get" && !is_for_admins) || writes.contains(&format!("{method} {path}").as_str())

@@ -257,6 +257,7 @@ fn api() -> OpenApiRouter<AppState> {
         .routes(routes!(entries::entries))
         .routes(routes!(diffs::diff))
         .routes(routes!(promote::promote))
+        .routes(routes!(promote::retry))
         .routes(routes!(names::list_names))
         .routes(routes!(names::list_chunks))
         .routes(routes!(names::check))

@@ -50,7 +50,7 @@ enum Permission {
 }
 
 /// Each route with its read and write permissions. Unlisted routes require [`Permission::Admin`].
-const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 52] = [
+const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 53] = [
     ("/checks/{*name}", Permission::Read, Permission::WriteFiles),
     ("/chunks/{*name}", Permission::Read, Permission::WriteFiles),
     ("/commits/{key}", Permission::Read, Permission::WriteFiles),
@@ -68,6 +68,7 @@ const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 52] = [
     ("/files/{id}/promote", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/receipts", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/release", Permission::Read, Permission::WriteFiles),
+    ("/files/{id}/retry", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/rollback", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/rollout", Permission::Read, Permission::WriteFiles),
     ("/files/{id}/stages", Permission::Read, Permission::WriteFiles),

@@ -34,9 +34,8 @@ impl Rule {
     fn of(method: &Method, route: &str) -> Option<Self> {
         Some(match (if method == Method::HEAD { "GET" } else { method.as_str() }, route) {
             ("GET" | "PUT", "/names/{*name}") | ("GET", "/chunks/{*name}") | ("POST", "/checks/{*name}") => Self::Name,
-            ("GET" | "PUT", "/files/{id}") | ("POST", "/files/{id}/promote" | "/files/{id}/rollback") => {
-                Self::File("id")
-            }
+            ("GET" | "PUT", "/files/{id}")
+            | ("POST", "/files/{id}/promote" | "/files/{id}/retry" | "/files/{id}/rollback") => Self::File("id"),
             ("GET", route) if route.starts_with("/files/{id}/") => Self::File("id"),
             ("GET", "/peers/{id}/files/{file_id}") => Self::File("file_id"),
             ("GET" | "POST", "/files")

@@ -1,16 +1,19 @@
-//! The route that publishes a version's content under another name.
+//! The routes that publish stored content again: a version under another name, or an aborted candidate.
 
 use std::convert::identity;
 
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::{HeaderMap, Response};
+use axum::http::{HeaderMap, Response, StatusCode};
 use grapevine_base::names::QualifiedName;
 use grapevine_storage::store::NewContent;
 use grapevine_storage::store::commit::{Request, Target};
 use grapevine_storage::store::error::{NameConflict, StoreError};
 use grapevine_storage::store::metadata::FileRecord;
+use grapevine_storage::store::precondition::{Precondition, Versions};
 use grapevine_storage::store::readers::Readers;
+use grapevine_storage::store::releases::Release;
+use grapevine_storage::store::status::FileScope;
 use shared::ids::Version;
 use shared::wire::directory::MEDIA_TYPE;
 use shared::wire::names::PublishOut;
@@ -23,7 +26,7 @@ use crate::extract::path::Path;
 use crate::middleware::audit::Subject;
 use crate::middleware::auth::{Caller, Publisher};
 use crate::middleware::scope::TokenScope;
-use crate::routes::files::respond;
+use crate::routes::files::{owned_file, respond};
 use crate::routes::versions::check_default_source;
 use crate::{AppState, file_id, memory, publishing};
 
@@ -115,10 +118,65 @@ async fn publish(
         ..request.note
     };
     request.readers = state.store.readers(source.id.clone()).await?.map_or(Readers::Inherit, Readers::Within);
+    commit_copy(state, request, source, name.name.to_string()).await
+}
+
+/// Retry an aborted rollout
+///
+/// Starts a new rollout of the aborted candidate, with its message, under the name's present policy.
+#[utoipa::path(post, path = "/files/{id}/retry", tag = "rollouts", security(("user" = [])),
+    params(("id" = String, Path, description = "File ID")),
+    responses(
+        (status = 202, description = "The rollout has started", body = CandidateOut,
+            headers(("location" = String, description = "The rollout's path"))),
+        (status = 401, description = "Authentication required"),
+        (status = 403, description = "Only the owner may retry the rollout"),
+        (status = 404, description = "The file does not exist, or you do not have access"),
+        (status = 409, description = "The file has no aborted rollout or no policy, or no online machine could try it"),
+        (status = 412, description = "Other content was published at the same time"),
+        (status = 500, description = "The candidate is missing or corrupt on the server's disk"),
+        (status = 503, description = "The catalogue was moved or removed, or a commit failed and may still take effect"),
+        (status = 507, description = "The disk is full"),
+    ))]
+pub(crate) async fn retry(
+    State(state): State<AppState>,
+    Caller(user): Caller,
+    publisher: Publisher,
+    Path(id): Path<String>,
+) -> Result<Response<Body>, ApiError> {
+    let file = owned_file(&state, &id, &user).await?;
+    let Release { latest, policy, rollout, note, .. } = state.store.release(FileScope::All, file.id.clone()).await?;
+    let candidate = state.store.candidate(file.id.clone()).await?;
+    let refuse = |problem| ApiError::Rejected(StatusCode::CONFLICT, format!("cannot retry {}: {problem}", file.name));
+    let candidate = match rollout.zip(candidate) {
+        Some((rollout, candidate)) if !rollout.is_open() && rollout.candidate.update.content == candidate.content => {
+            candidate
+        }
+        Some(_) | None => return Err(refuse("it has no aborted rollout")),
+    };
+    if policy.is_none() {
+        return Err(refuse("it has no policy, so the candidate would reach all machines at once; set one first"));
+    }
+    let request = Request {
+        precondition: Precondition { these: Versions::OneOf(vec![latest.version]), ..Precondition::ANY },
+        supersedes: candidate.content,
+        note: Note { publisher: Some(publisher.0.to_string()), ..note },
+        ..Request::new(user, Target::File(latest.id))
+    };
+    let work = async move |state, request, _headers| commit_copy(&state, request, candidate, latest.name).await;
+    publishing::run(state, request, HeaderMap::new(), work).await
+}
+
+async fn commit_copy(
+    state: &AppState,
+    request: Request,
+    source: FileRecord,
+    name: String,
+) -> Result<Response<Body>, ApiError> {
     let memory = memory::reserve(3 * memory::download_bytes(source.size_bytes)).await?;
     let received = state.store.stage_again(&source).await?;
     drop(memory);
-    let new = NewContent { name: name.name.to_string(), content_type: source.content_type, received };
+    let new = NewContent { name, content_type: source.content_type, received };
     let committed = publishing::commit(state, request, new.into()).await?;
     Ok(respond(state, committed, identity))
 }

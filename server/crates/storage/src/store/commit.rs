@@ -34,7 +34,7 @@ pub struct Request {
     pub user: UserId,
     pub target: Target,
     pub precondition: Precondition,
-    /// The content of an open rollout that a conditional request by name may replace.
+    /// The content of an open rollout that a conditional request may replace. Without it, one by file ID replaces any.
     pub supersedes: Option<ContentHash>,
     pub staging: Staging,
     /// Ignored for [`Target::File`], which keeps its readers.

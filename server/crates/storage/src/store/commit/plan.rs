@@ -140,7 +140,7 @@ fn plan_rollout(
 ) -> Result<Option<Step>, CommitError> {
     let open = || rollouts::load(sql, &latest.id).map(|rollout| rollout.filter(Rollout::is_open));
     // Two jobs that both expect the latest version must not replace each other's candidate.
-    if matches!(request.target, Target::Name { .. })
+    if (matches!(request.target, Target::Name { .. }) || request.supersedes.is_some())
         && request.precondition.these != Versions::Any
         && open()?.is_some_and(|open| ![hash, request.supersedes].contains(&open.candidate.update.content))
     {
