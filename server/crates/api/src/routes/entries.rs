@@ -35,6 +35,9 @@ pub(crate) struct EntriesQuery {
     /// Number of entries to skip.
     #[serde(default)]
     offset: u32,
+    /// Begin with the directory itself, whose path is empty.
+    #[serde(default)]
+    root: bool,
 }
 
 /// List a directory's entries
@@ -58,20 +61,22 @@ pub(crate) async fn entries(
     Path(id): Path<String>,
     query: Result<Query<EntriesQuery>, QueryRejection>,
 ) -> Result<Response<Body>, ApiError> {
-    let Query(EntriesQuery { version, limit, offset }) = query?;
+    let Query(EntriesQuery { version, limit, offset, root }) = query?;
     let (limit, version) = (pagination::limit(limit)?, version.map(Version::try_from).transpose()?);
     let file = state.store.file(file_id(&id)?, user, version).await?;
     let memory = memory::reserve(PAGE_BYTES + memory::manifest_bytes(file.size_bytes)).await?;
     let blob = state.store.open_blob(&file).await?;
-    let (mut entries, length) = spawn_blocking(move || read_page(&blob, offset, limit)).await??;
+    let (mut entries, length) =
+        spawn_blocking(move || read_page(&blob, offset.saturating_add(u32::from(!root)), limit)).await??;
     let link = pagination::paginate(&mut entries, length, |_last| {
         let offset = offset.saturating_add(length);
-        format!("/files/{}/entries?version={}&limit={limit}&offset={offset}", file.id, file.version)
+        let root = if root { "&root=true" } else { "" };
+        format!("/files/{}/entries?version={}&limit={limit}&offset={offset}{root}", file.id, file.version)
     });
     Ok((link, memory.into_json(&entries)?).into_response())
 }
 
-/// Returns a page followed by the next entry, if there is one, and the length of the page.
+/// Returns a page followed by the next entry, if there is one, and the length of the page. `offset` counts the root.
 fn read_page(blob: &Blob, offset: u32, limit: u32) -> Result<(Vec<EntryOut>, u32), DirectoryError> {
     let mut entries = Vec::new();
     let mut seen = 0_u32;
@@ -79,7 +84,7 @@ fn read_page(blob: &Blob, offset: u32, limit: u32) -> Result<(Vec<EntryOut>, u32
     let mut listed_bytes = 0;
     // `Err(None)` ends the read when the page is full.
     let read = directory::read(blob.reader(), |entry, _offset| {
-        seen += u32::from(!entry.path.is_empty());
+        seen += 1;
         if seen <= offset {
             return Ok(());
         }

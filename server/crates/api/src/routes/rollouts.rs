@@ -146,6 +146,8 @@ pub(crate) struct RolloutsQuery {
     name: Option<String>,
     /// Return only complete, or only incomplete, rollouts.
     complete: Option<bool>,
+    /// Return only files that some machine, or that no machine, expects. The latter are never complete.
+    expected: Option<bool>,
 }
 
 /// List rollouts
@@ -166,7 +168,7 @@ pub(crate) async fn rollouts(
     token: TokenScope,
     query: Result<Query<RolloutsQuery>, QueryRejection>,
 ) -> Result<Response<Body>, ApiError> {
-    let Query(RolloutsQuery { limit, after, name, complete }) = query?;
+    let Query(RolloutsQuery { limit, after, name, complete, expected }) = query?;
     let limit = pagination::limit(limit)?;
     let page_size = usize::try_from(limit).unwrap_or(usize::MAX);
     let (mut after, mut rollouts) = (file_cursor(after.as_deref())?, Vec::new());
@@ -179,11 +181,17 @@ pub(crate) async fn rollouts(
             files.into_iter().filter(|file| !known_complete.as_ref().is_some_and(|is_complete| is_complete(file)));
         let batch = files.filter(|file| token.has(file)).map(|file| summarise(state.swarm.fleet(), file));
         let wanted = batch.filter(|rollout| complete.is_none_or(|complete| rollout.complete == complete));
+        let wanted = wanted.filter(|rollout| expected.is_none_or(|expected| (rollout.expected > 0) == expected));
         rollouts.extend(wanted.take(page_size + 1 - rollouts.len()));
     }
     let link = pagination::paginate(&mut rollouts, limit, |last| {
-        let complete = complete.map(|complete| complete.to_string());
-        let rest = [("name", name.as_deref()), ("complete", complete.as_deref()), ("after", Some(last.id.as_str()))];
+        let [complete, expected] = [complete, expected].map(|filter| filter.map(|wanted| wanted.to_string()));
+        let rest = [
+            ("name", name.as_deref()),
+            ("complete", complete.as_deref()),
+            ("expected", expected.as_deref()),
+            ("after", Some(last.id.as_str())),
+        ];
         format!("/rollouts?limit={limit}{}", rest.map(|(name, value)| pagination::parameter(name, value)).concat())
     });
     Ok((link, Json(rollouts)).into_response())
