@@ -5,9 +5,30 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{PeerId, Version};
+use crate::wire::condition::Severity;
 
 /// The code of the condition that a failing receiver raises.
 pub const NOTIFICATIONS_FAILING: &str = "notifications_failing";
+
+/// Adds [`NOTIFICATIONS_FAILING`] to the body of `GET /ready`. Released clients cannot parse `conditions` if it has a
+/// name that they do not know.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct WithReceivers<T> {
+    #[serde(flatten)]
+    pub report: T,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub notifications_failing: Option<ReceiverCondition>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReceiverCondition {
+    pub detail: String,
+    /// RFC 3339.
+    pub since: String,
+    pub severity: Severity,
+    /// The path of its section in the troubleshooting page.
+    pub docs: String,
+}
 
 /// The body of one request to a receiver.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

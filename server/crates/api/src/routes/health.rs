@@ -7,9 +7,8 @@ use axum::response::IntoResponse;
 use grapevine_base::clock;
 use grapevine_base::events::format::FLEET_CONDITIONS;
 use grapevine_storage::accounts::SignedIn;
-use serde_json::{Value, json};
 use shared::wire::condition::{ActiveCondition, Severity, TROUBLESHOOTING_PATH};
-use shared::wire::notification::NOTIFICATIONS_FAILING;
+use shared::wire::notification::{NOTIFICATIONS_FAILING, ReceiverCondition, WithReceivers};
 use shared::wire::rest::{HealthOut, ReadyOut};
 
 use crate::AppState;
@@ -39,7 +38,7 @@ pub(crate) async fn ready(
     State(state): State<AppState>,
     Extension(monitor): Extension<Monitor>,
     identity: Option<Extension<SignedIn>>,
-) -> (StatusCode, Json<Value>) {
+) -> (StatusCode, Json<WithReceivers<ReadyOut>>) {
     let mut report = state.readiness().await;
     // As in the event stream, only admins and viewers see the details of fleet conditions.
     for condition in &mut report.conditions {
@@ -47,17 +46,12 @@ pub(crate) async fn ready(
             condition.detail = condition.name.to_string();
         }
     }
-    let mut body = json!(report);
-    // Released clients cannot parse `conditions` if it has a name that they do not know.
-    if let Some(ActiveCondition { since_ms, detail }) = monitor.receiver_failures()
-        && let Value::Object(fields) = &mut body
-    {
+    let notifications_failing = monitor.receiver_failures().map(|ActiveCondition { since_ms, detail }| {
         let docs = state.config.base_path.join(&format!("{TROUBLESHOOTING_PATH}#{NOTIFICATIONS_FAILING}"));
-        let since = clock::rfc3339(since_ms);
-        let condition = json!({ "detail": detail, "since": since, "severity": Severity::Warning, "docs": docs });
-        fields.insert(NOTIFICATIONS_FAILING.to_owned(), condition);
-    }
-    (if report.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, Json(body))
+        ReceiverCondition { detail, since: clock::rfc3339(since_ms), severity: Severity::Warning, docs }
+    });
+    let status = if report.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    (status, Json(WithReceivers { report, notifications_failing }))
 }
 
 /// Get Prometheus metrics
