@@ -13,6 +13,8 @@ pub mod hybrid_clock;
 pub mod ids;
 #[doc(hidden)] // internal
 pub mod notify;
+#[doc(hidden)] // internal
+pub mod publish_rules;
 mod released;
 pub mod rng;
 #[doc(hidden)]

@@ -8,13 +8,13 @@ use grapevine_tree::TreeError;
 use grapevine_tree::pack::Source;
 use reqwest::Body;
 use shared::ids::ContentHash;
+use shared::publish_rules::KeySearch;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::publish::delta::Delta;
-use crate::publish::secrets::KeySearch;
 
 const QUEUED_PARTS: usize = 4;
 

@@ -14,6 +14,7 @@ use shared::content::manifest::{ChunkLocation, Manifest};
 use shared::content::rechunker::{Piece, Rechunker, manifest_of};
 use shared::content::sharing::{self, Match, Matches};
 use shared::ids::{ChunkHash, ContentHash};
+use shared::publish_rules::KeySearch;
 use shared::wire::delta_upload::{DeltaRecord, MAX_COMPRESSED_BYTES, MAX_MANIFEST_BYTES, chunks_digest};
 use shared::wire::listing::Listing;
 use shared::wire::manifest::Chunk;
@@ -24,7 +25,6 @@ use tokio::task::JoinHandle;
 use crate::client::names::KnownChunks;
 use crate::publish::cache::Cache;
 use crate::publish::progress::Progress;
-use crate::publish::secrets::KeySearch;
 
 /// The data that a thread hashes and compresses at once.
 const BATCH_BYTES: usize = 512 << 10;

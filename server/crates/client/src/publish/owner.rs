@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use grapevine_base::names::{Name, QualifiedName};
+use shared::publish_rules::addresses_owner;
 use shared::wire::accounts::UserRole;
 
 use crate::error::ClientError;
@@ -96,7 +97,8 @@ impl Session {
 
     /// Returns whether `name`, whose owner this session acts for, exists or, for publishing, is deployed.
     async fn knows(&self, name: &QualifiedName, access: Access) -> Result<bool, ClientError> {
-        Ok(self.retry().run(async || self.client.named(&name.name).await).await?.is_some()
-            || access == Access::Publish && self.retry().run(async || self.client.is_deployed(name).await).await?)
+        let exists = self.retry().run(async || self.client.named(&name.name).await).await?.is_some();
+        let is_deployed = async { self.retry().run(async || self.client.is_deployed(name).await).await };
+        if access == Access::Publish { addresses_owner(exists, is_deployed).await } else { Ok(exists) }
     }
 }

@@ -15,7 +15,7 @@ use reqwest::StatusCode;
 use serde::de::DeserializeOwned;
 use shared::format::bytes;
 use shared::ids::ContentHash;
-use shared::wire::directory::MEDIA_TYPE;
+use shared::publish_rules::{KeySearch, has_stray_spaces, kind_change};
 use shared::wire::names::PublishOut;
 use shared::wire::releases::DiffOut;
 use shared::wire::rest::FileOut;
@@ -34,7 +34,7 @@ use crate::publish::delta::Delta;
 use crate::publish::error::PublishError;
 use crate::publish::progress::Progress;
 use crate::publish::retry::Retry;
-use crate::publish::secrets::{KeySearch, private_file_warning, warn_about_former_readers};
+use crate::publish::secrets::{private_file_warning, warn_about_former_readers};
 use crate::publish::{Session, warn};
 use crate::push_request::PushRequest;
 
@@ -146,7 +146,7 @@ impl Session {
         match &before {
             Some(_) if request.allow_kind_change => {}
             Some(before) => refuse_kind_change(before, &source)?,
-            None if request.name.is_some() && name.as_str().split('/').any(|segment| segment != segment.trim()) => {
+            None if request.name.is_some() && has_stray_spaces(name.as_str()) => {
                 return Err(PublishError::Refused(format!("the name \"{name}\" has stray spaces; remove them")));
             }
             None => self.refuse_second_name(&name).await?,
@@ -319,13 +319,8 @@ fn report_sent(sent_bytes: u64, size_bytes: u64) {
     }
 }
 
-/// A deployment would swap its symlink to the other kind, which a service rarely survives.
 fn refuse_kind_change(latest: &FileOut, source: &Source) -> Result<(), PublishError> {
-    let (old, new) = match (latest.content_type == MEDIA_TYPE, source.is_directory()) {
-        (true, false) => ("directory", "file"),
-        (false, true) => ("file", "directory"),
-        (true, true) | (false, false) => return Ok(()),
-    };
+    let Some((old, new)) = kind_change(latest, source.is_directory()) else { return Ok(()) };
     let name = &latest.filename;
     Err(PublishError::Refused(format!("{name} is a {old}; pass --allow-kind-change to replace it with a {new}")))
 }
