@@ -92,6 +92,10 @@ async fn report_either(
     waiting: WaitFlags,
     json: bool,
 ) -> anyhow::Result<()> {
+    if !json && let Some(page) = session.page(&published.file).await {
+        // Standard error may be closed.
+        drop(writeln!(io::stderr(), "dashboard: {page}"));
+    }
     match stages.map(|stages| Staged::of_push(&published.file, stages)) {
         Some(staged) => report_staged(session, published, staged, waiting, json).await,
         None => report(session, published, None, &waiting, json).await,

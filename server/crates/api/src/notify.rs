@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use dashboard::route;
 use grapevine_base::clock;
 use grapevine_base::error_chain::explain;
 use grapevine_net::tls::Trust;
@@ -17,6 +16,7 @@ use grapevine_storage::store::status::FileScope;
 use shared::ids::FileId;
 use shared::notify::News;
 use shared::wire::notification::{Notification, NotifyEvent};
+use shared::wire::release_status::page_of;
 use shared::wire::releases::Note;
 use shared::wire::rollout::{Rollout, State, Trial, TrialState};
 use tokio::sync::broadcast::{self, error::RecvError};
@@ -162,7 +162,7 @@ impl Announcer {
     }
 
     fn send(&self, news: News, name: String, note: Note) {
-        let url = format!("{}{}", self.dashboard, route::named_release(&name));
+        let url = format!("{}{}", self.dashboard, page_of(&name));
         // The receivers are gone only at shutdown.
         drop(
             self.queue

@@ -85,6 +85,12 @@ impl Client {
         timeout(limit, exchange).await.map_err(|_elapsed| ClientError::Timeout(limit))?
     }
 
+    /// Returns the dashboard's URL, without credentials.
+    pub(crate) fn dashboard(&self) -> String {
+        let Endpoint { authority, encrypted, base, .. } = &self.endpoint;
+        format!("{}://{authority}{base}/ui/", if *encrypted { "https" } else { "http" })
+    }
+
     /// Starts an authenticated request. `path` includes the query and excludes the base path.
     fn request(&self, method: Method, path: &str) -> RequestBuilder {
         let Endpoint { authority, place, encrypted, base, .. } = &self.endpoint;

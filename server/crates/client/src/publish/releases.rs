@@ -7,7 +7,9 @@ use shared::format::printable;
 use shared::wire::deploy_status::VersionOut;
 use shared::wire::fleet::RolloutOut;
 use shared::wire::names::PublishOut;
+use shared::wire::release_status::page_of;
 use shared::wire::releases::{DiffOut, PromoteIn};
+use shared::wire::rest::FileOut;
 use shared::wire::rollout::{StagesState, WithStages};
 use tracing::warn;
 
@@ -63,6 +65,13 @@ impl Session {
             ))),
             diff => Ok(diff?),
         }
+    }
+
+    /// Returns the URL of the dashboard's page for `file`, if a machine deploys it. A failed request only costs the link.
+    pub async fn page(&self, file: &FileOut) -> Option<String> {
+        let name = format!("{}/{}", file.owner_id, file.filename);
+        let is_deployed = self.client.is_deployed(&name.parse().ok()?).await.ok()?;
+        is_deployed.then(|| self.client.dashboard() + &page_of(&name))
     }
 
     /// Publishes a version of `source` under `target`, whose owner this session acts for. `reader` acts for the owner of
