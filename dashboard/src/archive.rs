@@ -1,18 +1,40 @@
 //! Lays out a folder as a directory archive without reading its files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use shared::wire::directory::{self, DirectoryError, Entry, Kind, MAX_ENTRIES, Rules};
+use shared::wire::names::{EntryKind, EntryOut};
 
 /// Browsers do not expose modes.
 const FILE_MODE: u32 = 0o644;
 const DIRECTORY_MODE: u32 = 0o755;
+/// Names that are seldom meant for other machines. `.env` also stands for the likes of `.env.local`.
+const PRIVATE_NAMES: [&str; 3] = [".git", ".env", ".ssh"];
 
 /// A folder's entries, added in any order. `F` is a handle to a file's content.
 #[derive(Debug)]
 pub struct Tree<F> {
-    /// Keyed by path components, which sort in archive order. A file has a size in bytes and content.
-    entries: BTreeMap<Vec<String>, Option<(u64, F)>>,
+    /// Keyed by path components, which sort in archive order. The root has none.
+    entries: BTreeMap<Vec<String>, Node<F>>,
+}
+
+#[derive(Debug)]
+struct Node<F> {
+    mode: u32,
+    kind: Kind,
+    content: Option<F>,
+}
+
+/// The paths that a user should know about before a folder is published.
+#[doc(hidden)] // internal
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Remarks {
+    /// Symlinks and directories without files, which come from the latest version.
+    pub kept: Vec<String>,
+    /// Files that the latest version lacks, so that their modes are unknown.
+    pub new: Vec<String>,
+    /// New entries with one of the [`PRIVATE_NAMES`].
+    pub private: Vec<String>,
 }
 
 /// A consecutive piece of an archive.
@@ -22,15 +44,19 @@ pub enum Piece<'a, F> {
     Content(F),
 }
 
+impl<F> Node<F> {
+    const DIRECTORY: Self = Self { mode: DIRECTORY_MODE, kind: Kind::Directory, content: None };
+}
+
 impl<F> Default for Tree<F> {
     fn default() -> Self {
-        Self { entries: BTreeMap::new() }
+        Self { entries: BTreeMap::from([(Vec::new(), Node::DIRECTORY)]) }
     }
 }
 
 impl<F> Tree<F> {
     pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.entries.len() == 1
     }
 
     /// Adds a file with its size in bytes, or a directory if `file` is `None`. Missing parents are added too.
@@ -39,10 +65,48 @@ impl<F> Tree<F> {
     /// Fails if the tree has too many entries.
     pub fn add(&mut self, path: Vec<String>, file: Option<(u64, F)>) -> Result<(), DirectoryError> {
         for parent in (1..path.len()).filter_map(|depth| path.get(..depth)) {
-            self.entries.entry(parent.to_vec()).or_insert(None);
+            self.entries.entry(parent.to_vec()).or_insert(Node::DIRECTORY);
         }
-        self.entries.insert(path, file);
-        if self.entries.len() as u64 > MAX_ENTRIES { Err(DirectoryError::TooManyEntries) } else { Ok(()) }
+        let node = file.map_or(Node::DIRECTORY, |(size_bytes, content)| Node {
+            mode: FILE_MODE,
+            kind: Kind::File { size_bytes },
+            content: Some(content),
+        });
+        self.entries.insert(path, node);
+        if self.entries.len() as u64 - 1 > MAX_ENTRIES { Err(DirectoryError::TooManyEntries) } else { Ok(()) }
+    }
+
+    /// Takes what a browser cannot see from the entries of the `latest` version, which are in archive order: modes,
+    /// symlinks and directories without files. Those in a directory that has been removed stay removed.
+    #[doc(hidden)] // internal
+    pub fn inherit(&mut self, latest: &[EntryOut]) -> Remarks {
+        let files = latest.iter().filter(|entry| entry.kind == EntryKind::File);
+        let filled: BTreeSet<_> =
+            files.flat_map(|file| file.path.match_indices('/').filter_map(|(end, _)| file.path.get(..end))).collect();
+        let mut remarks = Remarks::default();
+        let mut known = BTreeSet::new();
+        for entry in latest {
+            let path: Vec<_> = entry.path.split_terminator('/').map(str::to_owned).collect();
+            let Ok(mode) = u32::from_str_radix(&entry.mode, 8) else { continue };
+            let parent = path.split_last().and_then(|(_, parent)| self.entries.get(parent));
+            let has_parent = parent.is_some_and(|parent| parent.kind == Kind::Directory);
+            match (self.entries.get_mut(&path), entry.kind) {
+                (Some(node @ Node { kind: Kind::File { .. }, .. }), EntryKind::File)
+                | (Some(node @ Node { kind: Kind::Directory, .. }), EntryKind::Directory) => node.mode = mode,
+                (None, EntryKind::Symlink | EntryKind::Directory) if has_parent && !filled.contains(&*entry.path) => {
+                    let kind = entry.target.clone().map_or(Kind::Directory, |it| Kind::Symlink { target: it.into() });
+                    self.entries.insert(path.clone(), Node { mode, kind, content: None });
+                    remarks.kept.push(entry.path.clone());
+                }
+                _ => continue,
+            }
+            known.insert(path);
+        }
+        for (path, node) in self.entries.iter().filter(|(path, _)| !known.contains(*path)) {
+            remarks.new.extend(node.content.is_some().then(|| path.join("/")));
+            remarks.private.extend(path.last().is_some_and(|name| is_private(name)).then(|| path.join("/")));
+        }
+        remarks
     }
 
     /// Passes the archive to `emit`, piece by piece.
@@ -52,17 +116,13 @@ impl<F> Tree<F> {
     pub fn write(self, mut emit: impl FnMut(Piece<'_, F>)) -> Result<(), DirectoryError> {
         let mut rules = Rules::default();
         emit(Piece::Bytes(&directory::preamble()));
-        for (path, file) in std::iter::once((Vec::new(), None)).chain(self.entries) {
-            let (mode, kind) = match file {
-                Some((size_bytes, _)) => (FILE_MODE, Kind::File { size_bytes }),
-                None => (DIRECTORY_MODE, Kind::Directory),
-            };
+        for (path, Node { mode, kind, content }) in self.entries {
             let entry = Entry { path: path.join("/").into_bytes(), mode, kind };
             rules.check(&entry)?;
             emit(Piece::Bytes(&entry.header()));
-            if let Some((size_bytes, content)) = file {
+            if let Some(content) = content {
                 emit(Piece::Content(content));
-                emit(Piece::Bytes(directory::padding(size_bytes)));
+                emit(Piece::Bytes(directory::padding(entry.size_bytes())));
             }
         }
         emit(Piece::Bytes(&directory::TRAILER));
@@ -70,34 +130,76 @@ impl<F> Tree<F> {
     }
 }
 
+fn is_private(name: &str) -> bool {
+    PRIVATE_NAMES.contains(&name) || name.starts_with(".env.")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Archives files that contain their own paths.
-    fn archive(paths: &[&str]) -> Result<Vec<u8>, DirectoryError> {
-        let (mut tree, mut bytes) = (Tree::default(), Vec::new());
+    /// Returns a tree of files that contain their own paths.
+    fn tree<'a>(paths: &[&'a str]) -> Tree<&'a [u8]> {
+        let mut tree = Tree::default();
         for path in paths {
-            tree.add(path.split('/').map(str::to_owned).collect(), Some((path.len() as u64, path.as_bytes())))?;
+            tree.add(path.split('/').map(str::to_owned).collect(), Some((path.len() as u64, path.as_bytes()))).unwrap();
         }
+        tree
+    }
+
+    /// Returns the path and mode of each entry of the archive.
+    fn archive(tree: Tree<&[u8]>) -> Result<String, DirectoryError> {
+        let mut bytes = Vec::new();
         tree.write(|(Piece::Bytes(piece) | Piece::Content(piece))| bytes.extend(piece))?;
-        Ok(bytes)
+        let mut entries = Vec::new();
+        directory::read(std::io::Cursor::new(bytes), |entry, _offset| {
+            entries.push(format!("/{} {:o}", String::from_utf8_lossy(&entry.path), entry.mode));
+            Ok::<_, DirectoryError>(())
+        })?;
+        Ok(entries.join(", "))
     }
 
     #[test]
     fn entries_are_depth_first_with_implied_parents() {
-        let bytes = archive(&["a.txt", "a/b/c", "a-b", "B"]).unwrap();
-        let mut paths = Vec::new();
-        directory::read(std::io::Cursor::new(bytes), |entry, _offset| {
-            paths.push(String::from_utf8(entry.path.clone()).unwrap());
-            Ok::<_, DirectoryError>(())
-        })
-        .unwrap();
-        assert_eq!(paths, ["", "B", "a", "a/b", "a/b/c", "a-b", "a.txt"]);
+        let entries = archive(tree(&["a.txt", "a/b/c", "a-b", "B"])).unwrap();
+        assert_eq!(entries, "/ 755, /B 644, /a 755, /a/b 755, /a/b/c 644, /a-b 644, /a.txt 644");
+    }
+
+    #[test]
+    fn modes_and_symlinks_come_from_the_latest_version() {
+        use EntryKind::{Directory, File, Symlink};
+        let latest = [
+            ("", Directory, "0750"),
+            (".env", File, "0600"),
+            ("enabled", Directory, "0700"),
+            ("enabled/site", Symlink, "0777"),
+            ("now-a-file", Symlink, "0777"),
+            ("removed", Directory, "0755"),
+            ("removed/file", File, "0644"),
+            ("removed/link", Symlink, "0777"),
+            ("run", File, "0755"),
+        ];
+        let latest = latest.map(|(path, kind, mode)| EntryOut {
+            path: path.to_owned(),
+            kind,
+            mode: mode.to_owned(),
+            size_bytes: 0,
+            target: (kind == Symlink).then(|| "../run".to_owned()),
+        });
+        let mut tree = tree(&[".env", ".git/HEAD", "now-a-file", "run"]);
+        let Remarks { kept, new, private } = tree.inherit(&latest);
+        assert_eq!(
+            [kept, new, private].map(|it| it.join(" ")),
+            ["enabled enabled/site", ".git/HEAD now-a-file", ".git"]
+        );
+        assert_eq!(
+            archive(tree).unwrap(),
+            "/ 750, /.env 600, /.git 755, /.git/HEAD 644, /enabled 700, /enabled/site 777, /now-a-file 644, /run 755"
+        );
     }
 
     #[test]
     fn entry_beyond_a_limit_is_refused() {
-        assert!(matches!(archive(&[&"n".repeat(256)]), Err(DirectoryError::Refused { .. })));
+        assert!(matches!(archive(tree(&[&"n".repeat(256)])), Err(DirectoryError::Refused { .. })));
     }
 }
