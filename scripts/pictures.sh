@@ -85,4 +85,4 @@ client policy web/nginx --stages 1,50%,100% --max-parallel 2 --soak 15s
 publish "Enable HTTP/3" 'listen 443 http4;' --wait 1m || true
 publish "Enable HTTP/3" 'listen 443 quic reuseport;\nkeepalive_timeout 65;'
 until_so is_in_second_stage
-picture releases.png "#releases/$(curl -s "$api/releases" | cut -d '"' -f 4)"
+picture releases.png "#releases/ci/web/nginx"

@@ -36,21 +36,34 @@ pub(crate) fn is_in_state(machine: &MachineOut, state: Option<MachineState>) -> 
     state.is_none_or(|state| state == machine.state && !is_reconnecting(machine))
 }
 
-/// The labels of the machines that have any.
-#[doc(hidden)]
-pub type MachineLabels = BTreeMap<PeerId, Labels>;
+/// A machine's labels and zone, which [`MachineOut`] lacks.
+#[doc(hidden)] // internal
+#[derive(Debug, Clone, Default)]
+pub struct Placement {
+    pub labels: Labels,
+    /// Empty if it has none.
+    pub zone: String,
+}
 
-/// Like [`matching_machines`]. A search such as `role=db,env=prod` finds the machines with those labels.
 #[doc(hidden)]
-pub fn matching_labelled<'a>(
+pub type Placements = BTreeMap<PeerId, Placement>;
+
+/// Returns the machines in `state` and `zone` that match `search`. An empty `zone` means any. A search such as
+/// `role=db,env=prod` finds the machines with those labels.
+#[doc(hidden)]
+pub fn matching_placed<'a>(
     all: &'a [MachineOut],
-    labels: &MachineLabels,
+    placements: &Placements,
     search: &str,
     state: Option<MachineState>,
+    zone: &str,
 ) -> Vec<&'a MachineOut> {
-    let Ok(selector) = search.parse() else { return matching_machines(all, search, state) };
-    let mut rows = matching_machines(all, "", state);
-    rows.retain(|machine| labels.get(&machine.id).is_some_and(|labels| labels.has_all(&selector)));
+    let selector = search.parse::<Labels>().ok();
+    let mut rows = matching_machines(all, if selector.is_some() { "" } else { search }, state);
+    let is_match = |placement: &Placement| {
+        (zone.is_empty() || zone == placement.zone) && selector.iter().all(|wanted| placement.labels.has_all(wanted))
+    };
+    rows.retain(|machine| placements.get(&machine.id).is_some_and(is_match));
     rows
 }
 

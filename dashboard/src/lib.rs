@@ -14,6 +14,8 @@ pub mod layout;
 pub mod lessons;
 pub mod model;
 pub mod playback;
+#[doc(hidden)] // internal
+pub mod problems;
 mod released;
 #[doc(hidden)] // internal
 pub mod releases;

@@ -26,6 +26,7 @@ use shared::wire::peer_view::PeerView;
 use shared::wire::queue::ChangeKind;
 use shared::wire::stream::{FLEET_VERSION, OutboxView, StreamFrame, StreamPosition, VERSION};
 
+use headline::Attention;
 use lab::LabView;
 use releases::ReleaseLog;
 
@@ -73,6 +74,7 @@ pub struct Model {
     began_ms: Option<u64>,
     lab: LabView,
     releases: ReleaseLog,
+    attention: Attention,
     hops: VecDeque<Hop>,
     by_address: Vec<PeerId>,
     peer_changes: u64,

@@ -16,11 +16,31 @@ pub(crate) mod machines {
     use shared::ids::PeerId;
     use shared::wire::fleet::MachineOut;
 
-    use crate::fleet::MachineLabels;
+    use crate::fleet::Placements;
     use crate::views::machines::{Age, labelled_table};
 
     pub fn table(machines: &[&MachineOut], selected: Option<PeerId>, age_s: Age) -> AnyView {
-        labelled_table(machines, &MachineLabels::new(), selected, age_s)
+        labelled_table(machines, &Placements::new(), selected, age_s)
+    }
+}
+
+#[cfg(feature = "views")]
+pub(crate) mod status {
+    use leptos::prelude::*;
+
+    use crate::format;
+    use crate::model::Model;
+    use crate::views::list;
+
+    /// Renders the active conditions as list items.
+    pub fn conditions(model: &Model, utc_offset_min: i32) -> AnyView {
+        list(model.overview().into_iter().flat_map(|overview| &overview.conditions).map(|(condition, active)| {
+            let since = format::clock(active.since_ms, utc_offset_min);
+            let separator = if active.detail.is_empty() { "" } else { ": " };
+            let detail = format!(" since {}{separator}{}", format::whole_seconds(&since), active.detail);
+            let (docs, severity) = (["..", &condition.docs()].concat(), condition.severity().code());
+            view! { <li><a class=severity href=docs>{condition.to_string()}</a>{detail}</li> }.into_any()
+        }))
     }
 }
 

@@ -2,8 +2,9 @@
 
 pub mod history;
 pub mod policy;
+pub mod stages;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::collections::BTreeMap;
 
@@ -35,16 +36,6 @@ pub struct Status {
     pub detail: String,
 }
 
-/// One stage of a rollout.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StageBox {
-    pub title: String,
-    pub tone: Tone,
-    pub is_current: bool,
-    pub cells: Vec<(ReleaseState, u32)>,
-    pub detail: String,
-}
-
 impl Tone {
     pub fn name(self) -> &'static str {
         match self {
@@ -58,7 +49,7 @@ impl Tone {
 }
 
 pub fn qualified(release: &ReleaseOut) -> String {
-    printable(&format!("{}/{}", release.owner_id, release.filename))
+    printable(&release.name())
 }
 
 pub fn needs_attention(release: &ReleaseOut) -> bool {
@@ -241,46 +232,6 @@ pub fn describe_policy(policy: &Policy) -> String {
 
 pub fn stage_list(policy: &Policy) -> String {
     policy.stages.iter().map(Stage::to_string).collect::<Vec<_>>().join(", ")
-}
-
-/// Fills the stages with the machines, those that are furthest first.
-pub fn stage_boxes(release: &ReleaseOut, stages: &StagesOut) -> Vec<StageBox> {
-    let is_aborted = stages.state == StagesState::Aborted;
-    let mut ordered: Vec<_> =
-        release.machines.iter().filter(|machine| !machine.held).map(|machine| machine.state).collect();
-    // A tolerated failure does not count towards its stage, so it must not push healthy machines into a later one.
-    ordered.sort_by_key(|state| (!matches!(state, ReleaseState::Healthy | ReleaseState::Trying), *state));
-    if is_aborted {
-        // The machines of the passed stages are no longer on the candidate. The failures belong after them.
-        let passed = stages.policy.stages.iter().take(stages.stage.saturating_sub(1));
-        let passed = passed.filter_map(|stage| stage.covers(ordered.len())).max().unwrap_or(0);
-        let failed = ordered.iter().take_while(|state| **state == ReleaseState::Failed).count();
-        let end = (passed + failed).min(ordered.len());
-        ordered.get_mut(..end).unwrap_or_default().rotate_left(failed);
-    }
-    let mut start = 0;
-    let describe = |(index, stage): (usize, &Stage)| {
-        let end = stage.covers(ordered.len()).unwrap_or(start).clamp(start, ordered.len());
-        let members = ordered.get(std::mem::replace(&mut start, end)..end).unwrap_or_default();
-        let runs = members.chunk_by(PartialEq::eq);
-        let cells: Vec<_> = runs.filter_map(|run| Some((*run.first()?, u32::try_from(run.len()).ok()?))).collect();
-        let label = match stage {
-            Stage::Machines(count) => counted((*count).into(), "machine"),
-            Stage::Percent(_) => stage.to_string(),
-            Stage::Pause => "Pause".to_owned(),
-        };
-        let is_current = index + 1 == stages.stage;
-        let (tone, title) = match (is_current, stages.trying.len()) {
-            (false, _) if index < stages.stage => (Tone::Good, format!("✓ {label}")),
-            (false, _) => (Tone::Idle, label),
-            (true, _) if is_aborted => (Tone::Bad, format!("✕ {label}")),
-            (true, 0) => (Tone::News, label),
-            (true, trying) => (Tone::News, format!("{label}: {trying} soaking")),
-        };
-        let detail = if is_current && !stages.trying.is_empty() { named(&stages.trying) } else { tally(&cells) };
-        StageBox { title, tone, is_current, cells, detail }
-    };
-    stages.policy.stages.iter().enumerate().map(describe).collect()
 }
 
 /// Groups machines by the first line of their error, largest group first. Each group has its first machine's full error.

@@ -95,19 +95,9 @@ pub fn release(file: &FileId) -> String {
     format!("{RELEASES}/{file}")
 }
 
-/// Returns the URL fragment of the page of `OWNER/NAME`. It survives in a chat, which ends a URL at punctuation.
+/// URL fragment of the list of problems, which is part of the Releases view's code.
 #[doc(hidden)] // internal
-pub fn named_release(name: &str) -> String {
-    let escape = |(index, byte): (usize, u8)| {
-        let is_inner = index + 1 < name.len();
-        if byte.is_ascii_alphanumeric() || (is_inner && b"/-._".contains(&byte)) {
-            char::from(byte).to_string()
-        } else {
-            format!("%{byte:02X}")
-        }
-    };
-    format!("{RELEASES}/{}", name.bytes().enumerate().map(escape).collect::<String>())
-}
+pub const PROBLEMS: &str = "#problems";
 
 /// A page of the Releases view.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -118,6 +108,8 @@ pub enum ReleasesRoute {
     /// The same page by `OWNER/NAME`.
     #[doc(hidden)] // internal
     Named(String),
+    #[doc(hidden)] // internal
+    Problems,
 }
 
 impl ReleasesRoute {
@@ -126,7 +118,7 @@ impl ReleasesRoute {
         let (place, file) = fragment.split_once('/').unwrap_or((fragment, ""));
         let page =
             if file.contains('/') { Self::Named(file.to_owned()) } else { file.parse().map_or(Self::List, Self::Name) };
-        (place == RELEASES).then_some(page)
+        if place == PROBLEMS { Some(Self::Problems) } else { (place == RELEASES).then_some(page) }
     }
 }
 
@@ -165,7 +157,7 @@ impl View {
     /// Parses a URL fragment. Unknown fragments open the Live tab.
     pub fn at(fragment: &str) -> Self {
         let (place, file) = fragment.split_once('/').unwrap_or((fragment, ""));
-        if place == RELEASES {
+        if place == RELEASES || place == PROBLEMS {
             return Self::at(Tab::Machines.address());
         }
         if place == ROLLOUT {
@@ -201,7 +193,7 @@ mod tests {
         assert_eq!(ReleasesRoute::at(&release(&file)), Some(ReleasesRoute::Name("a b".parse().unwrap())));
         assert_eq!([RELEASES, "#machines"].map(ReleasesRoute::at), [Some(ReleasesRoute::List), None]);
         assert_eq!(ReleasesRoute::at("#releases/ci/web/a b"), Some(ReleasesRoute::Named("ci/web/a b".to_owned())));
-        assert_eq!(named_release("ci/a.b/é %|>."), "#releases/ci/a.b/%C3%A9%20%25%7C%3E%2E");
+        assert_eq!(shared::wire::release_status::page_of("ci/a.b/é %|>."), "#releases/ci/a.b/%C3%A9%20%25%7C%3E%2E");
         let view = View::at(&rollout(&file));
         assert_eq!((view.place, view.file), (Tab::Machines, Some(file)));
     }

@@ -23,7 +23,7 @@ pub mod upload;
 
 use leptos::prelude::*;
 
-fn list(items: impl IntoIterator<Item = AnyView>) -> AnyView {
+pub(crate) fn list(items: impl IntoIterator<Item = AnyView>) -> AnyView {
     Vec::from_iter(items).into_any()
 }
 

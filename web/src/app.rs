@@ -1,9 +1,11 @@
 //! The application shell: navigation, header and current view. Opens the event stream.
 
 use dashboard::model::Model;
-use dashboard::route::{RELEASES, Tab};
+use dashboard::model::headline::Headline;
+use dashboard::route::{RELEASES, ReleasesRoute, Tab};
 use leptos::callback::Callback;
 use leptos::prelude::*;
+use shared::format::printable;
 use shared::wire::accounts::UserRole;
 use shared::wire::identity::IdentityOut;
 use shared::wire::rest::{FileOut, MeOut};
@@ -14,6 +16,7 @@ use web_sys::{HtmlElement, ResizeObserver};
 use crate::components::lazy::{Later, Loader};
 use crate::components::navigation::Navigation;
 use crate::components::reactive::{effect, flag, memo};
+use crate::findings::Findings;
 use crate::pages::files::Listing;
 use crate::pages::header::Header;
 use crate::pages::live::Live;
@@ -29,7 +32,9 @@ pub fn App() -> impl IntoView {
     let session = Session::new()?;
     session.connect();
     track_identity(session);
-    choose_landing_page(session);
+    let findings = Findings::track(session);
+    choose_landing_page(findings);
+    track_title(session, findings);
     effect(|| {
         track_header_height();
     });
@@ -37,6 +42,7 @@ pub fn App() -> impl IntoView {
     let uploads = Uploads::new(session, Callback::new(move |file: FileOut| listing.insert(file)));
     let has_lessons = move || session.learns.get() && !user::are_experiments_disabled();
     let is_lab_disabled = move || session.tab() == Some(Tab::Lab) && user::are_experiments_disabled();
+    provide_context(findings);
     provide_context(listing);
     provide_context(uploads);
     Some(view! {
@@ -88,19 +94,35 @@ fn lazy_view(session: Session, tab: Tab, loader: Loader) -> impl IntoView {
 }
 
 /// Opens the Releases view if a name is deployed, unless the URL or the user has chosen a view.
-fn choose_landing_page(session: Session) {
-    let mut has_asked = false;
+fn choose_landing_page(findings: Findings) {
+    let mut has_chosen = false;
     effect(move || {
-        if has_asked || !is_connected_to_server(session) {
+        if has_chosen {
             return;
         }
-        has_asked = true;
-        tasks::spawn(async move {
-            let is_open = || server_url::fragment().is_empty();
-            if is_open() && rest::releases::exist().await == Ok(true) && is_open() {
-                drop(location().replace(RELEASES));
-            }
-        });
+        let Some(is_empty) = findings.releases.map(Vec::is_empty) else { return };
+        has_chosen = true;
+        if !is_empty && server_url::fragment().is_empty() {
+            drop(location().replace(RELEASES));
+        }
+    });
+}
+
+/// Shows any problem and the view in the browser tab's title.
+fn track_title(session: Session, findings: Findings) {
+    effect(move || {
+        // A hidden browser tab gets no notice of a changed model, but still fetches the findings.
+        findings.deliveries.track();
+        let problems = session.model.with(Headline::parts).map(|(problems, _)| problems).unwrap_or_default();
+        let problems = if session.stale.get() { "Disconnected" } else { &problems };
+        let view = match session.address.with(|address| ReleasesRoute::at(address)) {
+            None => session.view().place.name().to_owned(),
+            Some(ReleasesRoute::Problems) => "Problems".to_owned(),
+            Some(ReleasesRoute::Named(name)) => printable(&name),
+            Some(_) => "Releases".to_owned(),
+        };
+        let separator = if problems.is_empty() { "" } else { " · " };
+        document().set_title(&format!("{problems}{separator}{view} · Grapevine"));
     });
 }
 
@@ -117,9 +139,11 @@ fn track_identity(session: Session) {
                     let MeOut { role, reads_only, no_experiments, .. } = identity;
                     user::set_access(Access { role, reads_only, scoped, no_experiments });
                     session.in_cluster.set(Some(cluster.is_some()));
+                    let account = if identity.authenticated { identity.user } else { None };
+                    session.account.set(account.as_deref().and_then(user::parse_user));
                     // Only admins can act as another user.
-                    let own = if role == UserRole::Admin && !scoped { None } else { identity.user };
-                    if let Some(own) = own.as_deref().and_then(user::parse_user)
+                    if let Some(own) = session.account.get_untracked()
+                        && (role != UserRole::Admin || scoped)
                         && own != session.user.get_untracked()
                     {
                         session.switch_user(own);

@@ -1,12 +1,21 @@
-//! A folder that the user dropped or picked. The code that reads it is a lazily loaded WASM module.
+//! A folder that the user dropped or picked. The code that reads it, and searches files for keys, is a lazily loaded WASM module.
 #![cfg_attr(not(debug_assertions), expect(clippy::unnecessary_wraps, reason = "`wasm_split` adds the load error"))]
 
 mod archive;
+mod keys;
 
 use std::pin::Pin;
+use std::rc::Rc;
 
+use dashboard::api::RestError;
+use dashboard::archive::Remarks;
+use js_sys::Reflect;
+use shared::wire::names::EntryOut;
+use wasm_bindgen::JsValue;
 use wasm_split_helpers::SplitLoaderError;
 use web_sys::{File, FileSystemDirectoryEntry};
+
+const NOT_LOADED: &str = "Failed to load the code that reads files. Reload the page and try again.";
 
 #[derive(Debug)]
 pub enum Folder {
@@ -15,26 +24,57 @@ pub enum Folder {
     Picked(Vec<File>),
 }
 
-type Packer = fn(Folder) -> Pin<Box<dyn Future<Output = Result<File, String>>>>;
+type Pending<T> = Pin<Box<dyn Future<Output = T>>>;
+/// A directory archive, or an error message.
+type Packed = Result<(File, Remarks), String>;
+
+struct Reader {
+    pack: fn(Rc<Folder>, Vec<EntryOut>) -> Pending<Packed>,
+    has_key: fn(File) -> Pending<bool>,
+}
+
+const READER: Reader = Reader {
+    pack: |folder, latest| Box::pin(archive::pack(folder, latest)),
+    has_key: |file| Box::pin(keys::search(file)),
+};
 
 impl Folder {
-    /// Returns a directory archive with the folder's name, or an error message.
-    pub(crate) async fn pack(self) -> Result<File, String> {
-        let Ok(pack) = packer().await else {
-            return Err("Failed to load the code that reads folders. Reload the page and try again.".to_owned());
-        };
-        pack(self).await
+    pub(crate) fn name(&self) -> String {
+        match self {
+            Self::Dropped(root) => root.name(),
+            Self::Picked(files) => files.iter().flat_map(picked_path).next().unwrap_or_default(),
+        }
     }
+
+    /// Builds an archive with the folder's name. `latest` lists the version that it replaces, if any.
+    pub(crate) async fn pack(self: Rc<Self>, latest: Vec<EntryOut>) -> Packed {
+        let Ok(reader) = reader().await else { return Err(NOT_LOADED.to_owned()) };
+        (reader.pack)(self, latest).await
+    }
+}
+
+pub(crate) async fn has_private_key(file: File) -> Result<bool, RestError> {
+    let Ok(reader) = reader().await else { return Err(RestError::Browser(NOT_LOADED.to_owned())) };
+    Ok((reader.has_key)(file).await)
+}
+
+/// Returns the components of a picked file's path, beginning with the folder's name.
+fn picked_path(file: &File) -> Vec<String> {
+    property(file, "webkitRelativePath").split('/').map(str::to_owned).collect()
+}
+
+fn property(object: &JsValue, name: &str) -> String {
+    Reflect::get(object, &name.into()).ok().and_then(|value| value.as_string()).unwrap_or_default()
 }
 
 #[cfg(not(debug_assertions))]
 #[wasm_split_helpers::wasm_split(folder, fallible)]
-fn packer() -> Result<Packer, SplitLoaderError> {
-    Ok(|folder| Box::pin(archive::pack(folder)))
+fn reader() -> Result<Reader, SplitLoaderError> {
+    Ok(READER)
 }
 
 /// Debug builds are not split into modules.
 #[cfg(debug_assertions)]
-fn packer() -> impl Future<Output = Result<Packer, SplitLoaderError>> {
-    std::future::ready(Ok::<Packer, _>(|folder| Box::pin(archive::pack(folder))))
+fn reader() -> impl Future<Output = Result<Reader, SplitLoaderError>> {
+    std::future::ready(Ok(READER))
 }

@@ -5,6 +5,7 @@
 
 pub mod app;
 pub mod components;
+mod findings;
 pub mod folder;
 pub mod lazy_modules;
 mod lookups;

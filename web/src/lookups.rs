@@ -1,12 +1,10 @@
-//! Fetches what the event stream leaves out: file names and failed rollouts.
+//! Fetches the file names that the event stream leaves out.
 
-use dashboard::route;
 use gloo_timers::future::TimeoutFuture;
 use leptos::prelude::*;
 use shared::ids::FileId;
 use shared::wire::fleet::RolloutOut;
 
-use crate::components::reactive::effect;
 use crate::refetch::refetch_on_fleet_change;
 use crate::rest;
 use crate::session::Session;
@@ -15,8 +13,6 @@ use crate::session::Session;
 const MAX_NAME_PAGES: usize = 4;
 /// Pause after a lookup, so that a burst of uploads causes few requests.
 const NAME_PAUSE_MS: u32 = 1000;
-/// Number of failed rollouts that the header names. The Machines view lists all.
-const MAX_ALARMS: usize = 3;
 
 /// Looks up the names that [`Session::called`] lacks. Admins and viewers get those of every owner.
 pub(crate) fn track_names(session: Session) {
@@ -41,35 +37,4 @@ pub(crate) fn track_names(session: Session) {
             TimeoutFuture::new(NAME_PAUSE_MS).await;
         },
     );
-}
-
-/// Returns the newest failed rollouts, each with the address of its page. Reactive.
-pub(crate) fn track_failed_rollouts(session: Session) -> impl Fn() -> Vec<(RolloutOut, String)> + Copy + Send {
-    let failed = RwSignal::new(Vec::new());
-    let has_failures = move || {
-        session.model.with(|model| {
-            model.overview().is_some_and(|overview| overview.machines().any(|(_, machine)| machine.files_failed > 0))
-        })
-    };
-    refetch_on_fleet_change(
-        session,
-        move || has_failures().then_some(()),
-        move |()| async move {
-            let Ok(page) = rest::fleet::rollouts("limit=100&complete=false").await else { return };
-            let mut linked = Vec::new();
-            for rollout in page.items.into_iter().filter(|rollout| rollout.counts.failed > 0).take(MAX_ALARMS) {
-                let Ok(file) = rollout.id.parse::<FileId>() else { continue };
-                let is_deployed = rest::releases::get(&rollout.id).await.is_ok_and(|release| release.is_deployed());
-                let href = if is_deployed { route::release(&file) } else { route::rollout(&file) };
-                linked.push((rollout, href));
-            }
-            failed.set(linked);
-        },
-    );
-    effect(move || {
-        if !has_failures() && failed.with_untracked(|failed| !failed.is_empty()) {
-            failed.set(Vec::new());
-        }
-    });
-    move || if has_failures() { failed.get() } else { Vec::new() }
 }

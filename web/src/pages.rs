@@ -8,6 +8,7 @@ pub mod header;
 pub mod inspector;
 pub mod lessons;
 pub mod live;
+mod live_commands;
 pub mod machines;
 pub mod network;
 pub(crate) mod publish;

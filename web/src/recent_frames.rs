@@ -40,5 +40,11 @@ pub(crate) fn age_s(time: &str) -> u64 {
     ((js_sys::Date::now() - js_sys::Date::parse(time)) / 1000.0) as u64
 }
 
+/// Returns the seconds until an RFC 3339 time, by the browser's clock and rounded up.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a time in the past saturates to 0")]
+pub(crate) fn remaining_s(time: &str) -> u64 {
+    ((js_sys::Date::parse(time) - js_sys::Date::now()) / 1000.0).ceil() as u64
+}
+
 #[doc(hidden)]
 pub use crate::released::aliases::recent_frames::*;

@@ -25,12 +25,21 @@ pub fn refetch_on_fleet_change<T: Clone + PartialEq + 'static, F: Future<Output 
     input: impl Fn() -> Option<T> + 'static,
     fetch: impl Fn(T) -> F + 'static,
 ) {
+    refetch_even_if_hidden(session, move || if document().hidden() { None } else { input() }, fetch);
+}
+
+/// A hidden browser tab still shows its title, which needs only the periodic requests.
+pub(crate) fn refetch_even_if_hidden<T: Clone + PartialEq + 'static, F: Future<Output = ()> + 'static>(
+    session: Session,
+    input: impl Fn() -> Option<T> + 'static,
+    fetch: impl Fn(T) -> F + 'static,
+) {
     let task: Task = Box::pin(async move {
         let (mut last_input, mut last_changes, mut finished_ms, mut pause_ms) = (None, 0, 0, 0);
         loop {
-            let current = untrack(|| input().filter(|_| is_connected_to_server(session) && !document().hidden()));
+            let current = untrack(|| if is_connected_to_server(session) { input() } else { None });
             let (changes, started_ms) = (session.model.with_untracked(Model::fleet_changes), now_ms());
-            let wait_ms = if changes == last_changes { MAX_PAUSE_MS } else { pause_ms };
+            let wait_ms = if changes == last_changes || document().hidden() { MAX_PAUSE_MS } else { pause_ms };
             let is_due = current != last_input || started_ms.abs_diff(finished_ms) >= wait_ms;
             last_input.clone_from(&current);
             if is_due && let Some(current) = current {
@@ -74,6 +83,14 @@ impl<T: Send + Sync + 'static> Fetched<T> {
 
     pub(crate) fn map<U>(self, read: impl FnOnce(&T) -> U) -> Option<U> {
         self.value.with(|value| value.as_ref().map(read))
+    }
+
+    /// Reads the value, or else the default.
+    pub(crate) fn or_default<U>(self, read: impl FnOnce(&T) -> U) -> U
+    where
+        T: Default,
+    {
+        self.value.with(|value| read(value.as_ref().unwrap_or(&T::default())))
     }
 
     /// Renders the last request's error, or a placeholder before the first response.

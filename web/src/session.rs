@@ -85,6 +85,8 @@ pub struct Session {
     pub notices: RwSignal<Vec<Notice>>,
     /// Whether machines need an invitation. `None` until the server has responded.
     pub(crate) in_cluster: RwSignal<Option<bool>>,
+    /// The authenticated user. `None` on a server without accounts.
+    pub(crate) account: RwSignal<Option<UserId>>,
     /// The displayed files whose names have not been looked up yet.
     pub(crate) unnamed: StoredValue<BTreeSet<FileId>>,
     /// The names of files outside the user's file list. `None` if the server does not list the file.
@@ -113,6 +115,7 @@ impl Session {
             age_s,
             stale: Memo::new(move |_| connection.get().is_stale(age_s.get())),
             in_cluster: RwSignal::new(None),
+            account: RwSignal::new(None),
             unnamed: StoredValue::default(),
             looked_up: RwSignal::new(SmallMap::new()),
             recent: StoredValue::default(),
@@ -198,6 +201,11 @@ impl Session {
     /// Returns the current tab, or `None` in the Releases view.
     pub(crate) fn tab(self) -> Option<Tab> {
         self.address.with(|address| ReleasesRoute::at(address).is_none().then(|| View::at(address).place))
+    }
+
+    /// Returns the selected file, or else the most recently changed one.
+    pub(crate) fn traced_file(self) -> Option<FileId> {
+        self.view().file.or_else(|| self.model.with(|model| model.latest_file().cloned()))
     }
 
     /// Returns when the last stream frame arrived, in Unix milliseconds.

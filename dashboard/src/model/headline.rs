@@ -1,7 +1,9 @@
 //! One-line system status, with problems listed first.
 
+use std::cmp::Reverse;
+
 use shared::ids::PeerId;
-use shared::wire::condition::Condition;
+use shared::wire::condition::{Condition, Severity};
 use shared::wire::event::{PartState, PeerState};
 use shared::wire::fleet::MachineState;
 use shared::wire::overview::Overview;
@@ -10,11 +12,31 @@ use shared::wire::peer_view::PeerView;
 use crate::format::{self, counted};
 use crate::model::{Model, has_roster, is_isolated, is_unhealthy};
 
+pub(crate) const NOTIFICATIONS_FAILING: &str = "Notifications failing";
+/// From worst to mildest.
+pub(crate) const STATUSES: [&str; 6] = ["failing", "offline", "stopped", "down", "frozen", "isolated"];
+
 /// The status line at the top of the dashboard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Headline {
     pub words: String,
     pub is_alarm: bool,
+}
+
+/// The problems that the event stream leaves out.
+#[doc(hidden)] // internal
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Attention {
+    pub names: usize,
+    pub are_notifications_failing: bool,
+}
+
+impl Model {
+    /// Returns whether that is a change.
+    #[doc(hidden)] // internal
+    pub fn set_attention(&mut self, attention: Attention) -> bool {
+        std::mem::replace(&mut self.attention, attention) != attention
+    }
 }
 
 impl Headline {
@@ -30,11 +52,23 @@ impl Headline {
         let overview = model.overview()?;
         let injected = u64::try_from(overview.faults.len()).unwrap_or(u64::MAX);
         let injected = (injected > 0).then(|| format!("{} injected", counted(injected, "fault")));
+        let names = match model.attention.names {
+            0 => None,
+            1 => Some("1 name needs attention".to_owned()),
+            count => Some(format!("{count} names need attention")),
+        };
         let unavailable = unavailable_peers(model, overview);
-        // The description of the machines is more specific than the conditions that they cause.
-        let condition =
-            overview.conditions.keys().find(|condition| unavailable.is_none() || !is_about_machines(**condition));
-        let server = outage(model, overview).or_else(|| condition.map(|condition| capitalised(&condition.to_string())));
+        // The names and the machines are more specific than the conditions that they cause.
+        let is_explained =
+            |condition: Condition| (names.is_some() || unavailable.is_some()) && is_about_machines(condition);
+        let conditions = overview.conditions.keys().copied().filter(|condition| !is_explained(*condition));
+        let condition = conditions.min_by_key(|condition| Reverse(condition.severity()));
+        // Advice must not push a failure out of the line.
+        let has_failure = names.is_some() || unavailable.is_some() || model.attention.are_notifications_failing;
+        let condition = condition.filter(|condition| condition.severity() > Severity::Info || !has_failure);
+        let server = outage(model, overview)
+            .or_else(|| condition.map(|condition| capitalised(&condition.to_string())))
+            .or_else(|| model.attention.are_notifications_failing.then(|| NOTIFICATIONS_FAILING.to_owned()));
         let counts = if model.is_unlinked() {
             "Not linked to any machines".to_owned()
         } else if has_roster(overview) {
@@ -42,7 +76,7 @@ impl Headline {
         } else {
             peers(overview)
         };
-        Some((joined([server, unavailable]), joined([Some(counts), injected])))
+        Some((joined([server, names, unavailable]), joined([Some(counts), injected])))
     }
 }
 
@@ -55,15 +89,15 @@ pub fn has_machine_problems(model: &Model) -> bool {
     })
 }
 
-fn is_about_machines(condition: Condition) -> bool {
+pub(crate) fn is_about_machines(condition: Condition) -> bool {
     matches!(condition, Condition::RolloutFailed | Condition::MachinesOffline | Condition::MachinesUnhealthy)
 }
 
-fn joined(parts: [Option<String>; 2]) -> String {
+fn joined(parts: impl IntoIterator<Item = Option<String>>) -> String {
     parts.into_iter().flatten().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" · ")
 }
 
-fn outage(model: &Model, overview: &Overview) -> Option<String> {
+pub(crate) fn outage(model: &Model, overview: &Overview) -> Option<String> {
     let time = model.away_s().filter(|count| *count > 0).map(|count| format!(" for {}", format::seconds(count)));
     let outage = format!("{} unreachable{}", unavailable_component(overview)?, time.unwrap_or_default());
     Some(match model.outbox().map_or(0, |outbox| outbox.waiting) {
@@ -72,9 +106,8 @@ fn outage(model: &Model, overview: &Overview) -> Option<String> {
     })
 }
 
-/// Describes failing and unavailable peers: by name if there is one, otherwise as counts.
-fn unavailable_peers(model: &Model, overview: &Overview) -> Option<String> {
-    let noun = if has_roster(overview) { "machine" } else { "peer" };
+/// Returns each peer that has one of the [`STATUSES`]. A failure counts only if no name accounts for it.
+pub(crate) fn statuses(model: &Model, overview: &Overview) -> Vec<(PeerId, &'static str)> {
     let status = |(peer, view): (&PeerId, &PeerView)| {
         let status = match (view.state, view.machine.as_ref().map(|machine| (machine.state, machine.files_failed))) {
             (PeerState::Frozen, _) => "frozen",
@@ -83,17 +116,23 @@ fn unavailable_peers(model: &Model, overview: &Overview) -> Option<String> {
             (_, Some((MachineState::Stopped, _))) => "stopped",
             (PeerState::Killed, _) => "down",
             _ if is_isolated(overview, peer) => "isolated",
-            (_, Some((_, 1..))) => "failing",
+            (_, Some((_, 1..))) if model.attention.names == 0 => "failing",
             _ => return None,
         };
         Some((*peer, status))
     };
-    let unavailable: Vec<(PeerId, &str)> = overview.peers.iter().filter_map(status).collect();
+    overview.peers.iter().filter_map(status).collect()
+}
+
+/// Describes failing and unavailable peers: by name if there is one, otherwise as counts.
+fn unavailable_peers(model: &Model, overview: &Overview) -> Option<String> {
+    let noun = if has_roster(overview) { "machine" } else { "peer" };
+    let unavailable = statuses(model, overview);
     if let [(only, status)] = unavailable.as_slice() {
         return Some(format!("{} is {status}", model.peer_label(only)));
     }
     let mut words = String::new();
-    for status in ["failing", "offline", "stopped", "down", "frozen", "isolated"] {
+    for status in STATUSES {
         match unavailable.iter().filter(|(_, other)| *other == status).count() {
             0 => {}
             count if !words.is_empty() => words = format!("{words}, {count} {status}"),
@@ -146,7 +185,7 @@ fn peers(overview: &Overview) -> String {
     format!("{words}{files}")
 }
 
-fn capitalised(words: &str) -> String {
+pub(crate) fn capitalised(words: &str) -> String {
     let (first, rest) = words.split_at_checked(1).unwrap_or(("", words));
     format!("{}{rest}", first.to_ascii_uppercase())
 }
@@ -254,5 +293,8 @@ mod tests {
         fleet.emit(Event::ConditionRaised { condition: Condition::RolloutFailed, detail: String::new() });
         let expected = alarm("2 machines are failing, 1 offline, 1 stopped · 3 of 5 machines online · 1 file");
         assert_eq!(Headline::of(&fleet.model), expected);
+        fleet.model.set_attention(Attention { names: 2, are_notifications_failing: true });
+        let problems = "Notifications failing · 2 names need attention · 1 machine is offline, 1 stopped";
+        assert_eq!(Headline::parts(&fleet.model).unwrap().0, problems);
     }
 }

@@ -5,7 +5,7 @@ use shared::wire::deploy_status::VersionOut;
 
 use super::*;
 
-fn release(name: &str, machines: &[(&str, u32)], stages: Option<(&str, usize)>) -> ReleaseOut {
+pub(crate) fn release(name: &str, machines: &[(&str, u32)], stages: Option<(&str, usize)>) -> ReleaseOut {
     let counts: BTreeMap<_, _> = machines.iter().copied().collect();
     let each = machines.iter().flat_map(|(state, count)| (0..*count).map(move |number| (state, number)));
     let machine = |(state, number): (&&str, u32)| {
@@ -65,22 +65,24 @@ fn drift_needs_attention() {
 }
 
 #[test]
-fn stages_hold_every_machine_once() {
-    let release = release("a", &[("healthy", 5), ("trying", 3), ("ready", 23), ("offline", 1)], Some(("running", 3)));
-    let boxes = stage_boxes(&release, release.stages.as_ref().unwrap());
-    let lines: Vec<_> = boxes.iter().map(|stage| format!("{}: {}", stage.title, tally(&stage.cells))).collect();
+fn machines_are_in_their_stages_and_the_soak_counts_down() {
+    let machines = [("failed", 1), ("healthy", 1), ("trying", 2), ("ready", 2), ("offline", 1)];
+    let mut release = release("a", &machines, Some(("running", 3)));
+    for (machine, stage) in release.machines.iter_mut().zip([1, 1, 3, 3, 3, 4]) {
+        machine.stage = Some(stage);
+    }
+    release.machines[2].soak_ends_at = Some("54".to_owned());
+    release.machines[3].soak_ends_at = Some("7".to_owned());
+    let boxes = stages::boxes(&release, release.stages.as_ref().unwrap(), |time| time.parse().unwrap());
     assert_eq!(
-        lines,
-        ["✓ 1 machine: 1 healthy", "✓ Pause: ", "25%: 4 healthy, 3 soaking", "100%: 23 ready, 1 offline"]
+        boxes.iter().map(|stage| format!("{} | {}", stage.title, stage.detail)).collect::<Vec<_>>(),
+        [
+            "✓ 1 machine | 1 failed, 1 healthy",
+            "✓ Pause | ",
+            "25%: 2 soaking, 54 s left | 2 soaking, 1 ready",
+            "100% | 1 ready, 1 offline"
+        ]
     );
-}
-
-#[test]
-fn failure_shows_in_the_stage_that_it_aborted() {
-    let release = release("a", &[("failed", 1), ("live", 11)], Some(("aborted", 3)));
-    let boxes = stage_boxes(&release, release.stages.as_ref().unwrap());
-    let details: Vec<_> = boxes.iter().map(|stage| stage.detail.as_str()).collect();
-    assert_eq!(details, ["1 live", "", "1 failed, 1 live", "9 live"]);
 }
 
 #[test]

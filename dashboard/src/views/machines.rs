@@ -5,11 +5,10 @@ use shared::format::{age, counted, printable};
 use shared::ids::PeerId;
 use shared::wire::deploy_status::DeployCondition;
 use shared::wire::fleet::{MachineOut, MachineState};
-use shared::wire::labels::Labels;
 
 use super::list;
 use super::table::{headers, labelled_cell};
-use crate::fleet::{MachineLabels, RECONNECTING, is_in_state, is_reconnecting};
+use crate::fleet::{Placement, Placements, RECONNECTING, is_in_state, is_reconnecting};
 use crate::{format, route};
 
 /// Returns the seconds since an RFC 3339 time.
@@ -34,24 +33,36 @@ pub fn state_filter(all: &[MachineOut], current: Option<MachineState>) -> AnyVie
 #[doc(hidden)]
 pub fn labelled_table(
     machines: &[&MachineOut],
-    labels: &MachineLabels,
+    placements: &Placements,
     selected: Option<PeerId>,
     age_s: Age,
 ) -> AnyView {
-    let row = |machine: &&MachineOut| row(machine, labels.get(&machine.id), selected == Some(machine.id), age_s);
+    let has_zones = placements.values().any(|placement| !placement.zone.is_empty());
+    let titles = ["Name", "Zone", "State", "Last seen", "Version", "Free disk", "Files"];
+    let titles: Vec<_> = titles.into_iter().filter(|title| has_zones || *title != "Zone").collect();
+    let row = |machine: &&MachineOut| {
+        let placement = placements.get(&machine.id).cloned().unwrap_or_default();
+        row(machine, placement, has_zones, selected == Some(machine.id), age_s)
+    };
     if machines.is_empty() {
         return view! { <p class="muted">"No machines match."</p> }.into_any();
     }
     view! {
         <table class="machines stacked" aria-label="Machines">
-            <thead><tr>{headers(&["Name", "State", "Last seen", "Version", "Free disk", "Files"])}</tr></thead>
+            <thead><tr>{headers(&titles)}</tr></thead>
             <tbody>{list(machines.iter().map(row))}</tbody>
         </table>
     }
     .into_any()
 }
 
-fn row(machine: &MachineOut, labels: Option<&Labels>, is_selected: bool, age_s: Age) -> AnyView {
+fn row(
+    machine: &MachineOut,
+    Placement { labels, zone }: Placement,
+    has_zones: bool,
+    is_selected: bool,
+    age_s: Age,
+) -> AnyView {
     let conditions = machine.conditions.iter().filter(|condition| condition.name != RECONNECTING);
     let mut warnings: Vec<_> = conditions.map(|condition| condition_name(&condition.name)).collect();
     let rejected = machine.rejected_updates;
@@ -65,8 +76,9 @@ fn row(machine: &MachineOut, labels: Option<&Labels>, is_selected: bool, age_s: 
                 <a class="name" href=route::machine(&machine.id) aria-current=is_selected.to_string()>
                     {printable(&machine.name)}
                 </a>
-                {labels.map(|labels| view! { <small class="muted">{labels.to_string().replace(',', ", ")}</small> })}
+                {(!labels.is_empty()).then(|| view! { <small class="muted">{labels.to_string().replace(',', ", ")}</small> })}
             </th>
+            {has_zones.then(|| labelled_cell("Zone", (!zone.is_empty()).then_some(zone)))}
             <td>
                 <span class="state-mark">{state(machine)}</span>
                 <small data-tone="wait">{warnings.join(", ")}</small>

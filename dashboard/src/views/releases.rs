@@ -2,16 +2,19 @@
 
 use leptos::prelude::*;
 use shared::format::{age, printable};
-use shared::wire::release_status::{ReleaseMachine, ReleaseOut, ReleaseState};
+use shared::wire::release_status::{ReleaseMachine, ReleaseOut, ReleaseState, page_of};
 use shared::wire::releases::Note;
 
 use super::list;
 use super::table::headers;
-use crate::releases::{self, StageBox, Status, Tone, live_version, named, qualified, state_label, tally};
+use crate::releases::stages::{self, Remaining, StageBox};
+use crate::releases::{self, Status, Tone, live_version, named, qualified, state_label, tally};
 use crate::route;
 
 /// Above this number of machines, a bar replaces their cells.
 const MAX_CELLS: u32 = 64;
+/// Above this number of machines, only a tooltip shows the name of a cell.
+const MAX_LABELLED: usize = 16;
 /// Groups of errors that a page shows.
 const MAX_GROUPS: usize = 10;
 
@@ -42,7 +45,7 @@ pub fn row(release: &ReleaseOut, age_s: Age) -> AnyView {
 }
 
 fn address(release: &ReleaseOut) -> String {
-    route::named_release(&format!("{}/{}", release.owner_id, release.filename))
+    page_of(&release.name())
 }
 
 fn link(release: &ReleaseOut) -> AnyView {
@@ -89,26 +92,46 @@ fn cells(counts: &[(ReleaseState, u32)], fleet: u32) -> AnyView {
     .into_any()
 }
 
+/// Renders a link for each machine, or a bar if there are many.
+fn members(machines: &[&ReleaseMachine]) -> AnyView {
+    if machines.len() > MAX_CELLS as usize {
+        return cells(&stages::counts(machines), u32::MAX);
+    }
+    let cell = |machine: &&ReleaseMachine| {
+        let name = printable(&machine.name);
+        let state = state_label(machine.state);
+        let label = format!("{name}: {state}");
+        view! {
+            <a href=route::machine(&machine.id) aria-label=label.clone() title=label>
+                <i data-cell=state></i>
+                {(machines.len() <= MAX_LABELLED).then(|| view! { <span>{name}</span> })}
+            </a>
+        }
+        .into_any()
+    };
+    view! { <div class="fleet-cells">{list(machines.iter().map(cell))}</div> }.into_any()
+}
+
 /// Renders the stages of the rollout or, without one, all machines, with a legend.
-pub fn stages(release: &ReleaseOut) -> AnyView {
+pub fn stages(release: &ReleaseOut, remaining_s: Remaining) -> AnyView {
     let counts: Vec<_> = release.counts.iter().map(|(state, count)| (*state, *count)).collect();
-    let stage = |StageBox { title, tone, is_current, cells: members, detail }: StageBox| {
-        let share = members.iter().map(|(_, count)| count).sum::<u32>().clamp(1, MAX_CELLS);
+    let stage = |StageBox { title, tone, is_current, machines, detail }: StageBox<'_>| {
+        let share = machines.len().clamp(1, MAX_LABELLED);
         view! {
             <li aria-current=is_current.then_some("step") style:flex-grow=share.to_string()>
                 <strong data-tone=(tone != Tone::Idle).then(|| tone.name())>{title}</strong>
-                {cells(&members, release.total())}
+                {members(&machines)}
                 <span class="muted">{detail}</span>
             </li>
         }
         .into_any()
     };
     let picture = match &release.stages {
-        Some(stages) => {
-            let boxes = releases::stage_boxes(release, stages).into_iter().map(stage);
+        Some(rollout) => {
+            let boxes = stages::boxes(release, rollout, remaining_s).into_iter().map(stage);
             view! { <ol aria-label="Stages">{list(boxes)}</ol> }.into_any()
         }
-        None => cells(&counts, release.total()),
+        None => members(&stages::by_name(release)),
     };
     let key = |&(state, count): &(ReleaseState, u32)| {
         view! { <span><i data-cell=state_label(state)></i>{tally(&[(state, count)])}</span> }.into_any()

@@ -29,7 +29,7 @@ pub fn table(rollout: &RolloutOut, search: &str, limit: usize) -> AnyView {
         return view! { <p class="muted">"No machines match."</p> }.into_any();
     }
     view! {
-        <table class="rollout stacked" aria-label="Rollout">
+        <table class="rollout stacked" aria-label="Delivery">
             <thead><tr>{headers(&["Machine", "State", "Details", "Announced", "Downloaded", "Done"])}</tr></thead>
             <tbody>{list(rows.into_iter().take(limit).map(|machine| row(machine, rollout.size_bytes)))}</tbody>
         </table>

@@ -1,16 +1,15 @@
 //! Status of the server and its peers.
 
 use leptos::prelude::*;
-use shared::format::printable;
 use shared::ids::PeerId;
 use shared::wire::event::PeerState;
-use shared::wire::fleet::{MachineState, MachineView, RolloutOut};
+use shared::wire::fleet::{MachineState, MachineView};
 use shared::wire::overview::DeliveryCounters;
 
 use super::list;
 use crate::fleet::RECONNECTING;
 use crate::layout::status::Status;
-use crate::model::{Model, rollout};
+use crate::model::Model;
 use crate::route::Tab;
 use crate::{format, topology};
 
@@ -125,31 +124,14 @@ pub fn ledger(model: &Model) -> String {
     counts.into_iter().flatten().collect::<Vec<_>>().join(" · ")
 }
 
-/// Renders the active conditions as list items.
-pub fn conditions(model: &Model, utc_offset_min: i32) -> AnyView {
-    list(model.overview().into_iter().flat_map(|overview| &overview.conditions).map(|(condition, active)| {
-        let since = format::clock(active.since_ms, utc_offset_min);
-        let separator = if active.detail.is_empty() { "" } else { ": " };
-        let detail = format!(" since {}{separator}{}", format::whole_seconds(&since), active.detail);
-        let (docs, severity) = (["..", &condition.docs()].concat(), condition.severity().code());
-        view! { <li><a class=severity href=docs>{condition.to_string()}</a>{detail}</li> }.into_any()
-    }))
-}
-
-/// Renders a list item that names a failed rollout and links to `href`.
 #[doc(hidden)]
-pub fn failed_rollout(failed: &RolloutOut, href: String) -> AnyView {
-    let name = printable(&format!("{}/{} v{}", failed.owner_id, failed.filename, failed.version));
-    let summary = format!(": {}", rollout::summary(&failed.counts));
-    view! { <li><a class="failed-rollout" href=href>{name}</a>{summary}</li> }.into_any()
-}
+pub use crate::released::status::*;
 
 #[cfg(test)]
 mod tests {
     use shared::ids::{FileId, Version};
     use shared::wire::condition::Condition;
     use shared::wire::event::{Audience, Entry, Event, PartState};
-    use shared::wire::fleet::RolloutState;
     use shared::wire::overview::Overview;
     use shared::wire::queue::ChangeKind;
     use shared::wire::stream::{OutboxView, StreamFrame};
@@ -224,16 +206,5 @@ mod tests {
         let html = render(invitation_help(&Fleet::of(0).model));
         assert!(html.contains("grapevine cluster invite") && !html.contains("--peer"), "{html}");
         assert!(invitation_help(&Fleet::of(1).model).is_none());
-    }
-
-    #[test]
-    fn alarm_names_the_failed_rollout_and_links_to_it() {
-        let failed = serde_json::json!({
-            "id": "f", "filename": "<nginx>", "owner_id": "ci", "version": 4, "size_bytes": 1, "expected": 1, "done": 0,
-            "complete": false, "superseded": false, "counts": fixture::counts(&[RolloutState::Failed]), "machines": [],
-        });
-        let html = render(failed_rollout(&serde_json::from_str(&failed.to_string()).unwrap(), "#rollout/f".to_owned()));
-        assert!(html.contains("href=\"#rollout/f\""), "{html}");
-        assert!(html.contains("ci/&lt;nginx&gt; v4</a>: 0 of 1 machine done, 1 failed"), "{html}");
     }
 }

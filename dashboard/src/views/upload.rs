@@ -24,7 +24,7 @@ pub fn rollout(trace: &Trace, counts: Option<RolloutCounts>) -> AnyView {
         (Some(counts), _) => model::rollout::summary(&counts),
         (None, Some(_)) if trace.is_deleted => "since deleted".to_owned(),
         (None, Some(version)) => format!("superseded by v{version}"),
-        (None, None) => "rollout status unknown".to_owned(),
+        (None, None) => "delivery status unknown".to_owned(),
     };
     let details = match counts.filter(RolloutCounts::is_complete) {
         // The trace has timings only if the event stream followed this rollout.
@@ -33,7 +33,7 @@ pub fn rollout(trace: &Trace, counts: Option<RolloutCounts>) -> AnyView {
         None => list(server_stages(trace, "●")),
     };
     view! {
-        <ul class="way" aria-label="Rollout status">
+        <ul class="way" aria-label="Delivery status">
             <li class="result" data-status=status><span class="glyph" aria-hidden="true">{glyph}</span>{summary}</li>
             {details}
         </ul>
@@ -98,7 +98,7 @@ mod tests {
         let complete = RolloutCounts { expected: 9, done: 9, ..RolloutCounts::default() };
         for (trace, counts, expected) in [
             (trace, Some(RolloutCounts { done: 1, offline: 8, ..complete }), "1 of 9 machines done, 8 offline"),
-            (trace, None, "rollout status unknown"),
+            (trace, None, "delivery status unknown"),
             (Trace { successor: Some(Version(2)), ..trace }, Some(complete), "superseded by v2"),
         ] {
             let html = render(rollout(&trace, counts));

@@ -1,7 +1,7 @@
 //! End-to-end tests of the dashboard in a real browser.
 
 mod broker;
-mod directories;
+pub(crate) mod directories;
 mod faults;
 mod file_list;
 mod file_page;
@@ -13,6 +13,7 @@ mod outage;
 mod peer_dashboard;
 mod playback;
 mod production;
+mod publishing;
 mod releases;
 mod search;
 
@@ -52,16 +53,21 @@ async fn upload_propagates_while_peers_join_and_leave() {
 
     let (song, name) = file("song", b"heard it through the grapevine");
     browser.select_file("[data-testid='upload-input']", song.path()).await;
+    browser.wait_for_text("file-way", "5 of 5 machines done").await;
+    browser.wait_for_text("file-way", "after it was stored").await;
+    browser.wait_for_text("upload-inspector", "Median").await;
+    let repeats = "const shown = selector => [...document.querySelectorAll(selector)].filter(it => it.checkVisibility());
+                   return [document.body.innerText.split('machines done').length - 1, shown('.lane').length, shown('.curl').length]";
+    assert_eq!(browser.eval(repeats).await, Ok(serde_json::json!([1, 1, 1])));
+    directories::check_appearance(&browser, "first-upload").await;
     browser.wait_in_files_view("file-row", &name).await;
     browser.wait_in_files_view("file-reach", "5 of 5 machines done").await;
-    browser.wait_for_text("upload-progress", "5 of 5 machines done").await;
-    browser.wait_for_text("upload-progress", "after it was stored").await;
 
     browser.click("[data-testid='peer-start']").await;
     browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 6).await;
     browser.wait_in_files_view("file-reach", "6 of 6 machines done").await;
     browser.wait_for_attribute("[data-testid='topology']", "data-peers", "7").await;
-    browser.wait_for_text("upload-progress", "6 of 6 machines done").await;
+    browser.wait_for_text("file-way", "6 of 6 machines done").await;
 
     // When a button disappears, its replacement gets the focus.
     browser.click("[data-testid='peer-row'][data-state='up'] [data-testid='peer-leave']").await;
@@ -78,7 +84,7 @@ async fn upload_propagates_while_peers_join_and_leave() {
     browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 5).await;
     browser.wait_for_focus("[data-state='up'] [data-testid='peer-leave']").await;
     browser.wait_for_text("headline", "5 of 6 machines online").await;
-    browser.wait_for_text("upload-progress", "6 of 6 machines done").await;
+    browser.wait_for_text("file-way", "6 of 6 machines done").await;
     assert_eq!(browser.console_errors().await, Vec::<String>::new());
     fleet.server.kill();
 }
@@ -141,7 +147,7 @@ async fn replace_drop_cancel_retry_and_share() {
     browser.select_file("[data-testid='file-replace']", two.path()).await;
     browser.wait_for_text("file-row", "v2").await;
     browser.open_view("live").await;
-    browser.wait_for_text("upload-progress", "5 of 5 machines done").await;
+    browser.wait_for_text("file-way", "5 of 5 machines done").await;
     browser.click("[data-testid='upload-end']").await;
 
     // Files dropped outside the drop zone are uploaded without navigating away.
@@ -211,7 +217,7 @@ async fn dashboard_reports_server_hang_crash_and_recovery() {
     browser.wait_for_text("age", "updated").await;
     let (song, name) = file("song", b"la la");
     browser.select_file("[data-testid='upload-input']", song.path()).await;
-    browser.wait_for_text("upload-progress", "5 of 5 machines done").await;
+    browser.wait_for_text("file-way", "5 of 5 machines done").await;
     browser.open_view("lab").await;
     browser.find("[data-testid='lab-run']").await;
     browser.open_view("live").await;
@@ -252,7 +258,7 @@ async fn dashboard_is_accessible_in_both_themes() {
     browser.wait_for_text("connection", "Connected").await;
     let (song, _) = file("song", b"la la");
     browser.select_file("[data-testid='upload-input']", song.path()).await;
-    browser.wait_for_text("upload-progress", "after it was stored").await;
+    browser.wait_for_text("file-way", "after it was stored").await;
     browser.click("[data-testid='peer-kill']").await;
     browser.wait_for_count("[data-testid='peer-row'][data-state='killed']", 1).await;
     browser.open_view("lab").await;
@@ -293,17 +299,18 @@ async fn conditions_are_shown_and_cleared_under_a_base_path() {
     let app = App::start_under("/vine").await;
     app.state.hub.raise(Condition::DamagedPeerState, "the state of peer 2 was quarantined");
     let browser = Browser::open(&app.url("/vine/ui/")).await;
-    browser.wait_for_text("conditions", "the state of peer 2 was quarantined").await;
     browser.open_view("time").await;
     browser.wait_for_text("event-row", "condition").await;
+    browser.click("[data-testid='problems-link']").await;
+    browser.wait_for_text("problem", "the state of peer 2 was quarantined").await;
     browser.set_color_scheme("dark").await;
     assert_eq!(browser.accessibility_violations().await, Vec::<String>::new());
-    let link = browser.eval("return document.querySelector('[data-testid=conditions] a.info').href").await.unwrap();
+    let link = browser.eval("return document.querySelector('[data-testid=problem] a').href").await.unwrap();
     assert_eq!(link, app.url("/vine/docs/troubleshooting#damaged_peer_state"));
     let ready: serde_json::Value = app.get("alice", "/vine/ready").await.json().await.unwrap();
     assert_eq!(link, app.url(ready["conditions"][0]["docs"].as_str().unwrap()));
     app.state.hub.clear(Condition::DamagedPeerState);
-    browser.wait_for_count("[data-testid='conditions'] li", 0).await;
+    browser.wait_for_count("[data-testid='problem']", 0).await;
 
     // Every request stays under the base path.
     browser.open_view("live").await;

@@ -19,6 +19,7 @@ mod guards;
 mod health;
 mod load_balancer;
 pub(crate) mod notifications;
+mod retry;
 pub(crate) mod schedule;
 pub(crate) mod targets;
 pub(crate) mod turns;

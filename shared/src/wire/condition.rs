@@ -297,7 +297,7 @@ impl fmt::Display for Condition {
             Self::Revoked => "machine revoked",
             Self::AuthoritySuperseded => "CA key superseded",
             Self::AuthorityUnheard => "CA unreachable",
-            Self::RolloutFailed => "rollout failed",
+            Self::RolloutFailed => "delivery failed",
             Self::MachinesOffline => "machines offline",
             Self::MachinesUnhealthy => "machines unhealthy",
             Self::CommitFailed => "catalogue commit failed",

@@ -65,7 +65,7 @@ pub fn FileTableRow(
     view! {
         <tr data-testid="file-row" data-file-id=id.clone()>
             <td class="wide">
-                <a class="name" href=href title="Show rollout, versions and shares">{text(move || file.get().filename)}</a>
+                <a class="name" href=href title="Show delivery, versions and shares">{text(move || file.get().filename)}</a>
                 {part(move || file.with(is_directory).then(|| view! { " "<span class="tag">"directory"</span> }))}
             </td>
             <td class="muted owner">{text(move || if is_owner.get() { "you".to_owned() } else { file.get().owner_id })}</td>

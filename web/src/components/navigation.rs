@@ -1,8 +1,8 @@
 //! The navigation rail: the logo, a link to each view, and the switches for lessons and presentation mode.
 
-use dashboard::route::{RELEASES, Tab};
+use dashboard::model::headline::has_machine_problems;
+use dashboard::route::{PROBLEMS, RELEASES, Tab};
 use leptos::prelude::*;
-use shared::wire::fleet::MachineState;
 
 use crate::components::reactive::{Text, click, flag, text};
 use crate::session::Session;
@@ -50,23 +50,13 @@ pub fn Navigation(session: Session) -> impl IntoView {
 }
 
 fn current(session: Session, tab: Option<Tab>) -> Text {
-    text(move || if session.tab() == tab { "page" } else { "false" })
+    text(move || if session.tab() == tab && *session.address.read() != PROBLEMS { "page" } else { "false" })
 }
 
 fn link(session: Session, tab: Tab) -> impl IntoView {
     let is_disabled = flag(move || tab == Tab::Lab && user::are_experiments_disabled());
-    let alarm = flag(move || tab == Tab::Machines && has_failing_machine(session));
+    let alarm = flag(move || tab == Tab::Machines && session.model.with(has_machine_problems));
     view! { <a href=tab.address() aria-current=current(session, Some(tab)) hidden=is_disabled class:attention=alarm>{icon(tab_icon(tab))}{tab.name()}</a> }
-}
-
-fn has_failing_machine(session: Session) -> bool {
-    session.model.with(|model| {
-        model.overview().is_some_and(|overview| {
-            overview.machines().any(|(_, machine)| {
-                (machine.state == MachineState::Offline && !model.is_reconnecting(machine)) || machine.files_failed > 0
-            })
-        })
-    })
 }
 
 fn icon(path: &'static str) -> impl IntoView {

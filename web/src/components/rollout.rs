@@ -45,7 +45,7 @@ pub fn RolloutTable(
                 <Curl lines=Signal::stored(vec![command]) />
             </div>
             {part(move || release.with(|release| views::releases::remark(release.as_ref()?)))}
-            {part(move || rollout.status("the rollout"))}
+            {part(move || rollout.status("the delivery"))}
             {part(move || rollout.map(|rollout| views::rollout::table(rollout, &search.get(), limit.get())))}
             {show_more(limit, total)}
         </div>

@@ -8,14 +8,19 @@ use dashboard::route::Tab;
 use dashboard::{format, views};
 use leptos::callback::{Callable, Callback};
 use leptos::prelude::*;
-use shared::ids::Version;
+use shared::ids::{FileId, Version};
 use shared::wire::fleet::RolloutCounts;
+use shared::wire::release_status::page_of;
 use shared::wire::rest::FileOut;
 
 use crate::components::reactive::{click, dynamic, memo, part, rows, text};
 
 /// Looks up the current rollout counts of a stored version.
 type CountsLookup = Callback<FileOut, Option<RolloutCounts>>;
+
+/// Context: the version whose progress the current view shows already.
+#[derive(Clone, Copy)]
+pub(crate) struct Traced(pub(crate) Memo<Option<(FileId, Version)>>);
 
 #[derive(Debug, Clone)]
 pub struct UploadItem {
@@ -94,17 +99,21 @@ fn UploadRow(item: UploadItem, actions: UploadActions, counts: Option<CountsLook
             }
         })
     });
+    let traced = use_context::<Traced>();
     let body = part(move || {
         Some(match body_phase.get() {
             UploadPhase::Stored(file) if is_candidate(&file) => {
-                let FileOut { version, filename, .. } = *file;
-                format!("Staged rollout started: this becomes v{version} if every stage passes. Follow it with: grapevine status {filename}").into_any()
+                let page = page_of(&format!("{}/{}", file.owner_id, file.filename));
+                let outlook = format!(": this becomes v{} if every stage passes", file.version);
+                view! { <a href=page>"Rollout started"</a>{outlook} }.into_any()
             }
-            UploadPhase::Stored(file) => {
-                let is_unchanged = base_version == Some(Version(file.version));
-                let note = is_unchanged.then(|| format!("Unchanged: v{} already has this content", file.version));
-                (note, propagation(*file, way.clone(), counts)).into_any()
+            UploadPhase::Stored(file) if base_version == Some(Version(file.version)) => {
+                format!("Unchanged: v{} already has this content", file.version).into_any()
             }
+            phase @ UploadPhase::Stored(_) if traced.is_some_and(|Traced(it)| it.get() == phase.stored()) => {
+                phase_status(&phase, size).into_any()
+            }
+            UploadPhase::Stored(file) => propagation(*file, way.clone(), counts),
             phase => phase_status(&phase, size).into_any(),
         })
     });

@@ -3,14 +3,21 @@
 use leptos::callback::{Callable, Callback};
 use leptos::prelude::*;
 use shared::ids::UserId;
-use shared::wire::accounts::UserRole;
 use web_sys::HtmlInputElement;
 
-use crate::components::reactive::{flag, text};
-use crate::user::role;
+use crate::session::Session;
+use crate::user::parse_user;
 
-/// An input for the current user's name. Invalid input is reverted. Only admins can act as another user, so other
-/// roles see their name as text.
+/// Renders the field for the session's user.
+pub(crate) fn user_field(session: Session) -> AnyView {
+    let switch = Callback::new(move |text: String| match parse_user(&text) {
+        Some(user) => session.switch_user(user),
+        None => session.say("User names must be 1 to 128 printable ASCII characters.".to_owned()),
+    });
+    view! { <UserSwitch user=session.user.into() on_switch=switch /> }.into_any()
+}
+
+/// An input for the current user's name. Invalid input is reverted.
 #[component]
 pub fn UserSwitch(
     user: Signal<UserId>,
@@ -22,10 +29,7 @@ pub fn UserSwitch(
         event_target::<HtmlInputElement>(&event).set_value(user.get().as_str());
     };
     view! {
-        <span class="user" data-testid="identity" hidden=flag(|| role() == UserRole::Admin)>
-            {text(move || format!("{} ({})", user.get(), role()))}
-        </span>
-        <label class="user" hidden=flag(|| role() != UserRole::Admin)>
+        <label class="user">
             <span>"User"</span>
             <input
                 type="text"

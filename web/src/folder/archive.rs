@@ -1,15 +1,18 @@
 //! Reads a folder's entries and builds its archive. The archive refers to the files, so their content never enters WASM
 //! memory.
 
-use dashboard::archive::{Piece, Tree};
-use js_sys::{Array, Promise, Reflect, Uint8Array};
+use std::rc::Rc;
+
+use dashboard::archive::{Piece, Remarks, Tree};
+use js_sys::{Array, Promise, Uint8Array};
 use shared::format::printable;
 use shared::wire::directory::{DirectoryError, MAX_DEPTH};
+use shared::wire::names::EntryOut;
 use wasm_bindgen::{JsCast, JsValue};
 use wasm_bindgen_futures::JsFuture;
 use web_sys::{File, FileSystemDirectoryEntry, FileSystemDirectoryReader, FileSystemEntry, FileSystemFileEntry};
 
-use super::Folder;
+use super::{Folder, Packed, picked_path, property};
 use crate::rest::upload::byte_count;
 
 /// Why a folder cannot be published.
@@ -27,15 +30,13 @@ impl Reason {
     }
 }
 
-pub(super) async fn pack(folder: Folder) -> Result<File, String> {
-    let (name, tree) = match folder {
-        Folder::Dropped(root) => (root.name(), walk(root).await),
-        Folder::Picked(files) => {
-            let name = files.first().and_then(|file| picked_path(file).into_iter().next());
-            (name.unwrap_or_default(), arrange(files))
-        }
+pub(super) async fn pack(folder: Rc<Folder>, latest: Vec<EntryOut>) -> Packed {
+    let name = folder.name();
+    let tree = match &*folder {
+        Folder::Dropped(root) => walk(root.clone()).await,
+        Folder::Picked(files) => arrange(files),
     };
-    tree.and_then(|tree| assemble(tree, &name))
+    tree.and_then(|tree| assemble(tree, &latest, &name))
         .map_err(|Reason(reason)| printable(&format!("Could not publish {name}: {reason}")))
 }
 
@@ -81,23 +82,19 @@ async fn open(entry: &FileSystemFileEntry) -> Result<File, JsValue> {
     Ok(JsFuture::from(file).await?.unchecked_into())
 }
 
-fn arrange(files: Vec<File>) -> Result<Tree<File>, Reason> {
+fn arrange(files: &[File]) -> Result<Tree<File>, Reason> {
     let mut tree = Tree::default();
     for file in files {
-        tree.add(picked_path(&file).into_iter().skip(1).collect(), Some((byte_count(file.size()), file)))?;
+        tree.add(picked_path(file).into_iter().skip(1).collect(), Some((byte_count(file.size()), file.clone())))?;
     }
     Ok(tree)
 }
 
-/// Returns the components of a picked file's path, beginning with the folder's name.
-fn picked_path(file: &File) -> Vec<String> {
-    property(file, "webkitRelativePath").split('/').map(str::to_owned).collect()
-}
-
-fn assemble(tree: Tree<File>, name: &str) -> Result<File, Reason> {
+fn assemble(mut tree: Tree<File>, latest: &[EntryOut], name: &str) -> Result<(File, Remarks), Reason> {
     if tree.is_empty() {
         return Err(Reason("the folder is empty".to_owned()));
     }
+    let remarks = tree.inherit(latest);
     let pieces = Array::new();
     tree.write(|piece| {
         pieces.push(&match piece {
@@ -105,9 +102,6 @@ fn assemble(tree: Tree<File>, name: &str) -> Result<File, Reason> {
             Piece::Content(file) => file.into(),
         });
     })?;
-    File::new_with_blob_sequence(&pieces, name).map_err(|error| Reason::unreadable(name, &error))
-}
-
-fn property(object: &JsValue, name: &str) -> String {
-    Reflect::get(object, &name.into()).ok().and_then(|value| value.as_string()).unwrap_or_default()
+    let archive = File::new_with_blob_sequence(&pieces, name).map_err(|error| Reason::unreadable(name, &error))?;
+    Ok((archive, remarks))
 }

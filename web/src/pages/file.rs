@@ -166,7 +166,7 @@ pub fn OneFile(session: Session, file: FileId, actions: FileActions) -> impl Int
         has_rollout.get().then(|| {
             view! {
                 <section class="file-rollout" aria-labelledby="file-rollout-title">
-                    <h3 id="file-rollout-title">"Rollout"</h3>
+                    <h3 id="file-rollout-title">"Delivery"</h3>
                     <RolloutTable session=session file=file.clone() />
                 </section>
             }

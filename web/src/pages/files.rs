@@ -10,6 +10,7 @@ use gloo_timers::future::TimeoutFuture;
 use leptos::callback::{Callback, UnsyncCallback};
 use leptos::prelude::*;
 use shared::ids::Version;
+use shared::wire::accounts::UserRole;
 use shared::wire::release_status::ReleaseOut;
 use shared::wire::rest::FileOut;
 use web_sys::File;
@@ -21,13 +22,15 @@ use crate::components::reactive::{
 };
 use crate::components::shell_commands::Curl;
 use crate::components::upload::picker::upload_buttons;
+use crate::components::user_switch::user_field;
+use crate::findings::Findings;
 use crate::pages::file::OneFile;
 use crate::pages::requests::{RequestScope, Throttle};
 use crate::pages::uploads::Uploads;
 use crate::refetch::{CHECK_INTERVAL_MS, Fetched, refetch_on_fleet_change};
 use crate::rest::files::LARGEST_PAGE;
 use crate::session::Session;
-use crate::user::{curl_auth, parse_user, permissions};
+use crate::user::{self, curl_auth, parse_user, permissions};
 use crate::{rest, server_url};
 
 /// Files per page.
@@ -72,12 +75,9 @@ pub fn Files(session: Session) -> impl IntoView {
     // The event stream has rollout counts only for recent files.
     let is_listed = move || (session.view().place == Tab::Files && shown.with(Option::is_none)).then_some(());
     refetch_on_fleet_change(session, is_listed, move |()| listing.refresh());
-    let releases = Fetched::new();
-    refetch_on_fleet_change(
-        session,
-        is_listed,
-        move |()| async move { releases.set(rest::releases::list(None).await) },
-    );
+    let releases = use_context::<Findings>().map_or_else(Fetched::new, |findings| findings.releases);
+    let may_switch =
+        memo(move || session.account.read().is_some() && user::role() == UserRole::Admin && !user::is_scoped());
     let add = UnsyncCallback::new(move |files| uploads.add_picked(files));
     let add_folder = UnsyncCallback::new(move |folder| uploads.add_folder(folder));
     Some(view! {
@@ -88,6 +88,7 @@ pub fn Files(session: Session) -> impl IntoView {
                     let user = session.user.get();
                     if session.model.with(Model::is_a_peers) { PEER_TITLE.to_owned() } else { format!("Files of {user}") }
                 })}</h2>
+                {part(move || may_switch.get().then(|| user_field(session)))}
                 <Search listing=listing />
                 <Curl lines=Signal::derive(move || listing.curl_lines()) />
                 {upload_buttons(PICKER_ID, add, add_folder, session.stale.into())}
@@ -161,7 +162,7 @@ fn Table(listing: Listing, releases: Fetched<Vec<ReleaseOut>>, actions: FileActi
                     <th scope="col" class="figure">"Version"</th>
                     <th scope="col" class="figure">"Size"</th>
                     <th scope="col" class="figure">"Updated"</th>
-                    <th scope="col" class="progress">"Rollout"</th>
+                    <th scope="col" class="progress">"Delivery"</th>
                     <th scope="col"><span class="hidden">"Actions"</span></th>
                 </tr>
             </thead>

@@ -10,12 +10,12 @@ use dashboard::model::Model;
 use dashboard::route::{HOPS, RIPPLE, Ripple, Tab, View};
 use dashboard::views;
 use leptos::prelude::*;
-use shared::ids::FileId;
 use shared::wire::fleet::RolloutOut;
 
 use crate::components::lazy::{Later, Loader};
 use crate::components::peer_graph::PeerGraph;
 use crate::components::reactive::{click, dynamic, effect, flag, memo, part, text};
+use crate::components::upload::Traced;
 use crate::pages::network::Peers;
 use crate::pages::uploads::{Uploading, Uploads};
 use crate::refetch::{Fetched, refetch_on_fleet_change};
@@ -33,17 +33,25 @@ pub fn Live(
     follow::follow_uploads(session, uploads, prefers_map);
     let rollout = track_rollout(session);
     let has_trace = move || {
-        traced_file(session).is_some_and(|file| session.model.with(|model| views::trace::is_available(model, &file)))
+        session.traced_file().is_some_and(|file| session.model.with(|model| views::trace::is_available(model, &file)))
     };
+    provide_context(Traced(memo(move || {
+        let file = session.traced_file()?;
+        let version = session.model.with(|model| {
+            let traced = model.overview()?.files.get(&file)?;
+            traced.rollout.map(|_| traced.version)
+        })?;
+        (session.tab() == Some(Tab::Live)).then_some((file, version))
+    })));
     let trace = part(move || {
-        let file = traced_file(session)?;
+        let file = session.traced_file()?;
         let name = rollout.map(|rollout| (rollout.id == file.as_str()).then(|| rollout.filename.clone()));
         let name = name.flatten().unwrap_or_else(|| session.called(&file));
         session.model.with(|model| views::trace::summary(model, &file, &name, true))
     });
     let ripple = memo(move || {
         let View { has_rings, is_by_hops, .. } = session.view();
-        has_rings.then(|| traced_file(session).map(|file| Ripple { file, is_by_hops })).flatten()
+        has_rings.then(|| session.traced_file().map(|file| Ripple { file, is_by_hops })).flatten()
     });
     let hides_inspector = flag(move || ripple.with(Option::is_none) || session.model.with(Model::is_a_peers));
     let pipeline = dynamic(move || session.model.with(views::status::pipeline));
@@ -72,9 +80,9 @@ pub fn Live(
         <div class="side">
             <div class="panels">
                 <Uploading session=session uploads=uploads />
-                {upload_inspector::upload_inspector(session, rollout, hides_inspector)}
             </div>
             <Peers session=session />
+            {upload_inspector::upload_inspector(session, rollout, hides_inspector)}
             <Tray session=session faults=faults />
         </div>
     }
@@ -85,7 +93,7 @@ fn track_rollout(session: Session) -> Fetched<RolloutOut> {
     let rollout = Fetched::new();
     refetch_on_fleet_change(
         session,
-        move || traced_file(session).filter(|_| session.view().has_rings && !session.model.with(Model::is_a_peers)),
+        move || session.traced_file().filter(|_| session.view().has_rings && !session.model.with(Model::is_a_peers)),
         move |file| async move { rollout.set(rest::fleet::rollout(&file).await) },
     );
     rollout
@@ -144,7 +152,7 @@ fn Modes(session: Session, ripple: Memo<Option<Ripple>>, prefers_map: StoredValu
         let reason = |ripple: &Ripple| session.model.with(|model| views::trace::unavailable_notice(model, ripple));
         ripple.with(|ripple| ripple.as_ref().map(reason).unwrap_or_default())
     });
-    let has_none = move || flag(move || traced_file(session).is_none());
+    let has_none = move || flag(move || session.traced_file().is_none());
     let is_current = move |rings: Option<bool>| {
         text(move || {
             let View { has_rings, is_by_hops, .. } = session.view();
@@ -168,9 +176,4 @@ fn Modes(session: Session, ripple: Memo<Option<Ripple>>, prefers_map: StoredValu
             <small class="muted">{notice}</small>
         </div>
     }
-}
-
-/// Returns the selected file, or else the most recently changed one.
-fn traced_file(session: Session) -> Option<FileId> {
-    session.view().file.or_else(|| session.model.with(|model| model.latest_file().cloned()))
 }

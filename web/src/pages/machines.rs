@@ -1,9 +1,11 @@
-//! The Machines view: the roster, one machine's details and the rollouts of all files.
+//! The Machines view: the roster, one machine's details and the deliveries of all files.
 
 mod details;
 mod rollouts;
 
-use dashboard::fleet::{MachineLabels, annotated, matching_labelled};
+use std::collections::BTreeSet;
+
+use dashboard::fleet::{Placements, annotated, matching_placed};
 use dashboard::route::{MachinesRoute, Tab};
 use dashboard::views;
 use leptos::prelude::*;
@@ -12,7 +14,7 @@ use shared::wire::event::PeerState;
 use shared::wire::fleet::MachineOut;
 
 use crate::components::list_controls::{PAGE_ROWS, search_field, show_more};
-use crate::components::reactive::{click, effect, flag, memo, part, text};
+use crate::components::reactive::{click, effect, flag, memo, part, rows, text};
 use crate::components::rollout::RolloutTable;
 use crate::components::row_order::RowOrder;
 use crate::components::shell_commands::{Commands, Curl};
@@ -30,13 +32,13 @@ pub fn Machines(session: Session) -> impl IntoView {
     let is_shown = memo(move || session.tab() == Some(Tab::Machines) && file.with(Option::is_none));
     let selected = memo(move || if let MachinesRoute::Machine(id) = route.get() { Some(id) } else { None });
     let roster = Roster::new();
-    let labels = RwSignal::new(MachineLabels::new());
+    let placements = RwSignal::new(Placements::new());
     refetch_on_fleet_change(
         session,
         move || is_shown.get().then_some(()),
         move |()| async move {
-            let fetched = rest::fleet::labelled_machines().await.map(|(machines, fetched)| {
-                labels.set(fetched);
+            let fetched = rest::fleet::placed_machines().await.map(|(machines, fetched)| {
+                placements.set(fetched);
                 machines
             });
             roster.set(fetched.map(|machines| session.model.with_untracked(|model| annotated(model, machines))));
@@ -51,7 +53,7 @@ pub fn Machines(session: Session) -> impl IntoView {
     view! {
         {part(move || file.get().map(rollout))}
         <div class="fleet" hidden=flag(move || !is_shown.get())>
-            {list(session, roster, labels, route, selected)}
+            {list(session, roster, placements, route, selected)}
             <div class="fleet-side">
                 {part(move || selected.get().map(|id| details::panel(session, roster, id)))}
                 {rollouts::panel(session, is_shown)}
@@ -63,11 +65,12 @@ pub fn Machines(session: Session) -> impl IntoView {
 fn list(
     session: Session,
     roster: Roster,
-    labels: RwSignal<MachineLabels>,
+    placements: RwSignal<Placements>,
     route: Memo<MachinesRoute>,
     selected: Memo<Option<PeerId>>,
 ) -> AnyView {
     let (search, state, limit) = (RwSignal::new(String::new()), RwSignal::new(None), RwSignal::new(PAGE_ROWS));
+    let zone = RwSignal::new(String::new());
     // Opening and closing a machine's details keeps the filter.
     effect(move || match route.get() {
         MachinesRoute::State(wanted) => state.set(wanted),
@@ -78,14 +81,16 @@ fn list(
         MachinesRoute::List | MachinesRoute::Machine(_) => {}
     });
     let total = memo(move || {
-        roster.map(|all| matching_labelled(all, &labels.read(), &search.get(), state.get()).len()).unwrap_or(0)
+        roster
+            .map(|all| matching_placed(all, &placements.read(), &search.get(), state.get(), &zone.get()).len())
+            .unwrap_or(0)
     });
     let order = RowOrder::of("table.machines");
     let table = move |all: &Vec<MachineOut>| {
-        let mut rows = matching_labelled(all, &labels.read(), &search.get(), state.get());
+        let mut rows = matching_placed(all, &placements.read(), &search.get(), state.get(), &zone.get());
         order.apply(&mut rows, |machine| machine.id.to_string());
         rows.truncate(limit.get());
-        views::machines::labelled_table(&rows, &labels.read(), selected.get(), age_s)
+        views::machines::labelled_table(&rows, &placements.read(), selected.get(), age_s)
     };
     let (is_empty, is_adding) = (memo(move || roster.map(Vec::is_empty) == Some(true)), RwSignal::new(false));
     view! {
@@ -109,11 +114,28 @@ fn list(
                 <div class="deeds">
                     {search_field("Search machines", search)}
                     {part(move || roster.map(|all| views::machines::state_filter(all, state.get())))}
+                    {zone_filter(placements, zone)}
                 </div>
                 {part(move || roster.map(table))}
                 {show_more(limit, total)}
             </div>
         </section>
+    }
+    .into_any()
+}
+
+/// Renders a list of the zones, if there are any. An empty `chosen` means all.
+fn zone_filter(placements: RwSignal<Placements>, chosen: RwSignal<String>) -> AnyView {
+    let zones = memo(move || {
+        let all = placements.read();
+        let zones = all.values().map(|placement| placement.zone.clone()).chain([chosen.get()]);
+        Vec::from_iter(zones.filter(|zone| !zone.is_empty()).collect::<BTreeSet<_>>())
+    });
+    view! {
+        <select aria-label="Zone" hidden=flag(move || zones.read().is_empty()) on:change=move |event| chosen.set(event_target_value(&event))>
+            <option value="">"All zones"</option>
+            {rows(move || zones.get(), String::clone, |zone| view! { <option>{zone}</option> })}
+        </select>
     }
     .into_any()
 }

@@ -12,12 +12,12 @@ use shared::wire::rest::PeerAction;
 use wasm_bindgen::JsCast;
 use web_sys::Element;
 
-use crate::components::peer_row::{PeerActions, PeerTableRow, curl_lines};
+use crate::components::peer_row::{PeerActions, PeerTableRow};
 use crate::components::reactive::{Content, click, effect, flag, frames_while_visible, memo, part, rows, text};
-use crate::components::shell_commands::Curl;
+use crate::pages::live_commands;
 use crate::pages::requests::RequestScope;
 use crate::session::Session;
-use crate::{rest, server_url, user};
+use crate::{rest, user};
 
 /// Peers per page.
 const PAGE: usize = 50;
@@ -50,7 +50,8 @@ pub fn Peers(session: Session) -> impl IntoView {
             session.report(result, format!("Started temporary peer {peer}."));
         });
     };
-    let command = Signal::derive(move || commands(session));
+    // The upload panel has the control, unless it is hidden.
+    let commands = part(move || (!user::permissions().write_files).then(|| live_commands::control(session)));
     let is_empty = memo(move || session.model.with(Model::is_without_peers));
     let empty = part(move || is_empty.get().then(|| view! { <p class="muted">"No peers yet."</p> }));
     let more = memo(move || session.model.with(|model| model.peers_by_address().len() > limit.get()));
@@ -71,9 +72,10 @@ pub fn Peers(session: Session) -> impl IntoView {
                 >
                     "Start a peer"
                 </button>
-                <Curl lines=command />
+                {commands}
             </div>
             {empty}
+            {part(move || link_help(session))}
             <table class="peers" class:empty=flag(move || peers.get().is_empty())>
                 <thead>
                     <tr>
@@ -94,19 +96,9 @@ pub fn Peers(session: Session) -> impl IntoView {
     }
 }
 
-/// Returns the commands that list peers, start one and act on the first selected one, as far as the role allows.
-fn commands(session: Session) -> Vec<String> {
-    let api = server_url::api();
-    let mut lines = vec![format!("curl {api}/peers")];
-    if user::may_experiment() {
-        lines.push(format!("curl -X POST {api}/peers"));
-        if let Some(peer) = session.chosen.with(|chosen| chosen.first().copied())
-            && let Some(state) = session.model.with(|model| Some(model.overview()?.peers.get(&peer)?.state))
-        {
-            lines.extend(curl_lines(&api, peer, state));
-        }
-    }
-    lines
+fn link_help(session: Session) -> Option<AnyView> {
+    let help = if session.in_cluster.get()? { views::status::invitation_help } else { views::status::link_help };
+    session.model.with(help)
 }
 
 /// Stops the section above the table from shrinking during a hover, which could move another peer's "Kill" button under

@@ -2,23 +2,29 @@
 
 mod review;
 
+use std::rc::Rc;
+
+use dashboard::api::RestError;
 use leptos::callback::UnsyncCallback;
 use leptos::ev::SubmitEvent;
 use leptos::html::Dialog;
 use leptos::prelude::*;
-use shared::ids::Version;
-use shared::wire::releases;
+use shared::format::printable;
+use shared::ids::{UserId, Version};
+use shared::wire::releases::{self, PromoteIn};
+use shared::wire::rest::FileOut;
 use web_sys::File;
 
 use self::review::Review;
 use crate::components::list_controls::text_field;
-use crate::components::reactive::{click, dynamic, memo, rows, text};
+use crate::components::reactive::{click, dynamic, flag, memo, rows, text};
 use crate::components::upload::picker::choosers;
 use crate::folder::Folder;
 use crate::pages::requests::RequestScope;
-use crate::pages::uploads::{Content, Draft, Uploads};
+use crate::pages::uploads::{Draft, Source, Uploads};
 use crate::rest::upload::Terms;
 use crate::session::Session;
+use crate::{rest, tasks};
 
 #[derive(Clone)]
 enum Step {
@@ -35,8 +41,9 @@ struct Form {
     dialog: NodeRef<Dialog>,
     name: RwSignal<String>,
     message: RwSignal<String>,
-    content: RwSignal<Option<Content>, LocalStorage>,
-    step: RwSignal<Step>,
+    readers: RwSignal<String>,
+    source: RwSignal<Option<Source>, LocalStorage>,
+    step: RwSignal<Step, LocalStorage>,
     /// Counts the edits, so that the review of an earlier input is discarded.
     edits: StoredValue<u32>,
     requests: RequestScope,
@@ -49,38 +56,32 @@ pub(crate) fn dialogs(session: Session) -> AnyView {
 }
 
 fn dialog(session: Session, uploads: Uploads, number: u32) -> AnyView {
-    let Draft { name, message, content } = untrack(|| uploads.first_draft()).unwrap_or_default().1;
+    let Draft { name, terms, source } = untrack(|| uploads.first_draft()).unwrap_or_default().1;
+    let is_promotion = matches!(source, Some(Source::Version(_)));
     let form = Form {
         session,
         uploads,
         dialog: NodeRef::new(),
         name: RwSignal::new(name),
-        message: RwSignal::new(message),
-        content: RwSignal::new_local(content),
-        step: RwSignal::new(Step::Editing),
+        message: RwSignal::new(terms.message),
+        readers: RwSignal::new(terms.readers),
+        source: RwSignal::new_local(source),
+        step: RwSignal::new_local(Step::Editing),
         edits: StoredValue::new(0),
         requests: RequestScope::new(),
     };
     form.dialog.on_load(move |dialog| {
         drop(dialog.show_modal());
-        if form.content.with_untracked(Option::is_some) {
+        if !is_promotion && form.source.with_untracked(Option::is_some) {
             form.compare();
         }
     });
     let on_files = UnsyncCallback::new(move |mut files: Vec<File>| match (files.pop(), files.is_empty()) {
-        (Some(file), true) => form.choose(Content { file, is_folder: false }),
+        (Some(file), true) => form.choose(Source::File(file)),
         (Some(_), false) => form.reset(Step::Refused("Choose one file, or a folder.".to_owned())),
         (None, _) => {}
     });
-    let on_folder = UnsyncCallback::new(move |folder: Folder| {
-        form.reset(Step::Comparing);
-        form.requests.run(async move {
-            match folder.pack().await {
-                Ok(file) => form.choose(Content { file, is_folder: true }),
-                Err(reason) => form.reset(Step::Refused(reason)),
-            }
-        });
-    });
+    let on_folder = UnsyncCallback::new(move |folder: Folder| form.choose(Source::Folder(Rc::new(folder))));
     let submit = move |event: SubmitEvent| {
         event.prevent_default();
         match form.step.get_untracked() {
@@ -89,8 +90,10 @@ fn dialog(session: Session, uploads: Uploads, number: u32) -> AnyView {
             Step::Reviewed(review) => form.publish(*review),
         }
     };
-    let chosen = move || form.content.with(|content| content.as_ref().map(|it| it.file.name())).unwrap_or_default();
+    let chosen = move || form.source.with(|source| source.as_ref().map(label)).unwrap_or_default();
     let is_reviewed = move || form.step.with(|step| matches!(step, Step::Reviewed(_)));
+    let verb = if is_promotion { "Promote" } else { "Publish" };
+    let edited = move |_| form.reset(Step::Editing);
     let outcome = move || match form.step.get() {
         Step::Editing => ().into_any(),
         Step::Comparing => view! { <p class="muted" role="status">"Comparing with the latest version…"</p> }.into_any(),
@@ -100,13 +103,19 @@ fn dialog(session: Session, uploads: Uploads, number: u32) -> AnyView {
     view! {
         <dialog class="publish" aria-labelledby="publish-title" data-testid="publish" node_ref=form.dialog on:close=move |_| uploads.remove_draft(number)>
             <form on:submit=submit>
-                <h2 id="publish-title">"Publish"</h2>
-                <div on:input=move |_| form.reset(Step::Editing)>{text_field("Owner and name", "publish-name", form.name)}</div>
+                <h2 id="publish-title">{verb}</h2>
+                <div on:input=edited>{text_field("Owner and name", "publish-name", form.name)}</div>
                 {text_field("Message", "publish-message", form.message)}
-                <div class="deeds">{choosers("publish-input", on_files, on_folder, session.stale.into())}<span class="name">{text(chosen)}</span></div>
+                <div on:input=edited hidden=flag(move || is_promotion || session.in_cluster.get() != Some(true))>
+                    {text_field("Readers, such as role=db (if empty, they stay as they are)", "publish-readers", form.readers)}
+                </div>
+                <div class="deeds">
+                    {(!is_promotion).then(|| choosers("publish-input", on_files, on_folder, session.stale.into()))}
+                    <span class="name">{text(chosen)}</span>
+                </div>
                 {dynamic(outcome)}
                 <div class="deeds">
-                    <button type="submit" class="primary">{text(move || if is_reviewed() { "Publish now" } else { "Preview" })}</button>
+                    <button type="submit" class="primary">{text(move || if is_reviewed() { format!("{verb} now") } else { "Preview".to_owned() })}</button>
                     <button type="button" on:click=click(move |_| form.close())>"Cancel"</button>
                 </div>
             </form>
@@ -115,28 +124,55 @@ fn dialog(session: Session, uploads: Uploads, number: u32) -> AnyView {
     .into_any()
 }
 
+fn label(source: &Source) -> String {
+    match source {
+        Source::File(file) => file.name(),
+        Source::Folder(folder) => folder.name(),
+        Source::Version(file) => {
+            printable(&format!("The content of {}/{} v{}", file.owner_id, file.filename, file.version))
+        }
+    }
+}
+
+async fn promote(session: Session, owner: UserId, source: Box<FileOut>, body: PromoteIn) {
+    const NOT_FOUND: u16 = 404;
+    let promoted = match rest::releases::promote(&owner, &source.id, &body).await {
+        Err(RestError::Refused { status: NOT_FOUND, .. }) if owner.as_str() != source.owner_id => {
+            let detail = format!("Cannot promote {}: {} must share it with {owner}.", source.filename, source.owner_id);
+            Err(RestError::Refused { status: NOT_FOUND, detail })
+        }
+        promoted => promoted,
+    };
+    let done = match &promoted {
+        Ok(published) if !published.changed => format!("{owner}/{} already has this content.", body.target),
+        _ => format!("Promoted {} v{} to {owner}/{}.", source.filename, source.version, body.target),
+    };
+    session.report(promoted, printable(&done));
+}
+
 impl Form {
     fn reset(self, step: Step) {
         self.edits.update_value(|edits| *edits += 1);
         self.step.set(step);
     }
 
-    fn choose(self, content: Content) {
+    fn choose(self, source: Source) {
         if self.name.with_untracked(|name| name.ends_with('/')) {
-            self.name.update(|name| name.push_str(&content.file.name()));
+            self.name.update(|name| name.push_str(&label(&source)));
         }
-        self.content.set(Some(content));
+        self.source.set(Some(source));
         self.compare();
     }
 
     fn compare(self) {
-        let Some(content) = self.content.get_untracked() else {
+        let Some(source) = self.source.get_untracked() else {
             return self.reset(Step::Refused("Choose a file or a folder.".to_owned()));
         };
         self.reset(Step::Comparing);
         let edits = self.edits.get_value();
         self.requests.run(async move {
-            let review = Review::fetch(&self.name.get_untracked(), &content).await;
+            let review =
+                Review::fetch(self.session, &self.name.get_untracked(), &self.readers.get_untracked(), &source).await;
             if self.edits.get_value() == edits {
                 self.step.set(review.map_or_else(
                     |error| Step::Refused(format!("Cannot publish: {error}")),
@@ -146,14 +182,27 @@ impl Form {
         });
     }
 
-    fn publish(self, Review { owner, name, diff, release, .. }: Review) {
-        let Some(content) = self.content.get_untracked().filter(|_| self.session.may_act()) else { return };
+    fn publish(self, Review { owner, name, release, upload, readers, .. }: Review) {
+        if !self.session.may_act() {
+            return;
+        }
         let message = match releases::message(&self.message.get_untracked()) {
-            Ok(message) => message.unwrap_or_default(),
+            Ok(message) => message,
             Err(error) => return self.reset(Step::Refused(format!("Cannot publish: {error}"))),
         };
-        let supersedes = release.and_then(|release| Some(release.open_stages()?.content_hash.clone()));
-        self.uploads.publish(owner, name, diff.from.map(Version), content, Terms { message, supersedes });
+        match (self.source.get_untracked(), upload) {
+            (Some(Source::Version(file)), _) => {
+                let body = PromoteIn { target: name, version: Some(file.version), message };
+                tasks::spawn(promote(self.session, owner, file, body));
+            }
+            (source, Some((file, diff))) => {
+                let folder = if let Some(Source::Folder(folder)) = source { Some(folder) } else { None };
+                let supersedes = release.and_then(|release| Some(release.open_stages()?.content_hash.clone()));
+                let terms = Terms { message: message.unwrap_or_default(), supersedes, readers };
+                self.uploads.publish((owner, name), diff.from.map(Version), file, folder, terms);
+            }
+            (_, None) => {}
+        }
         self.close();
     }
 

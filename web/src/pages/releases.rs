@@ -1,10 +1,11 @@
-//! The Releases view: the list of deployed names, and the page of one.
+//! The Releases view: the list of deployed names, the page of one, and the list of problems.
 
 mod actions;
 mod changes;
 mod history;
 mod name;
 mod policy;
+mod problems;
 mod state;
 
 use dashboard::releases::{matching, needs_attention};
@@ -19,38 +20,28 @@ use crate::components::list_controls::{PAGE_ROWS, search_field, show_more};
 use crate::components::reactive::{click, flag, memo, part, rows, text};
 use crate::components::row_order::RowOrder;
 use crate::components::shell_commands::Curl;
+use crate::findings::Findings;
 use crate::pages::uploads::{Draft, Uploads};
 use crate::recent_frames::age_s;
-use crate::refetch::{Fetched, refetch_on_fleet_change};
+use crate::refetch::Fetched;
+use crate::server_url;
 use crate::session::Session;
-use crate::{rest, server_url};
 
 const TITLE_ID: &str = "releases-title";
 
 pub(crate) fn view(session: Session) -> AnyView {
     let uploads = expect_context::<Uploads>();
     let route = memo(move || session.address.with(|address| ReleasesRoute::at(address)));
-    let all = Fetched::<Vec<ReleaseOut>>::new();
+    let findings = expect_context::<Findings>();
+    let all = findings.releases;
     let file = memo(move || match route.get()? {
         ReleasesRoute::Name(file) => Some(file),
-        ReleasesRoute::Named(name) => {
-            all.map(|all| all.iter().find(|it| format!("{}/{}", it.owner_id, it.filename) == name)?.id.parse().ok())?
-        }
+        ReleasesRoute::Named(name) => all.map(|all| all.iter().find(|it| it.name() == name)?.id.parse().ok())?,
         _ => None,
     });
+    let shows_problems = memo(move || route.get() == Some(ReleasesRoute::Problems));
     // The list also resolves a name, and shows in its place until then.
-    let is_listed = memo(move || route.with(Option::is_some) && file.with(Option::is_none));
-    // A name can come to refer to another file, so each visit resolves it again.
-    let fetched_for = StoredValue::new(None);
-    let wanted = move || match route.get()? {
-        _ if is_listed.get() => route.get(),
-        named @ ReleasesRoute::Named(_) if fetched_for.get_value().as_ref() != Some(&named) => Some(named),
-        _ => None,
-    };
-    refetch_on_fleet_change(session, wanted, move |wanted| async move {
-        all.set(rest::releases::list(None).await);
-        fetched_for.set_value(Some(wanted));
-    });
+    let is_listed = memo(move || !shows_problems.get() && file.with(Option::is_none));
     let unknown = move || {
         match route.get()? {
         ReleasesRoute::Named(name) if is_listed.get() => all.map(|_| {
@@ -62,6 +53,7 @@ pub(crate) fn view(session: Session) -> AnyView {
     view! {
         <div hidden=flag(move || !is_listed.get())>{part(unknown)}{list(session, uploads, all)}</div>
         {rows(move || Vec::from_iter(file.get()), FileId::to_string, move |file| name::page(session, uploads, &file))}
+        {part(move || shows_problems.get().then(|| problems::page(session, findings)))}
         {uploads.tray(None, "content")}
     }
     .into_any()

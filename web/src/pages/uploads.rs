@@ -24,18 +24,18 @@ use shared::wire::rest::FileOut;
 use wasm_bindgen_futures::JsFuture;
 use web_sys::File;
 
-pub(crate) use self::drafts::{Content, Draft};
+pub(crate) use self::drafts::{Draft, Source};
 use self::rollouts::Rollouts;
 use crate::components::reactive::effect;
-use crate::components::shell_commands::Curl;
 use crate::components::upload::UploadItem;
 use crate::components::upload::picker::{PICKER_ID, UploadPicker};
 use crate::folder::Folder;
+use crate::pages::live_commands;
 use crate::recent_frames::now_ms;
 use crate::rest::upload::{self, Progress, Running, Target, Terms, byte_count};
 use crate::session::Session;
-use crate::user::{curl_auth, permissions};
-use crate::{server_url, tasks};
+use crate::tasks;
+use crate::user::permissions;
 
 /// Maximum concurrent uploads. Browsers allow six connections per server, and the dashboard needs some of them.
 const MAX_CONCURRENT: usize = 3;
@@ -54,7 +54,8 @@ struct Job {
     name: String,
     title: String,
     terms: Terms,
-    is_folder: bool,
+    /// Set if `file` is its archive.
+    folder: Option<Rc<Folder>>,
     /// Whether to find out before sending if the name exists or is deployed.
     needs_name_check: bool,
     phase: ArcRwSignal<UploadPhase>,
@@ -71,15 +72,11 @@ impl Job {
             title: file.name(),
             file,
             terms: Terms::default(),
-            is_folder: false,
+            folder: None,
             needs_name_check: false,
             phase: ArcRwSignal::new(UploadPhase::Waiting),
             has_begun: false,
         }
-    }
-
-    fn is_by_name(&self) -> bool {
-        matches!(self.target, Target::Publish { .. })
     }
 }
 
@@ -111,15 +108,11 @@ pub struct Uploads {
 pub fn Uploading(session: Session, uploads: Uploads) -> impl IntoView {
     let add = UnsyncCallback::new(move |files| uploads.add_picked(files));
     let add_folder = UnsyncCallback::new(move |folder| uploads.add_folder(folder));
-    let command = Signal::derive(move || {
-        let auth = curl_auth(&session.user.get());
-        vec![format!("curl {auth} -F uploaded=@FILE {}/files", server_url::api())]
-    });
     view! {
         <section class="needs-write" aria-labelledby="upload-title">
             <div class="title">
                 <h2 id="upload-title">"Upload"</h2>
-                <Curl lines=command />
+                {live_commands::control(session)}
             </div>
             <UploadPicker on_files=add on_folder=add_folder off=session.stale.into() />
             {uploads.tray(Tab::Live, PICKER_ID)}
@@ -187,7 +180,7 @@ impl Uploads {
         }
     }
 
-    /// Queues a folder as one directory. The tray asks before it replaces a name that the user already has.
+    /// Queues a folder as one directory. It is reviewed first if its name exists or it has private files.
     pub(crate) fn add_folder(self, folder: Folder) {
         if !self.may_upload() {
             return;
@@ -195,10 +188,17 @@ impl Uploads {
         let user = self.session().user.get_untracked();
         self.session().say("Reading the folder…".to_owned());
         tasks::spawn(async move {
-            let archive = folder.pack().await.map_err(RestError::File);
-            if let Some(archive) = self.session().report(archive, "Finished reading the folder.".to_owned()) {
-                let job = Job::new(user, archive, Target::Publish { version: None });
-                self.add_job(Job { title: format!("{}/", job.name), is_folder: true, needs_name_check: true, ..job });
+            let folder = Rc::new(folder);
+            let packed = Rc::clone(&folder).pack(Vec::new()).await.map_err(RestError::File);
+            let Some((archive, remarks)) = self.session().report(packed, "Finished reading the folder.".to_owned())
+            else {
+                return;
+            };
+            let job = Job { folder: Some(folder), ..Job::new(user, archive, Target::Publish { version: None }) };
+            if remarks.private.is_empty() {
+                self.add_job(Job { title: format!("{}/", job.name), needs_name_check: true, ..job });
+            } else {
+                self.hold_for_review(job);
             }
         });
     }
@@ -281,8 +281,8 @@ impl Uploads {
     /// Marks an upload as failed. After a conflict, a retry replaces the version that is current now, but no later one.
     fn fail(self, id: u32, error: &RestError) {
         let Some(mut job) = self.job(id) else { return };
-        let mut phase = failed(error, job.is_folder);
-        if job.is_by_name() && phase.is_conflict() {
+        let mut phase = failed(error, job.folder.is_some());
+        if matches!(job.target, Target::Publish { .. }) && phase.is_conflict() {
             // A retry looks up the name and asks again.
             job.target = Target::Publish { version: None };
             job.needs_name_check = true;

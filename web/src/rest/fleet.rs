@@ -1,11 +1,13 @@
 //! Requests about machines and rollouts. They name no user, so that admins and viewers see every owner's files.
 
 use dashboard::api::RestError;
-use dashboard::fleet::MachineLabels;
+use dashboard::fleet::{Placement, Placements};
+use serde::de::IgnoredAny;
 use shared::ids::{FileId, PeerId, UserId};
 use shared::wire::deploy_status::MachineDetailsOut;
 use shared::wire::fleet::{MachineCondition, MachineOut, RolloutOut};
 use shared::wire::identity::IdentityOut;
+use shared::wire::notification::{ReceiverCondition, WithReceivers};
 use shared::wire::turn::{HoldIn, HoldOut};
 
 use crate::rest::file_path;
@@ -20,19 +22,22 @@ pub async fn machines() -> Result<Vec<MachineOut>, RestError> {
     all_pages("/machines", "").await
 }
 
-/// The condition as which [`labelled_machines`] shows a hold.
+/// The condition as which [`placed_machines`] shows a hold.
 pub(crate) const HELD: &str = "held";
 
-pub(crate) async fn labelled_machines() -> Result<(Vec<MachineOut>, MachineLabels), RestError> {
+pub(crate) async fn placed_machines() -> Result<(Vec<MachineOut>, Placements), RestError> {
     let all: Vec<MachineDetailsOut> = all_pages("/machines", "").await?;
-    let labelled = all.iter().filter(|details| !details.labels.is_empty());
-    let labels = labelled.map(|details| (details.machine.id, details.labels.clone())).collect();
+    let place = |MachineDetailsOut { machine, labels, zone, .. }: &MachineDetailsOut| {
+        let zone = zone.as_ref().map(ToString::to_string).unwrap_or_default();
+        (machine.id, Placement { labels: labels.clone(), zone })
+    };
+    let placements = all.iter().map(place).collect();
     let with_hold = |MachineDetailsOut { mut machine, hold, .. }| {
         let detail = hold.map(|HoldOut { since, message, .. }| message.unwrap_or_else(|| format!("since {since}")));
         machine.conditions.extend(detail.map(|detail| MachineCondition { name: HELD.to_owned(), detail }));
         machine
     };
-    Ok((all.into_iter().map(with_hold).collect(), labels))
+    Ok((all.into_iter().map(with_hold).collect(), placements))
 }
 
 /// Begins a hold with this reason, or ends it.
@@ -46,12 +51,17 @@ pub(crate) async fn set_hold(machine: PeerId, message: Option<String>) -> Result
 }
 
 /// Fetches the machines that deploy `name` of `owner`.
-pub(crate) async fn deployers(owner: &UserId, name: &str) -> Result<Vec<MachineOut>, RestError> {
+pub(crate) async fn deployers(owner: &UserId, name: &str) -> Result<Vec<MachineDetailsOut>, RestError> {
     all_pages("/machines", &format!("&deploys={}", js_sys::encode_uri_component(&format!("{owner}/{name}")))).await
 }
 
 pub(crate) async fn identity() -> Result<IdentityOut, RestError> {
     decode(&ApiRequest::without_user("GET", "/me").send().await?).await
+}
+
+pub(crate) async fn failing_receivers() -> Result<Option<ReceiverCondition>, RestError> {
+    let ready: WithReceivers<IgnoredAny> = decode(&ApiRequest::without_user("GET", "/ready").send().await?).await?;
+    Ok(ready.notifications_failing)
 }
 
 /// Removes a machine from the roster.

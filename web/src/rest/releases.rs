@@ -1,25 +1,21 @@
 //! Requests about deployed names. `user` is the one on whose behalf a request runs.
 
 use dashboard::api::RestError;
-use serde::de::IgnoredAny;
 use shared::ids::{PeerId, UserId};
 use shared::wire::deploy_status::VersionOut;
-use shared::wire::names::RollbackIn;
+use shared::wire::names::{PublishOut, RollbackIn};
 use shared::wire::policy::Policy;
 use shared::wire::release_status::ReleaseOut;
-use shared::wire::releases::DiffOut;
+use shared::wire::releases::{DiffOut, PromoteIn};
 use web_sys::File;
 
 use crate::rest::request::{ApiRequest, Page, all_pages, decode};
+use crate::rest::upload::Terms;
 use crate::rest::{file_path, get_json};
 
 /// Fetches the deployed names of every visible owner, or those of one machine.
 pub(crate) async fn list(machine: Option<PeerId>) -> Result<Vec<ReleaseOut>, RestError> {
     all_pages("/releases", &machine.map(|id| format!("&machine={id}")).unwrap_or_default()).await
-}
-
-pub(crate) async fn exist() -> Result<bool, RestError> {
-    Ok(!ApiRequest::without_user("GET", "/releases?limit=1").page::<IgnoredAny>().await?.items.is_empty())
 }
 
 pub(crate) async fn get(id: &str) -> Result<ReleaseOut, RestError> {
@@ -37,14 +33,18 @@ pub(crate) async fn diff(user: &UserId, id: &str, query: &str) -> Result<DiffOut
 }
 
 /// Compares `content` with the latest version of `name`, and publishes nothing.
-pub(crate) async fn preview(user: &UserId, name: &str, content: &File) -> Result<DiffOut, RestError> {
-    let path = format!("/names/{}?dry_run=true", js_sys::encode_uri_component(name));
+pub(crate) async fn preview(user: &UserId, name: &str, content: &File, terms: &Terms) -> Result<DiffOut, RestError> {
+    let path = format!("/names/{}?dry_run=true&{}", js_sys::encode_uri_component(name), terms.query());
     decode(&ApiRequest::new("PUT", &path, user).with_file(content).send().await?).await
 }
 
-/// `action` is `pause`, `resume` or `abort`.
+pub(crate) async fn promote(user: &UserId, id: &str, body: &PromoteIn) -> Result<PublishOut, RestError> {
+    decode(&ApiRequest::new("POST", &format!("{}/promote", file_path(id)), user).with_json(body).send().await?).await
+}
+
+/// `action` is a path below the file's, such as `stages/pause`.
 pub(crate) async fn control(user: &UserId, id: &str, action: &str) -> Result<(), RestError> {
-    ApiRequest::new("POST", &format!("{}/stages/{action}", file_path(id)), user).send().await.map(drop)
+    ApiRequest::new("POST", &format!("{}/{action}", file_path(id)), user).send().await.map(drop)
 }
 
 /// Publishes the latest `version` again, which withdraws a candidate. `query` is empty or begins with `?`.

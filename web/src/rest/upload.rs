@@ -29,6 +29,20 @@ pub(crate) struct Terms {
     pub(crate) message: String,
     /// The content hash of the open rollout that the user has agreed to replace.
     pub(crate) supersedes: Option<String>,
+    /// Empty to keep the name's readers.
+    pub(crate) readers: String,
+}
+
+impl Terms {
+    pub(super) fn query(&self) -> String {
+        let supersedes = self.supersedes.as_deref().unwrap_or_default();
+        let all = [("message", self.message.as_str()), ("supersedes", supersedes), ("readers", &self.readers)];
+        let given = all.into_iter().filter(|(_, value)| !value.is_empty());
+        given
+            .map(|(name, value)| format!("{name}={}", js_sys::encode_uri_component(value)))
+            .collect::<Vec<_>>()
+            .join("&")
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -107,9 +121,7 @@ fn open(
             xhr.set_request_header("if-match", &format!("\"{version}\""))?;
         }
         Target::Publish { version } => {
-            let [name, message] = [name, &terms.message].map(js_sys::encode_uri_component);
-            let supersedes = terms.supersedes.as_ref().map(|hash| format!("&supersedes={hash}")).unwrap_or_default();
-            let url = format!("{}/names/{name}?message={message}{supersedes}", server_url::api());
+            let url = format!("{}/names/{}?{}", server_url::api(), js_sys::encode_uri_component(name), terms.query());
             xhr.open_with_async("PUT", &url, true)?;
             match version {
                 Some(version) => xhr.set_request_header("if-match", &format!("\"{version}\""))?,

@@ -3,28 +3,23 @@
 use std::collections::BinaryHeap;
 
 use leptos::prelude::*;
+use shared::format::printable;
 use shared::wire::fleet::{RolloutMachine, RolloutOut, RolloutState};
 
+use crate::format;
 use crate::views::{list, table};
-use crate::{format, model};
 
 /// Maximum number of unfinished machines listed. The file's page lists all.
 const MAX_UNFINISHED: usize = 5;
 
-/// Renders a rollout's counts, timings and unfinished machines.
+/// Renders a delivery's timings and unfinished machines.
 pub fn summary(rollout: &RolloutOut) -> AnyView {
-    let (glyph, tone) = match rollout.counts {
-        counts if counts.is_complete() => ("✓ ", "sure"),
-        counts if counts.is_alarm() => ("✕ ", "bad"),
-        _ => ("", "ink"),
-    };
     let hops = rollout.machines.iter().filter_map(|machine| machine.hops).max();
     let hops = hops.map(|hops| format!(" · at most {}", format::counted(hops.into(), "hop"))).unwrap_or_default();
     let facts = format!("{} · v{} · {}{hops}", rollout.owner_id, rollout.version, format::bytes(rollout.size_bytes));
     view! {
-        <h2 class="name">{rollout.filename.clone()}</h2>
+        <h2>{format!("Delivery of {}", printable(&rollout.filename))}</h2>
         <p class="muted">{facts}</p>
-        <p class="outcome" data-tone=tone><span aria-hidden="true">{glyph}</span>{model::rollout::summary(&rollout.counts)}</p>
         {timings(rollout)}
         <ul class="unfinished">{unfinished(&rollout.machines)}</ul>
     }
@@ -123,7 +118,7 @@ mod tests {
     fn machines_are_ranked_by_finish_time() {
         let html = html(&[("a", 90), ("b", 10), ("c", 20)].map(|(name, ms)| (name, RolloutState::Done, Some(ms))));
         let first = "First</th><td>b</td><td>2 ms</td><td>10 ms";
-        for expected in [first, "Median</th><td>c<", "Last</th><td>a<", "at most 3 hops", "✓"] {
+        for expected in [first, "Median</th><td>c<", "Last</th><td>a<", "at most 3 hops"] {
             assert!(html.contains(expected), "{expected}: {html}");
         }
     }
@@ -134,6 +129,6 @@ mod tests {
         machines.extend([("a", RolloutState::Done, Some(5)), ("b", RolloutState::Skipped, None)]);
         let html = html(&machines);
         assert_eq!(html.matches("&lt;b&gt;").count(), MAX_UNFINISHED);
-        assert!(html.contains("and 2 more") && html.contains("Last so far") && !html.contains('✓'), "{html}");
+        assert!(html.contains("and 2 more") && html.contains("Last so far"), "{html}");
     }
 }

@@ -34,7 +34,8 @@ async fn broker_outage_lesson_and_dead_letter_requeue() {
     let nonsense = Message { id: Uuid::now_v7(), routing_key: "file.uploaded".to_owned(), body: b"nonsense".to_vec() };
     publisher.send(vec![nonsense]).await.unwrap();
     publisher.settled().await.unwrap();
-    browser.wait_for_text("conditions", "dead letters").await;
+    browser.wait_for_text("headline", "Dead letters").await;
+    browser.click("[data-testid='problems-link']").await;
     browser.click("[data-testid='/requeue']").await;
     browser.wait_for_text("notice", "Requeued.").await;
     let events = async || fleet.get_response("/events?topic=broker").await.text().await.unwrap();

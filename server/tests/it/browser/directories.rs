@@ -41,7 +41,7 @@ async fn open(fleet: &Fleet, view: &str) -> Browser {
 }
 
 /// Drops `paths` on the page as a file manager would.
-async fn drop_paths(browser: &Browser, paths: &[&Path]) {
+pub(super) async fn drop_paths(browser: &Browser, paths: &[&Path]) {
     let data = json!({"items": [], "files": paths, "dragOperationsMask": 1});
     for kind in ["dragEnter", "dragOver", "drop"] {
         browser.devtools("Input.dispatchDragEvent", json!({"type": kind, "x": 300, "y": 300, "data": data})).await;
@@ -59,7 +59,7 @@ async fn publish(fleet: &Fleet, name: &str, body: impl Into<reqwest::Body>) {
 }
 
 /// Checks accessibility and horizontal overflow in both themes and on a narrow screen.
-pub(super) async fn check_appearance(browser: &Browser, name: &str) {
+pub(crate) async fn check_appearance(browser: &Browser, name: &str) {
     for (scheme, width) in [("light", 360), ("dark", 1280), ("light", 1280)] {
         browser.set_color_scheme(scheme).await;
         let metrics = json!({"width": width, "height": 1400, "deviceScaleFactor": 1, "mobile": false});
@@ -87,7 +87,7 @@ async fn dropped_folder_is_deployed_listed_and_rolled_back() {
     drop_paths(&browser, &[&site]).await;
     browser.wait_for_text("publish", "Goes live on 1 machine (web-01), all at once").await;
     browser.click_button("Publish now").await;
-    browser.wait_for_text("upload-progress", "1 of 1 machine").await;
+    browser.wait_for_text("file-way", "1 of 1 machine").await;
     for (path, content) in [("index.html", "one"), (".env", ""), (&long, "long"), ("many/119", "119")] {
         wait_for_content(&live.join(path), content).await;
     }
@@ -150,14 +150,13 @@ async fn picked_and_dropped_folders_produce_the_same_archive() {
     let paths: Vec<_> = entries.iter().map(|entry| entry.path.as_str()).collect();
     assert_eq!(paths, [".hidden", "a", "a/b", "a/b/c", "a.txt"]);
 
-    // In a mixed drop, "Keep both" applies only to the file.
+    // In a mixed drop, the folder is reviewed, and only the file can be kept twice.
     fleet.upload("a.txt", b"older").await;
     drop_paths(&browser, &[&root, &root.join("a.txt")]).await;
-    browser.wait_for_text("upload-tray", "2 files already exist").await;
+    browser.wait_for_text("publish", "no changes").await;
+    browser.click_button("Publish now").await;
+    browser.wait_for_text("upload-tray", "a.txt already exists (v1)").await;
     browser.click("[data-testid='upload-keep-both']").await;
-    browser.wait_for_text("upload-tray", &format!("{name} already exists (v1)")).await;
-    browser.find("[data-testid='upload-keep-both'][hidden]").await;
-    browser.click("[data-testid='upload-new-version']").await;
     browser.wait_for_text("upload-progress", "Unchanged: v1").await;
     browser.wait_for_count("[data-testid='file-row']", 3).await;
 
@@ -178,15 +177,16 @@ async fn retried_folder_does_not_overwrite_unseen_versions() {
     browser.wait_for_text("upload-progress", "Cancelled").await;
     browser.throttle_uploads(None).await;
 
-    publish(&fleet, "site", "theirs").await;
+    let root = Entry { path: Vec::new(), mode: 0o755, kind: Kind::Directory }.header();
+    publish(&fleet, "site?allow_empty=true", [directory::preamble(), root, directory::TRAILER.into()].concat()).await;
     browser.click("[data-testid='upload-retry']").await;
     browser.wait_for_text("upload-progress", "this name changed in the meantime").await;
     browser.click("[data-testid='upload-retry']").await;
-    browser.wait_for_text("upload-tray", "site already exists (v1)").await;
+    browser.wait_for_text("publish", "Changes from v1").await;
 
     // The browser refuses to send a file that changed after the drop.
     write(&site.join("large"), "shorter");
-    browser.click("[data-testid='upload-new-version']").await;
+    browser.click_button("Publish now").await;
     browser.wait_for_text("upload-progress", "a file in the folder changed").await;
     assert_eq!(named(&fleet, "site").await.version, 1);
 }

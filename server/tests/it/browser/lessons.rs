@@ -19,7 +19,7 @@ async fn killed_process_advances_the_lesson_raises_an_alarm_and_is_replayed() {
     victim.kill();
     browser.wait_for_attribute(LESSON, "data-done", "1").await;
     browser.wait_for_text("headline", "web-1 is offline · 1 of 2 machines online").await;
-    browser.wait_for_attribute("[data-testid='machines-link']", "href", "#machines").await;
+    browser.wait_for_attribute("[data-testid='problems-link']", "href", "#problems").await;
     fleet.upload("app.conf", b"v1").await;
     browser.wait_for_attribute(LESSON, "data-done", "2").await;
     browser.wait_for_text("file-way", "1 of 2 machines done, 1 offline").await;

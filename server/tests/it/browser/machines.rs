@@ -75,7 +75,7 @@ async fn rollout_lists_failures_first_and_follows_the_repair() {
     fleet.replace(&file, b"fixed").await;
     browser.wait_for_count("table.rollout tr[data-state='done']", 2).await;
     browser.open_view("machines").await;
-    browser.wait_for_text("rollouts", "No incomplete rollouts").await;
+    browser.wait_for_text("rollouts", "No incomplete deliveries").await;
     browser.click_button("All files").await;
     browser.wait_for_text("rollouts", "2 of 2 machines done").await;
 }
@@ -134,8 +134,9 @@ async fn rejected_updates_are_shown_with_sender_and_reason() {
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_shows_the_invitation_steps() {
     let fleet = Fleet::cluster(0, &[]);
-    let browser = open(&fleet, "#machines").await;
+    let browser = open(&fleet, "#live").await;
     browser.wait_for_text("link-help", "grapevine cluster invite").await;
+    browser.click("header [href='#machines']").await;
     let steps = browser.wait_for_text("add-machine", "grapevine cluster join").await.text().await.unwrap();
     assert!(!steps.contains("--peer"), "{steps}");
 }
@@ -155,27 +156,54 @@ async fn sign_in_keeps_a_deep_link_and_an_alarm_names_another_owners_rollout() {
     browser.wait_until("return location.href.endsWith('/ui/#time')").await;
     browser.wait_for_text("event-row", "nginx.conf v1 failed on web-1").await;
 
-    browser.wait_for_text("conditions", "alice/nginx.conf v1: 0 of 1 machine done, 1 failed").await;
-    browser.wait_for_attribute(".failed-rollout", "href", &format!("#rollout/{}", file.id)).await;
-    let metrics = json!({"width": 360, "height": 900, "deviceScaleFactor": 1, "mobile": false});
-    browser.devtools("Emulation.setDeviceMetricsOverride", metrics).await;
-    let fits = "return [...document.querySelectorAll('header h1, .conditions li')]
-                    .every(alarm => alarm.scrollWidth <= alarm.clientWidth)";
-    browser.wait_until(fits).await;
+    browser.wait_until("return document.title == '1 name needs attention · Time · Grapevine'").await;
+    browser.click("[data-testid='problems-link']").await;
+    browser.wait_for_text("problem", "alice/nginx.conf\nDelivery of v1: 0 of 1 machine done, 1 failed").await;
+    browser.wait_for_attribute("[data-testid='problem'] a", "href", &format!("#rollout/{}", file.id)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn machines_show_their_labels_and_are_found_by_them() {
+async fn machines_show_their_labels_and_zones_and_are_found_by_them() {
     let fleet = Fleet::cluster(0, &[]);
-    let start = |(name, labels)| Node::peer(fleet.enrol(&["--label", labels]), name, &[]);
-    let _peers = [("db-1", "role=db,env=prod"), ("web-1", "role=web,env=prod")].map(start);
+    let start = |(name, labels, zone)| Node::peer(fleet.enrol(&["--label", labels]), name, &["--zone", zone]);
+    let _peers = [("db-1", "role=db,env=prod", "ams"), ("web-1", "role=web,env=prod", "nyc")].map(start);
     let browser = open(&fleet, "#machines").await;
     browser.wait_for_count("table.machines th small", 2).await;
     assert_accessible(&browser).await;
     browser.screenshot("machine labels.png").await;
+    browser.click("[aria-label='Zone'] option:last-of-type").await;
+    browser.wait_for_count(ROWS, 1).await;
+    browser.wait_until("return /web-1[^]*nyc/.test(document.querySelector('table.machines').innerText)").await;
+    browser.click("[aria-label='Zone'] option").await;
     browser.find(".fleet [type='search']").await.send_keys("role=db").await.unwrap();
     browser.wait_for_count(ROWS, 1).await;
     browser
         .wait_until("return document.querySelector('table.machines th small').innerText == 'env=prod, role=db'")
         .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn file_that_no_machine_expects_is_not_incomplete() {
+    let fleet = Fleet::open(0, &[]);
+    fleet.upload("unwanted", b"x").await;
+    let browser = open(&fleet, "#machines").await;
+    browser.wait_for_text("rollouts", "No incomplete deliveries").await;
+    browser.click_button("All files").await;
+    browser.wait_for_text("rollouts", "unwanted").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn admin_acts_for_another_user_only_from_the_files_view() {
+    let fleet = Fleet::open(0, &[]);
+    fleet.upload("notes.txt", b"x").await;
+    let token = add_user_with_token(fleet.server.dir(), "ann", UserRole::Admin);
+    let browser = Browser::open(&format!("{}/signin", fleet.url)).await;
+    browser.find("input").await.send_keys(format!("{token}\n")).await.unwrap();
+    browser.wait_for_text("identity", "ann (admin)").await;
+    browser.wait_for_count("header input", 0).await;
+    browser.open_view("files").await;
+    browser.switch_user("alice").await;
+    browser.wait_for_text("file-row", "notes.txt").await;
+    browser.wait_for_text("identity", "ann (admin), acting for alice").await;
+    assert_accessible(&browser).await;
 }

@@ -12,7 +12,7 @@ async fn experiments_are_hidden_and_conditions_link_to_their_remedy() {
     peers[0].kill();
     fleet.wait_for_machine("web-01", MachineState::Offline).await;
     let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
-    browser.wait_for_text("conditions", "web-01").await;
+    browser.wait_for_text("headline", "web-01 is offline").await;
     let are_hidden = "const controls = [...document.querySelectorAll('.experiment')];
                       return controls.length > 0 && controls.every(control => !control.checkVisibility())";
     browser.eval("location.hash = '#lab'").await.unwrap();
@@ -23,8 +23,11 @@ async fn experiments_are_hidden_and_conditions_link_to_their_remedy() {
     browser.screenshot("no-experiments").await;
     assert_eq!(browser.accessibility_violations().await, Vec::<String>::new());
 
-    browser.click("[data-testid='conditions'] a.warning").await;
-    browser.wait_until("return document.querySelector('h3:target')?.textContent == 'machines_offline'").await;
+    browser.click("[data-testid='problems-link']").await;
+    browser.wait_for_text("problem", "1 machine offline\nweb-01").await;
+    super::directories::check_appearance(&browser, "problems-conditions").await;
+    browser.click("[data-testid='problem'] a[href*='troubleshooting']").await;
+    browser.wait_until("return document.querySelector('h3:target')?.textContent == 'signatures_optional'").await;
     browser.screenshot("troubleshooting").await;
     assert_eq!(browser.console_errors().await, Vec::<String>::new());
 }

@@ -45,7 +45,7 @@ async fn sign_in(fleet: &Fleet, token: &str) -> Browser {
     browser
 }
 
-async fn enter(browser: &Browser, selector: &str, text: &str) {
+pub(super) async fn enter(browser: &Browser, selector: &str, text: &str) {
     browser.wait_until(&format!("return document.querySelector('{selector}')?.checkVisibility()")).await;
     let field = browser.find(selector).await;
     field.clear().await.unwrap();
@@ -67,7 +67,7 @@ async fn admin_finds_a_failure_and_rolls_back_to_the_last_good_version() {
     for text in ["v3 failed on 2 of 2", "web-1, on v1: check", "Try <b>again</b>", "alice · "] {
         browser.wait_for_text("release-row", text).await;
     }
-    browser.wait_until("return document.querySelector('.failed-rollout')?.hash.startsWith('#releases/')").await;
+    browser.wait_for_text("headline", "1 name needs attention").await;
     browser.wait_for_count(".rail :is([href='#lab'], [data-testid='learn'])[hidden]", 2).await;
     check_appearance(&browser, "releases-list").await;
 
@@ -125,7 +125,7 @@ async fn staged_rollout_is_published_paused_aborted_and_resumed() {
         workspace.write("nginx/site.conf", format!("listen 443 ssl;\n{directive};\n"));
         browser.click_button("Publish…").await;
         browser.select_file("[data-testid='publish-input']", &workspace.path("nginx/site.conf")).await;
-        browser.wait_for_text("publish", "this name is a directory").await;
+        browser.wait_for_text("publish", "this name is a directory, not a file").await;
         browser.select_file("[data-testid='publish-input-folder']", &workspace.path("nginx")).await;
         browser.wait_for_text("publish", &format!("+{directive};")).await;
         browser.wait_for_text("publish", notice).await;

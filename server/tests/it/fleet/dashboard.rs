@@ -175,7 +175,7 @@ async fn each_problem_is_named_and_explained_until_it_is_repaired() {
         browser.wait_for_text("rollout", reason).await;
     }
     wait_for_condition(&fleet, Condition::RolloutFailed, true).await;
-    browser.wait_for_text("conditions", "rollout failed").await;
+    browser.wait_for_text("headline", "1 name needs attention").await;
     for (view, testid) in [("live", "peer-row"), ("machines", "machines")] {
         browser.open_view(view).await;
         browser.wait_for_text(testid, &name).await;

@@ -6,10 +6,12 @@ use std::time::Duration;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::wait::eventually;
 use reqwest::StatusCode;
+use serde_json::json;
 use shared::wire::fleet::MachineState;
 use shared::wire::notification::NotifyEvent::{Aborted, Failed, Paused, Promoted, Recovered, Unhealthy};
 use shared::wire::rest::ReadyOut;
 
+use crate::browser::directories::check_appearance;
 use crate::staged::Web;
 use crate::support::browser::Browser;
 use crate::support::receiver::{PATH, Receiver};
@@ -89,7 +91,7 @@ async fn failing_receiver_raises_a_condition_and_delays_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn link_in_a_message_opens_the_failed_machines_reason() {
+async fn bad_release_sends_one_message_and_takes_one_line_of_the_header() {
     let receiver = Receiver::start().await;
     let fleet = Fleet::cluster(0, &["--notify", &receiver.url]);
     let web = Web::start(&fleet, 2, "1s", "--soak 0").await;
@@ -98,5 +100,31 @@ async fn link_in_a_message_opens_the_failed_machines_reason() {
     assert_eq!(url, format!("{}/ui/#releases/alice/site", fleet.url));
     let browser = Browser::open(&url).await;
     browser.wait_for_text("release-errors", "connection refused").await;
+    browser.wait_until("return document.title == '1 name needs attention · alice/site · Grapevine'").await;
+
+    // An item begins a line if it lies below all before it.
+    let lines = "let bottom = -Infinity, lines = 0;
+                 for (const item of document.querySelectorAll('header .top > *')) {
+                     const box = item.getBoundingClientRect();
+                     const isTall = box.height > 2 * parseFloat(getComputedStyle(item).fontSize);
+                     if (isTall && !item.querySelector('input')) return `${item.innerText} has wrapped`;
+                     if (box.height > 0 && box.top >= bottom) lines += 1;
+                     bottom = Math.max(bottom, box.bottom);
+                 }
+                 return lines";
+    for (width, expected) in [(1440, 1), (360, 2)] {
+        let metrics = json!({"width": width, "height": 900, "deviceScaleFactor": 1, "mobile": false});
+        browser.devtools("Emulation.setDeviceMetricsOverride", metrics).await;
+        assert_eq!(browser.eval(lines).await, Ok(json!(expected)), "{width} pixels wide");
+    }
+    browser.click("[data-testid='problems-link']").await;
+    browser.wait_for_text("problem", "Aborted; back on v1 · web-1 failed: health").await;
+    browser.wait_for_count("[data-testid='problem']", 1).await;
+    check_appearance(&browser, "problems").await;
     receiver.expect(&[Aborted]).await;
+
+    receiver.refuse(StatusCode::NOT_FOUND);
+    web.push("good 2", " --wait 1m", 0);
+    browser.wait_for_text("problem", "receiver 1 returned 404").await;
+    browser.wait_until("return document.title == 'Notifications failing · Problems · Grapevine'").await;
 }

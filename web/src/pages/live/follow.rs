@@ -45,9 +45,7 @@ fn last_stored_ms(model: &Model) -> Option<u64> {
     Some(model.latest_file().and_then(|file| files.get(file)?.stored_ms).unwrap_or(0))
 }
 
-/// Returns whether something is selected, or the pointer is over the peer table, which the upload inspector would move.
+/// Returns whether something is selected.
 fn is_inspecting(session: Session) -> bool {
-    !session.chosen.with_untracked(BTreeSet::is_empty)
-        || session.pointed.get_untracked() != SelectionKind::Peers
-        || matches!(document().query_selector(".peers:hover"), Ok(Some(_)))
+    !session.chosen.with_untracked(BTreeSet::is_empty) || session.pointed.get_untracked() != SelectionKind::Peers
 }

@@ -1,16 +1,14 @@
 //! The panel that describes the upload whose ripple is shown.
 
 use dashboard::route::{self, Tab};
-use dashboard::{format, views};
+use dashboard::views;
 use leptos::prelude::*;
 use shared::ids::FileId;
 use shared::wire::fleet::RolloutOut;
 
 use crate::components::reactive::{Flag, flag, memo, part, text};
-use crate::components::shell_commands::Curl;
 use crate::refetch::Fetched;
 use crate::session::Session;
-use crate::{rest, server_url};
 
 pub(super) fn upload_inspector(session: Session, rollout: Fetched<RolloutOut>, is_hidden: Flag) -> AnyView {
     let file = memo(move || rollout.map(|rollout| rollout.id.parse::<FileId>().ok()).flatten());
@@ -19,17 +17,12 @@ pub(super) fn upload_inspector(session: Session, rollout: Fetched<RolloutOut>, i
         let is_listed = session.names.with(|names| names.has(&file.to_string()));
         if is_listed { format!("{}/{file}", Tab::Files.address()) } else { route::rollout(&file) }
     };
-    let command = |file: &FileId| {
-        format!("curl {}", format::quoted(&format!("{}{}", server_url::api(), rest::fleet::rollout_path(file))))
-    };
-    let lines = Signal::derive(move || file.get().iter().map(command).collect::<Vec<_>>());
     view! {
         <section class="upload-inspector" aria-label="Upload inspector" data-testid="upload-inspector" hidden=is_hidden>
-            {part(move || rollout.status("the rollout"))}
+            {part(move || rollout.status("the delivery"))}
             {part(move || rollout.map(views::inspector::upload::summary))}
             <div class="title" hidden=flag(move || file.with(Option::is_none))>
                 <a class="button quiet" href=text(move || file.get().map(page).unwrap_or_default())>"Open the file"</a>
-                <Curl lines=lines />
             </div>
         </section>
     }

@@ -1,4 +1,4 @@
-//! The list of rollouts. For admins and viewers it covers every owner's files.
+//! The list of deliveries. For admins and viewers it covers every owner's files.
 
 use dashboard::{format, views};
 use leptos::prelude::*;
@@ -11,7 +11,7 @@ use crate::rest::fleet::Page;
 use crate::session::Session;
 use crate::{rest, server_url};
 
-const INCOMPLETE: &str = "limit=20&complete=false";
+const INCOMPLETE: &str = "limit=20&complete=false&expected=true";
 const ALL: &str = "limit=20";
 
 pub(super) fn panel(session: Session, is_shown: Memo<bool>) -> AnyView {
@@ -39,20 +39,20 @@ pub(super) fn panel(session: Session, is_shown: Memo<bool>) -> AnyView {
         later_pages.update(|pages| pages.extend(next));
     });
     let empty = move || match query.get_untracked().as_str() {
-        INCOMPLETE => "No incomplete rollouts among the files you can see.",
+        INCOMPLETE => "No incomplete deliveries among the files you can see.",
         ALL => "No files yet.",
-        _ => "No older rollouts.",
+        _ => "No older deliveries.",
     };
     let command = Signal::derive(move || {
         vec![format!("curl {}", format::quoted(&format!("{}/rollouts?{}", server_url::api(), query.get())))]
     });
     view! {
         <section aria-labelledby="rollouts-title" data-testid="rollouts">
-            <div class="title"><h2 id="rollouts-title">"Rollouts"</h2><Curl lines=command /></div>
+            <div class="title"><h2 id="rollouts-title">"Deliveries"</h2><Curl lines=command /></div>
             <div class="deeds">
                 <div class="segments">{choice("Incomplete", INCOMPLETE)}{choice("All files", ALL)}</div>
             </div>
-            {part(move || page.status("the rollouts"))}
+            {part(move || page.status("the deliveries"))}
             {part(move || page.map(|page| views::rollout::index(&page.items, empty())))}
             <div class="deeds">
                 <button type="button" hidden=flag(move || later_pages.with(Vec::is_empty)) on:click=newer>"Newer"</button>

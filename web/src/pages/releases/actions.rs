@@ -12,6 +12,7 @@ use crate::components::reactive::{click, effect, text};
 use crate::rest;
 
 const CANCEL_ID: &str = "action-cancel";
+const CONFLICT: u16 = 409;
 const CHANGED: &str = "The name has changed since the question, so nothing was done.";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,15 +20,21 @@ pub(super) enum Action {
     Abort,
     /// Grants all turns at once.
     Hurry,
+    Retry,
     /// Withdraws an aborted candidate.
     Dismiss,
 }
 
 impl Action {
+    pub(super) fn needs_unscoped_token(self) -> bool {
+        matches!(self, Self::Abort | Self::Hurry)
+    }
+
     fn label(self) -> &'static str {
         match self {
             Self::Abort => "Abort the rollout",
             Self::Hurry => "Restart them all",
+            Self::Retry => "Retry the rollout",
             Self::Dismiss => "Discard the candidate",
         }
     }
@@ -40,6 +47,7 @@ impl Action {
                 format!("Abort the rollout of {name}? Machines that run the candidate revert to v{version}.")
             }
             Self::Hurry => format!("Change {name} on all waiting machines at once? The service may be down meanwhile."),
+            Self::Retry => format!("Roll out the aborted candidate of {name} again, from the first stage?"),
             Self::Dismiss => format!("Discard the aborted candidate of {name}? Its history keeps the reason."),
         }
     }
@@ -48,6 +56,7 @@ impl Action {
         let done = match self {
             Self::Abort => "Aborted the rollout.",
             Self::Hurry => "All machines change now.",
+            Self::Retry => "Started the rollout again.",
             Self::Dismiss => "Discarded the candidate.",
         };
         let asked = subject(shown);
@@ -55,9 +64,14 @@ impl Action {
             // The page can be seconds behind.
             let release = rest::releases::get(&id).await?;
             match self {
-                _ if subject(&release) != asked => Err(RestError::File(CHANGED.to_owned())),
-                Self::Abort => rest::releases::control(&user, &id, "abort").await,
-                Self::Hurry if release.stages.is_some() => rest::releases::control(&user, &id, "abort?now=true").await,
+                _ if subject(&release) != asked => {
+                    Err(RestError::Refused { status: CONFLICT, detail: CHANGED.to_owned() })
+                }
+                Self::Abort => rest::releases::control(&user, &id, "stages/abort").await,
+                Self::Retry => rest::releases::control(&user, &id, "retry").await,
+                Self::Hurry if release.stages.is_some() => {
+                    rest::releases::control(&user, &id, "stages/abort?now=true").await
+                }
                 Self::Hurry => rest::releases::republish(&user, &id, release.version, "?now=true").await,
                 Self::Dismiss => rest::releases::republish(&user, &id, release.version, "").await,
             }

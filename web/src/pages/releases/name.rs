@@ -1,5 +1,7 @@
 //! The page of one deployed name: its rollout and its controls, above the history, changes and machines.
 
+use std::time::Duration;
+
 use dashboard::releases::history::last_good;
 use dashboard::releases::{describe_policy, qualified};
 use dashboard::{format, route, views};
@@ -15,12 +17,13 @@ use crate::components::focus;
 use crate::components::list_controls::{PAGE_ROWS, search_field, show_more};
 use crate::components::reactive::{Flag, click, flag, memo, part, rows, text};
 use crate::components::shell_commands::Curl;
-use crate::pages::uploads::{Draft, Uploads};
-use crate::recent_frames::age_s;
+use crate::pages::uploads::{Draft, Source, Uploads};
+use crate::recent_frames::{age_s, remaining_s};
 use crate::session::Session;
-use crate::{rest, server_url};
+use crate::{rest, server_url, user};
 
 const TITLE_ID: &str = "release-title";
+const COUNTDOWN_STEP: Duration = Duration::from_secs(1);
 
 pub(super) fn page(session: Session, uploads: Uploads, file: &FileId) -> AnyView {
     let page = NamePage::new(session, file);
@@ -39,9 +42,17 @@ pub(super) fn page(session: Session, uploads: Uploads, file: &FileId) -> AnyView
             <p class="muted" data-testid="release-policy">"Policy: "{policy}</p>
             {release.readers.as_ref().map(|readers| view! { <p class="muted">"Readers: "{readers.to_string()}</p> })}
             <p class="release-status" data-testid="release-status">{views::releases::status(release)}</p>
-            {views::releases::stages(release)}
-            {views::releases::errors(&release.machines)}
         }
+    };
+    let clock = Trigger::new();
+    if let Ok(timer) = set_interval_with_handle(move || clock.notify(), COUNTDOWN_STEP) {
+        on_cleanup(move || timer.clear());
+    }
+    let stages = move |release: &ReleaseOut| {
+        if release.count(ReleaseState::Trying) > 0 {
+            clock.track();
+        }
+        views::releases::stages(release, remaining_s)
     };
     let url = format!("{}{}", server_url::api(), rest::file_path(file.as_str()));
     view! {
@@ -57,6 +68,8 @@ pub(super) fn page(session: Session, uploads: Uploads, file: &FileId) -> AnyView
                 {rows(move || Vec::from_iter(pending.get()), |action| format!("{action:?}"), move |action| confirmation(page, action, pending, TITLE_ID))}
                 {part(move || is_editing.get().then(|| policy::form(page, is_editing)))}
                 {part(move || page.release.map(summary))}
+                {part(move || page.release.map(stages))}
+                {part(move || page.release.map(|release| views::releases::errors(&release.machines)))}
             </section>
             <div class="release-panels" hidden=flag(move || !is_loaded.get())>
                 {history::section(page)}
@@ -77,16 +90,21 @@ fn controls(
     let state = memo(move || page.release.map(|it| it.stages.as_ref().map(|stages| stages.state)).flatten());
     let is_open = move || matches!(state.get(), Some(StagesState::Running | StagesState::Paused));
     let is_paused = move || state.get() == Some(StagesState::Paused);
+    let is_aborted = move || state.get() == Some(StagesState::Aborted);
     let ask = move |action: Action, label: &'static str, is_offered: Flag| {
-        let open = click(move |_| pending.set(Some(action)));
-        view! { <button type="button" class="needs-unscoped" hidden=flag(move || !is_offered()) on:click=open>{label}</button> }
+        let is_hidden = flag(move || !is_offered() || (action.needs_unscoped_token() && user::is_scoped()));
+        view! { <button type="button" hidden=is_hidden on:click=click(move |_| pending.set(Some(action)))>{label}</button> }
     };
     let control = move |action: &'static str, done| {
         page.send(done, async move |user, id| rest::releases::control(&user, &id, action).await);
         focus::when_lost(|| focus::by_id(TITLE_ID));
     };
     let toggle = move |_| {
-        if is_paused() { control("resume", "Resumed the rollout.") } else { control("pause", "Paused the rollout.") }
+        if is_paused() {
+            control("stages/resume", "Resumed the rollout.");
+        } else {
+            control("stages/pause", "Paused the rollout.");
+        }
     };
     // After an abort, the machines are already back on the last good version.
     let remedy = memo(move || {
@@ -96,16 +114,13 @@ fn controls(
     });
     let is_in_turns =
         memo(move || page.release.map(|it| it.open_stages().is_none() && it.count(ReleaseState::Ready) > 0));
-    let publish = move |_| {
-        let name = untrack(|| page.release.map(|release| format!("{}/{}", release.owner_id, release.filename)));
-        uploads.add_draft(Draft { name: name.unwrap_or_default(), ..Draft::default() });
-    };
     view! {
         <button type="button" class="needs-unscoped" hidden=flag(move || !is_open()) on:click=click(toggle)>
             {text(move || if is_paused() { "Resume" } else { "Pause" })}
         </button>
         {ask(Action::Abort, "Abort…", flag(is_open))}
-        {ask(Action::Dismiss, "Discard…", flag(move || state.get() == Some(StagesState::Aborted)))}
+        {ask(Action::Retry, "Retry…", flag(is_aborted))}
+        {ask(Action::Dismiss, "Discard…", flag(is_aborted))}
         <button
             type="button"
             class="danger"
@@ -124,6 +139,30 @@ fn controls(
         >
             "Policy"
         </button>
+        {publishing(page, uploads)}
+    }
+    .into_any()
+}
+
+fn publishing(page: NamePage, uploads: Uploads) -> AnyView {
+    let publish = move |_| {
+        let name = untrack(|| page.release.map(ReleaseOut::name));
+        uploads.add_draft(Draft { name: name.unwrap_or_default(), ..Draft::default() });
+    };
+    // During a rollout or after a failure, the latest version is probably not the content that the user means.
+    let promotable = move || {
+        let is_settled = page.release.map(|it| it.stages.is_none() && it.count(ReleaseState::Failed) == 0)?;
+        let latest = page.history.map(|history| history.items.first().map(|latest| latest.file.clone()))?;
+        if is_settled { latest } else { None }
+    };
+    let promote = move |_| {
+        if let Some(file) = untrack(promotable) {
+            let name = format!("{}/", file.owner_id);
+            uploads.add_draft(Draft { name, source: Some(Source::Version(Box::new(file))), ..Draft::default() });
+        }
+    };
+    view! {
+        <button type="button" hidden=flag(move || promotable().is_none()) on:click=click(promote)>"Promote…"</button>
         <button type="button" on:click=click(publish)>"Publish…"</button>
     }
     .into_any()

@@ -1,25 +1,30 @@
 //! The content that waits for the user to review its changes before it is published.
 
+use std::rc::Rc;
+
 use leptos::prelude::*;
 use shared::ids::{UserId, Version};
+use shared::wire::rest::FileOut;
 use web_sys::File;
 
 use super::{Job, Uploads};
+use crate::folder::Folder;
 use crate::rest::upload::{Target, Terms};
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Draft {
     /// `OWNER/NAME`, or the beginning of it.
     pub(crate) name: String,
-    pub(crate) message: String,
-    pub(crate) content: Option<Content>,
+    pub(crate) terms: Terms,
+    pub(crate) source: Option<Source>,
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct Content {
-    /// For a folder, its archive.
-    pub(crate) file: File,
-    pub(crate) is_folder: bool,
+pub(crate) enum Source {
+    File(File),
+    Folder(Rc<Folder>),
+    /// A version of another name, to promote.
+    Version(Box<FileOut>),
 }
 
 impl Uploads {
@@ -38,19 +43,21 @@ impl Uploads {
         self.drafts.update(|drafts| drafts.retain(|(other, _)| *other != number));
     }
 
-    /// Queues reviewed content, which replaces no other version than `base`.
-    pub(crate) fn publish(self, owner: UserId, name: String, base: Option<Version>, content: Content, terms: Terms) {
-        let Content { file, is_folder } = content;
-        let title = if is_folder { format!("{name}/") } else { name.clone() };
-        self.add_job(Job { name, title, terms, is_folder, ..Job::new(owner, file, Target::Publish { version: base }) });
+    /// Queues a reviewed `file`, which replaces no other version than `base`. It may be the archive of `folder`.
+    pub(crate) fn publish(
+        self,
+        (owner, name): (UserId, String),
+        base: Option<Version>,
+        file: File,
+        folder: Option<Rc<Folder>>,
+        terms: Terms,
+    ) {
+        let title = if folder.is_some() { format!("{name}/") } else { name.clone() };
+        self.add_job(Job { name, title, terms, folder, ..Job::new(owner, file, Target::Publish { version: base }) });
     }
 
-    pub(super) fn hold_for_review(self, id: u32, Job { user, name, terms, file, is_folder, .. }: Job) {
-        self.dismiss(id);
-        self.add_draft(Draft {
-            name: format!("{user}/{name}"),
-            message: terms.message,
-            content: Some(Content { file, is_folder }),
-        });
+    pub(super) fn hold_for_review(self, Job { user, name, terms, file, folder, .. }: Job) {
+        let source = Some(folder.map_or(Source::File(file), Source::Folder));
+        self.add_draft(Draft { name: format!("{user}/{name}"), terms, source });
     }
 }

@@ -3,12 +3,11 @@
 use dashboard::api::RestError;
 use dashboard::model::upload::UploadPhase;
 use leptos::prelude::*;
-use shared::ids::Version;
 use shared::wire::rest::FileOut;
 
 use super::{Job, Uploads, next_version};
 use crate::rest::upload::Target;
-use crate::{rest, tasks};
+use crate::{folder, rest, tasks};
 
 /// The user's choice for uploads whose names already exist.
 #[derive(Clone, Copy)]
@@ -19,8 +18,8 @@ pub(super) enum NameChoice {
 }
 
 enum Lookup {
-    /// Machines would deploy the upload.
-    Deployed,
+    /// The upload would be deployed, replace a directory or expose a private key.
+    Review,
     /// A new file would have the same name as this one.
     Existing(Box<FileOut>),
     Clear,
@@ -40,11 +39,14 @@ impl Uploads {
         let Some((id, job)) = next else { return };
         self.is_checking_name.set_value(true);
         tasks::spawn(async move {
-            let found = look_up(&job).await;
+            let found = look_up(&job, self.session().in_cluster.get_untracked() != Some(false)).await;
             self.is_checking_name.set_value(false);
             if !job.phase.with_untracked(UploadPhase::is_over) {
                 match found {
-                    Ok(Lookup::Deployed) => self.hold_for_review(id, job),
+                    Ok(Lookup::Review) => {
+                        self.dismiss(id);
+                        self.hold_for_review(job);
+                    }
                     Ok(Lookup::Existing(existing)) => self.name_checked(id, job, Some(*existing)),
                     Ok(Lookup::Clear) => self.name_checked(id, job, None),
                     // The request has already backed off. The upload stays queued.
@@ -66,24 +68,12 @@ impl Uploads {
         self.duplicates.update(|duplicates| duplicates.push((id, existing)));
     }
 
-    /// Returns whether a file awaits a choice. A second directory with the same name would never be deployed.
-    pub(super) fn can_keep_both(self) -> bool {
-        self.duplicates.read().iter().any(|(id, _)| self.job(*id).is_some_and(|job| !job.is_by_name()))
-    }
-
-    /// Applies `choice` to all uploads that await one. Folders keep waiting after [`NameChoice::KeepBoth`].
+    /// Applies `choice` to all uploads that await one.
     pub(super) fn resolve_duplicates(self, choice: NameChoice) {
         for (id, existing) in self.duplicates.try_update(std::mem::take).unwrap_or_default() {
             let Some(job) = self.job(id) else { continue };
-            if job.is_by_name() && matches!(choice, NameChoice::KeepBoth) {
-                self.duplicates.update(|duplicates| duplicates.push((id, existing)));
-                continue;
-            }
             self.dismiss(id);
             match choice {
-                NameChoice::NewVersion if job.is_by_name() => {
-                    self.add_job(Job { target: Target::Publish { version: Some(Version(existing.version)) }, ..job });
-                }
                 NameChoice::NewVersion => self.add_job(Job { target: next_version(&existing), ..job }),
                 NameChoice::KeepBoth => self.add_job(job),
                 NameChoice::Skip => self.start_next(),
@@ -92,23 +82,24 @@ impl Uploads {
     }
 }
 
-async fn look_up(job: &Job) -> Result<Lookup, RestError> {
+async fn look_up(job: &Job, in_cluster: bool) -> Result<Lookup, RestError> {
     /// Unprocessable Content: not every file name is a valid name.
     const INVALID: u16 = 422;
     let is_deployed = match rest::fleet::deployers(&job.user, &job.name).await {
         Err(RestError::Refused { status: INVALID, .. }) => false,
         machines => !machines?.is_empty(),
     };
-    let existing = match &job.target {
-        Target::Replace { id, .. } => {
-            // Of several files with one name, machines deploy only the one to which the name refers.
-            let is_named =
-                is_deployed && rest::files::find_named(&job.user, &job.name).await?.is_some_and(|it| it.id == *id);
-            return Ok(if is_named { Lookup::Deployed } else { Lookup::Clear });
+    let is_sensitive = is_deployed || (in_cluster && folder::has_private_key(job.file.clone()).await?);
+    let named = async || rest::files::find_named(&job.user, &job.name).await;
+    Ok(match &job.target {
+        // Of several files with one name, machines deploy only the one to which the name refers.
+        Target::Replace { id, .. } if is_sensitive && named().await?.is_some_and(|it| it.id == *id) => Lookup::Review,
+        Target::Replace { .. } => Lookup::Clear,
+        _ if is_sensitive => Lookup::Review,
+        Target::Publish { .. } => named().await?.map_or(Lookup::Clear, |_| Lookup::Review),
+        Target::New { .. } => {
+            let existing = rest::files::find_owned(&job.user, &job.name).await?;
+            existing.map_or(Lookup::Clear, |file| Lookup::Existing(Box::new(file)))
         }
-        _ if is_deployed => return Ok(Lookup::Deployed),
-        Target::Publish { .. } => rest::files::find_named(&job.user, &job.name).await?,
-        Target::New { .. } => rest::files::find_owned(&job.user, &job.name).await?,
-    };
-    Ok(existing.map_or(Lookup::Clear, |file| Lookup::Existing(Box::new(file))))
+    })
 }

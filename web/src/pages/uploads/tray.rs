@@ -101,14 +101,7 @@ fn name_prompt(uploads: Uploads, picker: &'static str) -> impl IntoView {
             >
                 "New version"
             </button>
-            <button
-                type="button"
-                data-testid="upload-keep-both"
-                hidden=flag(move || !uploads.can_keep_both())
-                on:click=choose(NameChoice::KeepBoth)
-            >
-                "Keep both"
-            </button>
+            <button type="button" data-testid="upload-keep-both" on:click=choose(NameChoice::KeepBoth)>"Keep both"</button>
             <button type="button" data-testid="upload-skip" on:click=choose(NameChoice::Skip)>"Skip"</button>
         </div>
     }

@@ -1,0 +1,87 @@
+//! The list of problems, to which the header links.
+
+use dashboard::problems::{self, Fetched, Problem, Repair};
+use dashboard::releases::Tone;
+use leptos::prelude::*;
+use shared::wire::condition::Condition;
+
+use crate::components::list_controls::{PAGE_ROWS, show_more};
+use crate::components::reactive::{click, flag, memo, part, rows};
+use crate::components::row_order::RowOrder;
+use crate::findings::Findings;
+use crate::refetch::refetch_on_fleet_change;
+use crate::session::{self, Session};
+use crate::{rest, server_url, tasks};
+
+pub(super) fn page(session: Session, findings: Findings) -> AnyView {
+    let machines = RwSignal::new(Vec::new());
+    let have_conditions = move || {
+        session.model.with(|model| Some(model.overview()?.conditions.contains_key(&Condition::MachinesUnhealthy)))
+    };
+    refetch_on_fleet_change(session, have_conditions, move |have_conditions| async move {
+        if !have_conditions {
+            machines.set(Vec::new());
+        } else if let Ok(fetched) = rest::fleet::machines().await {
+            machines.set(fetched);
+        }
+    });
+    let all = memo(move || {
+        findings.releases.or_default(|releases| {
+            let deliveries = findings.deliveries.read();
+            let receivers = findings.receivers.read();
+            let machines = machines.read();
+            let fetched =
+                Fetched { releases, deliveries: &deliveries, machines: &machines, receivers: receivers.as_ref() };
+            problems::list(&session.model.read(), fetched, session::utc_offset_min())
+        })
+    });
+    let limit = RwSignal::new(PAGE_ROWS);
+    let order = RowOrder::of(".problems");
+    let subjects = move || {
+        let mut subjects: Vec<_> = all.read().iter().map(|problem| problem.subject.clone()).collect();
+        order.apply(&mut subjects, String::clone);
+        subjects.truncate(limit.get());
+        subjects
+    };
+    let row = move |subject: String| {
+        let find = move || all.read().iter().find(|problem| problem.subject == subject).cloned();
+        view! { <li data-testid="problem">{part(move || find().map(|problem| describe(session, problem)))}</li> }
+    };
+    let is_calm = move || all.read().is_empty() && findings.releases.map(|_| ()).is_some();
+    view! {
+        <section aria-labelledby="problems-title">
+            <div class="title"><h2 id="problems-title">"Problems"</h2></div>
+            <p class="muted" hidden=flag(move || !is_calm())>"Nothing needs attention."</p>
+            <ul class="problems" role="list">{rows(subjects, String::clone, row)}</ul>
+            {show_more(limit, memo(move || all.read().len()))}
+        </section>
+    }
+    .into_any()
+}
+
+fn describe(session: Session, Problem { tone, subject, reason, action: (label, href), repair }: Problem) -> AnyView {
+    let is_code = [false, true].into_iter().cycle();
+    let piece = |(text, is_code): (&str, bool)| {
+        if is_code { view! { <code>{text.to_owned()}</code> }.into_any() } else { text.to_owned().into_any() }
+    };
+    let button = repair.map(|Repair { path, label, done }| {
+        let send = click(move |_| {
+            if session.may_act() {
+                tasks::spawn(async move {
+                    session.report(rest::repair(path, &session.user.get_untracked()).await, done.to_owned());
+                });
+            }
+        });
+        let curl = format!("curl -X POST {}{path}", server_url::api());
+        view! { <button type="button" class="needs-admin" title=curl data-testid=path on:click=send>{label}</button> }
+    });
+    view! {
+        <p>
+            <strong data-tone=(tone != Tone::Idle).then(|| tone.name())>{subject}</strong>
+            {reason.split('`').zip(is_code).map(piece).collect::<Vec<_>>()}
+        </p>
+        {button}
+        <a class="button" href=href>{label}</a>
+    }
+    .into_any()
+}
