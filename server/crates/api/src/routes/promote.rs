@@ -133,7 +133,7 @@ async fn publish(
         (status = 403, description = "Only the owner may retry the rollout"),
         (status = 404, description = "The file does not exist, or you do not have access"),
         (status = 409, description = "The file has no aborted rollout or no policy, or no online machine could try it"),
-        (status = 412, description = "Other content was published at the same time"),
+        (status = 412, description = "The candidate or the policy was removed at the same time"),
         (status = 500, description = "The candidate is missing or corrupt on the server's disk"),
         (status = 503, description = "The catalogue was moved or removed, or a commit failed and may still take effect"),
         (status = 507, description = "The disk is full"),
@@ -152,7 +152,9 @@ pub(crate) async fn retry(
         Some((rollout, candidate)) if !rollout.is_open() && rollout.candidate.update.content == candidate.content => {
             candidate
         }
-        Some(_) | None => return Err(refuse("it has no aborted rollout")),
+        Some(_) | None => {
+            return Err(refuse("it has no aborted rollout; `grapevine history` shows how the last one ended"));
+        }
     };
     if policy.is_none() {
         return Err(refuse("it has no policy, so the candidate would reach all machines at once; set one first"));

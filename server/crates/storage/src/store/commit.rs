@@ -34,7 +34,8 @@ pub struct Request {
     pub user: UserId,
     pub target: Target,
     pub precondition: Precondition,
-    /// The content of an open rollout that a conditional request may replace. Without it, one by file ID replaces any.
+    /// The content of an open rollout that a conditional request by name may replace. For [`Target::File`], the
+    /// request is a retry: the file must still have this candidate, and a policy.
     pub supersedes: Option<ContentHash>,
     pub staging: Staging,
     /// Ignored for [`Target::File`], which keeps its readers.

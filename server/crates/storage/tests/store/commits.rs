@@ -67,6 +67,23 @@ pub(crate) async fn every_target_gets_its_note_and_readers(backend: &impl Backen
     assert!(matches!(store.delete(first.id, user("alice"), Precondition::ANY).await, Err(StoreError::Name(_))));
 }
 
+pub(crate) async fn retry_needs_its_candidate_and_a_policy(backend: &impl Backend) {
+    let store = backend.open().await;
+    let base = upload(&store, by_name("a"), "a", b"good").await.unwrap().file;
+    set_policy(&store, &base).await;
+    let retry = async || upload(&store, Request { supersedes: Some(hash(b"bad")), ..by_id(&base) }, "a", b"bad").await;
+    let is_refused = |outcome| matches!(outcome, Err(CommitError::Store(StoreError::VersionMismatch { .. })));
+    assert!(is_refused(retry().await), "there is no candidate");
+    upload(&store, by_name("a"), "a", b"other").await.unwrap();
+    assert!(is_refused(retry().await), "the candidate is another one");
+    upload(&store, by_name("a"), "a", b"bad").await.unwrap();
+    store.coordinate(base.id.clone(), |stored, _now| stored.rollout.as_mut().unwrap().abort("why")).await.unwrap();
+    store.set_policy(base.id.clone(), user("alice"), None).await.unwrap();
+    assert!(is_refused(retry().await), "there is no policy");
+    set_policy(&store, &base).await;
+    assert_eq!(rollout(retry().await.unwrap()).state, State::Running);
+}
+
 pub(crate) async fn every_target_obeys_the_policy(backend: &impl Backend) {
     let store = backend.open().await;
     create(&store, "alice", "a", b"one").await;

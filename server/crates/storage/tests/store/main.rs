@@ -56,6 +56,7 @@ async fn check_contract<P: Backend>() {
     names::lost_files_are_recovered_from_peers(&P::new(), &P::new()).await;
     commits::every_target_gets_its_note_and_readers(&P::new()).await;
     commits::every_target_obeys_the_policy(&P::new()).await;
+    commits::retry_needs_its_candidate_and_a_policy(&P::new()).await;
     commits::name_with_a_policy_keeps_its_file(&P::new()).await;
     commits::key_replays_every_outcome(&P::new()).await;
     commits::check_agrees_with_the_commit(&P::new()).await;

@@ -140,11 +140,19 @@ fn plan_rollout(
 ) -> Result<Option<Step>, CommitError> {
     let open = || rollouts::load(sql, &latest.id).map(|rollout| rollout.filter(Rollout::is_open));
     // Two jobs that both expect the latest version must not replace each other's candidate.
-    if (matches!(request.target, Target::Name { .. }) || request.supersedes.is_some())
+    if matches!(request.target, Target::Name { .. })
         && request.precondition.these != Versions::Any
         && open()?.is_some_and(|open| ![hash, request.supersedes].contains(&open.candidate.update.content))
     {
         return Err(StoreError::VersionMismatch { current: latest.version }.into());
+    }
+    if matches!(request.target, Target::File(_)) && request.supersedes.is_some() {
+        let kept = rollouts::load(sql, &latest.id)?.filter(Rollout::keeps_candidate);
+        if kept.is_none_or(|kept| kept.candidate.update.content != request.supersedes)
+            || policies::load(sql, &latest.id)?.is_none()
+        {
+            return Err(StoreError::VersionMismatch { current: latest.version }.into());
+        }
     }
     if matches!(request.staging, Staging::Bypass | Staging::Paced) || has_content(latest, hash) {
         return Ok(None);
