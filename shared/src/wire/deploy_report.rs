@@ -52,6 +52,11 @@ pub enum Health {
 }
 
 impl Health {
+    /// Describes a failure in a sentence that already calls the release unhealthy.
+    pub fn reason(&self) -> Option<String> {
+        if let Self::Unhealthy(reason) = self { Some(reason.clone()) } else { self.problem() }
+    }
+
     /// Describes a failure.
     pub fn problem(&self) -> Option<String> {
         match self {

@@ -83,10 +83,10 @@ pub struct Trial {
     /// Whether the servers were down during the latest attempt, so that its expiry is not a failure.
     pub is_excused: bool,
     /// Index of the stage in which it stopped waiting.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stage: Option<usize>,
     /// When a server first saw it healthy on the candidate in the latest attempt.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub soaking_ms: Option<u64>,
 }
 

@@ -152,7 +152,7 @@ impl Rollout<'_> {
             // A first release stays linked if it fails, which is no second piece of news.
             Some((_, version)) if failure.is_some() && version == self.revision.version => Service::Unknown,
             Some((record, version)) if machine.is_online() && record.health != Health::Unknown => {
-                record.health.problem().map_or(Service::Healthy(version), |reason| Service::Unhealthy(version, reason))
+                record.health.reason().map_or(Service::Healthy(version), |reason| Service::Unhealthy(version, reason))
             }
             Some(_) | None => Service::Unknown,
         };

@@ -23,8 +23,7 @@ impl Roster {
         let was_unrecovered = machine.unrecovered.get(&record.name).copied();
         machine.note_health(&record);
         let has_new_result = machine.unrecovered.get(&record.name).copied() != was_unrecovered;
-        let error =
-            if let Health::Unhealthy(reason) = &record.health { Some(reason.clone()) } else { record.health.problem() };
+        let error = record.health.reason();
         let has_turned = match record.health {
             Health::Passed => machine.unhealthy.remove(&record.name),
             Health::Unknown => false,

@@ -51,8 +51,8 @@ impl Roster {
             listing.old.extend(machine.is_old().then(|| machine.name.clone()));
             rows.push((state, id, machine));
         }
-        let stages = match staged {
-            Some(staged) if !matches!(listed, Listed::Worst) => {
+        let forecast = match staged {
+            Some(staged) if matches!(listed, Listed::All) => {
                 staged.stages_by_machine(listing.counts.values().map(|count| *count as usize).sum())
             }
             Some(_) | None => BTreeMap::new(),
@@ -76,7 +76,7 @@ impl Roster {
                 live_version: base.current_version(machine).map(|version| version.0),
                 error: failure.map(str::to_owned).or_else(|| base.error(id, machine)),
                 drift: drift(machine),
-                stage: stages.get(id).copied(),
+                stage: forecast.get(id).copied(),
                 soak_ends_at: if state == ReleaseState::Trying { soak_end_ms.map(clock::rfc3339) } else { None },
             }
         };
