@@ -28,11 +28,13 @@ pub fn age(seconds: u64) -> String {
 }
 
 /// Makes untrusted text safe to print on one line. Whitespace becomes a space; other control characters and
-/// bidirectional overrides become U+FFFD.
+/// bidirectional controls become U+FFFD.
 pub fn printable(text: &str) -> String {
     let replace = |c: char| match c {
         '\t' | '\n' | '\r' | '\u{2028}' | '\u{2029}' => ' ',
-        '\u{202A}'..='\u{202E}' | '\u{2066}'..='\u{2069}' => char::REPLACEMENT_CHARACTER,
+        '\u{061C}' | '\u{200E}' | '\u{200F}' | '\u{202A}'..='\u{202E}' | '\u{2066}'..='\u{2069}' => {
+            char::REPLACEMENT_CHARACTER
+        }
         c if c.is_control() => char::REPLACEMENT_CHARACTER,
         c => c,
     };
