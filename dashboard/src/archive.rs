@@ -8,7 +8,7 @@ use shared::wire::names::{EntryKind, EntryOut};
 /// Browsers do not expose modes.
 const FILE_MODE: u32 = 0o644;
 const DIRECTORY_MODE: u32 = 0o755;
-/// Names that are seldom meant for other machines. `.env` also stands for the likes of `.env.local`.
+/// `.env` also stands for the likes of `.env.local`.
 const PRIVATE_NAMES: [&str; 3] = [".git", ".env", ".ssh"];
 
 /// A folder's entries, added in any order. `F` is a handle to a file's content.
@@ -33,8 +33,12 @@ pub struct Remarks {
     pub kept: Vec<String>,
     /// Files that the latest version lacks, so that their modes are unknown.
     pub new: Vec<String>,
-    /// New entries with one of the [`PRIVATE_NAMES`].
+    /// New entries for which [`is_private`] holds.
     pub private: Vec<String>,
+    /// The directories and symlinks of the latest version that are gone, without those inside them.
+    pub removed: Vec<String>,
+    /// The kept symlinks whose targets are gone, or whose text the listing has replaced because it is not UTF-8.
+    pub broken: Vec<String>,
 }
 
 /// A consecutive piece of an archive.
@@ -86,7 +90,7 @@ impl<F> Tree<F> {
         let mut remarks = Remarks::default();
         let mut known = BTreeSet::new();
         for entry in latest {
-            let path: Vec<_> = entry.path.split_terminator('/').map(str::to_owned).collect();
+            let path = components(&entry.path);
             let Ok(mode) = u32::from_str_radix(&entry.mode, 8) else { continue };
             let parent = path.split_last().and_then(|(_, parent)| self.entries.get(parent));
             let has_parent = parent.is_some_and(|parent| parent.kind == Kind::Directory);
@@ -98,9 +102,22 @@ impl<F> Tree<F> {
                     self.entries.insert(path.clone(), Node { mode, kind, content: None });
                     remarks.kept.push(entry.path.clone());
                 }
+                (None, EntryKind::Symlink | EntryKind::Directory) if has_parent => {
+                    remarks.removed.push(entry.path.clone());
+                    continue;
+                }
                 _ => continue,
             }
             known.insert(path);
+        }
+        let earlier: BTreeSet<_> = latest.iter().map(|entry| entry.path.as_str()).collect();
+        for link in latest.iter().filter(|entry| known.contains(&components(&entry.path))) {
+            let Some(target) = &link.target else { continue };
+            let is_gone = |path: Vec<String>| earlier.contains(&*path.join("/")) && !self.entries.contains_key(&path);
+            let is_garbled = [&link.path, target].iter().any(|text| text.contains(char::REPLACEMENT_CHARACTER));
+            if is_garbled || resolve(&link.path, target).is_some_and(is_gone) {
+                remarks.broken.push(format!("{} → {target}", link.path));
+            }
         }
         for (path, node) in self.entries.iter().filter(|(path, _)| !known.contains(*path)) {
             remarks.new.extend(node.content.is_some().then(|| path.join("/")));
@@ -130,7 +147,27 @@ impl<F> Tree<F> {
     }
 }
 
-fn is_private(name: &str) -> bool {
+fn components(path: &str) -> Vec<String> {
+    path.split_terminator('/').map(str::to_owned).collect()
+}
+
+/// Returns the path that a symlink names, unless that is outside the directory.
+fn resolve(link: &str, target: &str) -> Option<Vec<String>> {
+    let mut path = components(link);
+    path.pop();
+    for component in target.split('/') {
+        match component {
+            ".." => drop(path.pop()?),
+            "" | "." => {}
+            name => path.push(name.to_owned()),
+        }
+    }
+    (!target.starts_with('/')).then_some(path)
+}
+
+/// Returns whether a file or directory with this name is seldom meant for other machines.
+#[doc(hidden)] // internal
+pub fn is_private(name: &str) -> bool {
     PRIVATE_NAMES.contains(&name) || name.starts_with(".env.")
 }
 
@@ -187,7 +224,9 @@ mod tests {
             target: (kind == Symlink).then(|| "../run".to_owned()),
         });
         let mut tree = tree(&[".env", ".git/HEAD", "now-a-file", "run"]);
-        let Remarks { kept, new, private } = tree.inherit(&latest);
+        let Remarks { kept, new, private, removed, broken } = tree.inherit(&latest);
+        assert_eq!((removed, broken), (vec!["removed".to_owned()], Vec::new()));
+        assert_eq!(self::tree(&[".env"]).inherit(&latest).broken, ["enabled/site → ../run"]);
         assert_eq!(
             [kept, new, private].map(|it| it.join(" ")),
             ["enabled enabled/site", ".git/HEAD now-a-file", ".git"]

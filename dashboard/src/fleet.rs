@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use shared::format::printable;
 use shared::ids::PeerId;
 use shared::wire::fleet::{MachineCondition, MachineOut, MachineState, RolloutMachine, RolloutOut};
 use shared::wire::labels::Labels;
@@ -25,6 +26,10 @@ pub fn annotated(model: &Model, mut machines: Vec<MachineOut>) -> Vec<MachineOut
         }
     }
     machines
+}
+
+pub(crate) fn condition_name(code: &str) -> String {
+    printable(code).replace('_', " ")
 }
 
 pub(crate) fn is_reconnecting(machine: &MachineOut) -> bool {

@@ -11,8 +11,11 @@ use shared::wire::overview::Overview;
 use shared::wire::release_status::{ReleaseOut, ReleaseState, page_of};
 use shared::wire::rollout::StagesState;
 
+use crate::fleet::condition_name;
 use crate::format;
-use crate::model::headline::{NOTIFICATIONS_FAILING, STATUSES, capitalised, is_about_machines, outage, statuses};
+use crate::model::headline::{
+    Attention, DEAD_LETTERS, NOTIFICATIONS_FAILING, STATUSES, capitalised, is_about_machines, outage, statuses,
+};
 use crate::model::{Model, has_roster, rollout};
 use crate::releases::{self, Tone, named, needs_attention};
 use crate::route::{self, Tab};
@@ -52,9 +55,18 @@ const REQUEUE: Repair = Repair { path: "/requeue", label: "Requeue dead letters"
 const RECOVER: Repair =
     Repair { path: "/recover", label: "Recover files from peers", done: "Recovered this server's files from peers." };
 
-/// Counts the names that [`list`] has.
-pub fn count_names(releases: &[ReleaseOut], deliveries: &[RolloutOut]) -> usize {
-    releases.iter().filter(|release| needs_attention(release)).count() + failed(releases, deliveries).count()
+/// Sums up for the header the problems that [`list`] takes from `fetched`.
+pub fn attention(Fetched { releases, deliveries, receivers, .. }: Fetched<'_>) -> Attention {
+    let failed = failed(releases, deliveries).count();
+    Attention {
+        names: Some(releases.iter().filter(|release| needs_attention(release)).count() + failed),
+        has_faults: failed > 0 || releases.iter().any(has_faults),
+        are_notifications_failing: receivers.is_some(),
+    }
+}
+
+fn has_faults(release: &ReleaseOut) -> bool {
+    release.count(ReleaseState::Failed) > 0 || release.drifted > 0
 }
 
 /// Returns the failed deliveries of the files that are not listed as deployed names already.
@@ -71,7 +83,7 @@ pub fn list(model: &Model, fetched: Fetched<'_>, utc_offset_min: i32) -> Vec<Pro
     problems.extend(releases::matching(releases, "", true).into_iter().map(of_release));
     problems.extend(failed(releases, deliveries).filter_map(of_delivery));
     problems.extend(of_peers(model, overview));
-    problems.extend(of_machines(machines, releases.iter().any(needs_attention)));
+    problems.extend(of_machines(machines, releases.iter().any(has_faults)));
     problems.sort_by_key(|problem| problem.tone);
     problems
 }
@@ -113,8 +125,7 @@ fn of_server(
     let mut problems: Vec<_> = outage.into_iter().chain(own.map(of_condition)).collect();
     if let Some(count) = model.outbox().map(|outbox| outbox.set_aside).filter(|count| *count > 0) {
         let reason = format!("The outbox has set aside {}", format::counted(count, "change"));
-        let problem =
-            advice(Tone::Wait, "Dead letters in the outbox".to_owned(), &reason, Condition::DeadLetters.code());
+        let problem = advice(Tone::Wait, DEAD_LETTERS.to_owned(), &reason, Condition::DeadLetters.code());
         problems.push(Problem { repair: Some(REQUEUE), ..problem });
     }
     problems.extend(receivers.map(|failing| {
@@ -182,8 +193,11 @@ fn of_machines(machines: &[MachineOut], has_names: bool) -> impl Iterator<Item =
         }
     }
     groups.into_iter().map(|(code, (detail, names))| {
-        let subject = capitalised(&printable(code).replace('_', " "));
-        advice(Tone::Wait, subject, &format!("{}: {detail}", named(&names)), code)
+        let subject =
+            format!("{} on {}", capitalised(&condition_name(code)), format::counted(names.len() as u64, "machine"));
+        // Only admins and viewers get the details.
+        let separator = if detail.is_empty() { "" } else { ": " };
+        advice(Tone::Wait, subject, &format!("{}{separator}{detail}", named(&names)), code)
     })
 }
 
@@ -195,7 +209,6 @@ mod tests {
 
     use super::*;
     use crate::model::fixture::{self, Fleet};
-    use crate::model::headline::Attention;
     use crate::releases::tests::release;
 
     #[test]
@@ -219,9 +232,9 @@ mod tests {
         for condition in [Condition::RolloutFailed, Condition::MachinesOffline, Condition::DeadLetters] {
             fleet.emit(Event::ConditionRaised { condition, detail: "why".to_owned() });
         }
-        let names = count_names(releases, deliveries);
-        fleet.model.set_attention(Attention { names, ..Attention::default() });
-        let problems = list(&fleet.model, Fetched { releases, deliveries, ..Fetched::default() }, 0);
+        let fetched = Fetched { releases, deliveries, ..Fetched::default() };
+        fleet.model.set_attention(attention(fetched));
+        let problems = list(&fleet.model, fetched, 0);
         assert_eq!(
             problems.iter().map(|it| format!("{} | {}", it.subject, it.action.1)).collect::<Vec<_>>(),
             [
@@ -232,7 +245,7 @@ mod tests {
                 "Dead letters | ../docs/troubleshooting#dead_letters",
             ]
         );
-        assert_eq!((names, problems[4].repair), (3, Some(REQUEUE)));
+        assert_eq!((attention(fetched).names, problems[4].repair), (Some(3), Some(REQUEUE)));
         assert_eq!(problems[1].reason, "v7 failed on 1 of 1 · failed-0, on v6: check: odd");
     }
 }

@@ -6,7 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use memchr::memmem;
 
+use crate::wire::deploy_status::MachineDetailsOut;
 use crate::wire::directory::MEDIA_TYPE;
+use crate::wire::labels::Labels;
 use crate::wire::rest::FileOut;
 
 const BEGIN: &[u8] = b"-----BEGIN ";
@@ -64,6 +66,22 @@ pub fn private_key_warning(name: &str, setting: &str) -> String {
         "{name} contains a private key, and every machine in the cluster can read a name without {setting}. If the key \
          has been published, replace it and push it under a new name with {setting}"
     )
+}
+
+/// Returns a warning if the readers `now` exclude machines that could read the name `before`.
+pub fn former_readers_warning(before: &Labels, now: &Labels) -> Option<String> {
+    (!before.has_all(now)).then(|| {
+        format!(
+            "the readers were {before}. Machines that lack {now} delete their stored and exported copies, but keep their \
+             deployed releases, and have seen the content: rotate the secret"
+        )
+    })
+}
+
+/// Returns a warning if none of `machines` can read a name with these `readers`.
+pub fn no_readers_warning(machines: &[MachineDetailsOut], readers: &Labels) -> Option<String> {
+    let has_reader = machines.iter().any(|machine| machine.labels.has_all(readers));
+    (!has_reader).then(|| format!("no machine has the labels {readers}"))
 }
 
 /// Returns the old and the new kind if they differ. A deployment would swap its symlink to the other kind, which a

@@ -1,10 +1,9 @@
 //! Fetches the state of names and receivers, which the event stream leaves out, for the header and all views.
 
-use dashboard::model::headline::Attention;
-use dashboard::problems::count_names;
+use dashboard::problems;
 use gloo_timers::future::TimeoutFuture;
 use leptos::prelude::*;
-use shared::wire::fleet::RolloutOut;
+use shared::wire::fleet::{MachineOut, RolloutOut};
 use shared::wire::notification::ReceiverCondition;
 use shared::wire::overview::Overview;
 use shared::wire::release_status::ReleaseOut;
@@ -16,8 +15,8 @@ use crate::session::Session;
 
 /// The newest incomplete deliveries, among which the failed ones are looked for.
 const DELIVERIES: &str = "limit=500&complete=false&expected=true";
-/// Receivers do not change with the fleet.
-const RECEIVER_PAUSE_MS: u32 = 5000;
+/// Lengthens each request for the receivers, so that a busy fleet does not make them frequent.
+const RECEIVER_PAUSE_MS: u32 = 1000;
 
 /// Copies share state.
 #[derive(Clone, Copy)]
@@ -45,7 +44,7 @@ impl Findings {
                 findings.deliveries.set(page.items);
             }
         });
-        // Otherwise `/ready` responds with an error.
+        // While uploads are refused, `/ready` returns 503, which the browser would log at each request.
         let is_ready = move || holds(|overview| !overview.conditions.keys().any(|condition| condition.stops_uploads()));
         refetch_even_if_hidden(
             session,
@@ -58,10 +57,21 @@ impl Findings {
             },
         );
         effect(move || {
-            let names = findings.releases.or_default(|releases| count_names(releases, &findings.deliveries.read()));
-            let attention = Attention { names, are_notifications_failing: findings.receivers.with(Option::is_some) };
+            let mut attention = findings.read(&[], problems::attention);
+            if findings.releases.is_failing() {
+                attention.names = None;
+            }
             session.model.maybe_update(|model| model.set_attention(attention));
         });
         findings
+    }
+
+    /// Reactive.
+    pub(crate) fn read<T>(self, machines: &[MachineOut], read: impl FnOnce(problems::Fetched<'_>) -> T) -> T {
+        let deliveries = self.deliveries.read();
+        let receivers = self.receivers.read();
+        self.releases.or_default(|releases| {
+            read(problems::Fetched { releases, deliveries: &deliveries, machines, receivers: receivers.as_ref() })
+        })
     }
 }

@@ -13,7 +13,9 @@ use crate::tasks::Task;
 pub(crate) const CHECK_INTERVAL_MS: u32 = 100;
 const MIN_PAUSE_MS: u64 = 400;
 /// Free disk space and the progress of older files change without an event.
-const MAX_PAUSE_MS: u64 = 5000;
+const IDLE_PAUSE_MS: u64 = 5000;
+/// In case the machine slept during a request.
+const MAX_PAUSE_MS: u64 = 60_000;
 /// Pause after a request, as a multiple of its duration, so that a large fleet is fetched less often.
 const IDLE_FACTOR: u64 = 4;
 
@@ -39,7 +41,8 @@ pub(crate) fn refetch_even_if_hidden<T: Clone + PartialEq + 'static, F: Future<O
         loop {
             let current = untrack(|| if is_connected_to_server(session) { input() } else { None });
             let (changes, started_ms) = (session.model.with_untracked(Model::fleet_changes), now_ms());
-            let wait_ms = if changes == last_changes || document().hidden() { MAX_PAUSE_MS } else { pause_ms };
+            let wait_ms =
+                if changes == last_changes || document().hidden() { pause_ms.max(IDLE_PAUSE_MS) } else { pause_ms };
             let is_due = current != last_input || started_ms.abs_diff(finished_ms) >= wait_ms;
             last_input.clone_from(&current);
             if is_due && let Some(current) = current {
@@ -76,13 +79,18 @@ impl<T: Send + Sync + 'static> Fetched<T> {
     /// Stores a response. The last value stays on display during an outage, but not after the server rejects a request.
     pub(crate) fn set(self, response: Result<T, RestError>) {
         self.error.set(response.as_ref().err().cloned());
-        if !matches!(response, Err(RestError::Unreachable)) {
+        if !matches!(response, Err(RestError::Unreachable | RestError::Refused { status: 429 | 500.., .. })) {
             self.value.set(response.ok());
         }
     }
 
     pub(crate) fn map<U>(self, read: impl FnOnce(&T) -> U) -> Option<U> {
         self.value.with(|value| value.as_ref().map(read))
+    }
+
+    /// Returns whether the server responded to the last request with an error.
+    pub(crate) fn is_failing(self) -> bool {
+        self.error.with(|error| error.as_ref().is_some_and(|error| *error != RestError::Unreachable))
     }
 
     /// Reads the value, or else the default.

@@ -12,6 +12,7 @@ use shared::wire::peer_view::PeerView;
 use crate::format::{self, counted};
 use crate::model::{Model, has_roster, is_isolated, is_unhealthy};
 
+pub(crate) const DEAD_LETTERS: &str = "Dead letters in the outbox";
 pub(crate) const NOTIFICATIONS_FAILING: &str = "Notifications failing";
 /// From worst to mildest.
 pub(crate) const STATUSES: [&str; 6] = ["failing", "offline", "stopped", "down", "frozen", "isolated"];
@@ -25,10 +26,19 @@ pub struct Headline {
 
 /// The problems that the event stream leaves out.
 #[doc(hidden)] // internal
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Attention {
-    pub names: usize,
+    /// `None` while the server fails to list them.
+    pub names: Option<usize>,
+    /// Whether any of them has failed or drifted on a machine, which then reports that too.
+    pub has_faults: bool,
     pub are_notifications_failing: bool,
+}
+
+impl Default for Attention {
+    fn default() -> Self {
+        Self { names: Some(0), has_faults: false, are_notifications_failing: false }
+    }
 }
 
 impl Model {
@@ -53,20 +63,23 @@ impl Headline {
         let injected = u64::try_from(overview.faults.len()).unwrap_or(u64::MAX);
         let injected = (injected > 0).then(|| format!("{} injected", counted(injected, "fault")));
         let names = match model.attention.names {
-            0 => None,
-            1 => Some("1 name needs attention".to_owned()),
-            count => Some(format!("{count} names need attention")),
+            None => Some("State of the names unknown".to_owned()),
+            Some(0) => None,
+            Some(1) => Some("1 name needs attention".to_owned()),
+            Some(count) => Some(format!("{count} names need attention")),
         };
         let unavailable = unavailable_peers(model, overview);
         // The names and the machines are more specific than the conditions that they cause.
-        let is_explained =
-            |condition: Condition| (names.is_some() || unavailable.is_some()) && is_about_machines(condition);
+        let is_explained = |condition: Condition| {
+            (model.attention.has_faults || unavailable.is_some()) && is_about_machines(condition)
+        };
         let conditions = overview.conditions.keys().copied().filter(|condition| !is_explained(*condition));
         let condition = conditions.min_by_key(|condition| Reverse(condition.severity()));
         // Advice must not push a failure out of the line.
         let has_failure = names.is_some() || unavailable.is_some() || model.attention.are_notifications_failing;
         let condition = condition.filter(|condition| condition.severity() > Severity::Info || !has_failure);
         let server = outage(model, overview)
+            .or_else(|| model.outbox().filter(|outbox| outbox.set_aside > 0).map(|_| DEAD_LETTERS.to_owned()))
             .or_else(|| condition.map(|condition| capitalised(&condition.to_string())))
             .or_else(|| model.attention.are_notifications_failing.then(|| NOTIFICATIONS_FAILING.to_owned()));
         let counts = if model.is_unlinked() {
@@ -116,7 +129,7 @@ pub(crate) fn statuses(model: &Model, overview: &Overview) -> Vec<(PeerId, &'sta
             (_, Some((MachineState::Stopped, _))) => "stopped",
             (PeerState::Killed, _) => "down",
             _ if is_isolated(overview, peer) => "isolated",
-            (_, Some((_, 1..))) if model.attention.names == 0 => "failing",
+            (_, Some((_, 1..))) if !model.attention.has_faults => "failing",
             _ => return None,
         };
         Some((*peer, status))
@@ -293,7 +306,7 @@ mod tests {
         fleet.emit(Event::ConditionRaised { condition: Condition::RolloutFailed, detail: String::new() });
         let expected = alarm("2 machines are failing, 1 offline, 1 stopped · 3 of 5 machines online · 1 file");
         assert_eq!(Headline::of(&fleet.model), expected);
-        fleet.model.set_attention(Attention { names: 2, are_notifications_failing: true });
+        fleet.model.set_attention(Attention { names: Some(2), has_faults: true, are_notifications_failing: true });
         let problems = "Notifications failing · 2 names need attention · 1 machine is offline, 1 stopped";
         assert_eq!(Headline::parts(&fleet.model).unwrap().0, problems);
     }

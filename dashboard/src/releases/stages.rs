@@ -21,16 +21,17 @@ pub struct StageBox<'a> {
     pub detail: String,
 }
 
-/// Returns the machines that are not held, in an order that does not depend on their states.
+/// Returns the machines in an order that does not depend on their states.
 pub fn by_name(release: &ReleaseOut) -> Vec<&ReleaseMachine> {
-    let mut machines: Vec<_> = release.machines.iter().filter(|machine| !machine.held).collect();
+    let mut machines: Vec<_> = release.machines.iter().collect();
     machines.sort_by_key(|machine| &machine.name);
     machines
 }
 
+/// Leaves out the machines that are held.
 pub fn counts(machines: &[&ReleaseMachine]) -> Vec<(ReleaseState, u32)> {
     let mut counts = BTreeMap::new();
-    for machine in machines {
+    for machine in machines.iter().filter(|machine| !machine.held) {
         *counts.entry(machine.state).or_default() += 1;
     }
     counts.into_iter().collect()

@@ -8,7 +8,7 @@ use shared::wire::fleet::{MachineOut, MachineState};
 
 use super::list;
 use super::table::{headers, labelled_cell};
-use crate::fleet::{Placement, Placements, RECONNECTING, is_in_state, is_reconnecting};
+use crate::fleet::{Placement, Placements, RECONNECTING, condition_name, is_in_state, is_reconnecting};
 use crate::{format, route};
 
 /// Returns the seconds since an RFC 3339 time.
@@ -149,10 +149,6 @@ fn lines(items: Vec<AnyView>) -> AnyView {
 
 fn state(machine: &MachineOut) -> String {
     if is_reconnecting(machine) { RECONNECTING.to_owned() } else { machine.state.to_string() }
-}
-
-fn condition_name(code: &str) -> String {
-    printable(code).replace('_', " ")
 }
 
 fn last_seen(machine: &MachineOut, age_s: Age) -> String {

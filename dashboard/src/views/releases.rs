@@ -99,7 +99,7 @@ fn members(machines: &[&ReleaseMachine]) -> AnyView {
     }
     let cell = |machine: &&ReleaseMachine| {
         let name = printable(&machine.name);
-        let state = state_label(machine.state);
+        let state = releases::machine_label(machine);
         let label = format!("{name}: {state}");
         view! {
             <a href=route::machine(&machine.id) aria-label=label.clone() title=label>

@@ -104,8 +104,7 @@ fn UploadRow(item: UploadItem, actions: UploadActions, counts: Option<CountsLook
         Some(match body_phase.get() {
             UploadPhase::Stored(file) if is_candidate(&file) => {
                 let page = page_of(&format!("{}/{}", file.owner_id, file.filename));
-                let outlook = format!(": this becomes v{} if every stage passes", file.version);
-                view! { <a href=page>"Rollout started"</a>{outlook} }.into_any()
+                view! { <a href=page>"Rollout started"</a>{format!(" for v{}", file.version)} }.into_any()
             }
             UploadPhase::Stored(file) if base_version == Some(Version(file.version)) => {
                 format!("Unchanged: v{} already has this content", file.version).into_any()

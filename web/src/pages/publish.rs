@@ -1,5 +1,6 @@
 //! The dialog that shows what publishing would change, and on which machines, before anything is published.
 
+mod destination;
 mod review;
 
 use std::rc::Rc;
@@ -10,11 +11,12 @@ use leptos::ev::SubmitEvent;
 use leptos::html::Dialog;
 use leptos::prelude::*;
 use shared::format::printable;
-use shared::ids::{UserId, Version};
+use shared::ids::Version;
 use shared::wire::releases::{self, PromoteIn};
 use shared::wire::rest::FileOut;
 use web_sys::File;
 
+use self::destination::Destination;
 use self::review::Review;
 use crate::components::list_controls::text_field;
 use crate::components::reactive::{click, dynamic, flag, memo, rows, text};
@@ -106,7 +108,7 @@ fn dialog(session: Session, uploads: Uploads, number: u32) -> AnyView {
                 <h2 id="publish-title">{verb}</h2>
                 <div on:input=edited>{text_field("Owner and name", "publish-name", form.name)}</div>
                 {text_field("Message", "publish-message", form.message)}
-                <div on:input=edited hidden=flag(move || is_promotion || session.in_cluster.get() != Some(true))>
+                <div on:input=edited hidden=flag(move || is_promotion || session.in_cluster.get() == Some(false))>
                     {text_field("Readers, such as role=db (if empty, they stay as they are)", "publish-readers", form.readers)}
                 </div>
                 <div class="deeds">
@@ -134,9 +136,15 @@ fn label(source: &Source) -> String {
     }
 }
 
-async fn promote(session: Session, owner: UserId, source: Box<FileOut>, body: PromoteIn) {
+async fn promote(session: Session, destination: Destination, source: Box<FileOut>, message: Option<String>) {
     const NOT_FOUND: u16 = 404;
-    let promoted = match rest::releases::promote(&owner, &source.id, &body).await {
+    let owner = &destination.owner;
+    let body = PromoteIn { target: destination.name.clone(), version: Some(source.version), message };
+    let send = async {
+        destination.check_unchanged().await?;
+        rest::releases::promote(owner, &source.id, &body).await
+    };
+    let promoted = match send.await {
         Err(RestError::Refused { status: NOT_FOUND, .. }) if owner.as_str() != source.owner_id => {
             let detail = format!("Cannot promote {}: {} must share it with {owner}.", source.filename, source.owner_id);
             Err(RestError::Refused { status: NOT_FOUND, detail })
@@ -182,7 +190,7 @@ impl Form {
         });
     }
 
-    fn publish(self, Review { owner, name, release, upload, readers, .. }: Review) {
+    fn publish(self, Review { destination, upload, terms, .. }: Review) {
         if !self.session.may_act() {
             return;
         }
@@ -191,15 +199,17 @@ impl Form {
             Err(error) => return self.reset(Step::Refused(format!("Cannot publish: {error}"))),
         };
         match (self.source.get_untracked(), upload) {
-            (Some(Source::Version(file)), _) => {
-                let body = PromoteIn { target: name, version: Some(file.version), message };
-                tasks::spawn(promote(self.session, owner, file, body));
-            }
+            (Some(Source::Version(file)), _) => tasks::spawn(promote(self.session, destination, file, message)),
             (source, Some((file, diff))) => {
                 let folder = if let Some(Source::Folder(folder)) = source { Some(folder) } else { None };
-                let supersedes = release.and_then(|release| Some(release.open_stages()?.content_hash.clone()));
-                let terms = Terms { message: message.unwrap_or_default(), supersedes, readers };
-                self.uploads.publish((owner, name), diff.from.map(Version), file, folder, terms);
+                let terms = Terms { message: message.unwrap_or_default(), ..terms };
+                self.uploads.publish(
+                    (destination.owner, destination.name),
+                    diff.from.map(Version),
+                    file,
+                    folder,
+                    terms,
+                );
             }
             (_, None) => {}
         }

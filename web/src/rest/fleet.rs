@@ -25,8 +25,12 @@ pub async fn machines() -> Result<Vec<MachineOut>, RestError> {
 /// The condition as which [`placed_machines`] shows a hold.
 pub(crate) const HELD: &str = "held";
 
+pub(crate) async fn machine_details() -> Result<Vec<MachineDetailsOut>, RestError> {
+    all_pages("/machines", "").await
+}
+
 pub(crate) async fn placed_machines() -> Result<(Vec<MachineOut>, Placements), RestError> {
-    let all: Vec<MachineDetailsOut> = all_pages("/machines", "").await?;
+    let all = machine_details().await?;
     let place = |MachineDetailsOut { machine, labels, zone, .. }: &MachineDetailsOut| {
         let zone = zone.as_ref().map(ToString::to_string).unwrap_or_default();
         (machine.id, Placement { labels: labels.clone(), zone })

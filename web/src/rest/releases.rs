@@ -38,6 +38,12 @@ pub(crate) async fn preview(user: &UserId, name: &str, content: &File, terms: &T
     decode(&ApiRequest::new("PUT", &path, user).with_file(content).send().await?).await
 }
 
+/// Fails if the server would refuse new content for `name`.
+pub(crate) async fn check(user: &UserId, name: &str, terms: &Terms) -> Result<(), RestError> {
+    let path = format!("/checks/{}?{}", js_sys::encode_uri_component(name), terms.query());
+    ApiRequest::new("POST", &path, user).send().await.map(drop)
+}
+
 pub(crate) async fn promote(user: &UserId, id: &str, body: &PromoteIn) -> Result<PublishOut, RestError> {
     decode(&ApiRequest::new("POST", &format!("{}/promote", file_path(id)), user).with_json(body).send().await?).await
 }

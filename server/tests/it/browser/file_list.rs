@@ -177,7 +177,7 @@ async fn replace_obeys_a_policy() {
     browser.select_file("[data-testid='publish-input']", candidate.path()).await;
     browser.wait_for_text("publish", "Goes live on 1 machine (web), in stages 1, pause, 100%").await;
     browser.click_button("Publish now").await;
-    browser.wait_for_text("upload-progress", "Rollout started: this becomes v2").await;
+    browser.wait_for_text("upload-progress", "Rollout started for v2").await;
     wait_for_content(&workspace.path("live"), "two").await;
     browser.screenshot("files-staged.png").await;
     assert_eq!(fleet.download(&first.id).await, b"one");

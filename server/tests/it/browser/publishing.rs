@@ -54,6 +54,11 @@ async fn folder_keeps_modes_and_symlinks_and_warns_about_additions() {
     wait_for_content(&workspace.path("app/live/enabled/app"), "new").await;
     let mode = |path| fs::metadata(workspace.path("app/live").join(path)).unwrap().permissions().mode() & 0o777;
     assert_eq!(modes.map(|(path, _)| (path, mode(path))), modes);
+
+    fs::remove_file(workspace.path("source/app.toml")).unwrap();
+    browser.click_button("Publish…").await;
+    browser.select_file("[data-testid='publish-input-folder']", &workspace.path("source")).await;
+    browser.wait_for_text("publish", "these symlinks would break: enabled/app → ../app.toml").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -69,14 +74,17 @@ async fn dropped_key_is_held_back_until_it_has_been_reviewed() {
     enter(&browser, "#publish-name", "web/tls").await;
     browser.click_button("Preview").await;
     browser.wait_for_text("publish", "the user web has no name tls, and no machine deploys it").await;
+    enter(&browser, "#publish-name", "alice/alice/tls").await;
+    browser.click_button("Preview").await;
+    browser.wait_for_text("publish", "the owner appears twice").await;
     enter(&browser, "#publish-name", "alice/web/tls").await;
     enter(&browser, "#publish-readers", "role").await;
     browser.click_button("Preview").await;
-    browser.wait_for_text("publish", "invalid readers").await;
+    browser.wait_for_text("publish", "invalid `readers`").await;
     enter(&browser, "#publish-readers", "role=web").await;
     browser.click_button("Preview").await;
-    browser.wait_for_text("publish", "A new name").await;
-    browser.wait_for_count("[data-testid='publish-warnings'] li", 0).await;
+    browser.wait_for_text("publish-warnings", "no machine has the labels role=web").await;
+    browser.wait_for_count("[data-testid='publish-warnings'] li", 1).await;
     browser.click_button("Publish now").await;
     browser.wait_for_text("upload-progress", "Stored").await;
     assert!(workspace.run("policy web/tls").contains("the readers are the machines with role=web"));

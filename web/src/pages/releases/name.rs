@@ -35,10 +35,14 @@ pub(super) fn page(session: Session, uploads: Uploads, file: &FileId) -> AnyView
         view! { <span class="name">{qualified(release)}</span>" "<span class="muted">{views::releases::versions(release)}</span> }
     };
     let summary = |release: &ReleaseOut| {
+        let subject = release.stages.as_ref().map(|stages| match stages.state {
+            StagesState::Aborted => "Aborted candidate: ",
+            _ => "Candidate: ",
+        });
         let policy = release.open_stages().map(|stages| &stages.policy).or(release.stored_policy.as_ref());
         let policy = policy.map_or_else(|| "none; all machines at once".to_owned(), describe_policy);
         view! {
-            <p data-testid="release-change">{views::releases::change(&release.note, &release.changed_at, age_s)}</p>
+            <p data-testid="release-change">{subject}{views::releases::change(&release.note, &release.changed_at, age_s)}</p>
             <p class="muted" data-testid="release-policy">"Policy: "{policy}</p>
             {release.readers.as_ref().map(|readers| view! { <p class="muted">"Readers: "{readers.to_string()}</p> })}
             <p class="release-status" data-testid="release-status">{views::releases::status(release)}</p>

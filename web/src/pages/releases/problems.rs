@@ -1,6 +1,7 @@
 //! The list of problems, to which the header links.
 
-use dashboard::problems::{self, Fetched, Problem, Repair};
+use dashboard::model::headline::Headline;
+use dashboard::problems::{self, Problem, Repair};
 use dashboard::releases::Tone;
 use leptos::prelude::*;
 use shared::wire::condition::Condition;
@@ -26,33 +27,32 @@ pub(super) fn page(session: Session, findings: Findings) -> AnyView {
         }
     });
     let all = memo(move || {
-        findings.releases.or_default(|releases| {
-            let deliveries = findings.deliveries.read();
-            let receivers = findings.receivers.read();
-            let machines = machines.read();
-            let fetched =
-                Fetched { releases, deliveries: &deliveries, machines: &machines, receivers: receivers.as_ref() };
-            problems::list(&session.model.read(), fetched, session::utc_offset_min())
-        })
+        findings
+            .read(&machines.read(), |fetched| problems::list(&session.model.read(), fetched, session::utc_offset_min()))
     });
     let limit = RwSignal::new(PAGE_ROWS);
     let order = RowOrder::of(".problems");
-    let subjects = move || {
-        let mut subjects: Vec<_> = all.read().iter().map(|problem| problem.subject.clone()).collect();
-        order.apply(&mut subjects, String::clone);
-        subjects.truncate(limit.get());
-        subjects
+    let key = |problem: &Problem| format!("{} {}", problem.subject, problem.action.1);
+    let keys = move || {
+        let mut keys: Vec<_> = all.read().iter().map(key).collect();
+        order.apply(&mut keys, String::clone);
+        keys.truncate(limit.get());
+        keys
     };
-    let row = move |subject: String| {
-        let find = move || all.read().iter().find(|problem| problem.subject == subject).cloned();
+    let row = move |wanted: String| {
+        let find = move || all.read().iter().find(|problem| key(problem) == wanted).cloned();
         view! { <li data-testid="problem">{part(move || find().map(|problem| describe(session, problem)))}</li> }
     };
-    let is_calm = move || all.read().is_empty() && findings.releases.map(|_| ()).is_some();
+    let is_calm = move || {
+        let has_headline = session.model.with(Headline::parts).is_none_or(|(problems, _)| !problems.is_empty());
+        !has_headline && all.read().is_empty() && findings.releases.map(|_| ()).is_some()
+    };
     view! {
         <section aria-labelledby="problems-title">
             <div class="title"><h2 id="problems-title">"Problems"</h2></div>
+            {part(move || findings.releases.status("the names"))}
             <p class="muted" hidden=flag(move || !is_calm())>"Nothing needs attention."</p>
-            <ul class="problems" role="list">{rows(subjects, String::clone, row)}</ul>
+            <ul class="problems" role="list">{rows(keys, String::clone, row)}</ul>
             {show_more(limit, memo(move || all.read().len()))}
         </section>
     }

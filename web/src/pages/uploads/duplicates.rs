@@ -1,6 +1,7 @@
 //! Finds uploads whose names already exist and applies the user's choice to them.
 
 use dashboard::api::RestError;
+use dashboard::archive::is_private;
 use dashboard::model::upload::UploadPhase;
 use leptos::prelude::*;
 use shared::wire::rest::FileOut;
@@ -18,7 +19,7 @@ pub(super) enum NameChoice {
 }
 
 enum Lookup {
-    /// The upload would be deployed, replace a directory or expose a private key.
+    /// The upload would be deployed, replace a directory or expose something private.
     Review,
     /// A new file would have the same name as this one.
     Existing(Box<FileOut>),
@@ -89,7 +90,8 @@ async fn look_up(job: &Job, in_cluster: bool) -> Result<Lookup, RestError> {
         Err(RestError::Refused { status: INVALID, .. }) => false,
         machines => !machines?.is_empty(),
     };
-    let is_sensitive = is_deployed || (in_cluster && folder::has_private_key(job.file.clone()).await?);
+    let is_sensitive =
+        is_deployed || is_private(&job.name) || (in_cluster && folder::has_private_key(job.file.clone()).await?);
     let named = async || rest::files::find_named(&job.user, &job.name).await;
     Ok(match &job.target {
         // Of several files with one name, machines deploy only the one to which the name refers.

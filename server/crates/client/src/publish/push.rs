@@ -15,7 +15,7 @@ use reqwest::StatusCode;
 use serde::de::DeserializeOwned;
 use shared::format::bytes;
 use shared::ids::ContentHash;
-use shared::publish_rules::{KeySearch, has_stray_spaces, kind_change};
+use shared::publish_rules::{KeySearch, former_readers_warning, has_stray_spaces, kind_change};
 use shared::wire::names::PublishOut;
 use shared::wire::releases::DiffOut;
 use shared::wire::rest::FileOut;
@@ -34,7 +34,7 @@ use crate::publish::delta::Delta;
 use crate::publish::error::PublishError;
 use crate::publish::progress::Progress;
 use crate::publish::retry::Retry;
-use crate::publish::secrets::{private_file_warning, warn_about_former_readers};
+use crate::publish::secrets::private_file_warning;
 use crate::publish::{Session, warn};
 use crate::push_request::PushRequest;
 
@@ -98,7 +98,11 @@ impl Session {
             // Without a hash, the server has verified the chunks.
             Ok((published, hash)) if hash.is_none_or(|it| it.to_string() == published.report.file.content_hash) => {
                 self.warn_about_readers(&prepared, Some(&published.report.file)).await;
-                former_readers.iter().zip(readers).for_each(|(before, now)| warn_about_former_readers(before, now));
+                if let Some(warning) =
+                    former_readers.zip(readers).and_then(|(before, now)| former_readers_warning(&before, now))
+                {
+                    warn(&warning);
+                }
                 Ok(published)
             }
             Ok(_) => Err(PublishError::Corrupted),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use grapevine_base::names::Name;
 use grapevine_tree::pack::Source;
-use shared::publish_rules::{KeySearch, private_key_warning};
+use shared::publish_rules::{KeySearch, no_readers_warning, private_key_warning};
 use shared::wire::labels::Labels;
 use shared::wire::rest::FileOut;
 use tokio::task::spawn_blocking;
@@ -80,17 +80,10 @@ impl Session {
     }
 
     pub(super) async fn warn_without_readers(&self, readers: &Labels) {
-        if self.client.machine_details().await.is_ok_and(|all| !all.iter().any(|it| it.labels.has_all(readers))) {
-            warn(&format!("no machine has the labels {readers}; see `grapevine machines`"));
+        if let Some(warning) =
+            self.client.machine_details().await.ok().and_then(|all| no_readers_warning(&all, readers))
+        {
+            warn(&format!("{warning}; see `grapevine machines`"));
         }
-    }
-}
-
-pub(super) fn warn_about_former_readers(before: &Labels, now: &Labels) {
-    if !before.has_all(now) {
-        warn(&format!(
-            "the readers were {before}. Machines that lack {now} delete their stored and exported copies, but keep their \
-             deployed releases, and have seen the content: rotate the secret"
-        ));
     }
 }
