@@ -65,6 +65,7 @@ async fn stale_catalogue_recovers_files_from_peers() {
     assert!(is_gone(&fleet, &later).await && !is_gone(&fleet, &deleted).await);
 
     let browser = Browser::open(&format!("{}/ui/#files", fleet.url)).await;
+    browser.click("[data-testid='problems-link']").await;
     browser.click("[data-testid='/recover']").await;
     browser.wait_for_text("notice", "Recovered this server's files").await;
     browser.find(&format!("[data-testid='file-row'][data-file-id='{}']", later.id)).await;

@@ -94,7 +94,7 @@ pub struct ReleaseMachine {
     /// How its live release differs from the published content, if it does.
     #[serde(default)]
     pub drift: Option<String>,
-    /// Its stage in the rollout, counted from 1. A forecast while it waits. `GET /releases` leaves it out.
+    /// Its stage in the rollout, counted from 1. A forecast while it waits. `GET /releases` has it only with `machine`.
     #[serde(default)]
     pub stage: Option<usize>,
     /// During its soak, when that ends (RFC 3339).

@@ -52,7 +52,7 @@ impl Roster {
             rows.push((state, id, machine));
         }
         let forecast = match staged {
-            Some(staged) if matches!(listed, Listed::All) => {
+            Some(staged) if !matches!(listed, Listed::Worst) => {
                 staged.stages_by_machine(listing.counts.values().map(|count| *count as usize).sum())
             }
             Some(_) | None => BTreeMap::new(),
