@@ -55,6 +55,7 @@ pub mod setup;
 pub mod shared_storage;
 pub mod simulate;
 pub mod status;
+mod system_users;
 pub mod trace;
 mod values;
 pub mod watch;

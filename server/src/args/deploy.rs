@@ -14,6 +14,8 @@ use shared::wire::deployment::Attributes;
 use shared::wire::status::MAX_DEPLOYMENTS;
 use toml::{Table, Value};
 
+use crate::args::system_users::{group_id, user_id};
+
 const KEYS: &str = "name, path, check, reload, health, drain, undrain, canary, timeout, shared, owner, group and mode";
 const DEFAULT_TIMEOUT: Duration = Duration::from_mins(1);
 
@@ -36,8 +38,8 @@ pub(super) fn target(text: &str) -> Result<Target, String> {
     let shared = field(&mut table, "shared", shared_paths)?.unwrap_or_default();
     let timeout = field(&mut table, "timeout", timeout)?.unwrap_or(DEFAULT_TIMEOUT);
     let attributes = Attributes {
-        uid: field(&mut table, "owner", |value| id(value, |name| Some(uzers::get_user_by_name(name)?.uid())))?,
-        gid: field(&mut table, "group", |value| id(value, |name| Some(uzers::get_group_by_name(name)?.gid())))?,
+        uid: field(&mut table, "owner", |value| id(value, user_id))?,
+        gid: field(&mut table, "group", |value| id(value, group_id))?,
         mode: field(&mut table, "mode", mode)?,
     };
     if let Some(key) = table.keys().next() {
