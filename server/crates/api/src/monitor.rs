@@ -169,6 +169,7 @@ impl Monitor {
                 let files = status.unfinished();
                 out.add(&families::PEER_FILES, &["in_progress"], files.in_progress as u64);
                 out.add(&families::PEER_FILES, &["failed"], files.failed.len() as u64);
+                out.add(&families::PEER_SERVERS, &[], status.servers() as u64);
                 for disk in status.deployment_disks() {
                     out.add(&families::DISK_FREE, &[&disk.directory], disk.free_bytes);
                     out.add(&families::DISK_SIZE, &[&disk.directory], disk.size_bytes);

@@ -117,4 +117,6 @@ families! {
         "Peers dropped as download sources, for example after sending corrupt data.";
     PEER_FILES: Gauge "grapevine_peer_files" ["state"] STANDALONE_PEERS
         "Files on this machine that are in_progress or failed.";
+    PEER_SERVERS: Gauge "grapevine_peer_servers" [] STANDALONE_PEERS
+        "Servers that this machine reports to.";
 }

@@ -80,6 +80,12 @@ impl PeerStatus {
         self.0.as_ref().map(|tracker| tracker.deploy_conditions()).unwrap_or_default()
     }
 
+    /// Counts the servers that list the peer as online.
+    #[doc(hidden)] // internal
+    pub fn servers(&self) -> usize {
+        self.0.as_ref().map_or(0, |tracker| tracker.accepted_by.lock().len())
+    }
+
     #[doc(hidden)]
     pub fn zoning(&self) -> Arc<Zoning> {
         self.0.as_ref().map(|tracker| Arc::clone(&tracker.zoning)).unwrap_or_default()

@@ -1,6 +1,7 @@
 //! Keeps one status connection to each remote server, however many addresses lead to it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
@@ -67,6 +68,7 @@ async fn keep_connected(
     retired: CancellationToken,
 ) {
     let is_announced = server.is_some();
+    let tracker = Arc::clone(&sender.tracker);
     let mut rng = Rng::from_seed(sender.tracker.incarnation);
     let (mut failures, mut rejections, mut delay) = (0, 0, Duration::ZERO);
     loop {
@@ -81,9 +83,11 @@ async fn keep_connected(
             Some(Ok((link, id))) if connected.send_if_modified(|connected| connected.insert(*server.insert(id))) => {
                 let on_accepted = || {
                     (failures, rejections) = (0, 0);
+                    tracker.accepted_by.lock().insert(id);
                     info!("[Status] reporting to server {} at {addr}", id.short());
                 };
                 let result = Box::pin(sender.report_remotely((link, id), on_accepted)).await;
+                tracker.accepted_by.lock().remove(&id);
                 connected.send_if_modified(|connected| connected.remove(&id));
                 result
             }

@@ -59,6 +59,8 @@ pub(crate) struct Tracker {
     /// The origin peers announced in the census, least recently announced first. They stay listed when their records
     /// expire, because a restarted server may not know any peer.
     pub(super) servers: watch::Sender<Vec<(PeerId, SocketAddr)>>,
+    /// The servers that have accepted the peer's status on an open connection.
+    pub(crate) accepted_by: Mutex<HashSet<PeerId>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -134,6 +136,7 @@ impl Tracker {
             changed: watch::Sender::new(()),
             lifecycle: watch::Sender::new(Lifecycle::Running),
             servers: watch::Sender::default(),
+            accepted_by: Mutex::default(),
         });
         // In this order, the exporter's drift condition stays set.
         for results in status.deployments.iter().chain(&status.exports) {
