@@ -158,6 +158,10 @@ pub struct Serve {
     /// recovers (repeatable). Slack and Mattermost webhooks work.
     #[arg(long, value_name = "URL", env = "GRAPEVINE_NOTIFY", hide_env_values = true, help_heading = "Status")]
     pub notify: Vec<ReceiverUrl>,
+    /// Serve the release files in this directory at `/install/`, without a token. `cluster invite` then prints a line
+    /// that installs a machine.
+    #[arg(long, value_name = "DIR", value_parser = path(), env = "GRAPEVINE_DOWNLOADS", help_heading = "Network")]
+    pub downloads: Option<PathBuf>,
     /// Refuse fault injection, starting and stopping local peers, and lab runs, even for admins. Use it in production.
     #[arg(long, env = "GRAPEVINE_NO_EXPERIMENTS", help_heading = "Local peers")]
     pub no_experiments: bool,

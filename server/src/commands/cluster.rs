@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use grapevine_api::downloads::Offer;
 use grapevine_base::error_chain::explain;
 use grapevine_base::run_as::as_invoker;
 use grapevine_base::{clock, text};
@@ -108,7 +109,8 @@ fn invite(flags: &Invite) -> anyhow::Result<()> {
     let address = flags.address.clone().map_or_else(guess_own_address, Ok)?;
     let terms = Terms { role: flags.role, uses: flags.uses, validity: flags.expires, ephemeral: flags.ephemeral };
     let invited = admin::create_invitation(&flags.directory.data_dir, &address, terms, &labels);
-    writeln!(Output::default(), "grapevine cluster join {}", EncodedInvitation(invited.map_err(BadInput::from)?))?;
+    let invitation = EncodedInvitation(invited.map_err(BadInput::from)?).to_string();
+    writeln!(Output::default(), "grapevine cluster join {invitation}")?;
     let is_listening = address.addr().is_none_or(|addr| TcpStream::connect_timeout(&addr, CONNECT_TIMEOUT).is_ok());
     let missing = if is_listening { "" } else { ", which does not respond from this machine" };
     // Use stderr so that stdout contains only the runnable command.
@@ -118,6 +120,14 @@ fn invite(flags: &Invite) -> anyhow::Result<()> {
         "The new machine will connect to {address}{missing}. To use another address, create the invitation \
          with --address HOST:PORT"
     )?;
+    if flags.role == Role::Peer
+        && let Some(offer) = Offer::load(&flags.directory.data_dir)
+    {
+        match offer.install_line(&address, &invitation) {
+            Ok(line) => writeln!(stderr, "To install Grapevine too, run on each machine:\n  {line}")?,
+            Err(error) => writeln!(stderr, "There is no line that installs Grapevine: {}", explain(&error))?,
+        }
+    }
     Ok(())
 }
 

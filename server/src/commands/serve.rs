@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::Context;
+use grapevine_api::downloads::{INSTALLER, Offer};
 use grapevine_api::headers::forwarded::Proxies;
 use grapevine_api::headers::idempotency::InFlightKeys;
 use grapevine_api::limits::Limits;
@@ -75,6 +76,7 @@ pub(super) async fn run(
     let broker = flags.amqp_url.as_deref().map(|url| amqp(url, &flags.queue, &flags.authorities)).transpose()?;
     // Bind first, so that clients connecting during startup wait instead of being refused.
     let listener = listen(SocketAddr::new(flags.host, flags.port)).await?;
+    let bound = listener.local_addr().context("failed to get the listen address")?;
     let _lock = lock(&flags.data_dir)?;
     let monitor = service::start_monitor("serve", &flags.ops, host(&flags, certificate.clone()), &tasks).await?;
     let hub = Hub::new(MAX_OVERVIEW_FILES, !flags.no_bridge);
@@ -112,13 +114,12 @@ pub(super) async fn run(
         depths,
         keys: InFlightKeys::default(),
         accounts,
-        config: http_config(flags, limits, certificate.is_some()),
+        config: http_config(flags, limits, certificate.is_some(), bound),
         store: store.clone(),
         hub: hub.clone(),
         swarm: supervisor.clone(),
         tasks: tasks.clone(),
     };
-    let bound = listener.local_addr().context("failed to get the listen address")?;
     notifier.start(&state, rollout_changes, bound, &monitor);
     let router = grapevine_api::monitored_router(state, DASHBOARD, &monitor);
     log_ready(certificate.is_some(), bound, requires_auth);
@@ -150,13 +151,22 @@ fn host(flags: &Serve, https: Option<ServerCertificate>) -> Host {
     Host { data_dir: Some(flags.data_dir.clone()), export_dir: flags.contents.export.clone(), https }
 }
 
-fn http_config(flags: Serve, limits: Limits, uses_tls: bool) -> HttpConfig {
-    HttpConfig::new(flags.max_upload_bytes, flags.host, flags.allowed_host)
+/// Also tells `cluster invite` about the downloads.
+fn http_config(flags: Serve, limits: Limits, uses_tls: bool, bound: SocketAddr) -> HttpConfig {
+    if let Some(directory) = flags.downloads.as_ref().filter(|directory| !directory.join(INSTALLER).is_file()) {
+        warn!("--downloads {} has no {INSTALLER}; copy the files of `make dist` there", directory.display());
+    }
+    let config = HttpConfig::new(flags.max_upload_bytes, flags.host, flags.allowed_host)
         .under(flags.base_path)
         .with_limits(limits)
         .behind(Proxies::new(flags.trusted_proxy, flags.user_header))
         .without_experiments(flags.no_experiments)
-        .encrypting(uses_tls)
+        .with_downloads(flags.downloads)
+        .encrypting(uses_tls);
+    if let Err(error) = Offer::save(&config, bound, &flags.data_dir) {
+        warn!("failed to record --downloads for `cluster invite`: {error}");
+    }
+    config
 }
 
 /// Returns whether the API will require authentication.

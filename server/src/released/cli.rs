@@ -372,7 +372,7 @@ pub mod serve {
         authorities: CaFlags,
         overlay: OverlayFlags,
         limits: LimitFlags,
-    } without { zone, notify });
+    } without { zone, notify, downloads });
 
     impl Released<Box<current::Serve>> for Box<Serve> {
         fn into_current(self) -> Box<current::Serve> {

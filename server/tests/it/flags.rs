@@ -96,6 +96,7 @@ const SAMPLES: &[(&str, &str)] = &[
     ("version", "7"),
     ("wait", "2m"),
     ("zone", "eu-1"),
+    ("downloads", "dist"),
     ("notify", "https://chat.example/hooks/secret"),
     ("one-zone-at-a-time", "true"),
 ];

@@ -37,6 +37,7 @@ mod full_disk;
 mod gossip;
 mod graph_accuracy;
 mod hooks;
+mod installer;
 mod interrupted_commits;
 mod legacy_protocol;
 mod limits;

@@ -1,6 +1,8 @@
 //! The HTTP API: route table, middleware stack and shared handler state.
 
 mod diff;
+#[doc(hidden)] // internal
+pub mod downloads;
 pub mod error;
 pub mod etag;
 pub mod extract;
@@ -27,6 +29,7 @@ pub mod routes;
 mod visibility;
 
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use axum::extract::FromRef;
@@ -100,6 +103,7 @@ pub struct HttpConfig {
     uses_tls: bool,
     proxies: Proxies,
     no_experiments: bool,
+    downloads: Option<PathBuf>,
 }
 
 impl HttpConfig {
@@ -114,6 +118,7 @@ impl HttpConfig {
             uses_tls: false,
             proxies: Proxies::default(),
             no_experiments: false,
+            downloads: None,
         }
     }
 
@@ -139,6 +144,13 @@ impl HttpConfig {
     #[must_use]
     pub fn without_experiments(self, no_experiments: bool) -> Self {
         Self { no_experiments, ..self }
+    }
+
+    /// Sets the directory whose release files anyone may download.
+    #[doc(hidden)] // internal
+    #[must_use]
+    pub fn with_downloads(self, downloads: Option<PathBuf>) -> Self {
+        Self { downloads, ..self }
     }
 
     #[must_use]
@@ -219,6 +231,7 @@ fn finish_router<S: Clone + Send + Sync + 'static>(
         .fallback(async || ApiError::NoSuchPage)
         .method_not_allowed_fallback(async || ApiError::MethodNotAllowed)
         .layer(from_fn_with_state(authenticator, auth::check))
+        .merge(downloads::routes(config.downloads.clone()))
         .layer(from_fn_with_state(config, origin_check::check))
         .layer(from_fn(cache::apply))
         .layer(CompressionLayer::new().compress_when(SizeAbove::new(MIN_COMPRESS_BYTES).and(may_compress)))

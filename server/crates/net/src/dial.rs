@@ -44,6 +44,15 @@ impl HostPort {
         }
     }
 
+    #[doc(hidden)] // internal
+    #[must_use]
+    pub fn with_port(&self, port: u16) -> Self {
+        match &self.host {
+            Host::Addr(addr) => SocketAddr::new(addr.ip(), port).into(),
+            Host::Name(_) => Self { port, ..self.clone() },
+        }
+    }
+
     /// Combines a host name, or an IP address without brackets, with a port.
     ///
     /// # Errors

@@ -1,0 +1,158 @@
+//! Serves the release files of `serve --downloads` without a token, and tells `cluster invite` where. Internal.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract;
+use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use axum::response::IntoResponse;
+use axum::routing::get;
+use grapevine_base::private_file;
+use grapevine_net::dial::HostPort;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+use tokio_util::io::ReaderStream;
+
+use crate::HttpConfig;
+use crate::error::ApiError;
+
+pub const INSTALLER: &str = "install.sh";
+const PATH: &str = "/install";
+/// The [`Offer`], in the data directory.
+const OFFER_FILE: &str = "downloads.json";
+const BUFFER_BYTES: usize = 64 << 10;
+
+/// Where the server that uses a data directory serves the release files.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Offer {
+    directory: PathBuf,
+    bound: SocketAddr,
+    uses_tls: bool,
+    /// The scheme and authority under which a reverse proxy exposes the server.
+    proxy: Option<String>,
+    path: String,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum OfferError {
+    #[error("failed to read {0}")]
+    Unreadable(PathBuf, #[source] io::Error),
+    #[error("the server's API listens only on {0}; set its --host to an address that the machines can reach")]
+    Loopback(SocketAddr),
+}
+
+impl Offer {
+    /// Records the offer of a server that has started, or that it has none.
+    ///
+    /// # Errors
+    /// Fails if the data directory is not writable.
+    pub fn save(config: &HttpConfig, bound: SocketAddr, data_dir: &Path) -> io::Result<()> {
+        let file = data_dir.join(OFFER_FILE);
+        let Some(directory) = &config.downloads else {
+            return if file.exists() { fs::remove_file(file) } else { Ok(()) };
+        };
+        let public_host = if config.proxies.is_configured() { config.allowed_hosts.first() } else { None };
+        let offer = Self {
+            directory: std::path::absolute(directory)?,
+            bound,
+            uses_tls: config.uses_tls,
+            proxy: public_host.map(|host| format!("https://{}", host.authority(None))),
+            path: config.base_path.join(PATH),
+        };
+        let json = serde_json::to_vec(&offer)?;
+        // A server must start on a full disk.
+        if fs::read(&file).is_ok_and(|known| known == json) { Ok(()) } else { private_file::write(&file, &json) }
+    }
+
+    pub fn load(data_dir: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(data_dir.join(OFFER_FILE)).ok()?).ok()
+    }
+
+    /// Returns the shell command that installs a peer. `peer` is the address at which that machine reaches this one.
+    ///
+    /// # Errors
+    /// Fails if the installer is missing, or the machine could not reach the API.
+    pub fn install_line(&self, peer: &HostPort, invitation: &str) -> Result<String, OfferError> {
+        let url = self.origin(peer)? + &self.path;
+        let installer = self.directory.join(INSTALLER);
+        let script = fs::read(&installer).map_err(|error| OfferError::Unreadable(installer, error))?;
+        let checksum = Sha256::digest(script).iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat();
+        // The checksum authenticates the script, so the certificate need not.
+        let flags = if url.starts_with("https:") { "-fsSkO" } else { "-fsSO" };
+        // A shell would expand the brackets of an IPv6 address.
+        let quote = if url.contains('[') { "'" } else { "" };
+        // `sudo` logs its arguments, so the invitation goes to standard input.
+        Ok(format!(
+            "curl {flags} {quote}{url}/{INSTALLER}{quote} && echo '{checksum}  {INSTALLER}' | sha256sum -c && \
+             echo {invitation} | sudo sh {INSTALLER} --from {quote}{url}{quote} --invitation-file -"
+        ))
+    }
+
+    fn origin(&self, peer: &HostPort) -> Result<String, OfferError> {
+        let scheme = if self.uses_tls { "https" } else { "http" };
+        let ip = self.bound.ip();
+        match &self.proxy {
+            Some(origin) => Ok(origin.clone()),
+            None if ip.is_unspecified() => Ok(format!("{scheme}://{}", peer.with_port(self.bound.port()))),
+            None if ip.is_loopback() && !peer.addr().is_some_and(|addr| addr.ip().is_loopback()) => {
+                Err(OfferError::Loopback(self.bound))
+            }
+            None => Ok(format!("{scheme}://{}", self.bound)),
+        }
+    }
+}
+
+pub(crate) fn routes<S: Clone + Send + Sync + 'static>(directory: Option<PathBuf>) -> Router<S> {
+    let Some(directory) = directory else { return Router::new() };
+    let send = move |extract::Path(name): extract::Path<String>| send(directory.clone(), name);
+    Router::new().route(&format!("{PATH}/{{name}}"), get(send))
+}
+
+/// The directory may hold other files, which stay private.
+fn is_release_file(name: &str) -> bool {
+    let is_package = [("grapevine-", ".tar.gz"), ("grapevine_", ".deb")]
+        .iter()
+        .any(|(start, end)| name.strip_prefix(start).is_some_and(|rest| rest.ends_with(end)));
+    let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-+".contains(&byte));
+    (is_package && is_plain) || [INSTALLER, "SHA256SUMS"].contains(&name)
+}
+
+async fn send(directory: PathBuf, name: String) -> Result<impl IntoResponse, ApiError> {
+    let path = directory.join(&name);
+    if !is_release_file(&name) || !tokio::fs::metadata(&path).await.is_ok_and(|found| found.is_file()) {
+        return Err(ApiError::NoSuchPage);
+    }
+    let internal = |error: io::Error| ApiError::Internal(error.into());
+    let file = tokio::fs::File::open(path).await.map_err(internal)?;
+    let length = file.metadata().await.map_err(internal)?.len();
+    let headers = [(CONTENT_TYPE, "application/octet-stream".to_owned()), (CONTENT_LENGTH, length.to_string())];
+    Ok((headers, Body::from_stream(ReaderStream::with_capacity(file, BUFFER_BYTES))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn origin_is_one_that_the_machine_can_reach() {
+        for (bound, peer, proxy, expected) in [
+            ("0.0.0.0:8000", "hub.example:9001", None, Some("http://hub.example:8000")),
+            ("[::]:8000", "[fd00::1]:9001", None, Some("http://[fd00::1]:8000")),
+            ("10.0.0.2:80", "10.0.0.1:9001", None, Some("http://10.0.0.2:80")),
+            ("127.0.0.1:8000", "10.0.0.1:9001", Some("https://grape.example"), Some("https://grape.example")),
+            ("127.0.0.1:8000", "10.0.0.1:9001", None, None),
+        ] {
+            let offer = Offer {
+                directory: PathBuf::new(),
+                bound: bound.parse().unwrap(),
+                uses_tls: false,
+                proxy: proxy.map(str::to_owned),
+                path: String::new(),
+            };
+            assert_eq!(offer.origin(&peer.parse().unwrap()).ok().as_deref(), expected);
+        }
+    }
+}
