@@ -9,7 +9,7 @@ WASM_NO_OPT=1 scripts/wasm-setup.sh
 have shellcheck || { have apt-get && apt_install shellcheck; } || die "shellcheck not found in PATH; install it"
 
 # The scripts of release 0.1.0 are exempt. Every other script is checked.
-scripts=(packaging/debian/{postinst,prerm,postrm} packaging/test/*.sh scripts/compat/*.sh)
+scripts=(packaging/debian/{postinst,prerm,postrm} packaging/install.sh packaging/openrc/grapevine packaging/test/*.sh scripts/compat/*.sh)
 for script in scripts/*.sh; do
     case $(basename "$script" .sh) in
         build | fuzz | pictures | progress | say | test | test-setup | wasm-setup | web-build) ;;

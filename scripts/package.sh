@@ -1,18 +1,46 @@
 #!/usr/bin/env bash
-# Builds a tarball and a Debian package in target/package. Root is needed only to install a missing Chromium.
+# Builds a tarball and a Debian package for each binary, with SHA256SUMS and install.sh. Root is needed only to install a
+# missing Chromium.
 #
-#   scripts/package.sh                 build the release binary, test its dashboard and package it
-#   scripts/package.sh --binary FILE   package an existing binary, which must run on this machine
+#   scripts/package.sh                  build the release binary, test its dashboard and package it
+#   scripts/package.sh --binary FILE    package an existing binary (repeatable). One must run on this machine.
+#   scripts/package.sh --out DIR        write to DIR instead of target/package
 set -euo pipefail
 umask 022
-if [ $# = 2 ] && [ "$1" = --binary ]; then BINARY=$(realpath -m -- "$2") && shift 2; else BINARY=; fi
+BINARIES=()
+OUT=
+while [ $# -ge 2 ]; do
+    case $1 in
+        --binary) BINARIES+=("$(realpath -m -- "$2")") ;;
+        --out) OUT=$(realpath -m -- "$2") ;;
+        *) break ;;
+    esac
+    shift 2
+done
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # shellcheck source=/dev/null
 . scripts/say.sh
-[ $# = 0 ] || die "usage: scripts/package.sh [--binary FILE]"
+[ $# = 0 ] || die "usage: scripts/package.sh [--binary FILE]... [--out DIR]"
 
 TARGET_DIR=${CARGO_TARGET_DIR:-target}
-OUT=$TARGET_DIR/package
+OUT=${OUT:-$TARGET_DIR/package}
+
+# cpu_of FILE: reads the machine field of an ELF header. Only the CPUs of scripts/dist.sh can differ from this machine's.
+cpu_of() {
+    case $(od -An -j 18 -N 2 -t x1 "$1") in
+        " 3e 00") echo x86_64 ;;
+        " b7 00") echo aarch64 ;;
+        *) uname -m ;;
+    esac
+}
+
+debian_architecture() {
+    case $CPU in
+        x86_64) echo amd64 ;;
+        aarch64) echo arm64 ;;
+        *) dpkg --print-architecture ;;
+    esac
+}
 
 # stage_prefix DIR: installs the files that both formats share, with DIR in place of /usr or /usr/local.
 stage_prefix() {
@@ -28,27 +56,29 @@ stage_prefix() {
     install -m 644 -t "$doc" "$WORK/THIRD-PARTY-NOTICES.gz"
 
     mkdir -p "$prefix"/share/{man/man1,bash-completion/completions,zsh/site-functions,fish/vendor_completions.d}
-    "$BINARY" man "$prefix/share/man/man1"
+    "$NATIVE" man "$prefix/share/man/man1"
     gzip -9n "$prefix"/share/man/man1/*.1
-    "$BINARY" completions bash >"$prefix/share/bash-completion/completions/grapevine"
-    "$BINARY" completions zsh >"$prefix/share/zsh/site-functions/_grapevine"
-    "$BINARY" completions fish >"$prefix/share/fish/vendor_completions.d/grapevine.fish"
+    "$NATIVE" completions bash >"$prefix/share/bash-completion/completions/grapevine"
+    "$NATIVE" completions zsh >"$prefix/share/zsh/site-functions/_grapevine"
+    "$NATIVE" completions fish >"$prefix/share/fish/vendor_completions.d/grapevine.fish"
 }
 
 build_tarball() {
     local name
-    name=grapevine-$VERSION-linux-$(uname -m)
+    name=grapevine-$VERSION-linux-$CPU
     stage_prefix "$WORK/$name"
+    install -m 644 packaging/openrc/grapevine "$WORK/$name/share/grapevine/openrc"
     sed -i 's|^ExecStart=/usr/bin/|ExecStart=/usr/local/bin/|' "$WORK/$name"/lib/systemd/system/*.service
     tar --create --gzip --sort=name --owner=0 --group=0 --numeric-owner --file "$WORK/$name.tar.gz" -C "$WORK" "$name"
     mv "$WORK/$name.tar.gz" "$OUT"
     say "built $OUT/$name.tar.gz"
 }
 
-# library_dependencies FILE: prints the Depends entries for its shared libraries. dpkg-shlibdeps requires a debian/control file.
+# library_dependencies FILE: prints the Depends entries for its shared libraries, each followed by a comma.
+# dpkg-shlibdeps requires a debian/control file.
 library_dependencies() (
-    cd "$WORK" && mkdir debian && touch debian/control &&
-        dpkg-shlibdeps -O "$1" | sed -n 's/^shlibs:Depends=//p'
+    cd "$WORK" && mkdir -p debian && touch debian/control &&
+        dpkg-shlibdeps -O "$1" | sed -n 's/^shlibs:Depends=\(.*\)/\1, /p'
 )
 
 debian_changelog() {
@@ -57,8 +87,8 @@ debian_changelog() {
 }
 
 build_deb() {
-    local root=$WORK/deb architecture libraries size_kib name
-    architecture=$(dpkg --print-architecture)
+    local root=$WORK/deb-$CPU architecture libraries size_kib name
+    architecture=$(debian_architecture)
     name=grapevine_${VERSION}_$architecture.deb
 
     stage_prefix "$root/usr"
@@ -74,24 +104,38 @@ build_deb() {
     sed "s/@VERSION@/$VERSION/; s/@ARCHITECTURE@/$architecture/; s/@SIZE@/$size_kib/; s/@LIBRARIES@/$libraries/" \
         packaging/debian/control >"$root/DEBIAN/control"
     (cd "$root" && find usr -type f -print0 | LC_ALL=C sort -z | xargs -0 md5sum) >"$root/DEBIAN/md5sums"
-    dpkg-deb --root-owner-group --build "$root" "$WORK/$name" >/dev/null
+    # Older releases of Debian cannot read Ubuntu's default compression.
+    dpkg-deb -Zgzip --root-owner-group --build "$root" "$WORK/$name" >/dev/null
     mv "$WORK/$name" "$OUT"
     say "built $OUT/$name"
 }
 
 if have dpkg && ! have dpkg-shlibdeps; then die "dpkg-shlibdeps not found in PATH; install the package dpkg-dev"; fi
-if [ -z "$BINARY" ]; then
+if [ ${#BINARIES[@]} = 0 ]; then
     scripts/test-dashboard.sh
     scripts/build.sh
-    BINARY=$(realpath "$TARGET_DIR/release/grapevine")
+    BINARIES=("$(realpath "$TARGET_DIR/release/grapevine")")
 fi
-VERSION=$("$BINARY" --version | awk '$1 == "grapevine" { print $2 }') || true
-[ -n "$VERSION" ] || die "failed to read Grapevine's version from $BINARY"
+NATIVE=
+for BINARY in "${BINARIES[@]}"; do
+    [ -f "$BINARY" ] || die "$BINARY not found"
+    if [ "$(cpu_of "$BINARY")" = "$(uname -m)" ]; then NATIVE=$BINARY; fi
+done
+[ -n "$NATIVE" ] || die "one binary must be for this machine's CPU, because it writes the man pages"
+VERSION=$("$NATIVE" --version | awk '$1 == "grapevine" { print $2 }') || true
+[ -n "$VERSION" ] || die "failed to read Grapevine's version from $NATIVE"
 
 WORK=$(mktemp -d)
 trap 'rm -rf "$WORK"' EXIT
 scripts/notices.sh | gzip -9n >"$WORK/THIRD-PARTY-NOTICES.gz"
 mkdir -p "$OUT"
 rm -f "$OUT"/grapevine_*.deb "$OUT"/grapevine-*.tar.gz
-build_tarball
-if have dpkg; then build_deb; else say "skipped the Debian package: dpkg not found in PATH"; fi
+for BINARY in "${BINARIES[@]}"; do
+    CPU=$(cpu_of "$BINARY")
+    build_tarball
+    if have dpkg; then build_deb; else say "skipped the Debian package: dpkg not found in PATH"; fi
+done
+(cd "$OUT" && sha256sum -- grapevine[-_]*) >"$WORK/checksums"
+sed -e "s/@VERSION@/$VERSION/" -e "/^@CHECKSUMS@$/ { r $WORK/checksums" -e 'd; }' packaging/install.sh >"$OUT/install.sh"
+(cd "$OUT" && sha256sum -- grapevine[-_]* install.sh >SHA256SUMS)
+say "built $OUT/install.sh"

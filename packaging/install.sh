@@ -1,0 +1,439 @@
+#!/bin/sh
+# Installs or upgrades Grapevine, joins a cluster and starts the service. scripts/package.sh fills in the two values below.
+set -eu
+umask 022
+export LC_ALL=C PATH="$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+
+VERSION=@VERSION@
+CHECKSUMS='
+@CHECKSUMS@
+'
+
+CONFIG=/etc/grapevine/grapevine.toml
+DATA=/var/lib/grapevine
+DOWNLOADS=/var/lib/grapevine-downloads
+ROLES='server peer bridge'
+# How long to wait for another dpkg, and for the server to list the machine.
+PATIENCE_S=60
+
+usage() {
+    cat <<END
+Installs or upgrades Grapevine $VERSION. Run it as root.
+
+Usage: sh install.sh [OPTION]...
+
+  --from URL|DIR          where the release files are (default: this script's directory)
+  --invitation-file FILE  join with the invitation in FILE, or - for standard input (default: \$GRAPEVINE_INVITATION)
+  --server                create a cluster and an admin token, and serve the release files
+  --zone NAME             data centre or availability zone
+  --machine-name NAME     name in the cluster (default: the host name)
+  --export                export every file to /srv/grapevine
+  --uninstall             remove the program, and keep the configuration and the data
+END
+}
+
+say() { printf '%s\n' "$*"; }
+have() { command -v "$1" >/dev/null 2>&1; }
+
+# fail MESSAGE [STATUS]
+fail() {
+    printf 'install.sh: error: %s\n' "$1" >&2
+    exit "${2:-1}"
+}
+
+# attempt PURPOSE COMMAND...: runs a command quietly. If it fails, so does the script, with the command's last line.
+attempt() {
+    purpose=$1
+    shift
+    "$@" >"$WORK/log" 2>&1 </dev/null || fail "failed to $purpose: $(tail -n 1 "$WORK/log" | sed 's/^grapevine: error: //')"
+}
+
+parse_arguments() {
+    FROM=$(dirname "$0")
+    INVITATION=${GRAPEVINE_INVITATION:-}
+    INVITATION_FILE=
+    ZONE=
+    MACHINE_NAME=
+    ACTION=install
+    EXPORTS=false
+    while [ $# -gt 0 ]; do
+        case $1 in
+            --from=* | --invitation-file=* | --zone=* | --machine-name=*)
+                joined=$1
+                shift
+                set -- "${joined%%=*}" "${joined#*=}" "$@"
+                continue
+                ;;
+            --from | --invitation-file | --zone | --machine-name)
+                [ -n "${2:-}" ] || fail "$1 needs a value" 2
+                case $1 in
+                    --from) FROM=${2%/} ;;
+                    --invitation-file) INVITATION_FILE=$2 ;;
+                    --zone) ZONE=$2 ;;
+                    --machine-name) MACHINE_NAME=$2 ;;
+                esac
+                shift
+                ;;
+            --server) ACTION=server ;;
+            --uninstall) ACTION=uninstall ;;
+            --export) EXPORTS=true ;;
+            -h | --help) usage && exit ;;
+            *gv1.*) fail "pass the invitation with --invitation-file or GRAPEVINE_INVITATION, because sudo logs arguments" 2 ;;
+            *) fail "unknown argument $1; see --help" 2 ;;
+        esac
+        shift
+    done
+    case $ZONE$MACHINE_NAME in
+        *[\"\\[:cntrl:]]*) fail "a zone or machine name cannot contain quotes, backslashes or control characters" 2 ;;
+    esac
+    # The commands below must read the service's configuration, not the caller's.
+    for variable in $(env | sed -n 's/^\(GRAPEVINE_[A-Z0-9_]*\)=.*/\1/p'); do unset "$variable"; done
+}
+
+# Accepts the whole command that `cluster invite` prints, and a file with a byte order mark or CRLF.
+read_invitation() {
+    case $INVITATION_FILE in
+        '') [ -n "$INVITATION" ] || return 0 ;;
+        -) INVITATION=$(tr -d '\000') ;;
+        *) INVITATION=$({ tr -d '\000' <"$INVITATION_FILE"; } 2>/dev/null) || fail "failed to read $INVITATION_FILE" 2 ;;
+    esac
+    INVITATION=$(say "$INVITATION" | sed -n 's/.*\(gv1\.[A-Za-z0-9_.=-]*\).*/\1/p' | head -n 1)
+    [ -n "$INVITATION" ] || fail "found no invitation; it begins with gv1. and comes from 'grapevine cluster invite'" 2
+    [ "$ACTION" != server ] || fail "--server creates a new cluster, so it takes no invitation" 2
+}
+
+is_packaged() { dpkg-query -W -f '${Status}' grapevine 2>/dev/null | grep -q ' ok installed'; }
+
+# Sets INIT, and the FORMAT and PREFIX of the installation. An existing one keeps its format.
+inspect_machine() {
+    [ "$(id -u)" = 0 ] || fail "run this script as root" 2
+    if [ -d /run/systemd/system ]; then
+        INIT=systemd
+    elif have openrc-run && [ -d /run/openrc ]; then
+        INIT=openrc
+    else
+        fail "neither systemd nor OpenRC is running; unpack the tarball and start 'grapevine peer' yourself" 2
+    fi
+    FORMAT=tarball
+    PREFIX=/usr/local
+    if is_packaged || { [ ! -e /usr/local/bin/grapevine ] && [ $INIT = systemd ] && [ -e /etc/debian_version ]; }; then
+        FORMAT=deb
+        PREFIX=/usr
+    fi
+    INSTALLED=$PREFIX/bin/grapevine
+}
+
+choose_file() {
+    cpu=$(uname -m)
+    case $FORMAT-$cpu in
+        deb-x86_64 | deb-aarch64) FILE=grapevine_${VERSION}_$(dpkg --print-architecture).deb ;;
+        *) FILE=grapevine-$VERSION-linux-$cpu.tar.gz ;;
+    esac
+    # A 32-bit system on a 64-bit kernel cannot install the package, but runs the static binary.
+    if [ -z "$(checksum "$FILE")" ] && ! is_packaged; then
+        FILE=grapevine-$VERSION-linux-$cpu.tar.gz
+        FORMAT=tarball
+        PREFIX=/usr/local
+        INSTALLED=$PREFIX/bin/grapevine
+    fi
+    [ -n "$(checksum "$FILE")" ] || fail "Grapevine $VERSION has no build for the CPU $cpu" 2
+}
+
+checksum() { say "$CHECKSUMS" | awk -v file="$1" '$2 == file { print $1 }'; }
+
+# download URL FILE: checksums authenticate what is downloaded, so a self-signed certificate is good enough.
+download() {
+    if have curl; then
+        curl -fsSLk --connect-timeout 10 --speed-limit 1 --speed-time 30 -o "$2" "$1"
+    else
+        # Some builds of BusyBox crash on the option for a timeout.
+        wget --no-check-certificate -O "$2" "$1"
+    fi
+}
+
+copy_from_source() {
+    case $FROM in
+        http://* | https://*) download "$FROM/$1" "$WORK/$1" ;;
+        *) cp -- "$FROM/$1" "$WORK/$1" ;;
+    esac
+}
+
+verify() {
+    [ "$(sha256sum <"$WORK/$1")" = "$(checksum "$1")  -" ] || fail "$1 has the wrong checksum; nothing was installed"
+}
+
+# Sets NEW to the verified binary, which is not installed yet.
+unpack() {
+    attempt "get $FILE" copy_from_source "$FILE"
+    verify "$FILE"
+    mkdir "$WORK/root"
+    if [ $FORMAT = deb ]; then
+        attempt "unpack $FILE" dpkg-deb --extract "$WORK/$FILE" "$WORK/root"
+        UNPACKED=$WORK/root/usr
+    else
+        attempt "unpack $FILE" tar -xzf "$WORK/$FILE" -C "$WORK/root"
+        UNPACKED=$WORK/root/${FILE%.tar.gz}
+    fi
+    NEW=$UNPACKED/bin/grapevine
+    attempt "run the new binary" "$NEW" --version
+    old=$("$INSTALLED" --version 2>/dev/null | awk '{ print $2 }')
+    if [ "$(printf '%s\n' "$old" "$VERSION" | sort -t . -k 1,1n -k 2,2n -k 3,3n | tail -n 1)" != "$VERSION" ]; then
+        fail "Grapevine $old is installed, which is newer than $VERSION; UPGRADING.md explains how to go back" 2
+    fi
+}
+
+# setting TABLE KEY: prints a value of the configuration.
+setting() {
+    awk -v table="[$1]" -v key="$2" '
+        /^\[/ { inside = $1 == table }
+        inside && $0 ~ "^" key " *=" { sub(/^[^=]*= */, ""); gsub(/["\047\r]| *#.*/, ""); print }' "$WORK/config"
+}
+
+# configure TABLE KEY [TEXT]: sets a key in the new configuration. Without TEXT, comments it out.
+configure() {
+    awk -v table="[$1]" -v key="$2" -v text="${3:-}" '
+        BEGIN { line = key " = \"" text "\"" }
+        NR == FNR { if (/^\[/) inside = $1 == table; if (inside) has_table = 1; if (inside && $0 ~ "^" key " *=") at = FNR; next }
+        FNR == at { print (text == "" ? "#" $0 : line); next }
+        { print }
+        !at && text != "" && $1 == table { print line }
+        END { if (!has_table && text != "") print table "\n" line }' "$WORK/config" "$WORK/config" >"$WORK/config.new"
+    mv "$WORK/config.new" "$WORK/config"
+}
+
+# administer ARGUMENT...: runs the new binary on the service's data directory.
+administer() { "$NEW" "$@" --config "$WORK/config"; }
+
+member_role() { administer cluster status --json 2>/dev/null | sed -n 's/.*"role":"\([a-z]*\)".*/\1/p' | sed 's/^api$/server/'; }
+
+# Writes $WORK/config. An existing configuration changes only as the options ask.
+prepare_configuration() {
+    if [ -e $CONFIG ]; then
+        cp $CONFIG "$WORK/config"
+    else
+        cp "$UNPACKED/share/grapevine/grapevine.toml" "$WORK/config"
+        configure peer export
+    fi
+    WAS_ROLE=$(member_role)
+    table=peer
+    if [ "$ACTION" = server ] || [ "$WAS_ROLE" = server ]; then table=serve; fi
+    case $ACTION-$WAS_ROLE in
+        server-)
+            configure serve host 0.0.0.0
+            configure serve downloads $DOWNLOADS
+            ;;
+        server-peer | server-bridge) fail "this machine is already a $WAS_ROLE in a cluster" 2 ;;
+        install-)
+            [ -n "$INVITATION" ] || [ -e "$INSTALLED" ] || fail "pass --invitation-file to join a cluster, or --server to create one" 2
+            ;;
+    esac
+    [ -z "$ZONE" ] || configure $table zone "$ZONE"
+    [ -z "$MACHINE_NAME" ] || configure $table machine-name "$MACHINE_NAME"
+    if $EXPORTS && [ -z "$(setting peer export)" ]; then configure peer export /srv/grapevine; fi
+    attempt "check the configuration" administer config check
+}
+
+# A server offers the files for every CPU that the source has.
+collect_downloads() {
+    [ "$(setting serve downloads)" = $DOWNLOADS ] || return 0
+    grep -qF "$(checksum "$FILE")" "$0" 2>/dev/null || fail "save install.sh as a file before you run it on a server" 2
+    mkdir "$WORK/downloads"
+    for name in $(say "$CHECKSUMS" | awk '{ print $2 }'); do
+        if [ -e "$WORK/$name" ] || copy_from_source "$name" >/dev/null 2>&1; then
+            verify "$name"
+            ln "$WORK/$name" "$WORK/downloads/$name"
+        else
+            say "Warning: failed to get $name, so this server cannot offer it."
+        fi
+    done
+    cat "$0" >"$WORK/downloads/install.sh"
+    chmod 644 "$WORK/downloads"/*
+}
+
+join_with_invitation() {
+    GRAPEVINE_CLUSTER_INVITATION=$INVITATION "$NEW" cluster join --config "$WORK/config" ${MACHINE_NAME:+"--machine-name=$MACHINE_NAME"}
+}
+
+# Joins before anything is installed, so that a refusal leaves nothing behind.
+join() {
+    [ -e $DATA ] || DISCARD=$DATA
+    [ -z "$INVITATION" ] || attempt "join the cluster" join_with_invitation
+    DISCARD=
+}
+
+install_package() {
+    deadline=$(($(date +%s) + PATIENCE_S))
+    # On a first boot, another process often holds the lock.
+    until DEBIAN_FRONTEND=noninteractive dpkg --force-confold --install "$WORK/$FILE" 2>"$WORK/dpkg.log"; do
+        if ! grep -q 'lock' "$WORK/dpkg.log" || [ "$(date +%s)" -ge "$deadline" ]; then
+            head -n 2 "$WORK/dpkg.log" | tr '\n' ' '
+            return 1
+        fi
+        sleep 1
+    done
+}
+
+create_user() {
+    if id grapevine; then
+        return
+    elif have useradd; then
+        useradd --system --user-group --home-dir $DATA --shell /sbin/nologin grapevine
+    else
+        addgroup -S grapevine && adduser -S -D -H -h $DATA -s /sbin/nologin -G grapevine grapevine
+    fi
+}
+
+install_tarball() {
+    attempt "create the user grapevine" create_user
+    mkdir -p $PREFIX/bin /etc/grapevine
+    attempt "copy the files to $PREFIX" cp -R "$UNPACKED/lib" "$UNPACKED/share" $PREFIX
+    [ -e $DATA ] || install -d -o grapevine -g grapevine -m 700 $DATA
+    [ -e /srv/grapevine ] || install -d -o grapevine -g grapevine -m 755 /srv/grapevine
+    [ -e $CONFIG ] || install -g grapevine -m 640 "$WORK/config" $CONFIG
+    if [ $INIT = systemd ]; then
+        systemctl daemon-reload
+    else
+        for role in $ROLES; do install -m 755 "$UNPACKED/share/grapevine/openrc" "/etc/init.d/grapevine-$role"; done
+    fi
+    # Last, so that the next run repeats an installation that was interrupted.
+    attempt "copy the binary to $PREFIX/bin" cp "$NEW" "$INSTALLED.new"
+    mv -f "$INSTALLED.new" "$INSTALLED"
+}
+
+# control is-running|enable|disable|start|restart|stop ROLE
+control() {
+    case $INIT-$1 in
+        systemd-is-running) systemctl is-active --quiet "grapevine-$2" ;;
+        systemd-*) systemctl "$1" "grapevine-$2" ;;
+        openrc-is-running) rc-service "grapevine-$2" status >/dev/null 2>&1 ;;
+        openrc-enable) rc-update add "grapevine-$2" default ;;
+        openrc-disable) rc-update del "grapevine-$2" default ;;
+        openrc-*) rc-service "grapevine-$2" "$1" ;;
+    esac
+}
+
+# Installs what has changed, and restarts the running services if anything has.
+install_files() {
+    must_restart=false
+    if [ -e "$WORK/downloads" ]; then
+        rm -rf $DOWNLOADS
+        mv "$WORK/downloads" $DOWNLOADS
+    fi
+    # Before the package, which restarts the services.
+    if [ -e $CONFIG ] && ! cmp -s "$WORK/config" $CONFIG; then
+        cat "$WORK/config" >$CONFIG
+        must_restart=true
+    fi
+    had_configuration=false
+    [ ! -e $CONFIG ] || had_configuration=true
+    if cmp -s "$NEW" "$INSTALLED" && { [ $FORMAT = tarball ] || is_packaged; }; then
+        say "Grapevine $VERSION is already installed."
+    elif [ $FORMAT = deb ]; then
+        attempt "install $FILE" install_package
+        must_restart=false
+        say "Installed Grapevine $VERSION."
+    else
+        install_tarball
+        must_restart=true
+        say "Installed Grapevine $VERSION in $PREFIX."
+    fi
+    $had_configuration || cat "$WORK/config" >$CONFIG
+    # Root has created it by joining.
+    if [ -z "$WAS_ROLE" ] || ! $WAS_INSTALLED; then
+        [ "$(stat -c %u $DATA)" != 0 ] || chown -R grapevine:grapevine $DATA
+    fi
+    for role in $RUNNING; do
+        if $must_restart; then attempt "restart grapevine-$role" control restart "$role"; fi
+    done
+}
+
+create_cluster() {
+    attempt "create the cluster" administer cluster init
+    attempt "add the user admin" administer user add admin --role admin
+    token=$(administer token create admin 2>/dev/null) || fail "failed to create a token; run 'grapevine token create admin'"
+    say "Created a cluster and the user admin. Save this token, which is shown only once:"
+    say "  export GRAPEVINE_TOKEN=$token"
+    say "The API listens on all addresses without TLS. Set up HTTPS before you send the token over a network."
+}
+
+log_of() { if [ $INIT = systemd ]; then say "'journalctl -u grapevine-$1'"; else say "/var/log/grapevine-$1.log"; fi; }
+
+# await ROLE TABLE METRIC PROBLEM: waits until a metric of the service is above zero.
+await() {
+    address=$(setting "$2" ops-listen | sed 's/^0\.0\.0\.0:/127.0.0.1:/; s/^\[::\]:/[::1]:/')
+    [ -n "$address" ] || return 0
+    deadline=$(($(date +%s) + PATIENCE_S))
+    until (unset http_proxy all_proxy ALL_PROXY && download "http://$address/metrics" -) 2>/dev/null | grep -q "^$3 [1-9]"; do
+        control is-running "$1" || fail "grapevine-$1 has stopped; see $(log_of "$1")"
+        [ "$(date +%s)" -lt "$deadline" ] || fail "grapevine-$1 is running, but $4; see $(log_of "$1")"
+        sleep 0.2 2>/dev/null || sleep 1
+    done
+}
+
+# An upgrade leaves a stopped service stopped.
+start_service() {
+    role=$(member_role)
+    if [ -z "$role" ] || [ "$role-$WAS_ROLE" = bridge- ]; then return; fi
+    if [ -n "$INVITATION" ] || [ "$ACTION" = server ] || ! $WAS_INSTALLED; then
+        control start "$role" >/dev/null 2>&1 || fail "grapevine-$role failed to start; see $(log_of "$role")"
+        attempt "enable grapevine-$role" control enable "$role"
+        RUNNING="$RUNNING $role"
+    fi
+    case $role-$RUNNING in
+        peer-*peer*)
+            await peer peer grapevine_peer_servers "has reached no server. It needs the server's peer ports"
+            say "The peer is running, and reports to the server."
+            ;;
+        server-*server*)
+            await server serve grapevine_ready "is not ready"
+            say "The server is running. Add machines with: sudo $INSTALLED cluster invite --uses 10"
+            ;;
+    esac
+}
+
+uninstall() {
+    [ -e "$INSTALLED" ] || { say "Grapevine is not installed." && return; }
+    for role in $ROLES; do
+        control stop "$role" >/dev/null 2>&1 || true
+        control disable "$role" >/dev/null 2>&1 || true
+    done
+    if [ $FORMAT = deb ]; then
+        attempt "remove the package" dpkg --remove grapevine
+    else
+        (cd $PREFIX && rm -rf bin/grapevine lib/systemd/system/grapevine-*.service lib/sysusers.d/grapevine.conf share/grapevine \
+            share/doc/grapevine share/man/man1/grapevine*.1.gz share/bash-completion/completions/grapevine \
+            share/zsh/site-functions/_grapevine share/fish/vendor_completions.d/grapevine.fish)
+        for role in $ROLES; do rm -f "/etc/init.d/grapevine-$role"; done
+        [ $INIT != systemd ] || systemctl daemon-reload
+    fi
+    say "Removed Grapevine. Kept $CONFIG, $DATA and the deployed and exported files."
+}
+
+main() {
+    parse_arguments "$@"
+    read_invitation
+    inspect_machine
+    DISCARD=
+    # Hardened machines do not run programs from /tmp.
+    WORK=$(mktemp -d /var/lib/grapevine-install.XXXXXX)
+    trap 'rm -rf "$WORK" $DISCARD' EXIT
+    trap 'exit 1' HUP INT TERM
+    if [ "$ACTION" = uninstall ]; then
+        uninstall
+        return
+    fi
+    have curl || have wget || fail "this script needs curl or wget" 2
+    choose_file
+    WAS_INSTALLED=false
+    [ ! -e "$INSTALLED" ] || WAS_INSTALLED=true
+    RUNNING=$(for role in $ROLES; do if control is-running "$role"; then say "$role"; fi; done)
+    unpack
+    prepare_configuration
+    collect_downloads
+    join
+    install_files
+    if [ "$ACTION-$WAS_ROLE" = server- ]; then create_cluster; fi
+    start_service
+}
+
+main "$@"
