@@ -1,5 +1,5 @@
 # Entry points; the logic is in scripts/.
-.PHONY: help setup build run install uninstall package dev lint check test test-dashboard test-package compat fuzz soak bench bench-fleet bench-zones bench-rollouts bench-shared bench-report fix clean
+.PHONY: help setup build run install uninstall package dist dev lint check test test-dashboard test-package compat fuzz soak bench bench-fleet bench-zones bench-rollouts bench-shared bench-report fix clean
 
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 RELEASE := $(TARGET)/release/grapevine
@@ -33,6 +33,9 @@ uninstall: ## remove the binary from PREFIX/bin
 package: ## build a Debian package and a tarball in target/package (BINARY=FILE packages an existing binary)
 	@scripts/package.sh $(if $(BINARY),--binary "$(BINARY)")
 
+dist: ## build static binaries for x86-64 and ARM64, with packages and install.sh, in target/dist (CPUS=x86_64 builds one)
+	@scripts/dist.sh $(CPUS)
+
 dev: ## serve the dashboard with live reload, proxying to a running server (installs Trunk)
 	@scripts/wasm-setup.sh --dev
 	@bash -c '. scripts/say.sh && exec trunk serve'
@@ -49,7 +52,7 @@ test: ## install the test servers and Chromium if missing, and run all tests, or
 test-dashboard: ## build the optimised dashboard, and test its size and loading
 	@scripts/test-dashboard.sh
 
-test-package: ## test the packages under systemd, and the container image's contents (needs root and Debian; takes BINARY too)
+test-package: ## test the installer, the static binaries and the packages, and the container image's contents (needs root and Debian; takes BINARY too)
 	@scripts/test-package.sh $(if $(BINARY),--binary "$(BINARY)")
 
 compat: ## run releases 0.1.0, 0.2.0 and 0.3.0 with this checkout in mixed overlays

@@ -9,7 +9,6 @@
 #   GRAPEVINE_COMPAT_BINARY_0_3_0  use this binary instead of building release 0.3.0
 #   GRAPEVINE_COMPAT_NEW_BINARY    use this binary instead of building the working tree
 set -euo pipefail
-declare -A COMMITS=([0.1.0]=69d4f65 [0.2.0]=6dc944c [0.3.0]=bfbb146)
 declare -A BINARIES=(
     [0.1.0]=${GRAPEVINE_COMPAT_BINARY_0_1_0:-${GRAPEVINE_COMPAT_BINARY:-}}
     [0.2.0]=${GRAPEVINE_COMPAT_BINARY_0_2_0:-}
@@ -21,6 +20,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # shellcheck source=/dev/null
 . scripts/say.sh
 . scripts/manual.sh
+. scripts/old-releases.sh
 . scripts/compat/harness.sh
 . scripts/compat/overlay.sh
 . scripts/compat/legacy.sh
@@ -31,25 +31,16 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/compat/zones.sh
 . scripts/compat/rollback.sh
 
-TARGET=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 NEW=${BINARIES[new]}
 
-# build_release RELEASE
-build_release() {
-    local commit=${COMMITS[$1]} target=$TARGET
-    local dir=$TARGET/compat/$commit
-    BINARIES[$1]=$dir/grapevine
-    if [ -x "$dir/grapevine" ]; then return; fi
+# provide_release RELEASE
+provide_release() {
+    local target=$TARGET
+    BINARIES[$1]=$(release_binary "$1")
     # A shared target directory reuses the dependencies that have the same profile. That is safe only if Cargo can tell the two workspaces
     # apart by version, and if the next build restores debug/grapevine.
-    if [ -n "$NEW" ] || grep -qxF "version = \"$1\"" Cargo.toml; then target=$dir/target; fi
-    say "building release $1 ($commit)"
-    mkdir -p "$dir"
-    # Fresh modification times (-m) keep Cargo from reusing builds of other commits with the same version.
-    git archive "$commit" | tar -xm -C "$dir" || die "failed to extract $commit; try 'git fetch --unshallow'"
-    cargo build --locked --workspace --exclude web --manifest-path "$dir/Cargo.toml" --target-dir "$target"
-    cp "$target/debug/grapevine" "$dir/grapevine.tmp"
-    mv "$dir/grapevine.tmp" "$dir/grapevine"
+    if [ -n "$NEW" ] || grep -qxF "version = \"$1\"" Cargo.toml; then target=$(dirname "${BINARIES[$1]}")/target; fi
+    build_release "$1" "$target"
 }
 
 # Runs the scenarios for $RELEASE, whose binary is $OLD.
@@ -90,7 +81,7 @@ for tool in curl jq epmd "$RABBITMQ"; do
 done
 for RELEASE; do
     [ -n "${COMMITS[$RELEASE]:-}" ] || die "unknown release $RELEASE; choose from ${!COMMITS[*]}"
-    [ -n "${BINARIES[$RELEASE]}" ] || build_release "$RELEASE"
+    [ -n "${BINARIES[$RELEASE]}" ] || provide_release "$RELEASE"
     OLD=${BINARIES[$RELEASE]}
     [ "$("$OLD" --version)" = "grapevine $RELEASE" ] || die "$OLD is not release $RELEASE"
 done

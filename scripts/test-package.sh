@@ -1,13 +1,29 @@
 #!/usr/bin/env bash
-# Builds the packages, and tests them and the container image's contents as root. Arguments go to scripts/package.sh.
+# Builds the release files, and tests them and the container image's contents as root.
+#
+#   scripts/test-package.sh [--binary FILE]...   test these binaries instead of those of scripts/dist.sh
+#
+# GRAPEVINE_LAST_PACKAGE names the Debian package of release 0.3.0, which is otherwise built.
 set -euo pipefail
-"$(dirname "${BASH_SOURCE[0]}")/package.sh" "$@"
-cd "$(dirname "${BASH_SOURCE[0]}")/.."
+scripts=$(dirname "${BASH_SOURCE[0]}")
+if [ $# = 0 ]; then "$scripts/dist.sh"; else "$scripts/package.sh" "$@"; fi
+last_package=${GRAPEVINE_LAST_PACKAGE:+$(realpath "$GRAPEVINE_LAST_PACKAGE")}
+cd "$scripts/.."
 # shellcheck source=/dev/null
 . scripts/say.sh
+# shellcheck source=/dev/null
+. scripts/old-releases.sh
 
 grep -qx ID=debian /etc/os-release || die "the package test needs Debian"
-apt_install debootstrap iproute2
+apt_install debootstrap iproute2 qemu-user-static
+
+if [ -z "$last_package" ]; then
+    build_release 0.3.0 "$TARGET/compat/target"
+    last=$(dirname "$(release_binary 0.3.0)")
+    strip -o "$last/stripped" "$last/grapevine"
+    compgen -G "$last/package/*.deb" >/dev/null || CARGO_TARGET_DIR=$last "$last/scripts/package.sh" --binary "$last/stripped"
+    last_package=$(echo "$last"/package/*.deb)
+fi
 
 if docker compose version >/dev/null 2>&1; then
     stage "Compose file" docker compose --file packaging/compose.yaml config --quiet
@@ -18,4 +34,4 @@ else
 fi
 
 as_root env GRAPEVINE_BEGAN="$GRAPEVINE_BEGAN" GRAPEVINE_TEST_ROOTS="${GRAPEVINE_TEST_ROOTS:-}" \
-    packaging/test/isolate.sh packaging/test/run.sh "${CARGO_TARGET_DIR:-target}/package"
+    packaging/test/isolate.sh packaging/test/run.sh "$TARGET/$([ $# = 0 ] && echo dist || echo package)" "$last_package"

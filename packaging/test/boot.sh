@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Boots systemd in the root $1, as PID 1 of new namespaces. See https://systemd.io/CONTAINER_INTERFACE.
+# Boots systemd, or the command after $1, in the root $1, as PID 1 of new namespaces. See https://systemd.io/CONTAINER_INTERFACE.
 set -euo pipefail
 [ $$ = 1 ] || { echo "error: run this script with make test-package" >&2 && exit 1; }
 cd "$1"
+shift
 
 # Read-only kernel settings and a private /dev keep the machine from configuring the host.
 mount -t proc proc proc
@@ -19,4 +20,4 @@ pivot_root . mnt
 umount --lazy /mnt
 mount --make-rshared /
 exec setpriv --bounding-set -sys_module,-sys_time,-sys_rawio,-syslog,-audit_control,-audit_read \
-    env -i container=grapevine-test /sbin/init
+    env -i container=grapevine-test "${@:-/sbin/init}"

@@ -22,6 +22,22 @@ boot() {
     eventually on "$name" systemctl is-active --quiet multi-user.target
 }
 
+# boot_openrc NAME ADDRESS: its PID 1 only reaps orphans.
+boot_openrc() {
+    local name=$1 root=$WORK/$1
+    add_host "$name" "$2"
+    overlay "$ROOTS/openrc" "$root"
+    mkdir "$CGROUP/$name"
+    (
+        echo "$BASHPID" >"$CGROUP/$name/cgroup.procs"
+        exec nsenter --net="/run/netns/$name" unshare --mount --pid --uts --ipc --cgroup --fork packaging/test/boot.sh "$root" \
+            /bin/bash -c "mkdir /run/openrc; touch /run/openrc/softlevel; while :; do sleep 1000; done"
+    ) >"$WORK/$name.console" 2>&1 &
+    eventually test -e "$root/run/openrc/softlevel"
+    MACHINES[$name]=$(sort -n "$CGROUP/$name/cgroup.procs" | sed -n 2p)
+    on "$name" hostname "$name"
+}
+
 # on MACHINE COMMAND...: runs a command as root.
 on() { nsenter --target "${MACHINES[$1]}" --all "${CLEAN_ENV[@]}" "${@:2}"; }
 

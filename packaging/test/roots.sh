@@ -1,10 +1,10 @@
 # shellcheck shell=bash
-# Debian root file systems: $ROOTS/minimal for the image, and $ROOTS/machine, which can boot.
+# Debian root file systems: $ROOTS/minimal for the image, and $ROOTS/machine and $ROOTS/openrc, which can boot.
 
 ROOTS=${GRAPEVINE_TEST_ROOTS:-$WORK/roots}
 # A clean environment keeps the caller's GRAPEVINE_ variables out of the tests.
 CLEAN_ENV=(env -i PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin LANG=C.UTF-8 DEBIAN_FRONTEND=noninteractive)
-MACHINE_PACKAGES="ca-certificates curl dbus man-db nginx-light polkitd python3 sudo systemd systemd-sysv"
+MACHINE_PACKAGES="ca-certificates curl dbus dnsmasq-base man-db nginx-light polkitd python3 sudo systemd systemd-sysv"
 
 # provision ROOT SCRIPT: runs a shell script in ROOT, on the host's network.
 provision() {
@@ -15,11 +15,11 @@ provision() {
 create_roots() {
     local suite
     if grep -qsxF "$MACHINE_PACKAGES" "$ROOTS/complete"; then return; fi
-    # The host's release, because the binary needs the host's C library.
+    # The host's release, because a binary from `make build` needs the host's C library.
     suite=$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)
     say "creating Debian $suite roots"
     mkdir -p "$ROOTS"
-    rm -rf --one-file-system "$ROOTS/complete" "$ROOTS/minimal" "$ROOTS/machine"
+    rm -rf --one-file-system "$ROOTS/complete" "$ROOTS/minimal" "$ROOTS/machine" "$ROOTS/openrc"
     debootstrap --variant=minbase "$suite" "$ROOTS/minimal" >"$WORK/debootstrap.log" 2>&1 ||
         die "debootstrap failed: $(tail "$WORK/debootstrap.log")"
 
@@ -34,6 +34,16 @@ create_roots() {
         useradd --create-home admin
         echo "admin ALL=(ALL) NOPASSWD: ALL" >/etc/sudoers.d/admin
         echo "APT::Get::Assume-Yes true;" >/etc/apt/apt.conf.d/assume-yes'
+
+    cp -a "$ROOTS/minimal" "$ROOTS/openrc"
+    # shellcheck disable=SC2016 # expanded in the root
+    provision "$ROOTS/openrc" '
+        apt-get install --yes --no-install-recommends busybox-static openrc
+        rm -f /etc/runlevels/*/*
+        echo rc_provide=net >>/etc/rc.conf
+        for tool in awk cat cmp cp date dirname grep head id mktemp mv sed sha256sum sleep sort stat tail tar tr wget; do
+            ln -s /bin/busybox "/usr/local/sbin/$tool"
+        done'
     echo "$MACHINE_PACKAGES" >"$ROOTS/complete"
 }
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests the packages in the directory $1. Runs under isolate.sh, from the repository's root.
+# Tests the release files in the directory $1. $2 is the last release's package. Runs under isolate.sh, from the repository's root.
 # GRAPEVINE_TEST_ROOTS names a directory in which to keep the Debian roots between runs.
 set -euo pipefail
 umask 022
@@ -15,12 +15,23 @@ umask 022
 . packaging/test/service-tests.sh
 . packaging/test/deployment-tests.sh
 . packaging/test/image-tests.sh
+. packaging/test/installer-tests.sh
+. packaging/test/static-tests.sh
 
-PACKAGES=$1
+RELEASE=$1
+LAST_PACKAGE=$2
+# The files for this machine's CPU.
+PACKAGES=$WORK/packages
+mkdir "$PACKAGES"
+cp "$RELEASE"/grapevine_*_"$(dpkg --print-architecture)".deb "$RELEASE"/grapevine-*-"$(uname -m)".tar.gz "$PACKAGES"
 
 create_roots
 build_image
 create_network
 
-run_tests "${SERVICE_TESTS[@]}" "${IMAGE_TESTS[@]}"
+if ! is_static; then
+    say "skipped the tests of static binaries"
+    STATIC_TESTS=()
+fi
+run_tests "${INSTALLER_TESTS[@]}" "${STATIC_TESTS[@]}" "${SERVICE_TESTS[@]}" "${IMAGE_TESTS[@]}"
 say "all package tests passed"

@@ -114,9 +114,12 @@ backup_restores_a_lost_server() {
 
 tarball_runs_a_peer() {
     boot web4 10.0.0.5
-    follow web4 "Install from the tarball" 1 2
+    cp "$RELEASE/install.sh" "$WORK/web4/home/admin"
+    # As on another distribution.
+    on web4 rm /etc/debian_version
     invite
-    follow web4 "Add the peers" 2
+    on web4 env GRAPEVINE_INVITATION="$INVITATION" sh /home/admin/install.sh --export
+    on web4 test -x /usr/local/bin/grapevine
     deliver tarball web4
 }
 

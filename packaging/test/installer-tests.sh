@@ -1,0 +1,187 @@
+# shellcheck shell=bash
+# Tests of install.sh, on machines that have no release files of their own. Each test continues from the previous one.
+
+# shellcheck disable=SC2034 # read by run.sh
+INSTALLER_TESTS=(
+    installer_sets_up_a_server
+    printed_line_joins_a_bare_machine
+    failed_installation_leaves_nothing
+    failed_upgrade_keeps_the_binary
+    repeated_line_changes_only_what_it_is_asked_to
+    installer_upgrades_a_live_deployment_of_the_last_release
+    installer_runs_a_peer_under_openrc
+    uninstall_keeps_the_data
+)
+
+# install_line FLAG...: prints the line for a new invitation.
+install_line() { on hub grapevine cluster invite --address 10.0.0.21:9001 "$@" 2>&1 | grep -o 'curl .*'; }
+
+boot_bare() {
+    boot "$1" "$2"
+    on "$1" sh -c 'rm /home/admin/grapevine*'
+}
+
+is_online() { as_admin hub "grapevine machines" | grep -P "^$1\s.*\bonline\b"; }
+
+# refuses MACHINE REASON SCRIPT: the script fails with one line on standard error.
+refuses() {
+    if as_admin "$1" "$3" 2>"$WORK/refusal"; then die "'$3' succeeded"; fi
+    cat "$WORK/refusal"
+    prints 1 grep -c '' "$WORK/refusal"
+    grep -q "^install.sh: error: .*$2" "$WORK/refusal"
+}
+
+# as_last_step LINE PREFIX: puts PREFIX before the line's call of the installer.
+as_last_step() { echo "${1/sudo sh/sudo $2 sh}"; }
+
+installer_sets_up_a_server() {
+    local output
+    boot_bare hub 10.0.0.21
+    cp "$RELEASE"/* "$WORK/hub/home/admin"
+    output=$(as_admin hub "$(example INSTALL.md "Install a fleet" 1)")
+    as_admin hub "$(grep 'export GRAPEVINE_TOKEN=' <<<"$output")"
+    prints 401 http_status hub 8000/files
+    prints 200 http_status hub 8000/install/install.sh
+    prints "" on hub find /var/lib/grapevine ! -user grapevine
+}
+
+printed_line_joins_a_bare_machine() {
+    local line start elapsed_ms
+    boot_bare node1 10.0.0.22
+    line=$(as_admin hub "$(example INSTALL.md "Install a fleet" 2 | sed 's/10.0.0.1:/10.0.0.21:/')" 2>&1 | grep -o 'curl .*')
+    start=$(date +%s%3N)
+    as_admin node1 "$line --export"
+    is_online node1
+    as_admin hub "echo hello | grapevine push - --name hello.txt --wait 15s"
+    prints hello on node1 cat /srv/grapevine/admin/hello.txt
+    elapsed_ms=$(($(date +%s%3N) - start))
+    report "from the line to a delivered file: $elapsed_ms ms"
+    # A debug build takes longer to unpack.
+    if is_static; then [ "$elapsed_ms" -le 15000 ]; fi
+    prints enabled property node1 peer UnitFileState
+    on node1 journalctl --quiet --grep 'COMMAND=.*install.sh'
+    exits_with 1 on node1 journalctl --quiet --grep 'gv1\.'
+    exits_with 1 on node1 grep -rF gv1. /etc/grapevine /var/log
+}
+
+failed_installation_leaves_nothing() {
+    local line expired
+    boot_bare node2 10.0.0.23
+    expired=$(install_line --expires 1s)
+    line=$(install_line)
+    on node2 install -D /dev/stdin /opt/riscv/uname <<<$'#!/bin/sh\necho riscv64'
+    refuses node2 "no build for the CPU riscv64" "$(as_last_step "$line" "env PATH=/opt/riscv:/usr/bin")"
+    refuses node2 "failed to get grapevine_" "$line --from http://10.0.0.21:1"
+    refuses node2 "wrong checksum" "echo damaged >$(basename "$PACKAGES"/*.deb) && $line --from ."
+    refuses node2 "a zone has" "$line --zone 'eu west'"
+    refuses node2 "pass --invitation-file" "sudo sh install.sh --from http://10.0.0.21:8000/install"
+    refuses node2 "failed to join the cluster" "${line/$(invitation_in "$line")/$(invitation_in "$(install_line_to 10.0.0.21:1)")}"
+    refuses node2 "expired" "$expired"
+    prints "" on node2 find /etc /usr/bin /usr/local /var/lib /srv -maxdepth 3 -name 'grapevine*'
+    exits_with 1 on node2 id grapevine
+
+    # As from cloud-init, with a file that was saved on Windows.
+    printf '\xef\xbb\xbfgrapevine cluster join %s\r\n' "$(invitation_in "$line")" | append node2 /root/invitation
+    on node2 sh /home/admin/install.sh --from http://10.0.0.21:8000/install --invitation-file /root/invitation \
+        --zone EU-1 --machine-name 'db 1'
+    is_online 'db 1' | grep eu-1
+    as_admin hub "grapevine status hello.txt --wait 30s"
+    prints "" on node2 ls /srv/grapevine
+}
+
+install_line_to() { on hub grapevine cluster invite --address "$1" 2>/dev/null; }
+
+failed_upgrade_keeps_the_binary() {
+    local before
+    before=$(property node2 peer InvocationID)
+    refuses node2 "wrong checksum" "sudo sh install.sh"
+    on node2 grapevine --version
+    prints "$before" property node2 peer InvocationID
+}
+
+repeated_line_changes_only_what_it_is_asked_to() {
+    local line before
+    line=$(install_line)
+    before=$(property node1 peer InvocationID)
+    as_admin node1 "$line"
+    prints "$before" property node1 peer InvocationID
+    as_admin node1 "$line --zone us-1"
+    is_online node1 | grep us-1
+    on node1 grep -x 'export = "/srv/grapevine"' "$CONFIG"
+    as_admin hub "sudo sh install.sh --server" | { ! grep GRAPEVINE_TOKEN; }
+    as_admin hub "grapevine machines"
+}
+
+# deploy_daemon MACHINE: adds a deployment whose reload starts a process, which is then a child of the peer's service.
+deploy_daemon() {
+    append "$1" "$CONFIG" <<'END'
+[[peer.deploy]]
+name = "admin/app"
+path = "/srv/grapevine/app"
+reload = ["sh", "-c", "sleep 1000 </dev/null >/dev/null 2>&1 & echo $! >>/srv/grapevine/app.pids"]
+END
+}
+
+daemon_is_undisturbed() {
+    prints 1 on "$1" grep -c . /srv/grapevine/app.pids
+    on "$1" test -d "/proc/$(on "$1" cat /srv/grapevine/app.pids)"
+}
+
+installer_upgrades_a_live_deployment_of_the_last_release() {
+    local configuration
+    boot_bare node3 10.0.0.24
+    cp "$LAST_PACKAGE" "$WORK/node3/root/old.deb"
+    on node3 dpkg --install /root/old.deb
+    on node3 grapevine cluster join "$(invitation_in "$(install_line)")"
+    deploy_daemon node3
+    on node3 systemctl enable --now grapevine-peer
+    eventually is_online node3
+    as_admin hub "mkdir app && echo one >app/page && grapevine push app --wait 1m"
+    configuration=$(on node3 cat "$CONFIG")
+
+    as_admin node3 "$(install_line)"
+    is_online node3 | grep -F "$(on hub grapevine --version | cut -d ' ' -f 2)"
+    as_admin hub "grapevine status app --wait 1m"
+    daemon_is_undisturbed node3
+    prints "$configuration" on node3 cat "$CONFIG"
+    as_admin hub "echo two >app/page && grapevine push app --wait 1m"
+    prints two on node3 cat /srv/grapevine/app/page
+}
+
+# The machine has BusyBox's tools and no curl, like Alpine.
+installer_runs_a_peer_under_openrc() {
+    local install
+    boot_openrc node4 10.0.0.25
+    on node4 wget -O /root/install.sh http://10.0.0.21:8000/install/install.sh
+    install=(busybox sh /root/install.sh --from http://10.0.0.21:8000/install)
+    on node4 env GRAPEVINE_INVITATION="$(invitation_in "$(install_line)")" "${install[@]}"
+    is_online node4
+    on node4 test -L /etc/runlevels/default/grapevine-peer
+    deploy_daemon node4
+    on node4 rc-service grapevine-peer restart
+    eventually prints two on node4 cat /srv/grapevine/app/page
+    as_admin hub "grapevine status app --wait 1m"
+    prints grapevine on node4 stat -c %U /srv/grapevine/app.pids
+
+    # Another binary makes it an upgrade.
+    on node4 sh -c 'cd /usr/local/bin && cp grapevine old && echo >>old && mv old grapevine'
+    on node4 "${install[@]}" | grep Installed
+    as_admin hub "grapevine status app --wait 1m"
+    daemon_is_undisturbed node4
+    on node4 "${install[@]}" --uninstall
+    prints "" on node4 find /usr/local /etc/init.d /etc/runlevels -name '*grapevine*'
+    on node4 test -e /var/lib/grapevine/identity.key
+    eventually as_admin hub "grapevine machines forget node4"
+}
+
+uninstall_keeps_the_data() {
+    local key
+    key=$(on node1 sha256sum /var/lib/grapevine/identity.key)
+    as_admin node1 "sudo sh install.sh --uninstall"
+    on node1 test ! -e /usr/bin/grapevine
+    prints "" on node1 find /etc/systemd/system -name 'grapevine-*'
+    prints hello on node1 cat /srv/grapevine/admin/hello.txt
+    as_admin node1 "sudo sh install.sh --from http://10.0.0.21:8000/install"
+    is_online node1
+    prints "$key" on node1 sha256sum /var/lib/grapevine/identity.key
+}

@@ -1,0 +1,63 @@
+#!/usr/bin/env bash
+# Builds static binaries, and packages them in target/dist. Installs the cross compiler if it is missing.
+#
+#   scripts/dist.sh [CPU...]   default: x86_64 aarch64. One of them must be this machine's.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+# shellcheck source=/dev/null
+. scripts/say.sh
+# shellcheck source=/dev/null
+. scripts/tools.sh
+
+TARGET_DIR=${CARGO_TARGET_DIR:-target}
+REQUIREMENTS=scripts/dist-requirements.txt
+ZIG=$TOOLS/zig
+
+have_zig() { cmp -s "$REQUIREMENTS" "$ZIG/installed.txt" && "$ZIG/bin/python" -m ziglang version >/dev/null 2>&1; }
+
+install_zig() {
+    python3 -c 'import ensurepip' 2>/dev/null || { have apt-get && apt_install python3-venv; } ||
+        die "python3 with the venv module not found in PATH; install it"
+    python3 -m venv --clear "$ZIG" &&
+        "$ZIG/bin/python" -m pip install --quiet --disable-pip-version-check --require-hashes --requirement "$REQUIREMENTS" &&
+        cp "$REQUIREMENTS" "$ZIG/installed.txt"
+}
+
+have_std() { compgen -G "$(rustc --print target-libdir --target "$1")/libstd-*.rlib" >/dev/null; }
+
+# add_std TARGET: succeeds if the compiler has a standard library for TARGET, or rustup can add one.
+add_std() {
+    have_std "$1" || { [ -z "${WASM_NO_RUSTUP:-}" ] && have rustup && timeout 300 rustup target add "$1" >/dev/null 2>&1; }
+}
+
+install_std_source() {
+    local sysroot
+    sysroot=$(rustc --print sysroot)
+    [ ! -d "$sysroot/lib/rustlib/src/rust/library" ] || return 0
+    if [ "$(realpath "$sysroot")" != "$(realpath -m "$TOOLS/rust")" ]; then
+        die "rustup cannot add the musl targets, and the compiler lacks the standard library's source; install rust-src"
+    fi
+    say "installing rust-src from conda-forge"
+    micromamba install -q -y -p "$TOOLS/rust" --override-channels -c conda-forge --no-deps \
+        "rust-src=$(rustc --version | cut -d ' ' -f 2)" >/dev/null
+}
+
+# build TARGET
+build() (
+    local command=(cargo-zigbuild rustc --quiet --locked --release --package server --bin grapevine --target "$1")
+    export PATH=$ZIG/bin:$PATH GRAPEVINE_DASHBOARD_DIR=$TARGET_DIR/web-release AWS_LC_SYS_NO_JITTER_ENTROPY=0
+    if add_std "$1"; then exec "${command[@]}"; fi
+    install_std_source
+    # A standard library that is built here has no start files, so Zig supplies those of its musl.
+    RUSTC_BOOTSTRAP=1 exec "${command[@]}" -Zbuild-std -- -Clink-self-contained=no
+)
+
+[ $# -gt 0 ] || set -- x86_64 aarch64
+have_zig || stage "install Zig" install_zig
+scripts/test-dashboard.sh
+binaries=()
+for cpu; do
+    stage "binary for $cpu" build "$cpu-unknown-linux-musl"
+    binaries+=(--binary "$TARGET_DIR/$cpu-unknown-linux-musl/release/grapevine")
+done
+scripts/package.sh --out "$TARGET_DIR/dist" "${binaries[@]}"
