@@ -190,7 +190,8 @@ fn concepts_page_has_no_untested_examples() {
 #[test]
 fn install_commands_are_valid() {
     let machine = Machine::new();
-    let blocks: [String; 4] = examples("docs/INSTALL.md", &[]);
+    // `make test-package` runs the first two.
+    let [_server, _invite, blocks @ ..]: [String; 6] = examples("docs/INSTALL.md", &[]);
     assert!(blocks[0].contains(concat!("--git URL ", env!("CARGO_PKG_NAME"), "\n")));
     for block in blocks {
         machine.run(&block);
