@@ -27,13 +27,14 @@ async fn printed_line_runs_only_the_served_installer() {
     let dist = tempfile::tempdir().unwrap();
     let script = dist.path().join("install.sh");
     fs::write(&script, "echo \"$@\"; cat").unwrap();
-    for name in ["grapevine_1.0.0_arm64.deb", "private.key"] {
+    fs::create_dir(dist.path().join("grapevine_1")).unwrap();
+    for name in ["grapevine_1.0.0_arm64.deb", "private.key", "grapevine-data.tar.gz", "grapevine_1/a_arm64.deb"] {
         fs::write(dist.path().join(name), "content").unwrap();
     }
     let fleet = Fleet::cluster(0, &["--downloads", dist.path().to_str().unwrap()]);
     add_user_with_token(fleet.server.dir(), "ann", UserRole::Admin);
     assert_eq!(status(&fleet, "grapevine_1.0.0_arm64.deb").await, StatusCode::OK);
-    for name in ["private.key", "SHA256SUMS", "grapevine_%2F..%2Fx.deb", "..%2Finstall.sh", ""] {
+    for name in ["private.key", "SHA256SUMS", "grapevine-data.tar.gz", "grapevine_1%2Fa_arm64.deb", ""] {
         assert_eq!(status(&fleet, name).await, StatusCode::NOT_FOUND, "{name}");
     }
 

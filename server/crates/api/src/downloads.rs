@@ -40,8 +40,10 @@ pub struct Offer {
 pub enum OfferError {
     #[error("failed to read {0}")]
     Unreadable(PathBuf, #[source] io::Error),
-    #[error("the server's API listens only on {0}; set its --host to an address that the machines can reach")]
-    Loopback(SocketAddr),
+    #[error(
+        "the server's API listens only on {0}; give it a --host that the machines can reach, or its proxy as --allowed-host and --trusted-proxy"
+    )]
+    Unreachable(SocketAddr),
 }
 
 impl Offer {
@@ -96,9 +98,12 @@ impl Offer {
         let ip = self.bound.ip();
         match &self.proxy {
             Some(origin) => Ok(origin.clone()),
+            None if ip.is_ipv4() && ip.is_unspecified() && peer.addr().is_some_and(|addr| addr.is_ipv6()) => {
+                Err(OfferError::Unreachable(self.bound))
+            }
             None if ip.is_unspecified() => Ok(format!("{scheme}://{}", peer.with_port(self.bound.port()))),
             None if ip.is_loopback() && !peer.addr().is_some_and(|addr| addr.ip().is_loopback()) => {
-                Err(OfferError::Loopback(self.bound))
+                Err(OfferError::Unreachable(self.bound))
             }
             None => Ok(format!("{scheme}://{}", self.bound)),
         }
@@ -113,9 +118,12 @@ pub(crate) fn routes<S: Clone + Send + Sync + 'static>(directory: Option<PathBuf
 
 /// The directory may hold other files, which stay private.
 fn is_release_file(name: &str) -> bool {
-    let is_package = [("grapevine-", ".tar.gz"), ("grapevine_", ".deb")]
-        .iter()
-        .any(|(start, end)| name.strip_prefix(start).is_some_and(|rest| rest.ends_with(end)));
+    let is_version = |text: &str| text.starts_with(|first: char| first.is_ascii_digit());
+    let is_package = |start, cpus: [&str; 2]| {
+        name.strip_prefix(start).is_some_and(|rest| is_version(rest) && cpus.iter().any(|end| rest.ends_with(end)))
+    };
+    let is_package = is_package("grapevine-", ["-linux-x86_64.tar.gz", "-linux-aarch64.tar.gz"])
+        || is_package("grapevine_", ["_amd64.deb", "_arm64.deb"]);
     let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-+".contains(&byte));
     (is_package && is_plain) || [INSTALLER, "SHA256SUMS"].contains(&name)
 }
@@ -141,6 +149,7 @@ mod tests {
         for (bound, peer, proxy, expected) in [
             ("0.0.0.0:8000", "hub.example:9001", None, Some("http://hub.example:8000")),
             ("[::]:8000", "[fd00::1]:9001", None, Some("http://[fd00::1]:8000")),
+            ("0.0.0.0:8000", "[fd00::1]:9001", None, None),
             ("10.0.0.2:80", "10.0.0.1:9001", None, Some("http://10.0.0.2:80")),
             ("127.0.0.1:8000", "10.0.0.1:9001", Some("https://grape.example"), Some("https://grape.example")),
             ("127.0.0.1:8000", "10.0.0.1:9001", None, None),
