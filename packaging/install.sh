@@ -12,6 +12,8 @@ CHECKSUMS='
 CONFIG=/etc/grapevine/grapevine.toml
 DATA=/var/lib/grapevine
 DOWNLOADS=/var/lib/grapevine-downloads
+# Exists from the first change until the services have restarted, so that the next run completes an interrupted one.
+UNFINISHED=/var/lib/grapevine-install.unfinished
 ROLES='server peer bridge'
 # How long to wait for another dpkg, and for the server to list the machine.
 PATIENCE_S=60
@@ -24,7 +26,7 @@ Usage: sh install.sh [OPTION]...
 
   --from URL|DIR          where the release files are (default: this script's directory)
   --invitation-file FILE  join with the invitation in FILE, or - for standard input (default: \$GRAPEVINE_INVITATION)
-  --server                create a cluster and an admin token, and serve the release files
+  --server                create a cluster and an admin token, and offer the release files to new machines
   --zone NAME             data centre or availability zone
   --machine-name NAME     name in the cluster (default: the host name)
   --export                export every file to /srv/grapevine
@@ -45,7 +47,7 @@ fail() {
 attempt() {
     purpose=$1
     shift
-    "$@" >"$WORK/log" 2>&1 </dev/null || fail "failed to $purpose: $(tail -n 1 "$WORK/log" | sed 's/^grapevine: error: //')"
+    "$@" >"$WORK/log" 2>&1 </dev/null || fail "failed to $purpose: $(grep . "$WORK/log" | tail -n 1 | sed 's/^grapevine: error: //')"
 }
 
 parse_arguments() {
@@ -56,6 +58,9 @@ parse_arguments() {
     MACHINE_NAME=
     ACTION=install
     EXPORTS=false
+    case $* in
+        *gv1.*) fail "pass the invitation on standard input, in a file or in GRAPEVINE_INVITATION, because sudo logs arguments" 2 ;;
+    esac
     while [ $# -gt 0 ]; do
         case $1 in
             --from=* | --invitation-file=* | --zone=* | --machine-name=*)
@@ -78,7 +83,6 @@ parse_arguments() {
             --uninstall) ACTION=uninstall ;;
             --export) EXPORTS=true ;;
             -h | --help) usage && exit ;;
-            *gv1.*) fail "pass the invitation with --invitation-file or GRAPEVINE_INVITATION, because sudo logs arguments" 2 ;;
             *) fail "unknown argument $1; see --help" 2 ;;
         esac
         shift
@@ -145,6 +149,8 @@ checksum() { say "$CHECKSUMS" | awk -v file="$1" '$2 == file { print $1 }'; }
 download() {
     if have curl; then
         curl -fsSLk --connect-timeout 10 --speed-limit 1 --speed-time 30 -o "$2" "$1"
+    elif wget --version 2>/dev/null | grep -q GNU; then
+        wget --no-check-certificate --timeout 30 --tries 1 -O "$2" "$1"
     else
         # Some builds of BusyBox crash on the option for a timeout.
         wget --no-check-certificate -O "$2" "$1"
@@ -182,22 +188,27 @@ unpack() {
     fi
 }
 
-# setting TABLE KEY: prints a value of the configuration.
+# The start of an awk program. It sets `table` to the current one, and `matches` on the line of `key`.
+# shellcheck disable=SC2016
+TOML='FNR == 1 { table = "" }
+    /^[ \t]*\[/ { table = $0; gsub(/[][ \t\r]|#.*/, "", table) }
+    { matches = table == wanted && $0 ~ "^[ \t]*" key "[ \t]*=" }'
+
+# setting TABLE KEY: prints a value of the new configuration. The top level is the table "".
 setting() {
-    awk -v table="[$1]" -v key="$2" '
-        /^\[/ { inside = $1 == table }
-        inside && $0 ~ "^" key " *=" { sub(/^[^=]*= */, ""); gsub(/["\047\r]| *#.*/, ""); print }' "$WORK/config"
+    awk -v wanted="$1" -v key="$2" "$TOML"'
+        matches { sub(/^[^=]*=[ \t]*/, ""); gsub(/["\047\r]|[ \t]*#.*/, ""); print }' "$WORK/config"
 }
 
 # configure TABLE KEY [TEXT]: sets a key in the new configuration. Without TEXT, comments it out.
 configure() {
-    awk -v table="[$1]" -v key="$2" -v text="${3:-}" '
+    awk -v wanted="$1" -v key="$2" -v text="${3:-}" "$TOML"'
         BEGIN { line = key " = \"" text "\"" }
-        NR == FNR { if (/^\[/) inside = $1 == table; if (inside) has_table = 1; if (inside && $0 ~ "^" key " *=") at = FNR; next }
+        NR == FNR { if (table == wanted && !start) start = FNR; if (matches) at = FNR; next }
         FNR == at { print (text == "" ? "#" $0 : line); next }
         { print }
-        !at && text != "" && $1 == table { print line }
-        END { if (!has_table && text != "") print table "\n" line }' "$WORK/config" "$WORK/config" >"$WORK/config.new"
+        FNR == start && !at && text != "" { print line }
+        END { if (!start && text != "") print "[" wanted "]\n" line }' "$WORK/config" "$WORK/config" >"$WORK/config.new"
     mv "$WORK/config.new" "$WORK/config"
 }
 
@@ -205,6 +216,23 @@ configure() {
 administer() { "$NEW" "$@" --config "$WORK/config"; }
 
 member_role() { administer cluster status --json 2>/dev/null | sed -n 's/.*"role":"\([a-z]*\)".*/\1/p' | sed 's/^api$/server/'; }
+
+refuse_conflicts() {
+    case $ACTION-$WAS_ROLE-${INVITATION:+invited} in
+        server-peer-* | server-bridge-*) fail "this machine is already a $WAS_ROLE in a cluster" 2 ;;
+        install-server-invited) fail "this machine is a server; SERVICE.md explains how to run a peer beside it" 2 ;;
+        install--)
+            [ -n "$RUNNING" ] || fail "pass --invitation-file to join a cluster, or --server to create one" 2
+            ;;
+        server--* | install--invited)
+            if [ -n "$RUNNING" ] || [ -e $DATA/grapevine.db ]; then
+                fail "this machine has run Grapevine outside a cluster; SECURITY.md explains how to create or join one" 2
+            fi
+            [ "$(setting "" data-dir)$(setting $table data-dir)" = $DATA ] ||
+                fail "$CONFIG has another data-dir than $DATA; create or join the cluster as in SERVICE.md" 2
+            ;;
+    esac
+}
 
 # Writes $WORK/config. An existing configuration changes only as the options ask.
 prepare_configuration() {
@@ -217,16 +245,11 @@ prepare_configuration() {
     WAS_ROLE=$(member_role)
     table=peer
     if [ "$ACTION" = server ] || [ "$WAS_ROLE" = server ]; then table=serve; fi
-    case $ACTION-$WAS_ROLE in
-        server-)
-            configure serve host 0.0.0.0
-            configure serve downloads $DOWNLOADS
-            ;;
-        server-peer | server-bridge) fail "this machine is already a $WAS_ROLE in a cluster" 2 ;;
-        install-)
-            [ -n "$INVITATION" ] || [ -e "$INSTALLED" ] || fail "pass --invitation-file to join a cluster, or --server to create one" 2
-            ;;
-    esac
+    refuse_conflicts
+    if [ "$ACTION-$WAS_ROLE" = server- ]; then
+        configure serve host 0.0.0.0
+        configure serve downloads $DOWNLOADS
+    fi
     [ -z "$ZONE" ] || configure $table zone "$ZONE"
     [ -z "$MACHINE_NAME" ] || configure $table machine-name "$MACHINE_NAME"
     if $EXPORTS && [ -z "$(setting peer export)" ]; then configure peer export /srv/grapevine; fi
@@ -259,6 +282,7 @@ join() {
     [ -e $DATA ] || DISCARD=$DATA
     [ -z "$INVITATION" ] || attempt "join the cluster" join_with_invitation
     DISCARD=
+    [ ! -e $DATA ] || [ -n "$WAS_ROLE" ] || [ -n "$RUNNING" ] || say chown >>$UNFINISHED
 }
 
 install_package() {
@@ -283,13 +307,19 @@ create_user() {
     fi
 }
 
+# One by one, because some distributions make directories under /usr/local symlinks.
+copy_files() {
+    for file in $(cd "$UNPACKED" && find lib share -type f); do
+        mkdir -p "$PREFIX/${file%/*}" && cp "$UNPACKED/$file" "$PREFIX/$file" || return
+    done
+}
+
 install_tarball() {
     attempt "create the user grapevine" create_user
-    mkdir -p $PREFIX/bin /etc/grapevine
-    attempt "copy the files to $PREFIX" cp -R "$UNPACKED/lib" "$UNPACKED/share" $PREFIX
+    mkdir -p $PREFIX/bin
+    attempt "copy the files to $PREFIX" copy_files
     [ -e $DATA ] || install -d -o grapevine -g grapevine -m 700 $DATA
     [ -e /srv/grapevine ] || install -d -o grapevine -g grapevine -m 755 /srv/grapevine
-    [ -e $CONFIG ] || install -g grapevine -m 640 "$WORK/config" $CONFIG
     if [ $INIT = systemd ]; then
         systemctl daemon-reload
     else
@@ -312,44 +342,53 @@ control() {
     esac
 }
 
-# Installs what has changed, and restarts the running services if anything has.
-install_files() {
-    must_restart=false
+is_complete() { cmp -s "$NEW" "$INSTALLED" && [ -e $CONFIG ] && [ ! -e $UNFINISHED ] && { [ $FORMAT = tarball ] || is_packaged; }; }
+
+install_program() {
+    if is_complete; then
+        say "Grapevine $VERSION is already installed."
+        return
+    fi
+    touch $UNFINISHED
+    # Before the package, whose own configuration exports every file.
+    if [ ! -e $CONFIG ]; then
+        say chgrp >>$UNFINISHED
+        mkdir -p "${CONFIG%/*}"
+        (umask 027 && cat "$WORK/config" >$CONFIG)
+    fi
+    if [ $FORMAT = deb ]; then attempt "install $FILE" install_package; else install_tarball; fi
+    if grep -q chgrp $UNFINISHED; then chgrp grapevine $CONFIG; fi
+    # Root has created it by joining.
+    if grep -q chown $UNFINISHED; then chown -R grapevine:grapevine $DATA; fi
+    # The package has restarted its services.
+    [ $FORMAT = tarball ] || rm $UNFINISHED
+    say "Installed Grapevine $VERSION in $PREFIX."
+}
+
+# After the program, because the old one may not know every setting.
+install_settings() {
     if [ -e "$WORK/downloads" ]; then
         rm -rf $DOWNLOADS
         mv "$WORK/downloads" $DOWNLOADS
     fi
-    # Before the package, which restarts the services.
-    if [ -e $CONFIG ] && ! cmp -s "$WORK/config" $CONFIG; then
+    if ! cmp -s "$WORK/config" $CONFIG; then
+        touch $UNFINISHED
         cat "$WORK/config" >$CONFIG
-        must_restart=true
-    fi
-    had_configuration=false
-    [ ! -e $CONFIG ] || had_configuration=true
-    if cmp -s "$NEW" "$INSTALLED" && { [ $FORMAT = tarball ] || is_packaged; }; then
-        say "Grapevine $VERSION is already installed."
-    elif [ $FORMAT = deb ]; then
-        attempt "install $FILE" install_package
-        must_restart=false
-        say "Installed Grapevine $VERSION."
-    else
-        install_tarball
-        must_restart=true
-        say "Installed Grapevine $VERSION in $PREFIX."
-    fi
-    $had_configuration || cat "$WORK/config" >$CONFIG
-    # Root has created it by joining.
-    if [ -z "$WAS_ROLE" ] || ! $WAS_INSTALLED; then
-        [ "$(stat -c %u $DATA)" != 0 ] || chown -R grapevine:grapevine $DATA
     fi
     for role in $RUNNING; do
-        if $must_restart; then attempt "restart grapevine-$role" control restart "$role"; fi
+        [ ! -e $UNFINISHED ] || control restart "$role" >/dev/null 2>&1 || true
+        control is-running "$role" || fail "grapevine-$role failed to restart; see $(log_of "$role")"
     done
+    rm -f $UNFINISHED
 }
 
+# Each step is skipped if an earlier run has done it.
 create_cluster() {
-    attempt "create the cluster" administer cluster init
-    attempt "add the user admin" administer user add admin --role admin
+    [ -n "$WAS_ROLE" ] || attempt "create the cluster" administer cluster init
+    if [ "$(setting serve downloads)" != $DOWNLOADS ] || administer token list 2>/dev/null | grep -q .; then
+        return
+    fi
+    administer user list 2>/dev/null | grep -q '^admin ' || attempt "add the user admin" administer user add admin --role admin
     token=$(administer token create admin 2>/dev/null) || fail "failed to create a token; run 'grapevine token create admin'"
     say "Created a cluster and the user admin. Save this token, which is shown only once:"
     say "  export GRAPEVINE_TOKEN=$token"
@@ -358,35 +397,40 @@ create_cluster() {
 
 log_of() { if [ $INIT = systemd ]; then say "'journalctl -u grapevine-$1'"; else say "/var/log/grapevine-$1.log"; fi; }
 
-# await ROLE TABLE METRIC PROBLEM: waits until a metric of the service is above zero.
+# await ROLE TABLE METRIC STATE: waits until a metric of the service is above zero, which shows STATE.
 await() {
     address=$(setting "$2" ops-listen | sed 's/^0\.0\.0\.0:/127.0.0.1:/; s/^\[::\]:/[::1]:/')
-    [ -n "$address" ] || return 0
+    if [ -z "$address" ]; then
+        say "grapevine-$1 is running. It has no ops-listen, so this script cannot tell whether it is $4."
+        return
+    fi
     deadline=$(($(date +%s) + PATIENCE_S))
     until (unset http_proxy all_proxy ALL_PROXY && download "http://$address/metrics" -) 2>/dev/null | grep -q "^$3 [1-9]"; do
         control is-running "$1" || fail "grapevine-$1 has stopped; see $(log_of "$1")"
-        [ "$(date +%s)" -lt "$deadline" ] || fail "grapevine-$1 is running, but $4; see $(log_of "$1")"
+        [ "$(date +%s)" -lt "$deadline" ] || fail "grapevine-$1 is installed and running, but not $4; see $(log_of "$1")"
         sleep 0.2 2>/dev/null || sleep 1
     done
+    say "grapevine-$1 is $4."
 }
 
 # An upgrade leaves a stopped service stopped.
 start_service() {
     role=$(member_role)
-    if [ -z "$role" ] || [ "$role-$WAS_ROLE" = bridge- ]; then return; fi
+    [ -n "$role" ] || return 0
+    if [ "$role-$WAS_ROLE" = bridge- ]; then
+        say "Joined as a bridge. SERVICE.md explains how to configure and start it."
+        return
+    fi
     if [ -n "$INVITATION" ] || [ "$ACTION" = server ] || ! $WAS_INSTALLED; then
         control start "$role" >/dev/null 2>&1 || fail "grapevine-$role failed to start; see $(log_of "$role")"
         attempt "enable grapevine-$role" control enable "$role"
         RUNNING="$RUNNING $role"
     fi
     case $role-$RUNNING in
-        peer-*peer*)
-            await peer peer grapevine_peer_servers "has reached no server. It needs the server's peer ports"
-            say "The peer is running, and reports to the server."
-            ;;
+        peer-*peer*) await peer peer grapevine_peer_servers "listed by the server" ;;
         server-*server*)
-            await server serve grapevine_ready "is not ready"
-            say "The server is running. Add machines with: sudo $INSTALLED cluster invite --uses 10"
+            await server serve grapevine_ready ready
+            say "Add machines with: sudo $INSTALLED cluster invite --uses 10"
             ;;
     esac
 }
@@ -425,14 +469,15 @@ main() {
     have curl || have wget || fail "this script needs curl or wget" 2
     choose_file
     WAS_INSTALLED=false
-    [ ! -e "$INSTALLED" ] || WAS_INSTALLED=true
+    [ ! -e "$INSTALLED" ] || [ -e $UNFINISHED ] || WAS_INSTALLED=true
     RUNNING=$(for role in $ROLES; do if control is-running "$role"; then say "$role"; fi; done)
     unpack
     prepare_configuration
     collect_downloads
     join
-    install_files
-    if [ "$ACTION-$WAS_ROLE" = server- ]; then create_cluster; fi
+    install_program
+    install_settings
+    if [ "$ACTION" = server ]; then create_cluster; fi
     start_service
 }
 

@@ -77,6 +77,7 @@ build_tarball() {
 # library_dependencies FILE: prints the Depends entries for its shared libraries, each followed by a comma.
 # dpkg-shlibdeps requires a debian/control file.
 library_dependencies() (
+    readelf --program-headers "$1" | grep -q INTERP || exit 0
     cd "$WORK" && mkdir -p debian && touch debian/control &&
         dpkg-shlibdeps -O "$1" | sed -n 's/^shlibs:Depends=\(.*\)/\1, /p'
 )

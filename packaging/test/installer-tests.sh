@@ -80,6 +80,10 @@ failed_installation_leaves_nothing() {
     prints "" on node2 find /etc /usr/bin /usr/local /var/lib /srv -maxdepth 3 -name 'grapevine*'
     exits_with 1 on node2 id grapevine
 
+    # The next run completes one that fails after it has joined.
+    on node2 install -D /dev/stdin /opt/failing/dpkg <<<$'#!/bin/sh\n[ "$1" = --force-confold ] && exit 2\nexec /usr/bin/dpkg "$@"'
+    refuses node2 "failed to install" "$(as_last_step "$line" "env PATH=/opt/failing:/usr/bin") --machine-name 'db 1'"
+
     # As from cloud-init, with a file that was saved on Windows.
     printf '\xef\xbb\xbfgrapevine cluster join %s\r\n' "$(invitation_in "$line")" | append node2 /root/invitation
     on node2 sh /home/admin/install.sh --from http://10.0.0.21:8000/install --invitation-file /root/invitation \
@@ -87,6 +91,7 @@ failed_installation_leaves_nothing() {
     is_online 'db 1' | grep eu-1
     as_admin hub "grapevine status hello.txt --wait 30s"
     prints "" on node2 ls /srv/grapevine
+    prints "root:grapevine 640" on node2 stat -c '%U:%G %a' "$CONFIG"
 }
 
 install_line_to() { on hub grapevine cluster invite --address "$1" 2>/dev/null; }
@@ -105,9 +110,11 @@ repeated_line_changes_only_what_it_is_asked_to() {
     before=$(property node1 peer InvocationID)
     as_admin node1 "$line"
     prints "$before" property node1 peer InvocationID
+    on node1 sed -i 's/$/\r/' "$CONFIG"
     as_admin node1 "$line --zone us-1"
     is_online node1 | grep us-1
-    on node1 grep -x 'export = "/srv/grapevine"' "$CONFIG"
+    on node1 grep '^export = "/srv/grapevine"' "$CONFIG"
+    refuses hub "is a server" "cd /tmp && $line"
     as_admin hub "sudo sh install.sh --server" | { ! grep GRAPEVINE_TOKEN; }
     as_admin hub "grapevine machines"
 }
@@ -166,6 +173,7 @@ installer_runs_a_peer_under_openrc() {
     # Another binary makes it an upgrade.
     on node4 sh -c 'cd /usr/local/bin && cp grapevine old && echo >>old && mv old grapevine'
     on node4 "${install[@]}" | grep Installed
+    on node4 sh -c '! ls -l /proc/*/exe | grep "grapevine (deleted)"'
     as_admin hub "grapevine status app --wait 1m"
     daemon_is_undisturbed node4
     on node4 "${install[@]}" --uninstall

@@ -30,6 +30,7 @@ build_image
 create_network
 
 if ! is_static; then
+    [ "$(basename "$RELEASE")" != dist ] || die "make dist has built a binary that is not static"
     say "skipped the tests of static binaries"
     STATIC_TESTS=()
 fi
