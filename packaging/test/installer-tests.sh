@@ -14,14 +14,14 @@ INSTALLER_TESTS=(
 )
 
 # install_line FLAG...: prints the line for a new invitation.
-install_line() { on hub grapevine cluster invite --address 10.0.0.21:9001 "$@" 2>&1 | grep -o 'curl .*'; }
+install_line() { on main grapevine cluster invite --address 10.0.0.21:9001 "$@" 2>&1 | grep -o 'curl .*'; }
 
 boot_bare() {
     boot "$1" "$2"
     on "$1" sh -c 'rm /home/admin/grapevine*'
 }
 
-is_online() { as_admin hub "grapevine machines" | grep -P "^$1\s.*\bonline\b"; }
+is_online() { as_admin main "grapevine machines" | grep -P "^$1\s.*\bonline\b"; }
 
 # refuses MACHINE REASON SCRIPT: the script fails with one line on standard error.
 refuses() {
@@ -36,87 +36,87 @@ as_last_step() { echo "${1/sudo sh/sudo $2 sh}"; }
 
 installer_sets_up_a_server() {
     local output
-    boot_bare hub 10.0.0.21
-    cp "$RELEASE"/* "$WORK/hub/home/admin"
-    output=$(as_admin hub "$(example INSTALL.md "Install a fleet" 1)")
-    as_admin hub "$(grep 'export GRAPEVINE_TOKEN=' <<<"$output")"
-    prints 401 http_status hub 8000/files
-    prints 200 http_status hub 8000/install/install.sh
-    prints "" on hub find /var/lib/grapevine ! -user grapevine
+    boot_bare main 10.0.0.21
+    cp "$RELEASE"/* "$WORK/main/home/admin"
+    output=$(as_admin main "$(example INSTALL.md "Install a fleet" 1)")
+    as_admin main "$(grep 'export GRAPEVINE_TOKEN=' <<<"$output")"
+    prints 401 http_status main 8000/files
+    prints 200 http_status main 8000/install/install.sh
+    prints "" on main find /var/lib/grapevine ! -user grapevine
 }
 
 printed_line_joins_a_bare_machine() {
     local line start elapsed_ms
-    boot_bare node1 10.0.0.22
-    line=$(as_admin hub "$(example INSTALL.md "Install a fleet" 2 | sed 's/10.0.0.1:/10.0.0.21:/')" 2>&1 | grep -o 'curl .*')
+    boot_bare fresh1 10.0.0.22
+    line=$(as_admin main "$(example INSTALL.md "Install a fleet" 2 | sed 's/10.0.0.1:/10.0.0.21:/')" 2>&1 | grep -o 'curl .*')
     start=$(date +%s%3N)
-    as_admin node1 "$line --export"
-    is_online node1
-    as_admin hub "echo hello | grapevine push - --name hello.txt --wait 15s"
-    prints hello on node1 cat /srv/grapevine/admin/hello.txt
+    as_admin fresh1 "$line --export"
+    is_online fresh1
+    as_admin main "echo hello | grapevine push - --name hello.txt --wait 15s"
+    prints hello on fresh1 cat /srv/grapevine/admin/hello.txt
     elapsed_ms=$(($(date +%s%3N) - start))
     report "from the line to a delivered file: $elapsed_ms ms"
     # A debug build takes longer to unpack.
     if is_static; then [ "$elapsed_ms" -le 15000 ]; fi
-    prints enabled property node1 peer UnitFileState
-    on node1 journalctl --quiet --grep 'COMMAND=.*install.sh'
-    exits_with 1 on node1 journalctl --quiet --grep 'gv1\.'
-    exits_with 1 on node1 grep -rF gv1. /etc/grapevine /var/log
+    prints enabled property fresh1 peer UnitFileState
+    on fresh1 journalctl --quiet --grep 'COMMAND=.*install.sh'
+    exits_with 1 on fresh1 journalctl --quiet --grep 'gv1\.'
+    exits_with 1 on fresh1 grep -rF gv1. /etc/grapevine /var/log
 }
 
 failed_installation_leaves_nothing() {
     local line expired
-    boot_bare node2 10.0.0.23
+    boot_bare fresh2 10.0.0.23
     expired=$(install_line --expires 1s)
     line=$(install_line)
-    on node2 install -D /dev/stdin /opt/riscv/uname <<<$'#!/bin/sh\necho riscv64'
-    refuses node2 "no build for the CPU riscv64" "$(as_last_step "$line" "env PATH=/opt/riscv:/usr/bin")"
-    refuses node2 "failed to get grapevine_" "$line --from http://10.0.0.21:1"
-    refuses node2 "wrong checksum" "echo damaged >$(basename "$PACKAGES"/*.deb) && $line --from ."
-    refuses node2 "a zone has" "$line --zone 'eu west'"
-    refuses node2 "pass --invitation-file" "sudo sh install.sh --from http://10.0.0.21:8000/install"
-    refuses node2 "failed to join the cluster" "${line/$(invitation_in "$line")/$(invitation_in "$(install_line_to 10.0.0.21:1)")}"
-    refuses node2 "expired" "$expired"
-    prints "" on node2 find /etc /usr/bin /usr/local /var/lib /srv -maxdepth 3 -name 'grapevine*'
-    exits_with 1 on node2 id grapevine
+    on fresh2 install -D /dev/stdin /opt/riscv/uname <<<$'#!/bin/sh\necho riscv64'
+    refuses fresh2 "no build for the CPU riscv64" "$(as_last_step "$line" "env PATH=/opt/riscv:/usr/bin")"
+    refuses fresh2 "failed to get grapevine_" "$line --from http://10.0.0.21:1"
+    refuses fresh2 "wrong checksum" "echo damaged >$(basename "$PACKAGES"/*.deb) && $line --from ."
+    refuses fresh2 "a zone has" "$line --zone 'eu west'"
+    refuses fresh2 "pass --invitation-file" "sudo sh install.sh --from http://10.0.0.21:8000/install"
+    refuses fresh2 "failed to join the cluster" "${line/$(invitation_in "$line")/$(invitation_in "$(install_line_to 10.0.0.21:1)")}"
+    refuses fresh2 "expired" "$expired"
+    prints "" on fresh2 find /etc /usr/bin /usr/local /var/lib /srv -maxdepth 3 -name 'grapevine*'
+    exits_with 1 on fresh2 id grapevine
 
     # The next run completes one that fails after it has joined.
-    on node2 install -D /dev/stdin /opt/failing/dpkg <<<$'#!/bin/sh\n[ "$1" = --force-confold ] && exit 2\nexec /usr/bin/dpkg "$@"'
-    refuses node2 "failed to install" "$(as_last_step "$line" "env PATH=/opt/failing:/usr/bin") --machine-name 'db 1'"
+    on fresh2 install -D /dev/stdin /opt/failing/dpkg <<<$'#!/bin/sh\n[ "$1" = --force-confold ] && exit 2\nexec /usr/bin/dpkg "$@"'
+    refuses fresh2 "failed to install" "$(as_last_step "$line" "env PATH=/opt/failing:/usr/bin") --machine-name 'db 1'"
 
     # As from cloud-init, with a file that was saved on Windows.
-    printf '\xef\xbb\xbfgrapevine cluster join %s\r\n' "$(invitation_in "$line")" | append node2 /root/invitation
-    on node2 sh /home/admin/install.sh --from http://10.0.0.21:8000/install --invitation-file /root/invitation \
+    printf '\xef\xbb\xbfgrapevine cluster join %s\r\n' "$(invitation_in "$line")" | append fresh2 /root/invitation
+    on fresh2 sh /home/admin/install.sh --from http://10.0.0.21:8000/install --invitation-file /root/invitation \
         --zone EU-1 --machine-name 'db 1'
     is_online 'db 1' | grep eu-1
-    as_admin hub "grapevine status hello.txt --wait 30s"
-    prints "" on node2 ls /srv/grapevine
-    prints "root:grapevine 640" on node2 stat -c '%U:%G %a' "$CONFIG"
+    as_admin main "grapevine status hello.txt --wait 30s"
+    prints "" on fresh2 ls /srv/grapevine
+    prints "root:grapevine 640" on fresh2 stat -c '%U:%G %a' "$CONFIG"
 }
 
-install_line_to() { on hub grapevine cluster invite --address "$1" 2>/dev/null; }
+install_line_to() { on main grapevine cluster invite --address "$1" 2>/dev/null; }
 
 failed_upgrade_keeps_the_binary() {
     local before
-    before=$(property node2 peer InvocationID)
-    refuses node2 "wrong checksum" "sudo sh install.sh"
-    on node2 grapevine --version
-    prints "$before" property node2 peer InvocationID
+    before=$(property fresh2 peer InvocationID)
+    refuses fresh2 "wrong checksum" "sudo sh install.sh"
+    on fresh2 grapevine --version
+    prints "$before" property fresh2 peer InvocationID
 }
 
 repeated_line_changes_only_what_it_is_asked_to() {
     local line before
     line=$(install_line)
-    before=$(property node1 peer InvocationID)
-    as_admin node1 "$line"
-    prints "$before" property node1 peer InvocationID
-    on node1 sed -i 's/$/\r/' "$CONFIG"
-    as_admin node1 "$line --zone us-1"
-    is_online node1 | grep us-1
-    on node1 grep '^export = "/srv/grapevine"' "$CONFIG"
-    refuses hub "is a server" "cd /tmp && $line"
-    as_admin hub "sudo sh install.sh --server" | { ! grep GRAPEVINE_TOKEN; }
-    as_admin hub "grapevine machines"
+    before=$(property fresh1 peer InvocationID)
+    as_admin fresh1 "$line"
+    prints "$before" property fresh1 peer InvocationID
+    on fresh1 sed -i 's/$/\r/' "$CONFIG"
+    as_admin fresh1 "$line --zone us-1"
+    is_online fresh1 | grep us-1
+    on fresh1 grep '^export = "/srv/grapevine"' "$CONFIG"
+    refuses main "is a server" "cd /tmp && $line"
+    as_admin main "sudo sh install.sh --server" | { ! grep GRAPEVINE_TOKEN; }
+    as_admin main "grapevine machines"
 }
 
 # deploy_daemon MACHINE: adds a deployment whose reload starts a process, which is then a child of the peer's service.
@@ -136,60 +136,60 @@ daemon_is_undisturbed() {
 
 installer_upgrades_a_live_deployment_of_the_last_release() {
     local configuration
-    boot_bare node3 10.0.0.24
-    cp "$LAST_PACKAGE" "$WORK/node3/root/old.deb"
-    on node3 dpkg --install /root/old.deb
-    on node3 grapevine cluster join "$(invitation_in "$(install_line)")"
-    deploy_daemon node3
-    on node3 systemctl enable --now grapevine-peer
-    eventually is_online node3
-    as_admin hub "mkdir app && echo one >app/page && grapevine push app --wait 1m"
-    configuration=$(on node3 cat "$CONFIG")
+    boot_bare fresh3 10.0.0.24
+    cp "$LAST_PACKAGE" "$WORK/fresh3/root/old.deb"
+    on fresh3 dpkg --install /root/old.deb
+    on fresh3 grapevine cluster join "$(invitation_in "$(install_line)")"
+    deploy_daemon fresh3
+    on fresh3 systemctl enable --now grapevine-peer
+    eventually is_online fresh3
+    as_admin main "mkdir app && echo one >app/page && grapevine push app --wait 1m"
+    configuration=$(on fresh3 cat "$CONFIG")
 
-    as_admin node3 "$(install_line)"
-    is_online node3 | grep -F "$(on hub grapevine --version | cut -d ' ' -f 2)"
-    as_admin hub "grapevine status app --wait 1m"
-    daemon_is_undisturbed node3
-    prints "$configuration" on node3 cat "$CONFIG"
-    as_admin hub "echo two >app/page && grapevine push app --wait 1m"
-    prints two on node3 cat /srv/grapevine/app/page
+    as_admin fresh3 "$(install_line)"
+    is_online fresh3 | grep -F "$(on main grapevine --version | cut -d ' ' -f 2)"
+    as_admin main "grapevine status app --wait 1m"
+    daemon_is_undisturbed fresh3
+    prints "$configuration" on fresh3 cat "$CONFIG"
+    as_admin main "echo two >app/page && grapevine push app --wait 1m"
+    prints two on fresh3 cat /srv/grapevine/app/page
 }
 
 # The machine has BusyBox's tools and no curl, like Alpine.
 installer_runs_a_peer_under_openrc() {
     local install
-    boot_openrc node4 10.0.0.25
-    on node4 wget -O /root/install.sh http://10.0.0.21:8000/install/install.sh
+    boot_openrc fresh4 10.0.0.25
+    on fresh4 wget -O /root/install.sh http://10.0.0.21:8000/install/install.sh
     install=(busybox sh /root/install.sh --from http://10.0.0.21:8000/install)
-    on node4 env GRAPEVINE_INVITATION="$(invitation_in "$(install_line)")" "${install[@]}"
-    is_online node4
-    on node4 test -L /etc/runlevels/default/grapevine-peer
-    deploy_daemon node4
-    on node4 rc-service grapevine-peer restart
-    eventually prints two on node4 cat /srv/grapevine/app/page
-    as_admin hub "grapevine status app --wait 1m"
-    prints grapevine on node4 stat -c %U /srv/grapevine/app.pids
+    on fresh4 env GRAPEVINE_INVITATION="$(invitation_in "$(install_line)")" "${install[@]}"
+    is_online fresh4
+    on fresh4 test -L /etc/runlevels/default/grapevine-peer
+    deploy_daemon fresh4
+    on fresh4 rc-service grapevine-peer restart
+    eventually prints two on fresh4 cat /srv/grapevine/app/page
+    as_admin main "grapevine status app --wait 1m"
+    prints grapevine on fresh4 stat -c %U /srv/grapevine/app.pids
 
     # Another binary makes it an upgrade.
-    on node4 sh -c 'cd /usr/local/bin && cp grapevine old && echo >>old && mv old grapevine'
-    on node4 "${install[@]}" | grep Installed
-    on node4 sh -c '! ls -l /proc/*/exe | grep "grapevine (deleted)"'
-    as_admin hub "grapevine status app --wait 1m"
-    daemon_is_undisturbed node4
-    on node4 "${install[@]}" --uninstall
-    prints "" on node4 find /usr/local /etc/init.d /etc/runlevels -name '*grapevine*'
-    on node4 test -e /var/lib/grapevine/identity.key
-    eventually as_admin hub "grapevine machines forget node4"
+    on fresh4 sh -c 'cd /usr/local/bin && cp grapevine old && echo >>old && mv old grapevine'
+    on fresh4 "${install[@]}" | grep Installed
+    on fresh4 sh -c '! ls -l /proc/*/exe | grep "grapevine (deleted)"'
+    as_admin main "grapevine status app --wait 1m"
+    daemon_is_undisturbed fresh4
+    on fresh4 "${install[@]}" --uninstall
+    prints "" on fresh4 find /usr/local /etc/init.d /etc/runlevels -name '*grapevine*'
+    on fresh4 test -e /var/lib/grapevine/identity.key
+    eventually as_admin main "grapevine machines forget fresh4"
 }
 
 uninstall_keeps_the_data() {
     local key
-    key=$(on node1 sha256sum /var/lib/grapevine/identity.key)
-    as_admin node1 "sudo sh install.sh --uninstall"
-    on node1 test ! -e /usr/bin/grapevine
-    prints "" on node1 find /etc/systemd/system -name 'grapevine-*'
-    prints hello on node1 cat /srv/grapevine/admin/hello.txt
-    as_admin node1 "sudo sh install.sh --from http://10.0.0.21:8000/install"
-    is_online node1
-    prints "$key" on node1 sha256sum /var/lib/grapevine/identity.key
+    key=$(on fresh1 sha256sum /var/lib/grapevine/identity.key)
+    as_admin fresh1 "sudo sh install.sh --uninstall"
+    on fresh1 test ! -e /usr/bin/grapevine
+    prints "" on fresh1 find /etc/systemd/system -name 'grapevine-*'
+    prints hello on fresh1 cat /srv/grapevine/admin/hello.txt
+    as_admin fresh1 "sudo sh install.sh --from http://10.0.0.21:8000/install"
+    is_online fresh1
+    prints "$key" on fresh1 sha256sum /var/lib/grapevine/identity.key
 }

@@ -54,6 +54,6 @@ other_cpu_joins_and_deploys_under_qemu() {
         chroot "$root" /qemu /grapevine peer --host 0.0.0.0 --port 9001 --data-dir /data --machine-name emulated \
         --deploy admin/app=/srv/live >"$WORK/emulated.log" 2>&1 &
     eventually is_online emulated
-    as_admin hub "head -c 5M /dev/urandom >app/large && grapevine push app --wait 1m"
-    on hub cat /home/admin/app/large | cmp - "$root/srv/live/large"
+    as_admin main "head -c 5M /dev/urandom >app/large && grapevine push app --wait 1m"
+    on main cat /home/admin/app/large | cmp - "$root/srv/live/large"
 }
