@@ -22,6 +22,8 @@ pub mod deploy_state;
 pub mod deploy_status;
 pub mod deployment;
 pub mod directory;
+#[doc(hidden)] // internal
+pub mod downloads;
 pub mod enrolment;
 pub mod event;
 pub mod fault;

@@ -12,8 +12,8 @@ use axum::response::IntoResponse;
 use axum::routing::get;
 use grapevine_base::private_file;
 use grapevine_net::dial::HostPort;
-use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
+use shared::wire::downloads::OfferRecord;
 use tokio_util::io::ReaderStream;
 
 use crate::HttpConfig;
@@ -21,20 +21,12 @@ use crate::error::ApiError;
 
 pub const INSTALLER: &str = "install.sh";
 const PATH: &str = "/install";
-/// The [`Offer`], in the data directory.
+/// The [`OfferRecord`], in the data directory.
 const OFFER_FILE: &str = "downloads.json";
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Where the server that uses a data directory serves the release files.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct Offer {
-    directory: PathBuf,
-    bound: SocketAddr,
-    uses_tls: bool,
-    /// The scheme and authority under which a reverse proxy exposes the server.
-    proxy: Option<String>,
-    path: String,
-}
+#[derive(Debug)]
+pub struct Offer(OfferRecord);
 
 #[derive(Debug, thiserror::Error)]
 pub enum OfferError {
@@ -57,7 +49,7 @@ impl Offer {
             return if file.exists() { fs::remove_file(file) } else { Ok(()) };
         };
         let public_host = if config.proxies.is_configured() { config.allowed_hosts.first() } else { None };
-        let offer = Self {
+        let offer = OfferRecord {
             directory: std::path::absolute(directory)?,
             bound,
             uses_tls: config.uses_tls,
@@ -70,7 +62,7 @@ impl Offer {
     }
 
     pub fn load(data_dir: &Path) -> Option<Self> {
-        serde_json::from_slice(&fs::read(data_dir.join(OFFER_FILE)).ok()?).ok()
+        serde_json::from_slice(&fs::read(data_dir.join(OFFER_FILE)).ok()?).ok().map(Self)
     }
 
     /// Returns the shell command that installs a peer. `peer` is the address at which that machine reaches this one.
@@ -78,8 +70,8 @@ impl Offer {
     /// # Errors
     /// Fails if the installer is missing, or the machine could not reach the API.
     pub fn install_line(&self, peer: &HostPort, invitation: &str) -> Result<String, OfferError> {
-        let url = self.origin(peer)? + &self.path;
-        let installer = self.directory.join(INSTALLER);
+        let url = self.origin(peer)? + &self.0.path;
+        let installer = self.0.directory.join(INSTALLER);
         let script = fs::read(&installer).map_err(|error| OfferError::Unreadable(installer, error))?;
         let checksum = Sha256::digest(script).iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat();
         // The checksum authenticates the script, so the certificate need not.
@@ -94,18 +86,18 @@ impl Offer {
     }
 
     fn origin(&self, peer: &HostPort) -> Result<String, OfferError> {
-        let scheme = if self.uses_tls { "https" } else { "http" };
-        let ip = self.bound.ip();
-        match &self.proxy {
+        let scheme = if self.0.uses_tls { "https" } else { "http" };
+        let ip = self.0.bound.ip();
+        match &self.0.proxy {
             Some(origin) => Ok(origin.clone()),
             None if ip.is_ipv4() && ip.is_unspecified() && peer.addr().is_some_and(|addr| addr.is_ipv6()) => {
-                Err(OfferError::Unreachable(self.bound))
+                Err(OfferError::Unreachable(self.0.bound))
             }
-            None if ip.is_unspecified() => Ok(format!("{scheme}://{}", peer.with_port(self.bound.port()))),
+            None if ip.is_unspecified() => Ok(format!("{scheme}://{}", peer.with_port(self.0.bound.port()))),
             None if ip.is_loopback() && !peer.addr().is_some_and(|addr| addr.ip().is_loopback()) => {
-                Err(OfferError::Unreachable(self.bound))
+                Err(OfferError::Unreachable(self.0.bound))
             }
-            None => Ok(format!("{scheme}://{}", self.bound)),
+            None => Ok(format!("{scheme}://{}", self.0.bound)),
         }
     }
 }
@@ -154,14 +146,14 @@ mod tests {
             ("127.0.0.1:8000", "10.0.0.1:9001", Some("https://grape.example"), Some("https://grape.example")),
             ("127.0.0.1:8000", "10.0.0.1:9001", None, None),
         ] {
-            let offer = Offer {
+            let offer = OfferRecord {
                 directory: PathBuf::new(),
                 bound: bound.parse().unwrap(),
                 uses_tls: false,
                 proxy: proxy.map(str::to_owned),
                 path: String::new(),
             };
-            assert_eq!(offer.origin(&peer.parse().unwrap()).ok().as_deref(), expected);
+            assert_eq!(Offer(offer).origin(&peer.parse().unwrap()).ok().as_deref(), expected);
         }
     }
 }
