@@ -22,7 +22,7 @@ use crate::route::{self, Tab};
 
 const ADVICE: &str = "How to fix this";
 
-/// What the REST API adds to the event stream.
+/// The REST responses that have the problems which the event stream leaves out.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Fetched<'a> {
     pub releases: &'a [ReleaseOut],

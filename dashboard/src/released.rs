@@ -38,7 +38,8 @@ pub(crate) mod status {
             let since = format::clock(active.since_ms, utc_offset_min);
             let separator = if active.detail.is_empty() { "" } else { ": " };
             let detail = format!(" since {}{separator}{}", format::whole_seconds(&since), active.detail);
-            let (docs, severity) = (["..", &condition.docs()].concat(), condition.severity().code());
+            let docs = ["..", &condition.docs()].concat();
+            let severity = condition.severity().code();
             view! { <li><a class=severity href=docs>{condition.to_string()}</a>{detail}</li> }.into_any()
         }))
     }

@@ -91,9 +91,10 @@ pub fn Live(
 /// Keeps the traced file's rollout up to date while its ripple is shown.
 fn track_rollout(session: Session) -> Fetched<RolloutOut> {
     let rollout = Fetched::new();
+    let shows_ripple = move || session.view().has_rings && !session.model.with(Model::is_a_peers);
     refetch_on_fleet_change(
         session,
-        move || session.traced_file().filter(|_| session.view().has_rings && !session.model.with(Model::is_a_peers)),
+        move || if shows_ripple() { session.traced_file() } else { None },
         move |file| async move { rollout.set(rest::fleet::rollout(&file).await) },
     );
     rollout
