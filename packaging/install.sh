@@ -368,8 +368,12 @@ install_program() {
 # After the program, because the old one may not know every setting.
 install_settings() {
     if [ -e "$WORK/downloads" ]; then
-        rm -rf $DOWNLOADS
-        mv "$WORK/downloads" $DOWNLOADS
+        mkdir -p $DOWNLOADS
+        mv -f "$WORK/downloads"/* $DOWNLOADS
+        # Removes only the files of other releases.
+        for old in "$DOWNLOADS"/grapevine-[0-9]*-linux-*.tar.gz "$DOWNLOADS"/grapevine_[0-9]*.deb; do
+            [ -n "$(checksum "${old##*/}")" ] || rm -f "$old"
+        done
     fi
     if ! cmp -s "$WORK/config" $CONFIG; then
         touch $UNFINISHED

@@ -115,7 +115,10 @@ repeated_line_changes_only_what_it_is_asked_to() {
     is_online fresh1 | grep us-1
     on fresh1 grep '^export = "/srv/grapevine"' "$CONFIG"
     refuses main "is a server" "cd /tmp && $line"
+    on main touch /var/lib/grapevine-downloads/{notes.txt,grapevine_0.3.0_amd64.deb}
     as_admin main "sudo sh install.sh --server" | { ! grep GRAPEVINE_TOKEN; }
+    on main test -e /var/lib/grapevine-downloads/notes.txt
+    on main test ! -e /var/lib/grapevine-downloads/grapevine_0.3.0_amd64.deb
     as_admin main "grapevine machines"
 }
 
