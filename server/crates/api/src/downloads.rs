@@ -156,4 +156,21 @@ mod tests {
             assert_eq!(Offer(offer).origin(&peer.parse().unwrap()).ok().as_deref(), expected);
         }
     }
+
+    #[test]
+    fn line_has_the_base_path_and_quotes_an_ipv6_address() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join(INSTALLER), "").unwrap();
+        let offer = OfferRecord {
+            directory: directory.path().to_owned(),
+            bound: "[::]:8443".parse().unwrap(),
+            uses_tls: true,
+            proxy: None,
+            path: "/grapevine/install".to_owned(),
+        };
+        let line = Offer(offer).install_line(&"[fd00::1]:9001".parse().unwrap(), "gv1.x").unwrap();
+        let url = "https://[fd00::1]:8443/grapevine/install";
+        assert!(line.starts_with(&format!("curl -fsSkO '{url}/install.sh' && ")), "{line}");
+        assert!(line.ends_with(&format!("--from '{url}' --invitation-file -")), "{line}");
+    }
 }
