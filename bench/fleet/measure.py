@@ -99,7 +99,14 @@ def pause(driver: Driver) -> None:
 
 
 def disk_bytes(directory: Path) -> int:
-    return int(run("du", "--summarize", "--block-size=1", directory).split()[0])
+    command = ("du", "--summarize", "--block-size=1", directory)
+    try:
+        output = run(*command)
+    except BenchmarkError:
+        # A peer was still deleting an old release.
+        time.sleep(RELEASE_PAUSE_S)
+        output = run(*command)
+    return int(output.split()[0])
 
 
 def file_identities(directory: Path) -> set[tuple[Path, int, int]]:
