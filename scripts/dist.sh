@@ -46,10 +46,13 @@ install_std_source() {
 build() (
     local command=(cargo-zigbuild rustc --quiet --locked --release --package server --bin grapevine --target "$1")
     export PATH=$ZIG/bin:$PATH GRAPEVINE_DASHBOARD_DIR=$TARGET_DIR/web-release AWS_LC_SYS_NO_JITTER_ENTROPY=0
-    if add_std "$1"; then exec "${command[@]}"; fi
+    # Backtraces need the symbol table, which Zig would strip along with the debug information.
+    export TARGET_CFLAGS=-g0
+    local keep_symbols=-Cstrip=none
+    if add_std "$1"; then exec "${command[@]}" -- "$keep_symbols"; fi
     install_std_source
     # A standard library that is built here has no start files, so Zig supplies those of its musl.
-    RUSTC_BOOTSTRAP=1 exec "${command[@]}" -Zbuild-std -- -Clink-self-contained=no
+    RUSTC_BOOTSTRAP=1 exec "${command[@]}" -Zbuild-std -- "$keep_symbols" -Clink-self-contained=no
 )
 
 [ $# -gt 0 ] || set -- x86_64 aarch64
