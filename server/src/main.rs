@@ -13,6 +13,11 @@ use server::config::{self, ConfigError, Invocation};
 use server::{commands, init, logging, output};
 use tracing::{info, warn};
 
+/// The allocators of static C libraries map and unmap every large buffer, which slows transfers down.
+#[cfg(target_env = "musl")]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Exit status for usage and configuration errors.
 const BAD_INPUT: u8 = 2;
 
