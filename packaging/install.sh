@@ -47,7 +47,8 @@ fail() {
 attempt() {
     purpose=$1
     shift
-    "$@" >"$WORK/log" 2>&1 </dev/null || fail "failed to $purpose: $(grep . "$WORK/log" | tail -n 1 | sed 's/^grapevine: error: //')"
+    "$@" >"$WORK/log" 2>&1 </dev/null || fail "failed to $purpose: $(grep . "$WORK/log" | tail -n 1 |
+        sed "s/^grapevine: error: //; s|$WORK/config|$CONFIG|; s/ (from GRAPEVINE_CLUSTER_INVITATION)//")"
 }
 
 parse_arguments() {
@@ -70,7 +71,7 @@ parse_arguments() {
                 continue
                 ;;
             --from | --invitation-file | --zone | --machine-name)
-                [ -n "${2:-}" ] || fail "$1 needs a value" 2
+                case ${2:-} in '' | --*) fail "$1 needs a value" 2 ;; esac
                 case $1 in
                     --from) FROM=${2%/} ;;
                     --invitation-file) INVITATION_FILE=$2 ;;
@@ -83,6 +84,7 @@ parse_arguments() {
             --uninstall) ACTION=uninstall ;;
             --export) EXPORTS=true ;;
             -h | --help) usage && exit ;;
+            --label | --label=*) fail "labels come from the invitation; pass --label to 'grapevine cluster invite'" 2 ;;
             *) fail "unknown argument $1; see --help" 2 ;;
         esac
         shift
@@ -220,9 +222,11 @@ member_role() { administer cluster status --json 2>/dev/null | sed -n 's/.*"role
 refuse_conflicts() {
     case $ACTION-$WAS_ROLE-${INVITATION:+invited} in
         server-peer-* | server-bridge-*) fail "this machine is already a $WAS_ROLE in a cluster" 2 ;;
-        install-server-invited) fail "this machine is a server; SERVICE.md explains how to run a peer beside it" 2 ;;
+        install-server-invited)
+            fail "this machine is a server; run a peer beside it as in SERVICE.md, or uninstall it and move $DATA away" 2
+            ;;
         install--)
-            [ -n "$RUNNING" ] || fail "pass --invitation-file to join a cluster, or --server to create one" 2
+            [ -n "$RUNNING" ] || fail "pass --invitation-file to join a cluster (sudo drops GRAPEVINE_INVITATION), or --server to create one" 2
             ;;
         server--* | install--invited)
             if [ -n "$RUNNING" ] || [ -e $DATA/grapevine.db ]; then
@@ -246,7 +250,7 @@ prepare_configuration() {
     table=peer
     if [ "$ACTION" = server ] || [ "$WAS_ROLE" = server ]; then table=serve; fi
     refuse_conflicts
-    if [ "$ACTION-$WAS_ROLE" = server- ]; then
+    if [ "$ACTION" = server ] && { [ -z "$WAS_ROLE" ] || [ ! -e $CONFIG ]; }; then
         configure serve host 0.0.0.0
         configure serve downloads $DOWNLOADS
     fi
@@ -282,6 +286,9 @@ join() {
     [ -e $DATA ] || DISCARD=$DATA
     [ -z "$INVITATION" ] || attempt "join the cluster" join_with_invitation
     DISCARD=
+    if [ -n "$INVITATION" ] && [ -n "$WAS_ROLE" ]; then
+        say "This machine is already a member, and keeps its labels. To change them, run 'grapevine cluster label' on the server."
+    fi
     [ ! -e $DATA ] || [ -n "$WAS_ROLE" ] || [ -n "$RUNNING" ] || say chown >>$UNFINISHED
 }
 
@@ -380,7 +387,7 @@ install_settings() {
         cat "$WORK/config" >$CONFIG
     fi
     for role in $RUNNING; do
-        [ ! -e $UNFINISHED ] || control restart "$role" >/dev/null 2>&1 || true
+        if [ -e $UNFINISHED ] && control restart "$role" >/dev/null 2>&1; then say "Restarted grapevine-$role."; fi
         control is-running "$role" || fail "grapevine-$role failed to restart; see $(log_of "$role")"
     done
     rm -f $UNFINISHED
@@ -455,6 +462,8 @@ uninstall() {
         [ $INIT != systemd ] || systemctl daemon-reload
     fi
     say "Removed Grapevine. Kept $CONFIG, $DATA and the deployed and exported files."
+    [ ! -e $DOWNLOADS ] || say "Kept the release files in $DOWNLOADS."
+    say "Deliveries still expect a removed peer, until you run 'grapevine machines forget NAME'."
 }
 
 main() {

@@ -11,6 +11,7 @@ INSTALLER_TESTS=(
     installer_upgrades_a_live_deployment_of_the_last_release
     installer_runs_a_peer_under_openrc
     uninstall_keeps_the_data
+    installed_server_switches_to_https
 )
 
 # install_line FLAG...: prints the line for a new invitation.
@@ -74,6 +75,7 @@ failed_installation_leaves_nothing() {
     refuses fresh2 "failed to get grapevine_" "$line --from http://10.0.0.21:1"
     refuses fresh2 "wrong checksum" "echo damaged >$(basename "$PACKAGES"/*.deb) && $line --from ."
     refuses fresh2 "a zone has" "$line --zone 'eu west'"
+    refuses fresh2 "zone needs a value" "$line --zone --export"
     refuses fresh2 "pass --invitation-file" "sudo sh install.sh --from http://10.0.0.21:8000/install"
     refuses fresh2 "failed to join the cluster" "${line/$(invitation_in "$line")/$(invitation_in "$(install_line_to 10.0.0.21:1)")}"
     refuses fresh2 "expired" "$expired"
@@ -108,7 +110,7 @@ repeated_line_changes_only_what_it_is_asked_to() {
     local line before
     line=$(install_line)
     before=$(property fresh1 peer InvocationID)
-    as_admin fresh1 "$line"
+    as_admin fresh1 "$line" | grep "keeps its labels"
     prints "$before" property fresh1 peer InvocationID
     on fresh1 sed -i 's/$/\r/' "$CONFIG"
     as_admin fresh1 "$line --zone us-1"
@@ -119,6 +121,10 @@ repeated_line_changes_only_what_it_is_asked_to() {
     as_admin main "sudo sh install.sh --server" | { ! grep GRAPEVINE_TOKEN; }
     on main test -e /var/lib/grapevine-downloads/notes.txt
     on main test ! -e /var/lib/grapevine-downloads/grapevine_0.3.0_amd64.deb
+    as_admin main "sudo dpkg --purge grapevine && sudo sh install.sh --server"
+    prints 200 http_status main 8000/install/install.sh
+    eventually is_online fresh1
+    eventually is_online 'db 1'
     as_admin main "grapevine machines"
 }
 
@@ -195,4 +201,12 @@ uninstall_keeps_the_data() {
     as_admin fresh1 "sudo sh install.sh --from http://10.0.0.21:8000/install"
     is_online fresh1
     prints "$key" on fresh1 sha256sum /var/lib/grapevine/identity.key
+}
+
+installed_server_switches_to_https() {
+    on main sed -i 's/^#tls-self-signed/tls-self-signed/' "$CONFIG"
+    as_admin main "$(example INSTALL.md "Install a fleet" 3)"
+    eventually is_online fresh1
+    install_line | grep -F 'curl -fsSkO https://10.0.0.21:8000/'
+    as_admin fresh1 "$(install_line)"
 }
