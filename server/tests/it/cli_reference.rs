@@ -10,23 +10,8 @@ use server::args::{Cli, help};
 
 const REGENERATE: &str = "GRAPEVINE_UPDATE_DOCS=1 cargo test -p server --test it cli_reference";
 
-const INTRODUCTION: &str = r#"Each argument can come from the command line, an environment variable or the TOML
-file named by `--config`, in that order of precedence. See also [Configuration](CONFIGURATION.md).
-
-A TOML key is the flag's name without the leading `--`, in a table named after the command. Global options go before
-the first table; `--config` itself has no key. Repeatable flags take an array, and switches take `true` or `false`.
-The tables below give the keys of positional arguments.
-
-```toml
-log-format = "json"
-
-[serve]
-data-dir = "/var/lib/grapevine"
-peer = ["10.0.0.6:9001", "10.0.0.7:9001"]
-
-[cluster.invite]
-expires = "12h"
-```"#;
+const INTRODUCTION: &str = "Each argument can also come from an environment variable or a TOML file, as \
+[Configuration](CONFIGURATION.md) describes.\n`--config` itself has no key.";
 
 fn code(text: &str) -> String {
     if text.is_empty() { String::new() } else { format!("`{text}`") }
@@ -116,7 +101,8 @@ fn render(command: &Command, path: &str, described: &mut Described, blocks: &mut
     if depth == 0 {
         blocks.extend(help::groups(command).iter().map(|(heading, group)| command_table(heading, path, group)));
     } else if !children.is_empty() {
-        blocks.push(command_table("Command", path, &children));
+        let links: Vec<_> = children.iter().map(|child| link(&format!("{path} {}", child.get_name()))).collect();
+        blocks.push(format!("Commands: {}.", links.join(", ")));
     }
     render_arguments(command, path, described, blocks);
 
