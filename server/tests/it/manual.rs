@@ -190,8 +190,8 @@ fn concepts_page_has_no_untested_examples() {
 #[test]
 fn install_commands_are_valid() {
     let machine = Machine::new();
-    // `make test-package` runs the first two.
-    let [_server, _invite, blocks @ ..]: [String; 6] = examples("docs/INSTALL.md", &[]);
+    // `make test-package` runs the first three.
+    let [_server, _invite, _https, blocks @ ..]: [String; 7] = examples("docs/INSTALL.md", &[]);
     assert!(blocks[0].contains(concat!("--git URL ", env!("CARGO_PKG_NAME"), "\n")));
     for block in blocks {
         machine.run(&block);
