@@ -48,7 +48,7 @@ attempt() {
     purpose=$1
     shift
     "$@" >"$WORK/log" 2>&1 </dev/null || fail "failed to $purpose: $(grep . "$WORK/log" | tail -n 1 |
-        sed "s/^grapevine: error: //; s|$WORK/config|$CONFIG|; s/ (from GRAPEVINE_CLUSTER_INVITATION)//")"
+        sed "s/^grapevine: error: //; s|$WORK/config|${CONFIG##*/}|; s/ (from GRAPEVINE_CLUSTER_INVITATION)//")"
 }
 
 parse_arguments() {
@@ -223,7 +223,7 @@ refuse_conflicts() {
     case $ACTION-$WAS_ROLE-${INVITATION:+invited} in
         server-peer-* | server-bridge-*) fail "this machine is already a $WAS_ROLE in a cluster" 2 ;;
         install-server-invited)
-            fail "this machine is a server; run a peer beside it as in SERVICE.md, or uninstall it and move $DATA away" 2
+            fail "this machine is a server, with its keys and files in $DATA; run the line elsewhere, or add a peer as in SERVICE.md" 2
             ;;
         install--)
             [ -n "$RUNNING" ] || fail "pass --invitation-file to join a cluster (sudo drops GRAPEVINE_INVITATION), or --server to create one" 2
@@ -250,7 +250,9 @@ prepare_configuration() {
     table=peer
     if [ "$ACTION" = server ] || [ "$WAS_ROLE" = server ]; then table=serve; fi
     refuse_conflicts
+    OPENS_API=false
     if [ "$ACTION" = server ] && { [ -z "$WAS_ROLE" ] || [ ! -e $CONFIG ]; }; then
+        OPENS_API=true
         configure serve host 0.0.0.0
         configure serve downloads $DOWNLOADS
     fi
@@ -287,7 +289,7 @@ join() {
     [ -z "$INVITATION" ] || attempt "join the cluster" join_with_invitation
     DISCARD=
     if [ -n "$INVITATION" ] && [ -n "$WAS_ROLE" ]; then
-        say "This machine is already a member, and keeps its labels. To change them, run 'grapevine cluster label' on the server."
+        say "This machine is already a member, and keeps its labels. To add one, run 'sudo grapevine cluster label' on the server."
     fi
     [ ! -e $DATA ] || [ -n "$WAS_ROLE" ] || [ -n "$RUNNING" ] || say chown >>$UNFINISHED
 }
@@ -401,9 +403,8 @@ create_cluster() {
     fi
     administer user list 2>/dev/null | grep -q '^admin ' || attempt "add the user admin" administer user add admin --role admin
     token=$(administer token create admin 2>/dev/null) || fail "failed to create a token; run 'grapevine token create admin'"
-    say "Created a cluster and the user admin. Save this token, which is shown only once:"
+    say "Save this token of the user admin, which is shown only once:"
     say "  export GRAPEVINE_TOKEN=$token"
-    say "The API listens on all addresses without TLS. Set up HTTPS before you send the token over a network."
 }
 
 log_of() { if [ $INIT = systemd ]; then say "'journalctl -u grapevine-$1'"; else say "/var/log/grapevine-$1.log"; fi; }
@@ -463,7 +464,7 @@ uninstall() {
     fi
     say "Removed Grapevine. Kept $CONFIG, $DATA and the deployed and exported files."
     [ ! -e $DOWNLOADS ] || say "Kept the release files in $DOWNLOADS."
-    say "Deliveries still expect a removed peer, until you run 'grapevine machines forget NAME'."
+    say "If this machine was a peer, run 'grapevine machines forget NAME' on the server, so that deliveries stop waiting for it."
 }
 
 main() {
@@ -491,6 +492,7 @@ main() {
     install_program
     install_settings
     if [ "$ACTION" = server ]; then create_cluster; fi
+    if $OPENS_API; then say "The API listens on all addresses. Set up HTTPS before you send a token over a network."; fi
     start_service
 }
 

@@ -121,7 +121,7 @@ repeated_line_changes_only_what_it_is_asked_to() {
     as_admin main "sudo sh install.sh --server" | { ! grep GRAPEVINE_TOKEN; }
     on main test -e /var/lib/grapevine-downloads/notes.txt
     on main test ! -e /var/lib/grapevine-downloads/grapevine_0.3.0_amd64.deb
-    as_admin main "sudo dpkg --purge grapevine && sudo sh install.sh --server"
+    as_admin main "sudo dpkg --purge grapevine && sudo sh install.sh --server" | grep "Set up HTTPS"
     prints 200 http_status main 8000/install/install.sh
     eventually is_online fresh1
     eventually is_online 'db 1'
