@@ -9,7 +9,9 @@ libraries() {
     cargo tree --locked --edges normal,no-proc-macro --prefix none --format '{p}|{l}' "$@" | sed 's/ (\*)$//; /(\//d'
 }
 
-list=$({ libraries -p server --target "$(uname -m)-unknown-linux-musl" && libraries -p web --target wasm32-unknown-unknown; } | sort -u)
+list=$({
+    libraries -p server && libraries -p server --target x86_64-unknown-linux-musl && libraries -p web --target wasm32-unknown-unknown
+} | sort -u)
 declare -A printed
 echo "Grapevine includes the following libraries."
 while IFS='|' read -r package licence; do
