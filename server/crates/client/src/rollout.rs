@@ -174,7 +174,7 @@ impl Staged {
     /// Describes the machines that will switch at the promotion, if there are any.
     pub fn unstaged(&self) -> Option<String> {
         let names = Some(&self.stages.unstaged).filter(|names| !names.is_empty())?;
-        let reason = "they do not deploy the name or run an older release, so they get it together at the promotion";
+        let reason = "they do not deploy the name, or their Grapevine is too old, so they all switch at the promotion";
         Some(printable(&format!("the stages do not cover {}: {reason}", list(names))))
     }
 
