@@ -17,6 +17,7 @@ Fields = dict[str, float]
 PAUSE_S = 0.5
 # Lets the daemons finish deferred work, such as pruning, and lets timestamps age until a cache can trust them.
 RELEASE_PAUSE_S = 2.5
+PRUNE_TIMEOUT_S = 30
 
 
 def measure(driver: Driver, *, rounds: int, update: bool, unchanged: bool, mbit: float, timeout_s: int) -> Fields:
@@ -99,14 +100,14 @@ def pause(driver: Driver) -> None:
 
 
 def disk_bytes(directory: Path) -> int:
-    command = ("du", "--summarize", "--block-size=1", directory)
-    try:
-        output = run(*command)
-    except BenchmarkError:
-        # A peer was still deleting an old release.
-        time.sleep(RELEASE_PAUSE_S)
-        output = run(*command)
-    return int(output.split()[0])
+    """Measures again while files vanish, because a peer may still be deleting an old release."""
+    deadline = time.monotonic() + PRUNE_TIMEOUT_S
+    while True:
+        try:
+            return int(run("du", "--summarize", "--block-size=1", directory).split()[0])
+        except BenchmarkError:
+            if time.monotonic() >= deadline:
+                raise
 
 
 def file_identities(directory: Path) -> set[tuple[Path, int, int]]:
