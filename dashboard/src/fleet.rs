@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use shared::format::printable;
 use shared::ids::PeerId;
+use shared::wire::deploy_report::Definition;
 use shared::wire::fleet::{MachineCondition, MachineOut, MachineState, RolloutMachine, RolloutOut};
 use shared::wire::labels::Labels;
 
@@ -41,13 +42,14 @@ pub(crate) fn is_in_state(machine: &MachineOut, state: Option<MachineState>) -> 
     state.is_none_or(|state| state == machine.state && !is_reconnecting(machine))
 }
 
-/// A machine's labels and zone, which [`MachineOut`] lacks.
+/// A machine's labels, zone and deployments, which [`MachineOut`] lacks.
 #[doc(hidden)] // internal
 #[derive(Debug, Clone, Default)]
 pub struct Placement {
     pub labels: Labels,
     /// Empty if it has none.
     pub zone: String,
+    pub deployments: Vec<Definition>,
 }
 
 #[doc(hidden)]

@@ -39,7 +39,7 @@ pub mod cluster;
 pub mod concurrency;
 mod content_selection;
 pub mod contents;
-mod deploy;
+pub(crate) mod deploy;
 pub mod fsck;
 pub mod help;
 pub mod limits;
@@ -75,8 +75,8 @@ pub(crate) const URL_FLAG: &str = "url_flag";
     subcommand_required = true,
     arg_required_else_help = true,
     after_help = "Set `RUST_LOG` to filter logs, e.g. `debug` or `info,server::peer=trace` (default: `info`).\n\n\
-        SIGINT (Ctrl+C) and SIGTERM trigger a graceful shutdown. `serve`, `peer` and `bridge` ignore SIGHUP, so they \
-        keep running when the terminal closes.\n\n\
+        SIGINT (Ctrl+C) and SIGTERM trigger a graceful shutdown. On SIGHUP, `peer` reads its deployments again; `serve` \
+        and `bridge` ignore it.\n\n\
         Examples:\n  \
         grapevine serve\n  \
         grapevine push ./site --user alice --wait 2m\n  \

@@ -59,6 +59,7 @@ mod client;
 mod cluster;
 mod connection;
 mod data_dir;
+mod deployments;
 mod export_dir;
 mod initial_sync;
 mod membership;
@@ -178,12 +179,12 @@ fn port_in_use_hint(error: &std::io::Error) -> &'static str {
     }
 }
 
-/// Runs a command to completion.
+/// Runs a command to completion. `config` is the file that the process's arguments name, which a peer reads again on SIGHUP.
 ///
 /// # Errors
 /// Returns [`BadInput`] for usage and configuration errors, and other error types for runtime failures.
 #[doc(hidden)] // internal
-pub fn execute(command: Command) -> anyhow::Result<()> {
+pub fn execute(command: Command, config: Option<PathBuf>) -> anyhow::Result<()> {
     if let Some(dir) = command.administered_dir() {
         data_dir::act_as_owner(dir)?;
     }
@@ -203,7 +204,7 @@ pub fn execute(command: Command) -> anyhow::Result<()> {
         Command::Watch(flags) => block_on(client::run_watch(flags)),
         Command::Trace(flags) => block_on(client::run_trace(flags)),
         Command::Serve(flags) => run_server(*flags),
-        Command::Peer(flags) => run_peer(flags),
+        Command::Peer(flags) => run_peer(flags, config),
         Command::Bridge(flags) => block_on(async { bridge::run(flags, service_signals()?).await }),
         Command::Cluster(command) => block_on(cluster::run(command)),
         Command::User(command) => accounts::run_user(command),
@@ -237,10 +238,10 @@ fn run_server(flags: Serve) -> anyhow::Result<()> {
     })
 }
 
-fn run_peer(flags: Peer) -> anyhow::Result<()> {
+fn run_peer(flags: Peer, config: Option<PathBuf>) -> anyhow::Result<()> {
     let stores_files = flags.data_dir.is_some();
     // A peer runs as a single task, so moving it between threads would only add overhead.
-    let run = |transfers| block_on_one_thread(async { peer::run(flags, service_signals()?, transfers).await });
+    let run = |transfers| block_on_one_thread(async { peer::run(flags, config, service_signals()?, transfers).await });
     if stores_files { with_transfer_threads(|transfers| run(Some(transfers))) } else { run(None) }
 }
 

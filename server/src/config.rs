@@ -15,8 +15,8 @@ use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches};
 use grapevine_base::secret::redact;
 use grapevine_base::text::unquote;
 use grapevine_client::endpoint::Endpoint;
-use grapevine_deploy::deploy::Target;
 use grapevine_deploy::deploy::shared_paths::SharedPath;
+use grapevine_deploy::deploy::target::Target;
 
 use crate::args::setup::Config;
 use crate::args::{self, Cli, URL_FLAG, help};
@@ -25,6 +25,7 @@ use crate::config::keys::{DATA_DIR, arg_name, dotted};
 use crate::config::lines::Lines;
 
 mod file;
+pub(crate) mod fleet;
 mod keys;
 mod lines;
 pub mod packaged;

@@ -46,7 +46,7 @@ fn main() -> ExitCode {
     for warning in warnings {
         warn!("{warning}");
     }
-    match commands::execute(cli.command) {
+    match commands::execute(cli.command, cli.config) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if output::is_stdout_closed(&error) => ExitCode::SUCCESS,
         // The address may appear later in the boot, and a service manager does not retry after bad input.

@@ -16,7 +16,7 @@ pub(crate) mod commands {
     /// # Errors
     /// Returns [`crate::commands::BadInput`] for usage and configuration errors, and other types for runtime failures.
     pub fn run(command: Command) -> anyhow::Result<()> {
-        crate::commands::execute(command.into_current())
+        crate::commands::execute(command.into_current(), None)
     }
 
     pub fn log_output(command: &Command) -> LogOutput {

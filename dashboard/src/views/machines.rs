@@ -58,7 +58,7 @@ pub fn labelled_table(
 
 fn row(
     machine: &MachineOut,
-    Placement { labels, zone }: Placement,
+    Placement { labels, zone, .. }: Placement,
     has_zones: bool,
     is_selected: bool,
     age_s: Age,

@@ -2,6 +2,7 @@
 
 use leptos::prelude::*;
 use shared::format::{age, printable};
+use shared::wire::deploy_report::Definition;
 use shared::wire::release_status::{ReleaseMachine, ReleaseOut, ReleaseState, page_of};
 use shared::wire::releases::Note;
 
@@ -204,21 +205,31 @@ fn state(machine: &ReleaseMachine) -> AnyView {
     view! { <span class="cell-key"><span><i data-cell=label></i>{label}</span></span> }.into_any()
 }
 
-/// Renders the deployments of one machine, which each of `releases` lists.
-pub fn deployments(releases: &[ReleaseOut]) -> AnyView {
+/// Renders the deployments of one machine, which each of `releases` lists. A name that is only `defined` has no version.
+pub fn deployments(releases: &[ReleaseOut], defined: &[Definition]) -> AnyView {
+    let place = |Definition { path, defined_in, .. }: &Definition| {
+        view! { <p class="muted name">{printable(&format!("at {path} ({defined_in})"))}</p> }.into_any()
+    };
+    let is_unpublished = |it: &&Definition| releases.iter().all(|release| qualified(release) != it.name);
+    let unpublished = |definition: &Definition| {
+        let name = printable(&definition.name);
+        view! { <li><span class="name">{name}</span><p class="muted">"not published yet"</p>{place(definition)}</li> }
+            .into_any()
+    };
     let item = |release: &ReleaseOut| {
         let machine = release.machines.first()?;
         let runs = format!("runs {}; the latest is v{}", live_version(machine), release.version);
         let error = machine.error.as_deref().map(output);
+        let places = list(defined.iter().filter(|it| it.name == qualified(release)).map(place));
         Some(
-            view! { <li>{link(release)}{state(machine)}<p class="muted">{runs}{drift(machine)}</p>{error}</li> }
+            view! { <li>{link(release)}{state(machine)}<p class="muted">{runs}{drift(machine)}</p>{places}{error}</li> }
                 .into_any(),
         )
     };
     view! {
-        <div data-testid="machine-deployments" hidden=releases.is_empty()>
+        <div data-testid="machine-deployments" hidden=releases.is_empty() && defined.is_empty()>
             <h3>"Deployments"</h3>
-            <ul class="rollouts">{list(releases.iter().filter_map(item))}</ul>
+            <ul class="rollouts">{list(releases.iter().filter_map(item).chain(defined.iter().filter(is_unpublished).map(unpublished)))}</ul>
         </div>
     }
     .into_any()

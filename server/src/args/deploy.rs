@@ -7,39 +7,77 @@ use std::time::Duration;
 
 use clap::builder::TypedValueParser as _;
 use grapevine_base::flag_values::{path, seconds};
+use grapevine_base::names::QualifiedName;
 use grapevine_deploy::deploy::shared_paths::SharedPath;
-use grapevine_deploy::deploy::{Deployment, Program, Target};
+use grapevine_deploy::deploy::target::{Source, Target};
+use grapevine_deploy::deploy::{Deployment, Program};
 use grapevine_deploy::hook::executable;
 use shared::wire::deployment::Attributes;
-use shared::wire::status::MAX_DEPLOYMENTS;
+use shared::wire::labels::Labels;
 use toml::{Table, Value};
 
 use crate::args::system_users::{group_id, user_id};
 
-const KEYS: &str = "name, path, check, reload, health, drain, undrain, canary, timeout, shared, owner, group and mode";
+const KEYS: &str =
+    "name, path, labels, after, check, reload, health, drain, undrain, canary, timeout, shared, owner, group and mode";
 const DEFAULT_TIMEOUT: Duration = Duration::from_mins(1);
+const AS_LIST: &str = r#"write the command as a list, such as ["nginx", "-t"]"#;
+const ONLY_IN_FLEET: &str = "a selector works only in the fleet configuration; see `config-from`";
+
+/// The machine that reads a table of the fleet configuration.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Fleet<'a> {
+    pub(crate) labels: &'a Labels,
+    pub(crate) file: &'a str,
+}
 
 pub(super) fn target(text: &str) -> Result<Target, String> {
-    let mut table = if text.trim_start().starts_with('{') {
-        let value = text.trim().parse::<Value>().map_err(|error| error.message().to_owned())?;
-        value.as_table().cloned().unwrap_or_default()
+    let value = if text.trim_start().starts_with('{') {
+        text.trim().parse::<Value>().map_err(|error| error.message().to_owned())?
     } else {
-        let (name, path) = text.split_once('=').ok_or("expected OWNER/NAME=PATH")?;
-        Table::from_iter([("name", name), ("path", path)].map(|(key, value)| (key.to_owned(), value.trim().into())))
+        text.into()
     };
-    let name = field(&mut table, "name", |value| string(value)?.parse().map_err(|error| format!("{error}")))?;
-    let path = field(&mut table, "path", |value| link_path(string(value)?))?;
-    let check = field(&mut table, "check", program)?;
-    let reload = field(&mut table, "reload", program)?;
-    let health = field(&mut table, "health", program)?;
-    let drain = field(&mut table, "drain", program)?;
-    let undrain = field(&mut table, "undrain", program)?;
-    let is_canary = field(&mut table, "canary", boolean)?.unwrap_or(false);
+    parse(&value, None)?.ok_or_else(|| ONLY_IN_FLEET.to_owned())
+}
+
+/// Returns `None` for a table that is for other machines, whose programs and users need not exist here.
+pub(crate) fn parse(value: &Value, fleet: Option<Fleet<'_>>) -> Result<Option<Target>, String> {
+    let mut table = match value {
+        Value::Table(table) => table.clone(),
+        value => {
+            let (name, path) =
+                value.as_str().and_then(|text| text.split_once('=')).ok_or("expected OWNER/NAME=PATH")?;
+            Table::from_iter([("name", name), ("path", path)].map(|(key, value)| (key.to_owned(), value.trim().into())))
+        }
+    };
+    let matches = |value: &Value| Ok(fleet.ok_or(ONLY_IN_FLEET)?.labels.has_all(&selector(value)?));
+    let applies = field(&mut table, "labels", matches)?.unwrap_or(true);
+    // The peer and `config check` have different working directories.
+    let resolve = |text: &str| match fleet {
+        Some(_) if !text.starts_with('/') => Err(format!("expected an absolute path, not {text:?}")),
+        Some(_) | None => absolute(text),
+    };
+    let command = |value: &Value| {
+        let written = program(value, resolve)?;
+        if applies { locate(written) } else { Ok(written) }
+    };
+    let id_of = |value: &Value, look_up| if applies { id(value, look_up) } else { text_of(value).map(|_| 0) };
+    let name = field(&mut table, "name", qualified_name)?;
+    let path = field(&mut table, "path", |value| link_path(string(value)?).and_then(resolve))?;
+    let after = field(&mut table, "after", |value| items(value).iter().map(qualified_name).collect())?;
+    let check = field(&mut table, "check", command)?;
+    let reload = field(&mut table, "reload", command)?;
+    let health = field(&mut table, "health", command)?;
+    let drain = field(&mut table, "drain", command)?;
+    let undrain = field(&mut table, "undrain", command)?;
+    let is_selector = |value: &Value| value.is_array() || value.as_str().is_some_and(|text| text.contains('='));
+    let canary = |value: &Value| if is_selector(value) { matches(value) } else { boolean(value) };
+    let is_canary = field(&mut table, "canary", canary)?.unwrap_or(false);
     let shared = field(&mut table, "shared", shared_paths)?.unwrap_or_default();
     let timeout = field(&mut table, "timeout", timeout)?.unwrap_or(DEFAULT_TIMEOUT);
     let attributes = Attributes {
-        uid: field(&mut table, "owner", |value| id(value, user_id))?,
-        gid: field(&mut table, "group", |value| id(value, group_id))?,
+        uid: field(&mut table, "owner", |value| id_of(value, user_id as fn(&str) -> _))?,
+        gid: field(&mut table, "group", |value| id_of(value, group_id))?,
         mode: field(&mut table, "mode", mode)?,
     };
     if let Some(key) = table.keys().next() {
@@ -50,16 +88,34 @@ pub(super) fn target(text: &str) -> Result<Target, String> {
         return Err("a deployment needs both drain and undrain, or neither".to_owned());
     }
     let deployment = Deployment { name, path, check, reload, timeout, attributes };
-    Ok(Target { deployment, shared, health, drain, undrain, is_canary })
+    let after = after.unwrap_or_default();
+    let source = fleet.map_or(Source::Local, |fleet| Source::Fleet(fleet.file.to_owned()));
+    Ok(applies.then_some(Target { deployment, shared, health, drain, undrain, is_canary, after, source }))
 }
 
 /// Returns an error message if the deployments cannot run together.
 pub(super) fn conflict(deployments: &[Target]) -> Option<String> {
-    if deployments.len() > MAX_DEPLOYMENTS {
-        return Some(format!("a peer supports at most {MAX_DEPLOYMENTS} deployments"));
-    }
-    overlap(deployments.iter().map(|target| &*target.deployment.path))
-        .map(|paths| format!("the deployment paths {paths}"))
+    (0..deployments.len()).find_map(|index| deployments.get(index)?.conflict(deployments.get(..index)?))
+}
+
+/// Returns an error message if `target` would wait for a name that none of `deployments` has.
+pub(crate) fn endless_wait(target: &Target, deployments: &[Target]) -> Option<String> {
+    let awaited = target.after.iter().find(|name| deployments.iter().all(|other| other.name() != *name))?;
+    Some(format!("after: {} waits for {awaited}, which this machine does not deploy", target.name()))
+}
+
+/// A single value stands for a list of one.
+fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+}
+
+fn qualified_name(value: &Value) -> Result<QualifiedName, String> {
+    string(value)?.parse().map_err(|error| format!("{error}"))
+}
+
+fn selector(value: &Value) -> Result<Labels, String> {
+    let labels: Vec<_> = items(value).iter().map(string).collect::<Result<_, _>>()?;
+    labels.join(",").parse().map_err(|error| format!("{error}"))
 }
 
 /// Describes two paths of which one contains the other.
@@ -74,8 +130,7 @@ fn shared_paths(value: &Value) -> Result<Vec<SharedPath>, String> {
     if value.as_str().is_some_and(|text| text.contains(',')) {
         return Err(r#"write several paths as a list, such as ["uploads", "logs"]"#.to_owned());
     }
-    let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
-    let paths: Vec<SharedPath> = items.iter().map(|item| string(item)?.parse()).collect::<Result<_, _>>()?;
+    let paths: Vec<SharedPath> = items(value).iter().map(|item| string(item)?.parse()).collect::<Result<_, _>>()?;
     overlap(paths.iter().map(AsRef::as_ref)).map_or(Ok(()), Err).map(|()| paths)
 }
 
@@ -116,24 +171,28 @@ fn absolute(text: &str) -> Result<PathBuf, String> {
     Ok(std::path::absolute(expanded).map_err(|error| error.to_string())?.components().collect())
 }
 
-fn link_path(text: &str) -> Result<PathBuf, String> {
+fn link_path(text: &str) -> Result<&str, String> {
     if !matches!(Path::new(text).components().next_back(), Some(Component::Normal(_))) {
         return Err("expected the path of a symlink to create, such as /etc/nginx/live".to_owned());
     }
-    absolute(text)
+    Ok(text)
 }
 
-fn program(value: &Value) -> Result<Program, String> {
-    let words = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
-    let (first, args) = words.split_first().ok_or(r#"expected a command such as ["nginx", "-t"]"#)?;
+fn program(value: &Value, resolve: impl Fn(&str) -> Result<PathBuf, String>) -> Result<Program, String> {
+    let (first, args) = items(value).split_first().ok_or(r#"expected a command such as ["nginx", "-t"]"#)?;
     let first = text_of(first)?;
-    let given = if first.contains('/') { absolute(&first)? } else { first.as_str().into() };
-    executable::check(&given).map_err(|error| match error {
-        executable::ProgramError::HasArguments => r#"write the command as a list, such as ["nginx", "-t"]"#.to_owned(),
-        error => format!("{first}: {error}"),
-    })?;
-    let path = std::path::absolute(executable::locate(&given).unwrap_or(given)).map_err(|error| error.to_string())?;
+    let explain = |error| if first.contains(' ') { AS_LIST.to_owned() } else { error };
+    let path = if first.contains('/') { resolve(&first).map_err(explain)? } else { first.as_str().into() };
     Ok(Program { path, args: args.iter().map(argument).collect::<Result<_, _>>()? })
+}
+
+fn locate(Program { path, args }: Program) -> Result<Program, String> {
+    executable::check(&path).map_err(|error| match error {
+        executable::ProgramError::HasArguments => AS_LIST.to_owned(),
+        error => format!("{}: {error}", path.display()),
+    })?;
+    let path = std::path::absolute(executable::locate(&path).unwrap_or(path)).map_err(|error| error.to_string())?;
+    Ok(Program { path, args })
 }
 
 fn id(value: &Value, look_up: impl Fn(&str) -> Option<u32>) -> Result<u32, String> {
@@ -185,6 +244,8 @@ mod tests {
             (r#"shared = ["var", "var/log"]"#, "shared: var and var/log overlap"),
             (r#"shared = ["/var/uploads"]"#, "shared: \"/var/uploads\" must be a path inside the release"),
             ("timeout = 0", "timeout: must be greater than 0"),
+            (r#"labels = "role=web""#, "labels: a selector works only in the fleet configuration"),
+            (r#"after = ["unit"]"#, "after: expected OWNER/NAME"),
             ("mode = 644", "mode: expected octal"),
             (r#"mode = "4755""#, "mode: expected octal"),
         ] {

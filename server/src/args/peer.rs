@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use clap::Args;
 use grapevine_base::flag_values::{path, seconds};
-use grapevine_deploy::deploy::Target;
+use grapevine_base::names::QualifiedName;
+use grapevine_deploy::deploy::target::Target;
 use grapevine_net::dial::HostPort;
 use shared::ids::{FileId, Version};
 use shared::wire::zone::Zone;
@@ -71,6 +72,10 @@ pub struct Peer {
     #[arg(long, value_name = "OWNER/NAME=PATH", value_parser = deploy::target, env = "GRAPEVINE_DEPLOY",
         help_heading = "Deployments")]
     pub deploy: Vec<Target>,
+    /// Take further deployments from the `*.toml` files of this published directory. Whoever can publish it can run
+    /// commands as this peer's user. Requires a cluster with signed updates.
+    #[arg(long, value_name = "OWNER/NAME", env = "GRAPEVINE_CONFIG_FROM", help_heading = "Deployments")]
+    pub config_from: Option<QualifiedName>,
     /// Synchronise, download, export and deploy once, then exit: with status 0 if all succeeded, 1 after a failure or
     /// if a deployed name does not exist, and 3 after a timeout.
     #[arg(long, env = "GRAPEVINE_ONCE", help_heading = "Deployments")]
@@ -93,9 +98,19 @@ pub struct Peer {
 }
 
 impl Peer {
+    /// Includes the deployment of the fleet configuration.
+    pub(crate) fn local_deployments(&self) -> Vec<Target> {
+        let data_dir = self.data_dir.as_ref().and_then(|dir| std::path::absolute(dir).ok());
+        let configuration = self.config_from.clone().zip(data_dir).map(|(name, dir)| Target::config_from(name, &dir));
+        self.deploy.iter().cloned().chain(configuration).collect()
+    }
+
     pub(crate) fn validation_error(&self) -> Option<String> {
         if self.data_dir.is_some() {
-            return deploy::conflict(&self.deploy);
+            // The fleet configuration may define the awaited names.
+            let checked = if self.config_from.is_some() { &[][..] } else { &self.deploy };
+            let endless_wait = || checked.iter().find_map(|target| deploy::endless_wait(target, checked));
+            return deploy::conflict(&self.local_deployments()).or_else(endless_wait);
         }
         let exports = self.contents.export.is_some() || self.contents.on_held.is_some();
         let message = if self.new_identity {
@@ -104,6 +119,8 @@ impl Peer {
             "--export and --on-held require --data-dir, where the peer stores downloaded files"
         } else if !self.deploy.is_empty() || self.once {
             "--deploy and --once require --data-dir, where the peer stores downloaded files"
+        } else if self.config_from.is_some() {
+            "--config-from requires --data-dir, where the peer stores downloaded files"
         } else if !self.contents.content.patterns().is_empty() {
             "--content requires --data-dir, where the peer stores downloaded files"
         } else {

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::ops::ControlFlow;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::Context;
@@ -12,8 +13,8 @@ use grapevine_api::{HttpConfig, listener};
 use grapevine_base::events::Hub;
 use grapevine_base::log_lines::Line;
 use grapevine_base::shutdown::{StopSignals, Tasks};
-use grapevine_base::transfer_policy::{Follow, TransferPolicy};
-use grapevine_deploy::deploy::{Deployer, Options};
+use grapevine_base::transfer_policy::TransferPolicy;
+use grapevine_deploy::deploy::Deployer;
 use grapevine_deploy::export::Exporter;
 use grapevine_net::pki::{Cluster, host_name};
 use grapevine_p2p::peer::event_publisher::EventPublisher;
@@ -36,14 +37,21 @@ use tracing::info;
 use crate::args::peer::Peer;
 use crate::assets::DASHBOARD;
 use crate::commands::data_dir::lock;
+use crate::commands::deployments::{self, Reloads};
 use crate::commands::once::{self, Once, OnceError};
 use crate::commands::{
     BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, check_exposure, gossip_config, initial_sync, listen, membership,
     service, start_exporter, start_scrub, transfer_policy,
 };
 
-pub(super) async fn run(flags: Peer, mut signals: StopSignals, transfers: Option<Handle>) -> anyhow::Result<()> {
+pub(super) async fn run(
+    flags: Peer,
+    config_file: Option<PathBuf>,
+    mut signals: StopSignals,
+    transfers: Option<Handle>,
+) -> anyhow::Result<()> {
     let tasks = Tasks::default();
+    let reloads = Reloads::listen(config_file)?;
     let data_dir = flags.data_dir.as_deref();
     if let Some(dir) = data_dir.filter(|dir| dir.join(CATALOGUE_FILE).exists()) {
         return Err(BadInput::Servers(dir.display().to_string()).into());
@@ -68,8 +76,8 @@ pub(super) async fn run(flags: Peer, mut signals: StopSignals, transfers: Option
         Some(dir) => start_exporter(&flags.contents, flags.contents.export_links, dir, &tasks).await?,
         None => None,
     };
-    let deployer = start_deployer(&flags, &tasks);
-    let policy = policy(&flags);
+    let deployer = deployments::start(&flags, &cluster, reloads, &tasks)?;
+    let policy = policy(&flags, deployer.as_deref());
     let depot = SharedBlobs::default();
     depot.zoning().set(flags.zone.clone());
     let transfer = data_dir.zip(transfers).map(|(dir, runtime)| TransferConfig {
@@ -111,12 +119,6 @@ pub(super) async fn run(flags: Peer, mut signals: StopSignals, transfers: Option
     peer.leave().await;
     tasks.shut_down(SHUTDOWN_TIMEOUT).await;
     Ok(outcome?)
-}
-
-fn start_deployer(flags: &Peer, tasks: &Tasks) -> Option<Arc<Deployer>> {
-    // A single run is gone before a repeated push could reach it.
-    let options = Options { keep_free_bytes: flags.contents.keep_free, is_one_run: flags.once };
-    (!flags.deploy.is_empty()).then(|| Deployer::spawn(flags.deploy.clone(), options, tasks))
 }
 
 fn peer_config(flags: &Peer, cluster: Cluster, transfer: Option<TransferConfig>) -> PeerConfig {
@@ -202,16 +204,9 @@ async fn load_cluster(flags: &Peer) -> anyhow::Result<Cluster> {
     Ok(cluster)
 }
 
-/// Adds the deployed names to the download filter. They are all that a peer selects unless it has another use for files.
-fn policy(flags: &Peer) -> TransferPolicy {
+fn policy(flags: &Peer, deployer: Option<&Deployer>) -> TransferPolicy {
     let policy = transfer_policy(&flags.contents);
-    if flags.deploy.is_empty() {
-        return policy;
-    }
-    let wants_others = flags.content_given || flags.contents.export.is_some() || flags.contents.on_held.is_some();
-    let rest = Box::new(if wants_others { policy.follow } else { Follow::Nothing });
-    let names = flags.deploy.iter().map(|target| target.deployment.name.clone()).collect();
-    TransferPolicy { follow: Follow::Deploying { names, rest }, ..policy }
+    TransferPolicy { follow: deployer.map_or(policy.follow, Deployer::selection), ..policy }
 }
 
 /// Starts the peer's dashboard, offering downloads from `contents`. Returns `observers` plus the dashboard's own.

@@ -5,15 +5,25 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use clap::{Command, CommandFactory as _};
+use grapevine_deploy::deploy::definitions::Definitions;
+use grapevine_deploy::deploy::shared_paths::SharedPath;
+use shared::format::{counted, printable};
+use shared::wire::labels::Labels;
 
 use crate::args::Cli;
 use crate::args::setup::{Check, Completions, Man};
-use crate::commands::BadInput;
-use crate::config::{self, packaged};
+use crate::commands::{BadInput, bad_flag};
+use crate::config::{self, ConfigError, fleet, packaged};
 use crate::output::Output;
 
-pub(super) fn check_config(Check { file }: &Check) -> anyhow::Result<()> {
+pub(super) fn check_config(Check { file, label }: &Check) -> anyhow::Result<()> {
     let path = file.as_deref().unwrap_or(Path::new(packaged::CONFIG_FILE));
+    if path.is_dir() {
+        return check_fleet(path, &Labels::union(label).map_err(bad_flag)?);
+    }
+    if !label.is_empty() {
+        return Err(bad_flag(format!("--label needs the directory of a fleet configuration, not {}", path.display())));
+    }
     let tables = config::check_tables(path, |name| std::env::var_os(name)).map_err(BadInput::Config)?;
     let mut out = Output::default();
     for (table, config::Review { warnings, missing }) in tables {
@@ -24,6 +34,27 @@ pub(super) fn check_config(Check { file }: &Check) -> anyhow::Result<()> {
         }
     }
     Ok(writeln!(out, "{} is valid.", path.display())?)
+}
+
+fn check_fleet(dir: &Path, labels: &Labels) -> anyhow::Result<()> {
+    let Definitions { targets, problems } = fleet::read(dir, labels, Vec::new());
+    if !problems.is_empty() {
+        return Err(BadInput::Config(ConfigError::Flags(printable(&problems.join("; ")))).into());
+    }
+    let mut out = Output::default();
+    for target in &targets {
+        let after: Vec<_> = target.after.iter().map(|name| format!(", after {name}")).collect();
+        let canary = if target.is_canary { ", as a canary" } else { "" };
+        let path = target.deployment.path.display();
+        let line = format!("{}: {} at {path}{}{canary}", target.source, target.name(), after.concat());
+        writeln!(out, "{}", printable(&line))?;
+        for warning in target.shared.iter().filter_map(SharedPath::mistake) {
+            writeln!(out, "{}", printable(&format!("{}: warning: {warning}", target.source)))?;
+        }
+    }
+    let machine = if labels.is_empty() { "without labels".to_owned() } else { format!("with {labels}") };
+    let count = counted(targets.len() as u64, "deployment");
+    Ok(writeln!(out, "{} is valid: a machine {machine} gets {count}.", dir.display())?)
 }
 
 pub(super) fn print_completions(Completions { shell }: &Completions) -> anyhow::Result<()> {

@@ -29,12 +29,8 @@ pub(super) struct Setting<T> {
 impl<'a> ConfigFile<'a> {
     pub(super) fn read(path: &'a Path, root: &Command) -> Result<Self, ConfigError> {
         let text = text::read(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
-        // The error's `Display` quotes the line, which may contain a secret.
-        let table = text.parse().map_err(|error: toml::de::Error| ConfigError::Syntax {
-            path: path.to_owned(),
-            line: error.span().and_then(|span| text.get(..span.start)).map_or(1, |before| before.split('\n').count()),
-            reason: error.message().replace('\n', "; "),
-        })?;
+        let table =
+            parse(&text).map_err(|(line, reason)| ConfigError::Syntax { path: path.to_owned(), line, reason })?;
         let mut file = Self { path, tables: BTreeMap::new(), lines: Lines::new(&text) };
         file.add_table("", "", table, root)?;
         Ok(file)
@@ -99,6 +95,14 @@ impl<'a> ConfigFile<'a> {
         let place = self.lines.place(self.path, key);
         ConfigError::Flags(format!("the configuration file {place} has an invalid {key:?}: {reason}"))
     }
+}
+
+/// Fails with a line number and a reason. The error's `Display` would quote the line, which may contain a secret.
+pub(super) fn parse(text: &str) -> Result<Table, (usize, String)> {
+    text.parse().map_err(|error: toml::de::Error| {
+        let before = error.span().and_then(|span| text.get(..span.start));
+        (before.map_or(1, |before| before.split('\n').count()), error.message().replace('\n', "; "))
+    })
 }
 
 /// Converts a TOML value to argument values, rejecting types that would be misread as text.

@@ -9,8 +9,8 @@ pub use self::trace as way;
 use crate::args;
 pub use crate::args::{
     CaFlags, CaFlags as Authorities, ClientFlags, ClientFlags as Calling, OpsFlags, OverlayFlags,
-    OverlayFlags as Overlay, ServerFlags, backup, bridge, concurrency, fsck, republish, setup, shared_storage,
-    simulate, status, watch,
+    OverlayFlags as Overlay, ServerFlags, backup, bridge, concurrency, fsck, republish, shared_storage, simulate,
+    status, watch,
 };
 use crate::logging::LogFormat;
 use crate::released::frozen::{Released, Unreleased};
@@ -121,6 +121,22 @@ pub mod accounts {
             &directory.data_dir
         }
     }
+}
+
+pub mod setup {
+    use std::path::PathBuf;
+
+    use crate::args::setup as current;
+    pub use crate::args::setup::{Completions, Man};
+    use crate::released::frozen::{Released, Unreleased};
+
+    frozen_struct!(#[derive(Debug)] Check = current::Check {
+        file: Option<PathBuf>,
+    } without { label });
+
+    frozen_enum!(Config = current::Config {
+        Check(Check),
+    } renamed {});
 }
 
 pub mod cluster {
@@ -276,7 +292,8 @@ pub mod peer {
     use std::path::PathBuf;
     use std::time::Duration;
 
-    use grapevine_deploy::deploy::{Deployment, Target};
+    use grapevine_deploy::deploy::Deployment;
+    use grapevine_deploy::deploy::target::Target;
     use grapevine_net::dial::HostPort;
     use shared::ids::{FileId, Version};
 
@@ -304,7 +321,7 @@ pub mod peer {
         join: JoinFlags,
         contents: ContentFlags,
         overlay: OverlayFlags,
-    } without { zone });
+    } without { zone, config_from });
 
     impl Released<Vec<Target>> for Vec<Deployment> {
         fn into_current(self) -> Vec<Target> {

@@ -97,6 +97,10 @@ impl Signatures {
         self.verified.get(key).and_then(|_| self.signed.get(&key))
     }
 
+    pub(super) fn stored(&self, update: &FileUpdate) -> Option<&Signature> {
+        self.signed.get(&update.key()).map(|signed| &signed.signature)
+    }
+
     /// Returns the entries whose signature a revocation or CA key rotation has invalidated.
     pub(super) fn stale(&self) -> impl Iterator<Item = &Arc<SignedUpdate>> {
         self.signed.iter().filter(|(key, _)| self.verified.get(**key).is_none()).map(|(_, signed)| signed)

@@ -1,11 +1,16 @@
 //! What a machine runs under a deployed name, and whether it works. Internal.
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
+use crate::format::truncated;
 use crate::ids::{FileId, Version};
-use crate::wire::status::NameKey;
+use crate::wire::status::{MAX_ITEMS, NameKey};
 use crate::wire::trial::RolloutId;
 use crate::wire::turn::{Claim, HoldMark, PolicyRecord};
+
+/// Maximum length of each text in a [`Definition`].
+pub const MAX_DEFINITION_BYTES: usize = 512;
 
 /// Replaces the machine's previous record of the name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,6 +25,33 @@ pub struct DeploymentReport {
     pub claim: Claim,
     pub hold: HoldMark,
     pub policy: Option<Box<PolicyRecord>>,
+    /// The name that must be live on the machine before this one changes.
+    pub awaited: Option<String>,
+    /// The name's first [`MAX_ITEMS`] deployments.
+    pub definitions: Vec<Definition>,
+}
+
+/// A deployment on a machine.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Definition {
+    /// `OWNER/NAME`.
+    pub name: String,
+    pub path: String,
+    /// `local configuration`, `config-from` for the fleet configuration itself, or a file of the fleet configuration.
+    pub defined_in: String,
+}
+
+/// Describes a machine that waits for `names`.
+pub fn waiting_for(names: &str) -> String {
+    format!("waiting until {names} is live")
+}
+
+impl Definition {
+    pub fn new(name: &str, path: &str, defined_in: &str) -> Self {
+        let [name, path, defined_in] =
+            [name, path, defined_in].map(|it| truncated(it, MAX_DEFINITION_BYTES).to_owned());
+        Self { name, path, defined_in }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,6 +112,8 @@ impl DeploymentReport {
             claim,
             hold: HoldMark::default(),
             policy: None,
+            awaited: None,
+            definitions: Vec::new(),
         }
     }
 
@@ -101,6 +135,8 @@ impl DeploymentReport {
             claim: self.claim.merge(other.claim),
             hold: self.hold.min(other.hold),
             policy: self.policy.max(other.policy),
+            awaited: self.awaited.or(other.awaited),
+            definitions: self.definitions.into_iter().chain(other.definitions).take(MAX_ITEMS).collect(),
         }
     }
 }

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::ids::{FileId, Version};
+use crate::wire::deploy_report::Definition;
 use crate::wire::fleet::MachineOut;
 use crate::wire::labels::Labels;
 use crate::wire::releases::{AbortedOut, Note};
@@ -55,6 +56,10 @@ pub struct MachineDetailsOut {
     pub zone: Option<Zone>,
     #[serde(default)]
     pub hold: Option<HoldOut>,
+    /// Empty up to Grapevine 0.3.0. Only admins and viewers see the deployments of other users' names.
+    #[serde(default)]
+    #[schema(inline)]
+    pub deployments: Vec<Definition>,
 }
 
 /// How a version fared on the machines that deploy its name. Others were still busy when it was superseded.
@@ -103,10 +108,12 @@ pub enum DeployCondition {
     Unhealthy,
     /// A path in `shared` keeps no data, or hides a published directory.
     SharedPath,
+    /// The peer has refused to read its deployments again.
+    ConfigInvalid,
 }
 
 impl DeployCondition {
-    pub const ALL: [Self; 4] = [Self::UnknownName, Self::Drift, Self::Unhealthy, Self::SharedPath];
+    pub const ALL: [Self; 5] = [Self::UnknownName, Self::Drift, Self::Unhealthy, Self::SharedPath, Self::ConfigInvalid];
 
     /// Returns the name used in JSON, metrics and the troubleshooting page.
     pub fn code(self) -> &'static str {
@@ -115,6 +122,7 @@ impl DeployCondition {
             Self::Drift => "deployment_drift",
             Self::Unhealthy => "deployment_unhealthy",
             Self::SharedPath => "deployment_shared_path",
+            Self::ConfigInvalid => "deployment_config_invalid",
         }
     }
 }

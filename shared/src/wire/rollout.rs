@@ -140,6 +140,9 @@ pub struct StagesOut {
     pub trying: Vec<String>,
     /// Names of the online machines that are still downloading or unpacking the candidate.
     pub preparing: Vec<String>,
+    /// A name in `after` for which one of those machines waits.
+    #[serde(default)]
+    pub awaited: Option<String>,
     /// After an abort, names of the machines that have not reported leaving the candidate.
     pub reverting: Vec<String>,
     /// Why those machines get no turn to revert, if they do not.

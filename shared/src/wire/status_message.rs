@@ -16,7 +16,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{FileId, PeerId};
-use crate::wire::deploy_report::{DeploymentReport, Health};
+use crate::wire::deploy_report::{DeploymentReport, Health, MAX_DEFINITION_BYTES};
 use crate::wire::deploy_status::Details;
 use crate::wire::prefetch::{MAX_UPLOADS, Upload};
 use crate::wire::status::{
@@ -45,7 +45,7 @@ pub enum ToServer {
     Goodbye,
     /// Replaces the machine's details, and shows that it understands [`ToMachine::Retry`] and [`ToMachine::Uploads`].
     Details(Details),
-    /// The machine takes part in staged rollouts, and goes first for the listed names.
+    /// The machine takes part in staged rollouts, and goes first for the listed names. Repeated when its names change.
     Join {
         canary_for: Vec<NameKey>,
     },
@@ -99,7 +99,11 @@ impl Message for ToServer {
             Self::Trial(TrialReport { progress: Progress::Failed(failure), .. }) => {
                 limit("failure reason", failure.reason.len(), MAX_TEXT_BYTES)
             }
-            Self::Deployment(DeploymentReport { health, drift, policy, .. }) => {
+            Self::Deployment(DeploymentReport { health, drift, policy, awaited, definitions, .. }) => {
+                limit("awaited name", awaited.as_ref().map_or(0, String::len), MAX_TEXT_BYTES)?;
+                limit("definition list", definitions.len(), MAX_ITEMS)?;
+                let mut texts = definitions.iter().flat_map(|it| [&it.name, &it.path, &it.defined_in]);
+                texts.try_for_each(|text| limit("definition", text.len(), MAX_DEFINITION_BYTES))?;
                 policy.as_deref().map_or(Ok(()), check_policy)?;
                 if let Health::Unhealthy(reason) | Health::ReloadFailed(reason) = health {
                     limit("failure reason", reason.len(), MAX_TEXT_BYTES)?;

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 
 use shared::hybrid_clock::Stamp;
 use shared::ids::{FileId, PeerId, Version};
-use shared::wire::deploy_report::{Activity, Content, DeploymentReport, Health};
+use shared::wire::deploy_report::{Activity, Content, Definition, DeploymentReport, Health};
 use shared::wire::deploy_status::{Details, Disk, LiveRelease};
 use shared::wire::fleet::MachineCondition;
 use shared::wire::prefetch::{MAX_UPLOADS, Upload};
@@ -86,6 +86,8 @@ fn unhealthy(reason: String) -> DeploymentReport {
         claim: Claim { number: 5, need: Need::Failed(Version(2)), budget_ms: 9000 },
         hold: HoldMark { at_ms: 3, is_held: true },
         policy: Some(policy("AA==".to_owned()).into()),
+        awaited: Some("o/u".to_owned()),
+        definitions: vec![Definition::new("o/n", "/p", "n.toml")],
     }
 }
 

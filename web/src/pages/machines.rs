@@ -55,7 +55,7 @@ pub fn Machines(session: Session) -> impl IntoView {
         <div class="fleet" hidden=flag(move || !is_shown.get())>
             {list(session, roster, placements, route, selected)}
             <div class="fleet-side">
-                {part(move || selected.get().map(|id| details::panel(session, roster, id)))}
+                {part(move || selected.get().map(|id| details::panel(session, roster, placements, id)))}
                 {rollouts::panel(session, is_shown)}
             </div>
         </div>

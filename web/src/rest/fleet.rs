@@ -31,9 +31,9 @@ pub(crate) async fn machine_details() -> Result<Vec<MachineDetailsOut>, RestErro
 
 pub(crate) async fn placed_machines() -> Result<(Vec<MachineOut>, Placements), RestError> {
     let all = machine_details().await?;
-    let place = |MachineDetailsOut { machine, labels, zone, .. }: &MachineDetailsOut| {
+    let place = |MachineDetailsOut { machine, labels, zone, deployments, .. }: &MachineDetailsOut| {
         let zone = zone.as_ref().map(ToString::to_string).unwrap_or_default();
-        (machine.id, Placement { labels: labels.clone(), zone })
+        (machine.id, Placement { labels: labels.clone(), zone, deployments: deployments.clone() })
     };
     let placements = all.iter().map(place).collect();
     let with_hold = |MachineDetailsOut { mut machine, hold, .. }| {

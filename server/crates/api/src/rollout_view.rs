@@ -4,6 +4,7 @@ use grapevine_base::clock;
 use grapevine_fleet::{Audience, LegacyProbes};
 use grapevine_storage::store::metadata::FileRecord;
 use shared::format::printable;
+use shared::wire::deploy_report::waiting_for;
 use shared::wire::fleet::{MachineState, RolloutCounts, RolloutMachine, RolloutOut, RolloutState};
 use shared::wire::release_status::ReleaseState;
 use shared::wire::rollout::{Rollout, StagesOut, State, Trial};
@@ -17,6 +18,7 @@ pub(crate) fn describe(state: &AppState, rollout: &Rollout) -> StagesOut {
         let trials = rollout.trials.iter().filter(|(id, _)| states.get(id) == Some(&wanted));
         trials.map(|(_, trial)| trial.name.clone()).collect()
     };
+    let awaited = state.swarm.fleet().awaited(&rollout.candidate.update.file).into_values().min();
     let (state, reason) = rollout.summary();
     let update = &rollout.candidate.update;
     StagesOut {
@@ -33,6 +35,7 @@ pub(crate) fn describe(state: &AppState, rollout: &Rollout) -> StagesOut {
         failed: names(ReleaseState::Failed).len(),
         trying: names(ReleaseState::Trying),
         preparing: names(ReleaseState::Downloading),
+        awaited,
         reverting,
         settled: halted.is_some() || !(rollout.is_active() || is_reverting),
         halted,
@@ -51,7 +54,16 @@ pub(crate) fn machines(state: &AppState, base: &FileRecord, rollout: &Rollout, i
     let has_failure = states.values().any(|state| *state == ReleaseState::Failed);
     let is_blameless = matches!(rollout.state, State::Aborted(_)) && !has_failure;
     let ended = is_waiting.then_some(if is_blameless { RolloutState::Failed } else { RolloutState::Skipped });
-    let describe = |base: RolloutMachine| row(states.get(&base.id).copied(), base, rollout, ended);
+    let awaited = state.swarm.fleet().awaited(&base.id);
+    let describe = |machine: RolloutMachine| {
+        let mut row = row(states.get(&machine.id).copied(), machine, rollout, ended);
+        if row.state == RolloutState::Fetching
+            && let Some(name) = awaited.get(&row.id)
+        {
+            row.detail = waiting_for(name);
+        }
+        row
+    };
     out.machines = out.machines.into_iter().map(describe).collect();
     out.machines.sort_by(|a, b| (a.state, a.error.is_none(), &a.name).cmp(&(b.state, b.error.is_none(), &b.name)));
     let mut counts = RolloutCounts::default();

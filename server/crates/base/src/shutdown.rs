@@ -64,7 +64,7 @@ impl Tasks {
 pub struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
-    /// SIGHUP is ignored so that a server survives its terminal closing. It triggers no reload.
+    /// SIGHUP is ignored so that a server survives its terminal closing.
     _ignored: Option<Signal>,
 }
 

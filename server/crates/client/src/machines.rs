@@ -1,10 +1,12 @@
 //! `grapevine machines`: lists the roster, and holds and forgets machines.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use grapevine_base::unicode::{fold, nfc};
 use jiff::Timestamp;
 use shared::format::{self, counted, printable};
+use shared::wire::deploy_report::Definition;
 use shared::wire::deploy_status::{Disk, MachineDetailsOut};
 use shared::wire::fleet::{MachineCounts, MachineOut};
 use shared::wire::turn::{HoldIn, HoldOut};
@@ -18,6 +20,8 @@ const MIN_ID_PREFIX: usize = 4;
 const MAX_SUGGESTIONS: usize = 5;
 /// Number of conditions that are described below the table.
 const MAX_CONDITIONS: usize = 20;
+/// Number of machines that are named for one deployment.
+const MAX_NAMED: usize = 8;
 
 /// Prints the roster: a JSON array in the given order, or a table with problems first. Internal.
 ///
@@ -41,6 +45,7 @@ pub fn print_roster(mut machines: Vec<MachineDetailsOut>, json: bool, out: &mut 
     let now = Timestamp::now();
     let rows = [header.map(str::to_owned)].into_iter().chain(machines.iter().map(|machine| row(machine, now)));
     align(rows).iter().try_for_each(|line| writeln!(out, "{line}"))?;
+    print_deployments(&machines, out)?;
     let machines = machines.iter().map(|details| &details.machine);
     let conditions = machines.clone().flat_map(|machine| machine.conditions.iter().map(|one| (&machine.name, one)));
     for (name, condition) in conditions.filter(|(_, condition)| !condition.detail.is_empty()).take(MAX_CONDITIONS) {
@@ -54,6 +59,27 @@ pub fn print_roster(mut machines: Vec<MachineDetailsOut>, json: bool, out: &mut 
         }
     }
     Ok(())
+}
+
+/// Prints each distinct deployment once, with its machines.
+fn print_deployments(machines: &[MachineDetailsOut], out: &mut impl Write) -> io::Result<()> {
+    let mut deployments: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for details in machines {
+        for Definition { name, path, defined_in } in &details.deployments {
+            deployments.entry([name, path, defined_in]).or_default().push(details.machine.name.as_str());
+        }
+    }
+    if deployments.is_empty() {
+        return Ok(());
+    }
+    let rows = deployments.into_iter().map(|([name, path, defined_in], names)| {
+        let listed = names.iter().take(MAX_NAMED).copied().collect::<Vec<_>>().join(", ");
+        let more = names.len().checked_sub(MAX_NAMED).filter(|more| *more > 0).map(|more| format!(" and {more} more"));
+        [name.clone(), path.clone(), defined_in.clone(), listed + &more.unwrap_or_default()]
+    });
+    let header = ["DEPLOYMENT", "PATH", "DEFINED IN", "MACHINES"].map(str::to_owned);
+    writeln!(out)?;
+    align([header].into_iter().chain(rows)).iter().try_for_each(|line| writeln!(out, "{line}"))
 }
 
 /// Prints the recent rejections of the server itself, which is not in the roster. Prints nothing if the server is not
@@ -151,7 +177,10 @@ fn find<'a>(machines: &'a [MachineOut], name: &str) -> Result<&'a MachineOut, St
     Err(format!("{problem}; did you mean {}?", names.join(" or ")))
 }
 
-fn row(MachineDetailsOut { machine, disks, labels, zone, hold }: &MachineDetailsOut, now: Timestamp) -> [String; 11] {
+fn row(
+    MachineDetailsOut { machine, disks, labels, zone, hold, .. }: &MachineDetailsOut,
+    now: Timestamp,
+) -> [String; 11] {
     let or_dash = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
     let ago =
         |time: Timestamp| format!("{} ago", format::age(now.duration_since(time).as_secs().try_into().unwrap_or(0)));

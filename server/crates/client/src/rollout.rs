@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use shared::format::{counted, printable};
+use shared::wire::deploy_report::waiting_for;
 use shared::wire::fleet::{RolloutMachine, RolloutOut, RolloutState};
 use shared::wire::policy::{Policy, Stage};
 use shared::wire::release_status::ReleaseOut;
@@ -265,6 +266,7 @@ pub fn progress(name: &str, stages: &StagesOut) -> String {
     let failed = if stages.failed > 0 { format!(", {} failed", stages.failed) } else { String::new() };
     let trying = match (stages.trying.as_slice(), stages.preparing.as_slice()) {
         ([], []) => String::new(),
+        ([], _) if let Some(name) = &stages.awaited => format!("; {}", waiting_for(name)),
         ([], preparing) => format!("; downloading to {}", list(preparing)),
         (trying, _) => format!("; trying {}", list(trying)),
     };

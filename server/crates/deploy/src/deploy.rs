@@ -2,7 +2,7 @@
 //!
 //! The [`Deployer`] observes one peer and selects the version that each name should have (`candidates`). Each
 //! deployment has a `sequence` that decides its steps, and a `worker` that runs them in its `releases` directory. Paths,
-//! owners and commands come only from the local configuration.
+//! owners and commands come only from the machine's `definitions`, which `slots` follows while the peer runs.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,29 +13,33 @@ use grapevine_base::clock;
 use grapevine_base::error_chain::explain;
 use grapevine_base::names::QualifiedName;
 use grapevine_base::shutdown::Tasks;
+use grapevine_base::transfer_policy::Follow;
 use grapevine_blob::Download;
 use parking_lot::Mutex;
 use shared::gossip::trust::Trust;
 use shared::ids::FileId;
 use shared::wire::deployment::Attributes;
-use shared::wire::signed::SignedUpdate;
-use shared::wire::status::{NameKey, Revision};
+use shared::wire::signed::{Signature, SignedUpdate};
+use shared::wire::status::Revision;
 use shared::wire::status_message::{ToMachine, ToServer};
 use shared::wire::update::FileUpdate;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use crate::deploy::candidates::Candidates;
+use crate::deploy::definitions::{Reader, Sources};
 use crate::deploy::early_copies::EarlyCopies;
 use crate::deploy::error::DeployError;
-use crate::deploy::releases::releases_path;
 use crate::deploy::sequence::host::{Outcome, Report};
-use crate::deploy::shared_paths::SharedPath;
+use crate::deploy::service::Services;
 use crate::deploy::status::Statuses;
+use crate::deploy::target::Target;
 use crate::results::{ExportResults, Requests};
 
 mod candidates;
+#[doc(hidden)] // internal
+pub mod definitions;
 mod early_copies;
 mod error;
 mod prune;
@@ -47,8 +51,11 @@ mod service;
 #[doc(hidden)]
 pub mod shared_paths;
 mod shared_review;
+mod slots;
 mod status;
 mod symlinks;
+#[doc(hidden)] // internal
+pub mod target;
 mod unpack;
 mod worker;
 
@@ -76,68 +83,41 @@ pub struct Program {
     pub args: Vec<String>,
 }
 
-/// A deployment with the settings that [`Deployment`] has no field for. Internal.
-#[doc(hidden)]
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Target {
-    pub deployment: Deployment,
-    /// Paths whose content outlives the releases.
-    pub shared: Vec<SharedPath>,
-    /// Succeeds while the service works.
-    pub health: Option<Program>,
-    /// Takes the machine out of its load balancer before each swap.
-    pub drain: Option<Program>,
-    /// Puts it back once the service is healthy.
-    pub undrain: Option<Program>,
-    /// Whether the machine goes first in staged rollouts.
-    pub is_canary: bool,
-}
-
-impl Target {
-    /// Identifies the settings that a reload's success can depend on.
-    fn fingerprint(&self) -> String {
-        let Deployment { reload, timeout, attributes, .. } = &self.deployment;
-        let programs = [reload, &self.health].map(Option::as_ref);
-        let programs = programs.map(|program| program.map(|program| (program.path.to_string_lossy(), &program.args)));
-        let shared: Vec<_> = self.shared.iter().map(|path| path.as_ref().to_string_lossy()).collect();
-        let settings = serde_json::json!([programs, timeout, attributes, shared]);
-        blake3::hash(settings.to_string().as_bytes()).to_string()
-    }
-
-    /// Returns the longest time that the commands of one change may take, apart from the soak.
-    fn budget_ms(&self) -> u64 {
-        let Deployment { check, reload, timeout, .. } = &self.deployment;
-        // The last health check may begin just before the start-up deadline.
-        let commands = [check, &self.drain, reload, &self.health, &self.health, &self.undrain];
-        let commands = commands.into_iter().flatten().count() as u64;
-        millis(*timeout).saturating_mul(commands)
-    }
-}
-
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-impl From<Deployment> for Target {
-    fn from(deployment: Deployment) -> Self {
-        Self { deployment, shared: Vec::new(), health: None, drain: None, undrain: None, is_canary: false }
-    }
-}
-
 /// Settings of all deployments. Internal.
 #[doc(hidden)]
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Options {
     pub keep_free_bytes: Option<u64>,
     /// Whether the peer exits once it is up to date. It then retries a version whose reload failed in an earlier run,
     /// and takes no part in staged rollouts.
     pub is_one_run: bool,
+    /// The download filter of a peer without deployments.
+    pub filter: Follow,
+    /// Whether that filter also applies beside deployments, because the peer has another use for files.
+    pub keeps_filter: bool,
+    pub reader: Option<Arc<dyn Reader>>,
+}
+
+impl Options {
+    fn selection(&self, names: Arc<[QualifiedName]>) -> Follow {
+        if names.is_empty() {
+            return self.filter.clone();
+        }
+        let rest = if self.keeps_filter { self.filter.clone() } else { Follow::Nothing };
+        Follow::Deploying { names, rest: Box::new(rest) }
+    }
 }
 
 /// An observer that deploys one peer's files.
 #[derive(Debug)]
 pub struct Deployer {
     options: Options,
+    /// Locked before `candidates`, and for as long as the definitions are being read.
+    sources: tokio::sync::Mutex<Sources>,
     /// Locked before `statuses`.
     candidates: Mutex<Candidates>,
     statuses: Mutex<Statuses>,
@@ -146,8 +126,9 @@ pub struct Deployer {
     disk_threads: Semaphore,
     started: Instant,
     last_claim: AtomicU64,
-    /// The names for which this machine goes first.
-    canary_for: Vec<NameKey>,
+    /// Announces every change of `statuses`.
+    changed: watch::Sender<()>,
+    services: Services,
     results: ExportResults,
     early_copies: Arc<EarlyCopies>,
     tasks: Tasks,
@@ -156,36 +137,33 @@ pub struct Deployer {
 impl Deployer {
     /// Starts the deployments, which run until `tasks` is cancelled. The caller registers the result as an observer.
     #[doc(hidden)] // internal
-    pub fn spawn(targets: Vec<Target>, options: Options, tasks: &Tasks) -> Arc<Self> {
-        let names: Vec<_> = targets.iter().map(|target| target.deployment.name.clone()).collect();
-        let links: Arc<[PathBuf]> = targets.iter().map(|target| target.deployment.path.clone()).collect();
-        let dirs: Vec<_> = links.iter().map(|link| releases_path(link)).collect();
+    pub fn spawn(local: Vec<Target>, options: Options, tasks: &Tasks) -> Arc<Self> {
+        let (sources, targets) = Sources::read_at_start(local, options.reader.as_deref());
         let deployer = Arc::new(Self {
+            early_copies: Arc::new(EarlyCopies::new(options.keep_free_bytes)),
             options,
-            candidates: Mutex::new(Candidates::new(names.clone())),
-            statuses: Mutex::new(Statuses::new(names)),
+            sources: sources.into(),
+            candidates: Mutex::default(),
+            statuses: Mutex::default(),
             has_caught_up: AtomicBool::new(false),
             disk_threads: Semaphore::new(MAX_DISK_THREADS),
             started: Instant::now(),
             last_claim: AtomicU64::new(clock::now_ms()),
-            canary_for: targets
-                .iter()
-                .filter(|target| target.is_canary)
-                .map(|target| target.deployment.name.key())
-                .collect(),
+            changed: watch::Sender::new(()),
+            services: Services::default(),
             results: ExportResults::default(),
-            early_copies: Arc::new(EarlyCopies::new(dirs.clone(), options.keep_free_bytes)),
             tasks: tasks.clone(),
         });
-        deployer.publish_trials(&deployer.statuses.lock());
         deployer.results.set_deployer(&deployer);
-        deployer.results.set_directories(dirs);
-        let services = service::group(&targets);
-        for (index, (target, service)) in targets.into_iter().zip(services).enumerate() {
-            tasks.spawn(worker::run(Arc::clone(&deployer), index, target, service));
-        }
-        tasks.spawn(tasks.token().clone().run_until_cancelled_owned(symlinks::watch(Arc::clone(&deployer), links)));
+        deployer.start_first(targets);
+        tasks.spawn(tasks.token().clone().run_until_cancelled_owned(symlinks::watch(Arc::clone(&deployer))));
         deployer
+    }
+
+    /// Returns the peer's download filter, which includes the deployed names.
+    #[doc(hidden)] // internal
+    pub fn selection(&self) -> Follow {
+        self.options.selection(self.candidates.lock().deployed_names())
     }
 
     /// Returns the handle through which the peer learns whether each deployment succeeded.
@@ -226,21 +204,25 @@ impl Deployer {
         if !change(&mut candidates) {
             return;
         }
+        self.review(&mut candidates, &mut self.statuses.lock());
+    }
+
+    /// Derives all that depends on both the catalogue and the deployments.
+    fn review(&self, candidates: &mut Candidates, statuses: &mut Statuses) {
         if !self.options.is_one_run {
             self.results.set_candidates(candidates.offered());
         }
-        if self.has_caught_up.load(Ordering::Relaxed) {
-            let mut statuses = self.statuses.lock();
-            if statuses.set_unknown(candidates.unlisted_names().collect()) {
-                self.results.set_summary(statuses.summary());
-            }
+        if self.has_caught_up.load(Ordering::Relaxed) && statuses.set_unknown(candidates.missing_names().collect()) {
+            self.results.set_summary(statuses.summary());
         }
+        self.review_dependencies(candidates, statuses);
     }
 
-    fn publish_trials(&self, statuses: &Statuses) {
+    fn publish(&self, statuses: &Statuses) {
+        self.results.set_summary(statuses.summary());
         if !self.options.is_one_run {
-            let join = ToServer::Join { canary_for: self.canary_for.clone() };
-            self.results.set_trials(std::iter::once(join).chain(statuses.trials().map(ToServer::Trial)).collect());
+            let join = (!statuses.slots.is_empty()).then(|| ToServer::Join { canary_for: statuses.canary_for() });
+            self.results.set_trials(join.into_iter().chain(statuses.trials().map(ToServer::Trial)).collect());
         }
     }
 
@@ -252,15 +234,19 @@ impl Deployer {
         if before.as_ref() == Some(&report) {
             return;
         }
-        self.results.set_summary(statuses.summary());
-        self.publish_trials(&statuses);
+        self.publish(&statuses);
+        self.review_dependencies(&candidates, &mut statuses);
         let before = before.and_then(|before| before.outcome);
         // After another push, another attempt follows at once.
         let is_news = |it: &Outcome| before.as_ref() != Some(it) && it.pushes >= candidates.wanted(index).pushes;
         let Some(Outcome { update, result, .. }) = report.outcome.filter(is_news) else { return };
         let Some(result) = result else { return self.results.publish_retry(&update, true) };
-        if let Some(all) = candidates.finish(index, &update, result) {
-            self.results.publish_deployment(&update, all.as_ref().map_err(String::as_str).copied());
+        self.publish_result(candidates.finish(index, &update, result));
+    }
+
+    fn publish_result(&self, outcome: Option<candidates::Outcome>) {
+        if let Some((update, result)) = outcome {
+            self.results.publish_deployment(&update, result.as_ref().map_err(String::as_str).copied());
         }
     }
 
@@ -294,7 +280,11 @@ impl Deployer {
     #[doc(hidden)]
     pub fn follow_download(&self, update: &FileUpdate, download: &Weak<dyn Download>) {
         let deployments = self.candidates.lock().deployments_named(update);
-        for copy in deployments.iter().filter_map(|index| self.early_copies.start(*index, update, download.clone())) {
+        let start = |index: usize| {
+            let dir = self.statuses.lock().slots.get(&index)?.target.releases_path();
+            self.early_copies.start(index, dir, update, download.clone())
+        };
+        for copy in deployments.into_iter().filter_map(start) {
             self.tasks.spawn(self.tasks.token().clone().run_until_cancelled_owned(copy));
         }
     }
@@ -311,6 +301,12 @@ impl Deployer {
     #[doc(hidden)]
     pub fn merge(&self, update: &Arc<FileUpdate>) {
         self.change(|candidates| candidates.apply(update));
+    }
+
+    /// Records the catalogue's entries for the names that were added to the selection, each with its signature.
+    #[doc(hidden)] // internal
+    pub fn merge_selected(&self, names: &[QualifiedName], entries: &[(Arc<FileUpdate>, Option<Signature>)]) {
+        self.change(|candidates| candidates.list(names, entries));
     }
 
     /// Records that `blob_dir` has the content of `update`.

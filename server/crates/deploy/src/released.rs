@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use grapevine_base::shutdown::Tasks;
 
-use crate::deploy::{Deployer, Deployment, Options, Target};
+use crate::deploy::target::Target;
+use crate::deploy::{Deployer, Deployment, Options};
 
 impl Deployer {
     /// Starts the deployments, which run until `tasks` is cancelled. The caller registers the result as an observer.

@@ -4,6 +4,7 @@ use std::fmt::Debug;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
+use grapevine_base::transfer_policy::Follow;
 use parking_lot::Mutex;
 use shared::ids::FileId;
 use shared::wire::deploy_report::DeploymentReport;
@@ -56,6 +57,7 @@ struct State {
     summary: Option<Arc<Summary>>,
     trials: Vec<ToServer>,
     candidates: watch::Sender<Vec<Arc<FileUpdate>>>,
+    selection: watch::Sender<Option<Follow>>,
     /// The export directory, or the releases' directory of each deployment.
     directories: Vec<PathBuf>,
     deployer: Option<Weak<dyn Requests>>,
@@ -97,6 +99,16 @@ impl ExportResults {
     #[doc(hidden)]
     pub fn candidates(&self) -> watch::Receiver<Vec<Arc<FileUpdate>>> {
         self.0.lock().candidates.subscribe()
+    }
+
+    /// Watches the download filter, which is `None` until the deployed names have changed.
+    #[doc(hidden)] // internal
+    pub fn selection(&self) -> watch::Receiver<Option<Follow>> {
+        self.0.lock().selection.subscribe()
+    }
+
+    pub(crate) fn set_selection(&self, selection: Follow) {
+        self.0.lock().selection.send_replace(Some(selection));
     }
 
     pub(crate) fn set_candidates(&self, candidates: Vec<Arc<FileUpdate>>) {

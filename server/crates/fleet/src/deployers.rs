@@ -1,9 +1,11 @@
-//! Finds the machines that deploy a name, whether or not it has been published.
+//! Finds the machines that deploy a name, whether or not it has been published, and describes their deployments.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use grapevine_base::names::QualifiedName;
-use shared::ids::PeerId;
+use shared::format::printable;
+use shared::ids::{FileId, PeerId};
+use shared::wire::deploy_report::Definition;
 
 use crate::Fleet;
 
@@ -15,5 +17,26 @@ impl Fleet {
         let roster = self.0.roster.lock();
         let deployers = roster.machines().iter().filter(|(_, machine)| machine.info.deployments.contains(&key));
         deployers.map(|(id, _)| *id).collect()
+    }
+
+    /// Returns a machine's last known deployments, sorted by name.
+    #[doc(hidden)] // internal
+    pub fn definitions(&self, machine: PeerId) -> Vec<Definition> {
+        let roster = self.0.roster.lock();
+        let records = roster.machines().get(&machine).into_iter().flat_map(|machine| machine.records.values());
+        let mut definitions: Vec<_> = records.flat_map(|record| record.definitions.clone()).collect();
+        definitions.sort_by(|a, b| a.name.cmp(&b.name));
+        definitions
+    }
+
+    /// Returns the machines whose next release of `file` waits for another name, each with that name.
+    #[doc(hidden)] // internal
+    pub fn awaited(&self, file: &FileId) -> BTreeMap<PeerId, String> {
+        let roster = self.0.roster.lock();
+        let Some(key) = roster.key_of_file(file) else { return BTreeMap::new() };
+        let machines = roster.machines().iter().filter(|(_, machine)| machine.is_online());
+        machines
+            .filter_map(|(id, machine)| Some((*id, printable(machine.records.get(&key)?.awaited.as_ref()?))))
+            .collect()
     }
 }

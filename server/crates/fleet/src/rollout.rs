@@ -6,7 +6,7 @@ use grapevine_base::clock;
 use shared::format::{self, printable};
 use shared::ids::{FileId, PeerId, UserId, Version};
 use shared::notify::{Finding, Service};
-use shared::wire::deploy_report::{Activity, DeploymentReport, Health};
+use shared::wire::deploy_report::{Activity, DeploymentReport, Health, waiting_for};
 use shared::wire::deploy_status::{DeployCondition, UNKNOWN_NAME_DETAIL};
 use shared::wire::fleet::{MachineCondition, MachineState, RolloutCounts, RolloutMachine, RolloutState};
 use shared::wire::labels::Labels;
@@ -215,6 +215,11 @@ impl Rollout<'_> {
         let is_waiting = record.is_some_and(|record| record.claim.need == Need::Wanted);
         match assessment.state {
             _ if is_held => machine.hold().map(|hold| hold.describe()).unwrap_or_default(),
+            RolloutState::Fetching
+                if let Some(name) = self.key.and_then(|key| machine.records.get(&key)?.awaited.as_ref()) =>
+            {
+                waiting_for(name)
+            }
             RolloutState::Pending | RolloutState::Fetching if is_waiting => {
                 self.halt.clone().unwrap_or_else(|| "waiting for its turn".to_owned())
             }

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::{Arc, Weak};
 
+use grapevine_base::transfer_policy::Follow;
 use grapevine_blob::Download;
 use grapevine_deploy::deploy::Deployer;
 use grapevine_deploy::export::Exporter;
@@ -106,6 +107,10 @@ impl Observer for Deployer {
         if let Some(signature) = signature.cloned() {
             self.merge_signed(&SignedUpdate { update: Arc::clone(update), signature });
         }
+    }
+
+    fn selected(&self, follow: &Follow, entries: &[(Arc<FileUpdate>, Option<Signature>)]) {
+        self.merge_selected(follow.deployed_names(), entries);
     }
 
     fn download(&self, update: &FileUpdate, download: &Weak<dyn Download>) {

@@ -243,8 +243,11 @@ pub async fn spawn_reporting(
     let own_fleet = status.fleet.as_ref().filter(|_| is_origin);
     let candidates =
         own_fleet.map(Fleet::candidates).or_else(|| status.deployments.as_ref().map(ExportResults::candidates));
-    let actor =
+    let mut actor =
         Actor::with_fleet(listener, config, persisted, signatures, observers, tasks.clone(), status.fleet.clone())?;
+    if let Some(deployments) = &status.deployments {
+        actor.follow_selection(deployments.selection());
+    }
     let credentials = actor.credentials();
     let (handle, downloads) = run(Box::new(actor), tasks.clone())?;
     if let Some(Downloads { transfer, .. }) = &downloads {

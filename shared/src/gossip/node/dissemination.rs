@@ -168,6 +168,14 @@ impl Node {
         self
     }
 
+    /// Replaces the version in the next census record. Internal.
+    #[doc(hidden)]
+    pub fn set_version(&mut self, version: String) {
+        if std::mem::replace(&mut self.rt.me.version, version) != self.rt.me.version {
+            self.census.neighbours_changed(self.rt.now, &mut self.rt.rng);
+        }
+    }
+
     /// Publishes a final census record that marks this node as having left, unless its ID may still be in use.
     pub(super) fn publish_departure(&mut self) {
         let is_probing = self.claim.held_until().is_some_and(|until| self.rt.now < until);

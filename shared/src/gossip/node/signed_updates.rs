@@ -9,7 +9,8 @@ use crate::gossip::node::Node;
 use crate::gossip::reconcile;
 use crate::gossip::signatures::Verifier;
 use crate::wire::peer::{Claim, Payload, PeerMessage, Set, Wanted};
-use crate::wire::signed::SignedUpdate;
+use crate::wire::signed::{Signature, SignedUpdate};
+use crate::wire::update::FileUpdate;
 
 impl Node {
     /// Enables signed updates on a new node. `stored` holds the signatures of its restored catalogue, which were
@@ -33,6 +34,12 @@ impl Node {
     /// Returns the entries whose signature a revocation or CA key rotation has invalidated since it was verified.
     pub fn stale_signatures(&self) -> impl Iterator<Item = &Arc<SignedUpdate>> {
         self.updates.signatures.stale()
+    }
+
+    /// Returns the signature of a catalogue entry, whether or not its publisher is still trusted. Internal.
+    #[doc(hidden)]
+    pub fn signature(&self, update: &FileUpdate) -> Option<&Signature> {
+        self.updates.signatures.stored(update)
     }
 
     pub(super) fn require_signatures(&mut self, verifier: Arc<dyn Verifier>) {

@@ -1,5 +1,6 @@
 //! The details panel of one machine, with the actions that hold and forget it.
 
+use dashboard::fleet::Placements;
 use dashboard::route::Tab;
 use dashboard::views;
 use leptos::ev::SubmitEvent;
@@ -20,7 +21,7 @@ use crate::refetch::{Fetched, refetch_on_fleet_change};
 use crate::session::Session;
 use crate::{rest, server_url, user};
 
-pub(super) fn panel(session: Session, roster: Roster, id: PeerId) -> AnyView {
+pub(super) fn panel(session: Session, roster: Roster, placements: RwSignal<Placements>, id: PeerId) -> AnyView {
     let machine = memo(move || roster.map(|all| all.iter().find(|machine| machine.id == id).cloned()).flatten());
     let name = memo(move || machine.get().map_or_else(|| id.short(), |machine| machine.name));
     let can_forget = memo(move || {
@@ -42,6 +43,7 @@ pub(super) fn panel(session: Session, roster: Roster, id: PeerId) -> AnyView {
     let can_hold = memo(move || {
         user::permissions().admin && (is_held.get() || deployments.map(|all| !all.is_empty()) == Some(true))
     });
+    let defined = move || placements.read().get(&id).map(|it| it.deployments.clone()).unwrap_or_default();
     focus_soon("machine-title");
     view! {
         <section class="machine" aria-labelledby="machine-title" data-testid="machine-details">
@@ -52,7 +54,7 @@ pub(super) fn panel(session: Session, roster: Roster, id: PeerId) -> AnyView {
             </div>
             {part(move || roster.map(|all| views::machines::details(all, id, age_s, &label)))}
             {part(move || deployments.status("the deployments"))}
-            {part(move || deployments.map(|releases| views::releases::deployments(releases)))}
+            {part(move || deployments.map(|releases| views::releases::deployments(releases, &defined())))}
             <div hidden=flag(move || !can_hold.get())>{hold_form(session, id, name, is_held)}</div>
             <div hidden=flag(move || !can_forget.get())>{forget_button(session, id, name)}</div>
         </section>

@@ -73,9 +73,7 @@ pub(crate) async fn list(
     let search = query.q.as_deref().map(fold);
     let mut machines = state.swarm.fleet().machines();
     if let Some(name) = query.deploys.as_deref().map(str::parse::<QualifiedName>).transpose()? {
-        let is_visible =
-            identity.as_deref().is_none_or(|caller| caller.user == name.owner || sees_all_files(Some(caller)));
-        let is_visible = is_visible && token.includes(&name.owner, name.name.as_str());
+        let is_visible = may_see(&name, identity.as_deref(), &token);
         let deployers = state.swarm.fleet().deployers(&name);
         machines.retain(|machine| is_visible && deployers.contains(&machine.id));
     }
@@ -99,7 +97,8 @@ pub(crate) async fn list(
         ];
         format!("/machines?limit={limit}{}", rest.map(|(name, value)| pagination::parameter(name, value)).concat())
     });
-    let machines: Vec<_> = machines.into_iter().map(|machine| describe(&state, machine, identity.as_deref())).collect();
+    let machines: Vec<_> =
+        machines.into_iter().map(|machine| describe(&state, machine, identity.as_deref(), &token)).collect();
     Ok((link, Json(machines)).into_response())
 }
 
@@ -114,11 +113,12 @@ pub(crate) async fn list(
 pub(crate) async fn detail(
     State(state): State<AppState>,
     identity: Option<Extension<SignedIn>>,
+    token: TokenScope,
     Path(id): Path<String>,
 ) -> Result<Json<MachineDetailsOut>, ApiError> {
     let id = peer_id(&id)?;
     let machine = state.swarm.fleet().machines().into_iter().find(|machine| machine.id == id);
-    Ok(Json(describe(&state, machine.ok_or(ApiError::NotFound)?, identity.as_deref())))
+    Ok(Json(describe(&state, machine.ok_or(ApiError::NotFound)?, identity.as_deref(), &token)))
 }
 
 /// Forget a machine
@@ -169,7 +169,7 @@ pub(crate) async fn hold(
     let user = identity.as_deref().map(|caller| caller.user.to_string());
     let hold = Hold { mark: HoldMark { at_ms: 0, is_held: true }, user, message };
     set_hold(&state, machine, hold).await?;
-    detail(State(state), identity, Path(id)).await
+    detail(State(state), identity, TokenScope::default(), Path(id)).await
 }
 
 /// End a machine's hold
@@ -188,7 +188,7 @@ pub(crate) async fn unhold(
     Path(id): Path<String>,
 ) -> Result<Json<MachineDetailsOut>, ApiError> {
     set_hold(&state, peer_id(&id)?, Hold::default()).await?;
-    detail(State(state), identity, Path(id)).await
+    detail(State(state), identity, TokenScope::default(), Path(id)).await
 }
 
 async fn set_hold(state: &AppState, machine: PeerId, hold: Hold) -> Result<(), ApiError> {
@@ -208,8 +208,20 @@ fn matches(machine: &MachineOut, search: &str) -> bool {
         || (search.len() >= MIN_ID_PREFIX && machine.id.to_string().starts_with(search))
 }
 
-/// Adds the disks, labels and zone. Removes condition details, which can name any file, unless the caller may see all files.
-fn describe(state: &AppState, mut machine: MachineOut, identity: Option<&SignedIn>) -> MachineDetailsOut {
+fn may_see(name: &QualifiedName, identity: Option<&SignedIn>, token: &TokenScope) -> bool {
+    identity.is_none_or(|caller| caller.user == name.owner || sees_all_files(Some(caller)))
+        && token.includes(&name.owner, name.name.as_str())
+}
+
+/// Adds the disks, labels, zone and deployments. Removes condition details, which can name any file, unless the caller may see all files.
+fn describe(
+    state: &AppState,
+    mut machine: MachineOut,
+    identity: Option<&SignedIn>,
+    token: &TokenScope,
+) -> MachineDetailsOut {
+    let mut deployments = state.swarm.fleet().definitions(machine.id);
+    deployments.retain(|deployment| deployment.name.parse().is_ok_and(|name| may_see(&name, identity, token)));
     if !sees_all_files(identity) {
         machine.conditions.iter_mut().for_each(|condition| condition.detail.clear());
     }
@@ -218,6 +230,7 @@ fn describe(state: &AppState, mut machine: MachineOut, identity: Option<&SignedI
         labels: state.swarm.fleet().labels(machine.id),
         zone: state.swarm.fleet().zone(machine.id),
         hold: state.swarm.fleet().hold(machine.id),
+        deployments,
         machine,
     }
 }

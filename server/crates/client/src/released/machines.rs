@@ -11,7 +11,13 @@ use crate::machines::print_roster;
 /// # Errors
 /// Fails if `out` cannot be written.
 pub fn print(machines: Vec<MachineOut>, json: bool, out: &mut impl Write) -> io::Result<()> {
-    let without_disks =
-        |machine| MachineDetailsOut { hold: None, machine, disks: Vec::new(), labels: Labels::default(), zone: None };
+    let without_disks = |machine| MachineDetailsOut {
+        hold: None,
+        machine,
+        disks: Vec::new(),
+        labels: Labels::default(),
+        zone: None,
+        deployments: Vec::new(),
+    };
     print_roster(machines.into_iter().map(without_disks).collect(), json, out)
 }

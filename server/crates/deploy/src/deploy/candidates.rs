@@ -8,7 +8,7 @@ use grapevine_base::names::QualifiedName;
 use shared::gossip::trust::{Publisher, Trust};
 use shared::ids::FileId;
 use shared::rollout::participant::{Orders, Participant};
-use shared::wire::signed::SignedUpdate;
+use shared::wire::signed::{Signature, SignedUpdate};
 use shared::wire::status::{NameKey, Revision};
 use shared::wire::trial::{self, Offer, RolloutEnd};
 use shared::wire::turn::{HoldMark, PolicyRecord, TurnOrder};
@@ -17,20 +17,23 @@ use tokio::sync::watch;
 
 use crate::deploy::sequence::host::{Goal, Wanted};
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Candidates {
     trust: Trust,
     /// The name of each deployment. Several may have the same one.
-    deployments: Vec<QualifiedName>,
+    deployments: BTreeMap<usize, QualifiedName>,
     names: BTreeMap<QualifiedName, Named>,
     /// The name under which each candidate is listed.
     files: HashMap<FileId, QualifiedName>,
     /// Whether the machine may read each confidential file.
     confidential: HashMap<FileId, bool>,
+    hold: HoldMark,
 }
 
 #[derive(Debug, Default)]
 struct Named {
+    /// Whether the peer has reported the entries that its catalogue had when the name was added.
+    is_listed: bool,
     /// The live files that have the name. IDs sort by age.
     files: BTreeMap<FileId, Candidate>,
     /// The latest result of each deployment of the name.
@@ -52,6 +55,18 @@ struct Named {
 impl Named {
     fn wake(&self) {
         self.changed.send_modify(|revision| *revision += 1);
+    }
+
+    /// Returns the result of all deployments for `update`, once it is known.
+    fn result(&self, update: &Arc<FileUpdate>) -> Option<Outcome> {
+        let results: Vec<_> = self
+            .outcomes
+            .values()
+            .map(|outcome| outcome.as_ref().filter(|(finished, _)| finished == update).map(|(_, result)| result))
+            .collect();
+        let failure = results.iter().flatten().find(|result| result.is_err()).map(|result| (*result).clone());
+        let result = failure.or_else(|| results.iter().all(Option::is_some).then_some(Ok(())))?;
+        Some((Arc::clone(update), result))
     }
 
     /// Decides whether the content of the rollout's candidate is wanted.
@@ -76,7 +91,7 @@ impl Named {
     }
 }
 
-type Outcome = (Arc<FileUpdate>, Result<(), String>);
+pub(super) type Outcome = (Arc<FileUpdate>, Result<(), String>);
 
 #[derive(Debug)]
 struct Candidate {
@@ -90,12 +105,48 @@ struct Candidate {
 
 /// The methods that apply an event wake the workers that it concerns, and return whether there are any.
 impl Candidates {
-    pub(super) fn new(deployments: Vec<QualifiedName>) -> Self {
-        let mut names: BTreeMap<_, Named> = BTreeMap::new();
-        for (index, name) in deployments.iter().enumerate() {
-            names.entry(name.clone()).or_default().outcomes.insert(index, None);
+    /// Adds a deployment, and returns its goal if the name has one already.
+    pub(super) fn add(&mut self, index: usize, name: &QualifiedName) -> Option<Arc<FileUpdate>> {
+        self.deployments.insert(index, name.clone());
+        self.names.entry(name.clone()).or_default().outcomes.insert(index, None);
+        self.goal(index).map(|goal| goal.update)
+    }
+
+    /// Removes a deployment, and returns the result of the name's other deployments.
+    pub(super) fn remove(&mut self, index: usize) -> Option<Outcome> {
+        let name = self.deployments.remove(&index)?;
+        let named = self.names.get_mut(&name)?;
+        named.outcomes.remove(&index);
+        if let Some(other) = named.outcomes.values().next() {
+            return named.result(&other.as_ref()?.0);
         }
-        Self { trust: Trust::default(), deployments, names, files: HashMap::new(), confidential: HashMap::new() }
+        self.names.remove(&name);
+        self.files.retain(|_, listed| *listed != name);
+        None
+    }
+
+    pub(super) fn deployed_names(&self) -> Arc<[QualifiedName]> {
+        self.names.keys().cloned().collect()
+    }
+
+    /// Takes the entries of those `names` that are new.
+    pub(super) fn list(&mut self, names: &[QualifiedName], entries: &[(Arc<FileUpdate>, Option<Signature>)]) -> bool {
+        for (update, signature) in entries {
+            if name_of(update).and_then(|name| self.names.get(&name)).is_some_and(|named| !named.is_listed) {
+                self.apply(update);
+                let publisher = signature.as_ref().map(|signature| Arc::clone(&signature.certificate));
+                self.modify(update, |candidate| candidate.publisher = publisher);
+            }
+        }
+        for (_, named) in self.names.iter_mut().filter(|(name, named)| !named.is_listed && names.contains(name)) {
+            named.is_listed = true;
+            named.wake();
+        }
+        true
+    }
+
+    pub(super) fn is_listed(&self) -> bool {
+        self.names.values().all(|named| named.is_listed)
     }
 
     pub(super) fn apply(&mut self, update: &Arc<FileUpdate>) -> bool {
@@ -166,7 +217,7 @@ impl Candidates {
 
     /// `reporter` is a deployment that has reported about the file, which the catalogue lacks if it was deleted.
     pub(super) fn receive_end(&mut self, end: &RolloutEnd, reporter: Option<usize>) -> bool {
-        let name = self.files.get(&end.file).or_else(|| self.deployments.get(reporter?));
+        let name = self.files.get(&end.file).or_else(|| self.deployments.get(&reporter?));
         let Some(named) = name.and_then(|name| self.names.get_mut(name)) else { return false };
         named.participant.receive_end(end);
         named.wake();
@@ -188,10 +239,8 @@ impl Candidates {
     }
 
     pub(super) fn receive_hold(&mut self, mark: HoldMark) {
-        for named in self.names.values_mut() {
-            named.orders.hold = named.orders.hold.max(mark);
-            named.wake();
-        }
+        self.hold = self.hold.max(mark);
+        self.names.values().for_each(Named::wake);
     }
 
     /// Records the download of a candidate's content.
@@ -234,10 +283,10 @@ impl Candidates {
             pushes: if is_pushed { named.pushes } else { 0 },
             participant: named.participant.clone(),
             candidate,
-            orders: named.orders,
+            orders: Orders { hold: self.hold, ..named.orders },
             policy: named.policy.clone(),
             trust: self.trust.clone(),
-            is_stopping: false,
+            ..Wanted::default()
         }
     }
 
@@ -275,8 +324,8 @@ impl Candidates {
     }
 
     /// Unlike [`Self::unknown_names`], omits a name whose new version still awaits its signature.
-    pub(super) fn unlisted_names(&self) -> impl Iterator<Item = QualifiedName> {
-        self.names.iter().filter(|(_, named)| named.files.is_empty()).map(|(name, _)| name.clone())
+    pub(super) fn missing_names(&self) -> impl Iterator<Item = QualifiedName> {
+        self.names.iter().filter(|(_, named)| named.is_listed && named.files.is_empty()).map(|(name, _)| name.clone())
     }
 
     /// Records a deployment's result. Returns the result of all deployments of that name, once it is known.
@@ -285,25 +334,21 @@ impl Candidates {
         index: usize,
         update: &Arc<FileUpdate>,
         result: Result<(), String>,
-    ) -> Option<Result<(), String>> {
-        let outcomes = &mut self.names.get_mut(self.deployments.get(index)?)?.outcomes;
-        outcomes.insert(index, Some((Arc::clone(update), result)));
-        let results: Vec<_> = outcomes
-            .values()
-            .map(|outcome| outcome.as_ref().filter(|(finished, _)| finished == update).map(|(_, result)| result))
-            .collect();
-        let failure = results.iter().flatten().find(|result| result.is_err()).map(|result| (*result).clone());
-        failure.or_else(|| results.iter().all(Option::is_some).then_some(Ok(())))
+    ) -> Option<Outcome> {
+        let named = self.names.get_mut(self.deployments.get(&index)?)?;
+        named.outcomes.insert(index, Some((Arc::clone(update), result)));
+        named.result(update)
     }
 
     fn named(&self, index: usize) -> Option<&Named> {
-        self.names.get(self.deployments.get(index)?)
+        self.names.get(self.deployments.get(&index)?)
     }
 
     /// Omits unsigned files where signatures are required, so that a forged record cannot block a name. A file that
     /// is waiting to be signed again keeps its place.
     fn counting<'a>(&'a self, named: &'a Named) -> impl Iterator<Item = &'a Candidate> {
-        named.files.values().filter(|candidate| candidate.publisher.is_some() || self.trust.accepts(&None))
+        let files = named.is_listed.then(|| named.files.values()).into_iter().flatten();
+        files.filter(|candidate| candidate.publisher.is_some() || self.trust.accepts(&None))
     }
 
     fn modify(&mut self, update: &FileUpdate, change: impl FnOnce(&mut Candidate)) -> bool {
@@ -331,12 +376,15 @@ mod tests {
     use shared::gossip::signatures::Verifier;
     use shared::hybrid_clock::Stamp;
     use shared::ids::{ContentHash, PeerId, Version};
-    use shared::wire::signed::Signature;
 
     use super::*;
 
     fn candidates(deployments: usize) -> Candidates {
-        Candidates::new(vec!["ci/app".parse().unwrap(); deployments])
+        let name = "ci/app".parse().unwrap();
+        let mut candidates = Candidates::default();
+        (0..deployments).for_each(|index| drop(candidates.add(index, &name)));
+        candidates.list(&[name], &[]);
+        candidates
     }
 
     fn store(candidates: &mut Candidates, file: &str, name: &str) -> Arc<FileUpdate> {
@@ -396,9 +444,12 @@ mod tests {
         let mut candidates = candidates(2);
         let update = store(&mut candidates, "a", "app");
         let failure = || Err("check".to_owned());
-        assert_eq!(candidates.finish(0, &update, Ok(())), None);
-        assert_eq!(candidates.finish(1, &update, failure()), Some(failure()));
-        assert_eq!(candidates.finish(0, &update, Ok(())), Some(failure()));
-        assert_eq!(candidates.finish(1, &update, Ok(())), Some(Ok(())));
+        let mut finish = |index, result| candidates.finish(index, &update, result).map(|(_, result)| result);
+        assert_eq!(finish(0, Ok(())), None);
+        assert_eq!(finish(1, failure()), Some(failure()));
+        assert_eq!(finish(0, Ok(())), Some(failure()));
+        assert_eq!(finish(1, Ok(())), Some(Ok(())));
+        assert_eq!(finish(1, failure()), Some(failure()));
+        assert_eq!(candidates.remove(1), Some((update, Ok(()))));
     }
 }

@@ -25,26 +25,24 @@ type Slot = Mutex<Option<EarlyCopy>>;
 
 #[derive(Debug)]
 pub(super) struct EarlyCopies {
-    /// The releases directory of each deployment.
-    dirs: Vec<PathBuf>,
     keep_free_bytes: Option<u64>,
     running: Mutex<BTreeMap<usize, (ManifestHash, Weak<Slot>)>>,
 }
 
 impl EarlyCopies {
-    pub(super) fn new(dirs: Vec<PathBuf>, keep_free_bytes: Option<u64>) -> Self {
-        Self { dirs, keep_free_bytes, running: Mutex::default() }
+    pub(super) fn new(keep_free_bytes: Option<u64>) -> Self {
+        Self { keep_free_bytes, running: Mutex::default() }
     }
 
-    /// Returns the task that follows `download`, unless the blob is too small to gain from it.
+    /// Returns the task that follows `download` into the releases directory `dir`, unless the blob is too small to gain from it.
     pub(super) fn start(
         &self,
         index: usize,
+        dir: PathBuf,
         update: &FileUpdate,
         download: Weak<dyn Download>,
     ) -> Option<impl Future<Output = ()> + use<>> {
         let manifest = update.manifest.filter(|_| update.size_bytes >= MIN_BYTES)?;
-        let dir = self.dirs.get(index)?.clone();
         let slot = Arc::new(Slot::default());
         let replaced = self.running.lock().insert(index, (manifest, Arc::downgrade(&slot)));
         // The blob may be on the same disk.
@@ -58,6 +56,11 @@ impl EarlyCopies {
             *slot.lock() = spawn_blocking(create).await.ok().flatten();
             follow(slot, download).await;
         })
+    }
+
+    /// The copy of a removed deployment ends with its download.
+    pub(super) fn forget(&self, index: usize) {
+        self.running.lock().remove(&index);
     }
 
     /// Ends the deployment's copy, and returns it if it is of this blob. Blocking.

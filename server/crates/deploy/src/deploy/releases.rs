@@ -68,6 +68,11 @@ pub(super) fn releases_path(link: &Path) -> PathBuf {
     link.with_file_name(dir_name(link))
 }
 
+/// Returns the directory that holds the shared data of the symlink at `link`.
+pub(super) fn shared_path(link: &Path) -> PathBuf {
+    link.with_file_name(sibling_name(link, ".shared"))
+}
+
 /// Returns the file that relates a release, as it was unpacked, to its blob.
 pub(super) fn index_path(release: &Path) -> PathBuf {
     release.with_extension("index")
@@ -169,7 +174,7 @@ impl Releases {
     }
 
     pub(super) fn shared_dir(&self) -> PathBuf {
-        self.link.with_file_name(sibling_name(&self.link, ".shared"))
+        shared_path(&self.link)
     }
 
     pub(super) fn dir(&self, release: &Release) -> PathBuf {

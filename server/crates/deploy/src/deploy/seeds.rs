@@ -12,11 +12,11 @@ use grapevine_tree::remove::remove_tree;
 use shared::wire::deployment::Release;
 use tracing::info;
 
-use crate::deploy::Target;
 use crate::deploy::error::DeployError;
 use crate::deploy::releases::Releases;
 use crate::deploy::shared_paths::{Linker, SharedPath, sidecar};
 use crate::deploy::shared_review::note_omitted;
+use crate::deploy::target::Target;
 
 /// Extension of the file beside a release that lists its entries of the shared directory, each with its fingerprint.
 const SEEDED: &str = "seeded";

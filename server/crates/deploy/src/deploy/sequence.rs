@@ -3,6 +3,8 @@
 //! The state machine is an `async fn` that awaits only its host, so it needs no runtime. Dropping it is a crash.
 //! `version` and `trial` decide what should run, `turn` decides when, and `change` is the only way to get there.
 
+use std::sync::Arc;
+
 use grapevine_tree::unpack::inventory::Drift;
 use shared::rng::Rng;
 use shared::wire::deploy_report::{Activity, Content, Health};
@@ -11,13 +13,14 @@ use shared::wire::deployment::{DeploymentState, Release};
 use shared::wire::trial::Progress;
 use shared::wire::turn::Need;
 
-use crate::deploy::Target;
 use crate::deploy::sequence::host::{Goal, Host, Link, Outcome, Report, Task};
 use crate::deploy::sequence::trial::Participation;
 use crate::deploy::sequence::turn::Turn;
 use crate::deploy::sequence::version::Pursuit;
+use crate::deploy::target::Target;
 
 mod change;
+mod definition;
 mod guard;
 mod health;
 pub mod host;
@@ -37,7 +40,9 @@ struct Prepared<U> {
 #[expect(clippy::struct_excessive_bools, reason = "independent facts, not states")]
 pub struct Sequence<H: Host> {
     host: H,
-    target: Target,
+    target: Arc<Target>,
+    /// The definition with which a round has last run to its end.
+    adopted: Option<Arc<Target>>,
     rng: Rng,
     is_one_run: bool,
     /// The revision of the inputs that the current round began with.
@@ -73,11 +78,12 @@ pub struct Sequence<H: Host> {
 
 impl<H: Host> Sequence<H> {
     /// With `is_one_run`, it takes no turns, and tries a version again that was rejected before the start.
-    pub fn new(host: H, target: Target, is_one_run: bool, rng: Rng) -> Self {
+    pub fn new(host: H, target: Arc<Target>, is_one_run: bool, rng: Rng) -> Self {
         Self {
             host,
-            health: if target.health.is_some() { Health::Unknown } else { Health::Passed },
+            health: if target.has_health() { Health::Unknown } else { Health::Passed },
             target,
+            adopted: None,
             rng,
             is_one_run,
             revision: 0,
@@ -102,7 +108,7 @@ impl<H: Host> Sequence<H> {
         }
     }
 
-    /// Runs until the peer stops.
+    /// Runs until the peer stops or the deployment is removed.
     pub async fn run(mut self) {
         loop {
             let wanted = self.host.wanted();
@@ -110,16 +116,19 @@ impl<H: Host> Sequence<H> {
                 return;
             }
             self.revision = wanted.revision;
-            Box::pin(self.round()).await;
+            Box::pin(self.round(wanted.target)).await;
             let attempt_ms = if self.is_held() { u64::MAX } else { self.pursuit.due_ms() };
             self.host.changed(self.revision, attempt_ms.min(self.health_due_ms).min(self.turn_due_ms())).await;
         }
     }
 
     /// Does whatever is new or due.
-    async fn round(&mut self) {
+    async fn round(&mut self, definition: Option<Arc<Target>>) {
         self.link = self.host.observe().await;
         let loaded = self.load().await;
+        if let Some(definition) = &definition {
+            self.adopt(definition).await;
+        }
         self.turn.is_asking = false;
         if loaded.is_ok() {
             self.remember_orders().await;
@@ -134,7 +143,9 @@ impl<H: Host> Sequence<H> {
             self.follow_offer(&loaded).await;
         }
         self.review_turn().await;
-        self.watch_health().await;
+        if self.watch_health().await {
+            self.adopted = definition;
+        }
         self.review_turn().await;
         // After the report, because deleting a large release takes time.
         if std::mem::take(&mut self.must_prune) {
@@ -263,6 +274,8 @@ impl<H: Host> Sequence<H> {
             claim: self.turn.claim,
             hold: self.state.hold,
             policy: self.state.policy.clone(),
+            awaited: self.pursuit.awaited.clone().or_else(|| self.participation.awaited.clone()),
+            adopted: self.adopted.clone(),
         }
     }
 

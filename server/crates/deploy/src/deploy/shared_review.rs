@@ -7,9 +7,9 @@ use shared::format::printable;
 use shared::wire::deployment::Release;
 use tracing::warn;
 
-use crate::deploy::Target;
 use crate::deploy::releases::{Releases, linked_release};
 use crate::deploy::shared_paths::{Linker, SharedPath};
+use crate::deploy::target::Target;
 
 /// Number of omitted files, and of directories, that are reported for each shared path.
 const MAX_OMITTED: usize = 100;

@@ -18,11 +18,11 @@ use shared::format::{counted, printable};
 use shared::wire::deployment::{Attributes, Release};
 use tracing::{info, warn};
 
-use crate::deploy::Target;
 use crate::deploy::error::DeployError;
 use crate::deploy::prune::exclusive_bytes;
 use crate::deploy::releases::{Releases, displaced_path, index_path, inventory_path, load_inventory};
 use crate::deploy::sequence::host::Goal;
+use crate::deploy::target::Target;
 use crate::stored_blob;
 
 /// A release that has been unpacked, and is not live yet.

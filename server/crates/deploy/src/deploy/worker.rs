@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use grapevine_tree::unpack::inventory::Drift;
 use parking_lot::Mutex;
+use shared::format::truncated;
 use shared::rng::Rng;
 use shared::wire::deploy_state::State;
 use shared::wire::deployment::Release;
+use shared::wire::status::MAX_TEXT_BYTES;
 use tokio::time::{sleep, timeout};
 
 use crate::deploy::error::{DeployError, command_message};
@@ -16,8 +18,9 @@ use crate::deploy::releases::{Releases, linked_release};
 use crate::deploy::sequence::Sequence;
 use crate::deploy::sequence::host::{Fault, Goal, Host, Link, Report, Service, Task, Wanted};
 use crate::deploy::service::Member;
+use crate::deploy::target::{Source, Target};
 use crate::deploy::unpack::Unpacked;
-use crate::deploy::{Deployer, Program, Target, seeds, symlinks};
+use crate::deploy::{Deployer, Program, seeds, symlinks};
 use crate::hook::{Hook, HookArgs, Step, orphan};
 
 /// Time for a running change to finish when the peer shuts down.
@@ -33,13 +36,13 @@ struct Worker {
     releases: Mutex<Option<Arc<Releases>>>,
 }
 
-pub(super) async fn run(deployer: Arc<Deployer>, index: usize, target: Target, member: Member) {
+pub(super) async fn run(deployer: Arc<Deployer>, index: usize, target: Arc<Target>, member: Member) {
     let shutdown = deployer.tasks.token().clone();
     let is_one_run = deployer.options.is_one_run;
     let worker = Worker {
         deployer: Arc::clone(&deployer),
         index,
-        target: Arc::new(target.clone()),
+        target: Arc::clone(&target),
         member,
         releases: Mutex::default(),
     };
@@ -52,6 +55,9 @@ pub(super) async fn run(deployer: Arc<Deployer>, index: usize, target: Target, m
     tokio::select! {
         () = Sequence::new(worker, target, is_one_run, rng).run() => {}
         () = stop => {}
+    }
+    if !shutdown.is_cancelled() {
+        deployer.end(index);
     }
 }
 
@@ -78,8 +84,25 @@ impl Host for Worker {
     }
 
     fn wanted(&self) -> Wanted {
-        let wanted = self.deployer.candidates.lock().wanted(self.index);
-        Wanted { is_stopping: self.deployer.tasks.token().is_cancelled(), ..wanted }
+        let candidates = self.deployer.candidates.lock();
+        let statuses = self.deployer.statuses.lock();
+        let slot = statuses.slots.get(&self.index);
+        Wanted {
+            target: slot.map(|slot| Arc::clone(&slot.target)),
+            awaited: slot.and_then(|slot| slot.awaited.clone()),
+            is_stopping: self.deployer.tasks.token().is_cancelled() || slot.is_none_or(|slot| slot.is_removed),
+            ..candidates.wanted(self.index)
+        }
+    }
+
+    fn adopt(&mut self, target: Arc<Target>) {
+        if target.deployment.reload != self.target.deployment.reload {
+            self.member = self.deployer.services.join(self.index, target.deployment.reload.as_ref());
+        }
+        if target.shared.is_empty() {
+            self.deployer.report_shared_problem(self.index, None);
+        }
+        self.target = target;
     }
 
     async fn changed(&self, revision: u64, until_ms: u64) {
@@ -158,6 +181,10 @@ impl Host for Worker {
             }
             Task::LockService => self.member.lock().await,
             Task::UnlockService => self.member.unlock(self.now_ms()),
+            Task::Swap(None) if self.target.source == Source::ConfigFrom => {
+                self.on_disk(|releases, _| releases.unlink()).await?;
+                self.deployer.refresh().await?;
+            }
             Task::Secure(_) | Task::Share(_) if self.target.shared.is_empty() => {}
             task @ (Task::Secure(_) | Task::Swap(_)) if !self.target.shared.is_empty() => {
                 let review = move |releases: &Releases, target: &Target| {
@@ -172,6 +199,18 @@ impl Host for Worker {
     }
 
     async fn run(&self, step: Step, release: &Release, cancel: impl Future<Output = ()> + Send) -> Result<(), Fault> {
+        if self.target.source == Source::ConfigFrom {
+            let fault = |message: String| Fault {
+                headline: truncated(message.lines().next().unwrap_or_default(), MAX_TEXT_BYTES).to_owned(),
+                message: format!("{}: {message}", step.name()),
+            };
+            let content = self.releases().map_err(fault)?.content_path(release);
+            return tokio::select! {
+                biased;
+                result = self.deployer.run_built_in(self.index, step, content) => result.map_err(fault),
+                () = cancel => Err(fault("cancelled".to_owned())),
+            };
+        }
         let deployment = &self.target.deployment;
         let program = match step {
             Step::Check => &deployment.check,

@@ -46,10 +46,10 @@ impl Roster {
         for (name, candidate) in granted.unwrap_or_default() {
             let known = self.machines.get(&peer).and_then(|machine| machine.records.get(&name)?.runs.as_ref());
             if known.is_none_or(|runs| runs.version < candidate.version) {
-                let hold = self.machines.get(&peer).and_then(|it| it.records.get(&name)).map(|record| record.hold);
+                let last = self.machines.get(&peer).and_then(|machine| machine.records.get(&name));
+                let (hold, definitions) = last.map(|it| (it.hold, it.definitions.clone())).unwrap_or_default();
                 let idle = DeploymentReport::new(name, Some(candidate), Health::Unknown);
-                let record =
-                    DeploymentReport { activity: Activity::Activating, hold: hold.unwrap_or_default(), ..idle };
+                let record = DeploymentReport { activity: Activity::Activating, hold, definitions, ..idle };
                 self.set_record(peer, record);
             }
         }

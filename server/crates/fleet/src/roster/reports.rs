@@ -153,7 +153,11 @@ impl Roster {
                 open.has_details = true;
                 self.set_details(peer, details);
             }
-            ToServer::Join { canary_for } => open.trials = Some(Trials { canary_for, ..Trials::default() }),
+            ToServer::Join { canary_for } => {
+                // The machine's names have changed, so it needs every order again.
+                let Trials { reports, granted, .. } = open.trials.take().unwrap_or_default();
+                open.trials = Some(Trials { canary_for, reports, granted, ..Trials::default() });
+            }
             ToServer::Trial(report) => open.trials.as_mut().ok_or(Refusal::OutOfSequence)?.record(report),
             ToServer::Deployment(record) => self.set_record(peer, record),
         }

@@ -43,7 +43,7 @@ impl Roster {
             .filter(move |(_, it)| it.info.deployments.contains(&key) && it.exclusion(readers).is_none())
     }
 
-    /// Describes all machines that deploy the name. Of the forgotten ones, it lists those in `known`.
+    /// Describes all machines that deploy the name. Of those that are forgotten or no longer deploy it, it lists those in `known`.
     pub(crate) fn observations<'a>(
         &mut self,
         key: NameKey,
@@ -52,7 +52,12 @@ impl Roster {
     ) -> Observations {
         self.refresh_names();
         let mut seen = Observations { is_halted: self.halting(key, file).is_some(), ..Observations::default() };
-        seen.away.extend(known.filter(|id| self.forgotten.contains_key(id)).map(|id| (*id, Absence::Forgotten)));
+        seen.away.extend(known.filter_map(|id| match self.machines.get(id) {
+            Some(machine) => {
+                (machine.is_online() && !machine.info.deployments.contains(&key)).then_some((*id, Absence::Excused))
+            }
+            None => self.forgotten.contains_key(id).then_some((*id, Absence::Forgotten)),
+        }));
         let readers = self.index.readers(file);
         for (id, machine) in self.machines.iter().filter(|(_, machine)| machine.info.deployments.contains(&key)) {
             let is_excused = machine.is_held() || machine.exclusion(readers).is_some();

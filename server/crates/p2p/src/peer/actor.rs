@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use grapevine_base::clock;
 use grapevine_base::shutdown::Tasks;
+use grapevine_base::transfer_policy::{Follow, TransferPolicy};
 use grapevine_fleet::Fleet;
 use grapevine_net::connection::Connection;
 use grapevine_net::connection::codec::Codec;
@@ -28,6 +29,7 @@ use shared::wire::peer::PeerMessage;
 use shared::wire::revocations::RevocationList;
 use shared::wire::signed::SignedUpdate;
 use shared::wire::update::FileUpdate;
+use shared::wire::zone::ZoneId;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
@@ -46,6 +48,7 @@ use crate::transfer::Transfer;
 use crate::transfer::events::{Listeners, Reporter};
 
 mod commands;
+mod selection;
 mod trust;
 
 /// Capacity of the connection event queue; an event holds at most one 16 KiB read. A full queue applies backpressure to
@@ -96,6 +99,9 @@ pub struct Actor {
     revoked: Option<watch::Receiver<Option<Arc<RevocationList>>>>,
     /// Addresses used for certificate renewal, which also serve as bootstrap contacts.
     contacts: Option<watch::Receiver<Vec<HostPort>>>,
+    selection: Option<watch::Receiver<Option<Follow>>>,
+    /// The policy and the zone in the peer's census record. `None` if it stores no content.
+    advertised: Option<(TransferPolicy, Option<ZoneId>)>,
     confidential: Confidential,
     observers: Observers,
     tasks: Tasks,
@@ -110,6 +116,7 @@ enum Next {
     TrustChanged,
     /// The certificate renewal addresses changed.
     Contacts(Vec<HostPort>),
+    Selection(Follow),
     Confidential(confidential::Change),
     Wake,
     Killed,
@@ -174,6 +181,8 @@ impl Actor {
         let context = ConnContext { me, faults, events, open, tasks: tasks.clone(), traffic, original, pool, transfer };
         Ok(Self {
             endpoint,
+            selection: None,
+            advertised: config.transfer.as_ref().map(|it| (it.rules.clone(), it.depot.zoning().id())),
             config,
             node,
             started_at,
@@ -278,6 +287,7 @@ impl Actor {
                 Next::Stored(seq) => self.feed(Input::Persisted { seq }),
                 Next::TrustChanged => self.apply_trust(),
                 Next::Contacts(contacts) => self.join_through(contacts),
+                Next::Selection(follow) => self.select(follow),
                 Next::Confidential(change) => self.confidential.handle(change),
                 Next::Wake => self.feed(Input::Wake),
                 Next::Command(Some(command)) => {
@@ -343,6 +353,7 @@ impl Actor {
             seq = next_value(stored) => Next::Stored(seq),
             _list = next_value(self.revoked.as_mut()) => Next::TrustChanged,
             contacts = next_value(self.contacts.as_mut()) => Next::Contacts(contacts),
+            follow = next_value(self.selection.as_mut()) => follow.map_or(Next::Wake, Next::Selection),
             change = self.confidential.next_change() => Next::Confidential(change),
             accepted = accept(&self.acceptor, &self.listener, self.accept_after) => match accepted {
                 Ok(pending) => {

@@ -215,6 +215,12 @@ impl Confidential {
         }
     }
 
+    /// Adopts a download filter that may differ for `files`.
+    pub(super) fn select<'a>(&mut self, follow: Follow, files: impl Iterator<Item = &'a FileId>) {
+        self.follow = follow;
+        files.for_each(|file| self.assess(file));
+    }
+
     /// Decides whether the machine reads a file, and starts or ends its use.
     fn assess(&mut self, file: &FileId) {
         let labels = self.labels.as_ref().map(|labels| labels.borrow().clone()).unwrap_or_default();

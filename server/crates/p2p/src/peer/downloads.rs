@@ -4,11 +4,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use grapevine_base::transfer_policy::{Follow, TransferPolicy};
+use grapevine_net::pki::Cluster;
 use shared::gossip::io::NodeEvent;
 use shared::gossip::node::Node;
 use shared::ids::PeerId;
 use shared::wire::advert::Advert;
 use shared::wire::prefetch::Upload;
+use shared::wire::zone::ZoneId;
 
 use crate::peer::PeerConfig;
 use crate::transfer::unsealer::Unsealer;
@@ -57,10 +59,14 @@ impl Drop for ServerSource {
 /// A server's peers share its uplink, so they advertise no names.
 pub(super) fn advert(config: &PeerConfig, is_on_server: bool) -> Advert {
     let Some(transfer) = &config.transfer else { return Advert::default() };
-    let labels = config.cluster.labels().map(|labels| labels.borrow().clone()).unwrap_or_default();
     let nothing = TransferPolicy { follow: Follow::Nothing, ..TransferPolicy::default() };
     let policy = if is_on_server { &nothing } else { &transfer.rules };
-    transfer::advert::describe(policy, transfer.depot.zoning().id(), &labels)
+    describe(policy, transfer.depot.zoning().id(), &config.cluster)
+}
+
+pub(super) fn describe(policy: &TransferPolicy, zone: Option<ZoneId>, cluster: &Cluster) -> Advert {
+    let labels = cluster.labels().map(|labels| labels.borrow().clone()).unwrap_or_default();
+    transfer::advert::describe(policy, zone, &labels)
 }
 
 /// Forwards a change of membership.

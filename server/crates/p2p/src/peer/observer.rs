@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, Weak};
 
+use grapevine_base::transfer_policy::Follow;
 use grapevine_blob::Download;
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::NodeEvent;
@@ -63,6 +64,10 @@ pub trait Observer: Debug + Send + Sync {
     /// Called with the content of a confidential version, and again for each later signature. Internal.
     #[doc(hidden)]
     fn opened(&self, _update: &Arc<FileUpdate>, _seal: (&Seal, Opening), _signature: Option<&Signature>) {}
+    /// Called with a new download filter, and the entries that it or the former one deploys, or that only one of them
+    /// wants. Internal.
+    #[doc(hidden)]
+    fn selected(&self, _follow: &Follow, _entries: &[(Arc<FileUpdate>, Option<Signature>)]) {}
     /// Called while signatures are required: before [`Self::started`], and after each revocation or CA key rotation.
     fn trust_changed(&self, _verifier: &Arc<dyn Verifier>) {}
     /// Called with the signature of a catalogue entry, after the entry itself was reported. A signature loaded at
@@ -117,6 +122,10 @@ impl Observer for Observers {
 
     fn opened(&self, update: &Arc<FileUpdate>, seal: (&Seal, Opening), signature: Option<&Signature>) {
         self.0.iter().for_each(|observer| observer.opened(update, seal, signature));
+    }
+
+    fn selected(&self, follow: &Follow, entries: &[(Arc<FileUpdate>, Option<Signature>)]) {
+        self.0.iter().for_each(|observer| observer.selected(follow, entries));
     }
 
     fn trust_changed(&self, verifier: &Arc<dyn Verifier>) {

@@ -267,6 +267,9 @@ impl Actor {
     }
 
     fn apply_changes(&mut self, changes: PendingChanges) {
+        if let Some(follow) = changes.follow {
+            self.policy.follow = follow;
+        }
         for (file, readers) in &changes.readers {
             if let Some(readers) = readers {
                 self.blobs.restrict(file, readers);

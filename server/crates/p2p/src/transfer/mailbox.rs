@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use grapevine_base::transfer_policy::Follow;
 use grapevine_net::connection::bulk::Detached;
 use grapevine_storage::blobs::reader::Arrival;
 use parking_lot::Mutex;
@@ -31,6 +32,8 @@ pub struct Mailbox {
 /// The changes accumulated since the mailbox was last read.
 #[derive(Debug, Default)]
 pub(super) struct PendingChanges {
+    /// The download filter, if it has changed.
+    pub(super) follow: Option<Follow>,
     /// The latest version of each changed file.
     pub(super) files: BTreeMap<FileId, Arc<FileUpdate>>,
     /// All wanted candidates, if they have changed.
@@ -51,6 +54,14 @@ impl Mailbox {
     /// Posts a new version of a file.
     pub fn changed(&self, update: &Arc<FileUpdate>) {
         self.put(|pending| drop(pending.files.insert(update.file.clone(), Arc::clone(update))));
+    }
+
+    /// Posts a new download filter together with the versions that it concerns.
+    pub(crate) fn select<'a>(&self, follow: Follow, updates: impl Iterator<Item = &'a Arc<FileUpdate>>) {
+        self.put(|pending| {
+            pending.follow = Some(follow);
+            pending.files.extend(updates.map(|update| (update.file.clone(), Arc::clone(update))));
+        });
     }
 
     pub(super) fn candidates(&self, candidates: Vec<Arc<FileUpdate>>) {

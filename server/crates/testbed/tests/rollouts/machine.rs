@@ -5,15 +5,18 @@ use std::future::{pending, poll_fn};
 use std::pin::pin;
 use std::sync::{Arc, LazyLock};
 use std::task::Poll;
+use std::time::Duration;
 
 use grapevine_deploy::deploy::sequence::host::{Fault, Goal, Host, Link, Report, Service, Task, Wanted};
+use grapevine_deploy::deploy::target::Target;
+use grapevine_deploy::deploy::{Deployment, Program};
 use grapevine_deploy::hook::Step;
 use grapevine_tree::unpack::inventory::Drift;
 use parking_lot::Mutex;
 use shared::ids::ContentHash;
 use shared::rng::Rng;
 use shared::rollout::turns::PATIENCE_MS;
-use shared::wire::deploy_report::Health;
+use shared::wire::deploy_report::{Activity, Health};
 use shared::wire::deploy_state::State;
 use shared::wire::deployment::{Attributes, Release};
 use shared::wire::trial::{Failure, Progress};
@@ -21,7 +24,7 @@ use shared::wire::turn::Need;
 
 pub(crate) static IS_TRACED: LazyLock<bool> = LazyLock::new(|| std::env::var_os("GRAPEVINE_TRACE").is_some());
 
-pub(crate) const TIMEOUT_MS: u64 = 20_000;
+const TIMEOUT_MS: u64 = 20_000;
 pub(crate) const OVERDUE_MS: u64 = 5000;
 /// How long a release that crashes works after its reload. Shorter than a soak.
 const CRASH_AFTER_MS: u64 = 1500;
@@ -75,6 +78,13 @@ pub(crate) struct Machine {
     pub(crate) report: Report,
     /// Whether the deployment lists the path in `shared`.
     pub(crate) shares: bool,
+    /// Counts the changes of the deployment's commands.
+    pub(crate) definition: u32,
+    pub(crate) has_new_settings: bool,
+    /// The settings that the sequence runs with.
+    pub(crate) adopted: Option<Arc<Target>>,
+    /// Until when a name in `after` is not live.
+    pub(crate) awaits_until_ms: u64,
     /// The number of steps after which the peer dies.
     pub(crate) dies_in: Option<u64>,
     /// Until when the service fails whatever it runs, and whether its health check hangs meanwhile.
@@ -86,6 +96,7 @@ pub(crate) struct Machine {
     pub(crate) rejected: Option<ContentHash>,
     pub(crate) pushed_ms: u64,
     pub(crate) steps_in_tick: u32,
+    pub(crate) reloads: u32,
     /// Whether the load balancer sends it no requests.
     pub(crate) is_drained: bool,
     /// Since when a change that had to wait for its turn has kept a healthy service from its users.
@@ -115,6 +126,10 @@ impl Machine {
             wanted: Wanted::default(),
             report: Report::default(),
             shares: rng.chance(3, 4),
+            definition: 0,
+            has_new_settings: false,
+            adopted: None,
+            awaits_until_ms: 0,
             dies_in: None,
             illness: (0, false),
             passed_ms: 0,
@@ -122,6 +137,7 @@ impl Machine {
             rejected: None,
             pushed_ms: 0,
             steps_in_tick: 0,
+            reloads: 0,
             is_drained: false,
             disturbed_ms: None,
             has_failed: false,
@@ -136,6 +152,20 @@ impl Machine {
             written: None,
             service: None,
         }
+    }
+
+    pub(crate) fn target(&self) -> Arc<Target> {
+        let program = || Some(Program { path: "/command".into(), args: vec![self.definition.to_string()] });
+        let deployment = Deployment {
+            name: "ci/site".parse().unwrap(),
+            path: "/live".into(),
+            check: program(),
+            reload: program(),
+            timeout: Duration::from_millis(TIMEOUT_MS),
+            attributes: Attributes::default(),
+        };
+        let shared = self.shares.then(|| ".env".parse().unwrap()).into_iter().collect();
+        Arc::new(Target { shared, health: program(), drain: program(), undrain: program(), ..deployment.into() })
     }
 
     /// Returns the content that is both linked and loaded by the service.
@@ -188,6 +218,7 @@ impl Machine {
     fn reload(&mut self, release: &Release) -> bool {
         assert_eq!(self.link.as_ref(), Some(&release.dir), "reloaded a release that is not linked");
         assert!(self.is_drained || self.service.is_none() || self.former.is_none(), "reloaded without a drain");
+        self.reloads += 1;
         let (content, entry) = &self.releases[&release.dir];
         let found = if *entry == Entry::Link { &self.shared } else { entry };
         assert!(self.written.is_none_or(|value| *found == Entry::Written(value)), "the service's data is hidden");
@@ -306,6 +337,12 @@ impl Host for Handle {
 
     fn wanted(&self) -> Wanted {
         self.0.lock().wanted.clone()
+    }
+
+    fn adopt(&mut self, target: Arc<Target>) {
+        let mut machine = self.0.lock();
+        assert_eq!(machine.report.activity, Activity::Idle, "adopted other settings during a change");
+        machine.adopted = Some(target);
     }
 
     async fn changed(&self, revision: u64, until_ms: u64) {

@@ -235,6 +235,18 @@ fn run(seed: u64) -> Checker {
             world.rollout
         );
     }
+
+    // Other commands take effect, and restart nothing.
+    let reloads = |world: &World| -> Vec<_> {
+        world.peers.iter().filter(|peer| peer.is_reader).map(|peer| peer.machine().reloads).collect()
+    };
+    let before = reloads(&world);
+    world.peers.iter_mut().for_each(Peer::redefine);
+    checker.settle(&mut world);
+    assert_eq!(reloads(&world), before);
+    for machine in world.peers.iter().map(Peer::machine) {
+        assert_eq!([&machine.adopted, &machine.report.adopted], [&Some(machine.target()); 2]);
+    }
     checker
 }
 

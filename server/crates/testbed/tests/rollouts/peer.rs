@@ -5,20 +5,17 @@ use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Waker};
-use std::time::Duration;
 
 use grapevine_deploy::deploy::sequence::Sequence;
 use grapevine_deploy::deploy::sequence::host::{Goal, Report, Wanted};
-use grapevine_deploy::deploy::{Deployment, Program, Target};
 use parking_lot::{Mutex, MutexGuard};
 use shared::ids::{PeerId, Version};
 use shared::rng::Rng;
-use shared::wire::deployment::Attributes;
 use shared::wire::status_message::ToMachine;
 use shared::wire::turn::{Claim, HoldMark, TurnOrder};
 use shared::wire::update::FileUpdate;
 
-use crate::machine::{Flaw, Handle, Machine, TIMEOUT_MS};
+use crate::machine::{Flaw, Handle, Machine};
 
 pub(crate) const MAX_DELAY_MS: u64 = 1500;
 const SHUTDOWN_GRACE_MS: u64 = 5000;
@@ -100,6 +97,16 @@ impl Peer {
         self.stop_ms = self.stop_ms.min(machine.now_ms + SHUTDOWN_GRACE_MS);
     }
 
+    /// Gives the running peer other commands.
+    pub(crate) fn redefine(&mut self) {
+        let mut machine = self.handle.0.lock();
+        machine.definition += 1;
+        machine.wanted.target = Some(machine.target());
+        machine.wanted.revision += 1;
+        // A peer that restarts with other settings tries a rejected release again.
+        machine.has_new_settings = true;
+    }
+
     pub(crate) fn kill(&mut self) {
         self.machine().trace(|| "ends".to_owned());
         self.process = None;
@@ -115,18 +122,12 @@ impl Peer {
         self.status = Status::default();
         self.stop_ms = u64::MAX;
         self.has_stopped = false;
-        let program = || Some(Program { path: "/command".into(), args: Vec::new() });
-        let deployment = Deployment {
-            name: "ci/site".parse().unwrap(),
-            path: "/live".into(),
-            check: program(),
-            reload: program(),
-            timeout: Duration::from_millis(TIMEOUT_MS),
-            attributes: Attributes::default(),
-        };
-        let shared = machine.shares.then(|| ".env".parse().unwrap()).into_iter().collect();
-        let target =
-            Target { deployment, shared, health: program(), drain: program(), undrain: program(), is_canary: false };
+        if std::mem::take(&mut machine.has_new_settings) {
+            machine.rejected = None;
+        }
+        let target = machine.target();
+        machine.wanted.target = Some(Arc::clone(&target));
+        machine.adopted = Some(Arc::clone(&target));
         self.process =
             Some(Box::pin(Sequence::new(self.handle.clone(), target, false, Rng::from_seed(rng.any())).run()));
     }
@@ -183,7 +184,11 @@ impl Peer {
                 wanted.revision += 1;
             }
         }
+        let awaited = (now_ms < machine.awaits_until_ms).then(|| "ci/unit".parse().unwrap());
         let wanted = &mut machine.wanted;
+        if std::mem::replace(&mut wanted.awaited, awaited) != wanted.awaited {
+            wanted.revision += 1;
+        }
         let offered = wanted.participant.candidate().map(|candidate| Arc::new(candidate.update.clone()));
         if std::mem::replace(&mut self.offered, offered.clone()) != offered {
             wanted.candidate = None;

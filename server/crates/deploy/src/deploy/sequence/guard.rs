@@ -46,7 +46,12 @@ impl<H: Host> Sequence<H> {
         let goal = wanted.version.as_ref();
         let is_cancelled = match purpose {
             Purpose::Trial { trial, attempt, .. } => return self.trial_allowance(trial, *attempt, wanted),
-            Purpose::Version if self.link.leads_to(release) => goal.is_some_and(|it| it.content != release.content),
+            Purpose::Version if self.link.leads_to(release) => {
+                // A first release that fails is retried anyway, and the new definition may be the remedy.
+                let is_redefined = wanted.target.as_ref().is_some_and(|target| target.health != self.target.health);
+                goal.is_some_and(|it| it.content != release.content)
+                    || (is_redefined && self.state.releases.live.is_none())
+            }
             // The version may also have been deleted or distrusted.
             Purpose::Version => wanted.is_stopping || goal.is_none_or(|goal| goal.label(release.clone()) != *release),
             Purpose::Revert => {
@@ -55,6 +60,7 @@ impl<H: Host> Sequence<H> {
             }
             Purpose::Watch(then) => {
                 wanted.is_stopping
+                    || (&then.target, &then.awaited) != (&wanted.target, &wanted.awaited)
                     || (&then.version, then.pushes) != (&wanted.version, wanted.pushes)
                     || (&then.participant, &then.candidate) != (&wanted.participant, &wanted.candidate)
                     || (then.orders.granted, then.orders.hold) != (wanted.orders.granted, wanted.orders.hold)
@@ -91,7 +97,9 @@ impl<H: Host> Sequence<H> {
                 }
             }
             Verdict::Expired => Err(Stop::Expired(attempt)),
-            _ if wanted.is_stopping => Err(Stop::Failed("the peer stopped during its trial".to_owned())),
+            _ if wanted.is_stopping => {
+                Err(Stop::Failed("the peer stopped during its trial, or the deployment was removed".to_owned()))
+            }
             Verdict::Until(deadline_ms) => Ok(deadline_ms),
         }
     }

@@ -82,7 +82,7 @@ impl<H: Host> Sequence<H> {
         let started_ms = self.host.now_ms();
         let cancel = async { drop(self.wait(purpose, release, u64::MAX).await) };
         let checked = self.host.run(Step::Health, release, cancel).await;
-        if checked.is_ok() && (self.target.health.is_some() || self.health == Health::Passed) {
+        if checked.is_ok() && (self.target.has_health() || self.health == Health::Passed) {
             drop(self.undrain_after_pass(release, started_ms).await);
         }
         self.schedule_health();
@@ -90,7 +90,7 @@ impl<H: Host> Sequence<H> {
 
     fn schedule_health(&mut self) {
         let pause_ms = if self.begun_trial().is_some() { CANDIDATE_INTERVAL_MS } else { millis(scaled(LIVE_INTERVAL)) };
-        let has_work = self.target.health.is_some() || self.state.must_undrain;
+        let has_work = self.target.has_health() || self.state.must_undrain;
         self.health_due_ms = if has_work { self.host.now_ms() + pause_ms } else { u64::MAX };
     }
 

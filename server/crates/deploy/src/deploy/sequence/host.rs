@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use grapevine_base::names::QualifiedName;
 use grapevine_tree::unpack::inventory::Drift;
 use shared::gossip::trust::{Publisher, Trust};
 use shared::ids::ContentHash;
@@ -18,6 +19,7 @@ use shared::wire::trial::TrialReport;
 use shared::wire::turn::{Claim, HoldMark, PolicyRecord};
 use shared::wire::update::FileUpdate;
 
+use crate::deploy::target::Target;
 use crate::hook::Step;
 
 /// The machine that a sequence runs on. An error is a message for the operator.
@@ -28,6 +30,8 @@ pub trait Host: Send + Sync {
     /// Returns the time on the monotonic clock of grants.
     fn now_ms(&self) -> u64;
     fn wanted(&self) -> Wanted;
+    /// Uses other settings for all later steps.
+    fn adopt(&mut self, target: Arc<Target>);
     /// Completes at `until_ms`, or once [`Wanted::revision`] differs from `revision`.
     fn changed(&self, revision: u64, until_ms: u64) -> impl Future<Output = ()> + Send;
     /// Returns a number above all that this machine has used for claims, also before a restart.
@@ -84,6 +88,11 @@ pub struct Wanted {
     pub orders: Orders,
     pub policy: Option<Box<PolicyRecord>>,
     pub trust: Trust,
+    /// The deployment's latest definition.
+    pub target: Option<Arc<Target>>,
+    /// The name that must be live before a new release.
+    pub awaited: Option<QualifiedName>,
+    /// Whether the peer is shutting down, or the deployment has been removed.
     pub is_stopping: bool,
 }
 
@@ -172,6 +181,10 @@ pub struct Report {
     pub claim: Claim,
     pub hold: HoldMark,
     pub policy: Option<Box<PolicyRecord>>,
+    /// The name for which a prepared release waits.
+    pub awaited: Option<QualifiedName>,
+    /// The latest definition whose effect this report shows.
+    pub adopted: Option<Arc<Target>>,
 }
 
 /// The latest attempt to deploy a version.

@@ -2,6 +2,7 @@
 //!
 //! The live release in the state stays the one to return to until the candidate is promoted.
 
+use grapevine_base::names::QualifiedName;
 use shared::format::truncated;
 use shared::ids::FileId;
 use shared::wire::deploy_report::Health;
@@ -22,6 +23,8 @@ const DRAIN_RETRY_MS: u64 = 10_000;
 pub(super) struct Participation {
     pub(super) report: Option<TrialReport>,
     last_attempt: u32,
+    /// The name for which the prepared candidate waits.
+    pub(super) awaited: Option<QualifiedName>,
     /// Whether it will not try the candidate again.
     pub(super) has_left: bool,
     /// Whether the running candidate has been withdrawn. A later rollout does not change that.
@@ -108,6 +111,7 @@ impl<H: Host> Sequence<H> {
     /// Takes the next steps in the name's rollout.
     pub(super) async fn follow_offer(&mut self, loaded: &Result<(), String>) {
         let wanted = self.host.wanted();
+        self.participation.awaited = None;
         let participant = &wanted.participant;
         let rollout = participant.rollout();
         if rollout > self.participation.rollout()
@@ -162,6 +166,13 @@ impl<H: Host> Sequence<H> {
         self.prepare(goal).await?;
         if self.state.failed_trial.is_some() {
             self.save(State { failed_trial: None, ..self.state.clone() }).await?;
+        }
+        // A machine that is ready must use its grant, or the trial would fail.
+        if self.participation.progress() == Some(&Progress::Preparing)
+            && let Some(awaited) = self.host.wanted().awaited
+        {
+            self.participation.awaited = Some(awaited);
+            return Ok(());
         }
         if self.participation.last_attempt == 0 {
             self.set_progress(Progress::Ready { budget_ms: self.budget_ms() });

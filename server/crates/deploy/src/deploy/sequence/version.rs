@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use grapevine_base::names::QualifiedName;
 use shared::backoff::Backoff;
 use shared::wire::deploy_report::Health;
 use shared::wire::deploy_state::{Rejection, State};
@@ -34,8 +35,9 @@ pub(super) struct Pursuit {
     is_pushed: bool,
     /// Whether drift is to be repaired. Stays set through retries.
     must_repair: bool,
-    /// Whether the latest attempt stopped for lack of a turn.
+    /// Whether the latest attempt stopped for lack of a turn, or for `awaited`.
     pub(super) is_waiting: bool,
+    pub(super) awaited: Option<QualifiedName>,
     /// Consecutive failures with the present inputs.
     failures: u32,
     /// When to retry, or else to search for drift.
@@ -91,10 +93,16 @@ impl<H: Host> Sequence<H> {
             return;
         }
         let was_waiting = self.pursuit.is_waiting;
-        let is_due = is_new || if was_waiting { self.take_turn().await } else { started_ms >= self.pursuit.due_ms };
+        let is_due = match &self.pursuit.awaited {
+            _ if is_new => true,
+            Some(awaited) => wanted.awaited.as_ref() != Some(awaited),
+            None if was_waiting => self.take_turn().await,
+            None => started_ms >= self.pursuit.due_ms,
+        };
         if !is_due {
             return;
         }
+        self.pursuit.awaited = None;
         if is_new {
             self.begin(&wanted, is_pushed);
         }
@@ -131,7 +139,7 @@ impl<H: Host> Sequence<H> {
         pursuit.pushes = pursuit.pushes.max(wanted.pushes);
         pursuit.is_pushed |= is_pushed;
         pursuit.must_repair |= is_pushed;
-        if wanted.version.is_some() && self.target.health.is_some() {
+        if wanted.version.is_some() && self.target.has_health() {
             self.health_due_ms = 0;
         }
     }
@@ -226,7 +234,8 @@ impl<H: Host> Sequence<H> {
             return Err(Failure::Rejected(rejection.message));
         }
         self.prepare(goal).await?;
-        if !self.take_turn().await {
+        self.pursuit.awaited = self.host.wanted().awaited;
+        if self.pursuit.awaited.is_some() || !self.take_turn().await {
             return Err(Failure::Waiting);
         }
         let Prepared { release, unpacked, .. } = self.take_prepared(goal, self.pursuit.is_waiting).await?;

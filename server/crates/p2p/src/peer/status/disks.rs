@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use grapevine_deploy::results::ExportResults;
 use shared::wire::deploy_status::Disk;
 use shared::wire::status::MAX_ITEMS;
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -22,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_millis(200);
 pub(super) struct Directories {
     pub(super) data: Option<PathBuf>,
     pub(super) export: Option<PathBuf>,
-    pub(super) deployments: Vec<PathBuf>,
+    pub(super) deployments: Option<ExportResults>,
 }
 
 impl Directories {
@@ -36,7 +37,7 @@ impl Directories {
     /// Lists each file system once, under the first deployment on it. Blocking.
     pub(super) fn deployment_disks(&self) -> impl Iterator<Item = Disk> {
         let mut devices = BTreeSet::new();
-        self.deployments.iter().zip(1..).filter_map(move |(dir, number)| {
+        self.deployments.iter().flat_map(ExportResults::directories).zip(1..).filter_map(move |(dir, number)| {
             let (dir, found) = dir.ancestors().find_map(|dir| Some((dir, dir.metadata().ok()?)))?;
             devices.insert(found.dev()).then(|| measure(format!("deployment-{number}"), dir))?
         })

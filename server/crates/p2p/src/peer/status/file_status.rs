@@ -111,6 +111,10 @@ impl FileStatus {
         matches!(self.deployment, Some(Err(_)))
     }
 
+    pub(super) fn set_needs_deployment(&mut self, is_needed: bool) {
+        self.deployment = (!is_needed).then_some(Ok(()));
+    }
+
     pub(super) fn restart_deployment(&mut self) {
         self.deployment = None;
     }

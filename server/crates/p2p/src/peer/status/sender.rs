@@ -37,17 +37,26 @@ pub(super) struct Sender {
 
 /// The connection to a server.
 enum Channel {
-    /// Includes the deployments as the server knows them.
-    Remote(Link, Option<ServerSource>, Arc<Summary>),
+    Remote(Link, Option<ServerSource>, Sent),
     /// The server in this process, and its pending request to synchronise.
-    Local(Session, Option<Digests>),
+    Local(Session, Option<Digests>, Sent),
+}
+
+/// The machine as a server knows it.
+#[derive(Default)]
+struct Sent {
+    /// The value of [`Tracker::selections`] that the server has the names of.
+    selections: u64,
+    info: Option<MachineInfo>,
+    summary: Arc<Summary>,
+    trials: Vec<ToServer>,
 }
 
 impl Channel {
     async fn send(&mut self, mut report: ToServer) -> Result<(), LinkError> {
         match self {
             Self::Remote(link, ..) => link.send(&report).await,
-            Self::Local(session, request) => {
+            Self::Local(session, request, _) => {
                 if let ToServer::Info(info) = &mut report {
                     info.addr = wildcard_to_loopback(info.addr);
                 }
@@ -58,25 +67,42 @@ impl Channel {
         }
     }
 
-    /// Sends the records that have changed. Call it after reading a result and before sending that, so that the server
+    /// Sends the machine's description if it has changed.
+    async fn send_info(&mut self, info: MachineInfo) -> Result<(), LinkError> {
+        let (Self::Remote(.., sent) | Self::Local(.., sent)) = self;
+        if sent.info.as_ref() == Some(&info) {
+            return Ok(());
+        }
+        sent.info = Some(info.clone());
+        self.send(ToServer::Info(info)).await
+    }
+
+    /// Sends the names and records that have changed. Call it after reading a result and before sending that, so that the server
     /// never combines a result with an older record.
     async fn send_records(&mut self, tracker: &Tracker) -> Result<(), LinkError> {
         let Self::Remote(link, _, sent) = self else { return Ok(()) };
+        let selections = tracker.selections();
+        if selections != sent.selections {
+            let info = tracker.info(sent.info.as_ref().and_then(|info| info.free_bytes), tracker.rejections());
+            link.send(&ToServer::Info(info.clone())).await?;
+            // The server has ignored the reports about names that it did not know.
+            *sent = Sent { selections, info: Some(info), ..Sent::default() };
+        }
         let now = tracker.deployments();
-        for record in now.records.iter().filter(|record| !Arc::ptr_eq(&now, sent) && !sent.records.contains(record)) {
+        let known = std::mem::replace(&mut sent.summary, Arc::clone(&now));
+        for record in now.records.iter().filter(|it| !Arc::ptr_eq(&now, &known) && !known.records.contains(it)) {
             link.send(&ToServer::Deployment(record.clone())).await?;
         }
-        *sent = now;
         Ok(())
     }
 
-    /// Sends those of `reports` that are not in `sent`. A server's own peers have no deployments.
-    async fn send_trials(&mut self, reports: Vec<ToServer>, sent: &mut Vec<ToServer>) -> Result<(), LinkError> {
-        let Self::Remote(link, ..) = self else { return Ok(()) };
-        for report in reports.iter().filter(|report| !sent.contains(report)) {
+    /// Sends those of `reports` that are new. A server's own peers have no deployments.
+    async fn send_trials(&mut self, reports: Vec<ToServer>) -> Result<(), LinkError> {
+        let Self::Remote(link, _, sent) = self else { return Ok(()) };
+        for report in reports.iter().filter(|report| !sent.trials.contains(report)) {
             link.send(report).await?;
         }
-        *sent = reports;
+        sent.trials = reports;
         Ok(())
     }
 
@@ -103,7 +129,7 @@ impl Channel {
                     }
                 }
             },
-            Self::Local(_, request) => match request.take() {
+            Self::Local(_, request, _) => match request.take() {
                 Some(digests) => Ok(digests),
                 None => pending().await,
             },
@@ -123,7 +149,7 @@ impl Sender {
         async move {
             while let Some((session, digests)) = connection {
                 // After an error, as after standby or an injected pause, the peer reconnects.
-                drop(Box::pin(self.stream(Channel::Local(session, None), digests, None)).await);
+                drop(Box::pin(self.stream(Channel::Local(session, None, Sent::default()), digests)).await);
                 connection = if self.wait_until_running().await { connect(&self) } else { None };
             }
         }
@@ -135,17 +161,19 @@ impl Sender {
         (mut link, server): (Link, PeerId),
         on_accepted: impl FnOnce(),
     ) -> Result<(), LinkError> {
-        let hello = self.hello(self.measure_disks().await.least_free_bytes());
-        let info = hello.info.clone();
+        let free_bytes = self.measure_disks().await.least_free_bytes();
+        let selections = self.tracker.selections();
+        let hello = self.hello(free_bytes);
+        let sent = Sent { selections, info: Some(hello.info.clone()), ..Sent::default() };
         link.send(&ToServer::Hello(hello)).await?;
         let connected =
             |downloads: Downloads| downloads.connected(server, link.peer().unwrap_or(server), link.remote());
         let source = self.downloads.clone().map(connected);
-        let mut channel = Channel::Remote(link, source, Arc::default());
+        let mut channel = Channel::Remote(link, source, sent);
         let digests =
             timeout(HELLO_TIMEOUT, channel.sync_request(&self.tracker)).await.map_err(std::io::Error::from)??;
         on_accepted();
-        self.stream(channel, digests, Some(info)).await
+        self.stream(channel, digests).await
     }
 
     /// Waits while the peer is on standby or paused by an injected fault. Returns `false` once it has left.
@@ -167,18 +195,12 @@ impl Sender {
         Hello { cluster, peer: self.credentials.peer(), incarnation: self.tracker.incarnation, info }
     }
 
-    async fn stream(
-        &mut self,
-        mut channel: Channel,
-        digests: Digests,
-        mut sent_info: Option<MachineInfo>,
-    ) -> Result<(), LinkError> {
+    async fn stream(&mut self, mut channel: Channel, digests: Digests) -> Result<(), LinkError> {
         let mut changed = self.tracker.changed.subscribe();
         let mut cursor = self.synchronise(&mut channel, &digests).await?;
         let mut monitor = self.measure_disks().await;
         let mut rejections = self.tracker.rejections();
         let mut sent_details = None;
-        let mut sent_trials = Vec::new();
         let mut rng = Rng::from_seed(self.tracker.incarnation);
         let mut heartbeat_at = Instant::now();
         // A peer paused by an injected fault goes offline like a suspended process.
@@ -212,12 +234,9 @@ impl Sender {
             channel.send_records(&self.tracker).await?;
             // A server sends requests only to a machine whose details it has.
             if sent_details.is_some() {
-                channel.send_trials(trials, &mut sent_trials).await?;
+                channel.send_trials(trials).await?;
             }
-            let info = self.tracker.info(monitor.least_free_bytes(), rejections.clone());
-            if sent_info.as_ref() != Some(&info) {
-                channel.send(ToServer::Info(sent_info.insert(info).clone())).await?;
-            }
+            channel.send_info(self.tracker.info(monitor.least_free_bytes(), rejections.clone())).await?;
             if matches!(channel, Channel::Remote(..)) {
                 sleep(BATCH_PAUSE).await;
             }

@@ -19,8 +19,9 @@ use shared::wire::condition::Condition;
 use shared::wire::deploy_status::{DeployCondition, Disk, LiveRelease};
 use shared::wire::event::PeerState;
 use shared::wire::fleet::MachineCondition;
+use shared::wire::signed::Signature;
 use shared::wire::status::{
-    DigestKey, Digests, FileReport, MAX_ITEMS, MAX_NAME_BYTES, MAX_TEXT_BYTES, MachineInfo, Phase, Progress,
+    DigestKey, Digests, FileReport, MAX_ITEMS, MAX_NAME_BYTES, MAX_TEXT_BYTES, MachineInfo, NameKey, Phase, Progress,
     Rejections, Revision, SERVER_SUFFIX,
 };
 use shared::wire::status_message::ToServer;
@@ -50,8 +51,6 @@ pub(crate) struct Tracker {
     deployments: Option<ExportResults>,
     /// The part of the description that never changes.
     description: MachineInfo,
-    /// The download filter. `None` if the peer stores no content.
-    follow: Option<Follow>,
     exports: bool,
     state: Mutex<State>,
     pub(super) changed: watch::Sender<()>,
@@ -73,6 +72,13 @@ pub(super) enum Lifecycle {
 
 #[derive(Debug, Default)]
 struct State {
+    /// The download filter. `None` if the peer stores no content.
+    follow: Option<Follow>,
+    /// Counts its changes.
+    selections: u64,
+    /// Its patterns and deployed names, as they are reported.
+    patterns: Option<Vec<String>>,
+    deployed: Vec<NameKey>,
     files: HashMap<FileId, FileStatus>,
     /// Each file under its latest change number.
     by_change: BTreeMap<u64, FileId>,
@@ -106,22 +112,22 @@ impl Tracker {
             // A server's local peers come and go with its configuration.
             ephemeral: status.is_ephemeral || peer.data_dir.is_none() || status.fleet.is_some(),
             stores_content: policy.is_some(),
-            patterns: policy.and_then(|policy| policy.follow.patterns()),
+            patterns: None,
             download_limit: policy.and_then(|policy| policy.down.limit()),
             free_bytes: None,
             neighbours: Vec::new(),
             conditions: Vec::new(),
             rejections: None,
-            deployments: policy
-                .iter()
-                .flat_map(|policy| policy.follow.deployed_names())
-                .map(QualifiedName::key)
-                .collect(),
+            deployments: Vec::new(),
         };
+        let mut state = State::default();
+        if let Some(policy) = policy {
+            state.select(policy.follow.clone());
+        }
         let directories = Directories {
             data: peer.data_dir.clone(),
             export: status.exports.as_ref().and_then(|exports| exports.directories().pop()),
-            deployments: status.deployments.as_ref().map(ExportResults::directories).unwrap_or_default(),
+            deployments: status.deployments.clone(),
         };
         let tracker = Arc::new(Self {
             cluster: peer.cluster.clone(),
@@ -130,9 +136,8 @@ impl Tracker {
             zoning: peer.transfer.as_ref().map(|transfer| Arc::clone(transfer.depot.zoning())).unwrap_or_default(),
             deployments: status.deployments.clone(),
             description,
-            follow: policy.map(|policy| policy.follow.clone()),
             exports: policy.is_some() && status.exports.is_some(),
-            state: Mutex::default(),
+            state: Mutex::new(state),
             changed: watch::Sender::new(()),
             lifecycle: watch::Sender::new(Lifecycle::Running),
             servers: watch::Sender::default(),
@@ -160,7 +165,22 @@ impl Tracker {
             detail: truncated(detail, MAX_TEXT_BYTES).to_owned(),
         };
         let conditions = own.chain(of_deployments).map(condition).collect();
-        MachineInfo { free_bytes, neighbours, conditions, rejections, ..self.description.clone() }
+        let patterns = state.patterns.clone();
+        let deployments = state.deployed.clone();
+        MachineInfo {
+            patterns,
+            free_bytes,
+            neighbours,
+            conditions,
+            rejections,
+            deployments,
+            ..self.description.clone()
+        }
+    }
+
+    /// Counts the changes of the deployed names.
+    pub(super) fn selections(&self) -> u64 {
+        self.state.lock().selections
     }
 
     /// Returns `None` while they are unknown.
@@ -261,14 +281,14 @@ impl Tracker {
         let confidential = state.confidential.get(&update.file);
         let exclusion = confidential.and_then(Option::as_ref);
         let has_content = (update.content.is_some() || confidential.is_some()) && !update.deleted;
-        let download = match &self.follow {
+        let download = match &state.follow {
             Some(follow) if !follow.wants(update) => Download::Skipped,
             _ if exclusion.is_some() => Download::Skipped,
             Some(_) if has_content => Download::Queued,
             Some(_) | None => Download::Finished,
         };
         let needs_export = self.exports && (update.deleted || has_content);
-        let is_deployed = self.follow.as_ref().is_some_and(|follow| follow.deploys(update));
+        let is_deployed = state.deploys(update);
         let mut status =
             FileStatus::new(state.revision(update), download, needs_export, is_deployed && !update.deleted);
         if let Some(reason) = exclusion.filter(|_| is_deployed) {
@@ -331,6 +351,17 @@ impl Tracker {
 }
 
 impl State {
+    /// Returns the former filter.
+    fn select(&mut self, follow: Follow) -> Option<Follow> {
+        self.patterns = follow.patterns();
+        self.deployed = follow.deployed_names().iter().map(QualifiedName::key).collect();
+        self.follow.replace(follow)
+    }
+
+    fn deploys(&self, update: &FileUpdate) -> bool {
+        self.follow.as_ref().is_some_and(|follow| follow.deploys(update))
+    }
+
     /// The reports about a confidential version omit its hash, which not every server and machine may see.
     fn revision(&self, update: &FileUpdate) -> Revision {
         Revision::new(update.version, update.content.filter(|_| !self.confidential.contains_key(&update.file)))
@@ -371,7 +402,7 @@ impl State {
 impl Subscriber for Tracker {
     fn exported(&self, update: &FileUpdate, result: Result<(), &str>) {
         self.modify(update, |status| status.exported(result));
-        if result.is_ok() && !self.follow.as_ref().is_some_and(|follow| follow.deploys(update)) {
+        if result.is_ok() && !self.state.lock().deploys(update) {
             self.finish_backlog(update);
         }
     }
@@ -430,6 +461,34 @@ impl Observer for Tracker {
             drop(state);
             self.notify(None);
         }
+    }
+
+    fn selected(&self, follow: &Follow, entries: &[(Arc<FileUpdate>, Option<Signature>)]) {
+        let mut state = self.state.lock();
+        let before = state.select(follow.clone()).unwrap_or_default();
+        state.selections += 1;
+        let is_changed =
+            |it: &FileUpdate| before.wants(it) != follow.wants(it) || before.deploys(it) != follow.deploys(it);
+        for (update, _) in entries.iter().filter(|(update, _)| is_changed(update)) {
+            let mut status = self.initial_status(&state, update);
+            let is_excluded = state.confidential.get(&update.file).is_some_and(Option::is_some);
+            let is_kept = before.wants(update) && follow.wants(update) && !is_excluded;
+            if is_kept && let Some(known) = state.files.get_mut(&update.file) {
+                known.set_needs_deployment(follow.deploys(update) && !update.deleted);
+                state.renumber(&update.file);
+            } else {
+                // The exporter has its own filter, which has not changed and does not select the file.
+                status.exported(Ok(()));
+                state.insert(&update.file, status);
+            }
+            // A new machine is ready only with the applications that its fleet configuration adds.
+            let is_unfinished = state.unfinished.contains(&update.file);
+            if let Some(backlog) = state.backlog.as_mut().filter(|backlog| is_unfinished && !backlog.is_empty()) {
+                backlog.insert(update.file.clone(), update.version);
+            }
+        }
+        drop(state);
+        self.notify(None);
     }
 
     fn observe(&self, at: PeerEndpoint, event: &NodeEvent) {

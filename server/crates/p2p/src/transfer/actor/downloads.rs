@@ -139,6 +139,10 @@ impl Actor {
     fn on_further_purpose(&mut self, name: ManifestHash, purpose: Purpose) {
         if self.inventory.complete(name).is_some() {
             self.already_stored.push(purpose);
+        } else if self.is_abandoned(name) {
+            let previous = self.supersede(name);
+            self.withdraw(name);
+            self.start_download(name, previous);
         } else if let Activity { stall: Some(stall), report_at: None, .. } = *self.blobs.activity(name) {
             // The stall was reported before this version existed.
             self.report_to(&purpose, |update| ContentEvent::Waits { update, reason: self.explain_stall(name, stall) });
@@ -160,6 +164,13 @@ impl Actor {
                 Some(_) => {}
             }
         }
+    }
+
+    /// Returns whether a download has begun that the filter no longer selects.
+    fn is_abandoned(&self, name: ManifestHash) -> bool {
+        self.policy.follow != Follow::Origin
+            && !self.is_absent(name)
+            && !self.blobs.updates(name).any(|update| self.policy.follow.wants(&update))
     }
 
     /// Stops downloading a superseded blob. Returns it and its predecessors, whose chunks the new version can reuse.

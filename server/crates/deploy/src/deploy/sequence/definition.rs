@@ -1,0 +1,43 @@
+//! Adopts a changed definition between two changes of release.
+
+use std::sync::Arc;
+
+use shared::wire::deploy_report::Health;
+
+use crate::deploy::sequence::Sequence;
+use crate::deploy::sequence::host::Host;
+use crate::deploy::target::Target;
+
+impl<H: Host> Sequence<H> {
+    /// Restarts the service only for another owner, group or mode, which need a new release.
+    pub(super) async fn adopt(&mut self, definition: &Target) {
+        let mut target = definition.clone();
+        // The machine would otherwise stay out of its load balancer.
+        if self.state.must_undrain && target.undrain.is_none() {
+            target.undrain.clone_from(&self.target.undrain);
+        }
+        if target == *self.target {
+            return;
+        }
+        let former = std::mem::replace(&mut self.target, Arc::new(target));
+        self.host.adopt(Arc::clone(&self.target));
+        let mut state = self.state.clone();
+        let rejections = state.rejected.iter_mut().chain(state.failed_trial.iter_mut().map(|it| &mut it.rejection));
+        for rejection in rejections.filter(|rejection| rejection.configuration == former.fingerprint()) {
+            rejection.configuration = self.target.fingerprint();
+        }
+        if state != self.state {
+            self.insist(state).await;
+        }
+        if former.health != self.target.health {
+            self.health_due_ms = 0;
+            if matches!(self.health, Health::Unhealthy(_)) {
+                self.health = Health::Unknown;
+            }
+        }
+        if former.deployment.attributes != self.target.deployment.attributes {
+            self.discard_prepared();
+        }
+        self.pursuit.restart();
+    }
+}

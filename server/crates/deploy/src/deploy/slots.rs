@@ -1,0 +1,135 @@
+//! Starts, changes and ends deployments as their definitions change, and orders them by `after`.
+
+use std::sync::Arc;
+
+use grapevine_base::names::QualifiedName;
+use shared::wire::status::MAX_DEPLOYMENTS;
+use tracing::info;
+
+use crate::deploy::candidates::Candidates;
+use crate::deploy::releases::shared_path;
+use crate::deploy::status::{Slot, Statuses};
+use crate::deploy::target::Target;
+use crate::deploy::{Deployer, worker};
+
+impl Deployer {
+    /// The peer has yet to load its catalogue, and so will report every entry of these names.
+    pub(super) fn start_first(self: &Arc<Self>, targets: Vec<Target>) {
+        let mut candidates = self.candidates.lock();
+        let mut statuses = self.statuses.lock();
+        statuses.defined = targets.into_iter().map(Arc::new).collect();
+        self.start_missing(&mut candidates, &mut statuses);
+        let names = candidates.deployed_names();
+        candidates.list(&names, &[]);
+        self.publish_slots(&mut candidates, &mut statuses);
+    }
+
+    /// Replaces all definitions. A deployment that stays adopts its new settings once its current change has ended.
+    pub(super) fn define(self: &Arc<Self>, targets: Vec<Target>) {
+        let mut candidates = self.candidates.lock();
+        let mut statuses = self.statuses.lock();
+        for (index, slot) in statuses.slots.iter_mut().filter(|(_, slot)| !slot.is_removed) {
+            match targets.iter().find(|target| target.is_same(&slot.target)) {
+                Some(target) if *target == *slot.target => continue,
+                Some(target) => {
+                    info!("[Deploy] changed the deployment of {} ({})", target.name(), target.source);
+                    slot.target = Arc::new(target.clone());
+                }
+                None => slot.is_removed = true,
+            }
+            candidates.wake(*index);
+        }
+        statuses.defined = targets.into_iter().map(Arc::new).collect();
+        self.add_defined(&mut candidates, &mut statuses);
+    }
+
+    /// Forgets a removed deployment whose worker has ended, which frees its path.
+    pub(super) fn end(self: &Arc<Self>, index: usize) {
+        let mut candidates = self.candidates.lock();
+        let mut statuses = self.statuses.lock();
+        let Some(Slot { target, .. }) = statuses.slots.remove(&index) else { return };
+        let path = &target.deployment.path;
+        let shared =
+            (!target.shared.is_empty()).then(|| format!(", its shared data in {}", shared_path(path).display()));
+        info!(
+            "[Deploy] removed the deployment of {}; its symlink stays at {}{} and its releases in {}",
+            target.name(),
+            path.display(),
+            shared.unwrap_or_default(),
+            target.releases_path().display(),
+        );
+        self.early_copies.forget(index);
+        self.publish_result(candidates.remove(index));
+        if !candidates.deployed_names().contains(target.name()) {
+            self.results.set_selection(self.options.selection(candidates.deployed_names()));
+        }
+        self.add_defined(&mut candidates, &mut statuses);
+    }
+
+    fn add_defined(self: &Arc<Self>, candidates: &mut Candidates, statuses: &mut Statuses) {
+        let before = candidates.deployed_names();
+        for target in self.start_missing(candidates, statuses) {
+            let path = target.deployment.path.display();
+            info!("[Deploy] added a deployment of {} at {path} ({})", target.name(), target.source);
+        }
+        let names = candidates.deployed_names();
+        if names != before {
+            self.results.set_selection(self.options.selection(names));
+        }
+        self.publish_slots(candidates, statuses);
+    }
+
+    /// Starts and returns the definitions that have no slot, unless a removed deployment is still in their way.
+    fn start_missing(self: &Arc<Self>, candidates: &mut Candidates, statuses: &mut Statuses) -> Vec<Arc<Target>> {
+        let mut started = Vec::new();
+        for target in statuses.defined.clone() {
+            let is_full = statuses.slots.len() >= MAX_DEPLOYMENTS;
+            let is_in_the_way = |slot: &Slot| {
+                slot.target.is_same(&target) || (slot.is_removed && (is_full || slot.target.overlaps(&target)))
+            };
+            if statuses.slots.values().any(is_in_the_way) {
+                continue;
+            }
+            let index = statuses.add(Arc::clone(&target));
+            // A name is done only when its further deployment is too.
+            if let Some(update) = candidates.add(index, target.name()) {
+                self.results.publish_retry(&update, true);
+            }
+            let member = self.services.join(index, target.deployment.reload.as_ref());
+            self.tasks.spawn(worker::run(Arc::clone(self), index, Arc::clone(&target), member));
+            started.push(target);
+        }
+        started
+    }
+
+    fn publish_slots(&self, candidates: &mut Candidates, statuses: &mut Statuses) {
+        self.results.set_directories(statuses.slots.values().map(|slot| slot.target.releases_path()).collect());
+        self.review(candidates, statuses);
+        self.publish(statuses);
+    }
+
+    /// Tells each deployment which name in its `after` is not live yet.
+    pub(super) fn review_dependencies(&self, candidates: &Candidates, statuses: &mut Statuses) {
+        let is_live = |name: &QualifiedName| {
+            let mut slots = statuses.slots.iter().filter(|(_, slot)| slot.target.name() == name).peekable();
+            slots.peek().is_some() && slots.all(|(index, slot)| slot.is_ready(&candidates.wanted(*index)))
+        };
+        let awaited = |slot: &Slot| slot.target.after.iter().find(|name| !is_live(name)).cloned();
+        let all: Vec<_> = statuses.slots.values().map(awaited).collect();
+        for ((index, slot), awaited) in statuses.slots.iter_mut().zip(all) {
+            if slot.awaited != awaited {
+                slot.awaited = awaited;
+                candidates.wake(*index);
+            }
+        }
+        self.changed.send_replace(());
+    }
+
+    /// Returns whether every definition is in force, and each deployment has reported on its present settings.
+    pub(super) fn is_settled(&self) -> bool {
+        let candidates = self.candidates.lock();
+        let statuses = self.statuses.lock();
+        let is_current = |slot: &Slot| !slot.is_removed && slot.has_adopted();
+        candidates.is_listed() && statuses.slots.values().all(is_current)
+    }
+}

@@ -1,0 +1,153 @@
+//! The definition of a deployment. Internal.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use grapevine_base::names::QualifiedName;
+use shared::wire::deployment::Attributes;
+use shared::wire::status::MAX_DEPLOYMENTS;
+
+use crate::deploy::releases::releases_path;
+use crate::deploy::shared_paths::SharedPath;
+use crate::deploy::{Deployment, Program, millis};
+
+/// How long a change of the fleet configuration may wait for deployments that are busy with their own changes.
+const CONFIGURATION_BUDGET: Duration = Duration::from_mins(10);
+
+/// A deployment with the settings that [`Deployment`] has no field for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Target {
+    pub deployment: Deployment,
+    /// Paths whose content outlives the releases.
+    pub shared: Vec<SharedPath>,
+    /// Succeeds while the service works.
+    pub health: Option<Program>,
+    /// Takes the machine out of its load balancer before each swap.
+    pub drain: Option<Program>,
+    /// Puts it back once the service is healthy.
+    pub undrain: Option<Program>,
+    /// Whether the machine goes first in staged rollouts.
+    pub is_canary: bool,
+    /// The names that must be live on the machine before a new release of this one.
+    pub after: Vec<QualifiedName>,
+    pub source: Source,
+}
+
+/// Where a deployment is defined.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Source {
+    Local,
+    /// It deploys the fleet configuration, with built-in steps.
+    ConfigFrom,
+    /// In this file of the fleet configuration.
+    Fleet(String),
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Local => "local configuration",
+            Self::ConfigFrom => "config-from",
+            Self::Fleet(file) => file,
+        })
+    }
+}
+
+impl From<Deployment> for Target {
+    fn from(deployment: Deployment) -> Self {
+        Self {
+            deployment,
+            shared: Vec::new(),
+            health: None,
+            drain: None,
+            undrain: None,
+            is_canary: false,
+            after: Vec::new(),
+            source: Source::Local,
+        }
+    }
+}
+
+impl Target {
+    /// Returns the deployment of the fleet configuration `name`. `data_dir` is absolute.
+    pub fn config_from(name: QualifiedName, data_dir: &Path) -> Self {
+        // Each name has its own path, so that the definitions of a former one never apply.
+        let path = data_dir.join("config").join(format!("{:.16}", blake3::hash(name.to_string().as_bytes()).to_hex()));
+        // The built-in health check waits for the other deployments itself, so its first failure is final.
+        let timeout = Duration::ZERO;
+        let deployment =
+            Deployment { name, path, check: None, reload: None, timeout, attributes: Attributes::default() };
+        Self { source: Source::ConfigFrom, ..deployment.into() }
+    }
+
+    /// Explains why the deployment cannot run together with `others`.
+    pub fn conflict(&self, others: &[Self]) -> Option<String> {
+        if others.len() >= MAX_DEPLOYMENTS {
+            return Some(format!("a peer supports at most {MAX_DEPLOYMENTS} deployments"));
+        }
+        if let Some(other) = others.iter().find(|other| self.overlaps(other)) {
+            let paths = [other, self].map(|target| target.deployment.path.display().to_string()).join(" and ");
+            let source = if other.source == self.source { String::new() } else { format!(" ({})", other.source) };
+            return Some(format!("the deployment paths {paths} overlap; the first is for {}{source}", other.name()));
+        }
+        let awaited = self.after.iter().find(|awaited| leads_to(awaited, self.name(), others))?;
+        Some(format!("`after` forms a cycle: {} waits for {awaited}, which waits for it", self.name()))
+    }
+
+    pub fn name(&self) -> &QualifiedName {
+        &self.deployment.name
+    }
+
+    pub(super) fn overlaps(&self, other: &Self) -> bool {
+        let [own, other] = [self, other].map(|target| &target.deployment.path);
+        own.starts_with(other) || other.starts_with(own)
+    }
+
+    /// Returns whether `other` is this deployment, possibly with other settings.
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        (self.name(), &self.deployment.path) == (other.name(), &other.deployment.path)
+    }
+
+    pub(super) fn has_health(&self) -> bool {
+        self.health.is_some() || self.source == Source::ConfigFrom
+    }
+
+    pub(super) fn releases_path(&self) -> PathBuf {
+        releases_path(&self.deployment.path)
+    }
+
+    /// Identifies the settings that a reload's success can depend on.
+    pub(super) fn fingerprint(&self) -> String {
+        let Deployment { reload, timeout, attributes, .. } = &self.deployment;
+        let programs = [reload, &self.health].map(Option::as_ref);
+        let programs = programs.map(|program| program.map(|program| (program.path.to_string_lossy(), &program.args)));
+        let shared: Vec<_> = self.shared.iter().map(|path| path.as_ref().to_string_lossy()).collect();
+        let settings = serde_json::json!([programs, timeout, attributes, shared]);
+        blake3::hash(settings.to_string().as_bytes()).to_string()
+    }
+
+    /// Returns the longest time that the commands of one change may take, apart from the soak.
+    pub(super) fn budget_ms(&self) -> u64 {
+        if self.source == Source::ConfigFrom {
+            return millis(CONFIGURATION_BUDGET);
+        }
+        let Deployment { check, reload, timeout, .. } = &self.deployment;
+        // The last health check may begin just before the start-up deadline.
+        let commands = [check, &self.drain, reload, &self.health, &self.health, &self.undrain];
+        let commands = commands.into_iter().flatten().count() as u64;
+        millis(*timeout).saturating_mul(commands)
+    }
+}
+
+/// Returns whether `from` is `to`, or waits for it through any of `targets`.
+fn leads_to(from: &QualifiedName, to: &QualifiedName, targets: &[Target]) -> bool {
+    let mut seen = BTreeSet::from([from]);
+    let mut unvisited = vec![from];
+    while let Some(name) = unvisited.pop() {
+        let awaited = targets.iter().filter(|target| target.name() == name).flat_map(|target| &target.after);
+        unvisited.extend(awaited.filter(|awaited| seen.insert(awaited)));
+    }
+    seen.contains(to)
+}

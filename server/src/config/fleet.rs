@@ -1,0 +1,114 @@
+//! Reads a fleet configuration: a directory whose `*.toml` files contain only `[[peer.deploy]]` tables.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use grapevine_base::text;
+use grapevine_deploy::deploy::definitions::{Definitions, Reader};
+use grapevine_deploy::deploy::target::Target;
+use shared::wire::labels::Labels;
+use tokio::sync::watch;
+use toml::Value;
+
+use crate::args::deploy::{self, Fleet};
+use crate::config::file;
+use crate::config::keys::{dotted, normalise};
+use crate::config::lines::Lines;
+
+const MAX_FILE_BYTES: u64 = 1 << 20;
+
+/// Reads for the labels that the machine has at the time.
+#[derive(Debug)]
+pub(crate) struct LabelledReader(pub(crate) watch::Receiver<Labels>);
+
+impl Reader for LabelledReader {
+    fn read(&self, dir: &Path, local: Vec<Target>) -> Definitions {
+        let labels = self.0.borrow().clone();
+        read(dir, &labels, local)
+    }
+}
+
+/// Adds the deployments of a machine with `labels` to `local`. Blocking.
+pub(crate) fn read(dir: &Path, labels: &Labels, local: Vec<Target>) -> Definitions {
+    let mut definitions = Definitions { targets: local, problems: Vec::new() };
+    // The place of each added deployment's `after`.
+    let mut places = Vec::new();
+    let paths = list(dir).map_err(|problem| definitions.problems.push(problem)).unwrap_or_default();
+    for path in paths {
+        let name = Path::new(path.file_name().unwrap_or_default());
+        let (tables, lines) = match read_tables(&path, name) {
+            Ok(found) => found,
+            Err(problem) => {
+                definitions.problems.push(problem);
+                continue;
+            }
+        };
+        for (key, table) in tables {
+            let place = |reason: &str| lines.place(name, lines.blamed(&key, reason));
+            let checked = |target: Target| target.conflict(&definitions.targets).map_or(Ok(target), Err);
+            let parsed = deploy::parse(&table, Some(Fleet { labels, file: &name.to_string_lossy() }));
+            match parsed.and_then(|target| target.map(checked).transpose()) {
+                Ok(Some(target)) => {
+                    definitions.targets.push(target);
+                    places.push(place("after:"));
+                }
+                Ok(None) => {}
+                Err(reason) => definitions.problems.push(format!("{}: {reason}", place(&reason))),
+            }
+        }
+    }
+    // An invalid table may be the one that is awaited.
+    if definitions.problems.is_empty() {
+        let Definitions { targets, problems } = &mut definitions;
+        let added = targets.iter().skip(targets.len() - places.len()).zip(places);
+        problems
+            .extend(added.filter_map(|(it, place)| Some(format!("{place}: {}", deploy::endless_wait(it, targets)?))));
+    }
+    definitions
+}
+
+/// Returns the visible `*.toml` files at the top of `dir`, sorted by name.
+fn list(dir: &Path) -> Result<Vec<PathBuf>, String> {
+    if !dir.is_dir() {
+        return Err("the fleet configuration must be a directory of *.toml files".to_owned());
+    }
+    let entries = fs::read_dir(dir).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+    let mut paths: Vec<PathBuf> = entries.map_err(|error| format!("failed to list {}: {error}", dir.display()))?;
+    paths.retain(|path| {
+        let is_hidden = path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
+        !is_hidden && path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("toml"))
+    });
+    paths.sort();
+    if paths.is_empty() {
+        // Pushing the wrong directory must not remove every deployment.
+        return Err("the directory has no *.toml file at its top; to deploy nothing, keep an empty one".to_owned());
+    }
+    Ok(paths)
+}
+
+/// Returns each deployment's table with its dotted key. Messages call the file `name`.
+fn read_tables(path: &Path, name: &Path) -> Result<(Vec<(String, Value)>, Lines), String> {
+    if !fs::metadata(path).is_ok_and(|found| found.is_file() && found.len() <= MAX_FILE_BYTES) {
+        return Err(format!("{} must be a regular file of at most 1 MiB", name.display()));
+    }
+    let text = text::read(path).map_err(|error| format!("failed to read {}: {error}", name.display()))?;
+    let document = file::parse(&text)
+        .map_err(|(line, reason)| format!("{} at line {line}: not valid TOML: {reason}", name.display()))?;
+    let lines = Lines::new(&text);
+    let refuse = |key: &str| format!("{}: expected only [[peer.deploy]] tables, not {key:?}", lines.place(name, key));
+    let mut tables = Vec::new();
+    for (outer, value) in &document {
+        let peer = if normalise(outer) == "peer" { value.as_table() } else { None };
+        for (inner, value) in peer.ok_or_else(|| refuse(outer))? {
+            let key = dotted(outer, inner);
+            match value {
+                _ if normalise(inner) != "deploy" => return Err(refuse(&key)),
+                Value::Array(items) => {
+                    tables.extend((0..).zip(items).map(|(index, item)| (format!("{key}.{index}"), item.clone())));
+                }
+                table => tables.push((key, table.clone())),
+            }
+        }
+    }
+    Ok((tables, lines))
+}
