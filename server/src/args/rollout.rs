@@ -13,7 +13,8 @@ use crate::args::names::NameFlags;
 /// Arguments of `grapevine policy`.
 #[derive(Debug, Clone, Args)]
 pub struct PolicyFlags {
-    /// Name whose policy to show or change or, for an admin, `OWNER/NAME`.
+    /// Name whose policy to show or change, even before its first version. An admin may give any owner's name, or
+    /// `OWNER/NAME`.
     #[arg(value_name = "NAME", env = "GRAPEVINE_POLICY_NAME")]
     pub name: Name,
     /// Cumulative numbers or percentages of the machines that deploy the name, such as 1,25%,100%. `pause` waits for

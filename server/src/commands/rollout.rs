@@ -35,7 +35,8 @@ impl RolloutError {
 }
 
 pub(super) async fn policy(flags: PolicyFlags) -> anyhow::Result<()> {
-    let (session, name) = address(&flags.common, flags.name.clone(), Access::Existing).await?;
+    let (session, name) = address(&flags.common, flags.name.clone(), Access::Policy).await?;
+    let session = session.find_owner(&name).await.map_err(classify)?;
     let change = async {
         let current = session.policy(&name).await?;
         if flags.clear {
@@ -47,7 +48,18 @@ pub(super) async fn policy(flags: PolicyFlags) -> anyhow::Result<()> {
         session.set_policy(&name, Some(flags.applied_to(current.unwrap_or_default()))).await
     };
     let policy = change.await.map_err(classify)?;
-    let release = session.release(&name).await.map_err(classify)?;
+    let release = match session.file(&name).await.map_err(classify)? {
+        Some(file) => session.release(&file).await.map_err(classify)?,
+        None if policy.is_none() && !flags.clear => {
+            let message = format!("you have no file or policy named {name}; check the name with `grapevine ls`");
+            return Err(classify(PublishError::Refused(message)));
+        }
+        None if policy.is_none() => None,
+        None => {
+            warn!("{name} has no version yet; its first one is not staged, because no machine could revert from it");
+            None
+        }
+    };
     if let Some(warning) =
         policy.as_ref().zip(release.as_ref()).and_then(|(policy, it)| policy.warning(it.total() as usize))
     {

@@ -283,6 +283,7 @@ fn api() -> OpenApiRouter<AppState> {
         .routes(routes!(releases::list))
         .routes(routes!(releases::get))
         .routes(routes!(policies::get_policy, policies::set_policy, policies::clear_policy))
+        .routes(routes!(policies::get_named, policies::set_named, policies::clear_named))
         .routes(routes!(policies::get_stages))
         .routes(routes!(policies::control))
         .routes(routes!(machines::list))

@@ -155,7 +155,7 @@ fn interrupt_when_waiting(mut child: std::process::Child) -> Outcome {
 async fn every_upload_route_obeys_the_policy() {
     let fleet = Fleet::cluster(0, &[]);
     let workspace = Workspace::new(&fleet);
-    workspace.refuses("policy app --stages 1", "push one first");
+    workspace.refuses("policy app", "no file or policy named app");
     let file = fleet.upload("app", b"one").await;
     for (flags, reason) in
         [("--stages 2,1", "cumulative"), ("--stages 0", "invalid stage"), ("--max-parallel 0", "at least 1")]

@@ -50,7 +50,7 @@ enum Permission {
 }
 
 /// Each route with its read and write permissions. Unlisted routes require [`Permission::Admin`].
-const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 53] = [
+const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 54] = [
     ("/checks/{*name}", Permission::Read, Permission::WriteFiles),
     ("/chunks/{*name}", Permission::Read, Permission::WriteFiles),
     ("/commits/{key}", Permission::Read, Permission::WriteFiles),
@@ -89,6 +89,7 @@ const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 53] = [
     ("/peers/{id}", Permission::Read, Permission::Admin),
     ("/peers/{id}/actions", Permission::Read, Permission::Admin),
     ("/peers/{id}/files/{file_id}", Permission::Read, Permission::Admin),
+    ("/policies/{*name}", Permission::Read, Permission::WriteFiles),
     ("/ready", Permission::Health, Permission::Health),
     ("/recording", Permission::ReadAll, Permission::Admin),
     ("/recover", Permission::Read, Permission::Admin),

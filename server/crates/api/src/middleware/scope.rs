@@ -33,7 +33,9 @@ impl Rule {
     /// Returns `None` for the routes that are closed to a scoped token, which include any new one.
     fn of(method: &Method, route: &str) -> Option<Self> {
         Some(match (if method == Method::HEAD { "GET" } else { method.as_str() }, route) {
-            ("GET" | "PUT", "/names/{*name}") | ("GET", "/chunks/{*name}") | ("POST", "/checks/{*name}") => Self::Name,
+            ("GET" | "PUT", "/names/{*name}")
+            | ("GET", "/chunks/{*name}" | "/policies/{*name}")
+            | ("POST", "/checks/{*name}") => Self::Name,
             ("GET" | "PUT", "/files/{id}")
             | ("POST", "/files/{id}/promote" | "/files/{id}/retry" | "/files/{id}/rollback") => Self::File("id"),
             ("GET", route) if route.starts_with("/files/{id}/") => Self::File("id"),

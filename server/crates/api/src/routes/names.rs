@@ -420,6 +420,6 @@ pub(crate) async fn list_names(
     Ok((link, Json(files)).into_response())
 }
 
-fn qualify(owner: UserId, name: &str) -> Result<QualifiedName, ApiError> {
+pub(super) fn qualify(owner: UserId, name: &str) -> Result<QualifiedName, ApiError> {
     Ok(QualifiedName { owner, name: name.parse()? })
 }

@@ -1,4 +1,4 @@
-//! Routes for a file's policy and its staged rollout.
+//! Routes for the policy of a file or name, and its staged rollout.
 
 use std::time::Duration;
 
@@ -27,6 +27,7 @@ use crate::middleware::audit::Subject;
 use crate::middleware::auth::{Caller, Publisher, StatusScope};
 use crate::middleware::scope::TokenScope;
 use crate::routes::files::{owned_file, run_to_completion};
+use crate::routes::names::qualify;
 use crate::{AppState, file_id, rollout_view};
 
 /// Bounds how long one request occupies a connection.
@@ -100,6 +101,70 @@ pub(crate) async fn clear_policy(
     let file = state.store.set_policy(file_id(&id)?, user, None).await?;
     state.swarm.fleet().wake_rollouts();
     Ok((StatusCode::NO_CONTENT, Subject::of(&file)).into_response())
+}
+
+/// Get the policy of a name
+#[utoipa::path(get, path = "/policies/{*name}", tag = "rollouts", security(("user" = [])),
+    params(("name" = String, Path, description = "The name, which may contain slashes")),
+    responses(
+        (status = 200, description = "The policy", body = Policy),
+        (status = 304, description = "Not modified (If-None-Match)"),
+        (status = 401, description = "Authentication required"),
+        (status = 404, description = "The name has no policy"),
+        (status = 422, description = "The name is invalid"),
+    ))]
+pub(crate) async fn get_named(
+    State(state): State<AppState>,
+    Caller(user): Caller,
+    Path(name): Path<String>,
+) -> Result<Json<Policy>, ApiError> {
+    state.store.named_policy(qualify(user, &name)?).await?.map(Json).ok_or(ApiError::NotFound)
+}
+
+/// Set the policy of a name
+///
+/// Behaves like `PUT /files/{id}/policy`, but the name need not exist yet. Its first version is not staged.
+#[utoipa::path(put, path = "/policies/{*name}", tag = "rollouts", security(("user" = [])),
+    params(("name" = String, Path, description = "The name, which may contain slashes")),
+    request_body = Policy,
+    responses(
+        (status = 200, description = "The stored policy", body = Policy),
+        (status = 401, description = "Authentication required"),
+        (status = 403, description = "The token does not allow it"),
+        (status = 408, description = "Timed out reading the request body"),
+        (status = 413, description = "The body is larger than 64 KiB"),
+        (status = 415, description = "The body must be uncompressed application/json"),
+        (status = 422, description = "The name, a stage or a limit is invalid, or a field is unknown"),
+    ))]
+pub(crate) async fn set_named(
+    State(state): State<AppState>,
+    Caller(user): Caller,
+    Path(name): Path<String>,
+    body: Result<JsonBody<Policy>, ApiError>,
+) -> Result<Json<Policy>, ApiError> {
+    let policy = body?.0.validated().map_err(|error| ApiError::Invalid(error.to_string()))?;
+    state.store.set_named_policy(qualify(user, &name)?, Some(policy.clone())).await?;
+    state.swarm.fleet().wake_rollouts();
+    Ok(Json(policy))
+}
+
+/// Clear the policy of a name
+#[utoipa::path(delete, path = "/policies/{*name}", tag = "rollouts", security(("user" = [])),
+    params(("name" = String, Path, description = "The name, which may contain slashes")),
+    responses(
+        (status = 204, description = "The name has no policy"),
+        (status = 401, description = "Authentication required"),
+        (status = 403, description = "The token does not allow it"),
+        (status = 422, description = "The name is invalid"),
+    ))]
+pub(crate) async fn clear_named(
+    State(state): State<AppState>,
+    Caller(user): Caller,
+    Path(name): Path<String>,
+) -> Result<StatusCode, ApiError> {
+    state.store.set_named_policy(qualify(user, &name)?, None).await?;
+    state.swarm.fleet().wake_rollouts();
+    Ok(StatusCode::NO_CONTENT)
 }
 
 /// Query parameters for a staged rollout. Unknown parameters are ignored, as in release 0.3.0.

@@ -254,7 +254,7 @@ fn lacks_route(error: &ClientError) -> bool {
 }
 
 /// Keeps the slashes, because some proxies reject `%2F`.
-fn encode(name: &Name) -> String {
+pub(super) fn encode(name: &Name) -> String {
     percent_encode(name.as_str()).replace("%2F", "/")
 }
 

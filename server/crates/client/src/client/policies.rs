@@ -3,15 +3,20 @@
 use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
+use grapevine_base::names::Name;
 use reqwest::header::{ETAG, HeaderValue, IF_NONE_MATCH};
 use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
+use shared::ids::UserId;
+use shared::wire::accounts::UserOut;
 use shared::wire::identity::IdentityOut;
 use shared::wire::labels::Labels;
 use shared::wire::policy::Policy;
 use shared::wire::release_status::ReleaseOut;
+use shared::wire::rest::FileOut;
 use shared::wire::rollout::StagesOut;
 
+use crate::client::names::encode;
 use crate::client::routes::percent_encode;
 use crate::client::{Client, REQUEST_TIMEOUT};
 use crate::error::ClientError;
@@ -24,6 +29,16 @@ pub(crate) enum Polled {
     Missing,
 }
 
+/// A name and its file, if it has one. Servers of Grapevine 0.3.0 know only the policies of files.
+#[derive(Clone, Copy)]
+pub(crate) struct Holder<'a>(pub(crate) &'a Name, pub(crate) Option<&'a FileOut>);
+
+impl Holder<'_> {
+    fn path(self) -> String {
+        self.1.map_or_else(|| format!("/policies/{}", encode(self.0)), |file| path(&file.id, "policy"))
+    }
+}
+
 impl Client {
     /// # Errors
     /// Fails if the request fails.
@@ -32,12 +47,21 @@ impl Client {
         self.optional(&path(id, "policy")).await
     }
 
-    pub(crate) async fn set_policy(&self, id: &str, policy: &Policy) -> Result<Policy, ClientError> {
-        self.exchange(self.request(Method::PUT, &path(id, "policy")).json(policy), REQUEST_TIMEOUT).await?.json()
+    pub(crate) async fn policy_of(&self, holder: Holder<'_>) -> Result<Option<Policy>, ClientError> {
+        self.optional(&holder.path()).await
     }
 
-    pub(crate) async fn clear_policy(&self, id: &str) -> Result<(), ClientError> {
-        self.fetch(Method::DELETE, &path(id, "policy"), REQUEST_TIMEOUT).await.map(drop)
+    pub(crate) async fn set_policy(&self, holder: Holder<'_>, policy: &Policy) -> Result<Policy, ClientError> {
+        self.exchange(self.request(Method::PUT, &holder.path()).json(policy), REQUEST_TIMEOUT).await?.json()
+    }
+
+    pub(crate) async fn clear_policy(&self, holder: Holder<'_>) -> Result<(), ClientError> {
+        self.fetch(Method::DELETE, &holder.path(), REQUEST_TIMEOUT).await.map(drop)
+    }
+
+    pub(crate) async fn has_user(&self, user: &UserId) -> Result<bool, ClientError> {
+        let users: Vec<UserOut> = self.fetch(Method::GET, "/users", REQUEST_TIMEOUT).await?.json()?;
+        Ok(users.iter().any(|known| known.name == user.as_str()))
     }
 
     pub(crate) async fn stages(&self, id: &str) -> Result<Option<StagesOut>, ClientError> {

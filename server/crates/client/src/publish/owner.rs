@@ -20,6 +20,8 @@ pub enum Access {
     Publish,
     /// Needs it to exist.
     Existing,
+    /// Reads or sets its policy, which may precede its first version.
+    Policy,
 }
 
 impl Session {
@@ -44,7 +46,9 @@ impl Session {
         let may_look = is_own || is_admin || !me.authenticated;
         let owner = Self { client: self.client.acting_for(Some(qualified.owner.clone())), ..self.clone() };
         let literal = QualifiedName { owner: user, name: name.clone() };
-        if !may_look || !owner.knows(&qualified, access).await? || self.knows(&literal, access).await? {
+        // Nothing but the list of users tells an admin's new name from another owner's.
+        let is_users = access == Access::Policy && is_admin && anonymous.has_user(&qualified.owner).await?;
+        if !may_look || !(is_users || owner.knows(&qualified, access).await?) || self.knows(&literal, access).await? {
             return Ok((self, name));
         }
         let QualifiedName { owner: user, name: bare } = qualified;
@@ -62,9 +66,42 @@ impl Session {
                 warn(&format!("publishing {literal}; to update {name} instead, pass --user {user} --name {bare}"));
                 Ok((self, name))
             }
-            Access::Existing => {
+            Access::Existing | Access::Policy => {
                 let remedy = if is_own { "omit the owner".to_owned() } else { format!("pass --user {user}") };
                 Err(PublishError::Refused(format!("you have no file named {name}; {remedy} and use the name {bare}")))
+            }
+        }
+    }
+
+    /// Returns a session that acts for the only owner who has published `name` or for whom machines deploy it, if an
+    /// admin has named no owner.
+    ///
+    /// # Errors
+    /// Fails if a request fails, or the name has several owners.
+    #[doc(hidden)] // internal
+    pub async fn find_owner(self, name: &Name) -> Result<Self, PublishError> {
+        if self.client.user().is_some() || self.file(name).await?.is_some() {
+            return Ok(self);
+        }
+        let me = self.retry().run(async || self.client.me().await).await?;
+        if !me.authenticated || me.role != UserRole::Admin {
+            return Ok(self);
+        }
+        let files = self.retry().run(async || self.client.rollouts(Some(name.as_str())).await).await?;
+        let machines = self.retry().run(async || self.client.machine_details().await).await?;
+        let deployed = machines.iter().flat_map(|it| &it.deployments).filter_map(|it| it.name.parse().ok());
+        let deployed = deployed.filter(|it: &QualifiedName| it.name == *name).map(|it| it.owner);
+        let owners: BTreeSet<_> = files.iter().filter_map(|file| file.owner_id.parse().ok()).chain(deployed).collect();
+        match Vec::from_iter(owners).as_slice() {
+            [] => Ok(self),
+            [owner] => {
+                warn(&format!("acting for the user {owner}, who owns the name {name}"));
+                Ok(Self { client: self.client.acting_for(Some(owner.clone())), ..self })
+            }
+            several => {
+                let names: Vec<_> =
+                    several.iter().take(MAX_SUGGESTIONS).map(|owner| format!("{owner}/{name}")).collect();
+                Err(PublishError::Refused(format!("several users have the name {name}; use {}", names.join(" or "))))
             }
         }
     }
@@ -95,10 +132,10 @@ impl Session {
         )))
     }
 
-    /// Returns whether `name`, whose owner this session acts for, exists or, for publishing, is deployed.
+    /// Returns whether `name`, whose owner this session acts for, exists or, if it need not, is deployed.
     async fn knows(&self, name: &QualifiedName, access: Access) -> Result<bool, ClientError> {
         let exists = self.retry().run(async || self.client.named(&name.name).await).await?.is_some();
         let is_deployed = async { self.retry().run(async || self.client.is_deployed(name).await).await };
-        if access == Access::Publish { addresses_owner(exists, is_deployed).await } else { Ok(exists) }
+        if access == Access::Existing { Ok(exists) } else { addresses_owner(exists, is_deployed).await }
     }
 }

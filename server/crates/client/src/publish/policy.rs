@@ -1,45 +1,55 @@
 //! `grapevine policy` and `grapevine rollout`. Internal.
 
 use grapevine_base::names::Name;
+use reqwest::StatusCode;
 use shared::wire::policy::Policy;
 use shared::wire::release_status::ReleaseOut;
 use shared::wire::rest::FileOut;
 use shared::wire::rollout::StagesOut;
 
+use crate::client::policies::Holder;
+use crate::error::ClientError;
 use crate::publish::Session;
 use crate::publish::error::PublishError;
 
 impl Session {
+    /// Returns `None` if the name has no policy.
+    ///
     /// # Errors
-    /// Fails if a request fails or the name does not exist.
+    /// Fails if a request fails.
     #[doc(hidden)]
     pub async fn policy(&self, name: &Name) -> Result<Option<Policy>, PublishError> {
-        let id = self.policy_holder(name).await?;
-        Ok(self.retry().run(async || self.client.policy(&id).await).await?)
+        let file = self.file(name).await?;
+        Ok(self.retry().run(async || self.client.policy_of(Holder(name, file.as_ref())).await).await?)
     }
 
     /// Returns a name's readers and machines, unless the server is too old.
     ///
     /// # Errors
-    /// Fails if a request fails or the name does not exist.
+    /// Fails if a request fails.
     #[doc(hidden)]
-    pub async fn release(&self, name: &Name) -> Result<Option<ReleaseOut>, PublishError> {
-        let id = self.policy_holder(name).await?;
-        Ok(self.retry().run(async || self.client.release(&id).await).await?)
+    pub async fn release(&self, file: &FileOut) -> Result<Option<ReleaseOut>, PublishError> {
+        Ok(self.retry().run(async || self.client.release(&file.id).await).await?)
     }
 
     /// Sets or clears a name's policy, and returns it as it is stored.
     ///
     /// # Errors
-    /// Fails if a request fails, the name does not exist or the policy is invalid.
+    /// Fails if a request fails or the policy is invalid.
     #[doc(hidden)]
     pub async fn set_policy(&self, name: &Name, policy: Option<Policy>) -> Result<Option<Policy>, PublishError> {
-        let id = self.policy_holder(name).await?;
+        let file = self.file(name).await?;
+        let holder = Holder(name, file.as_ref());
         let set = async || match &policy {
-            Some(policy) => self.client.set_policy(&id, policy).await.map(Some),
-            None => self.client.clear_policy(&id).await.map(|()| None),
+            Some(policy) => self.client.set_policy(holder, policy).await.map(Some),
+            None => self.client.clear_policy(holder).await.map(|()| None),
         };
-        Ok(self.retry().run(set).await?)
+        match self.retry().run(set).await {
+            Err(ClientError::Rejected { status: StatusCode::NOT_FOUND, .. }) if file.is_none() => Err(
+                PublishError::Refused(format!("this server needs a version of {name} for a policy; push one first")),
+            ),
+            stored => Ok(stored?),
+        }
     }
 
     /// Sends `pause`, `resume`, `abort` or `abort?now=true`, only once: a repeated `resume` could pass a further pause.
@@ -57,13 +67,12 @@ impl Session {
         Ok(stages.is_some_and(|stages| stages.would_replace(latest.version)))
     }
 
-    async fn policy_holder(&self, name: &Name) -> Result<String, PublishError> {
-        let found = self.retry().run(async || self.client.named(name).await).await?;
-        let missing = || {
-            format!(
-                "you have no file named {name}; check the name with `grapevine ls`. A policy needs a good version to return to, so push one first"
-            )
-        };
-        found.map(|file| file.id).ok_or_else(|| PublishError::Refused(missing()))
+    /// Returns the name's latest version, if it has one.
+    ///
+    /// # Errors
+    /// Fails if the request fails.
+    #[doc(hidden)] // internal
+    pub async fn file(&self, name: &Name) -> Result<Option<FileOut>, PublishError> {
+        Ok(self.retry().run(async || self.client.named(name).await).await?)
     }
 }

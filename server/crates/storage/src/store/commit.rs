@@ -25,7 +25,7 @@ use crate::store::error::{NameConflict, StoreError};
 use crate::store::metadata::{self, FileRecord};
 use crate::store::precondition::Precondition;
 use crate::store::readers::{self, Readers, ReadersError};
-use crate::store::{NewContent, Store, StoreInner, candidate_blob, notes, rollouts};
+use crate::store::{NewContent, Store, StoreInner, candidate_blob, notes, policies, rollouts};
 
 /// Where, how and why content is published.
 #[derive(Debug, Clone)]
@@ -271,6 +271,9 @@ impl StoreInner {
             let exposed_until = readers::exposed_until(sql, latest.as_ref(), file, readers.as_ref())?;
             notes::add_for_version(sql, &file.id, file.version, &Note { exposed_until, ..request.note.clone() })?;
             readers.iter().try_for_each(|labels| readers::set(sql, file, labels))?;
+            if latest.as_ref().is_none_or(|latest| (&latest.id, &latest.name) != (&file.id, &file.name)) {
+                policies::adopt_pending(sql, &self.key, file)?;
+            }
         }
         if ends_rollout && let Some(base) = latest {
             released.extend(self.end_rollout(sql, &base)?);

@@ -80,7 +80,7 @@ pub(super) fn refuse_successors(connection: &dyn Sql, file: &FileRecord) -> Resu
 
 /// Returns the file that `name` refers to. Other hosts can change neither the name nor that file until the transaction
 /// ends.
-fn lock_named(connection: &dyn Sql, name: &QualifiedName) -> Result<Option<FileRecord>, DbError> {
+pub(super) fn lock_named(connection: &dyn Sql, name: &QualifiedName) -> Result<Option<FileRecord>, DbError> {
     connection.lock(format_args!("name {} {}", name.owner, name.name.as_str()))?;
     let mut locked = None;
     loop {

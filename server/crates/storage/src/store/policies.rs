@@ -6,6 +6,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use grapevine_base::identity::{Key, peer_id_of, verify_bound};
+use grapevine_base::names::QualifiedName;
 use rusqlite::params;
 use shared::format::printable;
 use shared::ids::{FileId, PeerId, UserId};
@@ -18,7 +19,7 @@ use crate::sqlite::DbError;
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord};
 use crate::store::precondition::Precondition;
-use crate::store::{Store, lock_if_owner};
+use crate::store::{Store, lock_if_owner, names, search};
 
 impl Store {
     /// The caller checks access to the file.
@@ -41,11 +42,39 @@ impl Store {
         let inner = Arc::clone(&self.inner);
         let set = move |sql: &dyn Sql| {
             let latest = lock_if_owner(sql, &file, &user, &Precondition::ANY)?;
-            let at_ms = sql.now_ms()?.max(changed_ms(sql, &file)? + 1);
-            save(sql, &sign(&inner.key, file, at_ms, policy.as_ref())?, policy.as_ref())?;
+            change(sql, &inner.key, file, policy.as_ref())?;
             Ok(latest)
         };
         self.db.write(set).await
+    }
+
+    /// Returns the policy of the file that has `name`, or else the one that awaits the name's first version.
+    #[doc(hidden)] // internal
+    pub async fn named_policy(&self, name: QualifiedName) -> Result<Option<Policy>, StoreError> {
+        let read = move |sql: &dyn Sql| match search::named(sql, &name, 1)?.pop() {
+            Some(file) => load(sql, &file.id),
+            None => load_pending(sql, &name),
+        };
+        Ok(self.db.read(read).await?)
+    }
+
+    /// Sets or clears the policy of a name, which need not have a version yet.
+    #[doc(hidden)] // internal
+    pub async fn set_named_policy(&self, name: QualifiedName, policy: Option<Policy>) -> Result<(), StoreError> {
+        let inner = Arc::clone(&self.inner);
+        let set = move |sql: &dyn Sql| {
+            let file = names::lock_named(sql, &name)?;
+            sql.submit("DELETE FROM meta WHERE key = ?1", params![pending_key(&name)])?;
+            match (file, policy) {
+                (Some(file), policy) => change(sql, &inner.key, file.id, policy.as_ref()),
+                (None, Some(policy)) => {
+                    let json = serde_json::to_string(&policy).map_err(encoding_error)?;
+                    sql.submit("INSERT INTO meta (key, value) VALUES (?1, ?2)", params![pending_key(&name), json])
+                }
+                (None, None) => Ok(()),
+            }
+        };
+        Ok(self.db.write(set).await?)
     }
 
     /// Adopts those of `records` that this installation has signed, and that are newer than the catalogue. Returns
@@ -84,6 +113,29 @@ impl Store {
 
 pub(super) fn load(sql: &dyn Sql, file: &FileId) -> Result<Option<Policy>, DbError> {
     sql.optional("SELECT policy FROM policies WHERE file = ?1", params![file.as_str()], |row| row.json(0))
+}
+
+/// Gives a file that has just received its name the policy that was set for that name.
+pub(super) fn adopt_pending(sql: &dyn Sql, key: &Key, file: &FileRecord) -> Result<(), DbError> {
+    let Ok(name) = file.name.parse() else { return Ok(()) };
+    let name = QualifiedName { owner: file.owner.clone(), name };
+    let Some(policy) = load_pending(sql, &name)? else { return Ok(()) };
+    sql.submit("DELETE FROM meta WHERE key = ?1", params![pending_key(&name)])?;
+    change(sql, key, file.id.clone(), Some(&policy))
+}
+
+/// A user's name may contain a slash, so the key has the length of the owner.
+fn pending_key(name: &QualifiedName) -> String {
+    format!("pending-policy:{}:{name}", name.owner.as_str().len())
+}
+
+fn load_pending(sql: &dyn Sql, name: &QualifiedName) -> Result<Option<Policy>, DbError> {
+    sql.optional("SELECT value FROM meta WHERE key = ?1", params![pending_key(name)], |row| row.json(0))
+}
+
+fn change(sql: &dyn Sql, key: &Key, file: FileId, policy: Option<&Policy>) -> Result<(), DbError> {
+    let at_ms = sql.now_ms()?.max(changed_ms(sql, &file)? + 1);
+    save(sql, &sign(key, file, at_ms, policy)?, policy)
 }
 
 pub(super) fn records(sql: &dyn Sql) -> Result<BTreeMap<FileId, PolicyRecord>, DbError> {
