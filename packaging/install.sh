@@ -30,6 +30,9 @@ Usage: sh install.sh [OPTION]...
   --zone NAME             data centre or availability zone
   --machine-name NAME     name in the cluster (default: the host name)
   --export                export every file to /srv/grapevine
+  --config-from OWNER/NAME
+                          take deployments from this published directory; its publisher can run commands as the peer
+  --unconfined            run the peer and its commands as root, without the sandbox
   --uninstall             remove the program, and keep the configuration and the data
 END
 }
@@ -57,6 +60,8 @@ parse_arguments() {
     INVITATION_FILE=
     ZONE=
     MACHINE_NAME=
+    CONFIG_FROM=
+    UNCONFINED=false
     ACTION=install
     EXPORTS=false
     case $* in
@@ -64,33 +69,35 @@ parse_arguments() {
     esac
     while [ $# -gt 0 ]; do
         case $1 in
-            --from=* | --invitation-file=* | --zone=* | --machine-name=*)
+            --from=* | --invitation-file=* | --zone=* | --machine-name=* | --config-from=*)
                 joined=$1
                 shift
                 set -- "${joined%%=*}" "${joined#*=}" "$@"
                 continue
                 ;;
-            --from | --invitation-file | --zone | --machine-name)
+            --from | --invitation-file | --zone | --machine-name | --config-from)
                 case ${2:-} in '' | --*) fail "$1 needs a value" 2 ;; esac
                 case $1 in
                     --from) FROM=${2%/} ;;
                     --invitation-file) INVITATION_FILE=$2 ;;
                     --zone) ZONE=$2 ;;
                     --machine-name) MACHINE_NAME=$2 ;;
+                    --config-from) CONFIG_FROM=$2 ;;
                 esac
                 shift
                 ;;
             --server) ACTION=server ;;
             --uninstall) ACTION=uninstall ;;
             --export) EXPORTS=true ;;
+            --unconfined) UNCONFINED=true ;;
             -h | --help) usage && exit ;;
             --label | --label=*) fail "labels come from the invitation; pass --label to 'grapevine cluster invite'" 2 ;;
             *) fail "unknown argument $1; see --help" 2 ;;
         esac
         shift
     done
-    case $ZONE$MACHINE_NAME in
-        *[\"\\[:cntrl:]]*) fail "a zone or machine name cannot contain quotes, backslashes or control characters" 2 ;;
+    case $ZONE$MACHINE_NAME$CONFIG_FROM in
+        *[\"\\[:cntrl:]]*) fail "a zone or name cannot contain quotes, backslashes or control characters" 2 ;;
     esac
     # The commands below must read the service's configuration, not the caller's.
     for variable in $(env | sed -n 's/^\(GRAPEVINE_[A-Z0-9_]*\)=.*/\1/p'); do unset "$variable"; done
@@ -220,6 +227,9 @@ administer() { "$NEW" "$@" --config "$WORK/config"; }
 member_role() { administer cluster status --json 2>/dev/null | sed -n 's/.*"role":"\([a-z]*\)".*/\1/p' | sed 's/^api$/server/'; }
 
 refuse_conflicts() {
+    if [ $table = serve ] && { [ -n "$CONFIG_FROM" ] || $UNCONFINED; }; then
+        fail "--config-from and --unconfined are for peers, and this machine is a server" 2
+    fi
     case $ACTION-$WAS_ROLE-${INVITATION:+invited} in
         server-peer-* | server-bridge-*) fail "this machine is already a $WAS_ROLE in a cluster" 2 ;;
         install-server-invited)
@@ -258,6 +268,7 @@ prepare_configuration() {
     fi
     [ -z "$ZONE" ] || configure $table zone "$ZONE"
     [ -z "$MACHINE_NAME" ] || configure $table machine-name "$MACHINE_NAME"
+    [ -z "$CONFIG_FROM" ] || configure peer config-from "$CONFIG_FROM"
     if $EXPORTS && [ -z "$(setting peer export)" ]; then configure peer export /srv/grapevine; fi
     attempt "check the configuration" administer config check
 }
@@ -292,6 +303,10 @@ join() {
         say "This machine is already a member, and keeps its labels. To add one, run 'sudo grapevine cluster label' on the server."
     fi
     [ ! -e $DATA ] || [ -n "$WAS_ROLE" ] || [ -n "$RUNNING" ] || say chown >>$UNFINISHED
+    # The peer would refuse to start.
+    if [ -n "$CONFIG_FROM" ] && ! administer cluster status --json 2>/dev/null | grep -q '"signatures_required":true'; then
+        fail "--config-from needs a cluster that requires signatures; SECURITY.md explains how to require them" 2
+    fi
 }
 
 install_package() {
@@ -374,6 +389,24 @@ install_program() {
     say "Installed Grapevine $VERSION in $PREFIX."
 }
 
+# systemd gives the data directory to the service's user when that starts.
+unconfine() {
+    if [ $INIT = systemd ]; then
+        drop_in=/etc/systemd/system/grapevine-peer.service.d/unconfined.conf
+        cmp -s "$UNPACKED/share/grapevine/unconfined.conf" $drop_in && return
+        touch $UNFINISHED
+        mkdir -p "${drop_in%/*}"
+        cp "$UNPACKED/share/grapevine/unconfined.conf" $drop_in
+        systemctl daemon-reload
+    elif ! grep -qsx command_user=root:root /etc/conf.d/grapevine-peer; then
+        touch $UNFINISHED
+        control stop peer >/dev/null 2>&1 || true
+        chown -R root:root $DATA
+        mkdir -p /etc/conf.d
+        printf '\ncommand_user=root:root\n' >>/etc/conf.d/grapevine-peer
+    fi
+}
+
 # After the program, because the old one may not know every setting.
 install_settings() {
     if [ -e "$WORK/downloads" ]; then
@@ -388,6 +421,7 @@ install_settings() {
         touch $UNFINISHED
         cat "$WORK/config" >$CONFIG
     fi
+    if $UNCONFINED; then unconfine; fi
     for role in $RUNNING; do
         if [ -e $UNFINISHED ] && control restart "$role" >/dev/null 2>&1; then say "Restarted grapevine-$role."; fi
         control is-running "$role" || fail "grapevine-$role failed to restart; see $(log_of "$role")"

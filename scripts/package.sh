@@ -48,7 +48,7 @@ stage_prefix() {
     install -D -m 755 "$BINARY" "$prefix/bin/grapevine"
     install -D -m 644 -t "$prefix/lib/systemd/system" packaging/systemd/*.service
     install -D -m 644 packaging/systemd/grapevine.sysusers "$prefix/lib/sysusers.d/grapevine.conf"
-    install -D -m 644 -t "$prefix/share/grapevine" packaging/grapevine.toml
+    install -D -m 644 -t "$prefix/share/grapevine" packaging/grapevine.toml packaging/systemd/unconfined.conf
     install -D -m 644 -t "$prefix/share/grapevine/monitoring" packaging/monitoring/{alerts.yml,grafana.json}
     install -D -m 644 -t "$doc/docs" docs/*
     install -m 644 -t "$doc" README.md CHANGELOG.md
@@ -68,7 +68,7 @@ build_tarball() {
     name=grapevine-$VERSION-linux-$CPU
     stage_prefix "$WORK/$name"
     install -m 644 packaging/openrc/grapevine "$WORK/$name/share/grapevine/openrc"
-    sed -i 's|^ExecStart=/usr/bin/|ExecStart=/usr/local/bin/|' "$WORK/$name"/lib/systemd/system/*.service
+    sed -i 's|=/usr/bin/grapevine |=/usr/local/bin/grapevine |' "$WORK/$name"/lib/systemd/system/*.service
     tar --create --gzip --sort=name --owner=0 --group=0 --numeric-owner --file "$WORK/$name.tar.gz" -C "$WORK" "$name"
     mv "$WORK/$name.tar.gz" "$OUT"
     say "built $OUT/$name.tar.gz"

@@ -20,7 +20,7 @@ drop_in_allows_a_deployment() {
     start_nginx web1
     push_nginx 'return 201'
     follow web1 "Deployments" 1
-    on web1 systemctl restart grapevine-peer
+    on web1 systemctl reload grapevine-peer
     eventually as_admin server "grep 'Read-only file system' <(grapevine status ci/web/nginx)"
 
     follow web1 "Deployments" 2 3 4

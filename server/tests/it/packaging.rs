@@ -35,6 +35,17 @@ fn systemd_accepts_every_unit() {
 }
 
 #[test]
+fn unconfined_drop_in_resets_the_whole_sandbox() {
+    let unit = fs::read_to_string(packaged("systemd/grapevine-peer.service")).unwrap();
+    let drop_in = fs::read_to_string(packaged("systemd/unconfined.conf")).unwrap();
+    let sandbox = unit.split_once("# Sandbox").unwrap().1.lines().skip(1).take_while(|line| !line.is_empty());
+    for line in sandbox {
+        let key = line.split_inclusive('=').next().unwrap();
+        assert!(drop_in.lines().any(|reset| reset.starts_with(key) && reset != line), "{line} stays in force");
+    }
+}
+
+#[test]
 fn services_notify_systemd_of_startup_and_shutdown() {
     let dir = tempfile::tempdir().unwrap();
     let socket = UnixDatagram::bind(dir.path().join("notify")).unwrap();
