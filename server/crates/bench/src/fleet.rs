@@ -26,6 +26,7 @@ struct FleetReport {
     /// One entry for each fleet size.
     simulated: Vec<ScaleReport>,
     staged: Option<StagesReport>,
+    configuration: Option<StagesReport>,
     releases: Option<ReleasesReport>,
 }
 
@@ -41,12 +42,17 @@ pub async fn run(args: &BenchFleet, out: &mut impl Write) -> Result<(), BenchErr
     processes.iter().map(PeersReport::summary).try_for_each(&mut print)?;
     let simulated = if args.machines > 0 { scale::run(args).await? } else { Vec::new() };
     simulated.iter().map(ScaleReport::summary).try_for_each(&mut print)?;
-    let staged = if args.machines > 0 { Some(rollout::run(args).await?) } else { None };
-    staged.iter().map(StagesReport::summary).try_for_each(&mut print)?;
+    let staged = if args.machines > 0 { Some(rollout::run(args, false).await?) } else { None };
+    let configuration = if args.machines > 0 { Some(rollout::run(args, true).await?) } else { None };
+    staged.iter().chain(&configuration).map(StagesReport::summary).try_for_each(&mut print)?;
     let releases = if args.machines > 0 { Some(releases::run(args).await?) } else { None };
     releases.iter().map(ReleasesReport::summary).try_for_each(print)?;
     if args.json {
-        writeln!(out, "{}", serde_json::to_string(&FleetReport { processes, simulated, staged, releases })?)?;
+        writeln!(
+            out,
+            "{}",
+            serde_json::to_string(&FleetReport { processes, simulated, staged, configuration, releases })?
+        )?;
     }
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! A load generator: enrolled machines that speak the status protocol and claim to have every file. They do not gossip,
-//! and their descriptions never change. They pass every trial of a staged rollout once its soak is over.
+//! A load generator: enrolled machines that speak the status protocol and claim to have every file. They do not gossip.
+//! They pass every trial of a staged rollout once its soak is over.
 
 use std::convert::Infallible;
 use std::io;
@@ -17,13 +17,14 @@ use grapevine_net::pki::credentials::Credentials;
 use shared::backoff::Backoff;
 use shared::ids::{PeerId, Version};
 use shared::rng::Rng;
+use shared::wire::deploy_report::{Content, DeploymentReport, Health};
 use shared::wire::deploy_status::Details;
 use shared::wire::rest::FileOut;
 use shared::wire::status::{
     Arrival, DigestKey, Digests, FileReport, HEARTBEAT, Hello, MachineInfo, NameKey, Phase, Revision,
 };
 use shared::wire::status_message::{ToMachine, ToServer, pages};
-use shared::wire::trial::{Offer, Order, Progress, TrialReport};
+use shared::wire::trial::{Candidate, Offer, Order, Progress, TrialReport};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::BenchError;
@@ -59,8 +60,10 @@ impl Catalogue {
 
 pub(super) struct Machine {
     credentials: Credentials,
-    hello: ToServer,
+    hello: Hello,
     is_deploying: bool,
+    /// The name that a trial adds to the machine's deployments, as one of a fleet configuration can.
+    pub(super) added: Option<NameKey>,
     rng: Rng,
     /// Consecutive failed connections.
     failures: u32,
@@ -94,7 +97,7 @@ impl Machine {
         };
         let mut rng = Rng::from_seed(key.public().first_chunk().copied().map_or(0, u64::from_le_bytes));
         let hello = Hello { cluster: cluster.name().clone(), peer: key.peer(), incarnation: rng.any(), info };
-        Ok(Self { credentials, hello: ToServer::Hello(hello), is_deploying, rng, failures: 0 })
+        Ok(Self { credentials, hello, is_deploying, added: None, rng, failures: 0 })
     }
 
     pub(super) fn id(&self) -> PeerId {
@@ -112,7 +115,7 @@ impl Machine {
 
     async fn report(&mut self, server: &HostPort, catalogue: &Catalogue) -> Result<(), LinkError> {
         let (mut link, _) = Link::dial(server, &self.credentials).await?;
-        link.send(&self.hello).await?;
+        link.send(&ToServer::Hello(self.hello.clone())).await?;
         if self.is_deploying {
             link.send(&ToServer::Details(Details::default())).await?;
             link.send(&ToServer::Join { canary_for: Vec::new() }).await?;
@@ -137,11 +140,43 @@ impl Machine {
                         link.send(&report).await?;
                     }
                 }
-                ToMachine::Offer(offer) => pending = response_to(*offer),
+                ToMachine::Offer(offer) => {
+                    let is_begun =
+                        pending.as_ref().is_some_and(|(_, it)| matches!(it.progress, Progress::Healthy { .. }));
+                    let begins = matches!(offer.order, Order::Try { is_confirmed: false, .. });
+                    // The server repeats its orders after Join.
+                    if begins && is_begun {
+                        continue;
+                    }
+                    for report in if begins { self.begin_trial(&offer.candidate) } else { Vec::new() } {
+                        link.send(&report).await?;
+                    }
+                    pending = response_to(*offer);
+                }
                 ToMachine::End(_) => pending = None,
                 _ => {}
             }
         }
+    }
+
+    /// Returns what a peer reports between a grant and the end of its soak.
+    fn begin_trial(&mut self, Candidate { rollout, update, .. }: &Candidate) -> Vec<ToServer> {
+        let info = &mut self.hello.info;
+        let Some(name) = info.deployments.first().copied() else { return Vec::new() };
+        let runs = Some(Content { file: update.file.clone(), version: update.version, rollout: Some(*rollout) });
+        let record = |name, runs, health| ToServer::Deployment(DeploymentReport::new(name, runs, health));
+        let mut reports = vec![record(name, None, Health::Unknown), record(name, runs.clone(), Health::Unknown)];
+        if let Some(added) = self.added.take() {
+            info.deployments.push(added);
+            reports.extend([
+                ToServer::Info(info.clone()),
+                record(name, runs.clone(), Health::Unknown),
+                record(added, None, Health::Unknown),
+                ToServer::Join { canary_for: Vec::new() },
+            ]);
+        }
+        reports.push(record(name, runs, Health::Passed));
+        reports
     }
 }
 
