@@ -4,6 +4,8 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # shellcheck source=/dev/null
 . scripts/say.sh
+. scripts/tools.sh
+. scripts/manual.sh
 
 WASM_NO_OPT=1 scripts/wasm-setup.sh
 have shellcheck || { have apt-get && apt_install shellcheck; } || die "shellcheck not found in PATH; install it"
@@ -45,8 +47,12 @@ check_format() {
         cargo fmt --manifest-path shared/fuzz/Cargo.toml --check
 }
 
+check_workflow() { manual_block docs/FLEET.md "Push from GitHub Actions" 1 | actionlint -; }
+
 stage "rustfmt" check_format
 stage "shellcheck" shellcheck --external-sources "${scripts[@]}"
+have actionlint || install_actionlint
+stage "actionlint" check_workflow
 have_python_linters || stage "install ruff and mypy" install_python_linters
 stage "ruff and mypy" check_python
 stage "clippy" cargo clippy --workspace --exclude web --all-targets -- -D warnings

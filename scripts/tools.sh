@@ -4,7 +4,7 @@
 TOOLS=${XDG_DATA_HOME:-$HOME/.local/share}/grapevine-tools
 CONDA_FORGE=https://conda.anaconda.org/conda-forge
 NEXTEST_VERSION=0.9.132
-PATH=$TOOLS/cargo-nextest/bin:$PATH
+PATH=$TOOLS/cargo-nextest/bin:$TOOLS/actionlint/bin:$PATH
 
 # download_package NAME VERSION BUILD SHA256: unpacks the programs of a package for x86-64 into $TOOLS/NAME.
 download_package() (
@@ -35,6 +35,11 @@ have_seaweedfs() { [ -x "$TOOLS/seaweedfs/bin/weed" ] || have weed; }
 install_seaweedfs() {
     install_package seaweedfs 4.18 hfc2019e_0 9267bfd6eaa3b3c0fd8278f28cca98b8f63c8593b1ab02b309aad26043445288 ||
         die "failed to install SeaweedFS; put its program weed in PATH"
+}
+
+install_actionlint() {
+    install_package actionlint 1.7.12 h8bc977c_0 1fff5ee0d83045ef90104ca83f52b4c44feb4ab2036fc7903fe9733f50721209 ||
+        die "failed to install actionlint; put it in PATH"
 }
 
 # Also fails if nextest is older than .config/nextest.toml requires.
