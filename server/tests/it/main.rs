@@ -33,6 +33,7 @@ mod files;
 mod flags;
 mod fleet;
 mod fleet_api;
+mod fleet_configuration;
 mod full_disk;
 mod gossip;
 mod graph_accuracy;

@@ -31,6 +31,7 @@ use tokio::net::TcpStream;
 use crate::confidential::only_readers_get_a_name_through_its_whole_life;
 use crate::content::random_bytes;
 use crate::deployments::live_versions::live_versions_outlast_retention_and_restarts;
+use crate::fleet_configuration::published::configuration_is_pushed_staged_and_rolled_back;
 use crate::releases::history_tells_who_published_what_and_how_it_went;
 use crate::staged::faults::{machines_return_a_newer_policy, other_host_finishes_the_rollout};
 use crate::staged::notifications::each_event_is_announced_once;
@@ -269,6 +270,12 @@ async fn restored_database_recovers_a_newer_policy() {
     };
     let back_up = |_: &_| storage.database.copy_to(&copy.database);
     machines_return_a_newer_policy(&mut storage.first_host(&[]), back_up, restore).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fleet_configuration_works_on_shared_storage() {
+    let storage = Storage::new();
+    configuration_is_pushed_staged_and_rolled_back(&storage.first_host(&[])).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
