@@ -14,6 +14,8 @@ DATA=/var/lib/grapevine
 DOWNLOADS=/var/lib/grapevine-downloads
 # Exists from the first change until the services have restarted, so that the next run completes an interrupted one.
 UNFINISHED=/var/lib/grapevine-install.unfinished
+DROP_IN=/etc/systemd/system/grapevine-peer.service.d/unconfined.conf
+OPENRC_SETTINGS=/etc/conf.d/grapevine-peer
 ROLES='server peer bridge'
 # How long to wait for another dpkg, and for the server to list the machine.
 PATIENCE_S=60
@@ -294,7 +296,7 @@ join_with_invitation() {
     GRAPEVINE_CLUSTER_INVITATION=$INVITATION "$NEW" cluster join --config "$WORK/config" ${MACHINE_NAME:+"--machine-name=$MACHINE_NAME"}
 }
 
-# Joins before anything is installed, so that a refusal leaves nothing behind.
+# Joins before anything is installed, so that a refused invitation leaves nothing behind.
 join() {
     [ -e $DATA ] || DISCARD=$DATA
     [ -z "$INVITATION" ] || attempt "join the cluster" join_with_invitation
@@ -392,18 +394,17 @@ install_program() {
 # systemd gives the data directory to the service's user when that starts.
 unconfine() {
     if [ $INIT = systemd ]; then
-        drop_in=/etc/systemd/system/grapevine-peer.service.d/unconfined.conf
-        cmp -s "$UNPACKED/share/grapevine/unconfined.conf" $drop_in && return
+        cmp -s "$UNPACKED/share/grapevine/unconfined.conf" $DROP_IN && return
         touch $UNFINISHED
-        mkdir -p "${drop_in%/*}"
-        cp "$UNPACKED/share/grapevine/unconfined.conf" $drop_in
+        mkdir -p "${DROP_IN%/*}"
+        cp "$UNPACKED/share/grapevine/unconfined.conf" $DROP_IN
         systemctl daemon-reload
-    elif ! grep -qsx command_user=root:root /etc/conf.d/grapevine-peer; then
+    elif ! grep -qsx command_user=root:root $OPENRC_SETTINGS; then
         touch $UNFINISHED
         control stop peer >/dev/null 2>&1 || true
         chown -R root:root $DATA
         mkdir -p /etc/conf.d
-        printf '\ncommand_user=root:root\n' >>/etc/conf.d/grapevine-peer
+        printf '\ncommand_user=root:root\n' >>$OPENRC_SETTINGS
     fi
 }
 
@@ -487,6 +488,12 @@ uninstall() {
         control stop "$role" >/dev/null 2>&1 || true
         control disable "$role" >/dev/null 2>&1 || true
     done
+    # The next installation must choose --unconfined again.
+    rm -f $DROP_IN
+    if grep -qsx command_user=root:root $OPENRC_SETTINGS; then
+        sed -i '/^command_user=root:root$/d' $OPENRC_SETTINGS
+        chown -R grapevine:grapevine $DATA
+    fi
     if [ $FORMAT = deb ]; then
         attempt "remove the package" dpkg --remove grapevine
     else

@@ -102,6 +102,9 @@ unconfined_peer_survives_an_upgrade_and_reloads() {
     eventually as_admin control "grapevine machines | grep 'shop3.*deployment_config_invalid'"
     prints "$peer" property shop3 peer InvocationID
     prints "$service" on shop3 systemctl show --property InvocationID shop
+    on shop3 sed -i '$d' "$CONFIG"
+    as_admin shop3 "sudo sh install.sh --uninstall && sudo sh install.sh --from http://10.0.0.31:8000/install"
+    prints grapevine property shop3 peer User
 }
 
 openrc_peer_is_unconfined_and_reloads() {
@@ -114,4 +117,7 @@ openrc_peer_is_unconfined_and_reloads() {
     on small rc-service grapevine-peer reload
     eventually prints root on small stat -c %U /etc/copy/healthz
     as_admin control "grapevine status fleet --wait 1m" | grep '5 of 5'
+    on small "${install[@]}" --uninstall
+    on small "${install[@]}"
+    prints "" on small find /var/lib/grapevine ! -user grapevine
 }

@@ -89,6 +89,9 @@ pub(super) fn judge(
         let first = printable(&format!("{}: {headline}", name.unwrap_or_else(|| file.to_string())));
         return Err(OnceError::Failed { files: failed.len(), first });
     }
+    if let Some(problem) = deployer.and_then(Deployer::invalid_table) {
+        return Err(OnceError::Failed { files: 1, first: printable(&problem) });
+    }
     if let Some(name) = deployer.and_then(|deployer| deployer.unknown_names().pop()) {
         return Err(OnceError::UnknownName(name.to_string()));
     }

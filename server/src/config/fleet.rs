@@ -30,9 +30,9 @@ impl Reader for LabelledReader {
 
 /// Adds the deployments of a machine with `labels` to `local`. Blocking.
 pub(crate) fn read(dir: &Path, labels: &Labels, local: Vec<Target>) -> Definitions {
+    // The place of each deployment's `after`.
+    let mut places: Vec<_> = local.iter().map(|target| target.source.to_string()).collect();
     let mut definitions = Definitions { targets: local, problems: Vec::new() };
-    // The place of each added deployment's `after`.
-    let mut places = Vec::new();
     let paths = list(dir).map_err(|problem| definitions.problems.push(problem)).unwrap_or_default();
     for path in paths {
         let name = Path::new(path.file_name().unwrap_or_default());
@@ -60,9 +60,9 @@ pub(crate) fn read(dir: &Path, labels: &Labels, local: Vec<Target>) -> Definitio
     // An invalid table may be the one that is awaited.
     if definitions.problems.is_empty() {
         let Definitions { targets, problems } = &mut definitions;
-        let added = targets.iter().skip(targets.len() - places.len()).zip(places);
+        let placed = targets.iter().zip(places);
         problems
-            .extend(added.filter_map(|(it, place)| Some(format!("{place}: {}", deploy::endless_wait(it, targets)?))));
+            .extend(placed.filter_map(|(it, place)| Some(format!("{place}: {}", deploy::endless_wait(it, targets)?))));
     }
     definitions
 }

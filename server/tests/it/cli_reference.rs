@@ -11,7 +11,8 @@ use server::args::{Cli, help};
 const REGENERATE: &str = "GRAPEVINE_UPDATE_DOCS=1 cargo test -p server --test it cli_reference";
 
 const INTRODUCTION: &str = "Each argument can also come from an environment variable or a TOML file, as \
-[Configuration](CONFIGURATION.md) describes.\n`--config` itself has no key.";
+[Configuration](CONFIGURATION.md) describes.\n`--config` itself has no key. That of a positional argument is its name in \
+lower case, unless its description gives another.";
 
 fn code(text: &str) -> String {
     if text.is_empty() { String::new() } else { format!("`{text}`") }
@@ -28,16 +29,22 @@ fn table(columns: &[&str], rows: &[String]) -> String {
 
 fn argument_row(arg: &Arg) -> String {
     let defaults: Vec<_> = arg.get_default_values().iter().map(|value| value.to_str().unwrap()).collect();
-    let default = if arg.is_required_set() { "required".to_owned() } else { code(&defaults.join(",")) };
     let variable = code(arg.get_env().unwrap_or_default().to_str().unwrap());
     let mut description = vec![sentence(arg.get_help())];
+    if !defaults.is_empty() && !matches!(arg.get_action(), ArgAction::SetTrue) {
+        description[0] = format!("{} Default: `{}`.", description[0], defaults.join(","));
+    } else if arg.is_required_set() && !arg.is_positional() {
+        description[0].push_str(" Required.");
+    }
     for value in arg.get_possible_values().iter().filter(|value| value.get_help().is_some()) {
         description.push(format!("`{}`: {}", value.get_name(), sentence(value.get_help())));
     }
-    if arg.is_positional() {
+    if arg.is_positional()
+        && !arg.get_value_names().is_some_and(|names| names[0].eq_ignore_ascii_case(arg.get_id().as_str()))
+    {
         description.push(format!("TOML key: `{}`.", arg.get_id()));
     }
-    let cells = [code(&arg.to_string()), variable, default, description.join("<br>")];
+    let cells = [code(&arg.to_string()), variable, description.join("<br>")];
     format!("| {} |", cells.map(|cell| cell.replace('|', "\\|")).join(" | "))
 }
 
@@ -84,7 +91,7 @@ fn render_arguments(command: &Command, path: &str, described: &mut Described, bl
     );
     for (heading, rows) in tables {
         blocks.extend(heading.map(|heading| format!("### {heading}")));
-        blocks.push(table(&["Argument", "Variable", "Default", "Description"], &rows));
+        blocks.push(table(&["Argument", "Variable", "Description"], &rows));
     }
 }
 

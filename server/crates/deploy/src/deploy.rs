@@ -138,7 +138,7 @@ impl Deployer {
     /// Starts the deployments, which run until `tasks` is cancelled. The caller registers the result as an observer.
     #[doc(hidden)] // internal
     pub fn spawn(local: Vec<Target>, options: Options, tasks: &Tasks) -> Arc<Self> {
-        let (sources, targets) = Sources::read_at_start(local, options.reader.as_deref());
+        let (sources, definitions) = Sources::read_at_start(local, options.reader.as_deref());
         let deployer = Arc::new(Self {
             early_copies: Arc::new(EarlyCopies::new(options.keep_free_bytes)),
             options,
@@ -155,7 +155,7 @@ impl Deployer {
             tasks: tasks.clone(),
         });
         deployer.results.set_deployer(&deployer);
-        deployer.start_first(targets);
+        deployer.start_first(definitions);
         tasks.spawn(tasks.token().clone().run_until_cancelled_owned(symlinks::watch(Arc::clone(&deployer))));
         deployer
     }

@@ -8,6 +8,7 @@ use grapevine_testbed::process::{short_timers, write_script};
 use grapevine_testbed::wait::eventually;
 
 use super::Operator;
+use crate::content::random_bytes;
 use crate::support::roster::wait_until_saved;
 
 const WEB: [&str; 2] = ["web-1", "web-2"];
@@ -126,6 +127,55 @@ async fn release_waits_for_a_confidential_name_and_says_so() {
     operator.push("key", "good", " --wait 1m", 0);
     operator.workspace.run("status shop --wait 1m");
     assert_eq!(operator.workspace.read("web-1/shop/page"), "two");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wrong_mode_fails_the_configuration_but_not_its_correction() {
+    let fleet = Fleet::cluster(0, &[]);
+    let operator = Operator::new(&fleet);
+    let _web = Operator::machine(&fleet, "web-1", &[]).await;
+    let path = operator.workspace.path("web-1/tool");
+    let define = |mode: &str| {
+        let keys = format!("name = 'alice/tool', path = {path:?}, mode = '{mode}', reload = ['test', '-x', 'tool']");
+        operator.workspace.write("fleet/tool.toml", format!("peer.deploy = [{{ {keys} }}]"));
+    };
+    operator.workspace.write("tool", "#!/bin/sh");
+    define("0755");
+    operator.push_configuration(0);
+    operator.workspace.run("push tool --wait 1m");
+    define("0644");
+    assert!(operator.push_configuration(1).contains("alice/tool fails now: reload"));
+    define("0750");
+    operator.push_configuration(0);
+    operator.workspace.run("status tool --wait 1m");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn configuration_waits_for_the_first_reload_that_it_causes() {
+    let fleet = Fleet::cluster(0, &[]);
+    let operator = Operator::new(&fleet);
+    let _web = Operator::machine(&fleet, "web-1", &["--download-limit", "256KiB"]).await;
+    operator.define("shop", &["web-1"], "health", "");
+    operator.push_configuration(0);
+    operator.push("shop", "one", " --wait 1m", 0);
+    operator.workspace.write("key/large", random_bytes(1, 512 << 10));
+    operator.push("key", "public", "", 0);
+    operator.define("key", &["web-1"], "health", "");
+    operator.push_configuration(0);
+    assert_eq!(operator.take_reloads(), ["web-1 shop one", "web-1 key public"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn single_run_fails_at_once_if_an_awaited_name_is_missing() {
+    let fleet = Fleet::cluster(0, &[]);
+    let operator = Operator::new(&fleet);
+    operator.define("shop", &["web-1"], "health", "after = 'alice/key'");
+    operator.define("key", &["web-1"], "health", "");
+    operator.workspace.run("push fleet");
+    operator.push("shop", "one", "", 0);
+    let dir = fleet.enrol(&["--label", "host=web-1"]);
+    let args = format!("peer --once --port 0 --config-from alice/fleet --data-dir {}", dir.path().display());
+    assert!(operator.workspace.expect(1, &args).stderr.contains("alice/shop: after: alice/key is not live"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

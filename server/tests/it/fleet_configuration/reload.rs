@@ -73,6 +73,21 @@ async fn removal_reverts_a_running_trial() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn config_from_can_be_removed_during_its_trial() {
+    let fleet = Fleet::cluster(0, &[]);
+    let operator = Operator::new(&fleet);
+    let web = operator.local_machine(&fleet, "peer.config-from = 'alice/fleet'", &[]).await;
+    operator.workspace.write("fleet/shop.toml", "");
+    operator.push_configuration(0);
+    operator.workspace.run("policy fleet --stages 1 --soak 1h");
+    operator.workspace.write("fleet/shop.toml", operator.table("web-1", "shop", "health"));
+    operator.workspace.run("push fleet");
+    web.process().wait_for_log("added a deployment of alice/shop");
+    operator.reload(&web, "");
+    web.process().wait_for_logs(&["removed the deployment of alice/shop", "removed the deployment of alice/fleet"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn removal_abandons_the_download() {
     let fleet = Fleet::open(0, &[]);
     let operator = Operator::new(&fleet);

@@ -5,15 +5,19 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use shared::format::printable;
 use shared::wire::deploy_report::{Activity, Health};
+use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::deploy::Deployer;
 use crate::deploy::sequence::host::{Outcome, Report};
 use crate::deploy::target::{Source, Target};
 use crate::hook::Step;
+
+const MAX_FIRST_RELOAD_WAIT: Duration = Duration::from_mins(5);
 
 /// Parses a fleet configuration for this machine.
 pub trait Reader: Debug + Send + Sync {
@@ -33,17 +37,15 @@ pub struct Definitions {
 pub(super) struct Sources {
     /// Includes the deployment of the fleet configuration.
     local: Vec<Target>,
-    /// Those of the linked fleet configuration.
-    problems: Vec<String>,
-    /// The deployments' reports from before the fleet configuration began to change.
+    /// The reports of the deployments that worked before the fleet configuration began to change.
     baseline: BTreeMap<usize, Report>,
 }
 
 impl Sources {
     /// An invalid table must not keep the others from starting. The health check reports it. Blocks briefly.
-    pub(super) fn read_at_start(local: Vec<Target>, reader: Option<&dyn Reader>) -> (Self, Vec<Target>) {
-        let Definitions { targets, problems } = read(reader, None, local.clone());
-        (Self { local, problems, baseline: BTreeMap::new() }, targets)
+    pub(super) fn read_at_start(local: Vec<Target>, reader: Option<&dyn Reader>) -> (Self, Definitions) {
+        let definitions = read(reader, None, local.clone());
+        (Self { local, baseline: BTreeMap::new() }, definitions)
     }
 }
 
@@ -66,13 +68,13 @@ impl Deployer {
         let mut sources = self.sources.lock().await;
         let replace = async {
             let local = local?;
-            let Definitions { targets, problems } = self.read(None, local.clone()).await?;
-            if let Some(problem) = problems.iter().find(|problem| !sources.problems.contains(problem)) {
+            let definitions = self.read(None, local.clone()).await?;
+            let known = self.statuses.lock().invalid_tables.clone();
+            if let Some(problem) = definitions.problems.iter().find(|problem| !known.contains(problem)) {
                 return Err(problem.clone());
             }
             sources.local = local;
-            sources.problems = problems;
-            self.define(targets);
+            self.define(definitions);
             Ok(())
         };
         let problem = replace.await.err().map(|problem| printable(&problem));
@@ -91,11 +93,15 @@ impl Deployer {
     /// Fails if the reader has panicked.
     #[doc(hidden)] // internal
     pub async fn refresh(self: &Arc<Self>) -> Result<(), String> {
-        let mut sources = self.sources.lock().await;
-        let Definitions { targets, problems } = self.read(None, sources.local.clone()).await?;
-        sources.problems = problems;
-        self.define(targets);
+        let sources = self.sources.lock().await;
+        self.define(self.read(None, sources.local.clone()).await?);
         Ok(())
+    }
+
+    /// Returns why a table of the linked fleet configuration does not apply.
+    #[doc(hidden)] // internal
+    pub fn invalid_table(&self) -> Option<String> {
+        self.statuses.lock().invalid_tables.first().cloned()
     }
 
     async fn read(&self, release: Option<PathBuf>, local: Vec<Target>) -> Result<Definitions, String> {
@@ -129,7 +135,9 @@ impl Deployer {
             sources.baseline.clear();
         }
         for (other, slot) in self.statuses.lock().slots.iter().filter(|(other, _)| **other != index) {
-            if let Some(report) = &slot.report {
+            // Before its first round, a deployment does not know whether it works.
+            let works = |it: &&Report| it.adopted.is_some() && it.live.is_some() && it.health <= Health::Unknown;
+            if let Some(report) = slot.report.as_ref().filter(works) {
                 sources.baseline.entry(*other).or_insert_with(|| report.clone());
             }
         }
@@ -139,22 +147,20 @@ impl Deployer {
     /// Fails if a table is invalid or, until the configuration is live, if a deployment has stopped working.
     async fn judge_configuration(self: &Arc<Self>, index: usize) -> Result<(), String> {
         // A missing program may have been installed since.
-        if !self.sources.lock().await.problems.is_empty() {
+        if self.invalid_table().is_some() {
             self.refresh().await?;
         }
-        if let Some(problem) = self.sources.lock().await.problems.first() {
-            return Err(problem.clone());
-        }
+        self.invalid_table().map_or(Ok(()), Err)?;
         let Report { activity, runs, .. } = self.statuses.lock().get(index).cloned().unwrap_or_default();
         let is_on_probation = activity == Activity::Activating || runs.is_some_and(|runs| runs.rollout.is_some());
-        let mut changed = self.changed.subscribe();
-        while (is_on_probation || activity == Activity::Reverting) && !self.is_settled() {
-            // The deployer owns the sender.
-            drop(changed.changed().await);
+        if is_on_probation || activity == Activity::Reverting {
+            self.wait_until(Self::is_settled).await;
         }
-        if !is_on_probation {
+        if !is_on_probation || self.sources.lock().await.baseline.is_empty() {
             return Ok(());
         }
+        // An added deployment may restart a service that works. A long download must not outlast the turn, though.
+        drop(timeout(MAX_FIRST_RELOAD_WAIT, self.wait_until(|this| !this.has_first_reload_ahead())).await);
         let sources = self.sources.lock().await;
         let statuses = self.statuses.lock();
         let failure = sources.baseline.iter().find_map(|(other, before)| {
@@ -163,16 +169,22 @@ impl Deployer {
         });
         failure.map_or(Ok(()), Err)
     }
+
+    async fn wait_until(&self, condition: impl Fn(&Self) -> bool) {
+        let mut changed = self.changed.subscribe();
+        while !condition(self) {
+            // The deployer owns the sender.
+            drop(changed.changed().await);
+        }
+    }
 }
 
-/// Describes how a deployment that worked `before` fails `now`. The failure of a newer version is that version's.
+/// Describes how a deployment that worked `before` fails `now`.
 fn regression(before: &Report, now: &Report) -> Option<String> {
-    if before.live.is_none() || before.health > Health::Unknown {
-        return None;
-    }
     if let Some(reason) = now.health.reason() {
         return Some(format!("has become unhealthy: {reason}"));
     }
+    // The rejection of a newer version is no fault of the configuration.
     match (before.outcome.as_ref()?, now.outcome.as_ref()?) {
         (Outcome { update, result: Some(Ok(())), .. }, Outcome { update: same, result: Some(Err(reason)), .. })
             if update == same =>

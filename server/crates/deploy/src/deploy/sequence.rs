@@ -12,6 +12,7 @@ use shared::wire::deploy_state::{State, TrialRelease, TrialStep};
 use shared::wire::deployment::{DeploymentState, Release};
 use shared::wire::trial::Progress;
 use shared::wire::turn::Need;
+use tracing::warn;
 
 use crate::deploy::sequence::host::{Goal, Host, Link, Outcome, Report, Task};
 use crate::deploy::sequence::trial::Participation;
@@ -113,6 +114,9 @@ impl<H: Host> Sequence<H> {
         loop {
             let wanted = self.host.wanted();
             if wanted.is_stopping {
+                if self.state.must_undrain {
+                    warn!("[Deploy] {} stays drained, because its health check has not passed", self.target.name());
+                }
                 return;
             }
             self.revision = wanted.revision;

@@ -1,12 +1,14 @@
 //! Starts, changes and ends deployments as their definitions change, and orders them by `after`.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use grapevine_base::names::QualifiedName;
 use shared::wire::status::MAX_DEPLOYMENTS;
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::deploy::candidates::Candidates;
+use crate::deploy::definitions::Definitions;
 use crate::deploy::releases::shared_path;
 use crate::deploy::status::{Slot, Statuses};
 use crate::deploy::target::Target;
@@ -14,10 +16,11 @@ use crate::deploy::{Deployer, worker};
 
 impl Deployer {
     /// The peer has yet to load its catalogue, and so will report every entry of these names.
-    pub(super) fn start_first(self: &Arc<Self>, targets: Vec<Target>) {
+    pub(super) fn start_first(self: &Arc<Self>, Definitions { targets, problems }: Definitions) {
         let mut candidates = self.candidates.lock();
         let mut statuses = self.statuses.lock();
         statuses.defined = targets.into_iter().map(Arc::new).collect();
+        statuses.invalid_tables = problems;
         self.start_missing(&mut candidates, &mut statuses);
         let names = candidates.deployed_names();
         candidates.list(&names, &[]);
@@ -25,7 +28,7 @@ impl Deployer {
     }
 
     /// Replaces all definitions. A deployment that stays adopts its new settings once its current change has ended.
-    pub(super) fn define(self: &Arc<Self>, targets: Vec<Target>) {
+    pub(super) fn define(self: &Arc<Self>, Definitions { targets, problems }: Definitions) {
         let mut candidates = self.candidates.lock();
         let mut statuses = self.statuses.lock();
         for (index, slot) in statuses.slots.iter_mut().filter(|(_, slot)| !slot.is_removed) {
@@ -40,6 +43,7 @@ impl Deployer {
             candidates.wake(*index);
         }
         statuses.defined = targets.into_iter().map(Arc::new).collect();
+        statuses.invalid_tables = problems;
         self.add_defined(&mut candidates, &mut statuses);
     }
 
@@ -47,7 +51,7 @@ impl Deployer {
     pub(super) fn end(self: &Arc<Self>, index: usize) {
         let mut candidates = self.candidates.lock();
         let mut statuses = self.statuses.lock();
-        let Some(Slot { target, .. }) = statuses.slots.remove(&index) else { return };
+        let Some(Slot { target, report, .. }) = statuses.slots.remove(&index) else { return };
         let path = &target.deployment.path;
         let shared =
             (!target.shared.is_empty()).then(|| format!(", its shared data in {}", shared_path(path).display()));
@@ -58,6 +62,9 @@ impl Deployer {
             shared.unwrap_or_default(),
             target.releases_path().display(),
         );
+        if report.and_then(|report| report.runs).is_some_and(|runs| runs.rollout.is_some()) {
+            warn!("[Deploy] {} stays on a candidate, however its rollout ends", path.display());
+        }
         self.early_copies.forget(index);
         self.publish_result(candidates.remove(index));
         if !candidates.deployed_names().contains(target.name()) {
@@ -110,9 +117,13 @@ impl Deployer {
 
     /// Tells each deployment which name in its `after` is not live yet.
     pub(super) fn review_dependencies(&self, candidates: &Candidates, statuses: &mut Statuses) {
+        let is_ready = |(index, slot): (&usize, &Slot)| {
+            let wanted = candidates.wanted(*index);
+            slot.is_serving() && (wanted.latest.is_none() || slot.has_succeeded(&wanted).is_some())
+        };
         let is_live = |name: &QualifiedName| {
             let mut slots = statuses.slots.iter().filter(|(_, slot)| slot.target.name() == name).peekable();
-            slots.peek().is_some() && slots.all(|(index, slot)| slot.is_ready(&candidates.wanted(*index)))
+            slots.peek().is_some() && slots.all(is_ready)
         };
         let awaited = |slot: &Slot| slot.target.after.iter().find(|name| !is_live(name)).cloned();
         let all: Vec<_> = statuses.slots.values().map(awaited).collect();
@@ -122,14 +133,44 @@ impl Deployer {
                 candidates.wake(*index);
             }
         }
+        for (index, slot) in &statuses.slots {
+            // A single run would otherwise wait until its time limit.
+            if self.options.is_one_run
+                && let Some(name) = slot.awaited.as_ref().filter(|name| self.has_failed(name, candidates, statuses))
+                && let Some(update) = candidates.wanted(*index).latest
+            {
+                self.results.publish_deployment(&update, Err(&format!("after: {name} is not live")));
+            }
+        }
         self.changed.send_replace(());
+    }
+
+    /// Returns whether a name that is not live is unpublished, has failed, or waits for such a name.
+    fn has_failed(&self, name: &QualifiedName, candidates: &Candidates, statuses: &Statuses) -> bool {
+        let is_missing = self.has_caught_up.load(Ordering::Relaxed) && candidates.missing_names().any(|it| it == *name);
+        let mut slots = statuses.slots.iter().filter(|(_, slot)| slot.target.name() == name && !slot.is_serving());
+        slots.any(|(index, slot)| {
+            is_missing
+                || slot.has_succeeded(&candidates.wanted(*index)) == Some(false)
+                || slot.awaited.as_ref().is_some_and(|next| self.has_failed(next, candidates, statuses))
+        })
     }
 
     /// Returns whether every definition is in force, and each deployment has reported on its present settings.
     pub(super) fn is_settled(&self) -> bool {
         let candidates = self.candidates.lock();
-        let statuses = self.statuses.lock();
-        let is_current = |slot: &Slot| !slot.is_removed && slot.has_adopted();
-        candidates.is_listed() && statuses.slots.values().all(is_current)
+        candidates.is_listed() && self.statuses.lock().slots.values().all(Slot::is_settled)
+    }
+
+    /// Returns whether a deployment is about to run `reload` for its first release, which takes no turn.
+    pub(super) fn has_first_reload_ahead(&self) -> bool {
+        let candidates = self.candidates.lock();
+        let is_ahead = |(index, slot): (&usize, &Slot)| {
+            let wanted = candidates.wanted(*index);
+            let is_first = slot.report.as_ref().is_none_or(|report| report.live.is_none());
+            let is_due = wanted.latest.is_some() && slot.awaited.is_none() && slot.has_succeeded(&wanted).is_none();
+            slot.target.deployment.reload.is_some() && is_first && is_due
+        };
+        self.statuses.lock().slots.iter().any(is_ahead)
     }
 }

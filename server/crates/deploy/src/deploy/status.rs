@@ -28,6 +28,8 @@ pub(super) struct Statuses {
     pub(super) slots: BTreeMap<usize, Slot>,
     next_index: usize,
     unknown: BTreeSet<QualifiedName>,
+    /// Why tables of the linked fleet configuration do not apply.
+    pub(super) invalid_tables: Vec<String>,
     /// Why the local configuration could not be read again.
     pub(super) config_problem: Option<String>,
 }
@@ -48,23 +50,23 @@ pub(super) struct Slot {
 
 impl Slot {
     /// Returns whether a release is live, and no reload of it has failed since.
-    fn is_serving(&self) -> bool {
+    pub(super) fn is_serving(&self) -> bool {
         let works =
             |it: &Report| it.live.is_some() && it.runs.is_some() && !matches!(it.health, Health::ReloadFailed(_));
         self.report.as_ref().is_some_and(works)
     }
 
-    /// Returns whether the deployment is serving, and its latest version has had its attempt or cannot have one.
-    pub(super) fn is_ready(&self, wanted: &Wanted) -> bool {
+    /// Returns the result of the latest version. One that cannot arrive has failed.
+    pub(super) fn has_succeeded(&self, wanted: &Wanted) -> Option<bool> {
         let outcome = self.report.as_ref().and_then(|report| report.outcome.as_ref());
-        let finished = outcome.filter(|outcome| outcome.result.is_some()).map(|outcome| &outcome.update);
-        self.is_serving() && (wanted.is_stalled || finished == wanted.latest.as_ref())
+        let result = outcome.filter(|it| Some(&it.update) == wanted.latest.as_ref()).and_then(|it| it.result.as_ref());
+        result.map(Result::is_ok).or(wanted.is_stalled.then_some(false))
     }
 
-    /// The fleet configuration cannot wait for itself.
-    pub(super) fn has_adopted(&self) -> bool {
+    /// Returns whether the deployment has reported on its present settings. The fleet configuration cannot wait for itself.
+    pub(super) fn is_settled(&self) -> bool {
         let adopted = self.report.as_ref().and_then(|report| report.adopted.as_ref());
-        self.target.source == Source::ConfigFrom || adopted == Some(&self.target)
+        self.target.source == Source::ConfigFrom || (!self.is_removed && adopted == Some(&self.target))
     }
 
     fn record(&self) -> Option<DeploymentReport> {

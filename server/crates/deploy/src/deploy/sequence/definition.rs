@@ -26,6 +26,11 @@ impl<H: Host> Sequence<H> {
         for rejection in rejections.filter(|rejection| rejection.configuration == former.fingerprint()) {
             rejection.configuration = self.target.fingerprint();
         }
+        // A release with other attributes is a new one, which has not failed.
+        if former.deployment.attributes != self.target.deployment.attributes {
+            state.rejected = None;
+            self.discard_prepared();
+        }
         if state != self.state {
             self.insist(state).await;
         }
@@ -34,9 +39,6 @@ impl<H: Host> Sequence<H> {
             if matches!(self.health, Health::Unhealthy(_)) {
                 self.health = Health::Unknown;
             }
-        }
-        if former.deployment.attributes != self.target.deployment.attributes {
-            self.discard_prepared();
         }
         self.pursuit.restart();
     }

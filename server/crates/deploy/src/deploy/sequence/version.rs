@@ -199,7 +199,7 @@ impl<H: Host> Sequence<H> {
         }
         let live = self.state.releases.live.clone();
         if let Some(trial) = self.begun_trial() {
-            match goal.filter(|goal| live.as_ref().is_none_or(|live| !self.has_content(live, goal))) {
+            match goal.filter(|goal| live.as_ref().is_none_or(|live| live.content != goal.content)) {
                 Some(goal) if trial.release.file != goal.update.file || goal.update.version > trial.base => {}
                 Some(_) => return Err(Failure::Rejected("a candidate runs instead".to_owned())),
                 None => return Ok(()),

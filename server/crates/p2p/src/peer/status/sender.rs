@@ -99,6 +99,10 @@ impl Channel {
     /// Sends those of `reports` that are new. A server's own peers have no deployments.
     async fn send_trials(&mut self, reports: Vec<ToServer>) -> Result<(), LinkError> {
         let Self::Remote(link, _, sent) = self else { return Ok(()) };
+        // On Join, which comes first, a server of Grapevine 0.3.0 forgets the reports.
+        if reports.first() != sent.trials.first() {
+            sent.trials.clear();
+        }
         for report in reports.iter().filter(|report| !sent.trials.contains(report)) {
             link.send(report).await?;
         }
