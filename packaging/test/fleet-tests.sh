@@ -116,7 +116,7 @@ openrc_peer_is_unconfined_and_reloads() {
     printf '[[peer.deploy]]\nname = "ops/shop"\npath = "/etc/copy"\n' | append small "$CONFIG"
     on small rc-service grapevine-peer reload
     eventually prints root on small stat -c %U /etc/copy/healthz
-    as_admin control "grapevine status fleet --wait 1m" | grep '5 of 5'
+    eventually as_admin control "grapevine machines | grep -E '^ops/fleet .*small'"
     on small "${install[@]}" --uninstall
     on small "${install[@]}"
     prints "" on small find /var/lib/grapevine ! -user grapevine

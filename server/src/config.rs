@@ -204,7 +204,9 @@ fn complete(
         args::Command::Bridge(bridge) => bridge.amqp_url = amqp_urls(matches).unwrap_or_default(),
         args::Command::Peer(peer) => peer.content_given = layers.is_given(matches, "content"),
         args::Command::Push(push) => push.empty_readers = layers.empty_source(matches, "readers"),
-        args::Command::Config(Config::Check(check)) if check.label.is_empty() => check.file = check.file.take().or(config.clone()),
+        args::Command::Config(Config::Check(check)) if check.label.is_empty() => {
+            check.file = check.file.take().or(config.clone())
+        }
         _ => {}
     }
     command.contradiction().map_or(Ok(()), |message| Err(ConfigError::Flags(message)))
