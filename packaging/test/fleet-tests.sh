@@ -102,7 +102,7 @@ unconfined_peer_survives_an_upgrade_and_reloads() {
     eventually as_admin control "grapevine machines | grep 'shop3.*deployment_config_invalid'"
     prints "$peer" property shop3 peer InvocationID
     prints "$service" on shop3 systemctl show --property InvocationID shop
-    on shop3 sed -i '$d' "$CONFIG"
+    on shop3 sed -i /helth/d "$CONFIG"
     as_admin shop3 "sudo sh install.sh --uninstall && sudo sh install.sh --from http://10.0.0.31:8000/install"
     prints grapevine property shop3 peer User
 }

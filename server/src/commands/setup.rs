@@ -22,7 +22,8 @@ pub(super) fn check_config(Check { file, label }: &Check) -> anyhow::Result<()> 
         return check_fleet(path, &Labels::union(label).map_err(bad_flag)?);
     }
     if !label.is_empty() {
-        return Err(bad_flag(format!("--label needs the directory of a fleet configuration, not {}", path.display())));
+        let problem = if path.exists() { "is not a directory" } else { "does not exist" };
+        return Err(bad_flag(format!("--label needs a fleet configuration, but {} {problem}", path.display())));
     }
     let tables = config::check_tables(path, |name| std::env::var_os(name)).map_err(BadInput::Config)?;
     let mut out = Output::default();

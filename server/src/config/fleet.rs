@@ -1,7 +1,7 @@
 //! Reads a fleet configuration: a directory whose `*.toml` files contain only `[[peer.deploy]]` tables.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use grapevine_base::text;
 use grapevine_deploy::deploy::definitions::{Definitions, Reader};
@@ -72,13 +72,13 @@ fn list(dir: &Path) -> Result<Vec<PathBuf>, String> {
     if !dir.is_dir() {
         return Err("the fleet configuration must be a directory of *.toml files".to_owned());
     }
-    let entries = fs::read_dir(dir).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
-    let mut paths: Vec<PathBuf> = entries.map_err(|error| format!("failed to list {}: {error}", dir.display()))?;
-    paths.retain(|path| {
-        let is_hidden = path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
-        !is_hidden && path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("toml"))
-    });
-    paths.sort();
+    let mut paths = visible_entries(dir).map_err(|error| format!("failed to list {}: {error}", dir.display()))?;
+    // Moving a file into a subdirectory must not remove its deployments unnoticed.
+    if let Some(nested) = paths.iter().filter_map(|path| visible_entries(path).ok()).flatten().find(|it| is_toml(it)) {
+        let nested = nested.strip_prefix(dir).unwrap_or(&nested).display();
+        return Err(format!("{nested} is in a subdirectory; move it to the top, or rename it"));
+    }
+    paths.retain(|path| is_toml(path));
     if paths.is_empty() {
         // Pushing the wrong directory must not remove every deployment.
         return Err("the directory has no *.toml file at its top; to deploy nothing, keep an empty one".to_owned());
@@ -86,9 +86,20 @@ fn list(dir: &Path) -> Result<Vec<PathBuf>, String> {
     Ok(paths)
 }
 
+fn visible_entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut paths = fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    paths.retain(|path| path.file_name().is_some_and(|name| !name.as_encoded_bytes().starts_with(b".")));
+    paths.sort();
+    Ok(paths)
+}
+
+fn is_toml(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("toml"))
+}
+
 /// Returns each deployment's table with its dotted key. Messages call the file `name`.
 fn read_tables(path: &Path, name: &Path) -> Result<(Vec<(String, Value)>, Lines), String> {
-    if !fs::metadata(path).is_ok_and(|found| found.is_file() && found.len() <= MAX_FILE_BYTES) {
+    if !fs::symlink_metadata(path).is_ok_and(|found| found.is_file() && found.len() <= MAX_FILE_BYTES) {
         return Err(format!("{} must be a regular file of at most 1 MiB", name.display()));
     }
     let text = text::read(path).map_err(|error| format!("failed to read {}: {error}", name.display()))?;

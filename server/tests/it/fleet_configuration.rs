@@ -11,6 +11,7 @@ use shared::wire::fleet::MachineState;
 mod check;
 pub(crate) mod published;
 mod reload;
+mod replaced;
 
 /// Finds the machine's name in the peer's arguments. `reload` logs it with the release's `page`, `health` fails for a
 /// page that begins with `bad`, and any other step fails.

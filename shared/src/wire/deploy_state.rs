@@ -37,6 +37,9 @@ pub struct State {
     pub hold: HoldMark,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub policy: Option<Box<PolicyRecord>>,
+    /// The name that the policy and the turns belong to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
 }
 
 /// The candidate of a staged rollout. The live release remains the one to return to.

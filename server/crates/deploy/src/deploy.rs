@@ -37,6 +37,7 @@ use crate::deploy::status::Statuses;
 use crate::deploy::target::Target;
 use crate::results::{ExportResults, Requests};
 
+mod baseline;
 mod candidates;
 #[doc(hidden)] // internal
 pub mod definitions;

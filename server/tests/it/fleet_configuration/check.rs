@@ -12,7 +12,7 @@ fn lists_what_a_machine_would_deploy() {
     workspace.write("fleet/unit.toml", "peer.deploy = ['ops/unit=/srv/unit']");
     // The programs and users of other machines need not exist, and their paths do not conflict.
     workspace.write("fleet/db.toml", format!("{SHOP}labels = 'role=db'\nreload = 'absent'\nowner = 'absent'"));
-    for ignored in ["README.md", ".hidden.toml", "old/shop.toml"] {
+    for ignored in ["README.md", ".hidden.toml", "old/shop.toml.txt", ".git/shop.toml"] {
         workspace.write(&format!("fleet/{ignored}"), "not TOML");
     }
     assert_eq!(
@@ -49,4 +49,10 @@ fn errors_name_the_file_and_the_line() {
         workspace.write("fleet/a.toml", text);
         workspace.refuses("config check fleet", reason);
     }
+    workspace.write("fleet/a.toml", SHOP);
+    std::os::unix::fs::symlink("a.toml", workspace.path("fleet/b.toml")).unwrap();
+    workspace.refuses("config check fleet", "b.toml must be a regular file");
+    workspace.write("fleet/apps/shop.toml", SHOP);
+    workspace.refuses("config check fleet", "apps/shop.toml is in a subdirectory");
+    workspace.refuses("config check absent --label a=b", "absent does not exist");
 }

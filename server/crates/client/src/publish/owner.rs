@@ -94,6 +94,7 @@ impl Session {
         let owners: BTreeSet<_> = files.iter().filter_map(|file| file.owner_id.parse().ok()).chain(deployed).collect();
         match Vec::from_iter(owners).as_slice() {
             [] => Ok(self),
+            [owner] if me.user.as_deref() == Some(owner.as_str()) => Ok(self),
             [owner] => {
                 warn(&format!("acting for the user {owner}, who owns the name {name}"));
                 Ok(Self { client: self.client.acting_for(Some(owner.clone())), ..self })

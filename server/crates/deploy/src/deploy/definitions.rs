@@ -1,19 +1,19 @@
 //! Combines the local deployments with those of the fleet configuration, and has the built-in steps that deploy it.
 //! Internal.
 
-use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use shared::format::printable;
-use shared::wire::deploy_report::{Activity, Health};
+use shared::wire::deploy_report::Activity;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::deploy::Deployer;
-use crate::deploy::sequence::host::{Outcome, Report};
+use crate::deploy::baseline::Baseline;
+use crate::deploy::sequence::host::Report;
 use crate::deploy::target::{Source, Target};
 use crate::hook::Step;
 
@@ -37,15 +37,14 @@ pub struct Definitions {
 pub(super) struct Sources {
     /// Includes the deployment of the fleet configuration.
     local: Vec<Target>,
-    /// The reports of the deployments that worked before the fleet configuration began to change.
-    baseline: BTreeMap<usize, Report>,
+    baseline: Baseline,
 }
 
 impl Sources {
     /// An invalid table must not keep the others from starting. The health check reports it. Blocks briefly.
     pub(super) fn read_at_start(local: Vec<Target>, reader: Option<&dyn Reader>) -> (Self, Definitions) {
         let definitions = read(reader, None, local.clone());
-        (Self { local, baseline: BTreeMap::new() }, definitions)
+        (Self { local, baseline: Baseline::default() }, definitions)
     }
 }
 
@@ -117,14 +116,14 @@ impl Deployer {
         release: PathBuf,
     ) -> Result<(), String> {
         match step {
-            Step::Check => self.check_configuration(index, release).await,
+            Step::Check => self.check_configuration(release).await,
             Step::Reload => self.refresh().await,
             Step::Health => self.judge_configuration(index).await,
             Step::Drain | Step::Undrain => Ok(()),
         }
     }
 
-    async fn check_configuration(&self, index: usize, release: PathBuf) -> Result<(), String> {
+    async fn check_configuration(&self, release: PathBuf) -> Result<(), String> {
         let mut sources = self.sources.lock().await;
         let Definitions { problems, .. } = self.read(Some(release), sources.local.clone()).await?;
         if !problems.is_empty() {
@@ -132,15 +131,9 @@ impl Deployer {
         }
         // A deployment that has yet to recover from the previous configuration still counts as working.
         if self.is_settled() {
-            sources.baseline.clear();
+            sources.baseline = Baseline::default();
         }
-        for (other, slot) in self.statuses.lock().slots.iter().filter(|(other, _)| **other != index) {
-            // Before its first round, a deployment does not know whether it works.
-            let works = |it: &&Report| it.adopted.is_some() && it.live.is_some() && it.health <= Health::Unknown;
-            if let Some(report) = slot.report.as_ref().filter(works) {
-                sources.baseline.entry(*other).or_insert_with(|| report.clone());
-            }
-        }
+        sources.baseline.extend(&self.statuses.lock());
         Ok(())
     }
 
@@ -156,18 +149,14 @@ impl Deployer {
         if is_on_probation || activity == Activity::Reverting {
             self.wait_until(Self::is_settled).await;
         }
-        if !is_on_probation || self.sources.lock().await.baseline.is_empty() {
+        if !is_on_probation {
             return Ok(());
         }
-        // An added deployment may restart a service that works. A long download must not outlast the turn, though.
-        drop(timeout(MAX_FIRST_RELOAD_WAIT, self.wait_until(|this| !this.has_first_reload_ahead())).await);
-        let sources = self.sources.lock().await;
-        let statuses = self.statuses.lock();
-        let failure = sources.baseline.iter().find_map(|(other, before)| {
-            let slot = statuses.slots.get(other)?;
-            Some(format!("{} {}", slot.target.name(), regression(before, slot.report.as_ref()?)?))
-        });
-        failure.map_or(Ok(()), Err)
+        let baseline = self.sources.lock().await.baseline.clone();
+        let is_decided = |this: &Self| baseline.is_decided(&this.candidates.lock(), &this.statuses.lock());
+        // A long download must not outlast the turn.
+        drop(timeout(MAX_FIRST_RELOAD_WAIT, self.wait_until(is_decided)).await);
+        baseline.regression(&self.candidates.lock(), &self.statuses.lock()).map_or(Ok(()), Err)
     }
 
     async fn wait_until(&self, condition: impl Fn(&Self) -> bool) {
@@ -176,21 +165,5 @@ impl Deployer {
             // The deployer owns the sender.
             drop(changed.changed().await);
         }
-    }
-}
-
-/// Describes how a deployment that worked `before` fails `now`.
-fn regression(before: &Report, now: &Report) -> Option<String> {
-    if let Some(reason) = now.health.reason() {
-        return Some(format!("has become unhealthy: {reason}"));
-    }
-    // The rejection of a newer version is no fault of the configuration.
-    match (before.outcome.as_ref()?, now.outcome.as_ref()?) {
-        (Outcome { update, result: Some(Ok(())), .. }, Outcome { update: same, result: Some(Err(reason)), .. })
-            if update == same =>
-        {
-            Some(format!("fails now: {reason}"))
-        }
-        _ => None,
     }
 }

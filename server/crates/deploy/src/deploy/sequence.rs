@@ -14,6 +14,7 @@ use shared::wire::trial::Progress;
 use shared::wire::turn::Need;
 use tracing::warn;
 
+use crate::deploy::Program;
 use crate::deploy::sequence::host::{Goal, Host, Link, Outcome, Report, Task};
 use crate::deploy::sequence::trial::Participation;
 use crate::deploy::sequence::turn::Turn;
@@ -56,6 +57,8 @@ pub struct Sequence<H: Host> {
     activity: Activity,
     /// Of the linked release.
     health: Health,
+    /// The latest health check that has passed, or else the first. Only its failure counts against a candidate.
+    proven_health: Option<Program>,
     health_due_ms: u64,
     /// How long the latest health check took.
     health_took_ms: u64,
@@ -83,6 +86,7 @@ impl<H: Host> Sequence<H> {
         Self {
             host,
             health: if target.has_health() { Health::Unknown } else { Health::Passed },
+            proven_health: target.health.clone(),
             target,
             adopted: None,
             rng,
@@ -114,6 +118,9 @@ impl<H: Host> Sequence<H> {
         loop {
             let wanted = self.host.wanted();
             if wanted.is_stopping {
+                if let Some(removal) = wanted.removal {
+                    Box::pin(self.retire(removal)).await;
+                }
                 if self.state.must_undrain {
                     warn!("[Deploy] {} stays drained, because its health check has not passed", self.target.name());
                 }
@@ -169,6 +176,7 @@ impl<H: Host> Sequence<H> {
             if self.state.trial.as_ref().is_some_and(|trial| trial.step == TrialStep::Unpacked) {
                 self.insist(State { trial: None, ..self.state.clone() }).await;
             }
+            self.forget_other_name().await;
             self.recall_trial();
             self.claim(self.state.failed_turn.map_or(Need::None, Need::Failed));
             let is_trying = self.begun_trial().is_some_and(|trial| trial.step == TrialStep::Trying);

@@ -10,6 +10,7 @@ use tracing::{info, warn};
 use crate::deploy::candidates::Candidates;
 use crate::deploy::definitions::Definitions;
 use crate::deploy::releases::shared_path;
+use crate::deploy::sequence::host::Removal;
 use crate::deploy::status::{Slot, Statuses};
 use crate::deploy::target::Target;
 use crate::deploy::{Deployer, worker};
@@ -31,20 +32,24 @@ impl Deployer {
     pub(super) fn define(self: &Arc<Self>, Definitions { targets, problems }: Definitions) {
         let mut candidates = self.candidates.lock();
         let mut statuses = self.statuses.lock();
-        for (index, slot) in statuses.slots.iter_mut().filter(|(_, slot)| !slot.is_removed) {
+        let is_new = |target: &&Target| !statuses.defined.iter().any(|known| known.is_same(target));
+        let added: Vec<_> = targets.iter().filter(is_new).map(Target::name).collect();
+        for (index, slot) in statuses.slots.iter_mut().filter(|(_, slot)| !slot.is_removed()) {
             match targets.iter().find(|target| target.is_same(&slot.target)) {
                 Some(target) if *target == *slot.target => continue,
                 Some(target) => {
                     info!("[Deploy] changed the deployment of {} ({})", target.name(), target.source);
                     slot.target = Arc::new(target.clone());
                 }
-                None => slot.is_removed = true,
+                None if added.contains(&slot.target.name()) => slot.removal = Some(Removal::Moved),
+                None => slot.removal = Some(Removal::Removed),
             }
             candidates.wake(*index);
         }
         statuses.defined = targets.into_iter().map(Arc::new).collect();
         statuses.invalid_tables = problems;
         self.add_defined(&mut candidates, &mut statuses);
+        self.publish_slots(&mut candidates, &mut statuses);
     }
 
     /// Forgets a removed deployment whose worker has ended, which frees its path.
@@ -66,11 +71,13 @@ impl Deployer {
             warn!("[Deploy] {} stays on a candidate, however its rollout ends", path.display());
         }
         self.early_copies.forget(index);
+        // First, so that a name which moves stays selected.
+        self.add_defined(&mut candidates, &mut statuses);
         self.publish_result(candidates.remove(index));
         if !candidates.deployed_names().contains(target.name()) {
             self.results.set_selection(self.options.selection(candidates.deployed_names()));
         }
-        self.add_defined(&mut candidates, &mut statuses);
+        self.publish_slots(&mut candidates, &mut statuses);
     }
 
     fn add_defined(self: &Arc<Self>, candidates: &mut Candidates, statuses: &mut Statuses) {
@@ -83,7 +90,6 @@ impl Deployer {
         if names != before {
             self.results.set_selection(self.options.selection(names));
         }
-        self.publish_slots(candidates, statuses);
     }
 
     /// Starts and returns the definitions that have no slot, unless a removed deployment is still in their way.
@@ -92,7 +98,8 @@ impl Deployer {
         for target in statuses.defined.clone() {
             let is_full = statuses.slots.len() >= MAX_DEPLOYMENTS;
             let is_in_the_way = |slot: &Slot| {
-                slot.target.is_same(&target) || (slot.is_removed && (is_full || slot.target.overlaps(&target)))
+                let is_related = slot.target.overlaps(&target) || slot.target.name() == target.name();
+                slot.target.is_same(&target) || (slot.is_removed() && (is_full || is_related))
             };
             if statuses.slots.values().any(is_in_the_way) {
                 continue;
@@ -160,17 +167,5 @@ impl Deployer {
     pub(super) fn is_settled(&self) -> bool {
         let candidates = self.candidates.lock();
         candidates.is_listed() && self.statuses.lock().slots.values().all(Slot::is_settled)
-    }
-
-    /// Returns whether a deployment is about to run `reload` for its first release, which takes no turn.
-    pub(super) fn has_first_reload_ahead(&self) -> bool {
-        let candidates = self.candidates.lock();
-        let is_ahead = |(index, slot): (&usize, &Slot)| {
-            let wanted = candidates.wanted(*index);
-            let is_first = slot.report.as_ref().is_none_or(|report| report.live.is_none());
-            let is_due = wanted.latest.is_some() && slot.awaited.is_none() && slot.has_succeeded(&wanted).is_none();
-            slot.target.deployment.reload.is_some() && is_first && is_due
-        };
-        self.statuses.lock().slots.iter().any(is_ahead)
     }
 }

@@ -13,7 +13,7 @@ use shared::wire::status::{MAX_TEXT_BYTES, NameKey};
 use shared::wire::trial::{Progress, TrialReport};
 use tracing::{info, warn};
 
-use crate::deploy::sequence::host::{Report, Wanted};
+use crate::deploy::sequence::host::{Removal, Report, Wanted};
 use crate::deploy::target::{Source, Target};
 use crate::results::Summary;
 
@@ -37,8 +37,8 @@ pub(super) struct Statuses {
 #[derive(Debug)]
 pub(super) struct Slot {
     pub(super) target: Arc<Target>,
-    /// Whether the deployment ends once its current change has.
-    pub(super) is_removed: bool,
+    /// Set if the deployment ends once its current change has.
+    pub(super) removal: Option<Removal>,
     /// The first name in `after` that is not live.
     pub(super) awaited: Option<QualifiedName>,
     /// `None` until the deployment's state has been read.
@@ -49,6 +49,10 @@ pub(super) struct Slot {
 }
 
 impl Slot {
+    pub(super) fn is_removed(&self) -> bool {
+        self.removal.is_some()
+    }
+
     /// Returns whether a release is live, and no reload of it has failed since.
     pub(super) fn is_serving(&self) -> bool {
         let works =
@@ -66,7 +70,7 @@ impl Slot {
     /// Returns whether the deployment has reported on its present settings. The fleet configuration cannot wait for itself.
     pub(super) fn is_settled(&self) -> bool {
         let adopted = self.report.as_ref().and_then(|report| report.adopted.as_ref());
-        self.target.source == Source::ConfigFrom || (!self.is_removed && adopted == Some(&self.target))
+        self.target.source == Source::ConfigFrom || (!self.is_removed() && adopted == Some(&self.target))
     }
 
     fn record(&self) -> Option<DeploymentReport> {
@@ -90,8 +94,7 @@ impl Statuses {
     /// Returns the index of the new slot.
     pub(super) fn add(&mut self, target: Arc<Target>) -> usize {
         self.next_index += 1;
-        let slot =
-            Slot { target, is_removed: false, awaited: None, report: None, unhealthy: None, shared_problem: None };
+        let slot = Slot { target, removal: None, awaited: None, report: None, unhealthy: None, shared_problem: None };
         self.slots.insert(self.next_index, slot);
         self.next_index
     }

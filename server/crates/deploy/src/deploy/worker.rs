@@ -18,6 +18,7 @@ use crate::deploy::releases::{Releases, linked_release};
 use crate::deploy::sequence::Sequence;
 use crate::deploy::sequence::host::{Fault, Goal, Host, Link, Report, Service, Task, Wanted};
 use crate::deploy::service::Member;
+use crate::deploy::status::Slot;
 use crate::deploy::target::{Source, Target};
 use crate::deploy::unpack::Unpacked;
 use crate::deploy::{Deployer, Program, seeds, symlinks};
@@ -90,7 +91,8 @@ impl Host for Worker {
         Wanted {
             target: slot.map(|slot| Arc::clone(&slot.target)),
             awaited: slot.and_then(|slot| slot.awaited.clone()),
-            is_stopping: self.deployer.tasks.token().is_cancelled() || slot.is_none_or(|slot| slot.is_removed),
+            is_stopping: self.deployer.tasks.token().is_cancelled() || slot.is_none_or(Slot::is_removed),
+            removal: slot.and_then(|slot| slot.removal),
             ..candidates.wanted(self.index)
         }
     }

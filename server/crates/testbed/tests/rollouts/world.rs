@@ -208,9 +208,14 @@ impl World {
         let hosts = self.rng.pick([0..1, 1..2, 0..2]).unwrap();
         let count = u8::try_from(self.peers.len()).unwrap();
         let peer = self.rng.pick(&mut self.peers).unwrap();
-        let choice = self.rng.below(15);
+        let choice = self.rng.below(12);
         if choice < 4 {
             peer.restart_ms = until_ms;
+        }
+        match self.rng.below(12) {
+            0 | 1 => peer.redefine(),
+            2 => peer.machine().awaits_until_ms = until_ms,
+            _ => {}
         }
         match choice {
             0 => peer.kill(),
@@ -231,8 +236,6 @@ impl World {
                 peer.connections.iter_mut().zip(self.hosts_down_until_ms).for_each(|(it, until_ms)| it.cut(until_ms));
                 self.peers.push(peer);
             }
-            12 | 13 => peer.redefine(),
-            14 => peer.machine().awaits_until_ms = until_ms,
             _ => peer.machine().write(self.now_ms, self.rng.chance(1, 2)),
         }
     }

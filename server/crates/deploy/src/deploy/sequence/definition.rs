@@ -1,11 +1,12 @@
-//! Adopts a changed definition between two changes of release.
+//! Follows a changed or removed definition, between two changes of release.
 
 use std::sync::Arc;
 
 use shared::wire::deploy_report::Health;
 
 use crate::deploy::sequence::Sequence;
-use crate::deploy::sequence::host::Host;
+use crate::deploy::sequence::guard::Stop;
+use crate::deploy::sequence::host::{Host, Removal};
 use crate::deploy::target::Target;
 
 impl<H: Host> Sequence<H> {
@@ -41,5 +42,20 @@ impl<H: Host> Sequence<H> {
             }
         }
         self.pursuit.restart();
+    }
+
+    /// Leaves any candidate, because the machine will not learn how its rollout ends.
+    pub(super) async fn retire(&mut self, removal: Removal) {
+        if !self.is_held() {
+            self.leave_candidate(&Stop::Cancelled).await;
+        }
+        let mut state = self.state.clone();
+        // The other path takes the service over, so a return to this one must reload it.
+        if removal == Removal::Moved && state.releases.pending.is_none() && state.trial.is_none() {
+            state.releases.pending.clone_from(&state.releases.live);
+        }
+        if state != self.state {
+            self.insist(state).await;
+        }
     }
 }

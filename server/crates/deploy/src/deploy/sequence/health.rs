@@ -48,6 +48,7 @@ impl<H: Host> Sequence<H> {
         }
         if result.is_ok() {
             self.health = Health::Passed;
+            self.proven_health.clone_from(&self.target.health);
             self.passed_ms = Some(started_ms);
             self.starting_since_ms = None;
             self.health_took_ms = self.host.now_ms() - started_ms;
@@ -112,7 +113,8 @@ impl<H: Host> Sequence<H> {
     /// A failure of the live release is only reported, because there is nothing to return to and its cause may be
     /// elsewhere.
     fn fail_health(&mut self, purpose: &Purpose, fault: Fault) -> Result<(), Stop> {
-        if matches!(purpose, Purpose::Revert | Purpose::Watch(_)) && (self.begun_trial().is_none() || self.is_held()) {
+        let must_stay = self.begun_trial().is_none() || self.is_held() || self.proven_health != self.target.health;
+        if matches!(purpose, Purpose::Revert | Purpose::Watch(_)) && must_stay {
             self.health = Health::Unhealthy(fault.headline);
             return Ok(());
         }

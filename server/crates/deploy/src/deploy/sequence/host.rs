@@ -94,6 +94,15 @@ pub struct Wanted {
     pub awaited: Option<QualifiedName>,
     /// Whether the peer is shutting down, or the deployment has been removed.
     pub is_stopping: bool,
+    pub removal: Option<Removal>,
+}
+
+/// Why a deployment is no longer defined.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Removal {
+    Removed,
+    /// Its name is deployed at another path instead.
+    Moved,
 }
 
 /// A trusted version or a candidate whose content is stored.

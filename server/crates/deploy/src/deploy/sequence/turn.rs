@@ -33,7 +33,22 @@ impl<H: Host> Sequence<H> {
             info!("[Deploy] {} {change}", self.target.deployment.name);
         }
         if (turn_delay_ms, hold, &policy) != (self.state.turn_delay_ms, self.state.hold, &self.state.policy) {
-            self.insist(State { turn_delay_ms, hold, policy, ..self.state.clone() }).await;
+            let name = Some(self.target.name().to_string());
+            self.insist(State { turn_delay_ms, hold, policy, name, ..self.state.clone() }).await;
+        }
+    }
+
+    /// Forgets the policy of another name that had this path.
+    pub(super) async fn forget_other_name(&mut self) {
+        if self.state.name.as_ref().is_some_and(|name| *name != self.target.name().to_string()) {
+            self.insist(State {
+                turn_delay_ms: None,
+                failed_turn: None,
+                policy: None,
+                name: None,
+                ..self.state.clone()
+            })
+            .await;
         }
     }
 
