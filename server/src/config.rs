@@ -205,7 +205,7 @@ fn complete(
         args::Command::Peer(peer) => peer.content_given = layers.is_given(matches, "content"),
         args::Command::Push(push) => push.empty_readers = layers.empty_source(matches, "readers"),
         args::Command::Config(Config::Check(check)) if check.label.is_empty() => {
-            check.file = check.file.take().or(config.clone())
+            check.file = check.file.take().or(config.clone());
         }
         _ => {}
     }

@@ -60,9 +60,9 @@ pub(crate) fn read(dir: &Path, labels: &Labels, local: Vec<Target>) -> Definitio
     // An invalid table may be the one that is awaited.
     if definitions.problems.is_empty() {
         let Definitions { targets, problems } = &mut definitions;
-        let placed = targets.iter().zip(places);
+        let located = targets.iter().zip(places);
         problems
-            .extend(placed.filter_map(|(it, place)| Some(format!("{place}: {}", deploy::endless_wait(it, targets)?))));
+            .extend(located.filter_map(|(it, place)| Some(format!("{place}: {}", deploy::endless_wait(it, targets)?))));
     }
     definitions
 }

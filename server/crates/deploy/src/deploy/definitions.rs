@@ -77,9 +77,10 @@ impl Deployer {
             Ok(())
         };
         let problem = replace.await.err().map(|problem| printable(&problem));
-        match &problem {
-            Some(problem) => warn!("[Deploy] failed to read the deployments again, so none has changed: {problem}"),
-            None => info!("[Deploy] read the deployments again; other settings apply after a restart"),
+        if let Some(problem) = &problem {
+            warn!("[Deploy] failed to read the deployments again, so none has changed: {problem}");
+        } else {
+            info!("[Deploy] read the deployments again; other settings apply after a restart");
         }
         let mut statuses = self.statuses.lock();
         statuses.config_problem = problem;

@@ -71,6 +71,7 @@ enum Entry {
 }
 
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts, not states")]
 pub(crate) struct Machine {
     pub(crate) number: u8,
     pub(crate) now_ms: u64,
