@@ -32,7 +32,7 @@ async fn one_copy_enters_a_zone_and_another_machine_replaces_its_gateway() {
         machines.push((name, node));
     }
     let table = app.workspace.run("machines");
-    assert!(table.contains("ZONE") && table.matches(" far").count() == 4, "{table}");
+    assert!(table.contains("ZONE") && table.matches(" far\n").count() == 4, "{table}");
 
     // Until the census has spread, several machines consider themselves the gateway.
     let seed = AtomicU64::new(0);

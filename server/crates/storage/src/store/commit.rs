@@ -272,7 +272,11 @@ impl StoreInner {
             notes::add_for_version(sql, &file.id, file.version, &Note { exposed_until, ..request.note.clone() })?;
             readers.iter().try_for_each(|labels| readers::set(sql, file, labels))?;
             if latest.as_ref().is_none_or(|latest| (&latest.id, &latest.name) != (&file.id, &file.name)) {
-                policies::adopt_pending(sql, &self.key, file)?;
+                policies::adopt_pending(sql, file)?;
+                // A file that is created without a lookup of its name commits in one round trip.
+                if !matches!(request.target, Target::NewFile) {
+                    policies::renew_record(sql, &self.key, &file.id)?;
+                }
             }
         }
         if ends_rollout && let Some(base) = latest {

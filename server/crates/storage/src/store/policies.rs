@@ -115,13 +115,19 @@ pub(super) fn load(sql: &dyn Sql, file: &FileId) -> Result<Option<Policy>, DbErr
     sql.optional("SELECT policy FROM policies WHERE file = ?1", params![file.as_str()], |row| row.json(0))
 }
 
-/// Gives a file that has just received its name the policy that was set for that name.
-pub(super) fn adopt_pending(sql: &dyn Sql, key: &Key, file: &FileRecord) -> Result<(), DbError> {
+/// Gives a file that has just received its name the policy that was set for that name. Needs no round trip.
+pub(super) fn adopt_pending(sql: &dyn Sql, file: &FileRecord) -> Result<(), DbError> {
     let Ok(name) = file.name.parse() else { return Ok(()) };
-    let name = QualifiedName { owner: file.owner.clone(), name };
-    let Some(policy) = load_pending(sql, &name)? else { return Ok(()) };
-    sql.submit("DELETE FROM meta WHERE key = ?1", params![pending_key(&name)])?;
-    change(sql, key, file.id.clone(), Some(&policy))
+    let key = pending_key(&QualifiedName { owner: file.owner.clone(), name });
+    let copy = "INSERT INTO policies (file, policy) SELECT CAST(?1 AS text), value FROM meta WHERE key = ?2
+                ON CONFLICT (file) DO UPDATE SET policy = excluded.policy";
+    sql.submit(copy, params![file.id.as_str(), key])?;
+    sql.submit("DELETE FROM meta WHERE key = ?1", params![key])
+}
+
+/// Signs a file's policy, so that machines can return it after a restore.
+pub(super) fn renew_record(sql: &dyn Sql, key: &Key, file: &FileId) -> Result<(), DbError> {
+    load(sql, file)?.map_or(Ok(()), |policy| change(sql, key, file.clone(), Some(&policy)))
 }
 
 /// A user's name may contain a slash, so the key has the length of the owner.
