@@ -1,14 +1,17 @@
 //! The layout of a blob whose bytes are in several immutable packs, which it shares with other versions.
 //!
-//! The encoding is a format byte, the packs and extents in postcard, and a BLAKE3 hash of both.
+//! The encoding is a format byte, the packs and extents in postcard, and a BLAKE3 hash of both. Format 2 adds the placed
+//! files before the hash.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::wire::checksummed;
 
 const FORMAT: u8 = 1;
+const PLACED_FORMAT: u8 = 2;
 /// Maximum packs per blob. Each takes a file descriptor, or a request to the bucket.
 pub const MAX_PACKS: usize = 8;
 
@@ -26,6 +29,19 @@ pub struct Pack {
     pub name: String,
     /// The space that the pack occupies, including the data that this blob does not use.
     pub data_bytes: u64,
+}
+
+/// A large file of a peer's blob that is stored by itself, so that a release can link to it. Extents number these files
+/// after the packs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlacedFile {
+    pub name: String,
+    pub size_bytes: u64,
+    /// A digest of the file's path and mode in the archive.
+    pub entry: u64,
+    pub inode: u64,
+    /// The modification time, since the Unix epoch. Any other one shows an edit.
+    pub modified: Duration,
 }
 
 /// The `len` bytes of a blob from `start` on, which are at `offset` in a pack.
@@ -92,29 +108,93 @@ impl Layout {
         }
     }
 
+    /// Maps the range of `extent`, which is within the blob, to its pack.
+    pub fn remap(&mut self, extent: Extent) {
+        // The neighbours are included, because they may merge with it.
+        let first = self.extents.partition_point(|it| it.end() < extent.start);
+        let end = self.extents.partition_point(|it| it.start <= extent.end());
+        let touched = self.extents.get(first..end).unwrap_or_default();
+        let before = touched.iter().filter_map(|it| it.within(&(0..extent.start)));
+        let after = touched.iter().filter_map(|it| it.within(&(extent.end()..u64::MAX)));
+        let mut merged: Vec<Extent> = Vec::new();
+        for next in before.chain([extent]).chain(after) {
+            match merged.last_mut() {
+                Some(last) if (last.pack, last.offset + last.len) == (next.pack, next.offset) => last.len += next.len,
+                _ => merged.push(next),
+            }
+        }
+        self.extents.splice(first..end, merged);
+    }
+
+    /// Updates the size of the first pack after [`Self::remap`].
+    pub fn measure_own_pack(&mut self) {
+        if let Some(own) = self.packs.first_mut() {
+            own.data_bytes = self.extents.iter().filter(|it| it.pack == 0).map(|it| it.len).sum();
+        }
+    }
+
     pub fn encode(&self) -> Vec<u8> {
+        self.encode_with(&[])
+    }
+
+    pub fn encode_with(&self, placed: &[PlacedFile]) -> Vec<u8> {
+        let encoded = if placed.is_empty() {
+            postcard::to_extend(self, vec![FORMAT])
+        } else {
+            postcard::to_extend(&(self, placed), vec![PLACED_FORMAT])
+        };
         // Serialising to a vector cannot fail.
-        checksummed::seal(postcard::to_extend(self, vec![FORMAT]).unwrap_or_default())
+        checksummed::seal(encoded.unwrap_or_default())
+    }
+
+    /// Returns `None` if `bytes` are damaged, have another format or refer to placed files.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let (layout, placed) = Self::decode_with_placed(bytes)?;
+        placed.is_empty().then_some(layout)
     }
 
     /// Returns `None` if `bytes` are damaged or have another format.
-    pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let layout: Self = postcard::from_bytes(checksummed::open(bytes)?.strip_prefix(&[FORMAT])?).ok()?;
+    pub fn decode_with_placed(bytes: &[u8]) -> Option<(Self, Vec<PlacedFile>)> {
+        let (layout, placed): (Self, Vec<PlacedFile>) = match checksummed::open(bytes)?.split_first()? {
+            (&FORMAT, body) => (postcard::from_bytes(body).ok()?, Vec::new()),
+            (&PLACED_FORMAT, body) => postcard::from_bytes(body).ok()?,
+            _ => return None,
+        };
         let mut end: u64 = 0;
         for extent in &layout.extents {
             extent.offset.checked_add(extent.len)?;
-            if extent.start != end || extent.len == 0 || extent.pack >= layout.packs.len() {
+            if extent.start != end || extent.len == 0 || extent.pack >= layout.packs.len() + placed.len() {
                 return None;
             }
             end = end.checked_add(extent.len)?;
         }
-        (1..=MAX_PACKS).contains(&layout.packs.len()).then_some(layout)
+        (1..=MAX_PACKS).contains(&layout.packs.len()).then_some((layout, placed))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn remapped_ranges_split_and_merge_and_need_format_2() {
+        let mut layout = Layout::whole("a".to_owned(), 10);
+        let extent = |start, len, pack, offset| Extent { start, len, pack, offset };
+        layout.remap(extent(2, 3, 1, 0));
+        layout.remap(extent(5, 3, 1, 3));
+        assert_eq!(layout.extents(), [extent(0, 2, 0, 0), extent(2, 6, 1, 0), extent(8, 2, 0, 8)]);
+        let modified = Duration::new(3, 4);
+        let placed = vec![PlacedFile { name: "2-1".to_owned(), size_bytes: 6, entry: 1, inode: 7, modified }];
+        let bytes = layout.encode_with(&placed);
+        assert_eq!(
+            bytes[..bytes.len() - 32],
+            *b"\x02\x01\x01a\x0a\x03\0\x02\0\0\x02\x06\x01\0\x08\x02\0\x08\x01\x032-1\x06\x01\x07\x03\x04"
+        );
+        assert_eq!(Layout::decode_with_placed(&bytes), Some((layout.clone(), placed)));
+        assert_eq!([Layout::decode(&bytes), Layout::decode(&layout.encode())], [None, None]);
+        layout.remap(extent(1, 8, 0, 1));
+        assert_eq!(layout, Layout::whole("a".to_owned(), 10));
+    }
 
     #[test]
     fn damaged_and_inconsistent_layouts_are_rejected() {

@@ -44,6 +44,14 @@ impl Fetcher {
         }
     }
 
+    /// Makes a transfer request `chunk` from the next source that offers it. Internal.
+    #[doc(hidden)]
+    pub fn prefer(&mut self, name: ManifestHash, chunk: u32) {
+        if let Some(transfer) = self.transfers.get_mut(&name) {
+            transfer.preferred = Some(chunk);
+        }
+    }
+
     /// Returns the additional disk space that a transfer needs to finish.
     pub fn space_needed(&self, name: ManifestHash) -> Option<u64> {
         self.transfers.get(&name).map(Transfer::space_needed)

@@ -54,7 +54,7 @@ impl Transfer {
             |index| self.offered(offer, index) & !self.have.word(index) & !self.requested.word(index) & allowed(index);
         let is_open = |chunk: u32| open(chunk / u64::BITS) & (1 << (chunk % u64::BITS)) != 0;
         let is_shared = self.sent_by_store.count() > 0 || self.availability.values().any(|offer| offer.relays);
-        let first = match offer.cursor {
+        let first = match self.preferred.filter(|chunk| is_open(*chunk)).or(offer.cursor) {
             Some(cursor) if is_open(cursor) => cursor,
             _ if is_shared => random_bit(self.chunks().div_ceil(u64::BITS), open, rng)?,
             cursor => self.next(cursor.unwrap_or(0), open)?,

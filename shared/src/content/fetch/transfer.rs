@@ -47,6 +47,8 @@ pub(super) struct Transfer {
     pub(super) relayed: BitSet,
     /// Chunks that a store is known to have sent to other peers.
     pub(super) sent_by_store: BitSet,
+    /// The chunk to request before all others.
+    pub(super) preferred: Option<u32>,
     pub(super) repeats: Repeats,
     /// `None` without a zone, and until the transfer starts.
     pub(super) crossing: Option<Crossing>,
@@ -147,6 +149,7 @@ impl Transfer {
             availability: BTreeMap::new(),
             relayed: BitSet::default(),
             sent_by_store: BitSet::default(),
+            preferred: None,
             repeats: Repeats::NotNeededYet,
             crossing: None,
             download_bytes: size_bytes,
