@@ -152,7 +152,9 @@ impl Roster {
         let Some(position) = self.index.position(&record.id, revision) else { return };
         let key = name_key(&record.owner, &record.name);
         for machine in self.machines.values_mut().filter(|machine| machine.info.deployments.contains(&key)) {
-            let has_result = matches!(machine.files.phase(position), Some(Phase::Done | Phase::ExportFailed));
+            // A machine that runs the version may be repairing its blob.
+            let has_result = matches!(machine.files.phase(position), Some(Phase::Done | Phase::ExportFailed))
+                || machine.live.get(&record.id).is_some_and(|live| live.contains(&record.version));
             let Some(open) = machine.connection.as_mut().filter(|_| has_result) else { continue };
             // If the queue is full, the machine keeps its present result.
             if open.request(ToMachine::Retry { file: record.id.clone(), revision }) {
