@@ -100,6 +100,16 @@ impl<W: Write> Check<'_, W> {
                 continue;
             }
             self.checked += 1;
+            let changed = directory::open_path(&path).ok().and_then(|blob| Some(blob.changed_files().next()?.path()));
+            if let Some(changed) = changed {
+                self.note(&format!(
+                    "{}: not checked, because {} was modified through its release or is absent; the peer downloads it \
+                     again when it is needed",
+                    path.display(),
+                    changed.display()
+                ))?;
+                continue;
+            }
             match verify_blob(&path, hash, None) {
                 Ok(None) => {}
                 Ok(Some(fault)) => {

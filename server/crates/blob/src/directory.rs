@@ -8,15 +8,18 @@ use std::sync::Arc;
 
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, RenameFlags, linkat, openat, renameat_with};
 use rustix::io::Errno;
-use shared::ids::ContentHash;
+use shared::ids::{ContentHash, ManifestHash};
 use shared::wire::layout::Layout;
 
 use crate::blob::Blob;
+use crate::placed::{self, Placed};
 use crate::sharing::copy_whole;
 
 /// Ends the name of a layered blob's directory.
 pub const LAYERED_SUFFIX: &str = ".layers";
 pub const LAYOUT_FILE: &str = "layout";
+/// The subdirectory for a peer's downloads.
+pub const PARTIAL_DIR: &str = "partial";
 /// Begins the name of a plain copy that is being written. A crash may leave one.
 pub const FLATTENING_PREFIX: &str = "flattening-";
 /// Above the size of a layout with an extent for each chunk of the largest blob.
@@ -52,6 +55,21 @@ pub fn plain_path(dir: &Path, hash: ContentHash) -> PathBuf {
 
 pub fn layered_path(dir: &Path, hash: ContentHash) -> PathBuf {
     dir.join(format!("{hash}{LAYERED_SUFFIX}"))
+}
+
+pub fn partial_path(dir: &Path, name: ManifestHash) -> PathBuf {
+    dir.join(PARTIAL_DIR).join(name.to_string())
+}
+
+/// Returns the path of a layered blob whose intact chunks a peer reuses while it downloads the others.
+pub fn damaged_path(dir: &Path, name: ManifestHash) -> PathBuf {
+    partial_path(dir, name).with_extension("layers-damaged")
+}
+
+/// Moves a peer's layered blob to its [`damaged_path`].
+pub fn submit_for_repair(dir: &Path, hash: ContentHash, name: ManifestHash) -> io::Result<()> {
+    remove(&damaged_path(dir, name))?;
+    fs::rename(layered_path(dir, hash), damaged_path(dir, name))
 }
 
 /// Returns the path of a blob in the form in which it exists, or else its plain path.
@@ -131,12 +149,15 @@ fn open_layers(path: &Path, may_be_short: bool) -> Result<Blob, OpenError> {
     };
     let mut bytes = Vec::new();
     open(LAYOUT_FILE)?.ok_or(OpenError::NotABlob)?.0.take(MAX_LAYOUT_BYTES).read_to_end(&mut bytes)?;
-    let is_local = |layout: &Layout| {
-        layout.packs().iter().all(|pack| !pack.name.is_empty() && pack.name.bytes().all(|it| it.is_ascii_hexdigit()))
-    };
-    let layout = Layout::decode(&bytes).filter(is_local).ok_or(OpenError::NotABlob)?;
+    let (layout, records) = Layout::decode_with_placed(&bytes).ok_or(OpenError::NotABlob)?;
+    let is_local = |name: &str| !name.is_empty() && name.bytes().all(|it| it.is_ascii_hexdigit());
+    if !layout.packs().iter().all(|it| is_local(&it.name)) || !records.iter().all(|it| placed::is_valid_name(&it.name))
+    {
+        return Err(OpenError::NotABlob);
+    }
     let packs: Vec<_> = layout.packs().iter().map(|pack| open(&pack.name)).collect::<Result<_, _>>()?;
-    let len = |pack: usize| packs.get(pack).and_then(Option::as_ref).map_or(0, |(_, len)| *len);
+    // A placed file that is missing or short only fails its own reads.
+    let len = |pack: usize| packs.get(pack).map_or(u64::MAX, |opened| opened.as_ref().map_or(0, |(_, len)| *len));
     let found = layout.extents().iter().map(|it| it.len.min(len(it.pack).saturating_sub(it.offset))).sum();
     let expected = layout.size_bytes();
     if found < expected && !may_be_short {
@@ -145,7 +166,14 @@ fn open_layers(path: &Path, may_be_short: bool) -> Result<Blob, OpenError> {
     let files: Option<Vec<_>> = packs.into_iter().map(|pack| Some(Arc::new(pack?.0))).collect();
     let mut files = files.ok_or(OpenError::NotABlob)?.into_iter();
     let own = files.next().ok_or(OpenError::NotABlob)?;
-    Ok(Blob::new(layout, own, files.collect()))
+    let mut blob = Blob::new(layout, own, files.collect());
+    if !records.is_empty() {
+        let dir = placed::owned_dir(&path.join(placed::LINK_NAME)).ok_or(OpenError::NotABlob)?;
+        for record in records {
+            blob.add_placed(Arc::new(Placed::stored(Arc::clone(&dir), record)));
+        }
+    }
+    Ok(blob)
 }
 
 /// Creates a hard link to an open file. Fails if the file was deleted.
@@ -153,11 +181,13 @@ pub fn link(file: &File, path: &Path) -> io::Result<()> {
     Ok(linkat(CWD, format!("/proc/self/fd/{}", file.as_raw_fd()), CWD, path, AtFlags::SYMLINK_FOLLOW)?)
 }
 
-/// Makes the empty directory `path` a durable copy of a layered blob, whose packs the caller has synced.
+/// Makes the empty directory `path` a durable copy of a layered blob, whose packs the caller has synced. For a blob with
+/// placed files, the caller adds the symlink that owns them.
 pub fn link_layers(blob: &Blob, path: &Path) -> io::Result<()> {
     blob.layout().packs().iter().zip(blob.packs()).try_for_each(|(pack, file)| link(file, &path.join(&pack.name)))?;
     let mut file = File::create_new(path.join(LAYOUT_FILE))?;
-    file.write_all(&blob.layout().encode())?;
+    let placed: Vec<_> = blob.placed().iter().map(|placed| placed.record().clone()).collect();
+    file.write_all(&blob.layout().encode_with(&placed))?;
     file.sync_all()?;
     File::open(path)?.sync_all()
 }
@@ -187,12 +217,18 @@ pub fn flatten_into(blob: &Blob, dir: &Path, hash: ContentHash) -> io::Result<()
     copy.as_file().set_permissions(blob.metadata()?.permissions())?;
     copy_whole(blob, copy.as_file())?;
     copy.as_file().sync_all()?;
+    if let Some(changed) = blob.changed_files().next() {
+        return Err(io::Error::other(format!("{} has been modified", changed.path().display())));
+    }
     // A blob that was deleted during the copy must not return.
     if exists(&path(dir, hash)) { install(copy.path(), dir, hash) } else { Err(OpenError::Missing.into()) }
 }
 
-/// Removes a file or a layered blob, if it exists.
+/// Removes a file or a layered blob, if it exists, and the placed files that it owns.
 pub fn remove(path: &Path) -> io::Result<()> {
+    for dir in [path, &path.join(placed::LINK_NAME)].into_iter().filter_map(placed::owned_dir) {
+        placed::remove_dir(&dir);
+    }
     let is_dir = is_layered(path) && path.symlink_metadata().is_ok_and(|found| found.is_dir());
     match if is_dir { remove_layers(path) } else { fs::remove_file(path) } {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

@@ -1,13 +1,15 @@
 //! Builds a blob on the packs of an earlier one, its *base*.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
 use shared::content::sharing::{Match, Matches, Packing, plan};
+use shared::wire::layout::Extent;
 
-use crate::blob::Blob;
+use crate::blob::{Blob, new_pack_name};
 
 const COPY_BYTES: usize = 256 << 10;
 static ZEROS: [u8; COPY_BYTES] = [0; COPY_BYTES];
@@ -16,10 +18,30 @@ static ZEROS: [u8; COPY_BYTES] = [0; COPY_BYTES];
 /// It is complete once `own` has the unmatched bytes and the [`copies`].
 pub fn layer(own: File, base: &Blob, matches: &Matches) -> io::Result<Blob> {
     let mut layout = plan(own.metadata()?.len(), matches, base.layout(), Packing::Sparse);
-    layout.name_own_pack(format!("{:016x}{:016x}", getrandom::u64()?, getrandom::u64()?));
+    layout.name_own_pack(new_pack_name()?);
     let open = |name: &str| base.layout().packs().iter().zip(base.packs()).find(|(pack, _)| pack.name == name);
     let others = layout.packs().iter().skip(1).filter_map(|pack| Some(Arc::clone(open(&pack.name)?.1))).collect();
     Ok(Blob::new(layout, Arc::new(own), others))
+}
+
+/// Returns the matches that are in placed files of `base`, with its numbers for them.
+pub fn placed_matches<'a>(base: &'a Blob, matches: &'a Matches) -> impl Iterator<Item = Extent> + 'a {
+    matches.as_slice().iter().flat_map(|found| {
+        let extents = base.layout().extents_in(found.from..found.from + found.len);
+        let placed = extents.filter(|extent| base.placed_at(extent.pack).is_some());
+        placed.map(|extent| Extent { start: found.to + (extent.start - found.from), ..extent })
+    })
+}
+
+/// Makes `blob` read those matches from `base`, until it links or copies them.
+pub fn borrow(blob: &mut Blob, base: &Blob, matches: &Matches) {
+    let mut numbers = BTreeMap::new();
+    for extent in placed_matches(base, matches) {
+        if let Some(placed) = base.placed_at(extent.pack) {
+            let pack = *numbers.entry(extent.pack).or_insert_with(|| blob.add_placed(Arc::clone(placed)));
+            blob.remap(Extent { pack, ..extent });
+        }
+    }
 }
 
 /// Returns the matches that `blob` does not share, and therefore needs in its own file.

@@ -1,4 +1,4 @@
-//! Checks the chunks of a blob against its manifest, each at most once.
+//! Checks the chunks of a blob against its manifest, each at most once unless its file has been edited.
 
 use std::io;
 use std::ops::Range;
@@ -25,18 +25,23 @@ impl Verification {
         self.has_failed.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn fail(&self) {
+        self.has_failed.store(true, Ordering::Relaxed);
+    }
+
     /// Verifies the chunks that overlap `range`. `known` are the bytes at its start; `read` supplies the others.
     pub(crate) fn check(
         &self,
         range: Range<u64>,
         known: &[u8],
+        has_changed: bool,
         read: impl Fn(&mut [u8], u64) -> io::Result<()>,
     ) -> io::Result<()> {
         let mut buffer = Vec::new();
         for number in self.manifest.chunk_at(range.start).. {
             let chunk = self.manifest.chunk(number).filter(|chunk| chunk.offset < range.end && !range.is_empty());
             let Some(chunk) = chunk else { break };
-            if self.verified.lock().contains(number) {
+            if !has_changed && self.verified.lock().contains(number) {
                 continue;
             }
             let len = chunk.len_bytes as usize;
@@ -49,7 +54,7 @@ impl Verification {
                 blake3::hash(&buffer)
             };
             if hash != chunk.hash.0 {
-                self.has_failed.store(true, Ordering::Relaxed);
+                self.fail();
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "the blob does not match its hash"));
             }
             self.verified.lock().insert(number);

@@ -5,8 +5,8 @@
 //! owners and commands come only from the machine's `definitions`, which `slots` follows while the peer runs.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use grapevine_base::clock;
@@ -14,7 +14,6 @@ use grapevine_base::error_chain::explain;
 use grapevine_base::names::QualifiedName;
 use grapevine_base::shutdown::Tasks;
 use grapevine_base::transfer_policy::Follow;
-use grapevine_blob::Download;
 use parking_lot::Mutex;
 use shared::gossip::trust::Trust;
 use shared::ids::FileId;
@@ -29,7 +28,6 @@ use tokio::time::Instant;
 
 use crate::deploy::candidates::Candidates;
 use crate::deploy::definitions::{Reader, Sources};
-use crate::deploy::early_copies::EarlyCopies;
 use crate::deploy::error::DeployError;
 use crate::deploy::sequence::host::{Outcome, Report};
 use crate::deploy::service::Services;
@@ -41,7 +39,6 @@ mod baseline;
 mod candidates;
 #[doc(hidden)] // internal
 pub mod definitions;
-mod early_copies;
 mod error;
 mod prune;
 mod releases;
@@ -131,7 +128,6 @@ pub struct Deployer {
     changed: watch::Sender<()>,
     services: Services,
     results: ExportResults,
-    early_copies: Arc<EarlyCopies>,
     tasks: Tasks,
 }
 
@@ -141,7 +137,6 @@ impl Deployer {
     pub fn spawn(local: Vec<Target>, options: Options, tasks: &Tasks) -> Arc<Self> {
         let (sources, definitions) = Sources::read_at_start(local, options.reader.as_deref());
         let deployer = Arc::new(Self {
-            early_copies: Arc::new(EarlyCopies::new(options.keep_free_bytes)),
             options,
             sources: sources.into(),
             candidates: Mutex::default(),
@@ -277,17 +272,13 @@ impl Deployer {
         self.candidates.lock().downloaded(candidate, blob_dir);
     }
 
-    /// Starts to unpack the content of `update`, which is a version or a candidate, while it arrives.
-    #[doc(hidden)]
-    pub fn follow_download(&self, update: &FileUpdate, download: &Weak<dyn Download>) {
+    /// Returns the directory for the large files of `update`, which is a version or a candidate, if it is deployed.
+    #[doc(hidden)] // internal
+    pub fn placement(&self, update: &FileUpdate) -> Option<PathBuf> {
         let deployments = self.candidates.lock().deployments_named(update);
-        let start = |index: usize| {
-            let dir = self.statuses.lock().slots.get(&index)?.target.releases_path();
-            self.early_copies.start(index, dir, update, download.clone())
-        };
-        for copy in deployments.into_iter().filter_map(start) {
-            self.tasks.spawn(self.tasks.token().clone().run_until_cancelled_owned(copy));
-        }
+        let statuses = self.statuses.lock();
+        let mut slots = deployments.iter().filter_map(|index| statuses.slots.get(index));
+        slots.find(|slot| !slot.is_removed()).map(|slot| releases::placed_root(&slot.target.deployment.path))
     }
 
     async fn blocking<T: Send + 'static>(

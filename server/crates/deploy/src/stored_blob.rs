@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use grapevine_base::free_space::check_free_space;
 use grapevine_blob::{Blob, digest, directory};
-use grapevine_storage::blobs::damage::BlobFault;
+use grapevine_storage::blobs::damage::{BlobFault, Inode};
 use grapevine_storage::blobs::error::BlobError;
 use grapevine_storage::blobs::{BlobStore, DAMAGED_DIR, manifests};
 use shared::ids::{ContentHash, ManifestHash};
@@ -35,7 +35,7 @@ pub(crate) fn open_any(blob_dirs: &[Arc<Path>], content: &str) -> io::Result<Blo
     open(dir, hash)
 }
 
-/// Opens a blob whose chunks are verified when they are first read. If one fails, call [`quarantine`].
+/// Opens a blob whose chunks are verified when they are first read. Call [`check_reads`] afterwards.
 pub(crate) fn open_verifying(dir: &Path, content: ContentHash, manifest: Option<ManifestHash>) -> io::Result<Blob> {
     let blob = open(dir, content)?;
     // Only the update's own manifest vouches for the content. Rebuilding one checks the content's hash instead.
@@ -47,11 +47,26 @@ pub(crate) fn open_verifying(dir: &Path, content: ContentHash, manifest: Option<
     }
 }
 
+/// Fails if a read of `blob` has failed verification, and quarantines it unless another copy has replaced it.
+pub(crate) fn check_reads(blob: &Blob, dir: &Path, content: ContentHash) -> io::Result<()> {
+    if !blob.is_corrupt() {
+        return Ok(());
+    }
+    if Inode::of(&open(dir, content)?.metadata()?) == Inode::of(&blob.metadata()?) {
+        return Err(quarantine(dir, content));
+    }
+    Err(io::Error::other(format!("blob {content} was replaced while it was being read")))
+}
+
 /// Reads a whole blob to verify it.
 pub(crate) fn verify<'a>(blob_dirs: &'a [Arc<Path>], content: &str) -> io::Result<(Blob, &'a Path, ContentHash)> {
     let (dir, hash) = find(blob_dirs, content)?;
     let blob = open(dir, hash)?;
-    if digest::hash(&blob, &[])? == Some(hash) { Ok((blob, dir, hash)) } else { Err(quarantine(dir, hash)) }
+    match digest::hash(&blob, &[]) {
+        Ok(found) if found == Some(hash) => Ok((blob, dir, hash)),
+        Err(error) if blob.changed_files().next().is_none() => Err(error),
+        Ok(_) | Err(_) => Err(quarantine(dir, hash)),
+    }
 }
 
 /// Verifies a blob and returns the path of one file that has all of it, for a hook or a hard link.
@@ -67,6 +82,14 @@ pub(crate) fn verified_file(blob_dirs: &[Arc<Path>], content: &str) -> io::Resul
 /// Sets a corrupt blob aside, which makes the peer download it again. Returns the error to report.
 pub(crate) fn quarantine(dir: &Path, content: ContentHash) -> io::Error {
     let path = directory::path(dir, content);
+    // Most of a blob with placed files is intact, and may be too large to download again.
+    if let Ok(blob) = directory::open(dir, content)
+        && !blob.placed().is_empty()
+        && let Ok(manifest) = manifests::read(dir, None, content, blob.size_bytes())
+        && directory::submit_for_repair(dir, content, manifest.name()).is_ok()
+    {
+        return io::Error::other("a large file was modified on the machine, and its data will be downloaded again");
+    }
     BlobStore::at(dir.to_owned()).set_aside(content, DAMAGED_DIR);
     io::Error::other(format!("{} is corrupt and will be downloaded again", path.display()))
 }

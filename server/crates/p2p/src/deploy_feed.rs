@@ -1,10 +1,9 @@
 //! Feeds peers' catalogues and blobs to an [`Exporter`] or a [`Deployer`].
 
-use std::path::Path;
-use std::sync::{Arc, Weak};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use grapevine_base::transfer_policy::Follow;
-use grapevine_blob::Download;
 use grapevine_deploy::deploy::Deployer;
 use grapevine_deploy::export::Exporter;
 use shared::gossip::catalogue::Catalogue;
@@ -113,8 +112,8 @@ impl Observer for Deployer {
         self.merge_selected(follow.deployed_names(), entries);
     }
 
-    fn download(&self, update: &FileUpdate, download: &Weak<dyn Download>) {
-        self.follow_download(update, download);
+    fn placement(&self, update: &FileUpdate) -> Option<PathBuf> {
+        Self::placement(self, update)
     }
 
     fn candidate_content(&self, event: &ContentEvent) {

@@ -51,6 +51,8 @@ mod inventory;
 mod liveness;
 mod local_blob;
 pub(crate) mod mailbox;
+mod placed_dir;
+mod placer;
 mod reader;
 mod recv_buffer;
 mod responder;

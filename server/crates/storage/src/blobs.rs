@@ -291,7 +291,7 @@ impl BlobStore {
 pub struct Inspected {
     pub inode: Inode,
     pub size_bytes: u64,
-    /// Empty for a plain blob.
+    /// Includes the placed files. Empty for a plain blob.
     pub packs: Vec<Pack>,
 }
 
@@ -310,7 +310,10 @@ pub fn inspect(dir: &Path, hash: ContentHash) -> Result<Inspected, BlobError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let blob = directory::open(dir, hash)?;
             let inode = Inode::of(&blob.metadata().map_err(failed)?);
-            Ok(Inspected { inode, size_bytes: blob.size_bytes(), packs: blob.layout().packs().to_vec() })
+            let placed = blob.placed().iter().map(|placed| placed.record());
+            let placed = placed.map(|file| Pack { name: format!("inode {}", file.inode), data_bytes: file.size_bytes });
+            let packs = blob.layout().packs().iter().cloned().chain(placed).collect();
+            Ok(Inspected { inode, size_bytes: blob.size_bytes(), packs })
         }
         Err(error) => Err(failed(error)),
     }

@@ -58,15 +58,6 @@ pub fn copy(source: &File, len: u64, target: &File, mut hasher: Option<&mut blak
 /// Fails if `read` or a write does.
 #[doc(hidden)]
 pub fn write(len: u64, target: &File, mut read: impl FnMut(&mut [u8], u64) -> io::Result<()>) -> io::Result<()> {
-    write_parts(len, target, |buffer, offset| read(buffer, offset).map(|()| true))
-}
-
-/// Like [`write()`], but skips the parts for which `read` returns `false`. The parts depend only on `len`.
-pub(crate) fn write_parts(
-    len: u64,
-    target: &File,
-    mut read: impl FnMut(&mut [u8], u64) -> io::Result<bool>,
-) -> io::Result<()> {
     let is_large = len >= MIN_BYTES;
     let mut target = if is_large { DirectFile::new(target)? } else { DirectFile { file: target, cached_flags: None } };
     let capacity =
@@ -76,9 +67,7 @@ pub(crate) fn write_parts(
     for offset in (0..len).step_by(capacity.max(1)) {
         let count = usize::try_from(len - offset).unwrap_or(usize::MAX).min(capacity);
         let buffer = storage.get_mut(aligned..aligned + count).unwrap_or_default();
-        if !read(buffer, offset)? {
-            continue;
-        }
+        read(buffer, offset)?;
         if len < MIN_HOLE_BYTES as u64 {
             return target.write(buffer, offset);
         }

@@ -287,7 +287,7 @@ fn writes_to_a_new_tree_do_not_last_in_the_earlier_one() {
     let earlier = unpack(&pack(source.path()), None);
     let new = tempdir().unwrap();
     let plan = Plan::new(&blob, "".as_ref(), Some(earlier.path()), Attributes::default()).unwrap();
-    let (content, links) = plan.unpack_cloning(new.path(), None).unwrap();
+    let (content, links) = plan.unpack_cloning(new.path()).unwrap();
     assert_eq!(snapshot(new.path()), snapshot(source.path()));
     write(new.path(), "bin/run.sh", b"edited", 0o755);
     fs::set_permissions(new.path().join("bin.txt"), Permissions::from_mode(0o666)).unwrap();

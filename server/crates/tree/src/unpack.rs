@@ -19,15 +19,12 @@ use shared::wire::directory::{DirectoryError, Kind};
 use crate::error::TreeError;
 use crate::unpack::base::{Base, has_metadata};
 use crate::unpack::content::Content;
-use crate::unpack::early_copy::EarlyCopy;
 use crate::unpack::links::Links;
 use crate::unpack::writer::Writer;
 
 mod base;
 #[doc(hidden)]
 pub mod content;
-#[doc(hidden)]
-pub mod early_copy;
 #[doc(hidden)]
 pub mod inventory;
 #[doc(hidden)]
@@ -59,7 +56,6 @@ struct Unpacking<'a> {
     is_isolated: bool,
     may_clone: bool,
     links: Links,
-    early: Option<EarlyCopy>,
 }
 
 impl<'a> Plan<'a> {
@@ -119,7 +115,9 @@ impl<'a> Plan<'a> {
             };
             if stamp.is_none() {
                 changed += 1;
-                needed_bytes += entry.size_bytes().max(1).next_multiple_of(BLOCK_BYTES);
+                let placed = content.available_file(&listed, || earlier.modified(entry));
+                let size_bytes = if placed.is_some() { 0 } else { entry.size_bytes() };
+                needed_bytes += size_bytes.max(1).next_multiple_of(BLOCK_BYTES);
             }
             listed.stamp = stamp;
             listing.push(&listed);
@@ -148,27 +146,22 @@ impl<'a> Plan<'a> {
     /// # Errors
     /// Fails on an I/O error. The caller must then remove `destination`.
     pub fn unpack(&self, destination: &Path) -> Result<(), TreeError> {
-        self.write(destination, false, None).map(drop)
+        self.write(destination, false).map(drop)
     }
 
     /// Like [`Self::unpack`], for a tree that other programs may write to. Unchanged files are clones where the file
-    /// system supports them. `early` must be a copy of this blob. Returns the content with the new tree's listing, and
+    /// system supports them. Returns the content with the new tree's listing, and
     /// the files that are hard links. Internal.
     ///
     /// # Errors
     /// Fails like [`Self::unpack`].
     #[doc(hidden)]
-    pub fn unpack_cloning(self, destination: &Path, early: Option<EarlyCopy>) -> Result<(Content, Links), TreeError> {
-        let (listing, links) = self.write(destination, true, early.filter(|_| !self.is_directory()))?;
+    pub fn unpack_cloning(self, destination: &Path) -> Result<(Content, Links), TreeError> {
+        let (listing, links) = self.write(destination, true)?;
         Ok((Content { listing: Some(listing), ..self.content }, links))
     }
 
-    fn write(
-        &self,
-        destination: &Path,
-        is_isolated: bool,
-        early: Option<EarlyCopy>,
-    ) -> Result<(Listing, Links), TreeError> {
+    fn write(&self, destination: &Path, is_isolated: bool) -> Result<(Listing, Links), TreeError> {
         let mut unpacking = Unpacking {
             writer: Writer::open(destination, self.content.attributes, self.changed)?,
             earlier: Base::open(self.base),
@@ -176,11 +169,10 @@ impl<'a> Plan<'a> {
             is_isolated,
             may_clone: is_isolated,
             links: Links::default(),
-            early,
         };
         let mut listing = Listing::default();
         for (position, mut listed) in self.listing.entries().enumerate() {
-            listed.stamp = Some(unpacking.add(position, &listed, &self.content.blob)?);
+            listed.stamp = Some(unpacking.add(position, &listed, &self.content)?);
             listing.push(&listed);
         }
         unpacking.writer.finish().map(|()| (listing, unpacking.links))
@@ -189,7 +181,7 @@ impl<'a> Plan<'a> {
 
 impl Unpacking<'_> {
     /// Creates an entry and returns its stamp.
-    fn add(&mut self, position: usize, listed: &Listed, blob: &Blob) -> Result<Stamp, TreeError> {
+    fn add(&mut self, position: usize, listed: &Listed, content: &Content) -> Result<Stamp, TreeError> {
         let entry = &listed.entry;
         self.earlier.advance(entry);
         self.writer.leave_until(entry.depth())?;
@@ -200,9 +192,18 @@ impl Unpacking<'_> {
             Kind::Directory => return self.writer.directory(entry).map(|()| stamp::of_directory()),
             Kind::Symlink { target } => self.writer.symlink(entry, target)?,
             Kind::File { .. } => {
-                let adopted = self.early.take().and_then(|early| self.writer.adopt(entry, early, blob));
-                let file = adopted.map_or_else(|| self.writer.copy_file(entry, blob, listed.offset), Ok)?;
-                self.writer.complete_new(entry, &file, self.earlier.modified(entry))?;
+                let replaced = self.earlier.modified(entry);
+                let placed = content.available_file(listed, || replaced);
+                if placed.is_some_and(|placed| !placed.is_recent()) {
+                    content
+                        .blob
+                        .verify(listed.offset..listed.offset + entry.size_bytes())
+                        .map_err(DirectoryError::Io)?;
+                }
+                if !placed.map_or(Ok(false), |placed| self.writer.adopt(entry, placed, replaced))? {
+                    let file = self.writer.copy_file(entry, &content.blob, listed.offset)?;
+                    self.writer.complete_new(entry, &file, replaced)?;
+                }
             }
         }
         Ok(stamp::of(&self.writer.stat(entry)?))

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, Metadata};
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{DirEntryExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use grapevine_base::error_chain::explain;
@@ -15,7 +15,9 @@ use shared::wire::deployment::Release;
 use tracing::warn;
 
 use crate::deploy::error::DeployError;
-use crate::deploy::releases::{Releases, displaced_path, index_path, inventory_path, linked_release, load_inventory};
+use crate::deploy::releases::{
+    Releases, displaced_path, index_path, inventory_path, linked_release, load_inventory, placed_root,
+};
 use crate::deploy::seeds::unseed;
 use crate::deploy::shared_review::omitted_path;
 
@@ -33,14 +35,20 @@ impl Releases {
         for entry in fs::read_dir(self.path()).into_iter().flatten().flatten() {
             let name = entry.file_name();
             if is_release_name(&name) && !kept.contains(&&*name) {
-                delete(&entry.path());
+                delete(&entry.path(), &placed_inodes(&placed_root(self.link())));
             }
         }
         Ok(())
     }
 }
 
-fn delete(release: &Path) {
+/// Returns the inode of each link that a blob has to a placed file.
+fn placed_inodes(root: &Path) -> Vec<u64> {
+    let list = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten();
+    list(root).flat_map(|dir| list(&dir.path())).map(|file| file.ino()).collect()
+}
+
+fn delete(release: &Path, placed: &[u64]) {
     if let Err(error) = unseed(release) {
         warn!("[Deploy] {}", explain(&error));
     }
@@ -51,7 +59,12 @@ fn delete(release: &Path) {
     let mut local: BTreeMap<PathBuf, u64> = BTreeMap::new();
     let mut total = 0;
     let result = remove_tree_with(release, |path, stat| {
-        let Some(part) = published.as_ref().and_then(|published| published.local_part(path, stat)) else { return };
+        // A blob's link does not preserve an edit.
+        let is_last = || {
+            usize::try_from(stat.st_nlink).unwrap_or(usize::MAX)
+                <= 1 + placed.iter().filter(|inode| **inode == stat.st_ino).count()
+        };
+        let Some(part) = published.as_ref().and_then(|it| it.local_part(path, stat, is_last)) else { return };
         total += 1;
         if local.len() < MAX_LISTED || local.contains_key(part) {
             *local.entry(part.to_owned()).or_default() += 1;

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! live -> .live.releases/v8-1f2e3d4c
+//! .live.blobs/
 //! .live.releases/state.json
 //! .live.releases/v7-9a8b7c6d/
 //! .live.releases/v8-1f2e3d4c/
@@ -16,6 +17,7 @@ use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 
+use grapevine_blob::placed;
 use grapevine_tree::TreeError;
 use grapevine_tree::unpack::inventory::Inventory;
 use rustix::process::{Gid, geteuid, getgroups};
@@ -71,6 +73,11 @@ pub(super) fn releases_path(link: &Path) -> PathBuf {
 /// Returns the directory that holds the shared data of the symlink at `link`.
 pub(super) fn shared_path(link: &Path) -> PathBuf {
     link.with_file_name(sibling_name(link, ".shared"))
+}
+
+/// Returns the directory in which the peer stores the large files for the symlink at `link`.
+pub(super) fn placed_root(link: &Path) -> PathBuf {
+    link.with_file_name(sibling_name(link, placed::ROOT_SUFFIX))
 }
 
 /// Returns the file that relates a release, as it was unpacked, to its blob.

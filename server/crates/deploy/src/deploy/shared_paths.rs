@@ -210,7 +210,9 @@ impl Linker<'_> {
             matches!(self.entries(shared), [Some(found), Some(stored)] if found.is_file() && stored.is_file());
         let is_local = || {
             let found = load_inventory(self.release).zip(lstat(&inside).ok());
-            found.is_some_and(|(inventory, stat)| inventory.into_lookup().local_part(&shared.path, &stat).is_some())
+            found.is_some_and(|(inventory, stat)| {
+                inventory.into_lookup().local_part(&shared.path, &stat, || stat.st_nlink == 1).is_some()
+            })
         };
         let is_inside_link = shared.path.ancestors().any(|outer| self.is_linked(outer));
         if !is_replaced || is_inside_link || !is_local() {

@@ -70,7 +70,6 @@ impl Deployer {
         if report.and_then(|report| report.runs).is_some_and(|runs| runs.rollout.is_some()) {
             warn!("[Deploy] {} stays on a candidate, however its rollout ends", path.display());
         }
-        self.early_copies.forget(index);
         // First, so that a name which moves stays selected.
         self.add_defined(&mut candidates, &mut statuses);
         self.publish_result(candidates.remove(index));

@@ -1,16 +1,17 @@
 //! Unpacks a version into a new release, and compares releases with their content. All functions block.
 
+use std::borrow::Cow;
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use grapevine_base::free_space::{check_free_space, release_deleted};
 use grapevine_blob::{Blob, directory};
 use grapevine_tree::TreeError;
 use grapevine_tree::unpack::Plan;
 use grapevine_tree::unpack::content::Content;
-use grapevine_tree::unpack::early_copy::EarlyCopy;
 use grapevine_tree::unpack::inventory::{Drift, Inventory};
 use grapevine_tree::unpack::links::Links;
 use shared::content::tree_index::TreeIndex;
@@ -20,7 +21,7 @@ use tracing::{info, warn};
 
 use crate::deploy::error::DeployError;
 use crate::deploy::prune::exclusive_bytes;
-use crate::deploy::releases::{Releases, displaced_path, index_path, inventory_path, load_inventory};
+use crate::deploy::releases::{Releases, displaced_path, index_path, inventory_path, load_inventory, placed_root};
 use crate::deploy::sequence::host::Goal;
 use crate::deploy::target::Target;
 use crate::stored_blob;
@@ -29,7 +30,8 @@ use crate::stored_blob;
 #[derive(Debug)]
 pub(super) struct Unpacked {
     pub(super) release: Release,
-    /// Stays readable if a newer version replaces it.
+    pub(super) goal: Goal,
+    /// Stays readable if a newer version replaces it, except for its placed files.
     content: Content,
     /// The release that supplied the unchanged files, and those of them that are hard links.
     base: Option<(PathBuf, Links)>,
@@ -48,13 +50,13 @@ impl Releases {
         &self,
         goal: &Goal,
         base: Option<&Release>,
-        early: Option<EarlyCopy>,
         target: &Target,
         keep_free_bytes: Option<u64>,
     ) -> Result<Unpacked, DeployError> {
         let blob = stored_blob::open_verifying(&goal.blob_dir, goal.content, goal.update.manifest)?;
-        let unpacked = self.unpack_blob(&blob, goal, base, early, target, keep_free_bytes);
-        if blob.is_corrupt() { Err(stored_blob::quarantine(&goal.blob_dir, goal.content).into()) } else { unpacked }
+        let unpacked = self.unpack_blob(&blob, goal, base, target, keep_free_bytes);
+        stored_blob::check_reads(&blob, &goal.blob_dir, goal.content)?;
+        unpacked
     }
 
     fn unpack_blob(
@@ -62,7 +64,6 @@ impl Releases {
         blob: &Blob,
         goal: &Goal,
         base: Option<&Release>,
-        early: Option<EarlyCopy>,
         target: &Target,
         keep_free_bytes: Option<u64>,
     ) -> Result<Unpacked, DeployError> {
@@ -71,8 +72,7 @@ impl Releases {
         let base = base.map(|base| self.dir(base));
         let effective = Attributes { gid: attributes.gid.or_else(|| self.inherited_group()), ..attributes };
         let plan = Plan::with_index(self.content(blob.clone(), goal, effective)?, base.as_deref(), index)?;
-        let copied_bytes = early.as_ref().map_or(0, EarlyCopy::copied_bytes);
-        self.make_room(plan.needed_bytes().saturating_sub(copied_bytes), keep_free_bytes)?;
+        self.make_room(plan.needed_bytes(), keep_free_bytes)?;
         let version = goal.update.version;
         let release = Release {
             dir: format!("v{version}-{:08x}", getrandom::u32().unwrap_or_default()),
@@ -85,7 +85,7 @@ impl Releases {
         };
         let path = self.dir(&release);
         DirBuilder::new().mode(0o700).create(&path).map_err(TreeError::io("create", &path))?;
-        let (content, links) = plan.unpack_cloning(&path, early)?;
+        let (content, links) = plan.unpack_cloning(&path)?;
         if let Some(index) =
             blob.manifest().zip(content.listing()).and_then(|(it, listing)| TreeIndex::encode(it, listing))
         {
@@ -93,12 +93,12 @@ impl Releases {
             drop(fs::write(index_path(&path), index));
         }
         warn_about_access(&self.content_path(&release), effective, target);
-        Ok(Unpacked { release: goal.label(release), content, base: base.map(|base| (base, links)) })
+        Ok(Unpacked { release: goal.label(release), goal: goal.clone(), content, base: base.map(|base| (base, links)) })
     }
 
     /// Other users cannot read a confidential release, unless the configured `mode` allows it.
     fn content(&self, blob: Blob, goal: &Goal, attributes: Attributes) -> Result<Content, TreeError> {
-        let content = Content::new(blob, self.file_name(), attributes)?;
+        let content = Content::new(blob, self.file_name(), attributes)?.taking_files_from(placed_root(self.link()));
         let is_private = goal.is_confidential && attributes.mode.is_none_or(|mode| mode & 0o004 == 0);
         Ok(if is_private { content.closed_to_others() } else { content })
     }
@@ -133,7 +133,19 @@ impl Releases {
     pub(super) fn protect_base(&self, unpacked: &Unpacked) -> Result<(), DeployError> {
         let Some((base, links)) = &unpacked.base else { return Ok(()) };
         let displaced = displaced_path(base);
-        let restored = links.restore(&unpacked.content, [base, &self.dir(&unpacked.release), &displaced])?;
+        let Goal { blob_dir, content: hash, update, .. } = &unpacked.goal;
+        let mut content = Cow::Borrowed(&unpacked.content);
+        // A write to a placed file has reached the blob too, which may have been repaired since.
+        if content.blob().changed_files().next().is_some()
+            && let Ok(blob) = stored_blob::open_verifying(blob_dir, *hash, update.manifest)
+        {
+            content = Cow::Owned(unpacked.content.clone().with_blob(blob));
+        }
+        let restored = links.restore(&content, [base, &self.dir(&unpacked.release), &displaced]);
+        if restored.is_err() {
+            stored_blob::check_reads(content.blob(), blob_dir, *hash)?;
+        }
+        let restored = restored?;
         if let Some(first) = restored.first() {
             warn!(
                 "[Deploy] restored {} in {} that changed through a hard link from v{}, such as {}; the changes are in {}",
@@ -165,9 +177,17 @@ impl Releases {
     /// Finds local changes to the published entries of `release`, which has the content of `goal`.
     pub(super) fn drift(&self, release: &Release, goal: &Goal, target: &Target) -> Result<Option<Drift>, DeployError> {
         let blob = directory::open(&goal.blob_dir, goal.content).map_err(io::Error::from)?;
-        let mut content = self.content(blob, goal, release.attributes)?;
-        if let Some(index) = self.load_index(release) {
-            content.set_listing(index.listing);
+        let mut content = self.content(blob.clone(), goal, release.attributes)?;
+        match self.load_index(release) {
+            Some(TreeIndex { manifest, listing }) => {
+                content.set_listing(listing);
+                // An edited file may be the blob's own, and then only its hashes show the edit.
+                if !blob.placed().is_empty() {
+                    content = content.with_blob(blob.verifying(Arc::new(manifest)));
+                }
+            }
+            None if blob.changed_files().next().is_some() => return Ok(self.drift_by_metadata(release)),
+            None => {}
         }
         let dir = self.dir(release);
         let before = load_inventory(&dir).unwrap_or_default();

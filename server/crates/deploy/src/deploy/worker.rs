@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use grapevine_blob::directory;
 use grapevine_tree::unpack::inventory::Drift;
 use parking_lot::Mutex;
 use shared::format::truncated;
@@ -26,6 +27,8 @@ use crate::hook::{Hook, HookArgs, Step, orphan};
 
 /// Time for a running change to finish when the peer shuts down.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
+/// Pause between checks whether a blob has been repaired.
+const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 struct Worker {
@@ -74,6 +77,29 @@ impl Worker {
         let releases = self.releases()?;
         let target = Arc::clone(&self.target);
         self.deployer.blocking(move || work(&releases, &target)).await
+    }
+
+    /// Runs `work`, which reads the blob of `goal`. If that needs a repair, waits up to the timeout and runs it again.
+    async fn on_blob<T: Send + 'static>(
+        &self,
+        goal: &Goal,
+        work: impl FnOnce(&Releases, &Target) -> Result<T, DeployError> + Clone + Send + Sync + 'static,
+    ) -> Result<T, String> {
+        let message = match self.on_disk(work.clone()).await {
+            Err(message) => message,
+            done => return done,
+        };
+        let damaged = goal.update.manifest.map(|name| directory::damaged_path(&goal.blob_dir, name));
+        let Some(damaged) = damaged.filter(|path| path.exists()) else { return Err(message) };
+        let latest = self.wanted().latest;
+        let is_wanted = |wanted: Wanted| !wanted.is_stopping && wanted.latest == latest;
+        let repair = async {
+            while damaged.exists() && is_wanted(self.wanted()) {
+                sleep(REPAIR_POLL_INTERVAL).await;
+            }
+        };
+        drop(timeout(self.target.deployment.timeout, repair).await);
+        if damaged.exists() { Err(message) } else { self.on_disk(work).await }
     }
 }
 
@@ -147,17 +173,15 @@ impl Host for Worker {
     }
 
     async fn unpack(&self, goal: &Goal, base: Option<&Release>) -> Result<(Release, Arc<Unpacked>), String> {
-        let goal = goal.clone();
+        let wanted = goal.clone();
         let base = base.cloned();
-        let deployer = Arc::clone(&self.deployer);
-        let index = self.index;
+        let keep_free_bytes = self.deployer.options.keep_free_bytes;
         let unpack = move |releases: &Releases, target: &Target| {
             // A crash may have left a partial release.
             releases.prune(None)?;
-            let early = deployer.early_copies.take(index, goal.update.manifest);
-            releases.unpack(&goal, base.as_ref(), early, target, deployer.options.keep_free_bytes)
+            releases.unpack(&wanted, base.as_ref(), target, keep_free_bytes)
         };
-        let unpacked = self.on_disk(unpack).await?;
+        let unpacked = self.on_blob(goal, unpack).await?;
         Ok((unpacked.release.clone(), Arc::new(unpacked)))
     }
 
@@ -186,6 +210,10 @@ impl Host for Worker {
             Task::Swap(None) if self.target.source == Source::ConfigFrom => {
                 self.on_disk(|releases, _| releases.unlink()).await?;
                 self.deployer.refresh().await?;
+            }
+            Task::Protect(unpacked) => {
+                let goal = unpacked.goal.clone();
+                self.on_blob(&goal, move |releases, _| releases.protect_base(&unpacked)).await?;
             }
             Task::Secure(_) | Task::Share(_) if self.target.shared.is_empty() => {}
             task @ (Task::Secure(_) | Task::Swap(_)) if !self.target.shared.is_empty() => {
@@ -241,11 +269,10 @@ impl Host for Worker {
 
 fn perform(task: Task<Arc<Unpacked>>, releases: &Releases, target: &Target) -> Result<(), DeployError> {
     match task {
-        Task::AwaitOrphan | Task::LockService | Task::UnlockService => Ok(()),
+        Task::AwaitOrphan | Task::LockService | Task::UnlockService | Task::Protect(_) => Ok(()),
         Task::Save(state) => releases.save(&state),
         Task::Secure(release) => releases.secure(&release, target),
         Task::Share(release) => releases.share(&release, target, false),
-        Task::Protect(unpacked) => releases.protect_base(&unpacked),
         Task::Seal(unpacked) => {
             releases.warn_about_unshared(&unpacked.release, target);
             releases.share(&unpacked.release, target, true).and_then(|()| releases.seal(&unpacked, target))

@@ -242,9 +242,12 @@ fn copy_verified(blob: &Blob, mut target: &File, content: &str, blobs: &[Arc<Pat
         }
         Some(file) => direct::copy(file, len, target, Some(&mut hasher)).map(|()| hasher.finalize().to_string())?,
         None => {
-            direct::write(len, target, |buffer, at| {
-                blob.read_exact_at(buffer, at).map(|()| _ = hasher.update(buffer))
-            })?;
+            let read = |buffer: &mut [u8], at| blob.read_exact_at(buffer, at).map(|()| _ = hasher.update(buffer));
+            match direct::write(len, target, read) {
+                // A release has truncated a placed file, which the verification below finds.
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
+                written => written?,
+            }
             hasher.finalize().to_string()
         }
     };

@@ -222,11 +222,8 @@ impl Actor {
         let observers = self.observers.clone();
         let candidate_reporter = Reporter(Arc::new(move |event| observers.candidate_content(&event)));
         let observers = self.observers.clone();
-        let listeners = Listeners {
-            reporter,
-            candidate_reporter,
-            on_download: Box::new(move |update, download| observers.download(update, download)),
-        };
+        let listeners =
+            Listeners { reporter, candidate_reporter, placement: Box::new(move |update| observers.placement(update)) };
         let me = self.context.me.clone();
         let cluster = self.config.cluster.name();
         let known = self.node.catalogue().iter().map(|update| self.confidential.for_transfer(update));

@@ -2,11 +2,10 @@
 
 use std::fmt::Debug;
 use std::net::SocketAddr;
-use std::path::Path;
-use std::sync::{Arc, Weak};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use grapevine_base::transfer_policy::Follow;
-use grapevine_blob::Download;
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::NodeEvent;
 use shared::gossip::signatures::Verifier;
@@ -54,9 +53,11 @@ pub trait Observer: Debug + Send + Sync {
     /// Like [`Self::content`], for the candidates of staged rollouts. Internal.
     #[doc(hidden)]
     fn candidate_content(&self, _event: &ContentEvent) {}
-    /// Called when the download of a version or candidate starts. Internal.
+    /// Returns the directory for the large files of a version or candidate that is about to be downloaded. Internal.
     #[doc(hidden)]
-    fn download(&self, _update: &FileUpdate, _download: &Weak<dyn Download>) {}
+    fn placement(&self, _update: &FileUpdate) -> Option<PathBuf> {
+        None
+    }
     /// Called before a confidential version is reported, which has no content then, and when the machine's labels
     /// change. Called without a restriction for the update that ends the file's confidential versions. Internal.
     #[doc(hidden)]
@@ -112,8 +113,8 @@ impl Observer for Observers {
         self.0.iter().for_each(|observer| observer.candidate_content(event));
     }
 
-    fn download(&self, update: &FileUpdate, download: &Weak<dyn Download>) {
-        self.0.iter().for_each(|observer| observer.download(update, download));
+    fn placement(&self, update: &FileUpdate) -> Option<PathBuf> {
+        self.0.iter().find_map(|observer| observer.placement(update))
     }
 
     fn confidential(&self, update: &Arc<FileUpdate>, restriction: Option<&Restriction>) {

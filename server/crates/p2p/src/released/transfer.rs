@@ -30,7 +30,7 @@ impl Transfer {
         tasks: &Tasks,
     ) -> Result<(Self, JoinHandle<()>), getrandom::Error> {
         let listeners =
-            Listeners { reporter, candidate_reporter: Reporter(Arc::new(drop)), on_download: Box::new(|_, _| {}) };
+            Listeners { reporter, candidate_reporter: Reporter(Arc::new(drop)), placement: Box::new(|_| None) };
         Self::spawn((me, cluster, faults), config, known, listeners, tasks)
     }
 }

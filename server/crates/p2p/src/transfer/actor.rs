@@ -52,6 +52,7 @@ mod corruption;
 mod downloads;
 mod jobs;
 mod maintenance;
+mod placing;
 mod planning;
 mod prefetch;
 mod reachability;
@@ -342,6 +343,9 @@ impl Actor {
                     // A late chunk may belong to a download that has ended.
                     if self.inventory.partial(received.manifest).is_some() {
                         self.announcer.add_chunks(received.manifest, run, now);
+                    }
+                    if self.blobs.activity(received.manifest).awaited_chunk == Some(received.number) {
+                        self.place_arrived(received.manifest);
                     }
                     if let Some(link) = self.links.get(&source) {
                         self.progress.record(received.manifest, link.peer, received.transferred_bytes);

@@ -7,6 +7,7 @@
 //! - `partial/MANIFEST.former`: previous versions to retain. Each line has manifest hash, content hash and size.
 //! - `partial/MANIFEST.layers`: a layered blob that is being committed.
 //! - `partial/MANIFEST.layers-damaged`: a corrupt layered blob, whose intact chunks the download reuses.
+//! - `partial/MANIFEST.placed`: the symlink that owns the download's placed files.
 //! - `partial/MANIFEST.have`: synced chunks, as 32-bit (first, count) pairs. Verified once the blob is complete.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,8 +18,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use grapevine_blob::directory::{self, remove};
-use grapevine_blob::{Blob, sharing};
+use grapevine_blob::directory::{self, PARTIAL_DIR, remove};
+use grapevine_blob::{Blob, placed, sharing};
 use grapevine_storage::blobs::damage::Inode;
 use grapevine_storage::blobs::error::BlobError;
 use grapevine_storage::blobs::{Inspected, free_name, hashes_in, inspect, manifests};
@@ -27,20 +28,20 @@ use parking_lot::Mutex;
 use shared::content::bitset::BitSet;
 use shared::content::manifest::Manifest;
 use shared::content::scanner::Scanned;
+use shared::content::sharing::{Match, Matches};
 use shared::ids::{ContentHash, ManifestHash};
 use shared::wire::content::Run;
 
 use crate::transfer::blob_file::BlobFile;
-use crate::transfer::delta::{reuse_chunks, share_packs, zero_chunks};
+use crate::transfer::delta::{reuse_chunks, share_packs, with_inherited, zero_chunks};
 use crate::transfer::local_blob::LocalBlob;
+use crate::transfer::placed_dir;
+use crate::transfer::placer::{Placement, Placer};
 use crate::transfer::shared_blobs::SharedBlobs;
 
-/// Subdirectory for downloads in progress.
-const PARTIAL: &str = "partial";
 /// Extension of the file that lists the previous versions retained for a download.
 const PREVIOUS_EXTENSION: &str = "former";
 const LAYERED_EXTENSION: &str = "layers";
-const DAMAGED_EXTENSION: &str = "layers-damaged";
 /// Batch size from which one `syncfs` is assumed to be cheaper than syncing each file.
 const SYNCFS_THRESHOLD: usize = 8;
 
@@ -74,7 +75,7 @@ impl BlobDir {
 
     /// Creates the directory and its `partial` subdirectory.
     pub(super) fn create(&self) -> io::Result<()> {
-        fs::create_dir_all(self.dir.join(PARTIAL))
+        fs::create_dir_all(self.dir.join(PARTIAL_DIR))
     }
 
     /// Returns the inode of a complete blob if its file exists and has the expected size.
@@ -128,6 +129,7 @@ impl BlobDir {
         manifest: Manifest,
         previous: &[Arc<LocalBlob>],
         adopts_local_copy: bool,
+        placement: Option<Placement>,
     ) -> io::Result<LocalBlob> {
         let (name, path) = (manifest.name(), self.partial_path(manifest.name()));
         // The directories may have been deleted.
@@ -138,18 +140,23 @@ impl BlobDir {
         // after it has failed verification.
         let has_all = resumed.as_ref().is_some_and(|(_, chunks)| chunks.count() == manifest.chunks());
         let inode = |found: io::Result<fs::Metadata>| found.ok().as_ref().map(Inode::of);
-        let damaged = directory::open_path(&path.with_extension(DAMAGED_EXTENSION)).ok();
+        let damaged = directory::open_path(&directory::damaged_path(&self.dir, name)).ok();
         let suspect =
             damaged.as_ref().map_or_else(|| inode(path.metadata()).filter(|_| has_all), |it| inode(it.metadata()));
         let near = near.filter(|near| inode(near.metadata()) != suspect);
+        let is_shared = has_all && !placed_dir::link_path(&self.dir, name).exists();
+        let placement = if is_shared { None } else { placement };
+        let open =
+            |file, chunks| self.open_download(file, chunks, &manifest, previous, damaged.as_ref(), placement.is_some());
         let blob_file = self.shared_blobs.get_or_create(name, || match (near, &resumed) {
             (Some(complete), _) => Ok(BlobFile::complete(complete)),
-            (None, Some((file, chunks))) => share_packs(file.try_clone()?, chunks.clone(), &manifest, previous),
+            (None, Some((file, chunks))) => open(file.try_clone()?, chunks.clone()),
             (None, None) => {
                 // The space budget counts on the blocks of a file that cannot be resumed.
                 remove(&path)?;
                 remove(&path.with_extension("have"))?;
-                share_packs(BlobFile::create(&path, manifest.size_bytes())?, BitSet::default(), &manifest, previous)
+                remove(&placed_dir::link_path(&self.dir, name))?;
+                open(BlobFile::create(&path, manifest.size_bytes())?, BitSet::default())
             }
         })?;
         let mut have = BitSet::default();
@@ -169,15 +176,18 @@ impl BlobDir {
             }
             None => {}
         }
-        if let Some(damaged) = damaged {
+        if let Some(damaged) = &damaged {
             // Verification finds the corrupt chunks among these.
             for chunk in 0..manifest.chunks() {
-                if manifest.chunk(chunk).is_some_and(|it| blob_file.copy(chunk, &it, &damaged, it.offset).is_ok()) {
+                if manifest.chunk(chunk).is_some_and(|it| blob_file.copy(chunk, &it, damaged, it.offset).is_ok()) {
                     have.insert(chunk);
                 }
             }
         }
-        remove(&path.with_extension(DAMAGED_EXTENSION))?;
+        // The download reads from the placed files until its commit.
+        if damaged.as_ref().is_none_or(|damaged| damaged.placed().is_empty()) {
+            remove(&directory::damaged_path(&self.dir, name))?;
+        }
         if adopts_local_copy && blob_file.is_complete() {
             have = BitSet::below(manifest.chunks());
         }
@@ -187,9 +197,37 @@ impl BlobDir {
         }
         let near = reuse_chunks(&manifest, previous, &blob_file, &mut have)?;
         let linked = link_at(&blob_file, &path);
-        let blob = LocalBlob::partial(manifest, blob_file, have, near);
+        let earlier: Vec<_> = previous.iter().map(|it| it.file.blob()).chain(damaged).collect();
+        let placement = if blob_file.is_complete() { None } else { placement };
+        let placer = placement.and_then(|it| Placer::new(self.dir(), it, &blob_file.blob(), &earlier));
+        let blob = LocalBlob::partial(manifest, blob_file, have, near).placing(placer);
         // Linking fails across mounts or if the file was deleted. Fall back to a private copy.
         if linked.is_ok() { Ok(blob) } else { self.salvage(&blob, &[]) }
+    }
+
+    /// Builds a download, whose sparse `file` has `chunks`, on a previous version or a `damaged` copy.
+    fn open_download(
+        &self,
+        file: File,
+        chunks: BitSet,
+        manifest: &Manifest,
+        previous: &[Arc<LocalBlob>],
+        damaged: Option<&Blob>,
+        is_placing: bool,
+    ) -> io::Result<BlobFile> {
+        let mut blob = share_packs(file, &chunks, manifest, previous, is_placing)?;
+        let link = placed_dir::link_path(&self.dir, manifest.name());
+        if is_placing {
+            if let Some(damaged) = damaged {
+                let mut whole = Matches::default();
+                whole.push(Match { to: 0, from: 0, len: manifest.size_bytes() });
+                sharing::borrow(&mut blob, damaged, &whole);
+            }
+            placed_dir::resume(&link, &mut blob);
+        } else {
+            remove(&link)?;
+        }
+        Ok(with_inherited(blob, chunks, manifest).repairing(damaged.is_some()))
     }
 
     /// Copies a partial blob to a new, unshared file, omitting the chunks in `corrupt`.
@@ -198,10 +236,11 @@ impl BlobDir {
         let file = BlobFile::create(&path.with_extension("new"), manifest.size_bytes())?;
         let blob_file = BlobFile::partial(Blob::plain(file)?, BitSet::default());
         let is_corrupt = |chunk: u32| corrupt.iter().any(|run| (run.first..run.end()).contains(&chunk));
+        let source = damaged.file.blob();
         let mut have = BitSet::default();
         for chunk in (0..manifest.chunks()).filter(|chunk| damaged.has(*chunk) && !is_corrupt(*chunk)) {
             if let Some(location) = manifest.chunk(chunk) {
-                blob_file.copy(chunk, &location, damaged.file.blob(), location.offset)?;
+                blob_file.copy(chunk, &location, &source, location.offset)?;
                 have.insert(chunk);
             }
         }
@@ -219,7 +258,9 @@ impl BlobDir {
                 && bulk_sync::sync_file_system(dir).is_ok()
         });
         let results = contents.iter().map(|blob| {
-            if all { blob.file.check_usable() } else { blob.file.sync() }.and_then(|()| self.commit_one(blob))
+            // Placed files may be on another file system.
+            let is_synced = all && !blob.file.has_placed_files();
+            if is_synced { blob.file.check_usable() } else { blob.file.sync() }.and_then(|()| self.commit_one(blob))
         });
         let results: Vec<_> = results.collect();
         match dir.and_then(|dir| dir.sync_all()) {
@@ -238,12 +279,19 @@ impl BlobDir {
         }
         let layers = path.with_extension(LAYERED_EXTENSION);
         let is_layered = blob.file.blob().as_plain().is_none() && link_layers(&blob.file, &layers)?;
+        let link = placed_dir::link_path(&self.dir, name);
+        if is_layered && blob.file.has_placed_files() {
+            fs::rename(&link, layers.join(placed::LINK_NAME)).inspect_err(|error| blob.file.note_failure(error))?;
+            File::open(&layers)?.sync_all()?;
+        }
         directory::install(if is_layered { &layers } else { &path }, &self.dir, manifest.content())?;
         if is_layered {
             remove(&layers)?;
             self.find(manifest.content(), manifest.size_bytes());
         }
         remove(&path)?;
+        remove(&link)?;
+        remove(&directory::damaged_path(&self.dir, name))?;
         remove(&path.with_extension(PREVIOUS_EXTENSION))?;
         remove(&path.with_extension("have"))
     }
@@ -254,8 +302,7 @@ impl BlobDir {
         self.create()?;
         let complete = self.complete_path(content);
         if directory::is_layered(&complete) {
-            remove(&path.with_extension(DAMAGED_EXTENSION))?;
-            return fs::rename(complete, path.with_extension(DAMAGED_EXTENSION));
+            return directory::submit_for_repair(&self.dir, content, name);
         }
         fs::rename(complete, &path)?;
         write_checkpoint(&path, &[Run { first: 0, count: u32::MAX }])
@@ -276,7 +323,8 @@ impl BlobDir {
         remove(&partial.with_extension(PREVIOUS_EXTENSION))?;
         let mut gone: Vec<_> = self.move_to_trash(&partial)?.into_iter().collect();
         gone.extend(self.move_to_trash(&partial.with_extension("new"))?);
-        gone.extend(self.move_to_trash(&partial.with_extension(DAMAGED_EXTENSION))?);
+        gone.extend(self.move_to_trash(&directory::damaged_path(&self.dir, name))?);
+        gone.extend(self.move_to_trash(&placed_dir::link_path(&self.dir, name))?);
         if let Some(content) = content {
             self.layered.lock().remove(&content);
             manifests::remove(&self.dir, content);
@@ -288,7 +336,7 @@ impl BlobDir {
     fn move_to_trash(&self, path: &Path) -> io::Result<Option<PathBuf>> {
         let mut name = OsString::from("gone-");
         name.push(path.file_name().unwrap_or_default());
-        let trash = free_name(&self.dir.join(PARTIAL).join(name));
+        let trash = free_name(&self.dir.join(PARTIAL_DIR).join(name));
         match fs::rename(path, &trash) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             Err(_) => Ok(None),
@@ -304,7 +352,7 @@ impl BlobDir {
     ) -> io::Result<(u64, PreviousVersions)> {
         let mut contents: BTreeSet<ContentHash> = wanted.values().copied().collect();
         let mut previous_versions = PreviousVersions::new();
-        for entry in fs::read_dir(self.dir.join(PARTIAL))? {
+        for entry in fs::read_dir(self.dir.join(PARTIAL_DIR))? {
             let path = entry?.path();
             let name = path.file_stem().and_then(OsStr::to_str).and_then(|name| name.parse().ok());
             match name.filter(|name: &ManifestHash| wanted.contains_key(name)) {
@@ -361,9 +409,10 @@ impl BlobDir {
         let size = |entry: fs::DirEntry| {
             let name = entry.file_name().to_str()?.trim_end_matches(".new").parse().ok()?;
             let found = entry.metadata().ok()?;
-            Some((name, found.blocks().saturating_mul(512).min(found.len())))
+            let placed_bytes = placed_dir::allocated_bytes(&placed_dir::link_path(&self.dir, name));
+            Some((name, found.blocks().saturating_mul(512).min(found.len()) + placed_bytes))
         };
-        fs::read_dir(self.dir.join(PARTIAL)).into_iter().flatten().map_while(Result::ok).filter_map(size).collect()
+        fs::read_dir(self.dir.join(PARTIAL_DIR)).into_iter().flatten().map_while(Result::ok).filter_map(size).collect()
     }
 
     pub(super) fn complete_path(&self, content: ContentHash) -> PathBuf {
@@ -371,7 +420,7 @@ impl BlobDir {
     }
 
     pub(super) fn partial_path(&self, name: ManifestHash) -> PathBuf {
-        self.dir.join(PARTIAL).join(name.to_string())
+        directory::partial_path(&self.dir, name)
     }
 }
 
@@ -427,11 +476,11 @@ fn link_at(blob_file: &BlobFile, path: &Path) -> io::Result<()> {
 fn link_layers(file: &BlobFile, path: &Path) -> io::Result<bool> {
     remove(path)?;
     fs::create_dir(path)?;
-    let Err(error) = directory::link_layers(file.blob(), path) else { return Ok(true) };
+    let Err(error) = directory::link_layers(&file.blob(), path) else { return Ok(true) };
     remove(path)?;
     if file.is_complete() {
         return Err(error);
     }
-    sharing::flatten(file.blob())?;
+    sharing::flatten(&file.blob())?;
     file.blob().own_file().sync_data().map(|()| false)
 }

@@ -116,6 +116,8 @@ pub(super) struct Activity {
     pub(super) inherited: Option<Inherited>,
     /// Whether a peer has recently offered a chunk of that download.
     pub(super) is_offered: bool,
+    /// The chunk with the next header, without which that download cannot place further files.
+    pub(super) awaited_chunk: Option<u32>,
     /// Whether a prefetch has every chunk, and its verification waits for a version or candidate.
     pub(super) is_verification_deferred: bool,
     pub(super) stall: Option<Stall>,
@@ -187,6 +189,7 @@ impl Activity {
     pub(super) fn take_previous(&mut self) -> Vec<ManifestHash> {
         self.is_offered = false;
         self.inherited = None;
+        self.awaited_chunk = None;
         self.previous.take().unwrap_or_default()
     }
 

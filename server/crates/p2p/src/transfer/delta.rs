@@ -12,42 +12,55 @@ use shared::content::sharing::{MIN_SHARED_BYTES, Matches, Packing, plan};
 use shared::ids::ChunkHash;
 
 use crate::transfer::blob_file::BlobFile;
+use crate::transfer::file_io::is_data_loss;
 use crate::transfer::local_blob::{DeltaBase, LocalBlob};
 
 /// Longest run of changed chunks for which deltas are attempted. Longer runs are probably entirely new data.
 const MAX_DELTA_RUN: usize = 16;
 
 /// Turns the sparse file of a download, which has `chunks`, into a blob that shares the packs of the latest complete one
-/// of the `previous` versions.
+/// of the `previous` versions. With `borrows`, it also reads from that version's placed files.
 pub(super) fn share_packs(
     file: File,
-    mut chunks: BitSet,
+    chunks: &BitSet,
     manifest: &Manifest,
     previous: &[Arc<LocalBlob>],
-) -> io::Result<BlobFile> {
+    borrows: bool,
+) -> io::Result<Blob> {
     let base = match base(manifest, previous) {
         Some(base) if chunks.count() < manifest.chunks() => base,
-        Some(_) | None => return Ok(BlobFile::partial(Blob::plain(file)?, chunks)),
+        Some(_) | None => return Blob::plain(file),
     };
-    let blob = sharing::layer(file, base.file.blob(), &Matches::between(manifest, &base.manifest))?;
+    let matches = Matches::between(manifest, &base.manifest);
+    let mut blob = sharing::layer(file, &base.file.blob(), &matches)?;
+    if borrows {
+        sharing::borrow(&mut blob, &base.file.blob(), &matches);
+    }
+    Ok(blob)
+}
+
+/// Wraps the blob of a download that has `chunks`, and those that it inherits.
+pub(super) fn with_inherited(blob: Blob, mut chunks: BitSet, manifest: &Manifest) -> BlobFile {
     for chunk in 0..manifest.chunks() {
         if manifest.chunk(chunk).is_some_and(|it| blob.is_inherited(it.offset..it.offset + u64::from(it.len_bytes))) {
             chunks.insert(chunk);
         }
     }
-    Ok(BlobFile::partial(blob, chunks))
+    BlobFile::partial(blob, chunks)
 }
 
 fn base<'a>(manifest: &Manifest, previous: &'a [Arc<LocalBlob>]) -> Option<&'a Arc<LocalBlob>> {
     previous.iter().rfind(|base| base.file.is_complete() && manifest.size_bytes() >= MIN_SHARED_BYTES)
 }
 
-/// Returns the bytes that [`share_packs`] will leave in the packs of a previous version.
-pub(super) fn inherited_bytes(manifest: &Manifest, previous: &[Arc<LocalBlob>]) -> u64 {
+/// Returns the bytes that [`share_packs`] will leave in the files of a previous version.
+pub(super) fn inherited_bytes(manifest: &Manifest, previous: &[Arc<LocalBlob>], borrows: bool) -> u64 {
     let Some(base) = base(manifest, previous) else { return 0 };
     let matches = Matches::between(manifest, &base.manifest);
-    let layout = plan(manifest.size_bytes(), &matches, base.file.blob().layout(), Packing::Sparse);
-    layout.extents().iter().filter(|extent| extent.pack != 0).map(|extent| extent.len).sum()
+    let base = base.file.blob();
+    let layout = plan(manifest.size_bytes(), &matches, base.layout(), Packing::Sparse);
+    let borrowed_bytes = if borrows { sharing::placed_matches(&base, &matches).map(|it| it.len).sum() } else { 0 };
+    borrowed_bytes + layout.extents().iter().filter(|extent| extent.pack != 0).map(|extent| extent.len).sum::<u64>()
 }
 
 /// Returns the chunks that consist of zeros. The chunker cuts a run of zeros into chunks of its maximum size, which is a
@@ -88,7 +101,11 @@ pub(super) fn reuse_chunks(
             finder.changed.push((chunk, location.offset));
             continue;
         };
-        file.copy(chunk, &location, existing.blob.file.blob(), existing.offset)?;
+        match file.copy(chunk, &location, &existing.blob.file.blob(), existing.offset) {
+            // A release may have truncated a placed file.
+            Err(error) if is_data_loss(&error) => continue,
+            copied => copied?,
+        }
         have.insert(chunk);
         finder.finish_run();
         if existing.is_unique {

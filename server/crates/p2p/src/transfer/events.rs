@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::path::Path;
-use std::sync::{Arc, Weak};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_storage::blobs::damage::Inode;
@@ -77,14 +77,15 @@ impl fmt::Debug for Reporter {
     }
 }
 
-type OnDownload = dyn Fn(&FileUpdate, &Weak<dyn grapevine_blob::Download>) + Send + Sync;
+type FindPlacement = dyn Fn(&FileUpdate) -> Option<PathBuf> + Send + Sync;
 
-/// Receives the events of a transfer task, and each download once its file is open.
+/// Receives the events of a transfer task.
 pub(crate) struct Listeners {
     pub(crate) reporter: Reporter,
     /// Receives the events about candidates instead, which must not be exported or listed.
     pub(crate) candidate_reporter: Reporter,
-    pub(crate) on_download: Box<OnDownload>,
+    /// Returns the directory for a download's large files, if they are to be deployed.
+    pub(crate) placement: Box<FindPlacement>,
 }
 
 impl fmt::Debug for Listeners {

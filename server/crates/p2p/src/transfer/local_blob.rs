@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::ops::Range;
 use std::sync::Arc;
 
-use grapevine_blob::Download;
 use parking_lot::Mutex;
 use shared::content::bitset::BitSet;
 use shared::content::delta;
@@ -13,6 +11,7 @@ use shared::content::manifest::Manifest;
 use shared::wire::content::{Blob, Near, Run};
 
 use crate::transfer::blob_file::BlobFile;
+use crate::transfer::placer::{Awaited, Placer};
 
 /// A complete or partially downloaded blob at one peer.
 #[derive(Debug)]
@@ -20,6 +19,8 @@ pub(super) struct LocalBlob {
     pub(super) manifest: Manifest,
     /// The blob's file, which may be shared with other peers in this process.
     pub(super) file: Arc<BlobFile>,
+    /// Set for a download whose large files are to be deployed.
+    placer: Option<Arc<Mutex<Placer>>>,
     availability: Mutex<Availability>,
     /// For each missing chunk, similar data in a previous version to use as a delta base.
     delta_bases: Mutex<BTreeMap<u32, DeltaBase>>,
@@ -43,7 +44,13 @@ enum Availability {
 
 impl LocalBlob {
     pub(super) fn complete(manifest: Manifest, file: Arc<BlobFile>) -> Self {
-        Self { manifest, file, availability: Mutex::new(Availability::All), delta_bases: Mutex::default() }
+        Self {
+            manifest,
+            file,
+            placer: None,
+            availability: Mutex::new(Availability::All),
+            delta_bases: Mutex::default(),
+        }
     }
 
     /// Creates a partial blob with the unverified `chunks` present and delta bases for others.
@@ -54,7 +61,37 @@ impl LocalBlob {
         delta_bases: BTreeMap<u32, DeltaBase>,
     ) -> Self {
         let availability = Mutex::new(Availability::Some { chunks, checked: BitSet::default() });
-        Self { manifest, file, availability, delta_bases: Mutex::new(delta_bases) }
+        Self { manifest, file, placer: None, availability, delta_bases: Mutex::new(delta_bases) }
+    }
+
+    pub(super) fn placing(self, placer: Option<Placer>) -> Self {
+        Self { placer: placer.map(|placer| Arc::new(Mutex::new(placer))), ..self }
+    }
+
+    pub(super) fn is_placing(&self) -> bool {
+        self.placer.is_some()
+    }
+
+    /// Places the large files whose headers have arrived. Blocking.
+    pub(super) fn place_arrived(&self) -> io::Result<Option<Awaited>> {
+        let Some(placer) = &self.placer else { return Ok(None) };
+        placer.lock().advance(&self.file, &self.manifest).inspect_err(|error| self.file.note_failure(error))
+    }
+
+    /// Places the remaining large files, once every chunk is present. Blocking.
+    pub(super) fn place_all(&self) -> io::Result<()> {
+        let Some(placer) = &self.placer else { return Ok(()) };
+        placer.lock().finish(&self.file, &self.manifest).inspect_err(|error| self.file.note_failure(error))
+    }
+
+    /// Reads a run of chunks, and fails unless they match their hashes. Blocking.
+    pub(super) fn read_verified(&self, chunks: Run, len_bytes: u32) -> io::Result<Vec<u8>> {
+        let locations = || (chunks.first..chunks.end()).filter_map(|chunk| self.manifest.chunk(chunk));
+        let bytes = self.file.read(locations().next().map_or(0, |first| first.offset), len_bytes)?;
+        let mut left = bytes.as_slice();
+        let is_intact = locations()
+            .all(|it| left.split_off(..it.len_bytes as usize).is_some_and(|chunk| blake3::hash(chunk) == it.hash.0));
+        if is_intact { Ok(bytes) } else { Err(io::Error::new(io::ErrorKind::InvalidData, "a chunk has been modified")) }
     }
 
     /// Returns a checksum per 4 KiB block of the old data that `chunk` replaces, if there is any. Blocking.
@@ -83,8 +120,9 @@ impl LocalBlob {
         for chunk in corrupt.iter().flat_map(|run| run.first..run.end()) {
             chunks.remove(chunk);
         }
-        let is_writable = self.file.discard(corrupt);
-        is_writable.then(|| Self::partial(self.manifest.clone(), Arc::clone(&self.file), chunks, BTreeMap::new()))
+        let is_writable = self.file.discard(&self.manifest, corrupt);
+        let intact = Self::partial(self.manifest.clone(), Arc::clone(&self.file), chunks, BTreeMap::new());
+        is_writable.then(|| Self { placer: self.placer.clone(), ..intact })
     }
 
     /// Marks a chunk as present and verified.
@@ -124,7 +162,7 @@ impl LocalBlob {
         }
     }
 
-    /// Returns the chunks that are present in the blob's own file, which is all that a restart finds.
+    /// Returns the chunks that are present in the blob's own files, which is all that a restart finds.
     pub(super) fn own_runs(&self) -> Vec<Run> {
         let mut own = BitSet::default();
         for chunk in self.runs().into_iter().flat_map(|run| run.first..run.end()) {
@@ -146,17 +184,6 @@ impl LocalBlob {
     /// Returns the total size of a run of chunks.
     pub(super) fn len_bytes(&self, chunks: Run) -> u64 {
         (chunks.first..chunks.end()).map(|chunk| u64::from(self.manifest.len_bytes(chunk))).sum()
-    }
-}
-
-impl Download for LocalBlob {
-    fn blob(&self) -> &grapevine_blob::Blob {
-        self.file.blob()
-    }
-
-    fn is_verified(&self, range: Range<u64>) -> bool {
-        let chunks = self.manifest.chunk_at(range.start)..=self.manifest.chunk_at(range.end.saturating_sub(1));
-        chunks.into_iter().all(|chunk| self.file.has_verified(chunk))
     }
 }
 

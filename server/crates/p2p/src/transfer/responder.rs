@@ -137,7 +137,7 @@ impl Responder {
         let sign = || self.credentials.receipt(content, blob.manifest.size_bytes()).ok_or(Refusal::NotAllowed);
         // A peer that cannot sign reads nothing.
         sign()?;
-        match shared.verifier.verify(blob.file.blob().clone(), content).await {
+        match shared.verifier.verify(blob.file.blob(), content).await {
             Ok(true) => sign(),
             Ok(false) => {
                 if let Some(inode) = blob.file.inode() {

@@ -66,11 +66,13 @@ impl SharedBlobs {
         }
     }
 
-    /// Finds a complete blob with this hash and size on the file system of `target`. Blocking.
+    /// Finds a complete blob with this hash and size on the file system of `target`. Placed files have only one owner,
+    /// so such a blob is not shared. Blocking.
     pub(super) fn find(&self, target: &Path, content: ContentHash, size_bytes: u64) -> Option<Blob> {
         let device = target.metadata().ok()?.dev();
         let dirs = self.inner.lock().dirs.clone();
-        let mut blobs = dirs.iter().filter_map(|dir| directory::open(dir, content).ok());
+        let mut blobs =
+            dirs.iter().filter_map(|dir| directory::open(dir, content).ok()).filter(|it| it.placed().is_empty());
         blobs.find(|blob| blob.size_bytes() == size_bytes && blob.metadata().is_ok_and(|found| found.dev() == device))
     }
 

@@ -28,10 +28,12 @@ const MAX_CHECKS: usize = 1024;
 #[derive(Debug, Default)]
 pub(super) struct Verifier(Arc<Mutex<Vec<Check>>>);
 
+/// The modification time and the number of changed placed files invalidate a check when the blob is written to.
+type Key = (ContentHash, Inode, SystemTime, usize);
+
 #[derive(Debug)]
 struct Check {
-    /// The modification time invalidates the check when the file is written to.
-    file: (ContentHash, Inode, SystemTime),
+    file: Key,
     hasher: blake3::Hasher,
     started_at: Instant,
     expires_at: Instant,
@@ -42,7 +44,9 @@ impl Verifier {
     /// Returns whether `file` has the hash `content`. Cancel safe.
     pub(super) async fn verify(&self, file: Blob, content: ContentHash) -> io::Result<bool> {
         let modified = file.packs().map(|pack| pack.metadata()?.modified()).collect::<io::Result<Vec<_>>>()?;
-        let key = (content, Inode::of(&file.metadata()?), modified.into_iter().max().unwrap_or(SystemTime::UNIX_EPOCH));
+        let placed = file.placed().iter().filter_map(|placed| placed.modified());
+        let modified = modified.into_iter().chain(placed).max().unwrap_or(SystemTime::UNIX_EPOCH);
+        let key = (content, Inode::of(&file.metadata()?), modified, file.changed_files().count());
         let requested_at = Instant::now();
         loop {
             let mut checks = Arc::clone(&self.0).lock_owned().await;
@@ -66,7 +70,7 @@ impl Verifier {
 }
 
 impl Check {
-    fn new(file: (ContentHash, Inode, SystemTime)) -> Self {
+    fn new(file: Key) -> Self {
         let now = Instant::now();
         Self { file, hasher: blake3::Hasher::new(), started_at: now, expires_at: now, is_intact: None }
     }

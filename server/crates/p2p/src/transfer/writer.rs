@@ -1,7 +1,9 @@
 //! Writes to a transfer connection. Control messages take priority over responses. Large chunks are sent directly from
-//! the file to the socket.
+//! the file to the socket, except those of a blob with placed files.
 
+use std::borrow::Cow;
 use std::fs::File;
+use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -10,7 +12,7 @@ use grapevine_net::connection::bulk::Bulk;
 use shared::content::delta;
 use shared::content::io::RequestId;
 use shared::wire::content::frame::encode;
-use shared::wire::content::{ContentMessage, Near, Run};
+use shared::wire::content::{ContentMessage, Near, Refusal, Run};
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TryRecvError;
 
@@ -25,6 +27,25 @@ const MAX_INLINE_BYTES: u64 = 16 * 1024;
 const FLUSH_THRESHOLD_BYTES: usize = 64 * 1024;
 /// Chunk bytes sent between checks for control messages: about a millisecond's worth.
 const PART_BYTES: u64 = 1 << 20;
+/// Bytes encrypted at a time. Estimated to fit in the CPU cache.
+const PIECE_BYTES: u64 = 128 << 10;
+
+/// The data of a response.
+struct Source<'a> {
+    blob: &'a LocalBlob,
+    /// The offset and the bytes of the chunks, if they have been read already.
+    verified: Option<(u64, Vec<u8>)>,
+}
+
+impl Source<'_> {
+    fn read(&self, offset: u64, len_bytes: u32) -> io::Result<Cow<'_, [u8]>> {
+        let Some((start, bytes)) = &self.verified else {
+            return self.blob.file.read(offset, len_bytes).map(Cow::Owned);
+        };
+        let at = usize::try_from(offset - start).unwrap_or(usize::MAX);
+        Ok(bytes.get(at..at + len_bytes as usize).ok_or(io::ErrorKind::UnexpectedEof)?.into())
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct Writer {
@@ -101,6 +122,7 @@ impl Writer {
         }
     }
 
+    /// Verifies the chunks first if a download may move them, or a service edit them.
     async fn send_chunks(
         &mut self,
         request: u32,
@@ -108,17 +130,46 @@ impl Writer {
         chunks: Run,
         near: &[Near],
     ) -> Result<(), LinkError> {
+        if !blob.is_placing() && !blob.file.has_placed_files() {
+            return self.send_run(request, &Source { blob, verified: None }, chunks, near).await;
+        }
+        let mut first = chunks.first;
+        while first < chunks.end()
+            && let Some(location) = blob.manifest.chunk(first)
+        {
+            let (part, len_bytes) = next_part(blob, first, chunks.end());
+            let bytes = match blob.read_verified(part, len_bytes) {
+                Err(_) if first == chunks.first => {
+                    return self.buffer_message(&ContentMessage::Refused { request, why: Refusal::Lacks });
+                }
+                // A request that has been answered in part cannot be refused.
+                read => read?,
+            };
+            self.send_run(request, &Source { blob, verified: Some((location.offset, bytes)) }, part, near).await?;
+            first = part.end();
+        }
+        Ok(())
+    }
+
+    async fn send_run(
+        &mut self,
+        request: u32,
+        source: &Source<'_>,
+        chunks: Run,
+        near: &[Near],
+    ) -> Result<(), LinkError> {
+        let blob = source.blob;
         let mut first = chunks.first;
         while first < chunks.end() {
             while let Ok(message) = self.outgoing.try_recv() {
                 self.buffer_control(message)?;
             }
             if let Some(near) = near.iter().find(|near| near.chunk == first) {
-                self.send_delta(request, blob, near).await?;
+                self.send_delta(request, source, near).await?;
                 first += 1;
                 continue;
             }
-            if self.compression.chunks_until_attempt() == 0 && self.send_compressed(request, blob, first).await? {
+            if self.compression.chunks_until_attempt() == 0 && self.send_compressed(request, source, first).await? {
                 first += 1;
                 continue;
             }
@@ -129,26 +180,29 @@ impl Writer {
             first = part.end();
             let Some(offset) = blob.manifest.chunk(part.first).map(|location| location.offset) else { return Ok(()) };
             self.buffer_message(&ContentMessage::Chunks { len_bytes, request, chunks: part })?;
-            let file = blob.file.blob();
             // When throttled, buffering would delay the data and make this peer appear stalled.
             if u64::from(len_bytes) <= MAX_INLINE_BYTES && !self.up.is_limited() {
-                let start = self.out.len();
-                self.out.resize(start + usize::try_from(len_bytes).unwrap_or_default(), 0);
-                file.read_exact_at(self.out.get_mut(start..).unwrap_or_default(), offset)?;
+                self.out.extend_from_slice(&source.read(offset, len_bytes)?);
                 continue;
             }
             self.flush().await?;
-            for (pack, range) in file.slices(offset..offset + u64::from(len_bytes)) {
-                self.send_file_range(pack, range).await?;
+            if source.verified.is_some() {
+                self.send_unbuffered(&source.read(offset, len_bytes)?).await?;
+                continue;
+            }
+            let file = blob.file.blob();
+            for slice in file.slices(offset..offset + u64::from(len_bytes)) {
+                let (pack, range) = slice?;
+                self.send_file_range(&pack, range).await?;
             }
         }
         Ok(())
     }
 
     /// Sends only the 4 KiB blocks of a chunk that differ from the requester's previous version.
-    async fn send_delta(&mut self, request: u32, blob: &LocalBlob, near: &Near) -> Result<(), LinkError> {
-        let Some(location) = blob.manifest.chunk(near.chunk) else { return Ok(()) };
-        let bytes = blob.file.read(location.offset, location.len_bytes)?;
+    async fn send_delta(&mut self, request: u32, source: &Source<'_>, near: &Near) -> Result<(), LinkError> {
+        let Some(location) = source.blob.manifest.chunk(near.chunk) else { return Ok(()) };
+        let bytes = source.read(location.offset, location.len_bytes)?;
         let leaves = delta::changed(&bytes, &near.sums.0);
         let (len_bytes, delta) = (delta::len_bytes(&leaves, location.len_bytes), delta::take(&bytes, &leaves));
         self.buffer_message(&ContentMessage::Leaves { len_bytes, request, chunk: near.chunk, leaves })?;
@@ -156,9 +210,9 @@ impl Writer {
     }
 
     /// Sends a chunk if compression makes it much smaller, and returns whether it did.
-    async fn send_compressed(&mut self, request: u32, blob: &LocalBlob, chunk: u32) -> Result<bool, LinkError> {
-        let Some(location) = blob.manifest.chunk(chunk) else { return Ok(false) };
-        let compressed = self.compression.attempt(&blob.file.read(location.offset, location.len_bytes)?);
+    async fn send_compressed(&mut self, request: u32, source: &Source<'_>, chunk: u32) -> Result<bool, LinkError> {
+        let Some(location) = source.blob.manifest.chunk(chunk) else { return Ok(false) };
+        let compressed = self.compression.attempt(&source.read(location.offset, location.len_bytes)?);
         let Some(compressed) = compressed else { return Ok(false) };
         let len_bytes = u32::try_from(compressed.len()).unwrap_or(u32::MAX);
         self.buffer_message(&ContentMessage::Compressed { len_bytes, request, chunk })?;
@@ -177,6 +231,16 @@ impl Writer {
             left = rest;
         }
         if self.out.len() < FLUSH_THRESHOLD_BYTES { Ok(()) } else { self.flush().await }
+    }
+
+    async fn send_unbuffered(&self, mut left: &[u8]) -> Result<(), LinkError> {
+        while !left.is_empty() {
+            let len = usize::try_from(self.up.batch_size(PIECE_BYTES)).unwrap_or(usize::MAX).min(left.len());
+            self.up.acquire(len as u64).await;
+            self.bulk.write_all(left.split_off(..len).unwrap_or_default()).await?;
+            self.up.record(len as u64);
+        }
+        Ok(())
     }
 
     async fn send_file_range(&self, file: &File, part: Range<u64>) -> Result<(), LinkError> {

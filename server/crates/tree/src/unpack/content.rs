@@ -2,8 +2,10 @@
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
+use std::path::PathBuf;
 
 use grapevine_blob::Blob;
+use grapevine_blob::placed::Placed;
 use shared::content::sharing::{Match, Matches};
 use shared::content::tree_index::{Listed, Listing, seek};
 use shared::wire::deployment::Attributes;
@@ -13,7 +15,7 @@ use crate::error::TreeError;
 
 const DEFAULT_FILE_MODE: u32 = 0o644;
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Content {
     pub(super) blob: Blob,
     pub(super) attributes: Attributes,
@@ -23,6 +25,8 @@ pub struct Content {
     pub(super) listing: Option<Listing>,
     /// The permissions that files and directories lose.
     pub(super) umask: u32,
+    /// The directory whose placed files the tree may take.
+    pub(super) placed_root: Option<PathBuf>,
 }
 
 impl Content {
@@ -31,13 +35,15 @@ impl Content {
     /// # Errors
     /// Fails if the blob cannot be read.
     pub fn new(blob: Blob, file_name: &OsStr, attributes: Attributes) -> Result<Self, TreeError> {
-        if directory::is_directory(&mut blob.reader()).map_err(DirectoryError::Io)? {
-            return Ok(Self { blob, attributes, single: None, listing: None, umask: 0 });
+        // An edit may have changed the start of a placed file.
+        let is_placed = blob.placed_file(0..blob.size_bytes()).is_some();
+        if !is_placed && directory::is_directory(&mut blob.reader()).map_err(DirectoryError::Io)? {
+            return Ok(Self { blob, attributes, single: None, listing: None, umask: 0, placed_root: None });
         }
         let kind = Kind::File { size_bytes: blob.size_bytes() };
         let mode = attributes.mode.unwrap_or(DEFAULT_FILE_MODE);
         let single = Some(Entry { path: file_name.as_bytes().to_vec(), mode, kind });
-        Ok(Self { blob, attributes, single, listing: None, umask: 0 })
+        Ok(Self { blob, attributes, single, listing: None, umask: 0, placed_root: None })
     }
 
     /// Removes the permissions of other users from every entry.
@@ -45,6 +51,30 @@ impl Content {
     pub fn closed_to_others(self) -> Self {
         let closed = Self { umask: 0o007, ..self };
         Self { single: closed.single.as_ref().map(|entry| closed.masked(entry.clone())), ..closed }
+    }
+
+    /// Lets the tree link to the blob's placed files in `root`, instead of copying them.
+    #[must_use]
+    pub fn taking_files_from(self, root: PathBuf) -> Self {
+        Self { placed_root: Some(root), ..self }
+    }
+
+    /// Reads from another copy of the same blob.
+    #[must_use]
+    pub fn with_blob(self, blob: Blob) -> Self {
+        Self { blob, ..self }
+    }
+
+    pub fn blob(&self) -> &Blob {
+        &self.blob
+    }
+
+    /// Returns the placed file that can become `listed`. Its modification time is fixed, and must be later than the
+    /// predecessor's, which `replaced` returns in Unix seconds.
+    pub(super) fn available_file(&self, listed: &Listed, replaced: impl FnOnce() -> Option<u64>) -> Option<&Placed> {
+        let placed = self.blob.placed_file(listed.offset..listed.offset + listed.entry.size_bytes())?;
+        let is_later = Some(placed.record().modified.as_secs()) > replaced();
+        (is_later && placed.dir().parent() == self.placed_root.as_deref() && placed.is_available()).then_some(placed)
     }
 
     fn masked(&self, entry: Entry) -> Entry {

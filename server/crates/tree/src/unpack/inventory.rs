@@ -128,12 +128,12 @@ impl Lookup {
         drift
     }
 
-    /// Returns the outermost part of a file's `path` that was not published, or all of it if the file was modified.
-    pub fn local_part<'a>(&self, path: &'a Path, stat: &Stat) -> Option<&'a Path> {
+    /// Returns the outermost part of a file's `path` that was not published, or all of it if the file was modified and
+    /// `is_last`, which means that no other release has the data.
+    pub fn local_part<'a>(&self, path: &'a Path, stat: &Stat, is_last: impl FnOnce() -> bool) -> Option<&'a Path> {
         let recorded = |path: &Path| self.0.get(&digest(path.as_os_str().as_bytes()));
         match recorded(path) {
-            // Another link means that another release still has the data.
-            Some(recorded) => (stat.st_nlink == 1 && *recorded != stamp(Some(stat))).then_some(path),
+            Some(recorded) => (*recorded != stamp(Some(stat)) && is_last()).then_some(path),
             None => path.ancestors().take_while(|dir| dir.file_name().is_some() && recorded(dir).is_none()).last(),
         }
     }

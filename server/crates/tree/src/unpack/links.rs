@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::fs::{DirBuilder, File, FileTimes, Permissions};
 use std::io::{self, Seek as _};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, fchown};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -28,6 +28,7 @@ pub struct Links(Vec<(usize, Stamp)>);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Stamp {
     inode: u64,
+    mode: u32,
     owner: (u32, u32),
     modified: Option<SystemTime>,
     changed: Option<SystemTime>,
@@ -40,6 +41,7 @@ impl Stamp {
         };
         Self {
             inode: found.st_ino,
+            mode: found.st_mode,
             owner: (found.st_uid, found.st_gid),
             modified: time(found.st_mtime.into(), found.st_mtime_nsec.into()),
             changed: time(found.st_ctime.into(), found.st_ctime_nsec.into()),
@@ -79,7 +81,7 @@ impl Links {
     /// so the file keeps its inode, and the first change is also saved under `displaced`. Returns the files' paths.
     ///
     /// # Errors
-    /// Fails on an I/O error.
+    /// Fails if a file cannot be restored, after restoring the others.
     pub fn restore(&self, content: &Content, [earlier, new, displaced]: [&Path; 3]) -> Result<Vec<PathBuf>, TreeError> {
         let mut restored = Vec::new();
         if self.0.is_empty() {
@@ -87,6 +89,7 @@ impl Links {
         }
         let mut base = Base::open(Some(earlier));
         let mut sharer = Base::open(Some(new));
+        let mut failure = None;
         let mut links = self.0.iter().peekable();
         let mut positions = 0..;
         content.visit(|entry, offset| {
@@ -94,8 +97,11 @@ impl Links {
             sharer.advance(entry);
             let position = positions.next();
             let Some((_, linked)) = links.next_if(|(at, _)| Some(*at) == position) else { return Ok(()) };
+            // Blobs link and unlink their placed files at any time, which advances the change time.
+            let is_placed = content.blob.placed_file(offset..offset + entry.size_bytes()).is_some();
+            let relevant = |now: Stamp| if is_placed { Stamp { changed: linked.changed, ..now } } else { now };
             // Another inode was put there by the earlier tree's own user.
-            let has_changed = |now: Stamp| now.inode == linked.inode && now != *linked;
+            let has_changed = |now: Stamp| now.inode == linked.inode && relevant(now) != *linked;
             if base.stat(entry).is_some_and(|found| has_changed(Stamp::of(&found)))
                 && !base.has_same_entry(entry, content.attributes, &content.blob, offset)
                 && let Some(dir) = base.parent(entry)
@@ -113,12 +119,14 @@ impl Links {
                     }
                     rewrite(dir, entry, &changed, *linked, &content.blob, offset)
                 };
-                restore().map_err(TreeError::io("restore", &earlier.join(path)))?;
-                restored.push(path.to_owned());
+                match restore() {
+                    Ok(()) => restored.push(path.to_owned()),
+                    Err(error) => drop(failure.get_or_insert(TreeError::io("restore", &earlier.join(path))(error))),
+                }
             }
             Ok(())
         })?;
-        Ok(restored)
+        failure.map_or(Ok(restored), Err)
     }
 }
 
@@ -139,6 +147,11 @@ fn separate(dir: &File, entry: &Entry, mut changed: &File) -> io::Result<()> {
 }
 
 fn rewrite(dir: &File, entry: &Entry, changed: &File, original: Stamp, blob: &Blob, offset: u64) -> io::Result<()> {
+    let placed = blob.placed_file(offset..offset + entry.size_bytes());
+    // The verified blob is this very file, so only its metadata has changed.
+    if placed.is_some_and(|placed| placed.path().metadata().is_ok_and(|found| found.ino() == original.inode)) {
+        return finish(changed, original, Permissions::from_mode(entry.mode));
+    }
     changed.set_permissions(Permissions::from_mode(entry.mode | 0o200))?;
     let flags = OFlags::WRONLY | OFlags::TRUNC | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let file = File::from(openat(dir, entry.name(), flags, Mode::empty())?);

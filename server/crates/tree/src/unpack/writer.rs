@@ -3,13 +3,13 @@
 use std::ffi::OsStr;
 use std::fs::{File, Permissions};
 use std::io;
-use std::os::fd::AsRawFd as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use grapevine_blob::Blob;
+use grapevine_blob::placed::Placed;
 use rustix::fs::{
     AtFlags, CWD, Gid, Mode, OFlags, Stat, Uid, chownat, ioctl_ficlone, linkat, mkdirat, openat, statat, symlinkat,
     unlinkat,
@@ -19,7 +19,6 @@ use shared::wire::deployment::Attributes;
 use shared::wire::directory::Entry;
 
 use crate::error::TreeError;
-use crate::unpack::early_copy::EarlyCopy;
 use crate::{bulk_sync, direct};
 
 /// Up to this many entries are synced one by one. Beyond that, one `syncfs` is faster, although it also waits for other
@@ -139,11 +138,19 @@ impl<'a> Writer<'a> {
         Ok(file)
     }
 
-    /// Completes an early copy and gives it the entry's name. After a failure, [`Self::copy_file`] finds the cause.
-    pub(super) fn adopt(&self, entry: &Entry, early: EarlyCopy, blob: &Blob) -> Option<File> {
-        let file = early.finish(blob).ok()?;
-        let unnamed = format!("/proc/self/fd/{}", file.as_raw_fd());
-        linkat(CWD, unnamed, self.parent(), entry.name(), AtFlags::SYMLINK_FOLLOW).ok().map(|()| file)
+    /// Makes the entry a clone of `placed`, or else a hard link to it. Returns `false` if it must be copied instead.
+    pub(super) fn adopt(&self, entry: &Entry, placed: &Placed, replaced: Option<u64>) -> Result<bool, TreeError> {
+        let location = self.locate(entry);
+        let Ok(original) = placed.open() else { return Ok(false) };
+        let clone = self.create(entry, &location)?;
+        if ioctl_ficlone(&clone, &original).is_ok() {
+            return self.complete_new(entry, &clone, replaced).map(|()| true);
+        }
+        self.unlink(entry)?;
+        if linkat(CWD, placed.path(), self.parent(), entry.name(), AtFlags::empty()).is_err() {
+            return Ok(false);
+        }
+        self.complete(&original, entry.mode, &location).map(|()| true)
     }
 
     /// `replaced` is the modification time of the file's predecessor, in Unix seconds.

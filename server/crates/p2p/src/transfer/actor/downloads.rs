@@ -260,11 +260,12 @@ impl Actor {
         let mut sources = self.contacts.neighbours().chain(self.links.values().map(|link| link.peer));
         let adopts_local_copy = !sources.all(|peer| inventory.blob_dir.shared_blobs.uplink.is_local(peer));
         drop(sources);
+        let placement = self.placement(&manifest);
         // Previous versions may be large.
         let bytes = if previous.is_empty() { manifest.size_bytes() } else { u64::MAX };
         self.jobs.run(bytes, move |blob_dir| {
             let previous: Vec<_> = previous.into_iter().filter_map(|previous| inventory.find(previous)).collect();
-            JobResult::Prepared(name, blob_dir.prepare(manifest, &previous, adopts_local_copy))
+            JobResult::Prepared(name, blob_dir.prepare(manifest, &previous, adopts_local_copy, placement))
         });
     }
 
@@ -322,7 +323,10 @@ impl Actor {
         match done {
             JobResult::Prepared(name, Ok(blob)) => self.on_prepared(name, blob),
             JobResult::Verified(name, Ok(verdict)) => self.on_verified(name, verdict),
-            JobResult::Prepared(name, Err(error)) | JobResult::Verified(name, Err(error)) => {
+            JobResult::Placed(name, Ok(awaited)) => self.on_placed(name, awaited),
+            JobResult::Prepared(name, Err(error))
+            | JobResult::Placed(name, Err(error))
+            | JobResult::Verified(name, Err(error)) => {
                 self.disk_failed(name, &error);
             }
             JobResult::Committed(contents) => self.on_committed(contents),
@@ -348,17 +352,15 @@ impl Actor {
         }
         // When resuming, keep the chunks already received.
         let known = self.inventory.partial(name).filter(|known| Arc::ptr_eq(&known.file, &blob.file));
-        let is_new = known.is_none();
         let blob = known.unwrap_or_else(|| Arc::new(blob));
         let runs = blob.runs();
         let servable = blob.servable_runs().unwrap_or_default();
-        if is_new {
-            let download = Arc::downgrade(&blob) as _;
-            for purpose in self.blobs.purposes(name) {
-                (self.listeners.on_download)(purpose.update(), &download);
-            }
-        }
+        let is_placing = blob.is_placing();
         self.inventory.insert_partial(blob);
+        if is_placing {
+            self.fetcher.prefer(name, 0);
+            self.place_arrived(name);
+        }
         for run in servable {
             self.announcer.add_chunks(name, run, Instant::now());
         }
@@ -445,6 +447,7 @@ impl Actor {
 }
 
 fn verify_blob(blob_dir: &BlobDir, blob: &LocalBlob) -> io::Result<Verdict> {
+    blob.place_all()?;
     let verified = if blob.manifest.size_bytes() <= MAX_REHASHED_BYTES {
         blob.file.verify(blob.manifest.content())
     } else {

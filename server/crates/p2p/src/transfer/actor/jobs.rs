@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use crate::transfer::blob_dir::BlobDir;
 use crate::transfer::inventory::BlobInventory;
 use crate::transfer::local_blob::LocalBlob;
+use crate::transfer::placer::Awaited;
 
 /// Blobs up to this size are prepared and verified in the event loop, which costs less than switching threads.
 const MAX_INLINE_BYTES: u64 = 64 << 10;
@@ -33,6 +34,8 @@ pub(super) struct Jobs {
 pub(super) enum JobResult {
     /// A download's file was opened and filled with locally available chunks.
     Prepared(ManifestHash, io::Result<LocalBlob>),
+    /// A download has placed the large files whose headers had arrived.
+    Placed(ManifestHash, io::Result<Option<Awaited>>),
     /// A fully downloaded blob was checked against its content hash.
     Verified(ManifestHash, io::Result<Verdict>),
     /// A batch of blobs was committed, with a result for each.

@@ -34,8 +34,7 @@ impl Actor {
         // Block counts miss compressed data and files that a commit has just renamed.
         for blob in self.inventory.all_partial() {
             let name = blob.manifest.name();
-            let shared = blob.file.blob().layout().extents().iter().filter(|extent| extent.pack != 0);
-            let shared_bytes = shared.map(|extent| extent.len).sum();
+            let shared_bytes = blob.file.blob().inherited(0..u64::MAX).map(|extent| extent.len).sum();
             let stored_bytes = if blob.file.is_complete() {
                 blob.manifest.size_bytes()
             } else {
@@ -86,7 +85,7 @@ impl Actor {
             return true;
         }
         let previous: Vec<_> = previous.iter().filter_map(|old| self.inventory.find(*old)).collect();
-        let bytes = inherited_bytes(manifest, &previous);
+        let bytes = inherited_bytes(manifest, &previous, self.placement(manifest).is_some());
         self.blobs.update(name, |activity| activity.inherited = Some(Inherited { bytes, is_exact: true }));
         self.update_space_budget(Instant::now());
         self.fetcher.active().any(|active| active == name)

@@ -78,9 +78,10 @@ fn is_intact(
     let size_bytes = blob.size_bytes();
     let hash = |offset: u64, len_bytes: u32| {
         let mut hasher = blake3::Hasher::new();
-        for (pack, range) in blob.slices(offset..offset + u64::from(len_bytes)) {
+        for slice in blob.slices(offset..offset + u64::from(len_bytes)) {
+            let (pack, range) = slice.map_err(BlobError::io("read a blob"))?;
             let len_bytes = u32::try_from(range.end - range.start).unwrap_or(u32::MAX);
-            hasher.update(&read_uncached(pack, range.start, len_bytes).map_err(BlobError::io("read a blob"))?);
+            hasher.update(&read_uncached(&pack, range.start, len_bytes).map_err(BlobError::io("read a blob"))?);
         }
         Ok::<_, BlobError>(hasher.finalize())
     };
@@ -92,9 +93,11 @@ fn is_intact(
         None => cached.insert(manifests::read(dir, None, content, size_bytes)?),
     };
     for chunk in manifest.chunk_at(offset)..manifest.chunk_at(offset.saturating_add(STEP_BYTES.into())) {
-        if let Some(location) = manifest.chunk(chunk)
-            && hash(location.offset, location.len_bytes)? != location.hash.0
-        {
+        let Some(location) = manifest.chunk(chunk) else { continue };
+        let found = hash(location.offset, location.len_bytes);
+        // The edit of a release is drift, and not corruption.
+        let is_edited = blob.has_changed(location.offset..location.offset + u64::from(location.len_bytes));
+        if !is_edited && found? != location.hash.0 {
             // The damage may be in the manifest. Rebuilding it fails if the blob does not match its own hash.
             *manifest = manifests::rebuild(dir, content, size_bytes)?;
             break;
