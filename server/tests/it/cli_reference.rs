@@ -86,9 +86,7 @@ fn render_arguments(command: &Command, path: &str, described: &mut Described, bl
     }
     // Arguments without a heading belong directly under the command's.
     tables.sort_by_key(|(heading, _)| heading.is_some());
-    blocks.extend(
-        shared.iter().map(|(first, flags)| format!("Flags shared with {}: {}.", link(first), flags.join(", "))),
-    );
+    blocks.extend(shared.iter().map(|(first, flags)| format!("Shared with {}: {}.", link(first), flags.join(", "))));
     for (heading, rows) in tables {
         blocks.extend(heading.map(|heading| format!("### {heading}")));
         blocks.push(table(&["Argument", "Variable", "Description"], &rows));

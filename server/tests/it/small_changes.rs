@@ -1,7 +1,9 @@
 //! A small change to a large tree costs little on the client, the server and the peers, which are separate processes.
 
 pub(crate) mod model;
+mod one_copy;
 pub(crate) mod repair;
+mod serving;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -240,7 +242,7 @@ async fn damage_in_a_shared_pack_is_never_inherited_by_a_push_and_is_repaired_on
     let fleet = Fleet::cluster(0, &[]);
     let workspace = Workspace::new(&fleet);
     let peer = deploying_peer(&fleet, &workspace, &["--scrub-interval", "1s", "--scrub-limit", "1GiB"]).await;
-    write_site(&workspace, 8 << 20);
+    write_site(&workspace, 6 << 20);
     workspace.run("push site --wait 1m");
     workspace.write("site/d1/new", "new");
     workspace.run("push site --wait 1m");

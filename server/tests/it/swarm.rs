@@ -85,5 +85,7 @@ impl<'a> App<'a> {
 /// Returns the disk space of a machine's unfinished downloads.
 pub(crate) fn partial_bytes(machine: &Node) -> u64 {
     let entries = fs::read_dir(machine.dir().join("contents/partial")).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.metadata().ok()).map(|found| found.blocks() * 512).sum()
+    let with_placed =
+        entries.flat_map(|entry| fs::read_dir(entry.path()).into_iter().flatten().flatten().chain([entry]));
+    with_placed.filter_map(|entry| entry.metadata().ok()).map(|found| found.blocks() * 512).sum()
 }

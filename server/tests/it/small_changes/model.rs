@@ -1,8 +1,9 @@
-//! Random edits, pushes, pruning, compaction and kills, on either back end. `GRAPEVINE_SEED` selects another sequence.
+//! Random edits of the source and of releases, pushes, pruning, compaction and kills, on either back end.
+//! `GRAPEVINE_SEED` selects another sequence.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, Permissions};
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _, symlink};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -14,14 +15,19 @@ use shared::content::scanner::Scanner;
 use shared::content::sharing::chunks;
 use shared::ids::ContentHash;
 use shared::rng::Rng;
+use shared::wire::fleet::MachineState;
 use shared::wire::rest::FileOut;
 
 use crate::content::random_bytes;
+use crate::small_changes::serving::serves;
 use crate::small_changes::{archive, assert_live, deploying_peer, edit_in_place, files_in, stored_bytes, write_site};
 
 /// The value of `--keep-versions`.
 pub(crate) const KEPT: &str = "3";
 const PUSHES: u64 = 24;
+/// A file that a peer stores only once.
+const PLACED: &str = "large/placed";
+const PLACED_BYTES: u64 = 8 << 20;
 
 /// Pushes to `fleet`, and reads from `other` if there is such a host. `wait_for_space` must wait until the versions occupy
 /// at most the given number of bytes.
@@ -30,6 +36,7 @@ pub(crate) async fn run(fleet: &mut Fleet, other: Option<&Fleet>, wait_for_space
     let workspace = Workspace::new(fleet);
     let mut peer = deploying_peer(fleet, &workspace, &[]).await;
     write_site(&workspace, 3 << 20);
+    workspace.write(&format!("site/{PLACED}"), random_bytes(0, usize::try_from(PLACED_BYTES).unwrap()));
     let mut hashes = BTreeMap::new();
     let mut largest = 0;
     for push in 0..PUSHES {
@@ -44,10 +51,19 @@ pub(crate) async fn run(fleet: &mut Fleet, other: Option<&Fleet>, wait_for_space
             victim.restart();
             let outcome = Outcome::from(running.wait_with_output().unwrap());
             assert_eq!(outcome.status, Some(0), "{outcome:?}");
+            // An offline machine would miss the push that repairs its release.
+            fleet.wait_for_machine("web", MachineState::Online).await;
         }
         workspace.run("push site --wait 1m");
         assert_live(&workspace);
         let content = archive(&workspace.path("site"));
+        let is_served = serves(fleet, &peer, &content).await;
+        // Without `.live.blobs`, the release has no drift, so an unchanged push leaves the blob as it is.
+        assert!(is_served || !workspace.path(".live.blobs").exists(), "push {push}");
+        if push % 2 == 0 && is_served {
+            damage_release(&workspace, &mut rng);
+            serves(fleet, &peer, &content).await;
+        }
         let reader = other.unwrap_or(fleet);
         let latest = reader.get::<Vec<FileOut>>("/names?name=site").await.remove(0);
         assert_eq!(latest.content_hash, blake3::hash(&content).to_string(), "push {push}");
@@ -72,7 +88,8 @@ pub(crate) async fn run(fleet: &mut Fleet, other: Option<&Fleet>, wait_for_space
     eventually("the peer has freed the space", async || stored_bytes(peer.dir()) <= largest * 3 / 2).await;
     workspace.run("rm site");
     wait_for_space(0).await;
-    eventually("the peer has deleted the blob", async || stored_bytes(peer.dir()) == 0).await;
+    let is_empty = async || stored_bytes(peer.dir()) == 0 && files_in(&workspace.path(".live.blobs")).is_empty();
+    eventually("the peer has deleted the blob", is_empty).await;
 }
 
 /// Returns the response of `GET /chunks` for a manifest that was built from the whole content.
@@ -84,11 +101,25 @@ fn chunk_list(content: &[u8]) -> Vec<u8> {
     chunks(&manifest).map(|chunk| chunk.hash.0).collect::<BTreeSet<_>>().into_iter().flatten().collect()
 }
 
+/// Does to the live release what a service or an operator might.
+fn damage_release(workspace: &Workspace, rng: &mut Rng) {
+    let path = workspace.path("live").join(PLACED);
+    let file = File::options().write(true).open(&path).unwrap();
+    let offset = rng.below(PLACED_BYTES - 100);
+    match rng.below(6) {
+        0 => fs::remove_file(path).unwrap(),
+        1 => file.set_len(offset).unwrap(),
+        2 => fs::remove_dir_all(workspace.path("live").canonicalize().unwrap()).unwrap(),
+        3 => fs::remove_dir_all(workspace.path(".live.blobs")).unwrap(),
+        _ => file.write_all_at(b"edited by the service", offset).unwrap(),
+    }
+}
+
 fn edit(workspace: &Workspace, rng: &mut Rng) {
     let files = files_in(&workspace.path("site")).into_values().map(|(path, _)| path);
     let files: BTreeSet<PathBuf> = files.filter(|path| !path.is_symlink()).collect();
     let file = rng.pick(files).unwrap();
-    let large = workspace.path(["site/large/a", "site/large/b"][usize::from(rng.chance(1, 2))]);
+    let large = workspace.path("site").join(rng.pick(["large/a", "large/b", PLACED]).unwrap());
     let new = workspace.path(&format!(
         "site/d{}/{}{}",
         rng.below(10),

@@ -1,0 +1,195 @@
+//! A peer stores a large file once, in its release, and survives what services do to it.
+
+use std::fs::{self, File};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::time::UNIX_EPOCH;
+
+use grapevine_testbed::client::Workspace;
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::node::Node;
+use grapevine_testbed::wait::eventually;
+use shared::wire::fleet::MachineState;
+use shared::wire::receipts::ReceiptsOut;
+use shared::wire::rest::FileOut;
+
+use crate::content::random_bytes;
+use crate::small_changes::serving::serves;
+use crate::small_changes::{
+    MIB, archive, assert_live, deploying_peer, edit_in_place, files_in, stored_bytes, write_site,
+};
+
+const LARGE: usize = 10 << 20;
+const EDITED_AT: u64 = 5 * MIB;
+
+/// Returns the space of the blobs and the live release, which counts a file with several links once.
+fn used_bytes(peer: &Node, workspace: &Workspace) -> u64 {
+    let dirs = [peer.dir().join("contents"), workspace.path(".live.blobs"), workspace.path("live/")];
+    let files: std::collections::BTreeMap<_, _> = dirs.iter().flat_map(|dir| files_in(dir)).collect();
+    files.values().map(|(_, bytes)| bytes).sum()
+}
+
+/// The small files of the site take 3 MiB, and are stored twice.
+async fn wait_for_one_copy(peer: &Node, workspace: &Workspace) {
+    eventually("each large file is stored once", async || used_bytes(peer, workspace) < 2 * LARGE as u64 + 8 * MIB)
+        .await;
+}
+
+fn edit(workspace: &Workspace, path: &str) -> File {
+    let file = File::options().read(true).write(true).open(workspace.path(path)).unwrap();
+    file.write_all_at(b"edited", EDITED_AT).unwrap();
+    file
+}
+
+fn is_edited(file: &File) -> bool {
+    let mut bytes = [0; 6];
+    file.read_exact_at(&mut bytes, EDITED_AT).unwrap();
+    bytes == *b"edited"
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_files_are_stored_once_through_versions_candidates_and_rollbacks() {
+    let fleet = Fleet::cluster(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    let mut peer = deploying_peer(&fleet, &workspace, &["--disk-quota", "40MiB"]).await;
+    write_site(&workspace, LARGE);
+    workspace.run("push site --wait 1m");
+    wait_for_one_copy(&peer, &workspace).await;
+    let inode = || workspace.path("live/large/a").metadata().unwrap().ino();
+    let modified = || workspace.path("live/large/b").metadata().unwrap().mtime();
+    let unchanged = inode();
+    let before = modified();
+
+    workspace.run("policy site --soak 0");
+    workspace.write("site/d0/new", "moves all later files");
+    edit(&workspace, "site/large/b");
+    workspace.run("push site --wait 1m");
+    assert_live(&workspace);
+    assert!(inode() == unchanged && modified() > before);
+    wait_for_one_copy(&peer, &workspace).await;
+
+    fs::rename(workspace.path("site/large/a"), workspace.path("site/large/renamed")).unwrap();
+    workspace.run("push site --wait 1m");
+    wait_for_one_copy(&peer, &workspace).await;
+    assert!(serves(&fleet, &peer, &archive(&workspace.path("site"))).await);
+
+    workspace.run("rollback site --wait 1m");
+    wait_for_one_copy(&peer, &workspace).await;
+    peer.stop();
+    assert!(workspace.run(&format!("fsck --data-dir {}", peer.dir().display())).contains("0 problems"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn edit_is_drift_and_outlives_the_scrub_and_a_repair() {
+    let fleet = Fleet::cluster(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    let mut peer = deploying_peer(&fleet, &workspace, &["--scrub-interval", "1s", "--scrub-limit", "1GiB"]).await;
+    write_site(&workspace, LARGE);
+    workspace.run("push site --wait 1m");
+    let content = archive(&workspace.path("site"));
+    File::open(workspace.path("live/large/b")).unwrap().set_modified(UNIX_EPOCH).unwrap();
+    assert!(serves(&fleet, &peer, &content).await, "a new time is no edit");
+
+    peer.stop();
+    let edited = edit(&workspace, "live/large/a");
+    let report = workspace.run(&format!("fsck --data-dir {}", peer.dir().display()));
+    assert!(report.contains("was modified through its release") && report.contains("0 problems"), "{report}");
+    peer.restart();
+    let drift = "alice/site has 1 file modified or deleted locally (large/a)";
+    eventually("drift is reported", async || workspace.run("machines").contains(drift)).await;
+    peer.process().wait_for_log("finished scrubbing the stored blobs corrupt=0");
+    assert!(!serves(&fleet, &peer, &content).await);
+
+    let file = fleet.get::<Vec<FileOut>>("/names?name=site").await.remove(0);
+    let has_receipt = async || {
+        let issued: ReceiptsOut = fleet.get(&format!("/files/{}/receipts", file.id)).await;
+        issued.receipts.len() == 2
+    };
+    eventually("a request for a receipt has caused a repair", has_receipt).await;
+    assert!(serves(&fleet, &peer, &content).await && is_edited(&edited));
+
+    workspace.run("push site --wait 1m");
+    assert_live(&workspace);
+    assert!(is_edited(&edited));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn silent_damage_is_not_served_and_is_repaired() {
+    let fleet = Fleet::cluster(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    let mut peer = deploying_peer(&fleet, &workspace, &[]).await;
+    write_site(&workspace, LARGE);
+    workspace.run("push site --wait 1m");
+    let content = archive(&workspace.path("site"));
+    edit_in_place(&workspace.path("live/large/a"), b"damage", EDITED_AT);
+    assert!(!serves(&fleet, &peer, &content).await);
+    peer.stop();
+    peer.restart_with(&["--scrub-interval", "1s", "--scrub-limit", "1GiB"]);
+    eventually("the scrub has the blob repaired", async || serves(&fleet, &peer, &content).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn confidential_single_file_on_another_mount_is_repaired_by_a_push() {
+    let fleet = Fleet::cluster(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    let disk = tempfile::tempdir_in("/dev/shm").unwrap();
+    let live = disk.path().join("live");
+    let deployment = format!("alice/model={}", live.display());
+    let peer = Node::peer(fleet.enrol(&["--label", "role=gpu"]), "web", &["--deploy", &deployment]);
+    fleet.wait_for_machine("web", MachineState::Online).await;
+    let model = random_bytes(1, LARGE);
+    workspace.write("model", &model);
+    workspace.run("push model --readers role=gpu --wait 1m");
+    assert_eq!(disk.path().join(".live.blobs").metadata().unwrap().mode() & 0o777, 0o700);
+    for damage in [&b"short"[..], &vec![1; LARGE]] {
+        let found = live.metadata().unwrap();
+        assert_eq!([found.nlink(), u64::from(found.mode() & 0o7777)], [2, 0o640]);
+        assert!(stored_bytes(peer.dir()) < MIB);
+        fs::write(&live, damage).unwrap();
+        workspace.run("push model --wait 1m");
+        assert!(fs::read(&live).unwrap() == model);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failing_check_cannot_change_a_large_file_of_the_live_release() {
+    let fleet = Fleet::cluster(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    let check = "['sh', '-c', 'test ! -e bad || { echo x >large/a; chmod 600 large/b; false; }']";
+    let deployment = format!("{{ name = 'alice/site', path = {:?}, check = {check} }}", workspace.path("live"));
+    let _peer = fleet.peer("web", &["--deploy", &deployment]);
+    fleet.wait_for_machine("web", MachineState::Online).await;
+    write_site(&workspace, LARGE);
+    workspace.run("push site --wait 1m");
+    workspace.run("policy site --soak 0");
+    workspace.write("site/bad", "");
+    let report = workspace.expect(1, "push site --wait 1m").stdout;
+    assert!(report.contains("check"), "{report}");
+    fs::remove_file(workspace.path("site/bad")).unwrap();
+    assert_live(&workspace);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn killed_download_resumes_in_its_placed_files_and_a_lost_data_directory_leaks_nothing() {
+    let fleet = Fleet::cluster(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    workspace.write("site/large", random_bytes(1, LARGE));
+    workspace.run("push site");
+    let mut peer = deploying_peer(&fleet, &workspace, &["--download-limit", "3MiB"]).await;
+    let placed = || files_in(&workspace.path(".live.blobs"));
+    eventually("half has arrived", async || placed().values().any(|(_, bytes)| *bytes > 5 * MIB)).await;
+    assert!(stored_bytes(peer.dir()) < MIB);
+    peer.kill();
+    let begun = placed();
+    peer.restart();
+    workspace.run("status site --wait 1m");
+    assert_live(&workspace);
+    assert!(begun.contains_key(&workspace.path("live/large").metadata().unwrap().ino()));
+    assert!(peer.process().io_bytes()[1] < 9 * MIB, "it has started again");
+
+    peer.stop();
+    fs::remove_dir_all(peer.dir().join("contents")).unwrap();
+    peer.restart();
+    workspace.write("site/large", random_bytes(2, LARGE));
+    workspace.run("push site --wait 1m");
+    eventually("only the latest version has placed files", async || placed().len() == 1).await;
+}
