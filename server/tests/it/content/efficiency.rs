@@ -14,6 +14,7 @@ use shared::wire::fleet::RolloutState::Done;
 use shared::wire::rest::FileOut;
 
 use crate::content::{MIB, random_bytes};
+use crate::small_changes::stored_bytes;
 
 fn fetched_bytes(node: &Node, file: &FileOut) -> usize {
     let line = node.process().wait_for_log(Line::Holds(&file.id.parse().unwrap(), Version(file.version)));
@@ -45,8 +46,9 @@ async fn zeros_neither_travel_nor_take_space() {
     let file = fleet.upload("image", &content).await;
     fleet.wait_for_states(&file, &[("web", Done)]).await;
     assert!(fetched_bytes(&peer, &file) < 3 * MIB);
-    let blobs = [fleet.server.dir(), peer.dir()].map(|dir| dir.join("contents").join(&file.content_hash));
-    for path in blobs.into_iter().chain([out.path().join("export/alice/image"), live.into()]) {
+    assert!(stored_bytes(peer.dir()) < 1 << 20, "the peer's blob is the release's file");
+    let blob = fleet.server.dir().join("contents").join(&file.content_hash);
+    for path in [blob, out.path().join("export/alice/image"), live.into()] {
         assert!(fs::read(&path).unwrap() == content, "{} differs", path.display());
         assert!(allocated_bytes(&path) < 6 * MIB, "{} takes {} bytes", path.display(), allocated_bytes(&path));
     }
