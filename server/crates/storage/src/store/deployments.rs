@@ -47,11 +47,13 @@ impl DeploymentChanges {
                 sql.submit(insert, params![file.as_str(), to_column(version.0), machine])?;
             }
         }
-        // A host that has just started knows fewer results than are stored.
+        // A host that has just started knows fewer results, and fewer offline machines, than are stored.
         let upsert = "INSERT INTO outcomes (file, version, live, failed, offline) VALUES (?1, ?2, ?3, ?4, ?5)
                       ON CONFLICT (file, version) DO UPDATE SET live = ?3, failed = ?4, offline = ?5
-                      WHERE excluded.live + excluded.failed >= outcomes.live + outcomes.failed
-                         OR excluded.failed > outcomes.failed";
+                      WHERE CASE WHEN excluded.live = outcomes.live AND excluded.failed = outcomes.failed
+                                 THEN excluded.offline > outcomes.offline
+                                 ELSE excluded.live + excluded.failed >= outcomes.live + outcomes.failed
+                                      OR excluded.failed > outcomes.failed END";
         let name = "INSERT INTO failures (file, version, machines)
                     SELECT file, version, ?5 FROM outcomes WHERE file = ?1 AND version = ?2 AND live = ?3 AND failed = ?4
                     ON CONFLICT (file, version) DO UPDATE SET machines = ?5";

@@ -7,11 +7,13 @@ use futures_util::future::join_all;
 use grapevine_base::names::QualifiedName;
 use grapevine_storage::store::Store;
 use grapevine_storage::store::commit::{Content, Effect, Outcome};
+use grapevine_storage::store::deployments::DeploymentChanges;
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::metadata::FileRecord;
 use grapevine_storage::store::precondition::Precondition;
 use grapevine_storage::store::status::FileScope;
 use shared::ids::Version;
+use shared::wire::deploy_status;
 
 use crate::backend::Backend;
 use crate::commits::{by_id, by_name, upload};
@@ -34,6 +36,25 @@ pub(crate) async fn concurrent_publications_share_one_file(backend: &impl Backen
     let published = join_all((0..8_u8).map(async |n| publish(&store, "site", &[n]).await.file)).await;
     assert!(published.iter().all(|file| file.id == published[0].id));
     assert_eq!(published.iter().map(|file| file.version.0).collect::<BTreeSet<_>>(), (1..=8).collect());
+}
+
+pub(crate) async fn outcome_is_not_replaced_by_one_with_fewer_machines(backend: &impl Backend) {
+    let store = backend.open().await;
+    let FileRecord { id, version, .. } = publish(&store, "site", b"one").await.file;
+    let outcome = |[live, failed, offline]: [u32; 3]| deploy_status::Outcome { live, failed, offline };
+    for (reported, stored) in [
+        ([1, 0, 0], [1, 0, 0]),
+        ([1, 0, 1], [1, 0, 1]),
+        ([1, 0, 0], [1, 0, 1]),
+        ([0, 0, 2], [1, 0, 1]),
+        ([1, 1, 0], [1, 1, 0]),
+        ([2, 0, 0], [2, 0, 0]),
+    ] {
+        let outcomes = [((id.clone(), version), (outcome(reported), Vec::new()))].into();
+        store.record_deployments(DeploymentChanges { outcomes, ..DeploymentChanges::default() }).await.unwrap();
+        let results = store.version_results(id.clone(), version..=version).await.unwrap();
+        assert_eq!(results[&version].outcome, Some(outcome(stored)), "after {reported:?}");
+    }
 }
 
 pub(crate) async fn names_are_listed_rolled_back_and_deleted(backend: &impl Backend) {
