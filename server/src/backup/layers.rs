@@ -76,7 +76,7 @@ impl<'a> LayeredCopier<'a> {
             }
             packs.push((pack.name.clone(), target));
         }
-        private_file::write(&path.join(directory::LAYOUT_FILE), &blob.layout().encode()).map(|()| packs)
+        private_file::write(&path.join(directory::LAYOUT_FILE), &blob.layout().encode(&[])).map(|()| packs)
     }
 }
 

@@ -12,9 +12,9 @@ use shared::wire::layout::Layout;
 
 fuzz_target!(|input: &[u8]| {
     let sealed = checksummed::seal(input.to_vec());
-    if let Some(layout) = Layout::decode(&sealed) {
+    if let Some((layout, placed)) = Layout::decode(&sealed) {
         assert_eq!(layout.extents_in(0..u64::MAX).map(|extent| extent.len).sum::<u64>(), layout.size_bytes());
-        assert_eq!(Layout::decode(&layout.encode()), Some(layout));
+        assert_eq!(Layout::decode(&layout.encode(&placed)), Some((layout, placed)));
     }
     drop(TreeIndex::decode(&sealed));
 

@@ -189,7 +189,7 @@ mod tests {
             matches.push(Match { to: 0, from: 0, len: changed });
             matches.push(Match { to: rest, from: rest, len: SIZE - rest });
             layout = plan(SIZE, &matches, &layout, Packing::Dense);
-            assert_eq!(Layout::decode(&layout.encode()).map(|it| it.size_bytes()), Some(SIZE));
+            assert_eq!(Layout::decode(&layout.encode(&[])).map(|(it, _)| it.size_bytes()), Some(SIZE));
             assert!(layout.packs.iter().map(|pack| pack.data_bytes).sum::<u64>() <= SIZE + SIZE / 4);
             written += layout.packs[0].data_bytes;
         }

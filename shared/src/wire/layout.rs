@@ -133,11 +133,7 @@ impl Layout {
         }
     }
 
-    pub fn encode(&self) -> Vec<u8> {
-        self.encode_with(&[])
-    }
-
-    pub fn encode_with(&self, placed: &[PlacedFile]) -> Vec<u8> {
+    pub fn encode(&self, placed: &[PlacedFile]) -> Vec<u8> {
         let encoded = if placed.is_empty() {
             postcard::to_extend(self, vec![FORMAT])
         } else {
@@ -147,14 +143,8 @@ impl Layout {
         checksummed::seal(encoded.unwrap_or_default())
     }
 
-    /// Returns `None` if `bytes` are damaged, have another format or refer to placed files.
-    pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let (layout, placed) = Self::decode_with_placed(bytes)?;
-        placed.is_empty().then_some(layout)
-    }
-
     /// Returns `None` if `bytes` are damaged or have another format.
-    pub fn decode_with_placed(bytes: &[u8]) -> Option<(Self, Vec<PlacedFile>)> {
+    pub fn decode(bytes: &[u8]) -> Option<(Self, Vec<PlacedFile>)> {
         let (layout, placed): (Self, Vec<PlacedFile>) = match checksummed::open(bytes)?.split_first()? {
             (&FORMAT, body) => (postcard::from_bytes(body).ok()?, Vec::new()),
             (&PLACED_FORMAT, body) => postcard::from_bytes(body).ok()?,
@@ -185,13 +175,13 @@ mod tests {
         assert_eq!(layout.extents(), [extent(0, 2, 0, 0), extent(2, 6, 1, 0), extent(8, 2, 0, 8)]);
         let modified = Duration::new(3, 4);
         let placed = vec![PlacedFile { name: "2-1".to_owned(), size_bytes: 6, entry: 1, inode: 7, modified }];
-        let bytes = layout.encode_with(&placed);
+        let bytes = layout.encode(&placed);
         assert_eq!(
             bytes[..bytes.len() - 32],
             *b"\x02\x01\x01a\x0a\x03\0\x02\0\0\x02\x06\x01\0\x08\x02\0\x08\x01\x032-1\x06\x01\x07\x03\x04"
         );
-        assert_eq!(Layout::decode_with_placed(&bytes), Some((layout.clone(), placed)));
-        assert_eq!([Layout::decode(&bytes), Layout::decode(&layout.encode())], [None, None]);
+        assert_eq!(Layout::decode(&bytes), Some((layout.clone(), placed)));
+        assert_eq!(Layout::decode(&layout.encode(&[])), None);
         layout.remap(extent(1, 8, 0, 1));
         assert_eq!(layout, Layout::whole("a".to_owned(), 10));
     }
@@ -199,9 +189,9 @@ mod tests {
     #[test]
     fn damaged_and_inconsistent_layouts_are_rejected() {
         let layout = Layout::whole("a".to_owned(), 10);
-        let bytes = layout.encode();
+        let bytes = layout.encode(&[]);
         assert_eq!(bytes[..bytes.len() - 32], [1, 1, 1, b'a', 10, 1, 0, 10, 0, 0]);
-        assert_eq!(Layout::decode(&bytes), Some(layout.clone()));
+        assert_eq!(Layout::decode(&bytes), Some((layout.clone(), Vec::new())));
         for index in 0..bytes.len() {
             let mut damaged = bytes.clone();
             damaged[index] ^= 1;
@@ -210,7 +200,7 @@ mod tests {
         let whole = layout.extents[0];
         for extent in [Extent { start: 1, ..whole }, Extent { pack: 1, ..whole }, Extent { offset: u64::MAX, ..whole }]
         {
-            assert_eq!(Layout::decode(&Layout { extents: vec![extent], ..layout.clone() }.encode()), None);
+            assert_eq!(Layout::decode(&Layout { extents: vec![extent], ..layout.clone() }.encode(&[])), None);
         }
     }
 }

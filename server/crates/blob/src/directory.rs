@@ -149,7 +149,7 @@ fn open_layers(path: &Path, may_be_short: bool) -> Result<Blob, OpenError> {
     };
     let mut bytes = Vec::new();
     open(LAYOUT_FILE)?.ok_or(OpenError::NotABlob)?.0.take(MAX_LAYOUT_BYTES).read_to_end(&mut bytes)?;
-    let (layout, records) = Layout::decode_with_placed(&bytes).ok_or(OpenError::NotABlob)?;
+    let (layout, records) = Layout::decode(&bytes).ok_or(OpenError::NotABlob)?;
     let is_local = |name: &str| !name.is_empty() && name.bytes().all(|it| it.is_ascii_hexdigit());
     if !layout.packs().iter().all(|it| is_local(&it.name)) || !records.iter().all(|it| placed::is_valid_name(&it.name))
     {
@@ -187,7 +187,7 @@ pub fn link_layers(blob: &Blob, path: &Path) -> io::Result<()> {
     blob.layout().packs().iter().zip(blob.packs()).try_for_each(|(pack, file)| link(file, &path.join(&pack.name)))?;
     let mut file = File::create_new(path.join(LAYOUT_FILE))?;
     let placed: Vec<_> = blob.placed().iter().map(|placed| placed.record().clone()).collect();
-    file.write_all(&blob.layout().encode_with(&placed))?;
+    file.write_all(&blob.layout().encode(&placed))?;
     file.sync_all()?;
     File::open(path)?.sync_all()
 }

@@ -124,7 +124,7 @@ impl Placed {
 
     /// A file that is gone or unreadable fails like one that was truncated.
     pub fn open(&self) -> io::Result<File> {
-        self.open_with(OFlags::RDONLY).map_err(|error| match error {
+        self.open_for(OFlags::RDONLY).map_err(|error| match error {
             Errno::NOENT | Errno::ACCESS | Errno::NOTDIR | Errno::LOOP => {
                 self.failed(io::ErrorKind::UnexpectedEof, error)
             }
@@ -134,10 +134,10 @@ impl Placed {
 
     pub(crate) fn open_writable(&self) -> io::Result<File> {
         self.is_dirty.store(true, Ordering::Release);
-        self.open_with(OFlags::WRONLY).map_err(|error| self.failed(error.kind(), error))
+        self.open_for(OFlags::WRONLY).map_err(|error| self.failed(error.kind(), error))
     }
 
-    fn open_with(&self, access: OFlags) -> Result<File, Errno> {
+    fn open_for(&self, access: OFlags) -> Result<File, Errno> {
         let flags = access | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         rustix::fs::open(self.path(), flags, Mode::empty()).map(File::from)
     }
@@ -146,7 +146,7 @@ impl Placed {
         io::Error::new(kind, format!("failed to open {}: {error}", self.path().display()))
     }
 
-    /// Syncs the writes that have ended before the file was last opened for writing.
+    /// Syncs the file if it has been opened for writing since the last sync.
     pub fn sync(&self) -> io::Result<()> {
         if self.is_dirty.swap(false, Ordering::AcqRel) { self.open()?.sync_all() } else { Ok(()) }
     }

@@ -111,8 +111,10 @@ impl Objects {
                 let size_bytes = row.unsigned(1)?;
                 let layout = match row.get::<Option<Vec<u8>>>(3)? {
                     None => Layout::whole(key.clone(), size_bytes),
-                    Some(bytes) => Layout::decode(&bytes)
-                        .ok_or_else(|| DbError::Damaged(format!("the layout of the object {key} is invalid")))?,
+                    Some(bytes) => match Layout::decode(&bytes) {
+                        Some((layout, placed)) if placed.is_empty() => layout,
+                        _ => return Err(DbError::Damaged(format!("the layout of the object {key} is invalid"))),
+                    },
                 };
                 Ok(Located { key, size_bytes, manifest: row.get(2)?, layout })
             })

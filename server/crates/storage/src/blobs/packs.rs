@@ -101,7 +101,7 @@ impl Layers {
         let update = "UPDATE objects SET layout = ?2, packs = ARRAY (SELECT json_array_elements_text(?3::text::json))
                       WHERE key = ?1 AND EXISTS (SELECT FROM objects WHERE key = ?4 AND content IS NOT NULL)";
         let packs = json_list(self.layout.packs().iter().skip(1).map(|pack| &pack.name));
-        match sql.execute(update, params![key.key, self.layout.encode(), packs, self.base_key])? {
+        match sql.execute(update, params![key.key, self.layout.encode(&[]), packs, self.base_key])? {
             0 => Err(DbError::Unavailable("the previous version was replaced during the upload".to_owned())),
             _ => Ok(()),
         }
