@@ -83,7 +83,7 @@ bench-rollouts: build ## compare staged rollouts with Nomad (needs root, and mic
 
 bench-shared: build ## benchmark servers on PostgreSQL and S3; with OLDER=BINARY, compare embedded storage with that build instead
 	@scripts/test-setup.sh
-	@AWS_LC_SYS_NO_JITTER_ENTROPY=0 cargo bench -p grapevine-backends --bench shared_storage -- "$(abspath $(RELEASE))" $(abspath $(OLDER))
+	@cargo bench -p grapevine-backends --bench shared_storage -- "$(abspath $(RELEASE))" $(abspath $(OLDER))
 
 bench-report: build ## benchmark the overlay over TCP and write target/bench-report/report.md (25 minutes; needs node, and root and nft for partitions)
 	@node scripts/bench-report.mjs $(RUNS)

@@ -24,7 +24,6 @@ esac
 if [ $# = 0 ]; then
     web=()
     export GRAPEVINE_DASHBOARD_DIR=$TARGET_DIR/web-release
-    export AWS_LC_SYS_NO_JITTER_ENTROPY=0 # overrides .cargo/config.toml
 else
     web=(--quick)
     GRAPEVINE_DASHBOARD_DIR=web/dist

@@ -45,7 +45,7 @@ install_std_source() {
 # build TARGET
 build() (
     local command=(cargo-zigbuild rustc --quiet --locked --release --package server --bin grapevine --target "$1")
-    export PATH=$ZIG/bin:$PATH GRAPEVINE_DASHBOARD_DIR=$TARGET_DIR/web-release AWS_LC_SYS_NO_JITTER_ENTROPY=0
+    export PATH=$ZIG/bin:$PATH GRAPEVINE_DASHBOARD_DIR=$TARGET_DIR/web-release
     # Backtraces need the symbol table, which Zig would strip along with the debug information.
     export TARGET_CFLAGS=-g0
     local keep_symbols=-Cstrip=none
