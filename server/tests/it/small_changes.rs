@@ -4,6 +4,7 @@ pub(crate) mod model;
 mod one_copy;
 pub(crate) mod repair;
 mod serving;
+mod skeleton;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -1,6 +1,6 @@
 //! Deletes a tree without following symlinks or entering mount points.
 
-use std::ffi::{CString, OsStr};
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd as _, BorrowedFd};
@@ -31,6 +31,19 @@ pub fn remove_tree_with(path: &Path, removed: impl FnMut(&Path, &Stat)) -> io::R
     let mut removal = Removal { root: path, relative: PathBuf::new(), removed, first_error: None };
     removal.remove(CWD, path.as_os_str(), 0);
     removal.first_error.map_or(Ok(()), Err)
+}
+
+/// Deletes the entry `name` of the directory `parent`, which is at `location`.
+pub(crate) fn remove_at(parent: BorrowedFd<'_>, location: &Path, name: &OsStr) -> io::Result<()> {
+    let mut removal =
+        Removal { root: location, relative: name.into(), removed: |_: &Path, _: &Stat| {}, first_error: None };
+    removal.remove(parent, name, 0);
+    removal.first_error.map_or(Ok(()), Err)
+}
+
+pub(crate) fn names_in<Names: FromIterator<OsString>>(dir: &File) -> Result<Names, Errno> {
+    let names = Dir::read_from(dir)?.map(|entry| Ok(OsStr::from_bytes(entry?.file_name().to_bytes()).to_owned()));
+    names.filter(|name| !name.as_ref().is_ok_and(|name| name == "." || name == "..")).collect()
 }
 
 struct Removal<'a, F> {
@@ -74,14 +87,10 @@ impl<F: FnMut(&Path, &Stat)> Removal<'_, F> {
         }
         let dir = open_for_removal(parent, name, &stat)?;
         // Read all names first: some file systems skip entries of a directory that changes during the listing.
-        let names: Vec<CString> =
-            Dir::read_from(&dir)?.map(|entry| Ok(entry?.file_name().to_owned())).collect::<Result<_, Errno>>()?;
-        for child in names.iter().map(|child| OsStr::from_bytes(child.to_bytes())) {
-            if child != "." && child != ".." {
-                self.relative.push(child);
-                self.remove(dir.as_fd(), child, depth + 1);
-                self.relative.pop();
-            }
+        for child in names_in::<Vec<_>>(&dir)? {
+            self.relative.push(&child);
+            self.remove(dir.as_fd(), &child, depth + 1);
+            self.relative.pop();
         }
         unlinkat(parent, name, AtFlags::REMOVEDIR)
     }

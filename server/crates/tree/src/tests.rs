@@ -20,9 +20,9 @@ use tempfile::{TempDir, tempdir};
 use crate::TreeError;
 use crate::pack::Source;
 use crate::remove::remove_tree;
-use crate::unpack::Plan;
 use crate::unpack::content::Content;
 use crate::unpack::inventory::Inventory;
+use crate::unpack::{Plan, skeleton};
 
 fn write(root: &Path, path: impl AsRef<Path>, content: &[u8], mode: u32) {
     let path = root.join(path);
@@ -271,6 +271,27 @@ proptest! {
         let before = snapshot(base.path());
         prop_assert_eq!(snapshot(unpack(&pack(source.path()), Some(base.path())).path()), snapshot(source.path()));
         prop_assert_eq!(snapshot(base.path()), before);
+    }
+
+    #[test]
+    fn result_is_independent_of_the_skeleton(
+        trees in proptest::array::uniform3(proptest::collection::vec(("[ab]-?(/[ab]){0,2}", 0..4_u8), 0..8)),
+        is_stale: bool,
+    ) {
+        let [stale, published, source] = trees.map(|entries| tree_of(&entries));
+        let [other, base, new] = [(); 3].map(|()| tempdir().unwrap());
+        let unpack_into = |tree: &TempDir, base: Option<&Path>, destination: &TempDir| {
+            let blob = blob_of(tree.path());
+            let plan = Plan::new(&blob, "".as_ref(), base, Attributes::default()).unwrap();
+            plan.unpack_cloning(destination.path()).unwrap().0.listing().unwrap().clone()
+        };
+        let listings = [unpack_into(&published, None, &base), unpack_into(&stale, None, &other)];
+        let linked = if is_stale { &other } else { &base };
+        skeleton::fill(new.path(), linked.path(), &listings[usize::from(is_stale)]).unwrap();
+        unpack_into(&source, Some(base.path()), &new);
+        prop_assert_eq!(snapshot(new.path()), snapshot(source.path()));
+        prop_assert_eq!(snapshot(base.path()), snapshot(published.path()));
+        prop_assert_eq!(snapshot(other.path()), snapshot(stale.path()));
     }
 }
 

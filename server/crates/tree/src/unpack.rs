@@ -29,6 +29,8 @@ pub mod content;
 pub mod inventory;
 #[doc(hidden)]
 pub mod links;
+#[doc(hidden)]
+pub mod skeleton;
 mod stamp;
 mod writer;
 
@@ -150,8 +152,8 @@ impl<'a> Plan<'a> {
     }
 
     /// Like [`Self::unpack`], for a tree that other programs may write to. Unchanged files are clones where the file
-    /// system supports them. Returns the content with the new tree's listing, and
-    /// the files that are hard links. Internal.
+    /// system supports them. `destination` may be a [`skeleton`], whose other entries are deleted. Returns the content with
+    /// the new tree's listing, and the files that are hard links. Internal.
     ///
     /// # Errors
     /// Fails like [`Self::unpack`].
@@ -162,8 +164,9 @@ impl<'a> Plan<'a> {
     }
 
     fn write(&self, destination: &Path, is_isolated: bool) -> Result<(Listing, Links), TreeError> {
+        let writer = Writer::open(destination, self.content.attributes, self.changed)?;
         let mut unpacking = Unpacking {
-            writer: Writer::open(destination, self.content.attributes, self.changed)?,
+            writer: if is_isolated { writer.over_skeleton()? } else { writer },
             earlier: Base::open(self.base),
             owner: owner_of_new_files(self.content.attributes),
             is_isolated,
@@ -185,28 +188,37 @@ impl Unpacking<'_> {
         let entry = &listed.entry;
         self.earlier.advance(entry);
         self.writer.leave_until(entry.depth())?;
+        if entry.kind == Kind::Directory {
+            return self.writer.directory(entry).map(|()| stamp::of_directory());
+        }
+        if self.writer.claim(entry)
+            && let Some(stamp) = self.confirm_link(position, listed)?
+        {
+            return Ok(stamp);
+        }
         if let Some(stamp) = self.reuse(position, listed)? {
             return Ok(stamp);
         }
         match &entry.kind {
-            Kind::Directory => return self.writer.directory(entry).map(|()| stamp::of_directory()),
             Kind::Symlink { target } => self.writer.symlink(entry, target)?,
-            Kind::File { .. } => {
-                let replaced = self.earlier.modified(entry);
-                let placed = content.available_file(listed, || replaced);
-                if placed.is_some_and(|placed| !placed.is_recent()) {
-                    content
-                        .blob
-                        .verify(listed.offset..listed.offset + entry.size_bytes())
-                        .map_err(DirectoryError::Io)?;
-                }
-                if !placed.map_or(Ok(false), |placed| self.writer.adopt(entry, placed, replaced))? {
-                    let file = self.writer.copy_file(entry, &content.blob, listed.offset)?;
-                    self.writer.complete_new(entry, &file, replaced)?;
-                }
-            }
+            Kind::File { .. } | Kind::Directory => self.write_file(listed, content)?,
         }
         Ok(stamp::of(&self.writer.stat(entry)?))
+    }
+
+    fn write_file(&self, listed: &Listed, content: &Content) -> Result<(), TreeError> {
+        let entry = &listed.entry;
+        let replaced = self.earlier.modified(entry);
+        if let Some(placed) = content.available_file(listed, || replaced) {
+            if !placed.is_recent() {
+                content.blob.verify(listed.offset..listed.offset + entry.size_bytes()).map_err(DirectoryError::Io)?;
+            }
+            if self.writer.adopt(entry, placed, replaced)? {
+                return Ok(());
+            }
+        }
+        let file = self.writer.copy_file(entry, &content.blob, listed.offset)?;
+        self.writer.complete_new(entry, &file, replaced)
     }
 
     /// Clones or links the earlier tree's file if it still has the planned stamp. Returns the stamp of the new entry.
@@ -232,12 +244,18 @@ impl Unpacking<'_> {
         if !self.earlier.parent(entry).is_some_and(|dir| self.writer.hard_link(entry, dir)) {
             return Ok(None);
         }
+        self.confirm_link(position, listed)
+    }
+
+    /// Keeps the new tree's entry if it is the planned file of the earlier tree, and deletes it otherwise.
+    fn confirm_link(&mut self, position: usize, listed: &Listed) -> Result<Option<Stamp>, TreeError> {
+        let entry = &listed.entry;
         let linked = self.writer.stat(entry)?;
-        if !is_intact(&linked) {
-            return self.writer.unlink(entry).map(|()| None);
+        if listed.stamp != Some(stamp::of(&linked)) || !has_metadata(&linked, entry, self.owner) {
+            return self.writer.remove(entry).map(|()| None);
         }
         self.links.record(position, &linked);
-        Ok(Some(planned))
+        Ok(listed.stamp)
     }
 }
 

@@ -16,7 +16,7 @@ use tracing::warn;
 
 use crate::deploy::error::DeployError;
 use crate::deploy::releases::{
-    Releases, displaced_path, index_path, inventory_path, linked_release, load_inventory, placed_root,
+    Releases, displaced_path, index_path, inventory_path, linked_release, load_inventory, placed_root, skeleton_path,
 };
 use crate::deploy::seeds::unseed;
 use crate::deploy::shared_review::omitted_path;
@@ -25,17 +25,28 @@ use crate::deploy::shared_review::omitted_path;
 const MAX_LISTED: usize = 100;
 
 impl Releases {
-    /// Deletes the releases that neither the state nor the symlink refers to, except `prepared`.
+    /// Deletes the releases that neither the state nor the symlink refers to, except `prepared`, and the skeletons of all
+    /// but the live one.
     pub(super) fn prune(&self, prepared: Option<&Release>) -> Result<(), DeployError> {
         let State { releases: state, trial, replaced, .. } = self.load()?;
         let linked = linked_release(self.link()).ok().flatten();
         let kept = [&state.live, &state.previous, &state.pending, &replaced].into_iter().flatten();
         let kept = kept.chain(trial.iter().map(|trial| &trial.release)).chain(prepared);
         let kept: Vec<&OsStr> = kept.map(|release| release.dir.as_ref()).chain(linked.as_deref()).collect();
+        let live = state.live.as_ref().map(|live| self.dir(live));
         for entry in fs::read_dir(self.path()).into_iter().flatten().flatten() {
             let name = entry.file_name();
+            let release = entry.path().with_extension("");
             if is_release_name(&name) && !kept.contains(&&*name) {
-                delete(&entry.path(), &placed_inodes(&placed_root(self.link())));
+                // Its links would make an edited file seem preserved.
+                drop(remove_tree(&skeleton_path(&release)));
+                delete(&release, &placed_inodes(&placed_root(self.link())));
+            } else if entry.path() == skeleton_path(&release)
+                && release.file_name().is_some_and(is_release_name)
+                && Some(&release) != live.as_ref()
+            {
+                // The next call tries again.
+                drop(remove_tree(&entry.path()));
             }
         }
         Ok(())

@@ -8,6 +8,7 @@
 //! .live.releases/v8-1f2e3d4c/
 //! .live.releases/v8-1f2e3d4c.index
 //! .live.releases/v8-1f2e3d4c.inventory
+//! .live.releases/v8-1f2e3d4c.next/
 //! .live.shared/
 //! ```
 
@@ -87,6 +88,11 @@ pub(super) fn index_path(release: &Path) -> PathBuf {
 
 pub(super) fn inventory_path(release: &Path) -> PathBuf {
     release.with_extension("inventory")
+}
+
+/// Returns the skeleton that becomes the successor of a release.
+pub(super) fn skeleton_path(release: &Path) -> PathBuf {
+    release.with_extension("next")
 }
 
 /// Returns the directory for changes that were undone in a release.

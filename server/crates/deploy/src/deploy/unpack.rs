@@ -10,21 +10,30 @@ use std::sync::Arc;
 use grapevine_base::free_space::{check_free_space, release_deleted};
 use grapevine_blob::{Blob, directory};
 use grapevine_tree::TreeError;
-use grapevine_tree::unpack::Plan;
 use grapevine_tree::unpack::content::Content;
 use grapevine_tree::unpack::inventory::{Drift, Inventory};
 use grapevine_tree::unpack::links::Links;
+use grapevine_tree::unpack::{Plan, skeleton};
 use shared::content::tree_index::TreeIndex;
 use shared::format::{counted, printable};
-use shared::wire::deployment::{Attributes, Release};
+use shared::wire::deploy_state::State;
+use shared::wire::deployment::{Attributes, DeploymentState, Release};
+use shared::wire::directory::Kind;
 use tracing::{info, warn};
 
 use crate::deploy::error::DeployError;
 use crate::deploy::prune::exclusive_bytes;
-use crate::deploy::releases::{Releases, displaced_path, index_path, inventory_path, load_inventory, placed_root};
+use crate::deploy::releases::{
+    Releases, displaced_path, index_path, inventory_path, load_inventory, placed_root, skeleton_path,
+};
 use crate::deploy::sequence::host::Goal;
 use crate::deploy::target::Target;
 use crate::stored_blob;
+
+/// A smaller release takes only milliseconds to link.
+const MIN_SKELETON_ENTRIES: usize = 1000;
+/// The space that a directory is assumed to take.
+const DIRECTORY_BYTES: u64 = 4096;
 
 /// A release that has been unpacked, and is not live yet.
 #[derive(Debug)]
@@ -84,7 +93,9 @@ impl Releases {
             attributes,
         };
         let path = self.dir(&release);
-        DirBuilder::new().mode(0o700).create(&path).map_err(TreeError::io("create", &path))?;
+        if base.as_ref().is_none_or(|base| fs::rename(skeleton_path(base), &path).is_err()) {
+            create_private(&path)?;
+        }
         let (content, links) = plan.unpack_cloning(&path)?;
         if let Some(index) =
             blob.manifest().zip(content.listing()).and_then(|(it, listing)| TreeIndex::encode(it, listing))
@@ -94,6 +105,27 @@ impl Releases {
         }
         warn_about_access(&self.content_path(&release), effective, target);
         Ok(Unpacked { release: goal.label(release), goal: goal.clone(), content, base: base.map(|base| (base, links)) })
+    }
+
+    /// Links the files of the live release for its successor, unless a change is under way.
+    pub(super) fn prepare_skeleton(&self, keep_free_bytes: Option<u64>) -> Result<(), DeployError> {
+        let State { releases: DeploymentState { live: Some(live), pending: None, .. }, trial: None, .. } =
+            self.load()?
+        else {
+            return Ok(());
+        };
+        let path = skeleton_path(&self.dir(&live));
+        if path.exists() {
+            return Ok(());
+        }
+        let Some(TreeIndex { listing, .. }) = self.load_index(&live) else { return Ok(()) };
+        if listing.entries().nth(MIN_SKELETON_ENTRIES).is_none() {
+            return Ok(());
+        }
+        let dirs = listing.entries().filter(|listed| listed.entry.kind == Kind::Directory).count() as u64;
+        check_free_space(self.path(), dirs * DIRECTORY_BYTES, keep_free_bytes)?;
+        create_private(&path)?;
+        Ok(skeleton::fill(&path, &self.dir(&live), &listing)?)
     }
 
     /// Other users cannot read a confidential release, unless the configured `mode` allows it.
@@ -205,6 +237,10 @@ impl Releases {
         let dir = self.dir(release);
         load_inventory(&dir)?.into_lookup().touched(&dir)
     }
+}
+
+fn create_private(dir: &Path) -> Result<(), TreeError> {
+    DirBuilder::new().mode(0o700).create(dir).map_err(TreeError::io("create", dir))
 }
 
 /// Warns if a release has a group, presumably that of its service, which cannot read it.

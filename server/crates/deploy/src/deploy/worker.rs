@@ -22,13 +22,11 @@ use crate::deploy::service::Member;
 use crate::deploy::status::Slot;
 use crate::deploy::target::{Source, Target};
 use crate::deploy::unpack::Unpacked;
-use crate::deploy::{Deployer, Program, seeds, symlinks};
+use crate::deploy::{Deployer, Program, millis, seeds, symlinks};
 use crate::hook::{Hook, HookArgs, Step, orphan};
 
 /// Time for a running change to finish when the peer shuts down.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
-/// Pause between checks whether a blob has been repaired.
-const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 struct Worker {
@@ -92,13 +90,14 @@ impl Worker {
         let damaged = goal.update.manifest.map(|name| directory::damaged_path(&goal.blob_dir, name));
         let Some(damaged) = damaged.filter(|path| path.exists()) else { return Err(message) };
         let latest = self.wanted().latest;
-        let is_wanted = |wanted: Wanted| !wanted.is_stopping && wanted.latest == latest;
-        let repair = async {
-            while damaged.exists() && is_wanted(self.wanted()) {
-                sleep(REPAIR_POLL_INTERVAL).await;
+        let deadline_ms = self.now_ms().saturating_add(millis(self.target.deployment.timeout));
+        loop {
+            let wanted = self.wanted();
+            if !damaged.exists() || wanted.is_stopping || wanted.latest != latest || self.now_ms() >= deadline_ms {
+                break;
             }
-        };
-        drop(timeout(self.target.deployment.timeout, repair).await);
+            self.changed(wanted.revision, deadline_ms).await;
+        }
         if damaged.exists() { Err(message) } else { self.on_disk(work).await }
     }
 }
@@ -214,6 +213,11 @@ impl Host for Worker {
             Task::Protect(unpacked) => {
                 let goal = unpacked.goal.clone();
                 self.on_blob(&goal, move |releases, _| releases.protect_base(&unpacked)).await?;
+            }
+            Task::Prune(None) => {
+                let keep_free_bytes = self.deployer.options.keep_free_bytes;
+                self.on_disk(|releases, _| releases.prune(None)).await?;
+                self.on_disk(move |releases, _| releases.prepare_skeleton(keep_free_bytes)).await?;
             }
             Task::Secure(_) | Task::Share(_) if self.target.shared.is_empty() => {}
             task @ (Task::Secure(_) | Task::Swap(_)) if !self.target.shared.is_empty() => {

@@ -1,8 +1,10 @@
 //! Creates the entries of a new tree. Each directory stays private until its content is complete.
 
-use std::ffi::OsStr;
+use std::collections::BTreeSet;
+use std::ffi::{OsStr, OsString};
 use std::fs::{File, Permissions};
 use std::io;
+use std::os::fd::AsFd as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
@@ -12,13 +14,13 @@ use grapevine_blob::Blob;
 use grapevine_blob::placed::Placed;
 use rustix::fs::{
     AtFlags, CWD, Gid, Mode, OFlags, Stat, Uid, chownat, ioctl_ficlone, linkat, mkdirat, openat, statat, symlinkat,
-    unlinkat,
 };
 use rustix::io::Errno;
 use shared::wire::deployment::Attributes;
 use shared::wire::directory::Entry;
 
 use crate::error::TreeError;
+use crate::remove::{names_in, remove_at};
 use crate::{bulk_sync, direct};
 
 /// Up to this many entries are synced one by one. Beyond that, one `syncfs` is faster, although it also waits for other
@@ -44,6 +46,23 @@ struct OpenDir {
     handle: File,
     mode: u32,
     location: PathBuf,
+    /// The names from a skeleton that no entry has had so far.
+    unclaimed: BTreeSet<OsString>,
+}
+
+impl OpenDir {
+    fn new(handle: File, mode: u32, location: PathBuf) -> Self {
+        Self { handle, mode, location, unclaimed: BTreeSet::new() }
+    }
+
+    fn list(&mut self) -> Result<(), TreeError> {
+        self.unclaimed = names_in(&self.handle).map_err(TreeError::io("read", &self.location))?;
+        Ok(())
+    }
+
+    fn remove(&self, name: &OsStr) -> Result<(), TreeError> {
+        remove_at(self.handle.as_fd(), &self.location, name).map_err(TreeError::io("clear", &self.location))
+    }
 }
 
 impl<'a> Writer<'a> {
@@ -51,8 +70,23 @@ impl<'a> Writer<'a> {
     pub(super) fn open(destination: &'a Path, attributes: Attributes, written: usize) -> Result<Self, TreeError> {
         let handle = File::open(destination).map_err(TreeError::io("open", destination))?;
         let syncs_singly = written <= MAX_SINGLE_SYNCS || !bulk_sync::is_supported(&handle);
-        let root = OpenDir { handle, mode: DEFAULT_ROOT_MODE, location: destination.to_owned() };
+        let root = OpenDir::new(handle, DEFAULT_ROOT_MODE, destination.to_owned());
         Ok(Self { destination, attributes, written, syncs_singly, root, open: Vec::new() })
+    }
+
+    /// Takes over the entries that the destination has, and deletes those that are not claimed.
+    pub(super) fn over_skeleton(mut self) -> Result<Self, TreeError> {
+        self.root.list().map(|()| self)
+    }
+
+    /// For a tree that is never finished.
+    pub(super) fn without_syncs(self) -> Self {
+        Self { syncs_singly: false, ..self }
+    }
+
+    /// Returns whether the skeleton has something at the path of `entry`, which the caller must then keep or remove.
+    pub(super) fn claim(&mut self, entry: &Entry) -> bool {
+        self.open.last_mut().unwrap_or(&mut self.root).unclaimed.remove(OsStr::from_bytes(entry.name()))
     }
 
     /// Completes the directories that are not ancestors of an entry at `depth`.
@@ -60,7 +94,7 @@ impl<'a> Writer<'a> {
         while self.open.len() >= depth
             && let Some(dir) = self.open.pop()
         {
-            self.complete(&dir.handle, dir.mode, &dir.location)?;
+            self.complete_dir(&dir)?;
         }
         Ok(())
     }
@@ -72,10 +106,17 @@ impl<'a> Writer<'a> {
         }
         let location = self.locate(entry);
         let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let created = mkdirat(self.parent(), entry.name(), Mode::RWXU)
-            .and_then(|()| openat(self.parent(), entry.name(), flags, Mode::empty()));
-        let handle = created.map_err(TreeError::io("create", &location))?.into();
-        self.open.push(OpenDir { handle, mode: entry.mode, location });
+        let open = |parent: &File| openat(parent, entry.name(), flags, Mode::empty()).map(File::from);
+        if self.claim(entry) {
+            if let Ok(handle) = open(self.parent()) {
+                let mut dir = OpenDir::new(handle, entry.mode, location);
+                return dir.list().map(|()| self.open.push(dir));
+            }
+            self.remove(entry)?;
+        }
+        let created = mkdirat(self.parent(), entry.name(), Mode::RWXU).and_then(|()| open(self.parent()));
+        let handle = created.map_err(TreeError::io("create", &location))?;
+        self.open.push(OpenDir::new(handle, entry.mode, location));
         Ok(())
     }
 
@@ -101,8 +142,8 @@ impl<'a> Writer<'a> {
         found.map_err(|error| TreeError::io("inspect", &self.locate(entry))(error))
     }
 
-    pub(super) fn unlink(&self, entry: &Entry) -> Result<(), TreeError> {
-        unlinkat(self.parent(), entry.name(), AtFlags::empty()).map_err(TreeError::io("delete", &self.locate(entry)))
+    pub(super) fn remove(&self, entry: &Entry) -> Result<(), TreeError> {
+        self.open.last().unwrap_or(&self.root).remove(OsStr::from_bytes(entry.name()))
     }
 
     /// Shares the blocks of `original` and keeps its modification time. Returns `false` if the file system cannot.
@@ -110,7 +151,7 @@ impl<'a> Writer<'a> {
         let location = self.locate(entry);
         let file = self.create(entry, &location)?;
         if ioctl_ficlone(&file, original).is_err() {
-            return self.unlink(entry).map(|()| false);
+            return self.remove(entry).map(|()| false);
         }
         self.complete_like(entry, &file, original).map(|()| true)
     }
@@ -146,7 +187,7 @@ impl<'a> Writer<'a> {
         if ioctl_ficlone(&clone, &original).is_ok() {
             return self.complete_new(entry, &clone, replaced).map(|()| true);
         }
-        self.unlink(entry)?;
+        self.remove(entry)?;
         if linkat(CWD, placed.path(), self.parent(), entry.name(), AtFlags::empty()).is_err() {
             return Ok(false);
         }
@@ -167,7 +208,7 @@ impl<'a> Writer<'a> {
 
     pub(super) fn finish(mut self) -> Result<(), TreeError> {
         self.leave_until(0)?;
-        self.complete(&self.root.handle, self.root.mode, self.destination)?;
+        self.complete_dir(&self.root)?;
         if !self.syncs_singly {
             match bulk_sync::sync_file_system(&self.root.handle) {
                 // A sandbox may lack or forbid the call.
@@ -184,6 +225,11 @@ impl<'a> Writer<'a> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let created = openat(self.parent(), entry.name(), flags, Mode::RUSR | Mode::WUSR);
         Ok(created.map_err(TreeError::io("create", location))?.into())
+    }
+
+    fn complete_dir(&self, dir: &OpenDir) -> Result<(), TreeError> {
+        dir.unclaimed.iter().try_for_each(|name| dir.remove(name))?;
+        self.complete(&dir.handle, dir.mode, &dir.location)
     }
 
     fn complete(&self, handle: &File, mode: u32, location: &Path) -> Result<(), TreeError> {
