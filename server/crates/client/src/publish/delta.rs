@@ -83,6 +83,8 @@ struct Encoded {
     chunks: Vec<Chunk>,
     records: Vec<u8>,
     end: u64,
+    /// The batch's buffer, for another batch. A new one would cost a page fault for every 4 KiB.
+    buffer: Vec<u8>,
 }
 
 impl Delta {
@@ -192,8 +194,9 @@ impl Pass<'_> {
         let threads = std::thread::available_parallelism().map_or(1, NonZero::get).min(MAX_THREADS);
         let mut running: VecDeque<JoinHandle<Encoded>> = VecDeque::new();
         let mut chunks = Vec::new();
+        let mut buffer = Vec::new();
         loop {
-            let batch = self.read_batch(&mut rechunker, &mut reader)?;
+            let batch = self.read_batch(&mut rechunker, &mut reader, std::mem::take(&mut buffer))?;
             let is_last = batch.end == size_bytes;
             inspect(&batch.data);
             let known = self.known.cloned();
@@ -203,6 +206,7 @@ impl Pass<'_> {
             {
                 let encoded = self.runtime.block_on(oldest).map_err(|error| TreeError::Output(error.into()))?;
                 chunks.extend(encoded.chunks);
+                buffer = encoded.buffer;
                 send(encoded.records, encoded.end).map_err(TreeError::Output)?;
             }
             if is_last {
@@ -211,8 +215,14 @@ impl Pass<'_> {
         }
     }
 
-    fn read_batch(&self, rechunker: &mut Rechunker<'_>, reader: &mut Reader<'_>) -> Result<Batch, TreeError> {
-        let mut batch = Batch::default();
+    fn read_batch(
+        &self,
+        rechunker: &mut Rechunker<'_>,
+        reader: &mut Reader<'_>,
+        mut data: Vec<u8>,
+    ) -> Result<Batch, TreeError> {
+        data.clear();
+        let mut batch = Batch { data, ..Batch::default() };
         while batch.data.len() < BATCH_BYTES {
             let offset = rechunker.offset();
             let start = batch.data.len();
@@ -245,7 +255,7 @@ impl Pass<'_> {
 
 impl Batch {
     fn encode(self, known: Option<&KnownChunks>) -> Encoded {
-        let mut encoded = Encoded { chunks: Vec::new(), records: Vec::new(), end: self.end };
+        let mut encoded = Encoded { chunks: Vec::new(), records: Vec::new(), end: self.end, buffer: Vec::new() };
         let mut literal = 0..0;
         for BatchChunk { len, hash, is_read } in self.chunks {
             let data = literal.end..literal.end + if is_read { len } else { 0 };
@@ -261,7 +271,7 @@ impl Batch {
         if let Some(known) = known {
             encode_literal(part(&self.data, &literal), known.is_extended, &mut encoded.records);
         }
-        encoded
+        Encoded { buffer: self.data, ..encoded }
     }
 }
 
