@@ -1,6 +1,9 @@
 //! Builds a manifest from a byte stream by chunking and hashing it.
 
+use std::sync::Arc;
+
 use crate::content::chunker::{ChunkSpan, Chunker};
+use crate::content::manifest::{ChunkLocation, Manifest};
 use crate::content::manifest_builder::{BuiltManifest, ManifestBuilder};
 use crate::ids::{ChunkHash, ContentHash, ManifestHash};
 use crate::wire::manifest::{Chunk, ManifestError};
@@ -14,13 +17,15 @@ pub struct Scanner {
     builder: ManifestBuilder,
     /// Completed pages, encoded and concatenated.
     pages: Vec<u8>,
+    expected: Option<Arc<Manifest>>,
+    confirmed: u32,
 }
 
 /// The manifest produced by a [`Scanner`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Scanned {
     pub name: ManifestHash,
-    /// The manifest in the format of [`Manifest::to_bytes`](super::manifest::Manifest::to_bytes).
+    /// The manifest in the format of [`Manifest::to_bytes`].
     pub bytes: Vec<u8>,
 }
 
@@ -34,6 +39,18 @@ impl Scanned {
 }
 
 impl Scanner {
+    /// Compares the chunks with those of `manifest`. Must precede the first bytes.
+    #[doc(hidden)] // internal
+    pub fn expect(&mut self, manifest: Arc<Manifest>) {
+        self.expected = Some(manifest);
+    }
+
+    /// Returns how many leading chunks have been found to be the expected ones.
+    #[doc(hidden)] // internal
+    pub fn confirmed(&self) -> u32 {
+        self.confirmed
+    }
+
     /// Consumes the next bytes of the blob.
     ///
     /// # Errors
@@ -65,6 +82,10 @@ impl Scanner {
     fn end_chunk(&mut self, span: ChunkSpan) -> Result<(), ManifestError> {
         let hash = ChunkHash(*self.hasher.finalize().as_bytes());
         self.hasher.reset();
+        let found = ChunkLocation { hash, offset: span.offset, len_bytes: span.len_bytes };
+        if self.expected.as_ref().and_then(|manifest| manifest.chunk(self.confirmed)) == Some(found) {
+            self.confirmed += 1;
+        }
         self.pages.extend(self.builder.push(Chunk { hash, len_bytes: span.len_bytes })?.unwrap_or_default());
         Ok(())
     }
@@ -73,7 +94,6 @@ impl Scanner {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::content::manifest::Manifest;
     use crate::rng::Rng;
 
     fn scan(bytes: &[u8], piece: usize) -> Scanned {
@@ -97,6 +117,19 @@ mod tests {
             let chunk = &bytes[from..from + usize::try_from(place.len_bytes).unwrap()];
             assert_eq!(place.hash, ChunkHash(*blake3::hash(chunk).as_bytes()));
         }
+    }
+
+    #[test]
+    fn chunks_are_confirmed_up_to_the_first_difference() {
+        let mut bytes = vec![0; 1 << 20];
+        blake3::Hasher::new().finalize_xof().fill(&mut bytes);
+        let scanned = scan(&bytes, 100_000);
+        let manifest = Arc::new(Manifest::from_bytes(scanned.name, &scanned.bytes).unwrap());
+        bytes[500_000] ^= 1;
+        let mut scanner = Scanner::default();
+        scanner.expect(Arc::clone(&manifest));
+        scanner.push(&bytes).unwrap();
+        assert_eq!(scanner.confirmed(), manifest.chunk_at(500_000));
     }
 
     #[test]

@@ -42,25 +42,25 @@ pub(super) async fn follow(name: ManifestHash, mut arrival: watch::Receiver<Arri
     let mut next = 0;
     while next < manifest.chunks() {
         let complete = |arrival: &Arrival| manifest.chunk_at(arrival.bytes);
-        let Ok(end) = arrival.wait_for(|arrival| complete(arrival) > next).await.map(|now| complete(&now)) else {
-            return;
-        };
+        let progress = |now: &Arrival| (complete(now), now.verified);
+        let waited = arrival.wait_for(|arrival| complete(arrival) > next).await.map(|now| progress(&now));
+        let Ok((end, verified)) = waited else { return };
         let batch = next..end.min(next + MAX_BATCH_CHUNKS);
         next = batch.end;
         let checked = Arc::clone(&blob);
         let skipped = Arc::clone(&skipped);
-        let Ok(runs) = spawn_blocking(move || verify(&checked, batch, &skipped)).await else { return };
+        let Ok(runs) = spawn_blocking(move || verify(&checked, batch, verified, &skipped)).await else { return };
         if !runs.is_empty() && events.send(Event::Arrived { blob: Arc::clone(&blob), runs }).await.is_err() {
             return;
         }
     }
 }
 
-/// Makes the intact ones of `chunks` servable, and returns them. Blocking.
-fn verify(blob: &LocalBlob, chunks: Range<u32>, skipped: &BitSet) -> Vec<Run> {
+/// Makes the intact ones of `chunks` servable, and returns them. Those below `verified` need no reading. Blocking.
+fn verify(blob: &LocalBlob, chunks: Range<u32>, verified: u32, skipped: &BitSet) -> Vec<Run> {
     let mut intact = BitSet::default();
     for chunk in chunks.filter(|chunk| !skipped.contains(*chunk)) {
-        if blob.file.verify_chunk(&blob.manifest, chunk).unwrap_or(false) {
+        if chunk < verified || blob.file.verify_chunk(&blob.manifest, chunk).unwrap_or(false) {
             blob.add(chunk);
             intact.insert(chunk);
         }

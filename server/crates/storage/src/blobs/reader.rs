@@ -32,7 +32,7 @@ pub struct BlobRange {
     pub part: Range<u64>,
 }
 
-/// The state of a blob that is arriving from the shared bucket or from a client. Its data is unverified. Internal.
+/// The state of a blob that is arriving from the shared bucket or from a client. Internal.
 #[doc(hidden)]
 #[derive(Debug, Clone, Default)]
 pub struct Arrival {
@@ -41,6 +41,8 @@ pub struct Arrival {
     /// Length of the part of the blob that is complete, apart from the `skipped` chunks.
     pub bytes: u64,
     pub skipped: Arc<BitSet>,
+    /// Number of leading chunks that are known to match the manifest. The other data is unverified.
+    pub verified: u32,
     pub(super) result: Option<Result<(), Arc<BlobError>>>,
 }
 

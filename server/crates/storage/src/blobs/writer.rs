@@ -163,7 +163,8 @@ impl BlobWriter {
         manifest: Arc<Manifest>,
         skipped: BitSet,
     ) -> Result<watch::Receiver<Arrival>, BlobError> {
-        let (mut partial, hashes) = self.wait_idle().await?;
+        let (mut partial, mut hashes) = self.wait_idle().await?;
+        hashes.scanner.expect(Arc::clone(&manifest));
         let file = partial.file.as_file().try_clone().map_err(BlobError::io("open a temporary file"))?;
         let opened = Some((Blob::growing(file, manifest.size_bytes()), manifest));
         let (sender, receiver) = watch::channel(Arrival { opened, skipped: Arc::new(skipped), ..Arrival::default() });
@@ -246,6 +247,7 @@ impl BlobWriter {
             }
             partial.add(&self.buffer)?;
             hashes.add(&self.buffer)?;
+            partial.announce(&hashes);
             partial.finish(*hashes, self.upload, trusts_repeat)
         };
         join_task(task::spawn_blocking(finish)).await
@@ -279,7 +281,12 @@ impl BlobWriter {
     async fn wait_idle(&mut self) -> Result<(PartialFile, Box<Hashes>), BlobError> {
         match self.work.take().ok_or(BlobError::Interrupted)? {
             Work::Idle(partial, hashes) => Ok((partial, hashes)),
-            Work::Running(partial, hashes) => Ok((join_task(partial).await?, join_task(hashes).await?)),
+            Work::Running(partial, hashes) => {
+                let partial = join_task(partial).await?;
+                let hashes = join_task(hashes).await?;
+                partial.announce(&hashes);
+                Ok((partial, hashes))
+            }
         }
     }
 }
@@ -299,9 +306,6 @@ impl PartialFile {
             self.ends_in_hole = is_hole || (self.ends_in_hole && piece.is_empty());
             self.size_bytes = self.size_bytes.saturating_add(piece.len() as u64);
         }
-        if let Some(arrival) = &self.arrival {
-            arrival.send_modify(|arrival| arrival.bytes = self.size_bytes);
-        }
         if self.is_uploaded {
             return self.extend_over_hole();
         }
@@ -313,6 +317,16 @@ impl PartialFile {
             self.sync = self.file.as_file().try_clone().and_then(spawn).ok();
         }
         Ok(())
+    }
+
+    /// Both must have processed the same bytes.
+    fn announce(&self, hashes: &Hashes) {
+        if let Some(arrival) = &self.arrival {
+            arrival.send_modify(|arrival| {
+                arrival.bytes = self.size_bytes;
+                arrival.verified = hashes.scanner.confirmed();
+            });
+        }
     }
 
     fn join_sync(&mut self) -> Result<(), BlobError> {
