@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use grapevine_blob::{Blob, digest, directory, sharing};
 use grapevine_storage::blobs::damage::Inode;
+use grapevine_tree::direct;
 use parking_lot::{Mutex, RwLock};
 use shared::content::bitset::BitSet;
 use shared::content::manifest::{ChunkLocation, Manifest};
@@ -118,6 +119,11 @@ impl BlobFile {
         self.verified.lock().contains(chunk)
     }
 
+    /// Whether a chunk was verified when it was written, and no release can have had its file yet.
+    pub(super) fn is_untouched(&self, chunk: u32) -> bool {
+        self.has_verified(chunk) && self.checked.try_lock().is_some_and(|checked| !*checked)
+    }
+
     /// Reads exactly `len_bytes` bytes at `offset`. Blocking.
     ///
     /// # Errors
@@ -198,6 +204,35 @@ impl BlobFile {
             }
             blob.remap(step);
         }
+        self.dirty.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    /// Fills the placed file of `target` in one pass, which also verifies its chunks. All of them must be present, because
+    /// direct I/O must not run beside other writes. Blocking.
+    pub(super) fn copy_out(&self, manifest: &Manifest, target: Extent) -> io::Result<()> {
+        let file = self.blob.read().open_writable(target.pack)?;
+        self.distrust(manifest, target.start..target.end());
+        let mut hasher = blake3::Hasher::new();
+        direct::write(target.len, &file, |buffer, offset| {
+            let step = Extent { start: target.start + offset, len: buffer.len() as u64, ..target };
+            match self.blob.read().read_exact_at(buffer, step.start) {
+                // The chunks stay unverified, and are downloaded again.
+                Err(error) if is_data_loss(&error) => {}
+                read => read?,
+            }
+            let mut left = &*buffer;
+            for chunk in chunks_in(manifest, step.start..step.end()) {
+                let Some(location) = manifest.chunk(chunk) else { break };
+                let Some(part) = step.within(&range_of(&location)) else { break };
+                hasher.update(left.split_off(..usize::try_from(part.len).unwrap_or_default()).unwrap_or_default());
+                if part.end() == range_of(&location).end && std::mem::take(&mut hasher).finalize() == location.hash.0 {
+                    self.verified.lock().insert(chunk);
+                }
+            }
+            Ok(())
+        })?;
+        self.blob.write().remap(target);
         self.dirty.store(true, Ordering::Release);
         Ok(())
     }

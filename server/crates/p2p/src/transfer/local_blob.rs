@@ -86,11 +86,13 @@ impl LocalBlob {
 
     /// Reads a run of chunks, and fails unless they match their hashes. Blocking.
     pub(super) fn read_verified(&self, chunks: Run, len_bytes: u32) -> io::Result<Vec<u8>> {
-        let locations = || (chunks.first..chunks.end()).filter_map(|chunk| self.manifest.chunk(chunk));
-        let bytes = self.file.read(locations().next().map_or(0, |first| first.offset), len_bytes)?;
+        let bytes = self.file.read(self.manifest.chunk(chunks.first).map_or(0, |first| first.offset), len_bytes)?;
         let mut left = bytes.as_slice();
-        let is_intact = locations()
-            .all(|it| left.split_off(..it.len_bytes as usize).is_some_and(|chunk| blake3::hash(chunk) == it.hash.0));
+        let is_intact = (chunks.first..chunks.end()).all(|chunk| {
+            let Some(location) = self.manifest.chunk(chunk) else { return false };
+            let Some(data) = left.split_off(..location.len_bytes as usize) else { return false };
+            self.file.is_untouched(chunk) || blake3::hash(data) == location.hash.0
+        });
         if is_intact { Ok(bytes) } else { Err(io::Error::new(io::ErrorKind::InvalidData, "a chunk has been modified")) }
     }
 

@@ -122,7 +122,7 @@ impl Placer {
         placed_dir::sync(&dir)
     }
 
-    /// A file that may be unchanged waits until the download `is_complete`.
+    /// A file that is mostly inherited, and so may be unchanged, waits until the download `is_complete`.
     fn place(&mut self, file: &BlobFile, manifest: &Manifest, large: &LargeFile, is_complete: bool) -> io::Result<()> {
         let blob = file.blob();
         let Range { start, end } = large.range;
@@ -132,12 +132,11 @@ impl Placer {
         {
             return Ok(());
         }
-        let twin = twin(&blob, large);
-        if twin.is_some() && !is_complete {
+        if !is_complete && blob.inherited(start..end).map(|extent| extent.len).sum::<u64>() > len / 2 {
             return Ok(());
         }
         let Some(dir) = self.dir(manifest) else { return Ok(()) };
-        if let Some(linked) = twin.and_then(|twin| link_if_equal(&blob, large, twin, &dir)) {
+        if let Some(linked) = twin(&blob, large).and_then(|twin| link_if_equal(&blob, large, twin, &dir)) {
             file.distrust(manifest, start..end);
             file.modify(|blob| {
                 let pack = blob.add_placed(Arc::new(linked));
@@ -158,7 +157,8 @@ impl Placer {
             (None, None) => return Ok(()),
         };
         drop(blob);
-        file.relocate(manifest, Extent { start, len, pack, offset: 0 })
+        let target = Extent { start, len, pack, offset: 0 };
+        if is_complete { file.copy_out(manifest, target) } else { file.relocate(manifest, target) }
     }
 
     fn existing_dir(&self, manifest: &Manifest) -> Option<Arc<Path>> {
