@@ -23,6 +23,12 @@ const URGENT_BYTES: u64 = 64 << 10;
 const REPEAT_PENALTY: u32 = 3;
 /// Once a store has sent every chunk, relays get this long before it is asked to repeat any: two announcements.
 const RELAY_WAIT: Duration = Duration::from_millis(2 * HAVE_EVERY_MS);
+/// A store repeats no chunk while the relays together deliver more than its own throughput divided by this. Its estimate
+/// may date from when it was the only source, so equal throughput would be too much to ask.
+const RELAY_SHARE_DIVISOR: u64 = 2;
+/// A store does repeat the last chunks, up to the bytes that the peer has claimed from it divided by this. The claims of
+/// all peers add up to one copy, so this costs a quarter of a copy in a fleet of any size.
+const TAIL_DIVISOR: u64 = 4;
 /// Downloads up to this size do not wait for relays, because the wait would dominate their time.
 const MAX_IMPATIENT_BYTES: u64 = 1 << 20;
 
@@ -63,6 +69,9 @@ impl Fetcher {
                 let window = if is_saturated && transfer.open > 0 { 0 } else { window };
                 let max_bytes = if is_urgent { URGENT_BYTES } else { window };
                 let want = want(transfer, source, is_store && !is_urgent, max_bytes)?;
+                if is_store && want == Want::Any && self.are_relays_sufficient(source, transfer) {
+                    return None;
+                }
                 Some((self.priority(transfer, want, is_store), *name, want, max_bytes))
             });
             let (_, name, want, max_bytes) = candidates.min()?;
@@ -77,6 +86,19 @@ impl Fetcher {
             }
             self.consider_repeats(name);
         }
+    }
+
+    /// Returns whether `transfer` must leave `store` alone. Otherwise, every machine whose own link or CPU is the limit
+    /// would take a share of its remaining chunks from there.
+    fn are_relays_sufficient(&self, store: SourceId, transfer: &Transfer) -> bool {
+        if transfer.open == 0 || transfer.missing_bytes <= transfer.claimed_bytes / TAIL_DIVISOR {
+            return false;
+        }
+        let others = transfer.availability.keys().filter(|id| **id != store).filter_map(|id| self.sources.get(id));
+        let relays = others.filter(|other| !other.is_store && other.is_sending());
+        let relayed = relays.map(|relay| relay.throughput.rate()).fold(0, u64::saturating_add);
+        let own = self.sources.get(&store).map_or(0, |store| store.throughput.rate());
+        own > 0 && relayed > own / RELAY_SHARE_DIVISOR
     }
 
     /// Schedules repeats once a store has no unsent chunks left and has delivered those that this peer claimed.

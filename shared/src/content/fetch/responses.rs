@@ -67,13 +67,19 @@ impl Fetcher {
     /// Updates the source's throughput and request window for `count` received bytes.
     pub(super) fn on_bytes(&mut self, source: SourceId, request: RequestId, count: u32) {
         let asked = self.requests.get_mut(&request).filter(|request| request.source == source);
-        let Some(Request { manifest, kind: RequestKind::Chunks { left_bytes, .. }, .. }) = asked else { return };
+        let Some(Request { manifest, kind: RequestKind::Chunks { left_bytes, is_unsent_only, .. }, .. }) = asked else {
+            return;
+        };
         let manifest = *manifest;
         let count = count.min(u32::try_from(*left_bytes).unwrap_or(u32::MAX));
         *left_bytes -= u64::from(count);
+        let claimed_bytes = if *is_unsent_only { u64::from(count) } else { 0 };
         let is_remote = self.is_remote(source);
-        if let Some(transfer) = self.transfers.get_mut(&manifest).filter(|_| !is_remote) {
-            transfer.restart_zone_wait(self.now);
+        if let Some(transfer) = self.transfers.get_mut(&manifest) {
+            transfer.claimed_bytes += claimed_bytes;
+            if !is_remote {
+                transfer.restart_zone_wait(self.now);
+            }
         }
         let rate_updated = self.sources.get_mut(&source).is_some_and(|source| source.on_bytes(count, self.now));
         if rate_updated {

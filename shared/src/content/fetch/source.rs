@@ -19,6 +19,8 @@ const MIN_WINDOW: u64 = 16 << 10;
 /// The window holds the data of two round trips plus this time. More would delay other requests, and bind chunks to one
 /// source for longer.
 const QUEUE_TIME: Duration = Duration::from_millis(200);
+/// The window is refilled once it has drained to this level.
+const REFILL_PERCENT: u64 = 85;
 /// A longer response time is more likely a queue than the length of the path.
 const MAX_ROUND_TRIP: Duration = Duration::from_millis(500);
 /// A source with outstanding requests is disconnected after sending nothing for this long.
@@ -87,7 +89,7 @@ impl Source {
         self.open_bytes > 0
     }
 
-    /// Returns how many more bytes may be requested; 0 while the window is over half full.
+    /// Returns how many more bytes may be requested; 0 while the window is nearly full.
     pub(super) fn available_window(&self) -> u64 {
         let millis = u64::try_from((2 * self.round_trip + QUEUE_TIME).as_millis()).unwrap_or(u64::MAX);
         let window = match self.throughput.rate() {
@@ -95,8 +97,8 @@ impl Source {
             rate => rate.saturating_mul(millis) / 1000,
         };
         let window = window.clamp(MIN_WINDOW, MAX_OPEN_BYTES);
-        // A chunk can be as large as the window, so refill before the window drains.
-        if self.open_bytes > window / 2 { 0 } else { window - self.open_bytes }
+        // Requests wait behind data in both directions, so a window that is refilled late leaves the link idle.
+        if self.open_bytes > window * REFILL_PERCENT / 100 { 0 } else { window - self.open_bytes }
     }
 
     pub(super) fn on_request(&mut self, request: RequestId, bytes: u64, now: Instant) {

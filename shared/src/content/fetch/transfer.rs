@@ -47,6 +47,8 @@ pub(super) struct Transfer {
     pub(super) relayed: BitSet,
     /// Chunks that a store is known to have sent to other peers.
     pub(super) sent_by_store: BitSet,
+    /// Bytes that a store has sent to this peer first.
+    pub(super) claimed_bytes: u64,
     /// The chunk to request before all others.
     pub(super) preferred: Option<u32>,
     pub(super) repeats: Repeats,
@@ -149,6 +151,7 @@ impl Transfer {
             availability: BTreeMap::new(),
             relayed: BitSet::default(),
             sent_by_store: BitSet::default(),
+            claimed_bytes: 0,
             preferred: None,
             repeats: Repeats::NotNeededYet,
             crossing: None,
