@@ -272,6 +272,12 @@ impl Deployer {
         self.candidates.lock().downloaded(candidate, blob_dir);
     }
 
+    /// Makes the deployments of `update` delete their previous release if `bytes` fit only without it.
+    #[doc(hidden)] // internal
+    pub fn request_room(&self, update: &FileUpdate, bytes: u64) {
+        self.candidates.lock().request_room(update, bytes);
+    }
+
     /// Returns the directory for the large files of `update`, which is a version or a candidate, if it is deployed.
     #[doc(hidden)] // internal
     pub fn placement(&self, update: &FileUpdate) -> Option<PathBuf> {

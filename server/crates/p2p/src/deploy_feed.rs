@@ -116,6 +116,10 @@ impl Observer for Deployer {
         Self::placement(self, update)
     }
 
+    fn request_room(&self, update: &FileUpdate, bytes: u64) {
+        Self::request_room(self, update, bytes);
+    }
+
     fn candidate_content(&self, event: &ContentEvent) {
         match event {
             ContentEvent::Stored(candidates, dir) | ContentEvent::Kept(candidates, dir) => {

@@ -2,13 +2,16 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
+use grapevine_blob::directory;
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
 use grapevine_testbed::wait::eventually;
+use shared::ids::ContentHash;
 use shared::wire::fleet::MachineState;
+use shared::wire::layout::Layout;
 use shared::wire::receipts::ReceiptsOut;
 use shared::wire::rest::FileOut;
 
@@ -17,6 +20,7 @@ use crate::small_changes::serving::serves;
 use crate::small_changes::{
     MIB, archive, assert_live, deploying_peer, edit_in_place, files_in, stored_bytes, write_site,
 };
+use crate::support::disk::small_disk;
 
 const LARGE: usize = 10 << 20;
 const EDITED_AT: u64 = 5 * MIB;
@@ -192,4 +196,71 @@ async fn killed_download_resumes_in_its_placed_files_and_a_lost_data_directory_l
     workspace.write("site/large", random_bytes(2, LARGE));
     workspace.run("push site --wait 1m");
     eventually("only the latest version has placed files", async || placed().len() == 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn disk_for_two_copies_takes_every_new_version() {
+    let Some(disk) = small_disk(28) else { return };
+    let fleet = Fleet::open(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    let live = disk.join("live");
+    let flags = ["--peer", &fleet.server.addr, "--deploy", &format!("alice/model={}", live.display())];
+    let _peer = Node::peer(tempfile::tempdir_in(&disk).unwrap(), "web", &flags);
+    fleet.wait_for_machine("web", MachineState::Online).await;
+    for seed in 1..=3 {
+        workspace.write("model", random_bytes(seed, LARGE));
+        workspace.run("push model --wait 1m");
+    }
+    // Only the completed download shows that this version needs a copy.
+    edit(&workspace, "model");
+    workspace.run("push model");
+    let model = fs::read(workspace.path("model")).unwrap();
+    eventually("the edited version is live", async || fs::read(&live).unwrap() == model).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn appending_keeps_a_local_edit_of_the_previous_version_out_of_the_copy() {
+    let fleet = Fleet::cluster(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    let peer = deploying_peer(&fleet, &workspace, &[]).await;
+    // Large enough for direct I/O.
+    let mut content = random_bytes(1, 33 << 20);
+    workspace.write("site/large", &content);
+    workspace.run("push site --wait 1m");
+    edit(&workspace, "live/large").set_len(30 * MIB).unwrap();
+    content.extend(b"appended");
+    workspace.write("site/large", &content);
+    workspace.run("push site --wait 1m");
+    assert_live(&workspace);
+    assert!(stored_bytes(peer.dir()) < 6 * MIB);
+    assert!(serves(&fleet, &peer, &archive(&workspace.path("site"))).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_placed_file_is_verified_before_a_release_takes_it() {
+    let fleet = Fleet::cluster(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    let mut peer = deploying_peer(&fleet, &workspace, &[]).await;
+    workspace.run("machines hold web");
+    workspace.write("site/large", random_bytes(1, LARGE));
+    workspace.run("push site");
+    let layout =
+        directory::layered_path(&peer.dir().join("contents"), hash_of(&workspace)).join(directory::LAYOUT_FILE);
+    eventually("the blob is stored", async || layout.exists()).await;
+    peer.stop();
+
+    let (stored, mut placed) = Layout::decode(&fs::read(&layout).unwrap()).unwrap();
+    placed[0].modified -= Duration::from_hours(1);
+    fs::write(&layout, stored.encode(&placed)).unwrap();
+    let (path, _) = files_in(&workspace.path(".live.blobs")).into_values().next().unwrap();
+    edit_in_place(&path, b"damage", EDITED_AT);
+    File::open(&path).unwrap().set_modified(UNIX_EPOCH + placed[0].modified).unwrap();
+    peer.restart();
+    workspace.run("machines unhold web");
+    workspace.run("status site --wait 1m");
+    assert_live(&workspace);
+}
+
+fn hash_of(workspace: &Workspace) -> ContentHash {
+    ContentHash(blake3::hash(&archive(&workspace.path("site"))).into())
 }

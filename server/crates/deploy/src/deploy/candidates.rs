@@ -15,7 +15,7 @@ use shared::wire::turn::{HoldMark, PolicyRecord, TurnOrder};
 use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
 
-use crate::deploy::sequence::host::{Goal, Wanted};
+use crate::deploy::sequence::host::{Goal, RoomRequest, Wanted};
 
 #[derive(Debug, Default)]
 pub(super) struct Candidates {
@@ -48,6 +48,7 @@ struct Named {
     offered: Option<Arc<FileUpdate>>,
     /// The directory that has its blob, or why it cannot be downloaded.
     download: Option<Result<Arc<Path>, String>>,
+    room: RoomRequest,
     /// Counts the changes, and wakes the workers of the name.
     changed: watch::Sender<u64>,
 }
@@ -252,6 +253,13 @@ impl Candidates {
         }
     }
 
+    pub(super) fn request_room(&mut self, update: &FileUpdate, bytes: u64) {
+        if let Some(named) = name_of(update).and_then(|name| self.names.get_mut(&name)) {
+            named.room = RoomRequest { number: named.room.number + 1, bytes };
+            named.wake();
+        }
+    }
+
     /// Returns the candidates whose content is wanted.
     pub(super) fn offered(&mut self) -> Vec<Arc<FileUpdate>> {
         self.names.values_mut().for_each(|named| named.refresh_offered(&self.confidential));
@@ -279,6 +287,7 @@ impl Candidates {
             revision: *named.changed.borrow(),
             latest: latest.map(|latest| Arc::clone(&latest.update)),
             is_stalled: latest.is_some_and(|it| it.blob_dir.is_none() && (it.is_stalled || is_excluded(it))),
+            room: named.room,
             version,
             pushes: if is_pushed { named.pushes } else { 0 },
             participant: named.participant.clone(),

@@ -15,7 +15,7 @@ use shared::wire::turn::Need;
 use tracing::warn;
 
 use crate::deploy::Program;
-use crate::deploy::sequence::host::{Goal, Host, Link, Outcome, Report, Task};
+use crate::deploy::sequence::host::{Goal, Host, Link, Outcome, Report, RoomRequest, Task};
 use crate::deploy::sequence::trial::Participation;
 use crate::deploy::sequence::turn::Turn;
 use crate::deploy::sequence::version::Pursuit;
@@ -78,6 +78,7 @@ pub struct Sequence<H: Host> {
     /// The linked release until it is live, because it can write to the live one through hard links.
     on_probation: Option<H::Unpacked>,
     must_prune: bool,
+    handled_room: RoomRequest,
 }
 
 impl<H: Host> Sequence<H> {
@@ -110,6 +111,7 @@ impl<H: Host> Sequence<H> {
             participation: Participation::default(),
             on_probation: None,
             must_prune: false,
+            handled_room: RoomRequest::default(),
         }
     }
 
@@ -148,6 +150,7 @@ impl<H: Host> Sequence<H> {
             self.decline();
         } else {
             if loaded.is_ok() {
+                self.make_room().await;
                 self.settle_trial().await;
             }
             self.follow_version(&loaded).await;
@@ -162,6 +165,15 @@ impl<H: Host> Sequence<H> {
         if std::mem::take(&mut self.must_prune) {
             // The attempt has reported an unreadable state.
             drop(self.host.perform(Task::Prune(self.prepared.as_ref().map(|it| it.release.clone()))).await);
+        }
+    }
+
+    async fn make_room(&mut self) {
+        let room = self.host.wanted().room;
+        if std::mem::replace(&mut self.handled_room, room) != room {
+            // The download reports a lack of space that remains.
+            drop(self.host.perform(Task::MakeRoom(room.bytes)).await);
+            drop(self.load().await);
         }
     }
 

@@ -24,7 +24,7 @@ use tracing::{info, warn};
 use crate::deploy::error::DeployError;
 use crate::deploy::prune::exclusive_bytes;
 use crate::deploy::releases::{
-    Releases, displaced_path, index_path, inventory_path, load_inventory, placed_root, skeleton_path,
+    Releases, displaced_path, index_path, inventory_path, linked_release, load_inventory, placed_root, skeleton_path,
 };
 use crate::deploy::sequence::host::Goal;
 use crate::deploy::target::Target;
@@ -141,21 +141,24 @@ impl Releases {
     }
 
     /// Deletes the previous release if the new one fits only without it.
-    fn make_room(&self, needed_bytes: u64, keep_free_bytes: Option<u64>) -> Result<(), DeployError> {
+    pub(super) fn make_room(&self, needed_bytes: u64, keep_free_bytes: Option<u64>) -> Result<(), DeployError> {
         let check = |bytes| check_free_space(self.path(), bytes, keep_free_bytes);
         let fits =
             |bytes| check(bytes).or_else(|full| if release_deleted(self.path()) { check(bytes) } else { Err(full) });
         if fits(needed_bytes).is_err() {
             let mut state = self.load()?;
             let live = state.releases.live.as_ref().map(|live| self.dir(live));
+            let linked = linked_release(self.link())?;
+            let is_used =
+                |old: &Release| linked.as_deref() == Some(old.dir.as_ref()) || state.replaced.as_ref() == Some(old);
             let frees_enough = |old: &mut Release| {
                 let freed_bytes = exclusive_bytes(&self.dir(old), live.as_deref());
-                fits(needed_bytes.saturating_sub(freed_bytes)).is_ok()
+                !is_used(old) && fits(needed_bytes.saturating_sub(freed_bytes)).is_ok()
             };
             if let Some(old) = state.releases.previous.take_if(frees_enough) {
                 info!("[Deploy] deleting {} to make room for a new release", self.dir(&old).display());
                 self.save(&state)?;
-                self.prune(None)?;
+                self.delete(&self.dir(&old));
             }
         }
         Ok(fits(needed_bytes).map_err(TreeError::io("unpack into", self.path()))?)

@@ -200,6 +200,7 @@ impl Host for Worker {
     }
 
     async fn perform(&self, task: Task<Arc<Unpacked>>) -> Result<(), String> {
+        let keep_free_bytes = self.deployer.options.keep_free_bytes;
         match task {
             Task::AwaitOrphan => {
                 orphan::finish(&self.releases()?.command_marker(), self.target.deployment.timeout).await;
@@ -214,8 +215,10 @@ impl Host for Worker {
                 let goal = unpacked.goal.clone();
                 self.on_blob(&goal, move |releases, _| releases.protect_base(&unpacked)).await?;
             }
+            Task::MakeRoom(bytes) => {
+                self.on_disk(move |releases, _| releases.make_room(bytes, keep_free_bytes)).await?
+            }
             Task::Prune(None) => {
-                let keep_free_bytes = self.deployer.options.keep_free_bytes;
                 self.on_disk(|releases, _| releases.prune(None)).await?;
                 self.on_disk(move |releases, _| releases.prepare_skeleton(keep_free_bytes)).await?;
             }
@@ -273,7 +276,7 @@ impl Host for Worker {
 
 fn perform(task: Task<Arc<Unpacked>>, releases: &Releases, target: &Target) -> Result<(), DeployError> {
     match task {
-        Task::AwaitOrphan | Task::LockService | Task::UnlockService | Task::Protect(_) => Ok(()),
+        Task::AwaitOrphan | Task::LockService | Task::UnlockService | Task::Protect(_) | Task::MakeRoom(_) => Ok(()),
         Task::Save(state) => releases.save(&state),
         Task::Secure(release) => releases.secure(&release, target),
         Task::Share(release) => releases.share(&release, target, false),

@@ -222,8 +222,10 @@ impl Actor {
         let observers = self.observers.clone();
         let candidate_reporter = Reporter(Arc::new(move |event| observers.candidate_content(&event)));
         let observers = self.observers.clone();
-        let listeners =
-            Listeners { reporter, candidate_reporter, placement: Box::new(move |update| observers.placement(update)) };
+        let placement = Box::new(move |update: &FileUpdate| observers.placement(update));
+        let observers = self.observers.clone();
+        let request_room = Box::new(move |update: &FileUpdate, bytes| observers.request_room(update, bytes));
+        let listeners = Listeners { reporter, candidate_reporter, placement, request_room };
         let me = self.context.me.clone();
         let cluster = self.config.cluster.name();
         let known = self.node.catalogue().iter().map(|update| self.confidential.for_transfer(update));

@@ -58,6 +58,9 @@ pub trait Observer: Debug + Send + Sync {
     fn placement(&self, _update: &FileUpdate) -> Option<PathBuf> {
         None
     }
+    /// Called when the download of a version or candidate needs `bytes` that do not fit. Internal.
+    #[doc(hidden)]
+    fn request_room(&self, _update: &FileUpdate, _bytes: u64) {}
     /// Called before a confidential version is reported, which has no content then, and when the machine's labels
     /// change. Called without a restriction for the update that ends the file's confidential versions. Internal.
     #[doc(hidden)]
@@ -115,6 +118,10 @@ impl Observer for Observers {
 
     fn placement(&self, update: &FileUpdate) -> Option<PathBuf> {
         self.0.iter().find_map(|observer| observer.placement(update))
+    }
+
+    fn request_room(&self, update: &FileUpdate, bytes: u64) {
+        self.0.iter().for_each(|observer| observer.request_room(update, bytes));
     }
 
     fn confidential(&self, update: &Arc<FileUpdate>, restriction: Option<&Restriction>) {

@@ -29,8 +29,12 @@ impl Transfer {
         reporter: Reporter,
         tasks: &Tasks,
     ) -> Result<(Self, JoinHandle<()>), getrandom::Error> {
-        let listeners =
-            Listeners { reporter, candidate_reporter: Reporter(Arc::new(drop)), placement: Box::new(|_| None) };
+        let listeners = Listeners {
+            reporter,
+            candidate_reporter: Reporter(Arc::new(drop)),
+            placement: Box::new(|_| None),
+            request_room: Box::new(|_update, _bytes| {}),
+        };
         Self::spawn((me, cluster, faults), config, known, listeners, tasks)
     }
 }

@@ -347,6 +347,7 @@ impl Actor {
                     if self.blobs.activity(received.manifest).awaited_chunk == Some(received.number) {
                         self.place_arrived(received.manifest);
                     }
+                    self.checkpoint_after(received.manifest, received.number);
                     if let Some(link) = self.links.get(&source) {
                         self.progress.record(received.manifest, link.peer, received.transferred_bytes);
                     }
@@ -502,7 +503,10 @@ impl Actor {
         }
         let stall = match state {
             State::Waiting | State::Checking | State::Fetching => None,
-            State::NoRoom => Some(Stall::NoSpace),
+            State::NoRoom => {
+                self.request_room(manifest, self.fetcher.space_needed(manifest).unwrap_or_default());
+                Some(Stall::NoSpace)
+            }
             State::NoSource(reason) => Some(Stall::NoSource(reason)),
             State::Done => return self.on_complete(manifest),
             State::Failed(failure) => return self.on_failed(manifest, &explain(&failure)),

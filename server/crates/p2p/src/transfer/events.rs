@@ -78,6 +78,7 @@ impl fmt::Debug for Reporter {
 }
 
 type FindPlacement = dyn Fn(&FileUpdate) -> Option<PathBuf> + Send + Sync;
+type RequestRoom = dyn Fn(&FileUpdate, u64) + Send + Sync;
 
 /// Receives the events of a transfer task.
 pub(crate) struct Listeners {
@@ -86,6 +87,8 @@ pub(crate) struct Listeners {
     pub(crate) candidate_reporter: Reporter,
     /// Returns the directory for a download's large files, if they are to be deployed.
     pub(crate) placement: Box<FindPlacement>,
+    /// Receives the number of bytes that a download needs, if they do not fit.
+    pub(crate) request_room: Box<RequestRoom>,
 }
 
 impl fmt::Debug for Listeners {

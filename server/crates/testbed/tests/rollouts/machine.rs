@@ -278,6 +278,7 @@ impl Machine {
             Task::Unseed(release) => self.unseed(&release.dir),
             Task::KeepSeeds if matches!(self.shared, Entry::Seed(_)) => self.shared = Entry::Published,
             Task::KeepSeeds | Task::AwaitOrphan | Task::Protect(_) | Task::LockService | Task::UnlockService => {}
+            Task::MakeRoom(_) => unreachable!("simulated disks never fill"),
             Task::Swap(release) => {
                 assert!(!self.state.hold.is_held, "changed a held machine");
                 assert!(

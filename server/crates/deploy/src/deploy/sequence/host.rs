@@ -78,6 +78,7 @@ pub struct Wanted {
     pub latest: Option<Arc<FileUpdate>>,
     /// Whether that version will not arrive: it does not fit, or the machine may not read it.
     pub is_stalled: bool,
+    pub room: RoomRequest,
     /// That version, once it can be deployed.
     pub version: Option<Goal>,
     /// Grows when `version` is pushed again.
@@ -95,6 +96,13 @@ pub struct Wanted {
     /// Whether the peer is shutting down, or the deployment has been removed.
     pub is_stopping: bool,
     pub removal: Option<Removal>,
+}
+
+/// The latest request of a download for disk space.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct RoomRequest {
+    pub number: u64,
+    pub bytes: u64,
 }
 
 /// Why a deployment is no longer defined.
@@ -162,6 +170,8 @@ pub enum Task<U> {
     Swap(Option<Release>),
     /// Unseed and delete the releases that neither the saved state nor the symlink refers to, except a prepared one.
     Prune(Option<Release>),
+    /// Delete the previous release, and remove it from the saved state, if so many bytes fit only without it.
+    MakeRoom(u64),
     /// Wait until no other deployment restarts the service, and keep them from doing so.
     LockService,
     UnlockService,

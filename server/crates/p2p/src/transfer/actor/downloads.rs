@@ -435,6 +435,11 @@ impl Actor {
         if self.blobs.activity(name).retry_at.is_some() || !self.blobs.is_needed(name) {
             return;
         }
+        if error.kind() == io::ErrorKind::StorageFull
+            && let Some(blob) = self.inventory.partial(name)
+        {
+            self.request_room(name, blob.manifest.size_bytes());
+        }
         let reason = format!("{WRITE_FAILED} in {}: {error}", self.inventory.blob_dir.dir().display());
         self.feed(Input::Forget { manifest: name });
         if self.inventory.partial(name).is_some_and(|blob| blob.file.check_usable().is_err()) {

@@ -1,5 +1,6 @@
 //! Periodic transfer maintenance: checkpoints, and scans for missing blobs and manifests.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
@@ -13,9 +14,12 @@ use tracing::warn;
 use crate::transfer::actor::Actor;
 use crate::transfer::actor::jobs::JobResult;
 use crate::transfer::blob_record::List;
+use crate::transfer::local_blob::LocalBlob;
 
 /// Minimum blob size for checkpointing. Smaller blobs are cheaper to download again.
 const MIN_CHECKPOINT_BYTES: u64 = 8 << 20;
+/// The arrival of one in so many chunks starts a checkpoint: about every 32 MiB, in whichever order they arrive.
+const CHECKPOINT_CHUNKS: u32 = 512;
 /// Pause in manifest rebuilding after a failure, since each attempt reads a whole blob.
 const REBUILD_BACKOFF: Duration = Duration::from_mins(1);
 /// Number of stored blobs, and of missing blobs, checked per second. A batch takes a few milliseconds.
@@ -57,20 +61,28 @@ impl Actor {
             self.reclaim_space(&partials);
         }
         for blob in self.inventory.all_partial() {
-            let name = blob.manifest.name();
-            if blob.manifest.size_bytes() >= MIN_CHECKPOINT_BYTES
-                && blob.servable_runs().is_some()
-                && self.mark_busy(name)
-            {
-                // A prefetch is never resumed, but syncing it now shortens its commit.
-                let is_prefetch = self.blobs.prefetch(name).is_some();
-                self.jobs.spawn(move |blob_dir| {
-                    JobResult::Checkpointed(
-                        name,
-                        if is_prefetch { blob.file.sync() } else { blob_dir.checkpoint(&blob) },
-                    )
-                });
-            }
+            self.checkpoint(blob);
+        }
+    }
+
+    /// Keeps the disk busy during a fast download, which shortens the final sync.
+    pub(super) fn checkpoint_after(&mut self, name: ManifestHash, chunk: u32) {
+        if (chunk + 1).is_multiple_of(CHECKPOINT_CHUNKS)
+            && let Some(blob) = self.inventory.partial(name)
+        {
+            self.checkpoint(blob);
+        }
+    }
+
+    fn checkpoint(&mut self, blob: Arc<LocalBlob>) {
+        let name = blob.manifest.name();
+        if blob.manifest.size_bytes() >= MIN_CHECKPOINT_BYTES && blob.servable_runs().is_some() && self.mark_busy(name)
+        {
+            // A prefetch is never resumed, but syncing it now shortens its commit.
+            let is_prefetch = self.blobs.prefetch(name).is_some();
+            self.jobs.spawn(move |blob_dir| {
+                JobResult::Checkpointed(name, if is_prefetch { blob.file.sync() } else { blob_dir.checkpoint(&blob) })
+            });
         }
     }
 

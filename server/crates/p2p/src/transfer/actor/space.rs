@@ -10,7 +10,7 @@ use shared::wire::content::ContentMessage;
 use tokio::time::Instant;
 
 use crate::transfer::actor::Actor;
-use crate::transfer::blob_record::{Inherited, List, Stall};
+use crate::transfer::blob_record::{Inherited, List, Purpose, Stall};
 use crate::transfer::delta::inherited_bytes;
 use crate::transfer::events::NO_SPACE;
 use crate::transfer::space_budget::SpaceBudget;
@@ -99,6 +99,13 @@ impl Actor {
             }
             (Stall::NoSpace, None) => NO_SPACE.to_owned(),
             (Stall::NoSource(reason), _) => reason.to_string(),
+        }
+    }
+
+    /// Lets the deployments of a download delete an old release. A prefetch may never be published, and gets no room.
+    pub(super) fn request_room(&self, name: ManifestHash, bytes: u64) {
+        for update in self.blobs.purposes(name).iter().filter_map(Purpose::reported) {
+            (self.listeners.request_room)(&update, bytes);
         }
     }
 
