@@ -13,8 +13,8 @@ use server::config::{self, ConfigError, Invocation};
 use server::{commands, init, logging, output};
 use tracing::{info, warn};
 
-/// The allocators of static C libraries map and unmap every large buffer, which slows transfers down.
-#[cfg(target_env = "musl")]
+/// The allocators of static C libraries map and unmap every large buffer, which slows transfers down. That of glibc keeps
+/// each thread's peak, which adds up on a peer that unpacks large trees.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
