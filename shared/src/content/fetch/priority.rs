@@ -23,11 +23,11 @@ const URGENT_BYTES: u64 = 64 << 10;
 const REPEAT_PENALTY: u32 = 3;
 /// Once a store has sent every chunk, relays get this long before it is asked to repeat any: two announcements.
 const RELAY_WAIT: Duration = Duration::from_millis(2 * HAVE_EVERY_MS);
-/// A store repeats no chunk while the relays together deliver more than its own throughput divided by this. Its estimate
-/// may date from when it was the only source, so equal throughput would be too much to ask.
+/// A store is not asked to repeat chunks while the relays together reach half of its throughput. Half suffices, because
+/// the store's throughput may have been measured while it was the only source.
 const RELAY_SHARE_DIVISOR: u64 = 2;
-/// A store does repeat the last chunks, up to the bytes that the peer has claimed from it divided by this. The claims of
-/// all peers add up to one copy, so this costs a quarter of a copy in a fleet of any size.
+/// To shorten the end of a download, a store does repeat its last chunks: up to a quarter of the peer's `claimed_bytes`.
+/// The claims of all peers add up to one copy, so this costs a quarter of a copy in a fleet of any size.
 const TAIL_DIVISOR: u64 = 4;
 /// Downloads up to this size do not wait for relays, because the wait would dominate their time.
 const MAX_IMPATIENT_BYTES: u64 = 1 << 20;
@@ -69,7 +69,7 @@ impl Fetcher {
                 let window = if is_saturated && transfer.open > 0 { 0 } else { window };
                 let max_bytes = if is_urgent { URGENT_BYTES } else { window };
                 let want = want(transfer, source, is_store && !is_urgent, max_bytes)?;
-                if is_store && want == Want::Any && self.are_relays_sufficient(source, transfer) {
+                if want == Want::Any && self.are_relays_sufficient(source, transfer) {
                     return None;
                 }
                 Some((self.priority(transfer, want, is_store), *name, want, max_bytes))
@@ -88,16 +88,22 @@ impl Fetcher {
         }
     }
 
-    /// Returns whether `transfer` must leave `store` alone. Otherwise, every machine whose own link or CPU is the limit
+    /// Returns whether `source` is a store that must not be asked to repeat chunks. Otherwise, every machine whose own link or CPU is the limit
     /// would take a share of its remaining chunks from there.
-    fn are_relays_sufficient(&self, store: SourceId, transfer: &Transfer) -> bool {
-        if transfer.open == 0 || transfer.missing_bytes <= transfer.claimed_bytes / TAIL_DIVISOR {
+    fn are_relays_sufficient(&self, source: SourceId, transfer: &Transfer) -> bool {
+        let Some(own) = self.sources.get(&source).filter(|it| it.is_store).map(|store| store.throughput.rate()) else {
+            return false;
+        };
+        // Only one peer of a zone uses a store in another.
+        if self.is_remote(source)
+            || transfer.open == 0
+            || transfer.missing_bytes <= transfer.claimed_bytes / TAIL_DIVISOR
+        {
             return false;
         }
-        let others = transfer.availability.keys().filter(|id| **id != store).filter_map(|id| self.sources.get(id));
+        let others = transfer.availability.keys().filter_map(|id| self.sources.get(id));
         let relays = others.filter(|other| !other.is_store && other.is_sending());
         let relayed = relays.map(|relay| relay.throughput.rate()).fold(0, u64::saturating_add);
-        let own = self.sources.get(&store).map_or(0, |store| store.throughput.rate());
         own > 0 && relayed > own / RELAY_SHARE_DIVISOR
     }
 

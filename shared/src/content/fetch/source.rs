@@ -19,8 +19,6 @@ const MIN_WINDOW: u64 = 16 << 10;
 /// The window holds the data of two round trips plus this time. More would delay other requests, and bind chunks to one
 /// source for longer.
 const QUEUE_TIME: Duration = Duration::from_millis(200);
-/// The window is refilled once it has drained to this level.
-const REFILL_PERCENT: u64 = 85;
 /// A longer response time is more likely a queue than the length of the path.
 const MAX_ROUND_TRIP: Duration = Duration::from_millis(500);
 /// A source with outstanding requests is disconnected after sending nothing for this long.
@@ -89,16 +87,18 @@ impl Source {
         self.open_bytes > 0
     }
 
-    /// Returns how many more bytes may be requested; 0 while the window is nearly full.
+    /// Returns how many more bytes may be requested; 0 until half of the window's queue has drained.
     pub(super) fn available_window(&self) -> u64 {
-        let millis = u64::try_from((2 * self.round_trip + QUEUE_TIME).as_millis()).unwrap_or(u64::MAX);
+        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let full_ms = millis(2 * self.round_trip + QUEUE_TIME);
         let window = match self.throughput.rate() {
             0 => INITIAL_WINDOW + self.throughput.unsampled_bytes(),
-            rate => rate.saturating_mul(millis) / 1000,
+            rate => rate.saturating_mul(full_ms) / 1000,
         };
         let window = window.clamp(MIN_WINDOW, MAX_OPEN_BYTES);
-        // Requests wait behind data in both directions, so a window that is refilled late leaves the link idle.
-        if self.open_bytes > window * REFILL_PERCENT / 100 { 0 } else { window - self.open_bytes }
+        // The data of the round trips must stay in flight, or a long link is idle between refills.
+        let refill_bytes = window * (full_ms - millis(QUEUE_TIME / 2)) / full_ms;
+        if self.open_bytes > refill_bytes { 0 } else { window - self.open_bytes }
     }
 
     pub(super) fn on_request(&mut self, request: RequestId, bytes: u64, now: Instant) {

@@ -47,7 +47,7 @@ pub(super) struct Transfer {
     pub(super) relayed: BitSet,
     /// Chunks that a store is known to have sent to other peers.
     pub(super) sent_by_store: BitSet,
-    /// Bytes that a store has sent to this peer first.
+    /// Bytes that a store has sent to this peer before any other.
     pub(super) claimed_bytes: u64,
     /// The chunk to request before all others.
     pub(super) preferred: Option<u32>,

@@ -13,12 +13,7 @@ const MBIT: u64 = 125_000;
 
 /// Returns the time until the last peer is done, and the bytes that the store sent, in percent of one copy.
 fn deliver(peers: usize, rate: u64, round_trip_ms: u64, files: u64, chunks: u32) -> (u64, u64) {
-    deliver_from(rate, peers, rate, round_trip_ms, files, chunks)
-}
-
-fn deliver_from(store_rate: u64, peers: usize, rate: u64, round_trip_ms: u64, files: u64, chunks: u32) -> (u64, u64) {
     let mut net = Net::new(1, peers + 1, rate, Duration::from_micros(500 * round_trip_ms));
-    net.nodes[0].upload_rate = store_rate;
     net.make_store(0);
     let names: Vec<_> = (0..files).map(|seed| net.publish(0, Content::random(seed, chunks))).collect();
     let mut random = Rng::from_seed(1);
@@ -54,10 +49,18 @@ fn delivery_takes_little_longer_than_one_copy() {
 
 #[test]
 fn fast_store_repeats_chunks_only_if_the_relays_are_much_slower() {
-    let (time, sent) = deliver_from(300 * MBIT, 24, 50 * MBIT, 1, 1, 500);
-    assert!(time < 140 && sent < 160, "{time} % of the time, {sent} % of the bytes");
-    let (time, _) = deliver_from(1000 * MBIT, 5, 5 * MBIT, 1, 1, 500);
-    assert!(time < 10, "{time} % of the time");
+    // Twelve peers get 50 Mbit/s each from the store. Repeats at that rate would make up half of their downloads.
+    for (relay_mbit, copies) in [(50, 100..200), (2, 1000..1200)] {
+        let mut net = Net::new(1, 13, relay_mbit * MBIT, Duration::from_micros(500));
+        net.nodes[0].upload_rate = 600 * MBIT;
+        net.make_store(0);
+        net.connect_all();
+        let name = net.publish(0, Content::random(1, 1000));
+        (1..=12).for_each(|node| net.want(node, name));
+        assert!(net.run_until(Duration::from_mins(1), |net| (1..=12).all(|node| net.is_done(node, name))));
+        let sent = percent(net.nodes[0].sent, net.contents[&name].size_bytes);
+        assert!(copies.contains(&sent), "relays of {relay_mbit} Mbit/s: {sent} % of the bytes");
+    }
 }
 
 #[test]
