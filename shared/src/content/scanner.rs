@@ -18,7 +18,7 @@ pub struct Scanner {
     /// Completed pages, encoded and concatenated.
     pages: Vec<u8>,
     expected: Option<Arc<Manifest>>,
-    confirmed: u32,
+    verified: u32,
 }
 
 /// The manifest produced by a [`Scanner`].
@@ -47,8 +47,8 @@ impl Scanner {
 
     /// Returns how many leading chunks have been found to be the expected ones.
     #[doc(hidden)] // internal
-    pub fn confirmed(&self) -> u32 {
-        self.confirmed
+    pub fn verified(&self) -> u32 {
+        self.verified
     }
 
     /// Consumes the next bytes of the blob.
@@ -83,8 +83,8 @@ impl Scanner {
         let hash = ChunkHash(*self.hasher.finalize().as_bytes());
         self.hasher.reset();
         let found = ChunkLocation { hash, offset: span.offset, len_bytes: span.len_bytes };
-        if self.expected.as_ref().and_then(|manifest| manifest.chunk(self.confirmed)) == Some(found) {
-            self.confirmed += 1;
+        if self.expected.as_ref().and_then(|manifest| manifest.chunk(self.verified)) == Some(found) {
+            self.verified += 1;
         }
         self.pages.extend(self.builder.push(Chunk { hash, len_bytes: span.len_bytes })?.unwrap_or_default());
         Ok(())
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_are_confirmed_up_to_the_first_difference() {
+    fn chunks_are_verified_up_to_the_first_difference() {
         let mut bytes = vec![0; 1 << 20];
         blake3::Hasher::new().finalize_xof().fill(&mut bytes);
         let scanned = scan(&bytes, 100_000);
@@ -129,7 +129,7 @@ mod tests {
         let mut scanner = Scanner::default();
         scanner.expect(Arc::clone(&manifest));
         scanner.push(&bytes).unwrap();
-        assert_eq!(scanner.confirmed(), manifest.chunk_at(500_000));
+        assert_eq!(scanner.verified(), manifest.chunk_at(500_000));
     }
 
     #[test]

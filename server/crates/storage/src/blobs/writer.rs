@@ -306,8 +306,12 @@ impl PartialFile {
             self.ends_in_hole = is_hole || (self.ends_in_hole && piece.is_empty());
             self.size_bytes = self.size_bytes.saturating_add(piece.len() as u64);
         }
+        // Its readers must not meet the end of the file.
+        if self.is_uploaded || self.arrival.is_some() {
+            self.extend_over_hole()?;
+        }
         if self.is_uploaded {
-            return self.extend_over_hole();
+            return Ok(());
         }
         if self.size_bytes >= self.next_sync_bytes && self.sync.as_ref().is_none_or(thread::JoinHandle::is_finished) {
             self.join_sync()?;
@@ -319,12 +323,12 @@ impl PartialFile {
         Ok(())
     }
 
-    /// Both must have processed the same bytes.
+    /// The file and `hashes` must have taken the same bytes.
     fn announce(&self, hashes: &Hashes) {
         if let Some(arrival) = &self.arrival {
             arrival.send_modify(|arrival| {
                 arrival.bytes = self.size_bytes;
-                arrival.verified = hashes.scanner.confirmed();
+                arrival.verified = hashes.scanner.verified();
             });
         }
     }
