@@ -29,6 +29,7 @@ use tokio::time::Instant;
 use crate::deploy::candidates::Candidates;
 use crate::deploy::definitions::{Reader, Sources};
 use crate::deploy::error::DeployError;
+use crate::deploy::sequence::host::RoomRequest;
 use crate::deploy::sequence::host::{Outcome, Report};
 use crate::deploy::service::Services;
 use crate::deploy::status::Statuses;
@@ -275,7 +276,9 @@ impl Deployer {
     /// Makes the deployments of `update` delete their previous release if `bytes` fit only without it.
     #[doc(hidden)] // internal
     pub fn request_room(&self, update: &FileUpdate, bytes: u64) {
-        self.candidates.lock().request_room(update, bytes);
+        self.candidates
+            .lock()
+            .request_room(update, RoomRequest { content: update.content, bytes, at_ms: self.now_ms() });
     }
 
     /// Returns the directory for the large files of `update`, which is a version or a candidate, if it is deployed.

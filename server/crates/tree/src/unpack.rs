@@ -46,6 +46,7 @@ pub struct Plan<'a> {
     listing: Listing,
     /// Number of entries without such a file.
     changed: usize,
+    unchanged: usize,
     is_in_base: bool,
     needed_bytes: u64,
 }
@@ -89,6 +90,7 @@ impl<'a> Plan<'a> {
         let mut earlier = Base::open(base);
         let mut listing = Listing::default();
         let mut changed = 0;
+        let mut unchanged = 0;
         let mut is_in_base = true;
         let mut needed_bytes = 0;
         content.visit_beside(&before, &matches, |mut listed, before| {
@@ -121,11 +123,12 @@ impl<'a> Plan<'a> {
                 let size_bytes = if placed.is_some() { 0 } else { entry.size_bytes() };
                 needed_bytes += size_bytes.max(1).next_multiple_of(BLOCK_BYTES);
             }
+            unchanged += usize::from(stamp.is_some());
             listed.stamp = stamp;
             listing.push(&listed);
             Ok(())
         })?;
-        Ok(Self { content, base, listing, changed, is_in_base, needed_bytes })
+        Ok(Self { content, base, listing, changed, unchanged, is_in_base, needed_bytes })
     }
 
     pub fn is_directory(&self) -> bool {
@@ -171,7 +174,7 @@ impl<'a> Plan<'a> {
             owner: owner_of_new_files(self.content.attributes),
             is_isolated,
             may_clone: is_isolated,
-            links: Links::default(),
+            links: Links::with_capacity(self.unchanged),
         };
         let mut listing = Listing::default();
         for (position, mut listed) in self.listing.entries().enumerate() {
@@ -191,12 +194,12 @@ impl Unpacking<'_> {
         if entry.kind == Kind::Directory {
             return self.writer.directory(entry).map(|()| stamp::of_directory());
         }
-        if self.writer.claim(entry)
-            && let Some(stamp) = self.confirm_link(position, listed)?
+        if self.writer.take_leftover(entry)
+            && let Some(stamp) = self.confirm_link(position, listed, content)?
         {
             return Ok(stamp);
         }
-        if let Some(stamp) = self.reuse(position, listed)? {
+        if let Some(stamp) = self.reuse(position, listed, content)? {
             return Ok(stamp);
         }
         match &entry.kind {
@@ -222,7 +225,7 @@ impl Unpacking<'_> {
     }
 
     /// Clones or links the earlier tree's file if it still has the planned stamp. Returns the stamp of the new entry.
-    fn reuse(&mut self, position: usize, listed: &Listed) -> Result<Option<Stamp>, TreeError> {
+    fn reuse(&mut self, position: usize, listed: &Listed, content: &Content) -> Result<Option<Stamp>, TreeError> {
         let entry = &listed.entry;
         let Some(planned) = listed.stamp else { return Ok(None) };
         let owner = self.owner;
@@ -244,14 +247,21 @@ impl Unpacking<'_> {
         if !self.earlier.parent(entry).is_some_and(|dir| self.writer.hard_link(entry, dir)) {
             return Ok(None);
         }
-        self.confirm_link(position, listed)
+        self.confirm_link(position, listed, content)
     }
 
     /// Keeps the new tree's entry if it is the planned file of the earlier tree, and deletes it otherwise.
-    fn confirm_link(&mut self, position: usize, listed: &Listed) -> Result<Option<Stamp>, TreeError> {
+    fn confirm_link(
+        &mut self,
+        position: usize,
+        listed: &Listed,
+        content: &Content,
+    ) -> Result<Option<Stamp>, TreeError> {
         let entry = &listed.entry;
         let linked = self.writer.stat(entry)?;
-        if listed.stamp != Some(stamp::of(&linked)) || !has_metadata(&linked, entry, self.owner) {
+        let is_planned = listed.stamp == Some(stamp::of(&linked)) && has_metadata(&linked, entry, self.owner);
+        // After a repair, the blob has a copy of its own. Taking that leaves one copy once the earlier tree is deleted.
+        if !is_planned || content.available_file(listed, || self.earlier.modified(entry)).is_some() {
             return self.writer.remove(entry).map(|()| None);
         }
         self.links.record(position, &linked);

@@ -160,7 +160,7 @@ async fn failing_check_cannot_change_a_large_file_of_the_live_release() {
     let workspace = Workspace::new(&fleet);
     let check = "['sh', '-c', 'test ! -e bad || { echo x >large/a; chmod 600 large/b; false; }']";
     let deployment = format!("{{ name = 'alice/site', path = {:?}, check = {check} }}", workspace.path("live"));
-    let _peer = fleet.peer("web", &["--deploy", &deployment]);
+    let peer = fleet.peer("web", &["--deploy", &deployment]);
     fleet.wait_for_machine("web", MachineState::Online).await;
     write_site(&workspace, LARGE);
     workspace.run("push site --wait 1m");
@@ -170,6 +170,11 @@ async fn failing_check_cannot_change_a_large_file_of_the_live_release() {
     assert!(report.contains("check"), "{report}");
     fs::remove_file(workspace.path("site/bad")).unwrap();
     assert_live(&workspace);
+
+    workspace.write("site/good", "");
+    workspace.run("push site --wait 1m");
+    assert_live(&workspace);
+    wait_for_one_copy(&peer, &workspace).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -205,7 +210,7 @@ async fn disk_for_two_copies_takes_every_new_version() {
     let workspace = Workspace::new(&fleet);
     let live = disk.join("live");
     let flags = ["--peer", &fleet.server.addr, "--deploy", &format!("alice/model={}", live.display())];
-    let _peer = Node::peer(tempfile::tempdir_in(&disk).unwrap(), "web", &flags);
+    let peer = Node::peer(tempfile::tempdir_in(&disk).unwrap(), "web", &flags);
     fleet.wait_for_machine("web", MachineState::Online).await;
     for seed in 1..=3 {
         workspace.write("model", random_bytes(seed, LARGE));
@@ -213,9 +218,9 @@ async fn disk_for_two_copies_takes_every_new_version() {
     }
     // Only the completed download shows that this version needs a copy.
     edit(&workspace, "model");
-    workspace.run("push model");
-    let model = fs::read(workspace.path("model")).unwrap();
-    eventually("the edited version is live", async || fs::read(&live).unwrap() == model).await;
+    workspace.run("push model --wait 1m");
+    assert!(fs::read(&live).unwrap() == fs::read(workspace.path("model")).unwrap());
+    assert!(stored_bytes(peer.dir()) < MIB);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -259,6 +264,19 @@ async fn old_placed_file_is_verified_before_a_release_takes_it() {
     workspace.run("machines unhold web");
     workspace.run("status site --wait 1m");
     assert_live(&workspace);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writing_to_a_large_shared_file_leaves_the_blob_intact() {
+    let fleet = Fleet::cluster(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    let deployment = format!("{{ name = 'alice/site', path = {:?}, shared = ['data'] }}", workspace.path("live"));
+    let peer = fleet.peer("web", &["--deploy", &deployment]);
+    fleet.wait_for_machine("web", MachineState::Online).await;
+    workspace.write("site/data/app.db", random_bytes(1, LARGE));
+    workspace.run("push site --wait 1m");
+    edit(&workspace, "live/data/app.db");
+    assert!(serves(&fleet, &peer, &archive(&workspace.path("site"))).await);
 }
 
 fn hash_of(workspace: &Workspace) -> ContentHash {

@@ -31,7 +31,7 @@ async fn skeleton_follows_the_live_release_and_carries_nothing_over() {
     let deployment = format!("{{ name = 'alice/site', path = {:?}, check = {check} }}", workspace.path("live"));
     let mut peer = fleet.peer("web", &["--deploy", &deployment]);
     fleet.wait_for_machine("web", MachineState::Online).await;
-    for number in 0..1000 {
+    for number in 0..1200 {
         workspace.write(&format!("site/d{}/f{number}", number % 10), number.to_string());
     }
     workspace.write("site/last", "last");

@@ -48,7 +48,7 @@ struct Named {
     offered: Option<Arc<FileUpdate>>,
     /// The directory that has its blob, or why it cannot be downloaded.
     download: Option<Result<Arc<Path>, String>>,
-    room: RoomRequest,
+    room: Option<RoomRequest>,
     /// Counts the changes, and wakes the workers of the name.
     changed: watch::Sender<u64>,
 }
@@ -253,9 +253,16 @@ impl Candidates {
         }
     }
 
-    pub(super) fn request_room(&mut self, update: &FileUpdate, bytes: u64) {
-        if let Some(named) = name_of(update).and_then(|name| self.names.get_mut(&name)) {
-            named.room = RoomRequest { number: named.room.number + 1, bytes };
+    /// Ignores a file that will not be deployed, and repetitions, because each request costs a walk over a release.
+    pub(super) fn request_room(&mut self, update: &FileUpdate, request: RoomRequest) {
+        let Some(name) = name_of(update) else { return };
+        let selected = self.names.get(&name).and_then(|named| self.counting(named).next());
+        let is_selected = selected.is_some_and(|it| it.update.file == update.file);
+        if let Some(named) = self.names.get_mut(&name)
+            && is_selected
+            && !named.room.is_some_and(|last| request.repeats(last))
+        {
+            named.room = Some(request);
             named.wake();
         }
     }

@@ -38,7 +38,7 @@ impl Releases {
             let name = entry.file_name();
             let release = entry.path().with_extension("");
             if is_release_name(&name) && !kept.contains(&&*name) {
-                self.delete(&release);
+                self.delete_release(&release);
             } else if entry.path() == skeleton_path(&release)
                 && release.file_name().is_some_and(is_release_name)
                 && Some(&release) != live.as_ref()
@@ -50,8 +50,8 @@ impl Releases {
         Ok(())
     }
 
-    pub(super) fn delete(&self, release: &Path) {
-        // Its links would make an edited file seem preserved.
+    pub(super) fn delete_release(&self, release: &Path) {
+        // The skeleton's links would make an edited file seem preserved.
         drop(remove_tree(&skeleton_path(release)));
         delete(release, &placed_inodes(&placed_root(self.link())));
     }

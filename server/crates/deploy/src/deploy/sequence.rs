@@ -78,7 +78,7 @@ pub struct Sequence<H: Host> {
     /// The linked release until it is live, because it can write to the live one through hard links.
     on_probation: Option<H::Unpacked>,
     must_prune: bool,
-    handled_room: RoomRequest,
+    handled_room: Option<RoomRequest>,
 }
 
 impl<H: Host> Sequence<H> {
@@ -111,7 +111,7 @@ impl<H: Host> Sequence<H> {
             participation: Participation::default(),
             on_probation: None,
             must_prune: false,
-            handled_room: RoomRequest::default(),
+            handled_room: None,
         }
     }
 
@@ -169,8 +169,10 @@ impl<H: Host> Sequence<H> {
     }
 
     async fn make_room(&mut self) {
-        let room = self.host.wanted().room;
-        if std::mem::replace(&mut self.handled_room, room) != room {
+        let Some(room) = self.host.wanted().room else { return };
+        // Until a revert has been reloaded, the service still runs the previous release.
+        let may_delete = self.state.releases.pending.is_none();
+        if self.handled_room.replace(room) != Some(room) && room.is_current(self.host.now_ms()) && may_delete {
             // The download reports a lack of space that remains.
             drop(self.host.perform(Task::MakeRoom(room.bytes)).await);
             drop(self.load().await);

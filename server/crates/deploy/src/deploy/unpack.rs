@@ -10,6 +10,7 @@ use std::sync::Arc;
 use grapevine_base::free_space::{check_free_space, release_deleted};
 use grapevine_blob::{Blob, directory};
 use grapevine_tree::TreeError;
+use grapevine_tree::remove::remove_tree;
 use grapevine_tree::unpack::content::Content;
 use grapevine_tree::unpack::inventory::{Drift, Inventory};
 use grapevine_tree::unpack::links::Links;
@@ -80,7 +81,7 @@ impl Releases {
         let index = base.filter(|base| base.attributes == attributes).and_then(|base| self.load_index(base));
         let base = base.map(|base| self.dir(base));
         let effective = Attributes { gid: attributes.gid.or_else(|| self.inherited_group()), ..attributes };
-        let plan = Plan::with_index(self.content(blob.clone(), goal, effective)?, base.as_deref(), index)?;
+        let plan = Plan::with_index(self.content(blob.clone(), goal, effective, target)?, base.as_deref(), index)?;
         self.make_room(plan.needed_bytes(), keep_free_bytes)?;
         let version = goal.update.version;
         let release = Release {
@@ -129,8 +130,11 @@ impl Releases {
     }
 
     /// Other users cannot read a confidential release, unless the configured `mode` allows it.
-    fn content(&self, blob: Blob, goal: &Goal, attributes: Attributes) -> Result<Content, TreeError> {
-        let content = Content::new(blob, self.file_name(), attributes)?.taking_files_from(placed_root(self.link()));
+    fn content(&self, blob: Blob, goal: &Goal, attributes: Attributes, target: &Target) -> Result<Content, TreeError> {
+        // The service is expected to write to these, which would leave no machine with a complete blob.
+        let shared = target.shared.iter().map(|shared| shared.as_ref().to_owned()).collect();
+        let content =
+            Content::new(blob, self.file_name(), attributes)?.taking_files_from(placed_root(self.link()), shared);
         let is_private = goal.is_confidential && attributes.mode.is_none_or(|mode| mode & 0o004 == 0);
         Ok(if is_private { content.closed_to_others() } else { content })
     }
@@ -148,17 +152,20 @@ impl Releases {
         if fits(needed_bytes).is_err() {
             let mut state = self.load()?;
             let live = state.releases.live.as_ref().map(|live| self.dir(live));
+            if let Some(live) = &live {
+                remove_tree(&skeleton_path(live))?;
+            }
             let linked = linked_release(self.link())?;
             let is_used =
                 |old: &Release| linked.as_deref() == Some(old.dir.as_ref()) || state.replaced.as_ref() == Some(old);
             let frees_enough = |old: &mut Release| {
                 let freed_bytes = exclusive_bytes(&self.dir(old), live.as_deref());
-                !is_used(old) && fits(needed_bytes.saturating_sub(freed_bytes)).is_ok()
+                !is_used(old) && check(needed_bytes).is_err() && fits(needed_bytes.saturating_sub(freed_bytes)).is_ok()
             };
             if let Some(old) = state.releases.previous.take_if(frees_enough) {
                 info!("[Deploy] deleting {} to make room for a new release", self.dir(&old).display());
                 self.save(&state)?;
-                self.delete(&self.dir(&old));
+                self.delete_release(&self.dir(&old));
             }
         }
         Ok(fits(needed_bytes).map_err(TreeError::io("unpack into", self.path()))?)
@@ -183,7 +190,7 @@ impl Releases {
         let restored = restored?;
         if let Some(first) = restored.first() {
             warn!(
-                "[Deploy] restored {} in {} that changed through a hard link from v{}, such as {}; the changes are in {}",
+                "[Deploy] restored {} in {} that changed through a hard link from v{}, such as {}; the first change to each is in {}",
                 counted(restored.len() as u64, "file"),
                 base.display(),
                 unpacked.release.version,
@@ -212,7 +219,7 @@ impl Releases {
     /// Finds local changes to the published entries of `release`, which has the content of `goal`.
     pub(super) fn drift(&self, release: &Release, goal: &Goal, target: &Target) -> Result<Option<Drift>, DeployError> {
         let blob = directory::open(&goal.blob_dir, goal.content).map_err(io::Error::from)?;
-        let mut content = self.content(blob.clone(), goal, release.attributes)?;
+        let mut content = self.content(blob.clone(), goal, release.attributes, target)?;
         match self.load_index(release) {
             Some(TreeIndex { manifest, listing }) => {
                 content.set_listing(listing);

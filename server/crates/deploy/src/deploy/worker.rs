@@ -89,11 +89,13 @@ impl Worker {
         };
         let damaged = goal.update.manifest.map(|name| directory::damaged_path(&goal.blob_dir, name));
         let Some(damaged) = damaged.filter(|path| path.exists()) else { return Err(message) };
-        let latest = self.wanted().latest;
+        // A download ends when its version or candidate is replaced.
+        let downloads = |wanted: &Wanted| (wanted.latest.clone(), wanted.participant.candidate().cloned());
+        let begun = downloads(&self.wanted());
         let deadline_ms = self.now_ms().saturating_add(millis(self.target.deployment.timeout));
         loop {
             let wanted = self.wanted();
-            if !damaged.exists() || wanted.is_stopping || wanted.latest != latest || self.now_ms() >= deadline_ms {
+            if !damaged.exists() || wanted.is_stopping || downloads(&wanted) != begun || self.now_ms() >= deadline_ms {
                 break;
             }
             self.changed(wanted.revision, deadline_ms).await;

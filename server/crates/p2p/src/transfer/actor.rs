@@ -503,10 +503,7 @@ impl Actor {
         }
         let stall = match state {
             State::Waiting | State::Checking | State::Fetching => None,
-            State::NoRoom => {
-                self.request_room(manifest, self.fetcher.space_needed(manifest).unwrap_or_default());
-                Some(Stall::NoSpace)
-            }
+            State::NoRoom => Some(Stall::NoSpace),
             State::NoSource(reason) => Some(Stall::NoSource(reason)),
             State::Done => return self.on_complete(manifest),
             State::Failed(failure) => return self.on_failed(manifest, &explain(&failure)),

@@ -119,8 +119,8 @@ impl BlobFile {
         self.verified.lock().contains(chunk)
     }
 
-    /// Whether a chunk was verified when it was written, and no release can have had its file yet.
-    pub(super) fn is_untouched(&self, chunk: u32) -> bool {
+    /// Whether a chunk may be served without hashing it. Releases, in which it could be edited, follow the final check.
+    pub(super) fn is_trusted(&self, chunk: u32) -> bool {
         self.has_verified(chunk) && self.checked.try_lock().is_some_and(|checked| !*checked)
     }
 
@@ -208,12 +208,13 @@ impl BlobFile {
         Ok(())
     }
 
-    /// Fills the placed file of `target` in one pass, which also verifies its chunks. All of them must be present, because
+    /// Fills the empty placed file of `target` in one pass, which also verifies its chunks. All of them must be present, because
     /// direct I/O must not run beside other writes. Blocking.
     pub(super) fn copy_out(&self, manifest: &Manifest, target: Extent) -> io::Result<()> {
         let file = self.blob.read().open_writable(target.pack)?;
         self.distrust(manifest, target.start..target.end());
         let mut hasher = blake3::Hasher::new();
+        let mut intact = BitSet::default();
         direct::write(target.len, &file, |buffer, offset| {
             let step = Extent { start: target.start + offset, len: buffer.len() as u64, ..target };
             match self.blob.read().read_exact_at(buffer, step.start) {
@@ -227,12 +228,15 @@ impl BlobFile {
                 let Some(part) = step.within(&range_of(&location)) else { break };
                 hasher.update(left.split_off(..usize::try_from(part.len).unwrap_or_default()).unwrap_or_default());
                 if part.end() == range_of(&location).end && std::mem::take(&mut hasher).finalize() == location.hash.0 {
-                    self.verified.lock().insert(chunk);
+                    intact.insert(chunk);
                 }
             }
             Ok(())
         })?;
         self.blob.write().remap(target);
+        for run in intact.runs() {
+            self.verified.lock().insert_run(run);
+        }
         self.dirty.store(true, Ordering::Release);
         Ok(())
     }

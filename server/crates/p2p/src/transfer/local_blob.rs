@@ -11,7 +11,7 @@ use shared::content::manifest::Manifest;
 use shared::wire::content::{Blob, Near, Run};
 
 use crate::transfer::blob_file::BlobFile;
-use crate::transfer::placer::{Awaited, Placer};
+use crate::transfer::placer::{Awaited, Finish, Placer};
 
 /// A complete or partially downloaded blob at one peer.
 #[derive(Debug)]
@@ -79,8 +79,8 @@ impl LocalBlob {
     }
 
     /// Places the remaining large files, once every chunk is present. Blocking.
-    pub(super) fn place_all(&self) -> io::Result<()> {
-        let Some(placer) = &self.placer else { return Ok(()) };
+    pub(super) fn place_all(&self) -> io::Result<Finish> {
+        let Some(placer) = &self.placer else { return Ok(Finish::Done) };
         placer.lock().finish(&self.file, &self.manifest).inspect_err(|error| self.file.note_failure(error))
     }
 
@@ -91,7 +91,7 @@ impl LocalBlob {
         let is_intact = (chunks.first..chunks.end()).all(|chunk| {
             let Some(location) = self.manifest.chunk(chunk) else { return false };
             let Some(data) = left.split_off(..location.len_bytes as usize) else { return false };
-            self.file.is_untouched(chunk) || blake3::hash(data) == location.hash.0
+            self.file.is_trusted(chunk) || blake3::hash(data) == location.hash.0
         });
         if is_intact { Ok(bytes) } else { Err(io::Error::new(io::ErrorKind::InvalidData, "a chunk has been modified")) }
     }

@@ -36,12 +36,26 @@ pub(super) struct Placement {
     pub(super) keep_free_bytes: Option<u64>,
 }
 
+impl Placement {
+    fn room_bytes(&self) -> u64 {
+        let space = self.root.parent().and_then(|dir| FreeSpace::of(dir, self.keep_free_bytes));
+        space.map_or(u64::MAX, |space| space.free_bytes.saturating_sub(space.keep_free_bytes))
+    }
+}
+
 /// The chunk that has the next header.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Awaited {
     pub(super) chunk: u32,
     /// Whether it should be requested before the others.
     pub(super) is_urgent: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Finish {
+    Done,
+    /// Files of this total size do not fit. The next attempt leaves them in the download's own file if that is still so.
+    NeedsRoom(u64),
 }
 
 #[derive(Debug, Clone)]
@@ -57,6 +71,10 @@ pub(super) struct Placer {
     placement: Placement,
     /// The space for further files. Those that do not fit stay in the download's own file.
     room_bytes: u64,
+    /// The total size of those.
+    unplaced_bytes: u64,
+    /// Whether the last attempt to finish has asked for room.
+    has_asked: bool,
     /// New files must be later than those of the previous version.
     earliest: SystemTime,
     /// `None` once the whole archive has been parsed.
@@ -71,12 +89,20 @@ impl Placer {
         if blob.placed().is_empty() && blob.size_bytes() - packed_bytes < placed::MIN_BYTES / 2 {
             return None;
         }
-        let space = FreeSpace::of(placement.root.parent()?, placement.keep_free_bytes);
-        let room_bytes = space.map_or(u64::MAX, |space| space.free_bytes.saturating_sub(space.keep_free_bytes));
+        let room_bytes = placement.room_bytes();
         let latest = earlier.iter().flat_map(Blob::placed).filter_map(|placed| placed.modified()).max();
         let earliest = latest.map_or(SystemTime::UNIX_EPOCH, |it| it.min(SystemTime::now() + MAX_LEAD));
         let earliest = earliest + Duration::from_secs(1);
-        Some(Self { contents, placement, room_bytes, earliest, next_header: Some(0), files: Vec::new() })
+        Some(Self {
+            contents,
+            placement,
+            room_bytes,
+            unplaced_bytes: 0,
+            has_asked: false,
+            earliest,
+            next_header: Some(0),
+            files: Vec::new(),
+        })
     }
 
     /// Places the files whose headers have arrived. Stops at an invalid header, which a repair may yet replace.
@@ -99,10 +125,17 @@ impl Placer {
     }
 
     /// Makes a download that has every chunk independent of the previous version's placed files.
-    pub(super) fn finish(&mut self, file: &BlobFile, manifest: &Manifest) -> io::Result<()> {
+    pub(super) fn finish(&mut self, file: &BlobFile, manifest: &Manifest) -> io::Result<Finish> {
         self.advance(file, manifest)?;
+        // The files that were begun are full now, and an old release may have been deleted.
+        self.room_bytes = self.placement.room_bytes();
+        self.unplaced_bytes = 0;
         for large in self.files.clone() {
             self.place(file, manifest, &large, true)?;
+        }
+        self.has_asked = self.unplaced_bytes > 0 && !self.has_asked;
+        if self.has_asked {
+            return Ok(Finish::NeedsRoom(self.unplaced_bytes));
         }
         let blob = file.blob();
         let dir = self.existing_dir(manifest);
@@ -116,10 +149,10 @@ impl Placer {
             file.relocate(manifest, Extent { pack: 0, offset: extent.start, ..extent })?;
         }
         file.modify(|blob| blob.seal_placed(self.earliest.max(SystemTime::now())))?;
-        let Some(dir) = dir else { return Ok(()) };
+        let Some(dir) = dir else { return Ok(Finish::Done) };
         let used: BTreeSet<_> = file.blob().placed().iter().map(|placed| placed.record().name.clone()).collect();
         placed::names_in(&dir).filter(|it| !used.contains(it)).try_for_each(|it| std::fs::remove_file(dir.join(it)))?;
-        placed_dir::sync(&dir)
+        placed_dir::sync(&dir).map(|()| Finish::Done)
     }
 
     /// A file that is mostly inherited, and so may be unchanged, waits until the download `is_complete`.
@@ -154,11 +187,14 @@ impl Placer {
                 self.room_bytes = left_bytes;
                 file.modify(|blob| blob.add_placed(Arc::new(created)))
             }
-            (None, None) => return Ok(()),
+            (None, None) => {
+                self.unplaced_bytes += len;
+                return Ok(());
+            }
         };
         drop(blob);
         let target = Extent { start, len, pack, offset: 0 };
-        if is_complete { file.copy_out(manifest, target) } else { file.relocate(manifest, target) }
+        if is_complete && begun.is_none() { file.copy_out(manifest, target) } else { file.relocate(manifest, target) }
     }
 
     fn existing_dir(&self, manifest: &Manifest) -> Option<Arc<Path>> {

@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use grapevine_blob::Blob;
 use grapevine_blob::placed::Placed;
@@ -27,6 +27,8 @@ pub struct Content {
     pub(super) umask: u32,
     /// The directory whose placed files the tree may take.
     pub(super) placed_root: Option<PathBuf>,
+    /// The paths under which it copies them instead.
+    pub(super) copied: Vec<PathBuf>,
 }
 
 impl Content {
@@ -37,13 +39,11 @@ impl Content {
     pub fn new(blob: Blob, file_name: &OsStr, attributes: Attributes) -> Result<Self, TreeError> {
         // An edit may have changed the start of a placed file.
         let is_placed = blob.placed_file(0..blob.size_bytes()).is_some();
-        if !is_placed && directory::is_directory(&mut blob.reader()).map_err(DirectoryError::Io)? {
-            return Ok(Self { blob, attributes, single: None, listing: None, umask: 0, placed_root: None });
-        }
+        let is_directory = !is_placed && directory::is_directory(&mut blob.reader()).map_err(DirectoryError::Io)?;
         let kind = Kind::File { size_bytes: blob.size_bytes() };
         let mode = attributes.mode.unwrap_or(DEFAULT_FILE_MODE);
-        let single = Some(Entry { path: file_name.as_bytes().to_vec(), mode, kind });
-        Ok(Self { blob, attributes, single, listing: None, umask: 0, placed_root: None })
+        let single = (!is_directory).then(|| Entry { path: file_name.as_bytes().to_vec(), mode, kind });
+        Ok(Self { blob, attributes, single, listing: None, umask: 0, placed_root: None, copied: Vec::new() })
     }
 
     /// Removes the permissions of other users from every entry.
@@ -53,10 +53,10 @@ impl Content {
         Self { single: closed.single.as_ref().map(|entry| closed.masked(entry.clone())), ..closed }
     }
 
-    /// Lets the tree link to the blob's placed files in `root`, instead of copying them.
+    /// Lets the tree link to the blob's placed files in `root`, except those under the paths `copied`.
     #[must_use]
-    pub fn taking_files_from(self, root: PathBuf) -> Self {
-        Self { placed_root: Some(root), ..self }
+    pub fn taking_files_from(self, root: PathBuf, copied: Vec<PathBuf>) -> Self {
+        Self { placed_root: Some(root), copied, ..self }
     }
 
     /// Reads from another copy of the same blob.
@@ -73,6 +73,9 @@ impl Content {
     /// predecessor's, which `replaced` returns in Unix seconds.
     pub(super) fn available_file(&self, listed: &Listed, replaced: impl FnOnce() -> Option<u64>) -> Option<&Placed> {
         let placed = self.blob.placed_file(listed.offset..listed.offset + listed.entry.size_bytes())?;
+        if self.copied.iter().any(|outer| Path::new(OsStr::from_bytes(&listed.entry.path)).starts_with(outer)) {
+            return None;
+        }
         let is_later = Some(placed.record().modified.as_secs()) > replaced();
         (is_later && placed.dir().parent() == self.placed_root.as_deref() && placed.is_available()).then_some(placed)
     }

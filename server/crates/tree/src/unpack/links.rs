@@ -50,6 +50,10 @@ impl Stamp {
 }
 
 impl Links {
+    pub(super) fn with_capacity(files: usize) -> Self {
+        Self(Vec::with_capacity(files))
+    }
+
     pub(super) fn record(&mut self, position: usize, linked: &Stat) {
         self.0.push((position, Stamp::of(linked)));
     }

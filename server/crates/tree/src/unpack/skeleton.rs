@@ -1,5 +1,5 @@
-//! Prepares the next tree before its content is known: the directories of the present one, and a hard link to each file.
-//! Unpacking into such a *skeleton* only compares each unchanged file's stamp.
+//! Prepares the next tree before its content is known: the directories of the present one, and a hard link to each
+//! unedited file. Unpacking into such a *skeleton* only compares each unchanged file's stamp.
 
 use std::path::Path;
 
@@ -9,6 +9,7 @@ use shared::wire::directory::{Entry, Kind};
 
 use crate::error::TreeError;
 use crate::unpack::base::Base;
+use crate::unpack::stamp;
 use crate::unpack::writer::Writer;
 
 const PRIVATE_MODE: u32 = 0o700;
@@ -22,13 +23,14 @@ pub fn fill(skeleton: &Path, base: &Path, listing: &Listing) -> Result<(), TreeE
     let mut writer = Writer::open(skeleton, Attributes::default(), 0)?.without_syncs();
     let mut earlier = Base::open(Some(base));
     let mut may_clone = true;
-    for Listed { entry, .. } in listing.entries() {
+    for Listed { entry, stamp, .. } in listing.entries() {
         earlier.advance(&entry);
         writer.leave_until(entry.depth())?;
         if entry.kind == Kind::Directory {
             writer.directory(&Entry { mode: PRIVATE_MODE, ..entry })?;
         } else if let Some(dir) = earlier.parent(&entry)
             && entry.size_bytes() > 0
+            && earlier.stat(&entry).map(|found| stamp::of(&found)) == stamp
         {
             // Trees on this file system get clones instead of links.
             if may_clone && let Some(original) = earlier.open_file(&entry) {

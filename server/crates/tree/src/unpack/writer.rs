@@ -47,16 +47,16 @@ struct OpenDir {
     mode: u32,
     location: PathBuf,
     /// The names from a skeleton that no entry has had so far.
-    unclaimed: BTreeSet<OsString>,
+    leftovers: BTreeSet<OsString>,
 }
 
 impl OpenDir {
     fn new(handle: File, mode: u32, location: PathBuf) -> Self {
-        Self { handle, mode, location, unclaimed: BTreeSet::new() }
+        Self { handle, mode, location, leftovers: BTreeSet::new() }
     }
 
     fn list(&mut self) -> Result<(), TreeError> {
-        self.unclaimed = names_in(&self.handle).map_err(TreeError::io("read", &self.location))?;
+        self.leftovers = names_in(&self.handle).map_err(TreeError::io("read", &self.location))?;
         Ok(())
     }
 
@@ -74,7 +74,7 @@ impl<'a> Writer<'a> {
         Ok(Self { destination, attributes, written, syncs_singly, root, open: Vec::new() })
     }
 
-    /// Takes over the entries that the destination has, and deletes those that are not claimed.
+    /// Takes over the entries that the destination has, and deletes those that the new tree lacks.
     pub(super) fn over_skeleton(mut self) -> Result<Self, TreeError> {
         self.root.list().map(|()| self)
     }
@@ -85,8 +85,8 @@ impl<'a> Writer<'a> {
     }
 
     /// Returns whether the skeleton has something at the path of `entry`, which the caller must then keep or remove.
-    pub(super) fn claim(&mut self, entry: &Entry) -> bool {
-        self.open.last_mut().unwrap_or(&mut self.root).unclaimed.remove(OsStr::from_bytes(entry.name()))
+    pub(super) fn take_leftover(&mut self, entry: &Entry) -> bool {
+        self.open.last_mut().unwrap_or(&mut self.root).leftovers.remove(OsStr::from_bytes(entry.name()))
     }
 
     /// Completes the directories that are not ancestors of an entry at `depth`.
@@ -107,7 +107,7 @@ impl<'a> Writer<'a> {
         let location = self.locate(entry);
         let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let open = |parent: &File| openat(parent, entry.name(), flags, Mode::empty()).map(File::from);
-        if self.claim(entry) {
+        if self.take_leftover(entry) {
             if let Ok(handle) = open(self.parent()) {
                 let mut dir = OpenDir::new(handle, entry.mode, location);
                 return dir.list().map(|()| self.open.push(dir));
@@ -228,7 +228,7 @@ impl<'a> Writer<'a> {
     }
 
     fn complete_dir(&self, dir: &OpenDir) -> Result<(), TreeError> {
-        dir.unclaimed.iter().try_for_each(|name| dir.remove(name))?;
+        dir.leftovers.iter().try_for_each(|name| dir.remove(name))?;
         self.complete(&dir.handle, dir.mode, &dir.location)
     }
 

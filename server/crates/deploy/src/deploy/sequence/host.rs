@@ -78,7 +78,7 @@ pub struct Wanted {
     pub latest: Option<Arc<FileUpdate>>,
     /// Whether that version will not arrive: it does not fit, or the machine may not read it.
     pub is_stalled: bool,
-    pub room: RoomRequest,
+    pub room: Option<RoomRequest>,
     /// That version, once it can be deployed.
     pub version: Option<Goal>,
     /// Grows when `version` is pushed again.
@@ -98,11 +98,24 @@ pub struct Wanted {
     pub removal: Option<Removal>,
 }
 
-/// The latest request of a download for disk space.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+/// A download's request for disk space. It is repeated for as long as the download waits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RoomRequest {
-    pub number: u64,
+    pub content: Option<ContentHash>,
     pub bytes: u64,
+    pub at_ms: u64,
+}
+
+impl RoomRequest {
+    const LIFETIME_MS: u64 = 5000;
+
+    pub(crate) fn is_current(self, now_ms: u64) -> bool {
+        now_ms < self.at_ms + Self::LIFETIME_MS
+    }
+
+    pub(crate) fn repeats(self, last: Self) -> bool {
+        (self.content, self.bytes) == (last.content, last.bytes) && last.is_current(self.at_ms)
+    }
 }
 
 /// Why a deployment is no longer defined.
@@ -169,8 +182,9 @@ pub enum Task<U> {
     /// Point the symlink at a release, or remove it.
     Swap(Option<Release>),
     /// Unseed and delete the releases that neither the saved state nor the symlink refers to, except a prepared one.
+    /// Without one, also link the live release's files for its successor.
     Prune(Option<Release>),
-    /// Delete the previous release, and remove it from the saved state, if so many bytes fit only without it.
+    /// Delete the previous release, and remove it from the saved state, if this many bytes fit only without it.
     MakeRoom(u64),
     /// Wait until no other deployment restarts the service, and keep them from doing so.
     LockService,

@@ -22,6 +22,7 @@ use crate::transfer::blob_table::Change;
 use crate::transfer::events::{ContentEvent, WRITE_FAILED};
 use crate::transfer::file_io::is_data_loss;
 use crate::transfer::local_blob::LocalBlob;
+use crate::transfer::placer::Finish;
 
 /// Maximum complete blobs waiting to be committed. Bounds open files while still allowing batched syncs.
 const MAX_PENDING_COMMITS: usize = 256;
@@ -30,6 +31,8 @@ const MAX_PENDING_COMMITS: usize = 256;
 const MAX_REHASHED_BYTES: u64 = 16 << 20;
 /// Delay before retrying a download after a disk error.
 const DISK_RETRY_DELAY: Duration = Duration::from_secs(10);
+/// Time for a deployment to delete its previous release.
+const ROOM_DELAY: Duration = Duration::from_secs(2);
 
 /// Syncs and renames complete blobs, one batch at a time.
 #[derive(Debug, Default)]
@@ -372,6 +375,11 @@ impl Actor {
             Verdict::Valid if self.commits.queue.len() >= MAX_PENDING_COMMITS => self.commits.held_back.push(name),
             Verdict::Valid => self.feed(Input::Checked { manifest: name, is_right: true }),
             Verdict::HashMismatch => self.feed(Input::Checked { manifest: name, is_right: false }),
+            Verdict::NeedsRoom(bytes) => {
+                self.request_room(name, bytes);
+                self.feed(Input::Forget { manifest: name });
+                self.blobs.update(name, |activity| activity.retry_at = Some(Instant::now() + ROOM_DELAY));
+            }
             Verdict::Damaged(blob, runs) => {
                 warn!(manifest = %name, "a blob has corrupt chunks on disk; downloading them again");
                 self.inventory.insert_partial(blob);
@@ -435,11 +443,6 @@ impl Actor {
         if self.blobs.activity(name).retry_at.is_some() || !self.blobs.is_needed(name) {
             return;
         }
-        if error.kind() == io::ErrorKind::StorageFull
-            && let Some(blob) = self.inventory.partial(name)
-        {
-            self.request_room(name, blob.manifest.size_bytes());
-        }
         let reason = format!("{WRITE_FAILED} in {}: {error}", self.inventory.blob_dir.dir().display());
         self.feed(Input::Forget { manifest: name });
         if self.inventory.partial(name).is_some_and(|blob| blob.file.check_usable().is_err()) {
@@ -452,7 +455,9 @@ impl Actor {
 }
 
 fn verify_blob(blob_dir: &BlobDir, blob: &LocalBlob) -> io::Result<Verdict> {
-    blob.place_all()?;
+    if let Finish::NeedsRoom(bytes) = blob.place_all()? {
+        return Ok(Verdict::NeedsRoom(bytes));
+    }
     let verified = if blob.manifest.size_bytes() <= MAX_REHASHED_BYTES {
         blob.file.verify(blob.manifest.content())
     } else {

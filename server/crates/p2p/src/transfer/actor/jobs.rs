@@ -57,6 +57,8 @@ pub(super) enum Verdict {
     Valid,
     /// Every chunk matches the manifest, but the blob does not match its content hash.
     HashMismatch,
+    /// Large files of this total size do not fit beside their deployment.
+    NeedsRoom(u64),
     /// The listed chunks are corrupt. The blob has the others.
     Damaged(Arc<LocalBlob>, Vec<Run>),
 }

@@ -18,7 +18,7 @@ use crate::transfer::local_blob::LocalBlob;
 
 /// Minimum blob size for checkpointing. Smaller blobs are cheaper to download again.
 const MIN_CHECKPOINT_BYTES: u64 = 8 << 20;
-/// The arrival of one in so many chunks starts a checkpoint: about every 32 MiB, in whichever order they arrive.
+/// Chunk numbers at this interval start a checkpoint when they arrive, which is about every 32 MiB in any order.
 const CHECKPOINT_CHUNKS: u32 = 512;
 /// Pause in manifest rebuilding after a failure, since each attempt reads a whole blob.
 const REBUILD_BACKOFF: Duration = Duration::from_mins(1);

@@ -59,6 +59,9 @@ impl Actor {
             self.fetcher.set_allocated(name, bytes);
         }
         self.feed(Input::Room { bytes: self.space.budget.available_bytes() });
+        for name in self.blobs.list(List::NoSpace) {
+            self.request_room(name, self.fetcher.space_needed(name).unwrap_or_default());
+        }
         partials
     }
 
