@@ -123,8 +123,8 @@ mod tests {
     fn chunks_are_verified_up_to_the_first_difference() {
         let mut bytes = vec![0; 1 << 20];
         blake3::Hasher::new().finalize_xof().fill(&mut bytes);
-        let scanned = scan(&bytes, 100_000);
-        let manifest = Arc::new(Manifest::from_bytes(scanned.name, &scanned.bytes).unwrap());
+        let original = scan(&bytes, 100_000);
+        let manifest = Arc::new(Manifest::from_bytes(original.name, &original.bytes).unwrap());
         bytes[500_000] ^= 1;
         let mut scanner = Scanner::default();
         scanner.expect(Arc::clone(&manifest));

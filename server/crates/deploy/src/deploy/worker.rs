@@ -218,7 +218,7 @@ impl Host for Worker {
                 self.on_blob(&goal, move |releases, _| releases.protect_base(&unpacked)).await?;
             }
             Task::MakeRoom(bytes) => {
-                self.on_disk(move |releases, _| releases.make_room(bytes, keep_free_bytes)).await?
+                self.on_disk(move |releases, _| releases.make_room(bytes, keep_free_bytes)).await?;
             }
             Task::Prune(None) => {
                 self.on_disk(|releases, _| releases.prune(None)).await?;
