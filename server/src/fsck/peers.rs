@@ -100,8 +100,7 @@ impl<W: Write> Check<'_, W> {
                 continue;
             }
             self.checked += 1;
-            let changed = directory::open_path(&path).ok().and_then(|blob| Some(blob.changed_files().next()?.path()));
-            if let Some(changed) = changed {
+            if let Some(changed) = directory::changed_file(&path) {
                 self.note(&format!(
                     "{}: not checked, because {} was modified through its release or is absent; the peer downloads it \
                      again when it is needed",

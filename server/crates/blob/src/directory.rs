@@ -211,6 +211,11 @@ pub fn install(from: &Path, dir: &Path, hash: ContentHash) -> io::Result<()> {
     Ok(())
 }
 
+/// Returns a placed file of the blob at `path` that has been edited or deleted.
+pub fn changed_file(path: &Path) -> Option<PathBuf> {
+    Some(open_path(path).ok()?.changed_files().next()?.path())
+}
+
 /// Stores a plain copy of `blob` in `dir`, in place of a layered one.
 pub fn flatten_into(blob: &Blob, dir: &Path, hash: ContentHash) -> io::Result<()> {
     let copy = tempfile::Builder::new().prefix(FLATTENING_PREFIX).tempfile_in(dir)?;

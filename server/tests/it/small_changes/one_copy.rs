@@ -110,6 +110,7 @@ async fn edit_is_drift_and_outlives_the_scrub_and_a_repair() {
     };
     eventually("a request for a receipt has caused a repair", has_receipt).await;
     assert!(serves(&fleet, &peer, &content).await && is_edited(&edited));
+    peer.process().wait_for_log("was modified through its release");
 
     workspace.run("push site --wait 1m");
     assert_live(&workspace);
@@ -205,6 +206,15 @@ async fn killed_download_resumes_in_its_placed_files_and_a_lost_data_directory_l
 
 #[tokio::test(flavor = "multi_thread")]
 async fn disk_for_two_copies_takes_every_new_version() {
+    fill_disk_for_two_copies(None).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn disk_for_two_copies_takes_every_candidate() {
+    fill_disk_for_two_copies(Some("policy model --soak 0")).await;
+}
+
+async fn fill_disk_for_two_copies(policy: Option<&str>) {
     let Some(disk) = small_disk(28) else { return };
     let fleet = Fleet::open(0, &[]);
     let workspace = Workspace::new(&fleet);
@@ -212,6 +222,11 @@ async fn disk_for_two_copies_takes_every_new_version() {
     let flags = ["--peer", &fleet.server.addr, "--deploy", &format!("alice/model={}", live.display())];
     let peer = Node::peer(tempfile::tempdir_in(&disk).unwrap(), "web", &flags);
     fleet.wait_for_machine("web", MachineState::Online).await;
+    workspace.write("model", random_bytes(0, LARGE));
+    workspace.run("push model --wait 1m");
+    if let Some(policy) = policy {
+        workspace.run(policy);
+    }
     for seed in 1..=3 {
         workspace.write("model", random_bytes(seed, LARGE));
         workspace.run("push model --wait 1m");

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use grapevine_base::transfer_policy::Follow;
+use grapevine_blob::directory;
 use grapevine_storage::blobs::damage::Inode;
 use shared::ids::ManifestHash;
 use tracing::warn;
@@ -54,7 +55,13 @@ impl Actor {
 
     pub(super) fn on_corrupt(&mut self, name: ManifestHash, blob: CompleteBlob, inode: Inode) {
         let path = self.inventory.blob_dir.complete_path(blob.content);
-        warn!("{} is corrupt on disk and is not served until it is repaired", path.display());
+        let problem = if let Some(changed) = directory::changed_file(&path) {
+            warn!("{} was modified through its release or is absent, and is not served", changed.display());
+            "has a locally modified file"
+        } else {
+            warn!("{} is corrupt on disk and is not served until it is repaired", path.display());
+            "is corrupt"
+        };
         if self.policy.follow == Follow::Origin {
             self.blobs.update(name, |activity| activity.missing = Some(Missing::Corrupt(inode)));
             // The store must learn of a damaged candidate too.
@@ -63,7 +70,7 @@ impl Actor {
             warn!(%error, "failed to salvage the intact chunks of {}", path.display());
             self.blobs.update(name, |activity| activity.missing = Some(Missing::Corrupt(inode)));
         }
-        self.download_again(name, "is corrupt");
+        self.download_again(name, problem);
     }
 
     /// Withdraws a stored blob from other peers and from status, and downloads it again.
