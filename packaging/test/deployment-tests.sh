@@ -53,6 +53,23 @@ nginx_check_rejects_a_broken_release() {
     for name in web1 web3; do eventually prints 200 http_status "$name" 81/; done
 }
 
+# The unit's sandbox puts the data directory and the deployment on different mounts.
+large_file_is_stored_once() {
+    local version sum used_mib
+    as_admin server "head -c 32M /dev/urandom >nginx/model"
+    for version in 1 2 3; do
+        # The last version leaves the file unchanged.
+        if [ "$version" = 2 ]; then as_admin server "echo more >>nginx/model"; fi
+        push_nginx "return 20$version"
+        sum=$(as_admin server "sha256sum <nginx/model")
+        prints "$sum" on web1 sh -c 'sha256sum </etc/nginx/live/model'
+        prints root:www-data on web1 stat -c %U:%G /etc/nginx/live/model
+        used_mib=$(on web1 du -smc /etc/nginx/live/ /var/lib/grapevine | tail -n 1 | cut -f 1)
+        ((used_mib < 40)) || die "version $version takes $used_mib MiB"
+    done
+    eventually prints 1 on web1 sh -c 'find /etc/nginx -size +31M -printf "%i\n" | sort -u | wc -l'
+}
+
 # install_application NAME: sets up web2 as the manual says for "shop". The peer gets no capabilities.
 install_application() {
     on web2 useradd --system "$1"

@@ -10,6 +10,7 @@ SERVICE_TESTS=(
     crash_restarts_but_invalid_configuration_does_not
     drop_in_allows_a_deployment
     nginx_check_rejects_a_broken_release
+    large_file_is_stored_once
     service_writes_to_shared_paths
     command_repairs_shared_paths
     crashing_release_is_reverted
