@@ -72,6 +72,7 @@ run_scenarios() {
         confidential_name new "$NEW" "$NEW"
     fi
     zoned_fleet
+    serve_placed_file
     roll_back
 }
 

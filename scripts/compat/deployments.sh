@@ -96,7 +96,7 @@ publish_and_deploy() {
 # A peer becomes ready only after it has reconciled its deployments, so any command of a restart has run by then.
 is_ready() {
     local address
-    address=$(grep -m1 -oP '\[Ops\].*?\K127\.0\.0\.1:\d+' "$1.log") &&
+    address=$(grep -s -m1 -oP '\[Ops\].*?\K127\.0\.0\.1:\d+' "$1.log") &&
         curl -fs --noproxy '*' --max-time "$TIMEOUT_SECONDS" "http://$address/ready" >/dev/null
 }
 
@@ -124,4 +124,22 @@ upgrade_with_deployment() {
     push_site "$OLD" 2
     for peer in first second; do expect_live "$peer" site 'check 1,reload 1,check 2,reload 2'; done
     stop first second bridge server
+}
+
+# An old peer downloads a large file from a new peer, which has it only in its release.
+serve_placed_file() {
+    say "$RELEASE: downloading from a placed file"
+    begin placed
+    start_cluster "$NEW" "$NEW"
+    enrol "$NEW" first peer
+    start_peer "$NEW" first "$ENTRY" --deploy alice/model=live
+    eventually responds /machines 'map(.state) == ["online", "online"]'
+    head -c 10M /dev/urandom >model
+    client "$NEW" push model --wait "$TIMEOUT_SECONDS" >>client.log
+    [ -n "$(find .live.blobs -type f -size 10M)" ] || die "the peer has no placed file"
+    enrol "$OLD" old peer
+    stop bridge server
+    start_peer "$OLD" old "$(address first)"
+    exported old model
+    stop old first
 }

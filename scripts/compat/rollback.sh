@@ -83,7 +83,7 @@ upgrade_and_use_new_features() {
     # The release has a file in one shared path, and lacks the other's parent.
     mkdir -p site/uploads
     touch site/uploads/.keep
-    head -c 6M /dev/urandom >site/large.bin
+    head -c 10M /dev/urandom >site/large.bin
     publish_site "$NEW" one
     echo photo >srv/live/uploads/photo
     echo rows >srv/live/var/data/rows
@@ -92,6 +92,7 @@ upgrade_and_use_new_features() {
     publish_site "$NEW" two
     api /files | jq -er '.[] | select(.filename == "web/site").id' >site.id
     compgen -G 'first/contents/*.layers' >/dev/null || die "the peer has no layered blob"
+    compgen -G 'srv/.live.blobs/*/*' >/dev/null || die "the peer has no placed file"
     expect_site two
 }
 
@@ -130,6 +131,7 @@ roll_back() {
     start_bridge "$OLD"
     for peer in first second; do
         stop "$peer"
+        if [ "$peer" = first ]; then rm -r srv/.live.blobs; fi
         if ! has_policies; then follow "$OLD" "$UPGRADING" "$RESTORE_STEPS" 4 "$peer"; fi
         start_peer "$OLD" "$peer" "$ENTRY"
     done
