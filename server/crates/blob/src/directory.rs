@@ -231,18 +231,27 @@ pub fn flatten_into(blob: &Blob, dir: &Path, hash: ContentHash) -> io::Result<()
 
 /// Removes a file or a layered blob, if it exists, and the placed files that it owns.
 pub fn remove(path: &Path) -> io::Result<()> {
-    for dir in [path, &path.join(placed::LINK_NAME)].into_iter().filter_map(placed::owned_dir) {
-        placed::remove_dir(&dir);
-    }
-    let is_dir = is_layered(path) && path.symlink_metadata().is_ok_and(|found| found.is_dir());
-    match if is_dir { remove_layers(path) } else { fs::remove_file(path) } {
+    let removed = path.symlink_metadata().and_then(|found| {
+        if found.is_symlink() {
+            remove_owned_dir(path);
+        }
+        if found.is_dir() && is_layered(path) { remove_layers(path) } else { fs::remove_file(path) }
+    });
+    match removed {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         Ok(()) | Err(_) => Ok(()),
     }
 }
 
+fn remove_owned_dir(link: &Path) {
+    if let Some(dir) = placed::owned_dir(link) {
+        placed::remove_dir(&dir);
+    }
+}
+
 /// A layered blob has only files. Any subdirectory is foreign, and may be a mount point, so it stays and causes an error.
 fn remove_layers(path: &Path) -> io::Result<()> {
+    remove_owned_dir(&path.join(placed::LINK_NAME));
     for entry in fs::read_dir(path)? {
         let entry = entry?;
         if !entry.file_type()?.is_dir() {

@@ -336,11 +336,14 @@ impl BlobDir {
     fn move_to_trash(&self, path: &Path) -> io::Result<Option<PathBuf>> {
         let mut name = OsString::from("gone-");
         name.push(path.file_name().unwrap_or_default());
-        let trash = free_name(&self.dir.join(PARTIAL_DIR).join(name));
-        match fs::rename(path, &trash) {
+        // Most paths are absent, and a failed rename costs more than a failed lookup.
+        let moved = path.symlink_metadata().and_then(|_| {
+            let trash = free_name(&self.dir.join(PARTIAL_DIR).join(name));
+            fs::rename(path, &trash).map(|()| trash)
+        });
+        match moved {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            Err(_) => Ok(None),
-            Ok(()) => Ok(Some(trash)),
+            moved => Ok(moved.ok()),
         }
     }
 
