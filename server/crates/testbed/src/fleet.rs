@@ -91,8 +91,12 @@ impl Fleet {
 
     /// Starts a peer in a new [`Self::peer_dir`].
     pub fn peer(&self, name: &str, flags: &[&str]) -> Node {
-        let contact: &[&str] = if self.is_cluster { &[] } else { &["--peer", &self.server.addr] };
-        Node::peer(self.peer_dir(), name, &[contact, flags].concat())
+        Node::peer(self.peer_dir(), name, &[self.contact_flags().as_slice(), flags].concat())
+    }
+
+    /// An enrolled machine has the server's address from its invitation.
+    pub(crate) fn contact_flags(&self) -> Vec<&str> {
+        if self.is_cluster { Vec::new() } else { vec!["--peer", &self.server.addr] }
     }
 
     /// Starts peers named `web-01`, `web-02` and so on, and waits until they are online.

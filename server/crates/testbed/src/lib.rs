@@ -11,7 +11,10 @@
 #![doc(hidden)]
 
 pub mod client;
+pub mod deployment;
 pub mod fleet;
+pub mod hooks;
+pub mod machine;
 pub mod nginx;
 pub mod node;
 pub mod pgbouncer;

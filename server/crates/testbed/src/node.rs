@@ -43,11 +43,15 @@ impl Node {
 
     /// Like [`Self::join`], with `dir` as the data directory.
     pub fn join_in(dir: TempDir, contacts: &[u16], flags: &[&str]) -> Self {
+        Self::join_with(dir, contacts, flags, Vec::new())
+    }
+
+    pub(crate) fn join_with(dir: TempDir, contacts: &[u16], flags: &[&str], variables: Variables) -> Self {
         let [port] = free_ports();
         let mut args = vec!["peer".to_owned(), "--port".to_owned(), port.to_string()];
         args.extend(contacts.iter().flat_map(|contact| ["--peer".to_owned(), format!("127.0.0.1:{contact}")]));
         let args: Vec<&str> = args.iter().map(String::as_str).chain(flags.iter().copied()).collect();
-        Self::start(dir, port, LISTENING, &args, Vec::new())
+        Self::start(dir, port, LISTENING, &args, variables)
     }
 
     pub(crate) fn start(
