@@ -5,12 +5,13 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use grapevine_testbed::client::Workspace;
+use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::{Fleet, cluster_command, form, states};
 use grapevine_testbed::node::Node;
 use grapevine_testbed::wait::eventually;
 use reqwest::Method;
 use shared::ids::ContentHash;
-use shared::wire::fleet::{MachineState, RolloutState};
+use shared::wire::fleet::RolloutState;
 use shared::wire::rest::FileOut;
 
 use crate::content::random_bytes;
@@ -36,20 +37,15 @@ impl Teams {
     /// Starts a machine that exports everything to `NAME/export` in the workspace.
     async fn machine(&self, fleet: &Fleet, name: &str, labels: &str) -> Node {
         let export = self.workspace.path(&format!("{name}/export"));
-        start(fleet, name, labels, &["--export", export.to_str().unwrap()]).await
+        fleet.new_machine(name).labels(labels).flags(&["--export", export.to_str().unwrap()]).start().await
     }
 
     /// Starts a machine that deploys the name at `NAME/live` in the workspace, and refuses a bad key.
     async fn deployer(&self, fleet: &Fleet, name: &str, labels: &str) -> Node {
-        start(fleet, name, labels, &["--deploy", &self.deployment(name)]).await
-    }
-
-    fn deployment(&self, machine: &str) -> String {
-        let path = self.workspace.path(&format!("{machine}/live"));
-        format!(
-            "{{ name = 'alice/tls', path = '{}', health = ['sh', '-c', '! grep -q bad key'], timeout = '1s' }}",
-            path.display()
-        )
+        let deployment = Deployment::new("alice/tls", self.workspace.path(name).join("live"))
+            .shell("health", "! grep -q bad key")
+            .with("timeout", "1s");
+        fleet.new_machine(name).labels(labels).deploy(&deployment).start().await
     }
 
     fn write(&self, key: &str) {
@@ -75,12 +71,6 @@ impl Teams {
     fn traces(&self, name: &str, machine: &Node, versions: &[FileOut]) -> Vec<PathBuf> {
         [traces(machine.dir(), versions), traces(&self.workspace.path(name), versions)].concat()
     }
-}
-
-async fn start(fleet: &Fleet, name: &str, labels: &str, flags: &[&str]) -> Node {
-    let node = Node::peer(fleet.enrol(&["--label", labels]), name, flags);
-    fleet.wait_for_machine(name, MachineState::Online).await;
-    node
 }
 
 fn traces(path: &Path, versions: &[FileOut]) -> Vec<PathBuf> {

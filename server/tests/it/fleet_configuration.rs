@@ -1,56 +1,44 @@
 //! Deployments that change while the peer runs, on peers that are separate processes in a cluster.
 
 use grapevine_testbed::client::{Outcome, Workspace};
+use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::hooks::{Hooks, RUNNING_PEER};
 use grapevine_testbed::node::Node;
-use grapevine_testbed::process::write_script;
 use grapevine_testbed::wait::eventually;
 use shared::wire::deploy_status::MachineDetailsOut;
-use shared::wire::fleet::MachineState;
 
 mod check;
 pub(crate) mod published;
 mod reload;
 mod replaced;
 
-/// Finds the machine's name in the peer's arguments. `reload` logs it with the release's `page`, `health` fails for a
-/// page that begins with `bad`, and any other step fails.
-const COMMAND: &str = r#"#!/bin/sh
-machine=$(tr '\0' '\n' </proc/$PPID/cmdline | grep -A 1 -x -e --machine-name | tail -n 1)
-case $1 in
-    reload) echo "$machine $GRAPEVINE_NAME $(cat page)" >>"$(dirname "$0")/reloads" ;;
-    health) ! grep -q ^bad page ;;
-    *) echo "unknown step $1" >&2; exit 1 ;;
-esac
-"#;
-
 /// A user who publishes `alice/fleet` and the applications. All machines share a file system, so each has a `host`
 /// label and its own tables.
 struct Operator {
     workspace: Workspace,
+    hooks: Hooks,
 }
 
 impl Operator {
     fn new(fleet: &Fleet) -> Self {
         let workspace = Workspace::new(fleet);
-        write_script(workspace.path("command"), COMMAND);
-        Self { workspace }
+        let hooks = Hooks::install(&workspace);
+        Self { workspace, hooks }
     }
 
     async fn machine(fleet: &Fleet, name: &str, flags: &[&str]) -> Node {
-        let flags = [&["--config-from", "alice/fleet"], flags].concat();
-        let node = Node::peer(fleet.enrol(&["--label", &format!("host={name}")]), name, &flags);
-        fleet.wait_for_machine(name, MachineState::Online).await;
-        node
+        let machine = fleet.new_machine(name).labels(&format!("host={name}"));
+        machine.flags(&["--config-from", "alice/fleet"]).flags(flags).start().await
     }
 
-    /// Returns a table that deploys `alice/APP` at `MACHINE/APP` in the workspace. `health` is a step of the command.
+    /// Returns a table that deploys `alice/APP` at `MACHINE/APP` in the workspace. `health` is a step of the hook.
     fn table(&self, machine: &str, app: &str, health: &str) -> String {
-        let root = self.workspace.path("").display().to_string();
-        format!(
-            "[[peer.deploy]]\nname = 'alice/{app}'\npath = '{root}{machine}/{app}'\ntimeout = '2s'\n\
-             reload = ['{root}command', 'reload']\nhealth = ['{root}command', '{health}']\n"
-        )
+        Deployment::new(&format!("alice/{app}"), self.workspace.path(machine).join(app))
+            .with("timeout", "2s")
+            .with("reload", self.hooks.command("reload", RUNNING_PEER))
+            .with("health", self.hooks.command(health, RUNNING_PEER))
+            .table()
     }
 
     /// Writes `APP.toml` of the fleet configuration.
@@ -75,9 +63,7 @@ impl Operator {
     }
 
     fn take_reloads(&self) -> Vec<String> {
-        let reloads = self.workspace.read("reloads").lines().map(str::to_owned).collect();
-        self.workspace.write("reloads", "");
-        reloads
+        self.hooks.take_runs().iter().map(|run| format!("{} {} {}", run.machine, run.name, run.page)).collect()
     }
 
     /// Returns the name and the source of each deployment that the server lists for a machine.

@@ -5,6 +5,7 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::process::Command;
 
 use grapevine_testbed::client::{Outcome, Workspace};
+use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::process::{Process, binary};
 use reqwest::Method;
@@ -30,14 +31,8 @@ fn history(workspace: &Workspace, name: &str) -> Vec<String> {
 /// Runs on either back end.
 pub(crate) async fn history_tells_who_published_what_and_how_it_went(fleet: &mut Fleet) {
     let workspace = Workspace::new(fleet);
-    let live = workspace.path("live");
-    let check = "['sh', '-c', '! grep bad page >&2']";
-    workspace.write(
-        "web.toml",
-        format!("[[peer.deploy]]\nname = 'alice/prod'\npath = '{}'\ncheck = {check}", live.display()),
-    );
-    let _peer = fleet.peer("web", &["--config", workspace.path("web.toml").to_str().unwrap()]);
-    fleet.wait_for_machine("web", MachineState::Online).await;
+    let deployment = Deployment::new("alice/prod", workspace.path("live")).shell("check", "! grep bad page >&2");
+    let _peer = fleet.new_machine("web").deploy(&deployment).start().await;
     workspace.write("site/large", random_bytes(1, 5 << 20));
     for page in ["one", "bad", "three"] {
         workspace.write("site/page", format!("{page}\n"));

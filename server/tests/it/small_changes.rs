@@ -15,6 +15,7 @@ use std::process::Command;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use grapevine_testbed::client::{Outcome, Workspace};
+use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
 use grapevine_testbed::proxy::Proxy;
@@ -64,11 +65,12 @@ pub(crate) fn stored_bytes(dir: &Path) -> u64 {
     files_in(&dir.join("contents")).values().map(|(_, bytes)| bytes).sum()
 }
 
+fn site_deployment(workspace: &Workspace) -> Deployment {
+    Deployment::new("alice/site", workspace.path("live"))
+}
+
 pub(crate) async fn deploying_peer(fleet: &Fleet, workspace: &Workspace, flags: &[&str]) -> Node {
-    let deployment = format!("alice/site={}", workspace.path("live").display());
-    let peer = fleet.peer("web", &[&["--deploy", &deployment], flags].concat());
-    fleet.wait_for_machine("web", MachineState::Online).await;
-    peer
+    fleet.new_machine("web").deploy(&site_deployment(workspace)).flags(flags).start().await
 }
 
 /// Overwrites bytes of a file, and keeps its size and modification time.
@@ -169,14 +171,9 @@ async fn change_needs_room_only_for_itself() {
 async fn local_edits_and_edits_by_a_check_never_carry_over() {
     let fleet = Fleet::cluster(0, &[]);
     let workspace = Workspace::new(&fleet);
-    let check = "['sh', '-c', 'test ! -e patch || printf patched | dd of=patch conv=notrunc']";
+    let check = "test ! -e patch || printf patched | dd of=patch conv=notrunc";
     let live = workspace.path("live");
-    workspace.write(
-        "web.toml",
-        format!("[[peer.deploy]]\nname = 'alice/site'\npath = '{}'\ncheck = {check}", live.display()),
-    );
-    let _peer = fleet.peer("web", &["--config", workspace.path("web.toml").to_str().unwrap()]);
-    fleet.wait_for_machine("web", MachineState::Online).await;
+    let _peer = fleet.new_machine("web").deploy(&site_deployment(&workspace).shell("check", check)).start().await;
     write_site(&workspace, 2 << 20);
     workspace.write("site/patch", "original");
     workspace.run("push site --wait 1m");

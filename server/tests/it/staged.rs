@@ -4,11 +4,11 @@ use std::process::Child;
 use std::time::Duration;
 
 use grapevine_testbed::client::{Outcome, Workspace};
+use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::hooks::{Hooks, Run};
 use grapevine_testbed::node::Node;
-use grapevine_testbed::process::write_script;
 use grapevine_testbed::wait::eventually;
-use shared::wire::fleet::MachineState;
 use shared::wire::rest::FileOut;
 use shared::wire::rollout::{StagesOut, StagesState};
 
@@ -25,45 +25,11 @@ pub(crate) mod targets;
 pub(crate) mod turns;
 mod views;
 
-/// Takes a step and a machine. A reload logs the machine and the release's `page`. The health check fails for a page
-/// that begins with `bad`, and times out for one that begins with `hang`. Files in the workspace cause other faults:
-///
-/// - `sick-MACHINE`: every health check fails. The reload of the page `migration` creates this file.
-/// - `hold`: the health check of a page that contains `new` creates `held`, and waits.
-/// - `crash-MACHINE`: such a page passes only the first health check after a reload.
-/// - `migrated`: only a page that begins with `schema` is healthy.
-/// - `broken-MACHINE`: only the page `good` is healthy.
-/// - `refuse-drain` and `slow-drain`: `drain`, which is logged like `undrain`, fails or hangs.
-/// - `refuse-reload`: every reload fails.
-/// - `restart`: a reload stops the peer that runs it.
-const COMMAND: &str = r#"#!/bin/sh
-root=$(dirname "$0")
-if [ "$1" = reload ]; then
-    echo "$2 $(cat page)" >>"$root/reloads"
-    rm -rf "$root/passed-$2"
-    if [ -e "$root/refuse-reload" ]; then exit 1; fi
-    if grep -q ^migration page; then touch "$root/sick-$2"; fi
-    if [ -e "$root/restart" ] && grep -qx grapevine /proc/$PPID/comm; then kill $PPID; fi
-    exit
-fi
-if [ "$1" != health ]; then
-    echo "$2 $1 $(cat page)" >>"$root/reloads"
-    if [ "$1" = drain ] && [ -e "$root/refuse-drain" ]; then echo refused >&2; exit 1; fi
-    if [ "$1" = drain ] && [ -e "$root/slow-drain" ]; then exec sleep 30; fi
-    exit
-fi
-if [ -e "$root/migrated" ]; then grep -q ^schema page || exit; fi
-if [ -e "$root/broken-$2" ]; then grep -qx good page || exit; fi
-while [ -e "$root/hold" ] && grep -q new page; do touch "$root/held"; sleep 0.05; done
-if grep -q ^hang page; then exec sleep 30; fi
-if grep -q ^bad page || [ -e "$root/sick-$2" ]; then echo "connection refused" >&2; exit 1; fi
-if [ -e "$root/crash-$2" ] && grep -q new page; then mkdir "$root/passed-$2"; fi
-"#;
-
 /// Machines that deploy `alice/site` at `MACHINE/live` in the workspace. The first is a canary.
 pub(crate) struct Web {
     machines: Vec<Node>,
     workspace: Workspace,
+    hooks: Hooks,
     file: FileOut,
     shared: &'static [&'static str],
     /// Whether further machines have `drain` and `undrain`.
@@ -73,6 +39,11 @@ pub(crate) struct Web {
 /// Gives something that must not happen the time to happen.
 async fn linger() {
     tokio::time::sleep(Duration::from_secs(2)).await;
+}
+
+/// Returns `MACHINE PAGE` for a reload, and `MACHINE STEP PAGE` for another step.
+fn describe(Run { machine, step, page, .. }: &Run) -> String {
+    if step == "reload" { format!("{machine} {page}") } else { format!("{machine} {step} {page}") }
 }
 
 impl Web {
@@ -99,29 +70,25 @@ impl Web {
 
     fn without_machines(fleet: &Fleet, push_flags: &str) -> Self {
         let workspace = Workspace::new(fleet);
-        write_script(workspace.path("command"), COMMAND);
+        let hooks = Hooks::install(&workspace);
         workspace.write("site/page", "good");
         let file = workspace.json(&format!("push site{push_flags}"));
-        Self { machines: Vec::new(), workspace, file, shared: &[], drains: false }
+        Self { machines: Vec::new(), workspace, hooks, file, shared: &[], drains: false }
     }
 
     async fn add_machine(&mut self, fleet: &Fleet, timeout: &str) {
         let name = format!("web-{}", self.machines.len() + 1);
-        self.machines.push(fleet.peer(&name, &["--deploy", &self.table(&name, timeout)]));
-        fleet.wait_for_machine(&name, MachineState::Online).await;
+        self.machines.push(fleet.new_machine(&name).deploy(&self.deployment(&name, timeout)).start().await);
     }
 
-    fn table(&self, name: &str, timeout: &str) -> String {
-        let root = self.workspace.path("").display().to_string();
-        let steps = ["reload", "health", "drain", "undrain"].into_iter().take(if self.drains { 4 } else { 2 });
-        let commands = steps.map(|step| format!("{step} = ['{root}command', '{step}', '{name}']"));
-        let commands = commands.collect::<Vec<_>>().join(", ");
-        let canary = name == "web-1";
-        let shared = self.shared;
-        format!(
-            "{{ name = 'alice/site', path = '{root}{name}/live', {commands}, timeout = '{timeout}', \
-             canary = {canary}, shared = {shared:?} }}"
-        )
+    fn deployment(&self, name: &str, timeout: &str) -> Deployment {
+        let drain_steps: &[&str] = if self.drains { &["drain", "undrain"] } else { &[] };
+        Deployment::new("alice/site", self.workspace.path(name).join("live"))
+            .hooks(&self.hooks, name, &["reload", "health"])
+            .hooks(&self.hooks, name, drain_steps)
+            .with("timeout", timeout)
+            .with("canary", name == "web-1")
+            .with("shared", self.shared)
     }
 
     #[track_caller]
@@ -143,10 +110,13 @@ impl Web {
         eventually(&format!("the machines run {pages:?}"), async || self.pages() == pages).await;
     }
 
+    /// Returns a line for each run since the last [`Self::take_reloads`].
+    fn reloads(&self) -> String {
+        self.hooks.runs().iter().map(|run| describe(run) + "\n").collect()
+    }
+
     fn take_reloads(&self) -> Vec<String> {
-        let reloads = self.workspace.read("reloads").lines().map(str::to_owned).collect();
-        self.workspace.write("reloads", "");
-        reloads
+        self.hooks.take_runs().iter().map(describe).collect()
     }
 
     /// Returns the path of one of the file's routes.

@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
 use grapevine_testbed::client::{Outcome, Workspace};
+use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
 use grapevine_testbed::proxy::{Interruption, Proxy};
@@ -32,17 +33,15 @@ impl<'a> App<'a> {
     }
 
     /// The health check fails for the page `bad`.
-    fn deployment(&self, machine: &str) -> String {
-        let root = self.workspace.path("").display().to_string();
-        let health = "['sh', '-c', '! grep -q bad page']";
-        let reload = format!("['sh', '-c', 'echo {machine} >>{root}reloads']");
-        format!(
-            "{{ name = 'alice/app', path = '{root}{machine}/live', health = {health}, reload = {reload}, timeout = '3s' }}"
-        )
+    fn deployment(&self, machine: &str) -> Deployment {
+        Deployment::new("alice/app", self.workspace.path(machine).join("live"))
+            .shell("health", "! grep -q bad page")
+            .shell("reload", &format!("echo {machine} >>{}", self.workspace.path("reloads").display()))
+            .with("timeout", "3s")
     }
 
     async fn deployer(&self, name: &str, flags: &[&str]) -> Node {
-        self.machine(name, &[&["--deploy", &self.deployment(name)], flags].concat()).await
+        self.machine(name, &[&[self.deployment(name).flag().as_str()], flags].concat()).await
     }
 
     async fn machine(&self, name: &str, flags: &[&str]) -> Node {

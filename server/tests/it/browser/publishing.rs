@@ -4,19 +4,18 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 
 use grapevine_testbed::client::Workspace;
+use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
 use grapevine_testbed::wait::wait_for_content;
-use shared::wire::fleet::MachineState;
 
 use super::directories::{check_appearance, drop_paths};
 use super::releases::enter;
 use crate::support::browser::Browser;
 
 async fn deployer(fleet: &Fleet, workspace: &Workspace, name: &str) -> Node {
-    let node = fleet.peer(name, &["--deploy", &format!("alice/{name}={}/live", workspace.path(name).display())]);
-    fleet.wait_for_machine(name, MachineState::Online).await;
-    node
+    let deployment = Deployment::new(&format!("alice/{name}"), workspace.path(name).join("live"));
+    fleet.new_machine(name).deploy(&deployment).start().await
 }
 
 #[tokio::test(flavor = "multi_thread")]

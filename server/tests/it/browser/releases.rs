@@ -2,6 +2,7 @@
 
 use dashboard::route;
 use grapevine_testbed::client::Workspace;
+use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
 use grapevine_testbed::wait::wait_for_content;
@@ -22,13 +23,9 @@ const ESCAPE: &str = "\u{e00c}";
 async fn machines(fleet: &Fleet, workspace: &Workspace, count: usize) -> Vec<Node> {
     let mut nodes = Vec::new();
     for name in (1..=count).map(|number| format!("web-{number}")) {
-        let check = "['sh', '-c', 'if grep -q http4 site.conf; then echo unknown directive >&2; exit 1; fi']";
-        let live = workspace.path(&name);
-        let config = format!("[[peer.deploy]]\nname = 'alice/web/nginx'\npath = '{}'\ncheck = {check}", live.display());
-        let file = format!("{name}.toml");
-        workspace.write(&file, config);
-        nodes.push(fleet.peer(&name, &["--config", workspace.path(&file).to_str().unwrap()]));
-        fleet.wait_for_machine(&name, MachineState::Online).await;
+        let deployment = Deployment::new("alice/web/nginx", workspace.path(&name))
+            .shell("check", "if grep -q http4 site.conf; then echo unknown directive >&2; exit 1; fi");
+        nodes.push(fleet.new_machine(&name).deploy(&deployment).start().await);
     }
     nodes
 }

@@ -3,15 +3,14 @@
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::{Fleet, cluster_command};
 
-use super::start;
 use crate::support::roster::wait_until_saved;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn labels_are_listed_filtered_and_kept_by_renewal() {
     let fleet = Fleet::cluster(0, &[]);
     let workspace = Workspace::new(&fleet);
-    let mut db = start(&fleet, "db-1", "role=db,env=prod", &[]).await;
-    let _web = start(&fleet, "web-1", "role=web,env=prod", &[]).await;
+    let mut db = fleet.new_machine("db-1").labels("role=db,env=prod").start().await;
+    let _web = fleet.new_machine("web-1").labels("role=web,env=prod").start().await;
     let machines = workspace.run("machines --label env=prod --label role=db");
     assert!(machines.contains("env=prod,role=db") && !machines.contains("web-1"), "{machines}");
     let members = cluster_command(fleet.server.dir(), &["members", "--label", "role=web"]);

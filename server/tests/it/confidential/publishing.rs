@@ -104,7 +104,7 @@ async fn empty_readers_never_publish_a_key() {
 async fn name_that_another_server_deleted_stays_confidential() {
     let first = Fleet::cluster(0, &[]);
     let second = first.second_server();
-    let _reader = super::start(&first, "db", "role=db", &[]).await;
+    let _reader = first.new_machine("db").labels("role=db").start().await;
     second.server.process().wait_for_log("[P2P] connected ");
     let workspace = Workspace::new(&first);
     workspace.write("key", KEY);

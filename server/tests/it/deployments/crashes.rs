@@ -15,7 +15,7 @@ async fn kill_during(site: &mut Site, step: &str, page: &str) {
     site.workspace.write(&format!("hold-{step}"), "");
     site.workspace.write("site/page", page);
     site.workspace.run("push site");
-    eventually("the hook runs", async || site.workspace.read("hooks.log").contains(&format!("{step} {page}"))).await;
+    eventually("the hook runs", async || site.hook_log().contains(&format!("{step} {page}"))).await;
     site.web.kill();
     fs::remove_file(site.workspace.path(&format!("hold-{step}"))).unwrap();
     site.take_hook_runs();
@@ -47,7 +47,7 @@ async fn reload_that_outlives_the_peer_finishes_before_the_next() {
     site.workspace.write("site/page", "a");
     site.workspace.run("push site");
     let is_running = async || !site.workspace.read("srv/.live.releases/command").is_empty();
-    eventually("the reload starts", async || site.workspace.read("hooks.log").contains("reload")).await;
+    eventually("the reload starts", async || site.hook_log().contains("reload")).await;
     eventually("the reload is recorded", is_running).await;
     site.web.kill();
     site.take_hook_runs();
@@ -86,7 +86,7 @@ async fn interrupted_restore_is_completed() {
     site.workspace.write("hold-reload", "");
     site.workspace.write("site/page", "bad");
     site.workspace.run("push site");
-    eventually("the restore runs", async || site.workspace.read("hooks.log").ends_with("reload good good\n")).await;
+    eventually("the restore runs", async || site.hook_log().ends_with("reload good good\n")).await;
     site.web.kill();
     fs::remove_file(site.workspace.path("hold-reload")).unwrap();
     site.workspace.run("rollback site");

@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
 use grapevine_testbed::client::Workspace;
+use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::{Fleet, states};
 use grapevine_testbed::wait::{TIMEOUT, eventually};
 use shared::wire::fleet::MachineState;
@@ -92,10 +93,10 @@ async fn check_of_a_superseded_version_is_cancelled() {
     site.workspace.write("hold-check", "");
     site.workspace.write("site/page", "a");
     site.workspace.run("push site");
-    eventually("the check runs", async || site.workspace.read("hooks.log") == "check a -\n").await;
+    eventually("the check runs", async || site.hook_log() == "check a -\n").await;
     site.workspace.write("site/page", "b");
     site.workspace.run("push site");
-    eventually("the next check runs", async || site.workspace.read("hooks.log").ends_with("check b -\n")).await;
+    eventually("the next check runs", async || site.hook_log().ends_with("check b -\n")).await;
     fs::remove_file(site.workspace.path("hold-check")).unwrap();
     site.push("b", 0);
     assert_eq!(site.take_hook_runs(), ["check a -", "check b -", "reload b b"]);
@@ -107,7 +108,7 @@ async fn deleted_symlink_and_deleted_releases_are_restored() {
     site.push("a", 0);
     site.take_hook_runs();
     fs::remove_file(site.workspace.path("srv/live")).unwrap();
-    eventually("the link is back", async || site.workspace.read("hooks.log") == "reload a a\n").await;
+    eventually("the link is back", async || site.hook_log() == "reload a a\n").await;
     site.web.process().wait_for_log_count("is live", 2, TIMEOUT);
     fs::rename(site.workspace.path("srv"), site.workspace.path("moved")).unwrap();
     eventually("the release is back", async || site.live_page() == "a").await;
@@ -119,10 +120,11 @@ async fn single_file_gets_the_configured_mode_and_group() {
     let workspace = Workspace::new(&fleet);
     let gid = if rustix::process::geteuid().is_root() { 12 } else { rustix::process::getegid().as_raw() };
     let [tool, plain] = ["bin/tool", "plain"].map(|name| workspace.path(name).display().to_string());
-    let table = format!(
-        "{{ name = 'alice/tool', path = '{tool}', mode = '0750', group = {gid}, check = ['test', '-x', 'tool'] }}"
-    );
-    let _web = fleet.peer("web", &["--deploy", &table, "--deploy", &format!("alice/tool={plain}")]);
+    let executable = Deployment::new("alice/tool", &tool)
+        .with("mode", "0750")
+        .with("group", gid)
+        .with("check", ["test", "-x", "tool"]);
+    let _web = fleet.peer("web", &[&executable.flag(), "--deploy", &format!("alice/tool={plain}")]);
     for content in ["one", "two"] {
         workspace.write("tool", content);
         workspace.run("push tool --wait 1m");

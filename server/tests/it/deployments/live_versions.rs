@@ -3,6 +3,7 @@
 use std::fs;
 
 use grapevine_testbed::client::Workspace;
+use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
 use grapevine_testbed::ports::free_ports;
@@ -15,12 +16,9 @@ use crate::deployments::Site;
 
 /// Starts a peer that deploys `name` at `MACHINE/live`, and rejects a `page` that is not good.
 async fn checking_peer(fleet: &Fleet, workspace: &Workspace, machine: &str, name: &str) -> Node {
-    let check = "['sh', '-c', 'grep -q good page || { echo page is not good; exit 1; }']";
-    let path = workspace.path(machine).join("live");
-    let peer = fleet
-        .peer(machine, &["--deploy", &format!("{{ name = '{name}', path = '{}', check = {check} }}", path.display())]);
-    fleet.wait_for_machine(machine, MachineState::Online).await;
-    peer
+    let deployment = Deployment::new(name, workspace.path(machine).join("live"))
+        .shell("check", "grep -q good page || { echo page is not good; exit 1; }");
+    fleet.new_machine(machine).deploy(&deployment).start().await
 }
 
 /// `writer` and `reader` may be two hosts of one installation. Both must keep two versions.

@@ -4,11 +4,12 @@ use std::fs;
 use std::process::Command;
 
 use grapevine_testbed::client::Workspace;
+use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
 use grapevine_testbed::ports::free_ports;
 use grapevine_testbed::process::write_script;
-use shared::wire::fleet::MachineState;
+use serde_json::json;
 
 /// Stores a PUT in `uploads`, logs to a published file, and ends when its PID file is gone.
 const APP: &str = r#"
@@ -57,15 +58,12 @@ struct Machine {
 impl Machine {
     async fn start(fleet: &Fleet, workspace: &Workspace, name: &'static str) -> Self {
         let [port] = free_ports();
-        let dir = workspace.path(name).display().to_string();
-        let restart = workspace.path("restart").display().to_string();
-        let table = format!(
-            "[[peer.deploy]]\nname = 'alice/app'\npath = '{dir}/live'\nreload = ['{restart}', {port}, '{dir}']\n\
-             check = ['env', '.venv/bin/python', '-c', 'import app']\n"
-        );
-        workspace.write(&format!("{name}/peer.toml"), table);
-        let peer = fleet.peer(name, &["--config", &format!("{dir}/peer.toml")]);
-        fleet.wait_for_machine(name, MachineState::Online).await;
+        let dir = workspace.path(name);
+        let deployment = Deployment::new("alice/app", dir.join("live"))
+            .with("reload", json!([workspace.path("restart"), port, dir]))
+            .with("check", ["env", ".venv/bin/python", "-c", "import app"]);
+        workspace.write(&format!("{name}/peer.toml"), deployment.table());
+        let peer = fleet.new_machine(name).config(&dir.join("peer.toml")).start().await;
         Self { name, port, peer }
     }
 

@@ -112,13 +112,13 @@ async fn reload_of_the_restored_release_is_retried_until_the_service_is_back() {
     let site = Site::start("", &[]).await;
     site.push("good", 0);
     site.take_hook_runs();
-    site.workspace.write("outage", "");
+    site.workspace.write("refuse-reload", "the database is down");
     let report = site.push("new", 1);
     assert!(
         report.contains("web  failed  the service may be down: reloading v1 fails: the database is down"),
         "{report}"
     );
-    fs::remove_file(site.workspace.path("outage")).unwrap();
+    fs::remove_file(site.workspace.path("refuse-reload")).unwrap();
     let is_back = async || site.workspace.expect(1, "status site").stdout.contains("failed  reload: the database");
     eventually("the service is back", is_back).await;
     let mut runs = site.take_hook_runs();

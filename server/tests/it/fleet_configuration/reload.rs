@@ -4,7 +4,6 @@ use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
 use grapevine_testbed::wait::{TIMEOUT, eventually};
 use rustix::process::Signal;
-use shared::wire::fleet::MachineState;
 
 use super::Operator;
 use crate::content::random_bytes;
@@ -12,10 +11,7 @@ use crate::content::random_bytes;
 impl Operator {
     async fn local_machine(&self, fleet: &Fleet, config: &str, flags: &[&str]) -> Node {
         self.workspace.write("peer.toml", config);
-        let path = self.workspace.path("peer.toml");
-        let node = fleet.peer("web-1", &[&["--config", path.to_str().unwrap()], flags].concat());
-        fleet.wait_for_machine("web-1", MachineState::Online).await;
-        node
+        fleet.new_machine("web-1").config(&self.workspace.path("peer.toml")).flags(flags).start().await
     }
 
     fn reload(&self, node: &Node, config: &str) {

@@ -27,14 +27,14 @@ async fn failure_at_another_path_returns_the_service_to_the_former() {
     let fleet = Fleet::cluster(0, &[]);
     let (operator, _web) = serve_shop(&fleet).await;
     operator.edit_shop("web-1/shop", "web-1/moved");
-    operator.edit_shop("'health']", "'helth']");
+    operator.edit_shop(r#""health""#, r#""helth""#);
     assert!(operator.push_configuration(1).contains("alice/shop fails in place of alice/shop"));
     operator.workspace.run("status shop --wait 1m");
     assert_eq!(operator.take_reloads()[..2], ["web-1 shop one", "web-1 shop one"]);
     let state = operator.workspace.read("web-1/.shop.releases/state.json");
     assert!(!state.contains("\"pending\": {"), "{state}");
 
-    operator.edit_shop("'helth']", "'health']");
+    operator.edit_shop(r#""helth""#, r#""health""#);
     operator.push_configuration(0);
     assert_eq!(operator.workspace.read("web-1/moved/page"), "one");
 }

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::nginx::Nginx;
 use grapevine_testbed::ports::free_ports;
 use grapevine_testbed::process::write_script;
@@ -71,8 +72,8 @@ async fn recipes_drain_approve_query_explain_and_migrate() {
     machine.run("mkdir site && echo one >site/page && grapevine push ./site --name web/site");
     let start_peer = |keys: &str| {
         let probe = format!("curl -s -o /dev/null -w %{{http_code}} http://127.0.0.1:{front} >{dir}status");
-        let table = format!("name = 'ci/web/site'\npath = 'live'\ntimeout = 3\nreload = ['sh', '-c', '{probe}']");
-        fs::write(machine.path("site.toml"), format!("[[peer.deploy]]\n{table}\n{keys}")).unwrap();
+        let deployment = Deployment::new("ci/web/site", "live").with("timeout", 3).shell("reload", &probe);
+        fs::write(machine.path("site.toml"), deployment.table() + keys).unwrap();
         let command = format!("grapevine peer --port 0 --peer 127.0.0.1:{local} --data-dir machine --config site.toml");
         machine.start(&command, "[Status] reporting")
     };

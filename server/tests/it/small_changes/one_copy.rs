@@ -6,6 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use grapevine_blob::directory;
 use grapevine_testbed::client::Workspace;
+use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
 use grapevine_testbed::wait::eventually;
@@ -18,7 +19,7 @@ use shared::wire::rest::FileOut;
 use crate::content::random_bytes;
 use crate::small_changes::serving::serves;
 use crate::small_changes::{
-    MIB, archive, assert_live, deploying_peer, edit_in_place, files_in, stored_bytes, write_site,
+    MIB, archive, assert_live, deploying_peer, edit_in_place, files_in, site_deployment, stored_bytes, write_site,
 };
 use crate::support::disk::small_disk;
 
@@ -138,9 +139,7 @@ async fn confidential_single_file_on_another_mount_is_repaired_by_a_push() {
     let workspace = Workspace::new(&fleet);
     let disk = tempfile::tempdir_in("/dev/shm").unwrap();
     let live = disk.path().join("live");
-    let deployment = format!("alice/model={}", live.display());
-    let peer = Node::peer(fleet.enrol(&["--label", "role=gpu"]), "web", &["--deploy", &deployment]);
-    fleet.wait_for_machine("web", MachineState::Online).await;
+    let peer = fleet.new_machine("web").labels("role=gpu").deploy(&Deployment::new("alice/model", &live)).start().await;
     let model = random_bytes(1, LARGE);
     workspace.write("model", &model);
     workspace.run("push model --readers role=gpu --wait 1m");
@@ -159,10 +158,8 @@ async fn confidential_single_file_on_another_mount_is_repaired_by_a_push() {
 async fn failing_check_cannot_change_a_large_file_of_the_live_release() {
     let fleet = Fleet::cluster(0, &[]);
     let workspace = Workspace::new(&fleet);
-    let check = "['sh', '-c', 'test ! -e bad || { echo x >large/a; chmod 600 large/b; false; }']";
-    let deployment = format!("{{ name = 'alice/site', path = {:?}, check = {check} }}", workspace.path("live"));
-    let peer = fleet.peer("web", &["--deploy", &deployment]);
-    fleet.wait_for_machine("web", MachineState::Online).await;
+    let check = "test ! -e bad || { echo x >large/a; chmod 600 large/b; false; }";
+    let peer = fleet.new_machine("web").deploy(&site_deployment(&workspace).shell("check", check)).start().await;
     write_site(&workspace, LARGE);
     workspace.run("push site --wait 1m");
     workspace.run("policy site --soak 0");
@@ -285,9 +282,7 @@ async fn old_placed_file_is_verified_before_a_release_takes_it() {
 async fn writing_to_a_large_shared_file_leaves_the_blob_intact() {
     let fleet = Fleet::cluster(0, &[]);
     let workspace = Workspace::new(&fleet);
-    let deployment = format!("{{ name = 'alice/site', path = {:?}, shared = ['data'] }}", workspace.path("live"));
-    let peer = fleet.peer("web", &["--deploy", &deployment]);
-    fleet.wait_for_machine("web", MachineState::Online).await;
+    let peer = fleet.new_machine("web").deploy(&site_deployment(&workspace).with("shared", ["data"])).start().await;
     workspace.write("site/data/app.db", random_bytes(1, LARGE));
     workspace.run("push site --wait 1m");
     edit(&workspace, "live/data/app.db");

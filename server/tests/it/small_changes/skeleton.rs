@@ -9,7 +9,7 @@ use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::wait::eventually;
 use shared::wire::fleet::MachineState;
 
-use crate::small_changes::assert_live;
+use crate::small_changes::{assert_live, site_deployment};
 
 /// Waits until only the live release has a skeleton, which has its last file.
 async fn wait_for_skeleton(workspace: &Workspace) -> PathBuf {
@@ -27,10 +27,8 @@ async fn wait_for_skeleton(workspace: &Workspace) -> PathBuf {
 async fn skeleton_follows_the_live_release_and_carries_nothing_over() {
     let fleet = Fleet::cluster(0, &[]);
     let workspace = Workspace::new(&fleet);
-    let check = "['sh', '-c', 'test ! -e bad || { echo written >d5/f5; false; }']";
-    let deployment = format!("{{ name = 'alice/site', path = {:?}, check = {check} }}", workspace.path("live"));
-    let mut peer = fleet.peer("web", &["--deploy", &deployment]);
-    fleet.wait_for_machine("web", MachineState::Online).await;
+    let deployment = site_deployment(&workspace).shell("check", "test ! -e bad || { echo written >d5/f5; false; }");
+    let mut peer = fleet.new_machine("web").deploy(&deployment).start().await;
     for number in 0..1200 {
         workspace.write(&format!("site/d{}/f{number}", number % 10), number.to_string());
     }

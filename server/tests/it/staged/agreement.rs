@@ -3,7 +3,9 @@
 use std::fs;
 
 use grapevine_testbed::client::Workspace;
+use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::{Fleet, states};
+use grapevine_testbed::machine::NewMachine;
 use grapevine_testbed::wait::eventually;
 use serde_json::Value;
 use shared::wire::fleet::{MachineState, RolloutOut, RolloutState};
@@ -60,12 +62,12 @@ async fn every_unhealthy_deployment_of_a_machine_is_failed() {
     let fleet = Fleet::cluster(0, &[]);
     let workspace = Workspace::new(&fleet);
     let names = ["a", "b", "c", "d", "e"];
-    let root = workspace.path("").display().to_string();
-    let health = format!("health = ['test', '!', '-e', '{root}sick']");
-    let tables =
-        names.map(|name| format!("--deploy={{ name = 'alice/{name}', path = '{root}{name}/live', {health} }}"));
-    let _web = fleet.peer("web", &tables.each_ref().map(String::as_str));
-    fleet.wait_for_machine("web", MachineState::Online).await;
+    let sick = workspace.path("sick");
+    let deployments = names.map(|name| {
+        Deployment::new(&format!("alice/{name}"), workspace.path(name).join("live"))
+            .with("health", ["test", "!", "-e", sick.to_str().unwrap()])
+    });
+    let _web = deployments.iter().fold(fleet.new_machine("web"), NewMachine::deploy).start().await;
     workspace.write("page", "good");
     for name in names {
         workspace.run(&format!("push page --name {name} --wait 1m"));

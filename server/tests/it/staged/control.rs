@@ -80,7 +80,7 @@ async fn bad_candidate_reaches_one_machine_and_no_newcomer() {
 
     let dir = fleet.peer_dir();
     fleet.server.stop();
-    let _newcomer = Node::peer(dir, "web-4", &["--peer", &web.machines[0].addr, "--deploy", &web.table("web-4", "1s")]);
+    let _newcomer = Node::peer(dir, "web-4", &["--peer", &web.machines[0].addr, &web.deployment("web-4", "1s").flag()]);
     wait_for_content(&web.workspace.path("web-4/live/page"), "good").await;
     fleet.server.restart();
     web.push("good", " --wait 1m", 0);

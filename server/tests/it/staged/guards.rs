@@ -4,7 +4,6 @@ use std::fs;
 use std::io::Write as _;
 
 use grapevine_testbed::fleet::Fleet;
-use grapevine_testbed::node::Node;
 use grapevine_testbed::wait::{Polling, eventually};
 use shared::wire::fleet::{MachineState, RolloutOut, RolloutState};
 use shared::wire::rollout::{StagesOut, StagesState};
@@ -232,7 +231,7 @@ async fn candidate_whose_reload_restarts_the_peer_is_tried_once() {
     web.push("new", "", 0);
     let polling = Polling::start();
     while !fleet.get::<StagesOut>(&web.route("stages")).await.settled {
-        let reloads = web.workspace.read("reloads");
+        let reloads = web.reloads();
         assert!(reloads.matches("new").count() <= 1 && polling.has_time(), "{reloads}");
         if web.machines[0].process().has_exited() {
             web.machines[0].restart();
@@ -240,7 +239,7 @@ async fn candidate_whose_reload_restarts_the_peer_is_tried_once() {
         polling.pause().await;
     }
     assert_eq!(web.wait_for_state(&fleet, StagesState::Aborted).await.failed, 1);
-    assert_eq!(web.workspace.read("reloads").matches("new").count(), 1);
+    assert_eq!(web.reloads().matches("new").count(), 1);
 }
 
 #[tokio::test]
@@ -280,10 +279,8 @@ async fn small_fix_follows_a_version_that_did_not_fit() {
 async fn canary_that_new_readers_exclude_reverts() {
     let fleet = Fleet::cluster(0, &[]);
     let mut web = Web::without_machines(&fleet, " --readers role=db");
-    for (name, tier) in [("web-1", "tier=silver"), ("web-2", "tier=gold")] {
-        let dir = fleet.enrol(&["--label", "role=db", "--label", tier]);
-        web.machines.push(Node::peer(dir, name, &["--deploy", &web.table(name, "1m")]));
-        fleet.wait_for_machine(name, MachineState::Online).await;
+    for (name, labels) in [("web-1", "role=db,tier=silver"), ("web-2", "role=db,tier=gold")] {
+        web.machines.push(fleet.new_machine(name).labels(labels).deploy(&web.deployment(name, "1m")).start().await);
     }
     web.workspace.run("status site --wait 1m");
     web.workspace.run(&format!("policy site {PAUSE_AFTER_CANARY}"));

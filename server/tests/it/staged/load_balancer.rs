@@ -6,13 +6,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use grapevine_testbed::client::Workspace;
+use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::nginx::Nginx;
 use grapevine_testbed::node::Node;
 use grapevine_testbed::ports::free_ports;
 use grapevine_testbed::process::write_script;
 use grapevine_testbed::wait::eventually;
-use shared::wire::fleet::MachineState;
+use serde_json::json;
 use tokio::task::JoinSet;
 
 /// Serves the release's `page` until its PID file is gone. A page of `crash` ends it after its first health check.
@@ -70,18 +71,18 @@ impl Site {
         write_script(workspace.path("restart"), RESTART);
         workspace.write("site/app.py", APP);
         workspace.write("site/page", "one");
-        let root = workspace.path("").display().to_string();
         let [front, ports @ ..] = free_ports::<6>();
         let mut peers = Vec::new();
         for (index, port) in ports.iter().enumerate() {
             let name = format!("web-{index}");
-            let reload = format!("reload = ['{root}restart', {port}, '{root}{name}']");
-            let health = format!("health = ['curl', '-fsS', '--noproxy', '*', 'http://127.0.0.1:{port}/health']");
-            let tables = [("site", "live"), ("key", "key")].map(|(file, path)| {
-                format!("--deploy={{ name = 'alice/{file}', path = '{root}{name}/{path}', {reload}, {health} }}")
+            let reload = json!([workspace.path("restart"), port, workspace.path(&name)]);
+            let url = format!("http://127.0.0.1:{port}/health");
+            let [site, key] = [("alice/site", "live"), ("alice/key", "key")].map(|(file, path)| {
+                Deployment::new(file, workspace.path(&name).join(path))
+                    .with("reload", &reload)
+                    .with("health", ["curl", "-fsS", "--noproxy", "*", &url])
             });
-            peers.push(Node::peer(fleet.enrol(&["--ephemeral"]), &name, &tables.each_ref().map(String::as_str)));
-            fleet.wait_for_machine(&name, MachineState::Online).await;
+            peers.push(fleet.new_machine(&name).ephemeral().deploy(&site).deploy(&key).start().await);
         }
         workspace.run("push site --wait 2m");
         workspace.run(&format!("policy site {policy}"));

@@ -170,7 +170,7 @@ impl Schedule {
             assert_eq!(&self.web.workspace.read(path), path, "the service lost data");
         }
         let latest = self.latest_page().await;
-        let reloads = self.web.workspace.read("reloads");
+        let reloads = self.web.reloads();
         for page in &self.bad_candidates {
             let machines: HashSet<_> = reloads.lines().filter_map(|line| line.strip_suffix(page)).collect();
             assert!(machines.len() <= 1 && *page != latest, "{page:?} passed its first stage:\n{reloads}");

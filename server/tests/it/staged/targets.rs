@@ -1,9 +1,7 @@
 //! Which version a rollback or a promotion takes by default, and the warnings about a policy.
 
 use grapevine_testbed::fleet::Fleet;
-use grapevine_testbed::node::Node;
 use shared::wire::deploy_status::VersionOut;
-use shared::wire::fleet::MachineState;
 use shared::wire::policy::Limit;
 use shared::wire::release_status::{ReleaseOut, ReleaseState};
 use shared::wire::rollout::StagesState;
@@ -60,9 +58,8 @@ async fn version_that_became_unhealthy_is_skipped_with_its_reason() {
 async fn key_from_before_a_narrowing_is_never_the_default() {
     let fleet = Fleet::cluster(0, &[]);
     let mut web = Web::without_machines(&fleet, " --readers role=db");
-    let dir = fleet.enrol(&["--label", "role=db", "--label", "tier=gold"]);
-    web.machines.push(Node::peer(dir, "web-1", &["--deploy", &web.table("web-1", "1m")]));
-    fleet.wait_for_machine("web-1", MachineState::Online).await;
+    let deployment = web.deployment("web-1", "1m");
+    web.machines.push(fleet.new_machine("web-1").labels("role=db,tier=gold").deploy(&deployment).start().await);
     web.workspace.run("status site --wait 1m");
     web.push("good", " --readers role=db,tier=gold --wait 1m", 0);
     web.push("new key", " --wait 1m", 0);

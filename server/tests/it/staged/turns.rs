@@ -188,11 +188,11 @@ async fn drain_and_undrain_surround_every_swap() {
             "{policy:?}"
         );
 
-        web.workspace.write("refuse-drain", "");
+        web.workspace.write("refuse-drain", "refused");
         assert!(web.push("other", " --wait 1m", 1).stdout.contains("drain: refused"), "{policy:?}");
-        let is_undrained = async || web.workspace.read("reloads").ends_with("web-1 undrain new\n");
+        let is_undrained = async || web.reloads().ends_with("web-1 undrain new\n");
         eventually("the machine is undrained", is_undrained).await;
-        assert!(!web.workspace.read("reloads").contains("other") && web.pages() == ["new"], "{policy:?}");
+        assert!(!web.reloads().contains("other") && web.pages() == ["new"], "{policy:?}");
     }
 }
 
@@ -203,7 +203,7 @@ async fn healthy_machine_is_undrained_although_every_reload_fails() {
     web.add_drain(&fleet).await;
     web.workspace.write("refuse-reload", "");
     web.push("new", " --wait 1m", 1);
-    eventually("the machine is undrained", async || web.workspace.read("reloads").contains("undrain good")).await;
+    eventually("the machine is undrained", async || web.reloads().contains("undrain good")).await;
 }
 
 #[tokio::test]
@@ -212,7 +212,7 @@ async fn failed_drain_does_not_keep_a_fix_from_an_unhealthy_machine() {
     let mut web = Web::start(&fleet, 0, "2s", "").await;
     web.add_drain(&fleet).await;
     web.workspace.write("migrated", "");
-    web.workspace.write("refuse-drain", "");
+    web.workspace.write("refuse-drain", "refused");
     fleet.wait_for(&web.route("release"), |release: &ReleaseOut| release.count(ReleaseState::Failed) == 1).await;
     web.push("schema", " --wait 1m", 0);
 }
@@ -223,13 +223,13 @@ async fn machine_that_was_killed_while_drained_is_undrained() {
     let mut web = Web::start(&fleet, 0, "2s", "").await;
     web.add_drain(&fleet).await;
     web.workspace.run("policy site --soak 0");
-    web.workspace.write("slow-drain", "");
+    web.workspace.write("hold-drain", "");
     web.push("new", "", 0);
-    eventually("the machine drains", async || web.workspace.read("reloads").contains("drain")).await;
+    eventually("the machine drains", async || web.reloads().contains("drain")).await;
     web.machines[0].kill();
     web.workspace.run("rollout abort site");
     web.machines[0].restart();
-    let is_undrained = async || web.workspace.read("reloads") == "web-1 drain good\nweb-1 undrain good\n";
+    let is_undrained = async || web.reloads() == "web-1 drain good\nweb-1 undrain good\n";
     eventually("the machine is undrained without a reload", is_undrained).await;
 }
 

@@ -25,7 +25,7 @@ async fn newcomers_find_the_only_holder_while_the_server_is_down() {
     fleet.server.kill();
 
     let export = workspace.path("export");
-    let _deployer = Node::peer(deployer, "new", &["--peer", &others[0].addr, "--deploy", &deployment]);
+    let _deployer = Node::peer(deployer, "new", &["--peer", &others[0].addr, &deployment.flag()]);
     let flags = ["--peer", &others[1].addr, "--content", "site.*", "--export", export.to_str().unwrap()];
     let _exporter = Node::peer(exporter, "export", &flags);
     wait_for_content(&workspace.path("new/live/page"), "secret").await;

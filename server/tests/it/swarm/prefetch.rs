@@ -87,7 +87,7 @@ async fn only_readers_with_enough_quota_prefetch() {
     let fleet = Fleet::cluster(0, &[]);
     let app = App::new(&fleet);
     let start = |name, label, flags: &[&str]| Node::peer(fleet.enrol(&["--label", label]), name, flags);
-    let reader = start("db", "role=db", &["--deploy", &app.deployment("db")]);
+    let reader = start("db", "role=db", &[&app.deployment("db").flag()]);
     let full = start("full", "role=db", &["--disk-quota", "1MiB"]);
     let stranger = start("web", "role=web", &[]);
     for name in ["db", "full", "web"] {
