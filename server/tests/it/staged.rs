@@ -7,7 +7,8 @@ use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::hooks::{Hooks, Run};
-use grapevine_testbed::node::Node;
+use grapevine_testbed::node::{Node, Variables};
+use grapevine_testbed::process::timers_divided_by;
 use grapevine_testbed::wait::eventually;
 use shared::wire::rest::FileOut;
 use shared::wire::rollout::{StagesOut, StagesState};
@@ -34,6 +35,8 @@ pub(crate) struct Web {
     shared: &'static [&'static str],
     /// Whether further machines have `drain` and `undrain`.
     drains: bool,
+    /// The environment of further machines.
+    variables: Variables,
 }
 
 /// Gives something that must not happen the time to happen.
@@ -54,18 +57,28 @@ impl Web {
 
     /// Like [`Self::start`], with shared paths that do not exist yet.
     async fn start_sharing(fleet: &Fleet, count: usize, timeout: &str, policy: &str, shared: &'static [&str]) -> Self {
-        let mut web = Self { shared, ..Self::without_machines(fleet, "") };
+        Self { shared, ..Self::without_machines(fleet, "") }.populate(fleet, count, timeout, policy).await
+    }
+
+    /// Like [`Self::start`]. The machines check the health of a live release every second instead of every 10, and wait
+    /// for a turn only until they have not heard from a server for 6 to 12 seconds.
+    async fn start_with_short_timers(fleet: &Fleet, count: usize, timeout: &str, policy: &str) -> Self {
+        let variables = vec![timers_divided_by(10)];
+        Self { variables, ..Self::without_machines(fleet, "") }.populate(fleet, count, timeout, policy).await
+    }
+
+    async fn populate(mut self, fleet: &Fleet, count: usize, timeout: &str, policy: &str) -> Self {
         for _ in 0..count {
-            web.add_machine(fleet, timeout).await;
+            self.add_machine(fleet, timeout).await;
         }
         if count > 0 {
-            web.workspace.run("status site --wait 1m");
+            self.workspace.run("status site --wait 1m");
         }
-        web.take_reloads();
+        self.take_reloads();
         if !policy.is_empty() {
-            web.workspace.run(&format!("policy site {policy}"));
+            self.workspace.run(&format!("policy site {policy}"));
         }
-        web
+        self
     }
 
     fn without_machines(fleet: &Fleet, push_flags: &str) -> Self {
@@ -73,12 +86,13 @@ impl Web {
         let hooks = Hooks::install(&workspace);
         workspace.write("site/page", "good");
         let file = workspace.json(&format!("push site{push_flags}"));
-        Self { machines: Vec::new(), workspace, hooks, file, shared: &[], drains: false }
+        Self { machines: Vec::new(), workspace, hooks, file, shared: &[], drains: false, variables: Vec::new() }
     }
 
     async fn add_machine(&mut self, fleet: &Fleet, timeout: &str) {
         let name = format!("web-{}", self.machines.len() + 1);
-        self.machines.push(fleet.new_machine(&name).deploy(&self.deployment(&name, timeout)).start().await);
+        let machine = fleet.new_machine(&name).deploy(&self.deployment(&name, timeout));
+        self.machines.push(machine.variables(self.variables.clone()).start().await);
     }
 
     fn deployment(&self, name: &str, timeout: &str) -> Deployment {

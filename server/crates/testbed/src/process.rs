@@ -26,7 +26,12 @@ pub fn binary() -> PathBuf {
 
 /// The variable with which a process waits only a third of its fixed grace periods.
 pub fn short_timers() -> (String, String) {
-    (DIVISOR_VARIABLE.to_owned(), "3".to_owned())
+    timers_divided_by(3)
+}
+
+/// Like [`short_timers`], for a test whose result does not depend on finishing anything within those periods.
+pub fn timers_divided_by(divisor: u32) -> (String, String) {
+    (DIVISOR_VARIABLE.to_owned(), divisor.to_string())
 }
 
 /// Writes an executable file.

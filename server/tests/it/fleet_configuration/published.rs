@@ -4,7 +4,7 @@ use std::fs;
 
 use grapevine_testbed::client::Outcome;
 use grapevine_testbed::fleet::{Fleet, cluster_command};
-use grapevine_testbed::process::{short_timers, write_script};
+use grapevine_testbed::process::{timers_divided_by, write_script};
 use grapevine_testbed::wait::eventually;
 
 use super::Operator;
@@ -203,7 +203,7 @@ async fn table_that_has_become_invalid_is_reported_until_it_is_valid() {
     operator.define("blog", &["web-1"], "health", "");
     operator.push_configuration(0);
     fs::remove_file(&program).unwrap();
-    web.variables.push(short_timers());
+    web.variables.push(timers_divided_by(10));
     web.restart();
     operator.wait_for_output("status fleet", "shop.toml at line 8: check:").await;
     assert!(operator.push("blog", "one", " --wait 1m", 0).stdout.contains("1 of 1 machine done"));

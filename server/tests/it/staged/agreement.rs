@@ -6,6 +6,7 @@ use grapevine_testbed::client::Workspace;
 use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::{Fleet, states};
 use grapevine_testbed::machine::NewMachine;
+use grapevine_testbed::process::timers_divided_by;
 use grapevine_testbed::wait::eventually;
 use serde_json::Value;
 use shared::wire::fleet::{MachineState, RolloutOut, RolloutState};
@@ -35,7 +36,7 @@ async fn wait_for_event(fleet: &Fleet, what: &str, is_wanted: impl Fn(u64, &Rele
 #[tokio::test]
 async fn unhealthy_live_release_is_failed_in_every_view() {
     let fleet = Fleet::cluster(0, &[]);
-    let web = Web::start(&fleet, 2, "1s", "").await;
+    let web = Web::start_with_short_timers(&fleet, 2, "1s", "").await;
     let has_reason = |error: Option<&str>| error.is_some_and(|error| error.contains("connection refused"));
     web.workspace.write("sick-web-1", "");
     let release = fleet.wait_for(&web.route("release"), |it: &ReleaseOut| it.count(ReleaseState::Failed) == 1).await;
@@ -67,7 +68,8 @@ async fn every_unhealthy_deployment_of_a_machine_is_failed() {
         Deployment::new(&format!("alice/{name}"), workspace.path(name).join("live"))
             .with("health", ["test", "!", "-e", sick.to_str().unwrap()])
     });
-    let _web = deployments.iter().fold(fleet.new_machine("web"), NewMachine::deploy).start().await;
+    let machine = fleet.new_machine("web").variables([timers_divided_by(10)]);
+    let _web = deployments.iter().fold(machine, NewMachine::deploy).start().await;
     workspace.write("page", "good");
     for name in names {
         workspace.run(&format!("push page --name {name} --wait 1m"));
@@ -117,7 +119,9 @@ async fn forgotten_canary_does_not_block_the_wait_for_a_revert() {
 #[tokio::test]
 async fn open_rollout_does_not_hide_an_unhealthy_machine() {
     let fleet = Fleet::cluster(0, &[]);
-    let web = paused_rollout(&fleet).await;
+    let web = Web::start_with_short_timers(&fleet, 2, "1m", "--stages 1,pause --soak 0").await;
+    web.push("new", "", 0);
+    web.wait_for_state(&fleet, StagesState::Paused).await;
     web.workspace.write("sick-web-2", "");
     let counts = [(ReleaseState::Failed, 1), (ReleaseState::Healthy, 1)].into();
     fleet.wait_for(&web.route("release"), |release: &ReleaseOut| release.counts == counts).await;
@@ -207,7 +211,7 @@ async fn every_change_of_a_rollout_is_an_event() {
 #[tokio::test]
 async fn every_change_of_health_is_an_event() {
     let fleet = Fleet::cluster(0, &[]);
-    let web = Web::start(&fleet, 1, "1m", "").await;
+    let web = Web::start_with_short_timers(&fleet, 1, "1m", "").await;
     web.workspace.write("sick-web-1", "");
     let is_sick = |_, event: &ReleaseEvent| matches!(event, ReleaseEvent::Health { error: Some(_), .. });
     wait_for_event(&fleet, "that the release is unhealthy", is_sick).await;

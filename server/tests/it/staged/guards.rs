@@ -199,7 +199,7 @@ async fn hanging_health_check_blocks_further_trials_and_the_promotion() {
 async fn rollback_cancels_a_hanging_health_check() {
     for policy in [PAUSE_AFTER_CANARY, ""] {
         let fleet = Fleet::cluster(0, &[]);
-        let web = Web::start(&fleet, 1, "5m", policy).await;
+        let web = Web::start_with_short_timers(&fleet, 1, "5m", policy).await;
         if policy.is_empty() {
             web.push("new", " --wait 1m", 0);
         } else {

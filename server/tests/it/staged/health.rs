@@ -3,7 +3,6 @@
 use std::fs;
 
 use grapevine_testbed::fleet::Fleet;
-use grapevine_testbed::process::short_timers;
 use grapevine_testbed::wait::eventually;
 use shared::wire::rollout::{StagesOut, StagesState};
 
@@ -12,11 +11,7 @@ use crate::staged::Web;
 #[tokio::test]
 async fn without_a_policy_health_must_pass_once_and_is_then_only_reported() {
     let fleet = Fleet::cluster(0, &[]);
-    let mut web = Web::start(&fleet, 1, "1s", "").await;
-    web.machines[0].stop();
-    web.machines[0].variables.push(short_timers());
-    web.machines[0].restart();
-    web.machines[0].process().wait_for_log("reporting to server");
+    let web = Web::start_with_short_timers(&fleet, 1, "1s", "").await;
     let failed = web.push("bad", " --wait 1m", 1);
     assert!(failed.stdout.contains("web-1  failed  health: connection refused (still on v1)"), "{failed:?}");
     assert!(failed.stderr.contains("new machines will get it"), "{failed:?}");

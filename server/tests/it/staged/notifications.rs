@@ -18,7 +18,7 @@ use crate::support::receiver::{PATH, Receiver};
 
 /// Every host has `receiver`. A message too many would arrive before the next expected one.
 pub(crate) async fn each_event_is_announced_once(hosts: &mut [Fleet], receiver: &Receiver) {
-    let web = Web::start(&hosts[0], 2, "1s", "").await;
+    let web = Web::start_with_short_timers(&hosts[0], 2, "1s", "").await;
     for host in &*hosts {
         host.wait_for_machine("web-2", MachineState::Online).await;
     }
@@ -49,6 +49,8 @@ pub(crate) async fn each_event_is_announced_once(hosts: &mut [Fleet], receiver: 
     hosts[0].server.stop();
     hosts[0].server.restart();
     hosts[0].wait_for_machine("web-2", MachineState::Online).await;
+    // Twice the time for which a server gathers events, so that a repeated message would be sent.
+    tokio::time::sleep(Duration::from_secs(4)).await;
     fs::remove_file(web.workspace.path("sick-web-2")).unwrap();
     receiver.expect(&[Failed, Aborted, Paused, Promoted, Unhealthy, Recovered]).await;
 }

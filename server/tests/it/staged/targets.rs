@@ -38,7 +38,7 @@ async fn broken_machine_on_embedded_storage() {
 #[tokio::test]
 async fn version_that_became_unhealthy_is_skipped_with_its_reason() {
     let fleet = Fleet::cluster(0, &[]);
-    let web = Web::start(&fleet, 2, "1m", "").await;
+    let web = Web::start_with_short_timers(&fleet, 2, "1m", "").await;
     web.push("two", " --wait 1m", 0);
     web.workspace.write("migrated", "");
     fleet.wait_for(&web.route("release"), |release: &ReleaseOut| release.count(ReleaseState::Failed) == 2).await;

@@ -35,15 +35,6 @@ impl Web {
         self.pages().iter().filter(|found| *found == page).count()
     }
 
-    /// Makes a machine proceed without a server after 6 to 12 seconds.
-    fn shorten_timers(&mut self) {
-        for machine in &mut self.machines {
-            machine.stop();
-            machine.variables.push((short_timers().0, "10".to_owned()));
-            machine.restart();
-        }
-    }
-
     /// Gives a machine `drain` and `undrain`, which write to the same log as its reloads.
     async fn add_drain(&mut self, fleet: &Fleet) {
         self.drains = true;
@@ -91,7 +82,9 @@ pub(crate) async fn other_host_keeps_the_turns(first: &mut Fleet, second: &Fleet
 #[tokio::test]
 async fn unhealthy_machine_does_not_wait_for_a_turn() {
     let fleet = Fleet::cluster(0, &[]);
-    let web = Web::start(&fleet, 3, "1m", "--soak 0").await;
+    // These machines still wait for 20 seconds or more, which is twice the interval of the server's reminders.
+    let web = Web { variables: vec![short_timers()], ..Web::without_machines(&fleet, "") };
+    let web = web.populate(&fleet, 3, "1m", "--soak 0").await;
     web.stall_rollback(&fleet, 2).await;
     let waiting = web.pages().iter().position(|page| page == "worse").unwrap();
     web.workspace.write(&format!("sick-web-{}", waiting + 1), "");
@@ -102,8 +95,7 @@ async fn unhealthy_machine_does_not_wait_for_a_turn() {
 #[tokio::test]
 async fn machines_that_wait_proceed_without_a_server() {
     let mut fleet = Fleet::cluster(0, &[]);
-    let mut web = Web::start(&fleet, 2, "1m", "--soak 0").await;
-    web.shorten_timers();
+    let web = Web::start_with_short_timers(&fleet, 2, "1m", "--soak 0").await;
     web.stall_rollback(&fleet, 1).await;
     fleet.server.kill();
     web.wait_for_pages(&["new"; 2]).await;
@@ -112,8 +104,7 @@ async fn machines_that_wait_proceed_without_a_server() {
 #[tokio::test]
 async fn reverting_stops_if_the_restored_release_is_unhealthy() {
     let mut fleet = Fleet::cluster(0, &[]);
-    let mut web = Web::start(&fleet, 3, "1s", "--stages 100%,pause --soak 0").await;
-    web.shorten_timers();
+    let web = Web::start_with_short_timers(&fleet, 3, "1s", "--stages 100%,pause --soak 0").await;
     web.push("schema", "", 0);
     web.wait_for_state(&fleet, StagesState::Paused).await;
     web.workspace.write("migrated", "");
@@ -209,7 +200,7 @@ async fn healthy_machine_is_undrained_although_every_reload_fails() {
 #[tokio::test]
 async fn failed_drain_does_not_keep_a_fix_from_an_unhealthy_machine() {
     let fleet = Fleet::cluster(0, &[]);
-    let mut web = Web::start(&fleet, 0, "2s", "").await;
+    let mut web = Web::start_with_short_timers(&fleet, 0, "2s", "").await;
     web.add_drain(&fleet).await;
     web.workspace.write("migrated", "");
     web.workspace.write("refuse-drain", "refused");
