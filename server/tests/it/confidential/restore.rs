@@ -3,6 +3,7 @@
 use std::fs;
 
 use grapevine_testbed::fleet::{Fleet, cluster_command};
+use grapevine_testbed::process::short_timers;
 use grapevine_testbed::wait::eventually;
 
 use crate::confidential::{MARKER, Teams, assert_none, traces};
@@ -15,6 +16,7 @@ fn restore(fleet: &mut Fleet, teams: &Teams) {
     fleet.server.kill();
     fs::remove_dir_all(fleet.server.dir()).unwrap();
     teams.workspace.run(&format!("restore b --data-dir {}", fleet.server.dir().display()));
+    fleet.server.variables.push(short_timers());
     fleet.server.restart();
     fleet.server.process().wait_for_log("finished recovering after the restore");
 }

@@ -5,6 +5,7 @@ use std::fs;
 use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
+use grapevine_testbed::process::short_timers;
 use grapevine_testbed::wait::eventually;
 use shared::wire::fleet::{MachineState, RolloutOut};
 use shared::wire::rollout::StagesState;
@@ -103,6 +104,7 @@ async fn without_a_server_an_unconfirmed_machine_reverts_and_the_rollout_returns
 async fn restored_server_continues_a_rollout_in_its_backup_and_ends_one_that_is_not() {
     let mut fleet = Fleet::cluster(0, &[]);
     let web = Web::start(&fleet, 2, "1m", "--stages 1,pause --soak 0").await;
+    fleet.server.variables.push(short_timers());
     let data = fleet.server.dir().display().to_string();
     let restore = |fleet: &mut Fleet, backup: &str| {
         fleet.server.kill();
@@ -162,6 +164,7 @@ pub(crate) async fn machines_return_a_newer_policy(
 #[tokio::test]
 async fn restored_server_recovers_a_policy_that_is_newer_than_its_backup() {
     let mut fleet = Fleet::cluster(0, &[]);
+    fleet.server.variables.push(short_timers());
     let data = fleet.server.dir().display().to_string();
     let back_up = |workspace: &Workspace| drop(workspace.run(&format!("backup b --data-dir {data}")));
     let restore = |fleet: &mut Fleet, workspace: &Workspace| {

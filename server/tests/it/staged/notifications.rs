@@ -4,6 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::process::short_timers;
 use grapevine_testbed::wait::eventually;
 use reqwest::StatusCode;
 use serde_json::json;
@@ -67,7 +68,9 @@ async fn failing_receiver_raises_a_condition_and_delays_nothing() {
     // This one accepts connections, and never responds.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let silent_url = format!("http://{}{PATH}", silent.local_addr().unwrap());
-    let fleet = Fleet::cluster(0, &["--notify", &silent_url, "--notify", &receiver.url]);
+    let mut fleet = Fleet::cluster(0, &["--notify", &silent_url, "--notify", &receiver.url]);
+    fleet.server.variables.push(short_timers());
+    fleet.server.restart();
     let web = Web::start(&fleet, 1, "1s", "--soak 0").await;
     let text = async |path| fleet.get_response(path).await.text().await.unwrap();
 
