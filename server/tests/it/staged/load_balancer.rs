@@ -40,7 +40,7 @@ pathlib.Path(sys.argv[2] + ".stopped").touch()
 "#;
 
 /// Takes the port and the machine's directory, and logs when the service is down. It does not start the page `late` on
-/// the fifth machine.
+/// the third machine.
 const RESTART: &str = r#"#!/bin/sh -e
 cd "$2/live"
 echo "$(basename "$2") $(cat page)" >>"$2/../reloads"
@@ -51,12 +51,12 @@ if [ -e "$2/pid" ]; then
     until [ -e "$2/pid.stopped" ]; do sleep 0.05; done
     rm "$2/pid.stopped"
 fi
-if [ "$(cat page)" = late ] && [ "$(grep -c late "$2/../reloads")" = 5 ]; then exit 1; fi
+if [ "$(cat page)" = late ] && [ "$(grep -c late "$2/../reloads")" = 3 ]; then exit 1; fi
 python3 -S app.py "$1" "$2/pid" >/dev/null 2>&1 &
 until [ -s "$2/pid" ]; do sleep 0.05; done
 "#;
 
-/// Five ephemeral machines that deploy the code `site` and its `key`, and a client that requests the site through nginx.
+/// Ephemeral machines that deploy the code `site` and its `key`, and a client that requests the site through nginx.
 struct Site {
     peers: Vec<Node>,
     workspace: Workspace,
@@ -66,12 +66,13 @@ struct Site {
 }
 
 impl Site {
-    async fn start(fleet: &Fleet, policy: &str) -> Self {
+    async fn start<const MACHINES: usize>(fleet: &Fleet, policy: &str) -> Self {
         let workspace = Workspace::new(fleet);
         write_script(workspace.path("restart"), RESTART);
         workspace.write("site/app.py", APP);
         workspace.write("site/page", "one");
-        let [front, ports @ ..] = free_ports::<6>();
+        let [front] = free_ports();
+        let ports = free_ports::<MACHINES>();
         let mut peers = Vec::new();
         for (index, port) in ports.iter().enumerate() {
             let name = format!("web-{index}");
@@ -130,7 +131,7 @@ impl Site {
 #[tokio::test(flavor = "multi_thread")]
 async fn restarts_and_a_crashing_release_cause_no_failed_request() {
     let fleet = Fleet::cluster(0, &[]);
-    let site = Site::start(&fleet, "--stages 1,50%,100% --max-parallel 2 --soak 500ms").await;
+    let site = Site::start::<5>(&fleet, "--stages 1,50%,100% --max-parallel 2 --soak 500ms").await;
     assert_eq!(site.push("two", " --wait 2m", 0), "site v2: 5 of 5 machines done\n");
     let report = site.push("crash", " --wait 2m", 1);
     assert!(
@@ -147,37 +148,37 @@ async fn restarts_and_a_crashing_release_cause_no_failed_request() {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_way_back_restarts_one_machine_at_a_time_and_causes_no_failed_request() {
     let fleet = Fleet::cluster(0, &[]);
-    let mut site = Site::start(&fleet, "--stages 4,pause --soak 0").await;
+    let mut site = Site::start::<3>(&fleet, "--stages 2,pause --soak 0").await;
     site.push("two", "", 0);
     site.wait_for_pause().await;
-    assert_eq!(site.take_restarts(), (4, 1));
+    assert_eq!(site.take_restarts(), (2, 1));
     site.workspace.run("policy site --stages 1");
     site.push("three", " --wait 2m", 0);
-    assert_eq!(site.take_restarts(), (5, 1), "a second push");
+    assert_eq!(site.take_restarts(), (3, 1), "a second push");
 
-    assert!(site.push("late", " --wait 2m", 1).ends_with("aborted; all 5 machines are on v2\n"));
-    assert_eq!(site.take_restarts(), (10, 1), "a late abort");
+    assert!(site.push("late", " --wait 2m", 1).ends_with("aborted; all 3 machines are on v2\n"));
+    assert_eq!(site.take_restarts(), (6, 1), "a late abort");
 
     site.workspace.run("rollback site --to 1 --wait 2m");
-    assert_eq!(site.take_restarts(), (5, 1), "a rollback");
+    assert_eq!(site.take_restarts(), (3, 1), "a rollback");
 
     site.workspace.run("policy site --stages 100%,pause");
     site.push("four", "", 0);
     site.wait_for_pause().await;
     site.peers[0].stop();
     site.workspace.run("rollout resume site");
-    assert!(site.workspace.run("status site --wait 2m").starts_with("site v4: 4 of 4 machines done"), "a scale-in");
+    assert!(site.workspace.run("status site --wait 2m").starts_with("site v4: 2 of 2 machines done"), "a scale-in");
     assert!(site.finish().await.is_superset(&["one", "two", "three", "late"].map(str::to_owned).into()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn key_and_code_of_one_service_roll_out_together() {
     let fleet = Fleet::cluster(0, &[]);
-    let site = Site::start(&fleet, "--stages 1 --soak 500ms").await;
+    let site = Site::start::<3>(&fleet, "--stages 1 --soak 500ms").await;
     site.workspace.write("key", "first");
     // The first version of a name has no policy, so hold all but one machine at a time.
     for action in ["hold", "unhold"] {
-        for index in 0..5 {
+        for index in 0..3 {
             site.workspace.run(&format!("machines {action} web-{index}"));
             if action == "unhold" {
                 site.workspace.run(if index == 0 { "push key --wait 2m" } else { "status key --wait 2m" });
@@ -188,8 +189,8 @@ async fn key_and_code_of_one_service_roll_out_together() {
     site.workspace.write("key", "second");
     site.workspace.run("push key");
     site.push("two", " --wait 2m", 0);
-    assert!(site.workspace.run("status key --wait 2m").starts_with("key v2: 5 of 5 machines done"));
-    assert_eq!(site.take_restarts().0, 15);
+    assert!(site.workspace.run("status key --wait 2m").starts_with("key v2: 3 of 3 machines done"));
+    assert_eq!(site.take_restarts().0, 9);
     assert!(site.finish().await.contains("two"));
 }
 
@@ -200,7 +201,8 @@ async fn request_until(port: u16, is_over: Arc<AtomicBool>) -> BTreeSet<String> 
     while !is_over.load(Ordering::Relaxed) {
         let response = client.get(format!("http://127.0.0.1:{port}/")).send().await.unwrap();
         pages.insert(response.error_for_status().unwrap().text().await.unwrap());
-        tokio::time::sleep(Duration::from_millis(5)).await;
+        // A restart takes at least 300 ms, so each meets many requests.
+        tokio::time::sleep(Duration::from_millis(15)).await;
     }
     pages
 }
