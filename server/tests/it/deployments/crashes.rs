@@ -102,6 +102,10 @@ async fn interrupted_restore_is_completed() {
 #[tokio::test]
 async fn live_tree_is_complete_after_a_kill_at_any_time() {
     const FILES: usize = 300;
+    /// The kills are spread over this time after the release's directory appears.
+    const WINDOW: Duration = Duration::from_millis(80);
+    // `make soak` sets a larger number.
+    let kills: u32 = std::env::var("GRAPEVINE_KILLS").map_or(6, |kills| kills.parse().unwrap());
     let (mut site, mut rng) = (Site::start("", &[]).await, Rng::from_seed(7));
     let write = |site: &Site, round: u32| {
         let names = (1..FILES).map(|number| format!("site/{}/{number}", number % 10));
@@ -114,7 +118,7 @@ async fn live_tree_is_complete_after_a_kill_at_any_time() {
     };
     write(&site, 0);
     site.push("0", 0);
-    for round in 1..=12 {
+    for round in 1..=kills {
         write(&site, round);
         site.workspace.run("push site");
         let release = format!("v{}", round + 1);
@@ -123,13 +127,13 @@ async fn live_tree_is_complete_after_a_kill_at_any_time() {
             assert!(Instant::now() < deadline, "{release} was not unpacked");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        tokio::time::sleep(rng.duration(Duration::ZERO, Duration::from_millis(80))).await;
+        tokio::time::sleep(rng.duration(WINDOW * (round - 1) / kills, WINDOW * round / kills)).await;
         site.web.kill();
         assert_complete(&site);
         site.web.restart();
     }
-    site.push("12", 0);
+    site.push(&kills.to_string(), 0);
     assert_complete(&site);
-    assert_eq!(site.take_hook_runs().last().unwrap(), "reload 12 12");
+    assert_eq!(site.take_hook_runs().last().unwrap(), &format!("reload {kills} {kills}"));
     eventually("partial releases are deleted", async || site.releases().len() == 2).await;
 }

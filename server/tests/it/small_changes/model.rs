@@ -24,10 +24,32 @@ use crate::small_changes::{archive, assert_live, deploying_peer, edit_in_place, 
 
 /// The value of `--keep-versions`.
 pub(crate) const KEPT: &str = "3";
-const PUSHES: u64 = 24;
 /// A file that a peer stores only once.
 const PLACED: &str = "large/placed";
 const PLACED_BYTES: u64 = 8 << 20;
+
+/// Twelve pushes include a kill of the server and one of the peer. `make soak` sets a larger number.
+fn min_pushes() -> u64 {
+    std::env::var("GRAPEVINE_PUSHES").map_or(12, |pushes| pushes.parse().unwrap())
+}
+
+/// Draws numbers below a bound: first each of them once, in a random order, and then any.
+struct Kinds {
+    count: u64,
+    unused: Vec<u64>,
+}
+
+impl Kinds {
+    fn new(count: u64, rng: &mut Rng) -> Self {
+        let mut unused: Vec<u64> = (0..count).collect();
+        unused.sort_by_cached_key(|_| rng.any());
+        Self { count, unused }
+    }
+
+    fn draw(&mut self, rng: &mut Rng) -> u64 {
+        self.unused.pop().unwrap_or_else(|| rng.below(self.count))
+    }
+}
 
 /// Pushes to `fleet`, and reads from `other` if there is such a host. `wait_for_space` must wait until the versions occupy
 /// at most the given number of bytes.
@@ -39,9 +61,14 @@ pub(crate) async fn run(fleet: &mut Fleet, other: Option<&Fleet>, wait_for_space
     workspace.write(&format!("site/{PLACED}"), random_bytes(0, usize::try_from(PLACED_BYTES).unwrap()));
     let mut hashes = BTreeMap::new();
     let mut largest = 0;
-    for push in 0..PUSHES {
+    let mut edits = Kinds::new(9, &mut rng);
+    let mut damages = Kinds::new(5, &mut rng);
+    for push in 0_u64.. {
+        if push >= min_pushes() && edits.unused.is_empty() && damages.unused.is_empty() {
+            break;
+        }
         for _ in 0..rng.below(4) {
-            edit(&workspace, &mut rng);
+            edit(&workspace, edits.draw(&mut rng), &mut rng);
         }
         if push % 6 == 5 {
             let running = workspace.command("push site --retry-for 1m").spawn().unwrap();
@@ -61,7 +88,7 @@ pub(crate) async fn run(fleet: &mut Fleet, other: Option<&Fleet>, wait_for_space
         // Without `.live.blobs`, the release has no drift, so an unchanged push leaves the blob as it is.
         assert!(is_served || !workspace.path(".live.blobs").exists(), "push {push}");
         if push % 2 == 0 && is_served {
-            damage_release(&workspace, &mut rng);
+            damage_release(&workspace, damages.draw(&mut rng), &mut rng);
             serves(fleet, &peer, &content).await;
         }
         let reader = other.unwrap_or(fleet);
@@ -102,11 +129,11 @@ fn chunk_list(content: &[u8]) -> Vec<u8> {
 }
 
 /// Does to the live release what a service or an operator might.
-fn damage_release(workspace: &Workspace, rng: &mut Rng) {
+fn damage_release(workspace: &Workspace, kind: u64, rng: &mut Rng) {
     let path = workspace.path("live").join(PLACED);
     let file = File::options().write(true).open(&path).unwrap();
     let offset = rng.below(PLACED_BYTES - 100);
-    match rng.below(6) {
+    match kind {
         0 => fs::remove_file(path).unwrap(),
         1 => file.set_len(offset).unwrap(),
         2 => fs::remove_dir_all(workspace.path("live").canonicalize().unwrap()).unwrap(),
@@ -115,9 +142,11 @@ fn damage_release(workspace: &Workspace, rng: &mut Rng) {
     }
 }
 
-fn edit(workspace: &Workspace, rng: &mut Rng) {
+fn edit(workspace: &Workspace, kind: u64, rng: &mut Rng) {
     let files = files_in(&workspace.path("site")).into_values().map(|(path, _)| path);
-    let files: BTreeSet<PathBuf> = files.filter(|path| !path.is_symlink()).collect();
+    // The large files must keep their names.
+    let may_edit = |path: &PathBuf| kind > 1 || !path.starts_with(workspace.path("site/large"));
+    let files: BTreeSet<PathBuf> = files.filter(|path| !path.is_symlink() && may_edit(path)).collect();
     let file = rng.pick(files).unwrap();
     let large = workspace.path("site").join(rng.pick(["large/a", "large/b", PLACED]).unwrap());
     let new = workspace.path(&format!(
@@ -128,10 +157,9 @@ fn edit(workspace: &Workspace, rng: &mut Rng) {
     ));
     let len = usize::try_from(rng.below(40_000)).unwrap();
     let bytes = random_bytes(rng.any(), len);
-    let is_small = !file.starts_with(workspace.path("site/large"));
-    match rng.below(10) {
-        0 if is_small => fs::remove_file(file).unwrap(),
-        1 if is_small => fs::rename(file, new).unwrap(),
+    match kind {
+        0 => fs::remove_file(file).unwrap(),
+        1 => fs::rename(file, new).unwrap(),
         2 => fs::write(new, bytes).unwrap(),
         3 => symlink("target", new).unwrap(),
         4 => fs::set_permissions(file, Permissions::from_mode(0o700)).unwrap(),
