@@ -181,12 +181,13 @@ async fn killed_download_resumes_in_its_placed_files_and_a_lost_data_directory_l
     let workspace = Workspace::new(&fleet);
     workspace.write("site/large", random_bytes(1, LARGE));
     workspace.run("push site");
-    let mut peer = deploying_peer(&fleet, &workspace, &["--download-limit", "3MiB"]).await;
+    let mut peer = deploying_peer(&fleet, &workspace, &["--download-limit=3MiB"]).await;
     let placed = || files_in(&workspace.path(".live.blobs"));
     eventually("half has arrived", async || placed().values().any(|(_, bytes)| *bytes > 5 * MIB)).await;
     assert!(stored_bytes(peer.dir()) < MIB);
     peer.kill();
     let begun = placed();
+    peer.args.retain(|arg| !arg.starts_with("--download-limit"));
     peer.restart();
     workspace.run("status site --wait 1m");
     assert_live(&workspace);
