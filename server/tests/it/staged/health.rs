@@ -30,7 +30,8 @@ async fn without_a_policy_health_must_pass_once_and_is_then_only_reported() {
 #[tokio::test]
 async fn confirmed_machine_survives_a_restart_and_aborts_the_rollout_when_it_falls_ill() {
     let fleet = Fleet::cluster(0, &[]);
-    let mut web = Web::start(&fleet, 2, "1m", "--stages 1,pause --soak 0").await;
+    // If the machine falls ill before its first check after the restart, it waits for the whole timeout.
+    let mut web = Web::start(&fleet, 2, "3s", "--stages 1,pause --soak 0").await;
     web.push("new", "", 0);
     web.wait_for_state(&fleet, StagesState::Paused).await;
     let is_confirmed = async || web.workspace.read("web-1/.live.releases/state.json").contains("confirmed");
