@@ -4,11 +4,13 @@ mod command_line;
 mod data_dirs;
 mod deployments;
 mod installation;
+mod installer;
 mod output;
 mod postgres;
 mod rollouts;
 mod snapshot;
 mod surface;
+mod turns;
 mod variables;
 
 use std::path::{Path, PathBuf};
@@ -22,7 +24,10 @@ struct Release(&'static str);
 const V0_1: Release = Release("0.1.0");
 const V0_2: Release = Release("0.2.0");
 const V0_3: Release = Release("0.3.0");
-const RELEASES: [Release; 3] = [V0_1, V0_2, V0_3];
+const V0_4: Release = Release("0.4.0");
+const RELEASES: [Release; 4] = [V0_1, V0_2, V0_3, V0_4];
+
+const PACKAGING: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging");
 
 impl Release {
     /// Returns the releases that have the fixture `name`. A release omits a list that it did not extend.

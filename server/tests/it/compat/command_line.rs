@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::process::{Command, Output};
 
 use super::snapshot::{Snapshot, Surface, add};
-use super::{RELEASES, V0_2, V0_3};
+use super::{RELEASES, V0_1};
 
 const DEPLOY_TABLE: &str = "[[peer.deploy]]";
 
@@ -96,24 +96,42 @@ fn toml_keys_remain() {
     }
 }
 
-#[test]
-fn deployment_keys_remain() {
-    let mut lines = vec!["[peer]\nport = 0\ndata-dir = 'data'".to_owned(), DEPLOY_TABLE.to_owned()];
-    let snapshots = [V0_2, V0_3].map(|release| Snapshot::of(release, "toml.txt"));
-    for key in snapshots.iter().flat_map(|snapshot| snapshot.items(DEPLOY_TABLE)).collect::<BTreeSet<_>>() {
+/// Returns a table with `keys`, after the table that it waits for.
+fn deployment_tables<'a>(keys: impl IntoIterator<Item = &'a str>) -> String {
+    let mut lines = vec![format!("{DEPLOY_TABLE}\nname = 'ci/base'\npath = '/srv/base'\n{DEPLOY_TABLE}")];
+    for key in keys {
         let value = match key {
+            "after" => "['ci/base']",
             "canary" => "true",
-            "check" | "health" | "reload" => "['sh', '-c', 'true']",
+            "check" | "drain" | "health" | "reload" | "undrain" => "['sh', '-c', 'true']",
+            "labels" => "'role=web'",
             "owner" | "group" => "'root'",
             "mode" => "'0755'",
+            "path" => "'/srv/site'",
             "shared" => "['uploads']",
             "timeout" => "'2m'",
             _ => "'ci/site'",
         };
         lines.push(format!("{key} = {value}"));
     }
-    let check = |lines: &[String]| with_config(&lines.join("\n"), ["config", "check"]);
-    assert_eq!(check(&lines), Ok(()));
-    lines.push("no-such-key = 1".to_owned());
-    assert!(check(&lines).unwrap_err().contains("unknown key"));
+    lines.join("\n")
+}
+
+#[test]
+fn deployment_keys_remain() {
+    let releases = RELEASES.into_iter().filter(|release| *release != V0_1);
+    let snapshots: Vec<_> = releases.map(|release| Snapshot::of(release, "toml.txt")).collect();
+    let mut keys: BTreeSet<_> = snapshots.iter().flat_map(|snapshot| snapshot.items(DEPLOY_TABLE)).collect();
+    let fleet = tempfile::tempdir().unwrap();
+    std::fs::write(fleet.path().join("site.toml"), deployment_tables(keys.clone())).unwrap();
+    let output = grapevine(["config", "check", fleet.path().to_str().unwrap(), "--label", "role=web"]);
+    assert!(output.status.success(), "{output:?}");
+
+    // Only a fleet configuration can have this key.
+    keys.remove("labels");
+    let local = format!("[peer]\nport = 0\ndata-dir = 'data'\n{}", deployment_tables(keys));
+    assert_eq!(with_config(&local, ["config", "check"]), Ok(()));
+    assert!(
+        with_config(&format!("{local}\nno-such-key = 1"), ["config", "check"]).unwrap_err().contains("unknown key")
+    );
 }

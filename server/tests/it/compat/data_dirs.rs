@@ -1,5 +1,5 @@
-//! Checks that the data directories and backups of each release open whole. [`super::rollouts`] runs the servers of
-//! release 0.3.0, which need their peer.
+//! Checks that the data directories and backups of each release open whole. [`super::rollouts`] and
+//! [`super::turns`] run the servers of releases 0.3.0 and 0.4.0, which need their peers.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -8,7 +8,7 @@ use grapevine_testbed::wait::eventually;
 use reqwest::Method;
 use serde_json::Value;
 
-use super::installation::Installation;
+use super::installation::{Installation, Server};
 use super::{RELEASES, Release, V0_1, V0_2, assert_contains, elements, fields};
 use crate::support::app::form;
 
@@ -34,11 +34,26 @@ fn assert_same_output(installation: &Installation, data_dir: &str) {
     }
 }
 
-pub(super) fn restore_backup(installation: &Installation) {
+fn restore_backup(installation: &Installation) {
     installation.run("backup --verify backup");
     installation.run("restore backup --data-dir server");
     installation.run("fsck --data-dir server");
     assert_same_output(installation, "server");
+}
+
+/// Copies the directories of `release`, and replaces that of the server with its restored backup.
+pub(super) fn with_restored_server(release: Release) -> Installation {
+    let installation = Installation::of(release);
+    fs::remove_dir_all(installation.path("server")).unwrap();
+    installation.add(release, "backup.tar.gz");
+    restore_backup(&installation);
+    installation
+}
+
+/// A restored server refuses writes until every machine has reported, and some in the fixtures never return.
+pub(super) async fn recover(server: &Server) {
+    let recovery = server.request("admin", Method::POST, "/recover").send().await.unwrap();
+    assert!(recovery.status().is_success(), "{recovery:?}");
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! Upgrades a peer of release 0.2.0 that has a directory and a file live.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 
 use super::V0_2;
 use super::installation::Installation;
@@ -11,14 +10,13 @@ use crate::support::disk::assert_reused;
 #[tokio::test(flavor = "multi_thread")]
 async fn upgraded_peer_keeps_its_releases_and_deploys_the_next() {
     let mut installation = Installation::of(V0_2);
-    let links = ["srv/site", "srv/app.conf"].map(|link| installation.path(link));
-    let releases = || links.each_ref().map(|link| (fs::read_link(link).unwrap(), fs::metadata(link).unwrap().ino()));
-    let before = releases();
+    let links = ["srv/site", "srv/app.conf"];
+    let before = installation.live_releases(links);
     let _running = installation.serve_and_deploy().await;
     for name in ["web/site", "app.conf"] {
         installation.run(&format!("status alice/{name} --wait 1m"));
     }
-    assert_eq!(releases(), before);
+    assert_eq!(installation.live_releases(links), before);
     assert_eq!(installation.read("hooks.log"), "");
     assert_eq!(installation.read("srv/site/index.html"), "version 3\n");
     assert_eq!(installation.read("srv/app.conf"), "version 2\n");

@@ -1,7 +1,7 @@
 //! Runs real processes on a temporary copy of the data that a release wrote.
 
 use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -73,6 +73,12 @@ impl Installation {
         self.read("hooks.log").lines().map(str::to_owned).collect()
     }
 
+    /// Returns the path and inode of the release behind each symlink.
+    pub(super) fn live_releases<const N: usize>(&self, links: [&str; N]) -> [(PathBuf, u64); N] {
+        let links = links.map(|link| self.path(link));
+        links.map(|link| (fs::read_link(&link).unwrap(), fs::metadata(link).unwrap().ino()))
+    }
+
     pub(super) fn set(&mut self, variable: &str, value: &str) {
         self.variables.push((variable.to_owned(), value.to_owned()));
     }
@@ -114,10 +120,7 @@ impl Installation {
         // A peer is ready only after it has reconciled its deployments.
         let ready = format!("http://{}/ready", logged_address(&peer, "[Ops]"));
         eventually("the peer is ready", async || reqwest::get(&ready).await.unwrap().status() == 200).await;
-        eventually("the peer reports", async || {
-            elements(&server.json("admin", "/machines?state=online").await).any(|machine| machine["name"] == "web-1")
-        })
-        .await;
+        server.wait_until_online("web-1").await;
         (server, peer)
     }
 
@@ -163,6 +166,13 @@ impl Server {
 
     pub(super) async fn json(&self, token: &str, route: &str) -> Value {
         self.get(token, route).await.json().await.unwrap()
+    }
+
+    pub(super) async fn wait_until_online(&self, name: &str) {
+        eventually(&format!("{name} reports"), async || {
+            elements(&self.json("admin", "/machines?state=online").await).any(|machine| machine["name"] == name)
+        })
+        .await;
     }
 
     async fn assert_has_versions(&self, token: &str, file: &str, history: &Value) {

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::installation::{Installation, logged_address};
 use super::snapshot::{Snapshot, Surface, add};
-use super::{Release, elements, fields};
+use super::{PACKAGING, Release, elements, fields};
 
 /// Lists the fields of `value` as `path.field:type`, and as `path.field` for those that may be null. IDs that serve as
 /// keys become `*`.
@@ -86,12 +86,14 @@ async fn other_listeners_keep_their_routes_and_fields() {
 
 async fn check_listeners(release: Release) {
     let mut installation = Installation::of(release);
+    installation.set("GRAPEVINE_DOWNLOADS", PACKAGING);
     let (server, peer) = installation.serve_and_deploy().await;
     let snapshot = Snapshot::of(release, "listeners.txt");
     let mut current = Surface::new();
     for subject in snapshot.subjects() {
         let (listener, route) = subject.split_once(' ').unwrap();
         let address = match listener {
+            "api" => logged_address(&server.process, READY),
             "server-ops" => logged_address(&server.process, "[Ops]"),
             "peer-ops" => logged_address(&peer, "[Ops]"),
             _ => logged_address(&peer, READY),

@@ -2,38 +2,32 @@
 //! from a PostgreSQL dump. The peer runs the candidate, has a shared path and reads a confidential name.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
 
 use grapevine_testbed::process::Process;
 use reqwest::Method;
 
-use super::data_dirs::restore_backup;
+use super::data_dirs::{recover, with_restored_server};
 use super::installation::{Installation, Server};
 use super::snapshot::Snapshot;
 use super::{V0_3, postgres};
 
-/// Returns the path and inode of each live release.
-fn live_releases(installation: &Installation) -> [(PathBuf, u64); 3] {
-    let links = ["srv/site", "srv/app.conf", "srv/password"].map(|link| installation.path(link));
-    links.map(|link| (fs::read_link(&link).unwrap(), fs::metadata(link).unwrap().ino()))
-}
+const LINKS: [&str; 3] = ["srv/site", "srv/app.conf", "srv/password"];
 
 /// Starts the server and the peer, and checks that everything is as the release left it.
 async fn open(installation: &mut Installation) -> (Server, Process) {
-    let before = live_releases(installation);
+    let before = installation.live_releases(LINKS);
     // The peer starts at once, because the server aborts a rollout if a machine on the candidate stays silent.
     let (server, peer) = installation.serve_and_deploy().await;
     installation.assert_served_whole(&server).await;
     assert_eq!(server.get("scoped", &installation.file_route("site")).await.status(), 200);
     assert!(server.get("scoped", &installation.file_route("password")).await.status().is_client_error());
-    assert_eq!(live_releases(installation), before);
+    assert_eq!(installation.live_releases(LINKS), before);
     (server, peer)
 }
 
 /// Checks that the rollout ends with a promotion, and that the peer has run no command since it started.
 async fn resume(installation: &Installation, server: &Server) {
-    let before = live_releases(installation);
+    let before = installation.live_releases(LINKS);
     installation.run("rollout resume web/site");
     for name in ["web/site", "app.conf", "db/password"] {
         installation.run(&format!("status alice/{name} --wait 1m"));
@@ -41,7 +35,7 @@ async fn resume(installation: &Installation, server: &Server) {
     let stages = server.json("alice", &format!("{}/stages", installation.file_route("site"))).await;
     assert_eq!(stages["state"], "promoted", "{stages}");
     assert_eq!(installation.read("hooks.log"), "");
-    assert_eq!(live_releases(installation), before);
+    assert_eq!(installation.live_releases(LINKS), before);
     assert_eq!(installation.read("srv/site/index.html"), "version 3\n");
     assert_eq!(installation.read("srv/site/uploads/photo.txt"), "written by the service\n");
     assert_eq!(installation.read("srv/password"), "correct horse\n");
@@ -84,14 +78,9 @@ async fn data_directories_open_whole_and_take_further_versions() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_opens_whole() {
-    let mut installation = Installation::of(V0_3);
-    fs::remove_dir_all(installation.path("server")).unwrap();
-    installation.add(V0_3, "backup.tar.gz");
-    restore_backup(&installation);
+    let mut installation = with_restored_server(V0_3);
     let (server, _peer) = open(&mut installation).await;
-    // A restored server refuses writes until every machine has reported, and `web-2` does not return.
-    let recovery = server.request("admin", Method::POST, "/recover").send().await.unwrap();
-    assert!(recovery.status().is_success(), "{recovery:?}");
+    recover(&server).await;
     resume(&installation, &server).await;
 }
 

@@ -3,10 +3,14 @@
 use grapevine_api::error::ApiError;
 use grapevine_api::metrics::families::FAMILIES;
 use reqwest::{Method, StatusCode};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use shared::ids::Version;
 use shared::wire::accounts::UserRole;
 use shared::wire::condition::Condition;
+use shared::wire::notification::Notification;
+use shared::wire::release_event::ReleaseFrame;
 use shared::wire::stream::StreamFrame;
 
 use super::snapshot::{Snapshot, Surface, add};
@@ -136,16 +140,27 @@ fn condition_codes_remain() {
     }
 }
 
-#[test]
-fn stream_frames_round_trip_without_losing_fields() {
-    for release in Release::having("stream.jsonl") {
-        for (number, line) in (1..).zip(release.read("stream.jsonl").lines()) {
-            let location = format!("{}/stream.jsonl:{number}", release.0);
-            let frame: StreamFrame = serde_json::from_str(line).expect(&location);
+/// Reads each line of `fixture` as the type that the server sends, and checks that writing it loses no field.
+fn assert_round_trips<T: Serialize + DeserializeOwned>(fixture: &str) {
+    for release in Release::having(fixture) {
+        for (number, line) in (1..).zip(release.read(fixture).lines()) {
+            let location = format!("{}/{fixture}:{number}", release.0);
+            let message: T = serde_json::from_str(line).expect(&location);
             let recorded: Value = serde_json::from_str(line).unwrap();
-            assert_contains(&serde_json::to_value(frame).unwrap(), &recorded, &location);
+            assert_contains(&serde_json::to_value(message).unwrap(), &recorded, &location);
         }
     }
+}
+
+#[test]
+fn stream_frames_round_trip_without_losing_fields() {
+    assert_round_trips::<StreamFrame>("stream.jsonl");
+    assert_round_trips::<ReleaseFrame>("release-events.jsonl");
+}
+
+#[test]
+fn notifications_round_trip_without_losing_fields() {
+    assert_round_trips::<Notification>("notifications.jsonl");
 }
 
 #[test]

@@ -75,15 +75,14 @@ fn tries_proxy(variable: &str, others: &[(&str, &str)]) -> bool {
     message.contains(&proxy)
 }
 
-/// Returns whether a server tries to read the file in `variable` when the other variables of libpq name valid files.
-fn database_tls_file_is_read(variable: &str) -> bool {
+/// Returns the error of a server whose database URL ends in `query`. The other variables of libpq name valid files.
+fn database_error(query: &str, variable: &str, value: &str) -> String {
     let dir = tempfile::tempdir().unwrap();
     let certified = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     std::fs::write(dir.path().join("cert.pem"), certified.cert.pem()).unwrap();
     std::fs::write(dir.path().join("key.pem"), certified.signing_key.serialize_pem()).unwrap();
     let [closed] = free_ports();
-    let storage =
-        format!("--database-url 'postgres://127.0.0.1:{closed}/db?sslmode=require' --blob-url s3://bucket/prefix");
+    let storage = format!("--database-url 'postgres://127.0.0.1:{closed}/db{query}' --blob-url s3://bucket/prefix");
     let serve = format!(r#"cd "$DIR" && "$BINARY" serve --port 0 --peer-port 0 {storage}"#);
     let variables = [
         ("DIR", dir.path().to_str().unwrap()),
@@ -93,9 +92,9 @@ fn database_tls_file_is_read(variable: &str) -> bool {
         ("PGSSLROOTCERT", "cert.pem"),
         ("PGSSLCERT", "cert.pem"),
         ("PGSSLKEY", "key.pem"),
-        (variable, "absent.pem"),
+        (variable, value),
     ];
-    shell(&serve, &variables).contains("absent.pem")
+    shell(&serve, &variables)
 }
 
 #[test]
@@ -105,7 +104,10 @@ fn process_variables_take_effect() {
         let is_read = match variable {
             "HTTPS_PROXY" | "https_proxy" => tries_proxy(variable, &[]),
             "NO_PROXY" | "no_proxy" => !tries_proxy("HTTPS_PROXY", &[(variable, "127.0.0.1")]),
-            "PGSSLCERT" | "PGSSLKEY" | "PGSSLROOTCERT" => database_tls_file_is_read(variable),
+            "PGSSLCERT" | "PGSSLKEY" | "PGSSLROOTCERT" => {
+                database_error("?sslmode=require", variable, "absent.pem").contains("absent.pem")
+            }
+            "PGSSLMODE" => database_error("", variable, "invalid").contains(variable),
             "NOTIFY_SOCKET" => notify_socket_is_read(),
             "NO_COLOR" => no_color_is_read(),
             "RUST_LOG" => rust_log_is_read(),
