@@ -7,12 +7,14 @@
 #   GRAPEVINE_COMPAT_BINARY_0_1_0  use this binary instead of building release 0.1.0; formerly GRAPEVINE_COMPAT_BINARY
 #   GRAPEVINE_COMPAT_BINARY_0_2_0  use this binary instead of building release 0.2.0
 #   GRAPEVINE_COMPAT_BINARY_0_3_0  use this binary instead of building release 0.3.0
+#   GRAPEVINE_COMPAT_BINARY_0_4_0  use this binary instead of building release 0.4.0
 #   GRAPEVINE_COMPAT_NEW_BINARY    use this binary instead of building the working tree
 set -euo pipefail
 declare -A BINARIES=(
     [0.1.0]=${GRAPEVINE_COMPAT_BINARY_0_1_0:-${GRAPEVINE_COMPAT_BINARY:-}}
     [0.2.0]=${GRAPEVINE_COMPAT_BINARY_0_2_0:-}
     [0.3.0]=${GRAPEVINE_COMPAT_BINARY_0_3_0:-}
+    [0.4.0]=${GRAPEVINE_COMPAT_BINARY_0_4_0:-}
     [new]=${GRAPEVINE_COMPAT_NEW_BINARY:-}
 )
 for name in "${!BINARIES[@]}"; do BINARIES[$name]=${BINARIES[$name]:+$(realpath "${BINARIES[$name]}")}; done
@@ -27,6 +29,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/compat/deployments.sh
 . scripts/compat/stages.sh
 . scripts/compat/rollouts.sh
+. scripts/compat/turns.sh
 . scripts/compat/confidential.sh
 . scripts/compat/zones.sh
 . scripts/compat/rollback.sh
@@ -71,12 +74,18 @@ run_scenarios() {
         staged_rollout
         confidential_name new "$NEW" "$NEW"
     fi
+    if has_turns; then
+        holds_and_turns new "$NEW" "$OLD"
+        holds_and_turns old "$OLD" "$NEW"
+        fleet_configuration new "$NEW" "$OLD"
+        fleet_configuration old "$OLD" "$NEW"
+    fi
     zoned_fleet
     serve_placed_file
     roll_back
 }
 
-if [ $# = 0 ]; then set -- 0.1.0 0.2.0 0.3.0; fi
+if [ $# = 0 ]; then set -- 0.1.0 0.2.0 0.3.0 0.4.0; fi
 for tool in curl jq epmd "$RABBITMQ"; do
     have "$tool" || die "$tool is missing; run 'apt-get install curl jq rabbitmq-server'"
 done

@@ -36,9 +36,10 @@ canary = true
 TOML
 }
 
-# Removes what the manual's table lists for $RELEASE. The table of deployments is the last in the file.
+# Removes what the manual's table lists for $RELEASE, if it has a row. The table of deployments is the last in the file.
 remove_rejected_keys() {
     local key
+    grep -q "^| $RELEASE |.*\`" "$UPGRADING" || return 0
     sed -n "/^| Return to |/,/^| $RELEASE |/p" "$UPGRADING" | grep -oP "\`\K[][a-z.][][a-z.-]*(?=\`)" | while read -r key; do
         if [ "$key" = '[[peer.deploy]]' ]; then sed -i '/^\[\[peer.deploy/,$d' first.toml; else sed -i "/^$key =/d" first.toml; fi
     done
@@ -118,7 +119,7 @@ roll_back() {
 
     remove_rejected_keys
     if has_policies; then
-        follow "$NEW" "$UPGRADING" "To 0.3.0" 1
+        if ! has_turns; then follow "$NEW" "$UPGRADING" "To 0.3.0" 1; fi
         stop server
         start_server "$OLD"
     else
@@ -131,7 +132,7 @@ roll_back() {
     start_bridge "$OLD"
     for peer in first second; do
         stop "$peer"
-        if [ "$peer" = first ]; then rm -r srv/.live.blobs; fi
+        if [ "$peer" = first ] && ! has_turns; then rm -r srv/.live.blobs; fi
         if ! has_policies; then follow "$OLD" "$UPGRADING" "$RESTORE_STEPS" 4 "$peer"; fi
         start_peer "$OLD" "$peer" "$ENTRY"
     done

@@ -75,7 +75,7 @@ mixed_rollouts() {
     expect_fleet version-1 "$canary,check 3,reload 3" "$rest,check 3,reload 3"
 
     bypass_stages "$other"
-    if [ "$1" = new ]; then pace_old_peers; fi
+    if [ "$1" = new ] && ! has_turns; then pace_old_peers; fi
     stop first second third bridge server
 }
 
@@ -95,7 +95,15 @@ bypass_stages() {
     diff -r version-1 pulled
 }
 
-# Continues bypass_stages with a new server. The old peers "first" and "second" revert one at a time, and cannot be held.
+# expect_turns COUNT: checks that COUNT reloads have run one at a time since the file slow-reloads was created.
+expect_turns() {
+    local reloads
+    reloads=$(paste -sd, slow-reloads)
+    [[ $reloads, =~ ^(down,up,){$1}$ ]] || die "expected $1 reloads in turns, but saw '$reloads'"
+    rm slow-reloads
+}
+
+# Continues bypass_stages with a new server. The 0.3.0 peers "first" and "second" revert one at a time, and cannot be held.
 pace_old_peers() {
     local old
     old=$(client "$NEW" machines --json | jq -r --arg release "$RELEASE" 'map(select(.version == $release))[0].name')
@@ -106,8 +114,7 @@ pace_old_peers() {
     : >slow-reloads
     client "$NEW" rollout abort site >>client.log
     expect_push late 1
-    [ "$(paste -sd, slow-reloads)" = down,up,down,up,down,up ] || die "the reverts overlapped: $(paste -sd, slow-reloads)"
-    rm slow-reloads
+    expect_turns 3
     client "$NEW" rollback site --to 1 --wait "$TIMEOUT_SECONDS" >>client.log
     grep -q "too old to take turns.*$old" client.log || die "the rollback did not name the old peers"
 }
