@@ -32,7 +32,9 @@ async fn one_copy_enters_a_zone_and_another_machine_replaces_its_gateway() {
         machines.push((name, node));
     }
     let table = app.workspace.run("machines");
-    assert!(table.contains("ZONE") && table.matches(" far\n").count() == 4, "{table}");
+    // A note that the name has not been published may follow the zone.
+    let in_zone = table.lines().filter(|line| line.split_whitespace().any(|cell| cell == "far"));
+    assert!(table.contains("ZONE") && in_zone.count() == 4, "{table}");
 
     // Until the census has spread, several machines consider themselves the gateway.
     let seed = AtomicU64::new(0);
