@@ -38,7 +38,7 @@ dist: ## build static binaries for x86-64 and ARM64, with packages and install.s
 
 dev: ## serve the dashboard with live reload, proxying to a running server (installs Trunk)
 	@scripts/wasm-setup.sh --dev
-	@bash -c '. scripts/say.sh && exec trunk serve'
+	@bash -c '. scripts/say.sh && . scripts/tools.sh && exec trunk serve'
 
 lint: ## check formatting, and run clippy and shellcheck
 	@scripts/lint.sh
@@ -55,7 +55,7 @@ test-dashboard: ## build the optimised dashboard, and test its size and loading
 test-package: ## test the installer, the static binaries and the packages, and the container image's contents (needs root and Debian; takes BINARY too)
 	@scripts/test-package.sh $(if $(BINARY),--binary "$(BINARY)")
 
-compat: ## run releases 0.1.0, 0.2.0 and 0.3.0 with this checkout in mixed overlays
+compat: ## run releases 0.1.0 to 0.4.0 with this checkout in mixed overlays
 	@scripts/compat.sh
 
 fuzz: ## fuzz the parsers and the protocol core: make fuzz SECONDS=600 (per target, default 60)
@@ -63,10 +63,13 @@ fuzz: ## fuzz the parsers and the protocol core: make fuzz SECONDS=600 (per targ
 	@scripts/fuzz.sh $(SECONDS)
 
 soak: ## run longer fault tests: make soak SEEDS=5000..9000 KILLS=500 (default 5,000 gossip and 10,000 rollout seeds, and 200)
-	@GRAPEVINE_SEEDS=$(or $(SEEDS),1000..6000) cargo test --release -p shared --test it convergence_ -- --nocapture
-	@GRAPEVINE_SEEDS=$(or $(SEEDS),1000..11000) cargo test --workspace --exclude web --test rollouts -- --nocapture
+	@GRAPEVINE_SEEDS=$(or $(SEEDS),1000..6000) cargo test --release -p shared --test it -- --nocapture convergence_ fetch_
+	@GRAPEVINE_SEEDS=1..4 cargo test --release -p shared --test it -- meets_bounds meet_bounds percent_failure
+	@GRAPEVINE_SEEDS=$(or $(SEEDS),1000..11000) cargo test --workspace --exclude web --lib roster::tests::simulation -- --nocapture
 	@scripts/test-setup.sh
 	@GRAPEVINE_KILLS=$(or $(KILLS),200) cargo test --workspace --exclude web --test it multi_host::model
+	@GRAPEVINE_KILLS=$(or $(KILLS),200) cargo test --workspace --exclude web --test it live_tree_is_complete
+	@GRAPEVINE_PUSHES=48 cargo test --workspace --exclude web --test it random_edits
 	@cargo test --workspace --exclude web --test it broker_cluster -- --ignored
 
 bench: ## benchmark the codec, merging, reconciliation and the simulator

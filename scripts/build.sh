@@ -3,7 +3,7 @@
 #
 #   scripts/build.sh           the binary that runs the fastest: target/release/grapevine (or where CARGO_TARGET_DIR is)
 #   scripts/build.sh --quick   the one that is built the soonest, and that the tests run: target/debug/grapevine
-#   scripts/build.sh --tests   that one and the tests, not run
+#   scripts/build.sh --tests ARG...   that one and the tests that these arguments of Cargo select, not run
 #
 # The first time, three things are done side by side: compiling the dashboard, building the tools that pack it, and, with
 # what the other two leave of the CPU, the server's dependencies. The server itself comes last: it has the dashboard inside.
@@ -13,12 +13,10 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/progress.sh
 TARGET_DIR=${CARGO_TARGET_DIR:-target}
 
-debug=(cargo build --workspace --exclude web)
 case "${1:-}" in
     "") what="$TARGET_DIR/release/grapevine" server=(cargo build -p server --release) ;;
-    # With any test selected, the libraries get the features that the tests need, so that both builds share them.
-    --quick) what="$TARGET_DIR/debug/grapevine" server=("${debug[@]}" --bin grapevine --test structure) ;;
-    --tests) what="tests" server=("${debug[@]}" --tests) ;;
+    --quick) what="$TARGET_DIR/debug/grapevine" server=(cargo build -p server -p grapevine-test-features --bin grapevine) ;;
+    --tests) what="tests" server=(cargo build "${@:2}") ;;
     *) die "unknown argument '$1' (see the top of $0)" ;;
 esac
 if [ $# = 0 ]; then

@@ -11,9 +11,9 @@ mkdir -p "$copy"
 tar --create --exclude=fixtures --exclude=fuzz .cargo Cargo.* dashboard docs packaging server shared web | tar -xC "$copy"
 cd "$copy"
 grep -rlE --include='*.rs' '^(mod released;|pub use crate::released::)' . |
-    xargs sed -i -z -E 's/\nmod released;//; s/#\[doc\(hidden\)\]\npub use crate::released::[^;]*;//'
+    xargs sed -i -z -E 's/\nmod released;//; s/#\[doc\(hidden\)\]\npub use crate::released::[^;]*;//g'
 # With another version, Cargo shares the dependencies but never mistakes these builds for the checkout's.
 sed -i -E 's/^(version = "[0-9.]+)"/\1-without-released"/' Cargo.toml
-# With any test selected, the dependencies have the features that clippy has checked them with.
-cargo check --quiet --offline --workspace --exclude web --bin grapevine --test structure
+# The second package gives the dependencies the features that clippy has checked them with.
+cargo check --quiet --offline -p server -p grapevine-test-features --bin grapevine
 cargo check --quiet --offline -p web --target wasm32-unknown-unknown --profile wasm-release

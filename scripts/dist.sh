@@ -8,6 +8,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/say.sh
 # shellcheck source=/dev/null
 . scripts/tools.sh
+# shellcheck source=/dev/null
+. scripts/progress.sh
 
 TARGET_DIR=${CARGO_TARGET_DIR:-target}
 REQUIREMENTS=scripts/dist-requirements.txt
@@ -44,20 +46,21 @@ install_std_source() {
 
 # build TARGET
 build() (
-    local command=(cargo-zigbuild rustc --quiet --locked --release --package server --bin grapevine --target "$1")
+    local command=(counted "$1" cargo-zigbuild rustc --locked --release --package server --bin grapevine --target "$1")
     export PATH=$ZIG/bin:$PATH GRAPEVINE_DASHBOARD_DIR=$TARGET_DIR/web-release
     # Backtraces need the symbol table, which Zig would strip along with the debug information.
     export TARGET_CFLAGS=-g0
     local keep_symbols=-Cstrip=none
-    if add_std "$1"; then exec "${command[@]}" -- "$keep_symbols"; fi
+    if add_std "$1"; then "${command[@]}" -- "$keep_symbols"; return; fi
     install_std_source
     # A standard library that is built here has no start files, so Zig supplies those of its musl.
-    RUSTC_BOOTSTRAP=1 exec "${command[@]}" -Zbuild-std -- "$keep_symbols" -Clink-self-contained=no
+    RUSTC_BOOTSTRAP=1 "${command[@]}" -Zbuild-std -- "$keep_symbols" -Clink-self-contained=no
 )
 
 [ $# -gt 0 ] || set -- x86_64 aarch64
 have_zig || stage "install Zig" install_zig
-scripts/test-dashboard.sh
+scripts/wasm-setup.sh
+stage "optimised dashboard" scripts/web-build.sh "$TARGET_DIR/web-release"
 binaries=()
 for cpu; do
     stage "binary for $cpu" build "$cpu-unknown-linux-musl"

@@ -12,6 +12,7 @@ have shellcheck || { have apt-get && apt_install shellcheck; } || die "shellchec
 
 # The scripts of release 0.1.0 are exempt. Every other script is checked.
 scripts=(packaging/debian/{postinst,prerm,postrm} packaging/install.sh packaging/openrc/grapevine packaging/test/*.sh scripts/compat/*.sh)
+scripts+=(server/crates/testbed/src/hook.sh)
 for script in scripts/*.sh; do
     case $(basename "$script" .sh) in
         build | fuzz | pictures | progress | say | test | test-setup | wasm-setup | web-build) ;;
@@ -55,6 +56,7 @@ have actionlint || install_actionlint
 stage "actionlint" check_workflow
 have_python_linters || stage "install ruff and mypy" install_python_linters
 stage "ruff and mypy" check_python
+stage "features" scripts/check-features.sh
 stage "clippy" cargo clippy --workspace --exclude web --all-targets -- -D warnings
 # The release profile shares compiled macros with the dashboard build.
 stage "clippy (WASM)" cargo clippy -p web --target wasm32-unknown-unknown --profile wasm-release \

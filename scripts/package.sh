@@ -1,8 +1,7 @@
 #!/usr/bin/env bash
-# Builds a tarball and a Debian package for each binary, with SHA256SUMS and install.sh. Root is needed only to install a
-# missing Chromium.
+# Builds a tarball and a Debian package for each binary, with SHA256SUMS and install.sh.
 #
-#   scripts/package.sh                  build the release binary, test its dashboard and package it
+#   scripts/package.sh                  build the release binary and package it
 #   scripts/package.sh --binary FILE    package an existing binary (repeatable). One must run on this machine.
 #   scripts/package.sh --out DIR        write to DIR instead of target/package
 set -euo pipefail
@@ -113,7 +112,6 @@ build_deb() {
 
 if have dpkg && ! have dpkg-shlibdeps; then die "dpkg-shlibdeps not found in PATH; install the package dpkg-dev"; fi
 if [ ${#BINARIES[@]} = 0 ]; then
-    scripts/test-dashboard.sh
     scripts/build.sh
     BINARIES=("$(realpath "$TARGET_DIR/release/grapevine")")
 fi

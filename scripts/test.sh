@@ -5,6 +5,11 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/say.sh
 . scripts/tools.sh
 
+read -ra selection <<<"$(scripts/test-targets.sh "$@")"
 stage "test set-up" scripts/test-setup.sh
-stage "build" scripts/build.sh --tests
-stage "tests" cargo-nextest nextest run --workspace --exclude web "$@"
+# Only the server's tests need the dashboard.
+case " ${selection[*]} " in
+    *" --workspace "* | *" --package=server "*) stage "build" scripts/build.sh --tests "${selection[@]}" ;;
+    *) WASM_NO_OPT=1 scripts/wasm-setup.sh ;;
+esac
+stage "tests" cargo-nextest nextest run "${selection[@]}" "$@"

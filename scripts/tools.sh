@@ -1,10 +1,10 @@
 # shellcheck shell=bash
-# Installs the test tools that Debian does not package, from conda-forge. Source it after say.sh.
+# Installs the tools that Debian does not package, from conda-forge. Source it after say.sh.
 
 TOOLS=${XDG_DATA_HOME:-$HOME/.local/share}/grapevine-tools
 CONDA_FORGE=https://conda.anaconda.org/conda-forge
 NEXTEST_VERSION=0.9.132
-PATH=$TOOLS/cargo-nextest/bin:$TOOLS/actionlint/bin:$PATH
+PATH=$TOOLS/trunk/bin:$TOOLS/cargo-nextest/bin:$TOOLS/actionlint/bin:$PATH
 
 # download_package NAME VERSION BUILD SHA256: unpacks the programs of a package for x86-64 into $TOOLS/NAME.
 download_package() (

@@ -41,7 +41,8 @@ fingerprint() {
         echo "$PROFILE"
         rustc -V
         if [ "$PROFILE" = wasm-release ]; then wasm-opt --version; fi
-        find web dashboard shared/src shared/Cargo.toml scripts/web-build.sh scripts/pack Cargo.toml Cargo.lock -path web/dist -prune -o -type f -print0 |
+        find web dashboard shared/src shared/Cargo.toml server/crates/control scripts/web-build.sh scripts/pack Cargo.toml Cargo.lock \
+            -path web/dist -prune -o -type f -print0 |
             LC_ALL=C sort -z | xargs -0 sha256sum
     } | sha256sum | cut -d ' ' -f 1
 }
@@ -101,16 +102,14 @@ if [ "$PROFILE" = wasm-release ]; then
         wasm-opt --quiet -Oz -Oz --strip-debug --strip-producers "$module" -o "$new/opt" 2> >(grep -v "unknown name subsection" >&2)
         mv "$new/opt" "$module"
     done
+    sed -i '/href="web\.js"/{p;s/web\.js/parts.js/}' "$new/index.html"
     sed -i 's/^ *//; /^\/\*.*\*\/$/d; /^$/d' "$new/style.css"
     hash_names
     "$TARGET_DIR/pack/release/pack" compress "$new"/*
     gzip -9nk "$new"/*.{html,css,js,svg,wasm}
-else
-    sed -i '/parts\.js/d' "$new/index.html"
-    if [ "$PROFILE" = wasm-quick ]; then
-        hash_names
-        gzip -1nk "$new"/*.wasm
-    fi
+elif [ "$PROFILE" = wasm-quick ]; then
+    hash_names
+    gzip -1nk "$new"/*.wasm
 fi
 printf '%s\n' "$print" >"$new/.built-from"
 chmod 755 "$new"

@@ -12,8 +12,17 @@ const WASM_TARGET: &str = "wasm32-unknown-unknown";
 /// Older versions of `wasm-opt` succeed but produce a module that browsers reject.
 const MIN_WASM_OPT: u32 = 116;
 /// Inputs of the dashboard build, relative to the workspace root.
-const SOURCES: &[&str] =
-    &["Cargo.lock", "Cargo.toml", "dashboard", "scripts", "shared/src", "web/Cargo.toml", "web/src", "web/ui"];
+const SOURCES: &[&str] = &[
+    "Cargo.lock",
+    "Cargo.toml",
+    "dashboard",
+    "scripts",
+    "server/crates/control",
+    "shared/src",
+    "web/Cargo.toml",
+    "web/src",
+    "web/ui",
+];
 const PLACEHOLDER: &str = "<!doctype html><meta charset=utf-8><title>Grapevine</title>
 <p>This debug build has no dashboard. Run <code>scripts/web-build.sh</code> and rebuild, or use <code>make run</code>.
 ";

@@ -1,11 +1,10 @@
-//! Searches and orders the rows of the machine and rollout tables.
+//! Searches and orders the rows of the machine and delivery tables.
 
-use std::collections::BTreeMap;
-
+use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
+use grapevine_control::wire::machine::MachineOut;
+use grapevine_control::wire::turn::HoldOut;
 use shared::format::printable;
-use shared::ids::PeerId;
-use shared::wire::deploy_report::Definition;
-use shared::wire::fleet::{MachineCondition, MachineOut, MachineState, RolloutMachine, RolloutOut};
+use shared::wire::fleet::{MachineCondition, MachineState};
 use shared::wire::labels::Labels;
 
 use crate::model::Model;
@@ -15,12 +14,17 @@ const MIN_ID_PREFIX: usize = 6;
 /// The displayed state of a machine that a restarted server still expects, and the condition that marks it.
 pub(crate) const RECONNECTING: &str = "reconnecting";
 
-/// Adds what only the event stream knows to a fetched roster: undelivered changes, and machines that are reconnecting.
+/// Shows holds as conditions, and adds what only the event stream knows: undelivered changes, and machines that are
+/// reconnecting.
 #[doc(hidden)]
 pub fn annotated(model: &Model, mut machines: Vec<MachineOut>) -> Vec<MachineOut> {
     let held_up = model.held_up_changes();
     for machine in &mut machines {
         machine.files_behind = machine.files_behind.map(|behind| behind.max(held_up));
+        if let Some(HoldOut { since, message, .. }) = &machine.hold {
+            let detail = message.clone().unwrap_or_else(|| format!("since {since}"));
+            machine.conditions.push(MachineCondition { name: "held".to_owned(), detail });
+        }
         if machine.state == MachineState::Offline && machine.addr.is_some() && model.awaits_machines() {
             let detail = "the server has just started and is waiting for this machine's report".to_owned();
             machine.conditions.push(MachineCondition { name: RECONNECTING.to_owned(), detail });
@@ -42,49 +46,29 @@ pub(crate) fn is_in_state(machine: &MachineOut, state: Option<MachineState>) -> 
     state.is_none_or(|state| state == machine.state && !is_reconnecting(machine))
 }
 
-/// A machine's labels, zone and deployments, which [`MachineOut`] lacks.
+/// Returns the machines in `state` and `zone` whose name, address, version or ID matches `search`, with problems first. An
+/// empty `zone` means any. A search such as `role=db,env=prod` finds the machines with those labels.
 #[doc(hidden)] // internal
-#[derive(Debug, Clone, Default)]
-pub struct Placement {
-    pub labels: Labels,
-    /// Empty if it has none.
-    pub zone: String,
-    pub deployments: Vec<Definition>,
-}
-
-#[doc(hidden)]
-pub type Placements = BTreeMap<PeerId, Placement>;
-
-/// Returns the machines in `state` and `zone` that match `search`. An empty `zone` means any. A search such as
-/// `role=db,env=prod` finds the machines with those labels.
-#[doc(hidden)]
-pub fn matching_placed<'a>(
+pub fn matching<'a>(
     all: &'a [MachineOut],
-    placements: &Placements,
     search: &str,
     state: Option<MachineState>,
     zone: &str,
 ) -> Vec<&'a MachineOut> {
     let selector = search.parse::<Labels>().ok();
-    let mut rows = matching_machines(all, if selector.is_some() { "" } else { search }, state);
-    let is_match = |placement: &Placement| {
-        (zone.is_empty() || zone == placement.zone) && selector.iter().all(|wanted| placement.labels.has_all(wanted))
-    };
-    rows.retain(|machine| placements.get(&machine.id).is_some_and(is_match));
-    rows
-}
-
-/// Returns the machines in `state` whose name, address, version or ID matches `search`, with problems first.
-pub fn matching_machines<'a>(all: &'a [MachineOut], search: &str, state: Option<MachineState>) -> Vec<&'a MachineOut> {
     let search = fold(search.trim());
     let is_match = |machine: &&MachineOut| {
+        if let Some(selector) = &selector {
+            return machine.labels.has_all(selector);
+        }
         fold(&machine.name).contains(&search)
             || machine.addr.is_some_and(|addr| addr.to_string().starts_with(&search))
             || machine.version.as_ref().is_some_and(|version| version.starts_with(&search))
             || (search.len() >= MIN_ID_PREFIX && machine.id.to_string().starts_with(&search))
     };
     let mut rows: Vec<_> = all.iter().filter(|machine| is_in_state(machine, state)).filter(is_match).collect();
-    // Being behind does not affect the order, because rows would move during every healthy rollout.
+    rows.retain(|machine| zone.is_empty() || machine.zone.as_ref().is_some_and(|own| own.to_string() == zone));
+    // Being behind does not affect the order, because rows would move during every healthy delivery.
     rows.sort_by_key(|machine| {
         (machine.files_failed == 0, machine.state, machine.conditions.is_empty() && machine.rejected_updates == 0)
     });
@@ -92,11 +76,12 @@ pub fn matching_machines<'a>(all: &'a [MachineOut], search: &str, state: Option<
 }
 
 /// Returns the machines whose name or state matches `search`, in the server's order.
-pub fn matching_rollout_rows<'a>(rollout: &'a RolloutOut, search: &str) -> Vec<&'a RolloutMachine> {
+#[doc(hidden)] // internal
+pub fn matching_delivery_rows<'a>(delivery: &'a DeliveryOut, search: &str) -> Vec<&'a DeliveryMachine> {
     let search = fold(search.trim());
     let is_match =
-        |row: &&RolloutMachine| fold(&row.name).contains(&search) || row.state.to_string().starts_with(&search);
-    rollout.machines.iter().filter(is_match).collect()
+        |row: &&DeliveryMachine| fold(&row.name).contains(&search) || row.state.to_string().starts_with(&search);
+    delivery.machines.iter().filter(is_match).collect()
 }
 
 /// Returns a search key that ignores case and Unicode normalisation form, like the server's search.
@@ -115,6 +100,9 @@ fn fold_unicode(text: &str) -> String {
     use unicode_normalization::UnicodeNormalization as _;
     text.to_lowercase().to_uppercase().to_lowercase().nfc().collect()
 }
+
+#[doc(hidden)]
+pub use crate::released::fleet::*;
 
 #[cfg(test)]
 mod tests {
@@ -137,7 +125,7 @@ mod tests {
             ("db", "web-1", "offline", 0),
             ("04", "web-2", "online", 1),
         ];
-        matching_machines(&all.map(machine), search, state).iter().map(|machine| machine.name.clone()).collect()
+        matching(&all.map(machine), search, state, "").iter().map(|machine| machine.name.clone()).collect()
     }
 
     #[test]

@@ -23,7 +23,6 @@ pub mod replay;
 pub mod route;
 pub mod simulation;
 pub mod small_map;
-pub mod terminal;
 pub mod timeline;
 pub mod topology;
 #[cfg(feature = "views")]

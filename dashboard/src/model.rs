@@ -16,6 +16,10 @@ pub mod upload;
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
+pub use grapevine_control::trace::progress::has_roster;
+use headline::Attention;
+use lab::LabView;
+use releases::ReleaseLog;
 use shared::ids::{FileId, PeerId};
 use shared::wire::condition::Condition;
 use shared::wire::event::{Entry, Event, PeerState};
@@ -25,10 +29,6 @@ use shared::wire::overview::Overview;
 use shared::wire::peer_view::PeerView;
 use shared::wire::queue::ChangeKind;
 use shared::wire::stream::{FLEET_VERSION, OutboxView, StreamFrame, StreamPosition, VERSION};
-
-use headline::Attention;
-use lab::LabView;
-use releases::ReleaseLog;
 
 use crate::small_map::SmallMap;
 
@@ -339,12 +339,6 @@ impl Model {
 /// Returns whether the dashboard can read streams and recordings in `format`.
 pub fn is_supported_format(format: u32) -> bool {
     matches!(format, VERSION | FLEET_VERSION)
-}
-
-/// Returns whether counts come from a server's roster. They do not in the simulator, in format 8 recordings and on a
-/// standalone peer's dashboard.
-pub fn has_roster(overview: &Overview) -> bool {
-    overview.machines().next().is_some() || (overview.broker.is_some() && !overview.has_peers())
 }
 
 fn remote_name(view: &PeerView) -> Option<&str> {

@@ -2,14 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use grapevine_control::wire::condition_code::ConditionCode;
+use grapevine_control::wire::delivery::DeliveryOut;
+use grapevine_control::wire::machine::MachineOut;
+use grapevine_control::wire::readiness::ReceiverCondition;
+use grapevine_control::wire::release_status::{ReleaseOut, ReleaseState, page_of};
+use grapevine_control::wire::rollout::StagesState;
 use shared::format::printable;
 use shared::wire::condition::{ActiveCondition, Condition, Severity, TROUBLESHOOTING_PATH};
-use shared::wire::deploy_status::DeployCondition;
-use shared::wire::fleet::{MachineOut, MachineState, RolloutOut};
-use shared::wire::notification::{self, ReceiverCondition};
+use shared::wire::fleet::MachineState;
 use shared::wire::overview::Overview;
-use shared::wire::release_status::{ReleaseOut, ReleaseState, page_of};
-use shared::wire::rollout::StagesState;
 
 use crate::fleet::condition_name;
 use crate::format;
@@ -27,7 +29,7 @@ const ADVICE: &str = "How to fix this";
 pub struct Fetched<'a> {
     pub releases: &'a [ReleaseOut],
     /// Incomplete deliveries.
-    pub deliveries: &'a [RolloutOut],
+    pub deliveries: &'a [DeliveryOut],
     pub machines: &'a [MachineOut],
     pub receivers: Option<&'a ReceiverCondition>,
 }
@@ -70,8 +72,8 @@ fn has_faults(release: &ReleaseOut) -> bool {
 }
 
 /// Returns the failed deliveries of the files that are not listed as deployed names already.
-fn failed<'a>(releases: &[ReleaseOut], deliveries: &'a [RolloutOut]) -> impl Iterator<Item = &'a RolloutOut> {
-    let is_listed = |file: &RolloutOut| releases.iter().any(|it| it.id == file.id && needs_attention(it));
+fn failed<'a>(releases: &[ReleaseOut], deliveries: &'a [DeliveryOut]) -> impl Iterator<Item = &'a DeliveryOut> {
+    let is_listed = |file: &DeliveryOut| releases.iter().any(|it| it.id == file.id && needs_attention(it));
     deliveries.iter().filter(move |file| file.counts.failed > 0 && !is_listed(file))
 }
 
@@ -129,7 +131,12 @@ fn of_server(
         problems.push(Problem { repair: Some(REQUEUE), ..problem });
     }
     problems.extend(receivers.map(|failing| {
-        advice(Tone::Wait, NOTIFICATIONS_FAILING.to_owned(), &failing.detail, notification::NOTIFICATIONS_FAILING)
+        advice(
+            Tone::Wait,
+            NOTIFICATIONS_FAILING.to_owned(),
+            &failing.detail,
+            ConditionCode::NotificationsFailing.code(),
+        )
     }));
     problems
 }
@@ -152,7 +159,7 @@ fn of_release(release: &ReleaseOut) -> Problem {
     }
 }
 
-fn of_delivery(file: &RolloutOut) -> Option<Problem> {
+fn of_delivery(file: &DeliveryOut) -> Option<Problem> {
     Some(Problem {
         tone: Tone::Bad,
         subject: printable(&format!("{}/{}", file.owner_id, file.filename)),
@@ -184,7 +191,7 @@ fn of_peers(model: &Model, overview: &Overview) -> impl Iterator<Item = Problem>
 
 /// Groups the conditions that machines report. If `has_names`, those list the unhealthy and modified releases.
 fn of_machines(machines: &[MachineOut], has_names: bool) -> impl Iterator<Item = Problem> {
-    let of_names = [DeployCondition::Unhealthy, DeployCondition::Drift].map(DeployCondition::code);
+    let of_names = [ConditionCode::Unhealthy, ConditionCode::Drift].map(ConditionCode::code);
     let mut groups = BTreeMap::new();
     for machine in machines.iter().filter(|machine| !machine.local) {
         for condition in machine.conditions.iter().filter(|it| !(has_names && of_names.contains(&it.name.as_str()))) {

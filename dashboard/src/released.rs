@@ -10,17 +10,145 @@ impl crate::route::Tab {
     pub const ALL: [Self; 5] = [Self::Live, Self::Files, Self::Time, Self::Lab, Self::Simulator];
 }
 
+mod scene {
+    use crate::layout::Size;
+    use crate::layout::scene::{Graph, Scene, Topology};
+
+    impl Scene {
+        /// Lays out a topology without a roster. See [`Self::show`].
+        pub fn arrange(&mut self, topology: &Topology, size: Size, still: bool) {
+            self.show(&Graph { topology: topology.clone(), ..Graph::default() }, size, still);
+        }
+    }
+}
+
+pub(crate) mod route {
+    use shared::ids::FileId;
+
+    use crate::route::RELEASES;
+
+    /// Returns the URL fragment of a deployed name's page.
+    pub fn release(file: &FileId) -> String {
+        format!("{RELEASES}/{file}")
+    }
+}
+
 #[cfg(feature = "views")]
-pub(crate) mod machines {
+pub(crate) mod trace {
+    use leptos::prelude::*;
+
+    use crate::timeline::Timeline;
+
+    /// Renders a timeline's curves, axis labels and server stages, for a container that has the class `lane`.
+    pub fn timeline(data: &Timeline) -> AnyView {
+        view! { <div style="display:contents" inner_html=data.html()></div> }.into_any()
+    }
+}
+
+pub(crate) mod fleet {
+    use shared::wire::fleet::{MachineOut, MachineState, RolloutMachine, RolloutOut};
+
+    use crate::fleet::{matching, matching_delivery_rows};
+
+    /// Returns the machines in `state` whose name, address, version or ID matches `search`, with problems first.
+    pub fn matching_machines<'a>(
+        all: &'a [MachineOut],
+        search: &str,
+        state: Option<MachineState>,
+    ) -> Vec<&'a MachineOut> {
+        let current: Vec<_> = all.iter().cloned().map(Into::into).collect();
+        let rows = matching(&current, search, state, "");
+        rows.into_iter().filter_map(|row| all.get(super::index_of(row, &current)?)).collect()
+    }
+
+    /// Returns the machines whose name or state matches `search`, in the server's order.
+    pub fn matching_rollout_rows<'a>(rollout: &'a RolloutOut, search: &str) -> Vec<&'a RolloutMachine> {
+        let current = rollout.clone().into();
+        let rows = matching_delivery_rows(&current, search);
+        rows.into_iter().filter_map(|row| rollout.machines.get(super::index_of(row, &current.machines)?)).collect()
+    }
+}
+
+fn index_of<T>(element: &T, all: &[T]) -> Option<usize> {
+    all.iter().position(|other| std::ptr::eq(other, element))
+}
+
+#[cfg(feature = "views")]
+pub(crate) mod events {
     use leptos::prelude::AnyView;
-    use shared::ids::PeerId;
-    use shared::wire::fleet::MachineOut;
+    use shared::ids::FileId;
+    use shared::wire::event::Entry;
+    use shared::wire::release_event::LogEntry;
 
-    use crate::fleet::Placements;
-    use crate::views::machines::{Age, labelled_table};
+    use crate::model::Model;
+    use crate::views::events::rows;
 
-    pub fn table(machines: &[&MachineOut], selected: Option<PeerId>, age_s: Age) -> AnyView {
-        labelled_table(machines, &Placements::new(), selected, age_s)
+    /// Renders events as list items. With `has_links`, each timestamp links to that time in the server's recording.
+    pub fn log<'a>(
+        model: &Model,
+        entries: impl Iterator<Item = &'a Entry>,
+        file_name: &dyn Fn(&FileId) -> String,
+        utc_offset_min: i32,
+        has_links: bool,
+    ) -> AnyView {
+        rows(model, entries.map(LogEntry::Event), file_name, utc_offset_min, has_links)
+    }
+}
+
+#[cfg(feature = "views")]
+pub(crate) mod upload {
+    use leptos::prelude::AnyView;
+    use shared::wire::fleet::RolloutOut;
+
+    pub fn summary(rollout: &RolloutOut) -> AnyView {
+        crate::views::inspector::upload::overview(&rollout.clone().into())
+    }
+}
+
+#[cfg(feature = "views")]
+pub(crate) mod views {
+    /// The machine table, its state filter and the details of one machine.
+    pub mod machines {
+        use leptos::prelude::AnyView;
+        use shared::ids::PeerId;
+        use shared::wire::fleet::{MachineOut, MachineState};
+
+        use crate::views::roster;
+        pub use crate::views::roster::Age;
+
+        pub fn table(machines: &[&MachineOut], selected: Option<PeerId>, age_s: Age) -> AnyView {
+            let current: Vec<_> = machines.iter().map(|machine| (*machine).clone().into()).collect();
+            roster::table(&current.iter().collect::<Vec<_>>(), false, selected, age_s)
+        }
+
+        pub fn state_filter(all: &[MachineOut], current: Option<MachineState>) -> AnyView {
+            roster::state_filter(&all.iter().cloned().map(Into::into).collect::<Vec<_>>(), current)
+        }
+
+        pub fn details(all: &[MachineOut], id: PeerId, age_s: Age, label: &dyn Fn(&PeerId) -> String) -> AnyView {
+            roster::details(&all.iter().cloned().map(Into::into).collect::<Vec<_>>(), id, age_s, label)
+        }
+    }
+
+    /// A file's delivery, machine by machine, and the list of deliveries.
+    pub mod rollout {
+        use leptos::prelude::AnyView;
+        use shared::wire::fleet::RolloutOut;
+
+        use crate::views::delivery;
+        pub use crate::views::delivery::summary;
+
+        pub fn heading(rollout: &RolloutOut) -> AnyView {
+            delivery::heading(&rollout.clone().into())
+        }
+
+        pub fn table(rollout: &RolloutOut, search: &str, limit: usize) -> AnyView {
+            delivery::table(&rollout.clone().into(), search, limit)
+        }
+
+        pub fn index(rollouts: &[RolloutOut], empty: &'static str) -> AnyView {
+            delivery::index(&rollouts.iter().cloned().map(Into::into).collect::<Vec<_>>(), empty)
+        }
     }
 }
 
@@ -45,13 +173,19 @@ pub(crate) mod status {
     }
 }
 
-pub(crate) mod terminal {
+/// Renders traces as text.
+pub mod terminal {
     use shared::ids::{FileId, Version};
+    use shared::wire::fleet::RolloutOut;
     use shared::wire::overview::Overview;
 
     pub use self::render_trace as way;
     use crate::model::trace::Trace;
     use crate::timeline::Timeline;
+
+    pub fn render_rollout(overview: &Overview, rollout: &RolloutOut) -> String {
+        grapevine_control::trace::text::render_delivery(overview, &rollout.clone().into())
+    }
 
     /// Renders the trace of a file version under the display name `name`: update delivery, content replication and, if
     /// known, a timeline.

@@ -8,10 +8,10 @@ pub(crate) mod tests;
 
 use std::collections::BTreeMap;
 
+use grapevine_control::wire::policy::{Limit, Policy, Stage};
+use grapevine_control::wire::release_status::{ReleaseMachine, ReleaseOut, ReleaseState};
+use grapevine_control::wire::rollout::{StagesOut, StagesState};
 use shared::format::printable;
-use shared::wire::policy::{Limit, Policy, Stage};
-use shared::wire::release_status::{ReleaseMachine, ReleaseOut, ReleaseState};
-use shared::wire::rollout::{StagesOut, StagesState};
 
 use crate::fleet::fold;
 use crate::format::{counted, seconds};
@@ -140,7 +140,7 @@ fn staged_status(release: &ReleaseOut, stages: &StagesOut) -> Status {
         }
         StagesState::Aborted => (
             Tone::Bad,
-            format!("✕ Aborted; {} not back on v{base}", named(&stages.reverting)),
+            format!("✕ Aborted; {} not back on {}", named(&stages.reverting), stages.revert_targets()),
             with_failure(release, reason),
         ),
         StagesState::Paused => (Tone::Wait, format!("Paused at {position}"), format!("{progress} · {reason}")),

@@ -90,11 +90,6 @@ pub fn rollout(file: &FileId) -> String {
 /// URL fragment of the Releases view, which [`View`] counts as part of the Machines tab.
 pub const RELEASES: &str = "#releases";
 
-/// Returns the URL fragment of a deployed name's page.
-pub fn release(file: &FileId) -> String {
-    format!("{RELEASES}/{file}")
-}
-
 /// URL fragment of the list of problems, which is part of the Releases view's code.
 #[doc(hidden)] // internal
 pub const PROBLEMS: &str = "#problems";
@@ -177,6 +172,8 @@ impl View {
 
 #[doc(hidden)]
 pub use crate::released::aliases::route::*;
+#[doc(hidden)]
+pub use crate::released::route::*;
 
 #[cfg(test)]
 mod tests {
@@ -193,7 +190,10 @@ mod tests {
         assert_eq!(ReleasesRoute::at(&release(&file)), Some(ReleasesRoute::Name("a b".parse().unwrap())));
         assert_eq!([RELEASES, "#machines"].map(ReleasesRoute::at), [Some(ReleasesRoute::List), None]);
         assert_eq!(ReleasesRoute::at("#releases/ci/web/a b"), Some(ReleasesRoute::Named("ci/web/a b".to_owned())));
-        assert_eq!(shared::wire::release_status::page_of("ci/a.b/é %|>."), "#releases/ci/a.b/%C3%A9%20%25%7C%3E%2E");
+        assert_eq!(
+            grapevine_control::wire::release_status::page_of("ci/a.b/é %|>."),
+            "#releases/ci/a.b/%C3%A9%20%25%7C%3E%2E"
+        );
         let view = View::at(&rollout(&file));
         assert_eq!((view.place, view.file), (Tab::Machines, Some(file)));
     }

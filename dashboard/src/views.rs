@@ -4,17 +4,19 @@
 //! the existing DOM nodes with the result. They return `AnyView` because deeply nested view types compile slowly.
 
 #[doc(hidden)] // internal
+pub mod delivery;
+#[doc(hidden)] // internal
 pub mod diff;
 pub mod directory;
 pub mod events;
 pub mod inspector;
 pub mod lab;
 pub mod legend;
-pub mod machines;
 #[doc(hidden)] // internal
 pub mod releases;
 pub mod replication;
-pub mod rollout;
+#[doc(hidden)] // internal
+pub mod roster;
 pub mod simulation;
 pub mod status;
 pub mod table;
@@ -37,3 +39,6 @@ pub(crate) fn render(view: impl RenderHtml) -> String {
     }
     view.to_html().replace("<!>", "")
 }
+
+#[doc(hidden)]
+pub use crate::released::views::*;

@@ -26,6 +26,7 @@ holds_and_turns() {
     expect_live second version-1 "$hooks"
     stop second
     start_peer "$2" second "$ENTRY"
+    if [ "$1" = new ]; then eventually is_ready second; fi
     eventually responds /machines 'map(.state) == ["online", "online", "online", "online"]'
 
     : >slow-reloads

@@ -13,7 +13,6 @@ use grapevine_base::shutdown::{StopSignals, Tasks};
 use grapevine_base::throttle::Throttle;
 use grapevine_base::transfer_policy::{Follow, TransferPolicy};
 use grapevine_bench::args::Bench;
-use grapevine_bench::{child, content};
 use grapevine_client::publish::error::PublishError;
 use grapevine_deploy::export::{self, ExportConfig, Exporter};
 use grapevine_deploy::hook::Hook;
@@ -66,8 +65,7 @@ mod membership;
 mod names;
 pub mod once;
 mod peer;
-#[doc(hidden)] // internal
-pub mod rollout;
+mod rollout;
 mod runtime;
 mod serve;
 mod service;
@@ -269,14 +267,7 @@ fn run_fsck(flags: &Fsck) -> anyhow::Result<()> {
 }
 
 async fn run_bench(flags: Bench) -> anyhow::Result<()> {
-    match flags {
-        Bench::Gossip(args) => grapevine_bench::run(&args, &mut Output::default()).await?,
-        Bench::Content(args) => content::run(&args, &mut Output::default()).await?,
-        Bench::Fleet(args) => grapevine_bench::fleet::run(&args, &mut Output::default()).await?,
-        Bench::Signatures(args) => grapevine_bench::signatures::run(&args, &mut Output::default()).await?,
-        Bench::Child(charge) => child::run(charge).await?,
-    }
-    Ok(())
+    grapevine_bench::start(flags, &mut Output::default()).await
 }
 
 fn run_simulation(flags: &Simulate) -> Result<(), SimulateError> {

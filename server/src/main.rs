@@ -5,10 +5,8 @@ use std::process::ExitCode;
 
 use grapevine_base::error_chain::explain;
 use grapevine_base::secret;
-use grapevine_client::publish::rollout::TooFewMachines;
-use grapevine_client::status::Incomplete;
+use grapevine_client::wait::verdict::Verdict;
 use server::commands::once::OnceError;
-use server::commands::rollout::RolloutError;
 use server::config::{self, ConfigError, Invocation};
 use server::{commands, init, logging, output};
 use tracing::{info, warn};
@@ -52,11 +50,9 @@ fn main() -> ExitCode {
         // The address may appear later in the boot, and a service manager does not retry after bad input.
         Err(error) if error.chain().filter_map(|cause| cause.downcast_ref()).any(is_address_missing) => fail(&error, 1),
         Err(error) if error.is::<commands::BadInput>() => fail(&error, BAD_INPUT),
-        Err(error) if error.is::<TooFewMachines>() => fail(&error, Incomplete::TimedOut.exit_status()),
         Err(error) => {
-            let of_rollout = error.downcast_ref().copied().map(Incomplete::exit_status);
-            let of_rollout = of_rollout.or(error.downcast_ref().map(RolloutError::exit_status));
-            fail(&error, of_rollout.or(error.downcast_ref().map(OnceError::exit_status)).unwrap_or(1))
+            let of_wait = error.downcast_ref().copied().map(Verdict::exit_status);
+            fail(&error, of_wait.or(error.downcast_ref().map(OnceError::exit_status)).unwrap_or(1))
         }
     }
 }

@@ -7,6 +7,9 @@ pub mod cli;
 pub(crate) mod paths;
 
 pub(crate) mod commands {
+    use grapevine_client::status::Incomplete;
+    use grapevine_client::wait::verdict::Verdict;
+
     use super::cli::Command;
     use super::frozen::Released as _;
     use crate::logging::LogOutput;
@@ -16,7 +19,10 @@ pub(crate) mod commands {
     /// # Errors
     /// Returns [`crate::commands::BadInput`] for usage and configuration errors, and other types for runtime failures.
     pub fn run(command: Command) -> anyhow::Result<()> {
-        crate::commands::execute(command.into_current(), None)
+        crate::commands::execute(command.into_current(), None).map_err(|error| {
+            let released = error.downcast_ref::<Verdict>().and_then(|verdict| Incomplete::try_from(*verdict).ok());
+            released.map_or(error, Into::into)
+        })
     }
 
     pub fn log_output(command: &Command) -> LogOutput {

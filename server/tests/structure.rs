@@ -102,6 +102,7 @@ fn serialised_types_are_in_wire() {
     // Besides the formats: the IDs inside them, and `--json` reports.
     let allowed = [
         "shared/src/wire",
+        "server/crates/control/src/wire",
         "shared/src/released",
         "shared/src/ids",
         "shared/src/hybrid_clock",

@@ -11,14 +11,8 @@ pub mod format;
 pub mod gossip;
 pub mod hybrid_clock;
 pub mod ids;
-#[doc(hidden)] // internal
-pub mod notify;
-#[doc(hidden)] // internal
-pub mod publish_rules;
 mod released;
 pub mod rng;
-#[doc(hidden)]
-pub mod rollout;
 pub mod sim;
 pub mod time;
 pub mod wire;

@@ -14,12 +14,6 @@ pub mod checksummed;
 pub mod condition;
 pub mod content;
 pub mod delta_upload;
-#[doc(hidden)] // internal
-pub mod deploy_report;
-#[doc(hidden)]
-pub mod deploy_state;
-#[doc(hidden)]
-pub mod deploy_status;
 pub mod deployment;
 pub mod directory;
 #[doc(hidden)] // internal
@@ -43,41 +37,22 @@ pub mod layout;
 pub mod listing;
 pub mod manifest;
 pub mod names;
-#[doc(hidden)] // internal
-pub mod notification;
-pub mod ops;
 pub mod overview;
 pub mod peer;
 pub mod peer_view;
-#[doc(hidden)]
-pub mod policy;
-#[doc(hidden)]
-pub mod prefetch;
 pub mod queue;
 pub mod receipts;
 #[doc(hidden)] // internal
 pub mod release_event;
-#[doc(hidden)]
-pub mod release_status;
-#[doc(hidden)]
-pub mod releases;
 pub mod replica_view;
 pub mod rest;
 pub mod revocations;
-#[doc(hidden)]
-pub mod rollout;
 pub mod roster;
 #[doc(hidden)]
 pub mod seal;
 pub mod signed;
 pub mod status;
-#[doc(hidden)] // internal
-pub mod status_message;
 pub mod stream;
-#[doc(hidden)]
-pub mod trial;
-#[doc(hidden)] // internal
-pub mod turn;
 pub mod update;
 #[doc(hidden)]
 pub mod zone;

@@ -8,7 +8,7 @@ use leptos::prelude::*;
 use shared::format::printable;
 use shared::wire::accounts::UserRole;
 use shared::wire::identity::IdentityOut;
-use shared::wire::rest::{FileOut, MeOut};
+use shared::wire::rest::FileOut;
 use wasm_bindgen::JsCast;
 use wasm_bindgen::closure::Closure;
 use web_sys::{HtmlElement, ResizeObserver};
@@ -135,11 +135,10 @@ fn track_identity(session: Session) {
         }
         tasks::spawn(async move {
             match rest::fleet::identity().await {
-                Ok(IdentityOut { me: identity, cluster, scoped }) => {
-                    let MeOut { role, reads_only, no_experiments, .. } = identity;
+                Ok(IdentityOut { user: name, role, reads_only, authenticated, no_experiments, cluster, scoped }) => {
                     user::set_access(Access { role, reads_only, scoped, no_experiments });
                     session.in_cluster.set(Some(cluster.is_some()));
-                    let account = if identity.authenticated { identity.user } else { None };
+                    let account = if authenticated { name } else { None };
                     session.account.set(account.as_deref().and_then(user::parse_user));
                     // Only admins can act as another user.
                     if let Some(own) = session.account.get_untracked()

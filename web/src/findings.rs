@@ -2,11 +2,12 @@
 
 use dashboard::problems;
 use gloo_timers::future::TimeoutFuture;
+use grapevine_control::wire::delivery::DeliveryOut;
+use grapevine_control::wire::machine::MachineOut;
+use grapevine_control::wire::readiness::ReceiverCondition;
+use grapevine_control::wire::release_status::ReleaseOut;
 use leptos::prelude::*;
-use shared::wire::fleet::{MachineOut, RolloutOut};
-use shared::wire::notification::ReceiverCondition;
 use shared::wire::overview::Overview;
-use shared::wire::release_status::ReleaseOut;
 
 use crate::components::reactive::effect;
 use crate::refetch::{Fetched, refetch_even_if_hidden};
@@ -23,7 +24,7 @@ const RECEIVER_PAUSE_MS: u32 = 1000;
 pub(crate) struct Findings {
     pub(crate) releases: Fetched<Vec<ReleaseOut>>,
     /// Empty while no machine has a failed file.
-    pub(crate) deliveries: RwSignal<Vec<RolloutOut>>,
+    pub(crate) deliveries: RwSignal<Vec<DeliveryOut>>,
     pub(crate) receivers: RwSignal<Option<ReceiverCondition>>,
 }
 
@@ -40,7 +41,7 @@ impl Findings {
             findings.releases.set(rest::releases::list(None).await);
             if !has_failures {
                 findings.deliveries.set(Vec::new());
-            } else if let Ok(page) = rest::fleet::rollouts(DELIVERIES).await {
+            } else if let Ok(page) = rest::fleet::deliveries(DELIVERIES).await {
                 findings.deliveries.set(page.items);
             }
         });

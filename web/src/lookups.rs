@@ -1,9 +1,9 @@
 //! Fetches the file names that the event stream leaves out.
 
 use gloo_timers::future::TimeoutFuture;
+use grapevine_control::wire::delivery::DeliveryOut;
 use leptos::prelude::*;
 use shared::ids::FileId;
-use shared::wire::fleet::RolloutOut;
 
 use crate::refetch::refetch_on_fleet_change;
 use crate::rest;
@@ -24,8 +24,8 @@ pub(crate) fn track_names(session: Session) {
             let mut found = Vec::new();
             let mut query = "limit=500".to_owned();
             for _ in 0..MAX_NAME_PAGES {
-                let Ok(page) = rest::fleet::rollouts(&query).await else { return };
-                for RolloutOut { id, filename, .. } in page.items {
+                let Ok(page) = rest::fleet::deliveries(&query).await else { return };
+                for DeliveryOut { id, filename, .. } in page.items {
                     let file = id.parse::<FileId>().ok().filter(|file| wanted.remove(file));
                     found.extend(file.map(|file| (file, Some(filename))));
                 }

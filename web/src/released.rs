@@ -26,6 +26,100 @@ pub(crate) mod file_row {
     }
 }
 
+pub(crate) mod fleet {
+    #![expect(clippy::missing_errors_doc, reason = "each function fails like the one that it calls")]
+
+    use dashboard::api::RestError;
+    use shared::ids::FileId;
+    use shared::wire::fleet::{MachineOut, RolloutOut};
+
+    use crate::rest::fleet::{Page, deliveries, delivery, roster};
+
+    pub async fn machines() -> Result<Vec<MachineOut>, RestError> {
+        Ok(roster().await?.into_iter().map(Into::into).collect())
+    }
+
+    pub async fn rollout(file: &FileId) -> Result<RolloutOut, RestError> {
+        delivery(file).await.map(Into::into)
+    }
+
+    pub async fn rollouts(query: &str) -> Result<Page<RolloutOut>, RestError> {
+        let Page { items, next } = deliveries(query).await?;
+        Ok(Page { items: items.into_iter().map(Into::into).collect(), next })
+    }
+}
+
+pub(crate) mod rest {
+    use dashboard::api::RestError;
+    use shared::ids::UserId;
+    use shared::wire::identity::IdentityOut;
+    use shared::wire::rest::{HoldersOut, MeOut};
+    use wasm_bindgen::JsCast;
+    use wasm_bindgen_futures::JsFuture;
+
+    use crate::rest::request::ApiRequest;
+    use crate::rest::{browser_error, file_path, get_json, save_url};
+
+    /// Fetches the signed-in user and role.
+    ///
+    /// # Errors
+    /// Fails if the server is unreachable or rejects the request.
+    pub async fn identity() -> Result<MeOut, RestError> {
+        let IdentityOut { user, role, reads_only, authenticated, no_experiments, .. } =
+            crate::rest::fleet::identity().await?;
+        Ok(MeOut { user, role, reads_only, authenticated, no_experiments })
+    }
+
+    /// Queries how much of a file's content each peer holds.
+    ///
+    /// # Errors
+    /// Fails if the server is unreachable or rejects the request.
+    pub async fn holders(user: &UserId, id: &str) -> Result<HoldersOut, RestError> {
+        get_json(&format!("{}/holders", file_path(id)), user).await
+    }
+
+    /// Downloads the content at `path` into memory and saves it as `name`. Suitable only for small responses.
+    ///
+    /// # Errors
+    /// Fails if the server is unreachable or rejects the request.
+    pub async fn download(user: &UserId, path: &str, name: &str) -> Result<(), RestError> {
+        let response = ApiRequest::new("GET", path, user).send().await?;
+        let blob = response.blob().map_err(|error| browser_error(&error))?;
+        let blob = JsFuture::from(blob).await.map_err(|error| browser_error(&error))?;
+        save(&blob.unchecked_into(), name)
+    }
+
+    /// Saves a blob as a download.
+    fn save(blob: &web_sys::Blob, name: &str) -> Result<(), RestError> {
+        let url = web_sys::Url::create_object_url_with_blob(blob).map_err(|error| browser_error(&error))?;
+        save_url(&url, name)?;
+        // The browser holds its own reference to the blob by now.
+        web_sys::Url::revoke_object_url(&url).map_err(|error| browser_error(&error))
+    }
+}
+
+pub(crate) mod rest_upload {
+    use dashboard::api::RestError;
+    use shared::ids::UserId;
+    use web_sys::File;
+
+    use crate::rest::browser_error;
+    use crate::rest::upload::{Progress, Running, Target, Terms, send};
+
+    /// Starts an upload. `report` receives its progress and must not drop the [`Running`] from within the callback.
+    ///
+    /// # Errors
+    /// Fails if the browser cannot start the request.
+    pub fn start(
+        target: &Target,
+        user: &UserId,
+        file: &File,
+        report: impl Fn(Progress) + Clone + 'static,
+    ) -> Result<Running, RestError> {
+        send(target, user, file, &file.name(), &Terms::default(), report).map_err(|error| browser_error(&error))
+    }
+}
+
 pub(crate) mod peer_row {
     use dashboard::views::status::state_label;
     use leptos::prelude::*;

@@ -3,7 +3,7 @@
 pub(crate) mod files;
 pub mod fleet;
 pub(crate) mod releases;
-mod request;
+pub(crate) mod request;
 pub mod upload;
 pub(crate) mod versions;
 
@@ -13,11 +13,8 @@ use shared::ids::{PeerId, UserId, Version};
 use shared::wire::event::Entry;
 use shared::wire::fault::Fault;
 use shared::wire::lab::{LabConfig, LabRunOut};
-use shared::wire::rest::{
-    FileOut, HoldersOut, MeOut, PeerAction, PeerActionIn, PeerDetailOut, PeerOut, PeerSaysOut, ShareIn, ShareOut,
-};
+use shared::wire::rest::{FileOut, PeerAction, PeerActionIn, PeerDetailOut, PeerOut, PeerSaysOut, ShareIn, ShareOut};
 use wasm_bindgen::JsCast;
-use wasm_bindgen_futures::JsFuture;
 
 use crate::rest::request::{ApiRequest, decode, text};
 
@@ -84,14 +81,6 @@ pub async fn history(user: &UserId, id: &str) -> Result<Vec<FileOut>, RestError>
     get_json(&format!("{}/history", file_path(id)), user).await
 }
 
-/// Queries how much of a file's content each peer holds.
-///
-/// # Errors
-/// Fails if the server is unreachable or rejects the request.
-pub async fn holders(user: &UserId, id: &str) -> Result<HoldersOut, RestError> {
-    get_json(&format!("{}/holders", file_path(id)), user).await
-}
-
 /// Lists the shares of a file that `user` owns.
 ///
 /// # Errors
@@ -107,17 +96,6 @@ pub async fn shares(user: &UserId, id: &str) -> Result<Vec<ShareOut>, RestError>
 pub async fn unshare(user: &UserId, id: &str, target: &str) -> Result<(), RestError> {
     let (id, target) = (js_sys::encode_uri_component(id), js_sys::encode_uri_component(target));
     ApiRequest::new("DELETE", &format!("/shares/{id}/{target}"), user).send().await.map(drop)
-}
-
-/// Downloads the content at `path` into memory and saves it as `name`. Suitable only for small responses.
-///
-/// # Errors
-/// Fails if the server is unreachable or rejects the request.
-pub async fn download(user: &UserId, path: &str, name: &str) -> Result<(), RestError> {
-    let response = ApiRequest::new("GET", path, user).send().await?;
-    let blob = response.blob().map_err(|error| browser_error(&error))?;
-    let blob = JsFuture::from(blob).await.map_err(|error| browser_error(&error))?;
-    save(&blob.unchecked_into(), name)
 }
 
 /// Starts a temporary local peer.
@@ -206,14 +184,6 @@ pub async fn peer_report(user: &UserId, peer: PeerId) -> Result<Option<PeerSaysO
     Ok(detail.says)
 }
 
-/// Fetches the signed-in user and role.
-///
-/// # Errors
-/// Fails if the server is unreachable or rejects the request.
-pub async fn identity() -> Result<MeOut, RestError> {
-    decode(&ApiRequest::without_user("GET", "/me").send().await?).await
-}
-
 /// Checks the browser's credentials. Returns `false` only if the server responds with 401.
 pub async fn is_authenticated(user: &UserId) -> bool {
     const UNAUTHORIZED: u16 = 401;
@@ -229,24 +199,16 @@ pub async fn repair(path: &str, user: &UserId) -> Result<(), RestError> {
     ApiRequest::new("POST", path, user).send().await.map(drop)
 }
 
-async fn get_json<T: DeserializeOwned>(path: &str, user: &UserId) -> Result<T, RestError> {
+pub(crate) async fn get_json<T: DeserializeOwned>(path: &str, user: &UserId) -> Result<T, RestError> {
     decode(&ApiRequest::new("GET", path, user).send().await?).await
 }
 
-fn browser_error(error: &wasm_bindgen::JsValue) -> RestError {
+pub(crate) fn browser_error(error: &wasm_bindgen::JsValue) -> RestError {
     RestError::Browser(format!("{error:?}"))
 }
 
-/// Saves a blob as a download.
-fn save(blob: &web_sys::Blob, name: &str) -> Result<(), RestError> {
-    let url = web_sys::Url::create_object_url_with_blob(blob).map_err(|error| browser_error(&error))?;
-    save_url(&url, name)?;
-    // The browser holds its own reference to the blob by now.
-    web_sys::Url::revoke_object_url(&url).map_err(|error| browser_error(&error))
-}
-
 /// Hands `url` to the browser's download manager by clicking a detached link.
-fn save_url(url: &str, name: &str) -> Result<(), RestError> {
+pub(crate) fn save_url(url: &str, name: &str) -> Result<(), RestError> {
     let document = web_sys::window().and_then(|window| window.document());
     let document = document.ok_or_else(|| RestError::Browser("no document".to_owned()))?;
     let link = document.create_element("a").map_err(|error| browser_error(&error))?;
@@ -259,3 +221,5 @@ fn save_url(url: &str, name: &str) -> Result<(), RestError> {
 
 #[doc(hidden)]
 pub use crate::released::aliases::rest::*;
+#[doc(hidden)]
+pub use crate::released::rest::*;

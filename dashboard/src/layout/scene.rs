@@ -203,11 +203,6 @@ pub struct Scene {
 }
 
 impl Scene {
-    /// Lays out a topology without a roster. See [`Self::show`].
-    pub fn arrange(&mut self, topology: &Topology, size: Size, still: bool) {
-        self.show(&Graph { topology: topology.clone(), ..Graph::default() }, size, still);
-    }
-
     /// Lays out `graph`. If `still` is set, nodes move to their positions without animation.
     pub fn show(&mut self, graph: &Graph, size: Size, still: bool) {
         let topology = &graph.topology;

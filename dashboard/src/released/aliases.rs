@@ -22,6 +22,7 @@ pub(crate) mod lessons {
 pub(crate) mod root {
     #[cfg(feature = "views")]
     pub use crate::released::html;
+    pub use crate::released::terminal;
     pub use crate::{playback as film, route as place, timeline as lane, topology as picture};
 }
 

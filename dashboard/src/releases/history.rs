@@ -1,7 +1,7 @@
 //! Judges the versions of a name: how each fared, and whether it is safe to roll back to.
 
-use shared::wire::deploy_status::{Outcome, VersionOut};
-use shared::wire::release_status::ReleaseOut;
+use grapevine_control::wire::deploy_status::{Outcome, VersionOut};
+use grapevine_control::wire::release_status::ReleaseOut;
 
 use crate::format::counted;
 use crate::releases::{Tone, status};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use shared::wire::policy::{Policy, PolicyError};
+use grapevine_control::wire::policy::{Policy, PolicyError};
 
 use crate::releases::stage_list;
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use shared::wire::policy::Stage;
-use shared::wire::release_status::{ReleaseMachine, ReleaseOut, ReleaseState};
-use shared::wire::rollout::{StagesOut, StagesState};
+use grapevine_control::wire::policy::Stage;
+use grapevine_control::wire::release_status::{ReleaseMachine, ReleaseOut, ReleaseState};
+use grapevine_control::wire::rollout::{StagesOut, StagesState};
 
 use super::{Tone, tally};
 use crate::format::{counted, seconds};

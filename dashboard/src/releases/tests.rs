@@ -1,7 +1,7 @@
 //! Tests of the words, order and stages in which releases are shown.
 
+use grapevine_control::wire::deploy_status::VersionOut;
 use serde_json::{Value, json};
-use shared::wire::deploy_status::VersionOut;
 
 use super::*;
 
@@ -105,7 +105,7 @@ fn content_that_ever_failed_is_not_a_good_version() {
     };
     let versions = [(7, "a", 0, 1), (6, "b", 1, 2), (5, "b", 3, 0), (4, "c", 0, 0), (3, "e", 3, 0), (2, "d", 3, 0)];
     let mut history: Vec<VersionOut> = serde_json::from_str(&json!(versions.map(version)).to_string()).unwrap();
-    shared::rollout::last_good::judge(&mut history, |_| 0);
+    grapevine_control::rollout::last_good::judge(&mut history, |_| 0);
     assert_eq!(history::last_good(&history), Some(2));
     let starting = VersionOut { outcome: None, ..history[0].clone() };
     let in_turns = release("a", &[("deploying", 1), ("ready", 1)], None);

@@ -1,7 +1,7 @@
 //! The differences between two versions.
 
+use grapevine_control::wire::releases::{ChangeOut, DiffOut};
 use leptos::prelude::*;
-use shared::wire::releases::{ChangeOut, DiffOut};
 
 use super::list;
 

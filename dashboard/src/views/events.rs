@@ -6,8 +6,8 @@ use leptos::prelude::*;
 use leptos::tachys::view::keyed::keyed;
 use shared::format::printable;
 use shared::ids::FileId;
-use shared::wire::event::{DisplayNames, Entry};
-use shared::wire::release_event::ReleaseEntry;
+use shared::wire::event::DisplayNames;
+use shared::wire::release_event::LogEntry;
 
 use super::list;
 use crate::format;
@@ -24,47 +24,24 @@ struct Row {
     sentence: String,
 }
 
-/// Renders events as list items. With `has_links`, each timestamp links to that time in the server's recording.
-pub fn log<'a>(
-    model: &Model,
-    entries: impl Iterator<Item = &'a Entry>,
-    file_name: &dyn Fn(&FileId) -> String,
-    utc_offset_min: i32,
-    has_links: bool,
-) -> AnyView {
-    log_with_releases(model, entries, &[], file_name, utc_offset_min, has_links)
-}
-
-/// Like [`log`] for `entries` that are sorted newest first, with `releases` among them. Internal.
+/// Renders events as list items. With `has_links`, each timestamp links to that time in the server's recording. Internal.
 #[doc(hidden)]
-pub fn log_with_releases<'a>(
+pub fn rows<'a>(
     model: &Model,
-    entries: impl Iterator<Item = &'a Entry>,
-    releases: &[ReleaseEntry],
+    entries: impl Iterator<Item = LogEntry<'a>>,
     file_name: &dyn Fn(&FileId) -> String,
     utc_offset_min: i32,
     has_links: bool,
 ) -> AnyView {
     let names = DisplayNames { peer: &|peer| model.peer_label(peer), file: file_name };
-    let rows = entries.filter(|entry| !entry.event.is_routine()).map(|entry| Row {
-        seq: entry.seq,
-        time: format::clock(entry.at_ms, utc_offset_min),
-        href: has_links.then(|| Tab::moment(entry.at_ms, entry.event.file())),
-        topic: entry.event.topic(),
-        sentence: printable(&entry.event.sentence(&names)),
+    let rows = entries.filter(|entry| !entry.is_routine()).map(|entry| Row {
+        seq: entry.seq(),
+        time: format::clock(entry.at_ms(), utc_offset_min),
+        href: has_links.then(|| Tab::moment(entry.at_ms(), entry.file())),
+        topic: entry.topic(),
+        sentence: printable(&entry.sentence(&names)),
     });
-    let mut rows: Vec<_> = rows.collect();
-    for entry in releases {
-        let row = Row {
-            seq: entry.seq,
-            time: format::clock(entry.at_ms, utc_offset_min),
-            href: has_links.then(|| Tab::moment(entry.at_ms, Some(&entry.file))),
-            topic: entry.topic(),
-            sentence: printable(&entry.sentence(&names)),
-        };
-        rows.insert(rows.partition_point(|newer| newer.seq > entry.seq), row);
-    }
-    keyed_rows(rows)
+    keyed_rows(rows.collect())
 }
 
 fn keyed_rows(mut rows: Vec<Row>) -> AnyView {
@@ -100,6 +77,9 @@ pub fn histogram(layers: &[(&str, Vec<usize>)]) -> AnyView {
     };
     list(layers.iter().enumerate().map(layer))
 }
+
+#[doc(hidden)]
+pub use crate::released::events::*;
 
 #[cfg(test)]
 mod tests {

@@ -1,10 +1,10 @@
 //! The list of deployed names, and the parts of a name's page.
 
+use grapevine_control::wire::deploy_report::Definition;
+use grapevine_control::wire::release_status::{ReleaseMachine, ReleaseOut, ReleaseState, page_of};
+use grapevine_control::wire::releases::Note;
 use leptos::prelude::*;
 use shared::format::{age, printable};
-use shared::wire::deploy_report::Definition;
-use shared::wire::release_status::{ReleaseMachine, ReleaseOut, ReleaseState, page_of};
-use shared::wire::releases::Note;
 
 use super::list;
 use super::table::headers;

@@ -1,21 +1,15 @@
 //! A file's propagation trace: a summary and a timeline chart.
 
-use std::fmt::Write as _;
-
 use leptos::prelude::*;
 use shared::ids::{FileId, Version};
 use shared::wire::overview::Overview;
 use shared::wire::queue::ChangeKind;
 
-use super::list;
 use crate::model::Model;
 use crate::model::trace::{Rollout, Trace};
 use crate::route::Ripple;
-use crate::timeline::{Timeline, WIDTH, x_position};
-use crate::{format, topology};
-
-/// Height of the timeline's SVG view box.
-const HEIGHT: usize = 100;
+use crate::timeline::Timeline;
+use crate::topology;
 
 /// Whether [`summary`] has anything to show for `file`.
 pub fn is_available(model: &Model, file: &FileId) -> bool {
@@ -29,7 +23,7 @@ pub fn summary(model: &Model, file: &FileId, name: &str, has_content: bool) -> O
     let overview = model.overview()?;
     let state = overview.files.get(file)?;
     let trace = Trace::of(overview, file, state.version);
-    let chart = Timeline::of(state, &overview.peers).as_ref().map(timeline);
+    let chart = Timeline::of(state, &overview.peers).as_ref().map(Timeline::html).unwrap_or_default();
     let is_deleted = state.change == Some(ChangeKind::Deleted);
     let reach = format!("{} to {}", if is_deleted { "Deletion known" } else { "Known" }, trace.known());
     let heading = view! { <h2>{format!("{name} v{}", state.version)}</h2> };
@@ -42,7 +36,7 @@ pub fn summary(model: &Model, file: &FileId, name: &str, has_content: bool) -> O
         {trace.rollout.map(|_| verdict(&trace))}
         <p class="knows"><strong>{reach}</strong>{trace.since().map(|since| format!("; {since}"))}</p>
         {(has_content && !is_deleted).then(|| view! { <p class="holds">{trace.bytes()}</p> })}
-        <div class="lane" aria-hidden="true">{chart}</div>
+        <div class="lane" aria-hidden="true" inner_html=chart></div>
     };
     Some(view.into_any())
 }
@@ -63,51 +57,6 @@ pub fn timeline_of(model: &Model, file: &FileId, version: Version) -> Option<Tim
     Timeline::of(overview.files.get(file).filter(|state| state.version == version)?, &overview.peers)
 }
 
-/// Renders a timeline's curves, axis labels and server stages.
-impl Timeline {
-    #[doc(hidden)]
-    pub fn html(&self) -> String {
-        super::render(timeline(self))
-    }
-}
-
-pub fn timeline(data: &Timeline) -> AnyView {
-    let axis = data.axis();
-    let left = |ms| format!("{}%", x_position(axis, ms) / 10);
-    let mark = |ms| view! { <i style:left=left(ms)>{format::millis(ms)}</i> }.into_any();
-    let stage = |&(ms, name): &(u64, &'static str)| view! { <b data-stage=name style:left=left(ms)></b> }.into_any();
-    // Stages can be arbitrarily close to each other and to the curves, so their labels go in a legend.
-    let label = |&(ms, name): &(u64, &'static str)| {
-        view! { <span data-stage=name>{format!("{name} {}", format::millis(ms))}</span> }.into_any()
-    };
-    view! {
-        <svg viewBox=format!("0 0 {WIDTH} {HEIGHT}") preserveAspectRatio="none">
-            <path class="holds" d=format!("{}V{HEIGHT}Z", curve(data, &data.holds)) />
-            <path class="knows" d=curve(data, &data.knows) />
-        </svg>
-        {list(axis.marks().into_iter().map(mark))}
-        {list(data.parts.iter().map(stage))}
-        <span class="lane-top">{(data.members > 0).then(|| format!("all {}", data.members))}</span>
-        <span class="lane-stages">{list(data.parts.iter().map(label))}</span>
-    }
-    .into_any()
-}
-
-/// Returns an SVG path that rises by one step at each of the given times.
-fn curve(data: &Timeline, times: &[u64]) -> String {
-    let axis = data.axis();
-    let mut path = format!("M0 {HEIGHT}");
-    let mut steps = times.iter().map(|ms| x_position(axis, *ms)).enumerate().peekable();
-    while let Some((number, x)) = steps.next() {
-        // Of several steps at the same x, draw only the last, which is the highest.
-        if steps.peek().is_none_or(|(_, next)| *next != x) {
-            let height = HEIGHT * (number + 1) / data.members.max(times.len()).max(1);
-            write!(path, "H{x}V{}", HEIGHT - height).unwrap_or_default();
-        }
-    }
-    path + &format!("H{WIDTH}")
-}
-
 /// Explains why the graph cannot show the requested trace. Returns an empty string if it can.
 pub fn unavailable_notice(model: &Model, ripple: &Ripple) -> &'static str {
     let has_data = |overview: &Overview| {
@@ -119,6 +68,9 @@ pub fn unavailable_notice(model: &Model, ripple: &Ripple) -> &'static str {
         "This file's trace is no longer available. Showing the map."
     }
 }
+
+#[doc(hidden)]
+pub use crate::released::trace::*;
 
 #[cfg(test)]
 mod tests {

@@ -7,7 +7,7 @@ use clap::Args;
 use grapevine_base::flag_values::{duration, path};
 use grapevine_base::names::Name;
 use grapevine_client::publish::pull::is_stdout;
-use grapevine_client::publish::rollout::Quorum;
+use grapevine_client::wait::quorum::Quorum;
 use shared::ids::Version;
 
 use crate::args::values::{DEFAULT_WAIT, message, version};

@@ -6,7 +6,7 @@ use clap::builder::BoolishValueParser;
 use clap::{Args, Subcommand};
 use grapevine_base::flag_values::duration;
 use grapevine_base::names::Name;
-use shared::wire::policy::{Limit, Policy, Stage};
+use grapevine_control::wire::policy::{Limit, Policy, Stage};
 
 use crate::args::names::NameFlags;
 

@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use grapevine_base::text::unquote;
+use grapevine_control::wire::releases::{self, MessageTooLong};
 use grapevine_deploy::hook::executable;
 use grapevine_net::dial::HostPort;
 use grapevine_net::pki::open_invitations::{MAX_USES, UNLIMITED_USES};
@@ -14,7 +15,6 @@ use ipnet::IpNet;
 use lapin::types::ShortString;
 use lapin::uri::AMQPUri;
 use shared::ids::{FileId, IdError, Version};
-use shared::wire::releases::{self, MessageTooLong};
 use shared::wire::status::MAX_NAME_BYTES;
 
 /// The value of a `--wait` that has none.

@@ -11,6 +11,7 @@ use grapevine_base::events::Hub;
 use grapevine_base::shutdown::Tasks;
 use grapevine_base::timers::scaled;
 use grapevine_base::{private_file, text};
+use grapevine_control::wire::machine::MachineOut;
 use grapevine_fleet::Fleet;
 use grapevine_net::dial::HostPort;
 use grapevine_p2p::resigning::authentic_entries;
@@ -20,7 +21,7 @@ use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
 use shared::wire::backup::RestoreMarker;
 use shared::wire::condition::Condition;
-use shared::wire::fleet::{MachineOut, MachineState};
+use shared::wire::fleet::MachineState;
 use shared::wire::update::FileUpdate;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
@@ -67,7 +68,7 @@ pub fn check_marker(data_dir: &Path) -> Result<bool, BackupError> {
 
 /// Returns the addresses of the most recently seen machines, which cannot dial a server that has moved.
 pub fn contacts(fleet: &Fleet) -> Vec<HostPort> {
-    let mut machines = fleet.machines();
+    let mut machines = fleet.roster();
     machines.sort_by(|a, b| b.last_seen.cmp(&a.last_seen));
     machines.into_iter().filter_map(|machine| machine.addr).map(HostPort::from).take(MAX_CONTACTS).collect()
 }
@@ -174,7 +175,7 @@ impl Recovery {
     }
 
     fn reporting(&self) -> Reporting {
-        let mut machines = self.supervisor.fleet().machines();
+        let mut machines = self.supervisor.fleet().roster();
         machines.retain(|machine| !machine.local && !machine.legacy && machine.last_seen.is_some());
         let is_online = |machine: &&MachineOut| machine.state == MachineState::Online;
         let permanent = machines.iter().filter(|machine| !machine.ephemeral);

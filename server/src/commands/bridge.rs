@@ -3,7 +3,8 @@
 use grapevine_api::monitor::{Components, Host};
 use grapevine_base::events::Hub;
 use grapevine_base::shutdown::{StopSignals, Tasks};
-use grapevine_pipeline::bridge::{self, BridgeConfig};
+use grapevine_pipeline::bridge::BridgeConfig;
+use grapevine_pipeline::services::AnyBroker;
 use shared::wire::enrolment::Role;
 use tokio::sync::watch;
 
@@ -23,7 +24,7 @@ pub(super) async fn run(flags: Bridge, mut signals: StopSignals) -> anyhow::Resu
     let config = BridgeConfig::new(&cluster, watch::Sender::new(None))?;
     // The peer list never changes, but the sender must stay alive until shutdown.
     let (_entries, entries) = watch::channel(flags.entries);
-    tasks.spawn(bridge::run(broker, entries, hub.clone(), config, tasks.token().clone()));
+    AnyBroker::Amqp(broker).start_bridge(entries, hub.clone(), config, &tasks);
     if let Some(hub) = hub {
         monitor.attach(Components::Bridge(hub));
         monitor.set_waiting(None);

@@ -1,11 +1,15 @@
 //! What the client commands share: the connection to a server, and their handling of signals and bad input.
 
+use std::io::{self, Write as _};
+
 use grapevine_base::names::Name;
 use grapevine_base::shutdown::StopSignals;
 use grapevine_client::client::Client;
 use grapevine_client::publish::Session;
 use grapevine_client::publish::error::PublishError;
 use grapevine_client::publish::owner::Access;
+use grapevine_client::wait::verdict::Verdict;
+use grapevine_client::wait::{Subject, Wait};
 
 use crate::args::ServerFlags;
 use crate::args::names::NameFlags;
@@ -21,6 +25,19 @@ pub(super) async fn stop_signal() {
     match StopSignals::take(false) {
         Ok(mut signals) => signals.asked_to_stop().await,
         Err(_no_handlers) => std::future::pending().await,
+    }
+}
+
+/// Waits, and shows a rollout's progress on standard error. A signal during a rollout says that the rollout continues.
+pub(super) async fn follow(wait: &Wait<'_>, subject: &mut Subject) -> anyhow::Result<()> {
+    // Standard error may be closed.
+    let show = |line: &str| drop(writeln!(io::stderr(), "{line}"));
+    let is_staged = subject.delivery.stages.is_some();
+    tokio::select! {
+        // The signal handlers must be installed before the first line is shown.
+        biased;
+        () = stop_signal(), if is_staged => Err(Verdict::Interrupted.into()),
+        followed = wait.follow(subject, show) => Ok(followed?),
     }
 }
 

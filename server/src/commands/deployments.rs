@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::error_chain::explain;
 use grapevine_base::shutdown::Tasks;
 use grapevine_deploy::deploy::target::Target;
@@ -13,7 +14,6 @@ use grapevine_net::pki::Cluster;
 use shared::wire::labels::Labels;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
 
 use crate::args::Command;
 use crate::args::peer::Peer;

@@ -23,6 +23,9 @@ pub(super) async fn follow(peer: &PeerHandle, has_contacts: bool, deployer: Opti
     }
     // Files that arrive from now on are ignored, or a busy overlay would keep the peer from ever being ready.
     let backlog = || {
+        for file in deployer.into_iter().flat_map(Deployer::deferred) {
+            peer.status().excuse(&file);
+        }
         let mut files = peer.status().backlog();
         files.failed.retain(|(file, _)| !deployer.is_some_and(|deployer| deployer.is_serving(file)));
         files

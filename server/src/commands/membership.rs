@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::clock;
 use grapevine_base::error_chain::explain;
 use grapevine_base::events::Hub;
@@ -26,7 +27,6 @@ use shared::wire::condition::Condition;
 use shared::wire::enrolment::Role;
 use shared::wire::event::PeerState;
 use shared::wire::overview::Overview;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 

@@ -3,28 +3,26 @@
 use std::io::{self, IsTerminal as _, Write as _};
 
 use grapevine_base::names::Name;
-use grapevine_client::client::routes::RolloutQuery;
 use grapevine_client::publish::owner::Access;
 use grapevine_client::publish::pull::Pulled;
 use grapevine_client::publish::releases::print_diff;
-use grapevine_client::publish::rollout::Quorum;
 use grapevine_client::publish::{Session, print};
 use grapevine_client::push_request::PushRequest;
-use grapevine_client::rollout::Staged;
-use grapevine_client::status::Incomplete;
+use grapevine_client::rollout;
+use grapevine_client::wait::verdict::{Terms, Verdict};
+use grapevine_client::wait::{Subject, Wait};
+use grapevine_control::wire::delivery::DeliveryOut;
+use grapevine_control::wire::publication::{PublishOut, PushReport};
+use grapevine_control::wire::releases::DiffOut;
 use grapevine_tree::pack::ScanOptions;
+use shared::format::printable;
 use shared::wire::labels::Labels;
-use shared::wire::names::{PublishOut, PushReport};
-use shared::wire::releases::DiffOut;
-use shared::wire::rollout::{StagesOut, StagesState, WithStages};
-use tokio::time::Instant;
 use tracing::warn;
 
 use crate::args::names::{Diff, History, List, Promote, Pull, Remove, Rollback, WaitFlags};
 use crate::args::push::Push;
 use crate::commands::bad_flag;
-use crate::commands::connection::{address, classify, session, stop_signal};
-use crate::commands::rollout::{RolloutError, follow, verdict};
+use crate::commands::connection::{address, classify, follow, session, stop_signal};
 use crate::output::Output;
 
 pub(super) async fn push(flags: Push) -> anyhow::Result<()> {
@@ -56,7 +54,7 @@ pub(super) async fn push(flags: Push) -> anyhow::Result<()> {
         return show_diff(&name, &diff, false, common.json);
     }
     let published = session.publish(request).await.map_err(classify)?;
-    report_either(&session, published, waiting, common.json).await
+    report_pushed(&session, published, &waiting, common.json).await
 }
 
 pub(super) async fn promote(flags: Promote) -> anyhow::Result<()> {
@@ -70,7 +68,7 @@ pub(super) async fn promote(flags: Promote) -> anyhow::Result<()> {
         None => address(&common, target, Access::Publish).await?,
     };
     let promoted = session.promote((&reader, &source), &target, version.map(|version| version.0), message).await;
-    report_either(&session, promoted.map_err(classify)?, waiting, common.json).await
+    report_pushed(&session, promoted.map_err(classify)?, &waiting, common.json).await
 }
 
 pub(super) async fn diff(Diff { name, from, to, common }: Diff) -> anyhow::Result<()> {
@@ -85,61 +83,30 @@ fn show_diff(name: &Name, diff: &DiffOut, as_patch: bool, json: bool) -> anyhow:
     Ok(if json { print::json(diff, &mut out) } else { print_diff(name, diff, as_patch, &mut out) }?)
 }
 
-/// Prints a version or the staged rollout that has begun instead.
-async fn report_either(
+/// Links to the dashboard, and reports a version or the rollout that has begun instead.
+async fn report_pushed(
     session: &Session,
-    WithStages { report: published, stages }: WithStages<PublishOut>,
-    waiting: WaitFlags,
+    published: PublishOut,
+    waiting: &WaitFlags,
     json: bool,
 ) -> anyhow::Result<()> {
     if !json && let Some(page) = session.page(&published.file).await {
         // Standard error may be closed.
         drop(writeln!(io::stderr(), "dashboard: {page}"));
     }
-    match stages.map(|stages| Staged::of_push(&published.file, stages)) {
-        Some(staged) => report_staged(session, published, staged, waiting, json).await,
-        None => report(session, published, None, &waiting, json).await,
+    if let Some(stages) = &published.stages {
+        if let Some(note) = rollout::unstaged(stages) {
+            warn!("{note}");
+        }
+        if stages.is_open() && waiting.wait.is_none() && !json {
+            let name = printable(&published.file.filename);
+            drop(writeln!(
+                io::stderr(),
+                "started a staged rollout; follow it with `grapevine status {name} --wait 1h`"
+            ));
+        }
     }
-}
-
-/// Prints a staged rollout. With a wait, follows it, and then the version that it becomes.
-async fn report_staged(
-    session: &Session,
-    mut published: PublishOut,
-    mut staged: Staged,
-    waiting: WaitFlags,
-    json: bool,
-) -> anyhow::Result<()> {
-    if let Some(note) = staged.unstaged() {
-        warn!("{note}");
-    }
-    let is_open = matches!(staged.stages.state, StagesState::Running | StagesState::Paused);
-    if is_open && waiting.wait.is_none() && !json {
-        let name = shared::format::printable(&published.file.filename);
-        // Standard error may be closed.
-        drop(writeln!(io::stderr(), "started a staged rollout; follow it with `grapevine status {name} --wait 1h`"));
-    }
-    let started = Instant::now();
-    let followed = follow(&mut staged, &session.client, waiting.wait).await;
-    // A retry may find its rollout aborted, even without a wait.
-    let is_judged = waiting.wait.is_some() || staged.stages.state == StagesState::Aborted;
-    let verdict = followed.err().or_else(|| if is_judged { verdict(&staged, true) } else { None });
-    if let Some(wait) = waiting.wait.filter(|_| verdict.is_none()) {
-        published.file.version = staged.stages.version;
-        let waiting = WaitFlags { wait: Some(wait.saturating_sub(started.elapsed())), ..waiting };
-        return wait_and_report(session, published, Some(staged.stages), &waiting, json).await;
-    }
-    let machines = if waiting.wait.is_some() { staged.machines(&session.client).await.ok() } else { None };
-    let mut out = Output::default();
-    let printed = if json {
-        print::json(
-            &WithStages { report: PushReport { published, wait: machines }, stages: Some(staged.stages) },
-            &mut out,
-        )
-    } else {
-        staged.print(machines.as_ref(), &mut out)
-    };
-    verdict.map_or_else(|| Ok(printed?), Err)
+    report(session, published, None, waiting, json).await
 }
 
 pub(super) async fn roll_back(Rollback { name, to, now, waiting, common }: Rollback) -> anyhow::Result<()> {
@@ -148,96 +115,72 @@ pub(super) async fn roll_back(Rollback { name, to, now, waiting, common }: Rollb
     report(&session, published, Some(restored), &waiting, common.json).await
 }
 
-/// Prints a published version, after waiting for its rollout if requested.
+/// Prints a publication, after waiting for its machines if requested.
 async fn report(
     session: &Session,
-    published: PublishOut,
+    mut published: PublishOut,
     restored: Option<u64>,
-    waiting: &WaitFlags,
+    &WaitFlags { wait: limit, min, accept_legacy }: &WaitFlags,
     json: bool,
 ) -> anyhow::Result<()> {
-    let mut out = Output::default();
-    let Some(limit) = waiting.wait else {
-        return Ok(if json {
-            print::json(&PushReport { published, wait: None }, &mut out)
-        } else {
-            print::published(&published, restored, &mut out)
-        }?);
-    };
-    // Standard error may be closed.
-    drop(print::published(&published, restored, &mut io::stderr()));
-    let started = Instant::now();
-    if !published.changed
-        && let Some(mut staged) = Staged::withdrawn_by(&session.client, &published.file, limit).await?
-    {
-        warn!("ended the staged rollout; waiting for its machines to return to v{}", published.file.version);
-        if !staged.await_reverts(&session.client, limit, waiting.min.is_some()).await? {
-            if let Some(line) = staged.not_reverted() {
-                let name = shared::format::printable(&published.file.filename);
-                warn!("{line}; to keep waiting, run `grapevine status {name} --wait`");
-            }
-            return Err(Incomplete::TimedOut.into());
+    let wait = Wait::start(&session.client, Terms { limit, min, accept_legacy, has_published: true });
+    let mut subject = Subject::published(&published.file, published.stages.clone());
+    let mut verdict = if limit.is_some() {
+        if published.stages.is_none() {
+            // Standard error may be closed.
+            drop(print::publication(&published, restored, &mut io::stderr()));
         }
+        subject = wait.published(&published).await?;
+        follow(&wait, &mut subject).await.and_then(|()| Ok(wait.verdict(&subject)?))
+    } else {
+        Ok(())
+    };
+    // A retry may find its rollout aborted, even without a wait.
+    if limit.is_none() && wait.verdict(&subject) == Err(Verdict::Aborted) {
+        verdict = Err(Verdict::Aborted.into());
     }
-    let waiting = WaitFlags { wait: Some(limit.saturating_sub(started.elapsed())), ..*waiting };
-    wait_and_report(session, published, None, &waiting, json).await
+    let is_delivery = !subject.is_stale && subject.unpromoted().is_none();
+    if is_delivery {
+        warn_if_failed_everywhere(session, &subject.delivery).await;
+        published.file.version = subject.delivery.version;
+        published.file.rollout = Some(subject.delivery.counts);
+        published.file.peers_reached = Some(subject.delivery.counts.reached);
+        published.file.peers_holding = Some(subject.delivery.counts.holding);
+    }
+    let mut out = Output::default();
+    let printed = if json {
+        // A script needs the version that was published, even if the wait has failed.
+        published.stages = subject.delivery.stages.take();
+        print::json(&PushReport { published, wait: (!subject.is_stale).then_some(subject.delivery) }, &mut out)
+    } else if is_delivery {
+        print::delivery(&subject.delivery, &mut out)
+    } else if subject.unpromoted().is_some() {
+        subject.print(false, &mut out)
+    } else if limit.is_none() {
+        print::publication(&published, restored, &mut out)
+    } else {
+        Ok(())
+    };
+    // A closed pipe normally means status 0, which must not hide the verdict.
+    verdict?;
+    Ok(printed?)
 }
 
-/// Waits for the machines to have a version. `stages` is the rollout that promoted it.
-async fn wait_and_report(
-    session: &Session,
-    published: PublishOut,
-    stages: Option<StagesOut>,
-    waiting: &WaitFlags,
-    json: bool,
-) -> anyhow::Result<()> {
-    let mut out = Output::default();
-    let query = RolloutQuery { version: None, wait: waiting.wait, accept_legacy: waiting.accept_legacy };
-    let quorum = waiting.min.unwrap_or(Quorum::ALL);
-    let waited = tokio::select! {
-        waited = session.wait(&published.file, query, quorum) => waited.map_err(anyhow::Error::from),
-        // The wait for the stages has taken over the signals.
-        () = stop_signal(), if stages.is_some() => Err(RolloutError::Interrupted.into()),
-    };
-    let rollout =
-        match waited {
-            Ok(rollout) => rollout,
-            Err(error) => {
-                // A script still needs the version that was published.
-                drop(json.then(|| {
-                    print::json(&WithStages { report: PushReport { published, wait: None }, stages }, &mut out)
-                }));
-                return Err(error);
-            }
-        };
-    let verdict = quorum.verdict(&rollout).map(|incomplete| match quorum.shortfall(&rollout.counts) {
-        Some(shortfall) if incomplete == Incomplete::TimedOut => anyhow::Error::from(shortfall),
-        _ => incomplete.into(),
-    });
-    if rollout.counts.failed > 0 && rollout.counts.done == 0 && rollout.version > 1 && !rollout.superseded {
-        let name = shared::format::printable(&rollout.filename);
-        let prevention = match session.client.policy(&rollout.id).await {
-            Ok(None) => {
-                format!(". With `grapevine policy {name} --stages 1`, a push whose deployment fails is not published")
-            }
-            Ok(Some(_)) | Err(_) => String::new(),
-        };
-        let version = rollout.version;
-        warn!(
-            "v{version} is still the latest version, so new machines will get it: run `grapevine rollback {name}`{prevention}"
-        );
+async fn warn_if_failed_everywhere(session: &Session, delivery: &DeliveryOut) {
+    let DeliveryOut { id, filename, version, counts, superseded, .. } = delivery;
+    if counts.failed == 0 || counts.done > 0 || *version == 1 || *superseded {
+        return;
     }
-    let printed = if json {
-        let mut published = published;
-        published.file.rollout = Some(rollout.counts);
-        published.file.peers_reached = Some(rollout.counts.reached);
-        published.file.peers_holding = Some(rollout.counts.holding);
-        print::json(&WithStages { report: PushReport { published, wait: Some(rollout) }, stages }, &mut out)
-    } else {
-        print::rollout(&rollout, &mut out)
+    let name = printable(filename);
+    let prevention = match session.client.policy(id).await {
+        Ok(None) => {
+            format!(". With `grapevine policy {name} --stages 1`, a push whose deployment fails is not published")
+        }
+        Ok(Some(_)) | Err(_) => String::new(),
     };
-    // A closed pipe normally means status 0, which must not hide an incomplete rollout.
-    verdict.map_or_else(|| Ok(printed?), Err)
+    warn!(
+        "v{version} is still the latest version, so new machines will get it: run `grapevine rollback {name}`{prevention}"
+    );
 }
 
 pub(super) async fn pull(Pull { name, dest, version, common }: Pull) -> anyhow::Result<()> {
@@ -257,15 +200,15 @@ pub(super) async fn list(List { prefix, all, common }: List) -> anyhow::Result<(
     let deployed = session.deployed(all).await?;
     if all {
         let files = session.list_all(prefix.as_deref().unwrap_or_default()).await?;
-        let listed = deployed.listed(&files, |file| &file.id);
+        let files: Vec<_> = files.into_iter().map(|file| deployed.delivery(file)).collect();
         return Ok(if common.json {
-            print::json(&listed, &mut out)
+            print::json(&files, &mut out)
         } else {
             print::all_names(&files, &deployed, &mut out)
         }?);
     }
     let files = session.list(prefix.as_deref()).await?;
-    let listed = deployed.listed(&files, |file| &file.id);
+    let listed: Vec<_> = files.iter().map(|file| deployed.file(file)).collect();
     Ok(if common.json { print::json(&listed, &mut out) } else { print::own_names(&files, &deployed, &mut out) }?)
 }
 

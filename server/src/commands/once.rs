@@ -3,13 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use grapevine_control::wire::deploy_report::Health;
 use grapevine_deploy::deploy::Deployer;
 use grapevine_p2p::peer::PeerHandle;
 use grapevine_p2p::peer::settling::Unfinished;
 use shared::format::{counted, printable};
 use shared::wire::update::FileUpdate;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tracing::info;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Why `peer --once` did not succeed.
 #[derive(Debug, thiserror::Error)]
@@ -68,8 +71,27 @@ pub(super) async fn run(peer: &PeerHandle, deployer: Option<&Deployer>, once: On
         None => Vec::new(),
     };
     judge(unfinished, &catalogue, deployer, limit)?;
+    if let Some(deployer) = deployer {
+        await_health(deployer, once).await?;
+    }
     info!("every selected file is up to date");
     Ok(())
+}
+
+/// A release that was in place already counts only once its health check has passed.
+async fn await_health(deployer: &Deployer, Once { limit, deadline }: Once) -> Result<(), OnceError> {
+    loop {
+        let all = deployer.health();
+        let mut problems = all.iter().filter_map(|(name, health)| Some(format!("{name}: {}", health.problem()?)));
+        if let Some(first) = problems.next() {
+            return Err(OnceError::Failed { files: 1 + problems.count(), first: printable(&first) });
+        }
+        match all.iter().filter(|(_, health)| *health != Health::Passed).count() {
+            0 => return Ok(()),
+            files if Instant::now() >= deadline => return Err(OnceError::Unfinished { limit, files }),
+            _ => sleep(POLL_INTERVAL).await,
+        }
+    }
 }
 
 /// Succeeds if every selected file is done and every deployed name exists. `limit` is the time that was allowed.

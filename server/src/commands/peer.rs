@@ -221,7 +221,7 @@ fn start_dashboard(
     let state = PeerUi { hub: hub.clone(), known: Arc::clone(&known), contents, tasks: tasks.clone() };
     let config = HttpConfig::new(0, address.ip(), Vec::new());
     let routes = peer_ui::router(state, config, DASHBOARD);
-    tasks.spawn(listener::serve(listener, routes, Limits::default(), None, tasks.clone()));
+    listener::start(listener, routes, Limits::default(), None, tasks);
     info!("{}", Line::Ready(Some(("http", address))));
     Ok(observers.and(Arc::new(EventPublisher::new(hub))).and(known))
 }

@@ -1,38 +1,17 @@
-//! `grapevine policy` and `rollout`, and the wait of `push` and `status` for a staged rollout.
+//! `grapevine policy` and `rollout`.
 
-use std::io::{self, Write as _};
-use std::time::Duration;
+use std::io::Write as _;
 
-use grapevine_client::client::Client;
 use grapevine_client::publish::error::PublishError;
 use grapevine_client::publish::owner::Access;
 use grapevine_client::publish::print;
-use grapevine_client::rollout::{self, Staged};
-use grapevine_client::status::Incomplete;
-use shared::wire::rollout::StagesState;
+use grapevine_client::rollout;
+use grapevine_control::wire::rollout::StagesState;
 use tracing::warn;
 
 use crate::args::rollout::{PolicyFlags, Rollout, RolloutFlags};
-use crate::commands::connection::{address, classify, stop_signal};
+use crate::commands::connection::{address, classify};
 use crate::output::Output;
-
-/// Why a wait for a staged rollout did not succeed.
-#[derive(Debug, thiserror::Error)]
-pub enum RolloutError {
-    #[error("the staged rollout was aborted")]
-    Aborted,
-    #[error("stopped waiting; the rollout continues, and `grapevine rollout abort NAME` ends it")]
-    Interrupted,
-}
-
-impl RolloutError {
-    pub fn exit_status(&self) -> u8 {
-        match self {
-            Self::Aborted => 1,
-            Self::Interrupted => 130,
-        }
-    }
-}
 
 pub(super) async fn policy(flags: PolicyFlags) -> anyhow::Result<()> {
     let (session, name) = address(&flags.common, flags.name.clone(), Access::Policy).await?;
@@ -89,36 +68,12 @@ pub(super) async fn control(command: Rollout) -> anyhow::Result<()> {
         return Ok(print::json(&stages, &mut out)?);
     }
     writeln!(out, "{}", rollout::progress(name.as_str(), &stages))?;
-    if stages.state == StagesState::Aborted {
-        let base = stages.base_version;
+    if stages.state == StagesState::Aborted && !stages.reverting.is_empty() {
+        let targets = stages.revert_targets();
         writeln!(
             out,
-            "{name}: machines on the candidate revert to v{base}; follow them with `grapevine status {name} --wait`"
+            "{name}: machines on the candidate revert to {targets}; follow them with `grapevine status {name} --wait`"
         )?;
     }
     Ok(())
-}
-
-/// Follows a rollout for up to `wait`, showing its progress on standard error.
-pub(super) async fn follow(staged: &mut Staged, client: &Client, wait: Option<Duration>) -> anyhow::Result<()> {
-    let Some(limit) = wait else { return Ok(()) };
-    // Standard error may be closed.
-    let show = |line: &str| drop(writeln!(io::stderr(), "{line}"));
-    tokio::select! {
-        // The signal handlers must be installed before the first line is shown.
-        biased;
-        () = stop_signal() => Err(RolloutError::Interrupted.into()),
-        followed = staged.follow(client, limit, show) => Ok(followed?),
-    }
-}
-
-/// Returns why a rollout does not count as a success so far.
-pub(super) fn verdict(staged: &Staged, has_waited: bool) -> Option<anyhow::Error> {
-    match staged.stages.state {
-        StagesState::Promoted => None,
-        StagesState::Aborted => Some(RolloutError::Aborted.into()),
-        StagesState::Superseded => Some(Incomplete::Superseded.into()),
-        StagesState::Running | StagesState::Paused if has_waited => Some(Incomplete::TimedOut.into()),
-        StagesState::Running | StagesState::Paused => Some(Incomplete::InProgress.into()),
-    }
 }

@@ -12,6 +12,7 @@ use grapevine_api::monitor::Host;
 use grapevine_api::notify::{Notifier, ReceiverUrl};
 use grapevine_api::public_url::AllowedHost;
 use grapevine_api::{AppState, HttpConfig, listener};
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::events::Hub;
 use grapevine_base::log_lines::Line;
 use grapevine_base::rlimit;
@@ -22,13 +23,12 @@ use grapevine_net::pki::{Cluster, host_name};
 use grapevine_net::tls::{ServerCertificate, self_signed};
 use grapevine_p2p::supervisor::{LocalBlobConfig, Supervisor, SupervisorConfig};
 use grapevine_p2p::{repair, resigning};
-use grapevine_pipeline::bridge::{self, BridgeConfig};
-use grapevine_pipeline::broker::Broker;
+use grapevine_pipeline::bridge::BridgeConfig;
 use grapevine_pipeline::broker::amqp::Amqp;
 use grapevine_pipeline::broker::amqp::inspector::Depths;
 use grapevine_pipeline::broker::embedded::Embedded;
 use grapevine_pipeline::queue_monitor::{self, QueueMonitorConfig};
-use grapevine_pipeline::{outbox_depth, relay};
+use grapevine_pipeline::services::AnyBroker;
 use grapevine_storage::accounts::AccountRegistry;
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::{Store, StoreConfig};
@@ -123,7 +123,7 @@ pub(super) async fn run(
     notifier.start(&state, rollout_changes, bound, &monitor);
     let router = grapevine_api::monitored_router(state, DASHBOARD, &monitor);
     log_ready(certificate.is_some(), bound, requires_auth);
-    tasks.spawn(listener::serve(listener, router, limits, certificate, tasks.clone()));
+    listener::start(listener, router, limits, certificate, &tasks);
     service::report_started();
     signals.asked_to_stop().await;
     info!("stopping");
@@ -138,7 +138,7 @@ async fn stop_activity(hub: &Hub, bridge_tasks: &Tasks, lab: Lab) {
     hub.close();
     bridge_tasks.cancel();
     // Joins the lab's threads, which stop within milliseconds.
-    drop(tokio::task::spawn_blocking(move || lab.stop()).await);
+    drop(spawn_blocking(move || lab.stop()).await);
 }
 
 fn notifier(flags: &Serve) -> anyhow::Result<Notifier> {
@@ -321,7 +321,7 @@ async fn start_supervisor(
     };
     if is_restored {
         let data_dir = flags.data_dir.clone();
-        tokio::task::spawn_blocking(move || grapevine_fleet::store::forget_reports(&data_dir)).await??;
+        spawn_blocking(move || grapevine_fleet::store::forget_reports(&data_dir)).await??;
     }
     let fleet = Fleet::open(fleet, flags.data_dir.clone(), hub.clone(), tasks).await?;
     if let Some(db) = store.shared_db() {
@@ -387,8 +387,10 @@ impl<'a> PipelineParts<'a> {
         broker: Option<Amqp>,
     ) -> anyhow::Result<(Option<JoinHandle<()>>, Option<DepthWatch>)> {
         Ok(match broker {
-            Some(broker) => (self.start(flags, broker.clone())?, Some(self.start_queue_monitor(broker))),
-            None => (self.start(flags, Embedded::default())?, None),
+            Some(broker) => {
+                (self.start(flags, AnyBroker::Amqp(broker.clone()))?, Some(self.start_queue_monitor(broker)))
+            }
+            None => (self.start(flags, AnyBroker::Embedded(Embedded::default()))?, None),
         })
     }
 
@@ -408,29 +410,21 @@ impl<'a> PipelineParts<'a> {
     }
 
     /// Starts the relay, outbox depth monitor, scrub, repair, re-signing and bridge. Returns the bridge task, if any.
-    fn start<B: Broker>(&self, flags: &Serve, broker: B) -> anyhow::Result<Option<JoinHandle<()>>> {
-        let (token, cluster) = (self.tasks.token(), self.supervisor.cluster().clone());
+    fn start(&self, flags: &Serve, broker: AnyBroker) -> anyhow::Result<Option<JoinHandle<()>>> {
+        let cluster = self.supervisor.cluster().clone();
         let bridge = if flags.no_bridge {
             None
         } else {
             let config = BridgeConfig::new(&cluster, self.alone_from.clone())?;
-            let (broker, entries, hub) = (broker.clone(), self.supervisor.entries(), self.hub.clone());
-            Some(self.bridge_tasks.spawn(bridge::run(
-                broker,
-                entries,
-                Some(hub),
-                config,
-                self.bridge_tasks.token().clone(),
-            )))
+            let hub = Some(self.hub.clone());
+            Some(broker.clone().start_bridge(self.supervisor.entries(), hub, config, self.bridge_tasks))
         };
         let content_at = self.supervisor.content_at();
-        let (store, hub) = (self.store.clone(), self.hub.clone());
-        self.tasks.spawn(relay::run_in_cluster(cluster.clone(), store, broker, hub, content_at, token.clone()));
-        self.tasks.spawn(outbox_depth::run(self.store.clone(), self.hub.clone(), token.clone()));
+        broker.start_relay(cluster.clone(), self.store.clone(), self.hub.clone(), content_at, self.tasks);
         let (blobs, store) = (self.supervisor.shared_blobs(), self.store.clone());
         start_scrub(&flags.contents, &flags.data_dir, blobs, Some(store), self.tasks);
-        self.tasks.spawn(repair::run(self.store.clone(), self.hub.clone(), cluster, token.clone()));
-        self.tasks.spawn(resigning::run(self.store.clone(), self.supervisor.clone(), token.clone()));
+        repair::start(self.store.clone(), self.hub.clone(), cluster, self.tasks);
+        resigning::start(self.store.clone(), self.supervisor.clone(), self.tasks);
         Ok(bridge)
     }
 }

@@ -22,7 +22,7 @@ pub(super) async fn start_monitor(
     if let Some(address) = flags.ops_listen {
         let socket = TcpListener::bind(address).await.map_err(|source| BadInput::OpsListen(address, source))?;
         let bound = socket.local_addr().context("failed to get the listen address")?;
-        tasks.spawn(listener::serve(socket, ops::router(monitor.clone()), ops::limits(), None, tasks.clone()));
+        listener::start(socket, ops::router(monitor.clone()), ops::limits(), None, tasks);
         info!("[Ops] serving /metrics, /health and /ready at http://{bound}");
     }
     Ok(monitor)

@@ -22,6 +22,7 @@ const STABLE_TARGETS: &[(&str, &str)] = &[
     ("grapevine_base::identity", "server::cluster::key"),
     ("grapevine_base::rlimit", "server::open_files"),
     ("grapevine_client", "server"),
+    ("grapevine_client::wait", "server::status::wait"),
     ("grapevine_deploy", "server"),
     ("grapevine_deploy::export::directory", "server::export::folder"),
     ("grapevine_deploy::export::state", "server::export::folder"),
@@ -57,6 +58,7 @@ const STABLE_TARGETS: &[(&str, &str)] = &[
 
 /// Maps module paths to those of release 0.2.0, where they differ.
 const FORMER_PATHS: &[(&str, &str)] = &[
+    ("grapevine_client::wait", "grapevine_client::status::wait"),
     ("grapevine_deploy", "grapevine_p2p"),
     ("grapevine_deploy::hook", "grapevine_p2p::export::hook"),
     ("grapevine_deploy::hook::output_tail", "grapevine_p2p::export::stderr_tail"),

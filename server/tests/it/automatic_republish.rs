@@ -1,12 +1,12 @@
 //! Changes that RabbitMQ loses reach the peers without an operator. Server, bridge and peer are separate processes.
 
+use grapevine_control::wire::readiness::ReadyOut;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::process::Process;
 use grapevine_testbed::rabbit::{Access, SharedRabbit};
 use grapevine_testbed::wait::eventually;
 use shared::wire::condition::Condition;
 use shared::wire::fleet::RolloutState;
-use shared::wire::rest::ReadyOut;
 
 use crate::losses::AdminClient;
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use grapevine_control::wire::readiness::ReadyOut;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::process::Process;
 use grapevine_testbed::proxy::Proxy;
@@ -9,7 +10,7 @@ use grapevine_testbed::rabbit::Rabbit;
 use grapevine_testbed::wait::eventually;
 use shared::wire::event::PartState;
 use shared::wire::fleet::MachineState;
-use shared::wire::rest::{FileOut, ReadyOut};
+use shared::wire::rest::FileOut;
 
 async fn wait_until_delivered(fleet: &Fleet, file: &FileOut) {
     fleet.wait_for_rollout(file, |rollout| rollout.complete).await;

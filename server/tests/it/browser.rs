@@ -282,7 +282,9 @@ async fn dashboard_is_accessible_in_both_themes() {
                 browser.open_view(view).await;
                 let faults = browser.accessibility_violations().await;
                 assert_eq!(faults, Vec::<String>::new(), "{view}, {scheme}, {pixels} pixels wide, {when}");
-                browser.screenshot(&format!("{view}-{scheme}-{pixels}-{when}.png")).await;
+                if when == "connected" || view == "live" {
+                    browser.screenshot(&format!("{view}-{scheme}-{pixels}-{when}.png")).await;
+                }
                 let is_wide = "return document.documentElement.scrollWidth > innerWidth";
                 assert_eq!(browser.eval(is_wide).await.unwrap(), false, "{view} scrolls sideways at {pixels} pixels");
             }

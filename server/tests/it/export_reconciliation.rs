@@ -5,12 +5,13 @@ use std::os::unix::fs::{MetadataExt as _, chown, symlink};
 use std::path::Path;
 use std::process::Command;
 
+use grapevine_control::wire::machine::MachineOut;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
 use grapevine_testbed::process::{Process, write_script};
 use grapevine_testbed::wait::eventually;
 use reqwest::Method;
-use shared::wire::fleet::{MachineOut, RolloutState};
+use shared::wire::fleet::RolloutState;
 use shared::wire::rest::FileOut;
 
 use crate::support::disk::small_disk;

@@ -1,7 +1,7 @@
 //! Machines and rollouts, with the server and every peer in a separate process.
 
 mod dashboard;
+mod deliveries;
 mod rejections;
 mod reports;
-mod rollouts;
 mod roster;

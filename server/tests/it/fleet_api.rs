@@ -4,6 +4,9 @@ use std::pin::pin;
 use std::time::Duration;
 
 use grapevine_api::limits::Limits;
+use grapevine_control::wire::delivery::DeliveryOut;
+use grapevine_control::wire::machine::MachineOut;
+use grapevine_control::wire::readiness::ReadyOut;
 use grapevine_storage::accounts::revoke_token;
 use grapevine_testbed::fleet::{FailingHook, Fleet};
 use grapevine_testbed::process::Process;
@@ -14,8 +17,8 @@ use serde_json::{Value, json};
 use shared::wire::accounts::UserRole;
 use shared::wire::condition::Condition;
 use shared::wire::event::{Entry, Event};
-use shared::wire::fleet::{MachineCounts, MachineOut, MachineState, RolloutOut};
-use shared::wire::rest::{FileOut, HoldersOut, ReadyOut, TopologyOut};
+use shared::wire::fleet::{MachineCounts, MachineState};
+use shared::wire::rest::{FileOut, HoldersOut, TopologyOut};
 use tokio::time::timeout;
 
 use crate::access::add_user_with_token;
@@ -79,7 +82,7 @@ async fn routes_agree_about_an_offline_machine_and_a_wait_ends_when_it_returns()
     let fleet = Fleet::open(0, &[]);
     let mut peers = fleet.peers(2).await;
     let old = fleet.upload("old", b"old").await;
-    assert!(fleet.get::<RolloutOut>(&long_wait(&old)).await.complete);
+    assert!(fleet.get::<DeliveryOut>(&long_wait(&old)).await.complete);
     peers[1].kill();
     let file = fleet.upload("new", b"new").await;
     let counts = fleet.wait_for_rollout(&file, |rollout| rollout.done == 1 && rollout.counts.offline == 1).await.counts;
@@ -107,7 +110,7 @@ async fn routes_agree_about_an_offline_machine_and_a_wait_ends_when_it_returns()
     assert_eq!((ready.ready, ready.machines), (true, MachineCounts { online: 1, stopped: 0, offline: 1 }));
 
     let response = response_after(fleet.request(Method::GET, &long_wait(&file)), async { peers[1].restart() }).await;
-    let rollout: RolloutOut = response.json().await.unwrap();
+    let rollout: DeliveryOut = response.json().await.unwrap();
     assert_eq!((rollout.complete, rollout.done), (true, 2));
 }
 
@@ -116,7 +119,7 @@ async fn wait_ends_on_supersession_deletion_and_shutdown() {
     let mut fleet = Fleet::open(0, &[]);
     let file = fleet.upload("a", b"one").await;
     let response = response_after(fleet.request(Method::GET, &long_wait(&file)), fleet.replace(&file, b"two")).await;
-    let rollout: RolloutOut = response.json().await.unwrap();
+    let rollout: DeliveryOut = response.json().await.unwrap();
     assert_eq!((rollout.version, rollout.superseded, rollout.complete), (1, true, false));
 
     let file = fleet.upload("b", b"one").await;
@@ -126,7 +129,7 @@ async fn wait_ends_on_supersession_deletion_and_shutdown() {
 
     let file = fleet.upload("c", b"one").await;
     let response = response_after(fleet.request(Method::GET, &long_wait(&file)), async { fleet.server.stop() }).await;
-    assert!(!response.json::<RolloutOut>().await.unwrap().complete);
+    assert!(!response.json::<DeliveryOut>().await.unwrap().complete);
 }
 
 #[tokio::test]
@@ -137,7 +140,7 @@ async fn wait_outlasts_listener_timeouts_but_not_its_token() {
     let app = App::start_limited(UPLOAD_MAX, limits).await;
     let file = app.upload("alice", "a", "a").await;
     let response = app.get("alice", &format!("/files/{}/rollout?wait=2s", file.id)).await;
-    let rollout: RolloutOut = response.json().await.unwrap();
+    let rollout: DeliveryOut = response.json().await.unwrap();
     assert_eq!((rollout.expected, rollout.complete), (0, false));
 
     let token = add_user_with_token(&app.dir, "alice", UserRole::User);
@@ -232,7 +235,7 @@ async fn responses_that_depend_on_the_user_are_private() {
     let fleet = Fleet::open(0, &[]);
     let _peers = fleet.peers(1).await;
     let file = fleet.upload("a", b"a").await;
-    let peer = fleet.get::<RolloutOut>(&long_wait(&file)).await.machines[0].id;
+    let peer = fleet.get::<DeliveryOut>(&long_wait(&file)).await.machines[0].id;
     for path in ["/events", "/machines", "/me", "/rollouts", &format!("/peers/{peer}/files/{}", file.id)] {
         let response = fleet.request(Method::GET, path).send().await.unwrap();
         assert_eq!(response.headers()["cache-control"], "private, no-cache", "{path}");

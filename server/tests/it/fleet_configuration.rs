@@ -1,12 +1,12 @@
 //! Deployments that change while the peer runs, on peers that are separate processes in a cluster.
 
+use grapevine_control::wire::machine::MachineOut;
 use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::hooks::{Hooks, RUNNING_PEER};
 use grapevine_testbed::node::Node;
 use grapevine_testbed::wait::eventually;
-use shared::wire::deploy_status::MachineDetailsOut;
 
 mod check;
 pub(crate) mod published;
@@ -68,8 +68,8 @@ impl Operator {
 
     /// Returns the name and the source of each deployment that the server lists for a machine.
     fn deployments(&self, machine: &str) -> Vec<String> {
-        let all: Vec<MachineDetailsOut> = self.workspace.json("machines");
-        let listed = all.into_iter().filter(|it| it.machine.name == machine).flat_map(|it| it.deployments);
+        let all: Vec<MachineOut> = self.workspace.json("machines");
+        let listed = all.into_iter().filter(|it| it.name == machine).flat_map(|it| it.deployments);
         listed.map(|it| format!("{} ({})", it.name, it.defined_in)).collect()
     }
 

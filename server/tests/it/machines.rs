@@ -2,9 +2,10 @@
 
 use std::process::Command;
 
+use grapevine_control::wire::delivery::DeliveryOut;
 use grapevine_testbed::fleet::{cluster_command, states};
 use grapevine_testbed::wait::eventually;
-use shared::wire::fleet::{RolloutOut, RolloutState};
+use shared::wire::fleet::RolloutState;
 use shared::wire::rest::FileOut;
 
 use crate::support::network::Machine;
@@ -97,7 +98,7 @@ async fn machine_behind_nat_is_done() {
     let file: FileOut = serde_json::from_slice(&response.stdout).unwrap();
     eventually("the machine is done", async || {
         let response = curl(&[&format!("127.0.0.1:8000/files/{}/rollout?wait=5s", file.id)]);
-        let rollout: RolloutOut = serde_json::from_slice(&response.stdout).unwrap();
+        let rollout: DeliveryOut = serde_json::from_slice(&response.stdout).unwrap();
         states(&rollout) == [("nat", RolloutState::Done)] && rollout.machines[0].held_bytes == Some(file.size_bytes)
     })
     .await;

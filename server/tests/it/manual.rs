@@ -131,7 +131,10 @@ async fn quick_start_exports_an_upload() {
     let server = machine.serve(api, local);
     machine.run("mkdir docs && cp README.md docs");
     let uploaded = machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api}\n{upload}"));
-    assert!(uploaded.contains("docs v1: 1 of 1 machine done"), "{uploaded}");
+    assert!(
+        uploaded.contains("docs v1: no machine deploys or exports alice/docs; stored on 1 of 1 machine"),
+        "{uploaded}"
+    );
     server.wait_for_log(HOLDS);
     let _peer = machine.start(&export, HOLDS);
     machine.wait_for_file("machine-files/alice/README.md", &machine.read("README.md")).await;

@@ -4,14 +4,15 @@ use std::os::unix::fs::symlink;
 
 use futures_util::future::{join_all, select_all};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use grapevine_control::wire::publication::PushReport;
+use grapevine_control::wire::releases::DiffOut;
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::process::{Process, short_timers};
 use reqwest::Method;
 use shared::ids::ContentHash;
 use shared::wire::delta_upload::{DeltaRecord, MAX_COMPRESSED_BYTES, MAX_MANIFEST_BYTES, MEDIA_TYPE};
-use shared::wire::names::{EntryOut, PushReport};
-use shared::wire::releases::DiffOut;
+use shared::wire::names::EntryOut;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 

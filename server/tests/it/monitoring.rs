@@ -6,6 +6,7 @@ use std::path::Path;
 use std::{env, fs};
 
 use grapevine_api::metrics::families::FAMILIES;
+use grapevine_control::wire::readiness::ReadyOut;
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::{FailingHook, Fleet, cluster_command};
 use grapevine_testbed::ports::free_ports;
@@ -16,7 +17,7 @@ use reqwest::Method;
 use shared::wire::condition::{Condition, Severity};
 use shared::wire::fleet::MachineState;
 use shared::wire::ops::OpsReady;
-use shared::wire::rest::{MeOut, ReadyOut};
+use shared::wire::rest::MeOut;
 
 use crate::support::app::assert_problem;
 
@@ -35,7 +36,7 @@ impl Ops {
         ["--ops-listen", &self.0]
     }
 
-    async fn get(&self, path: &str) -> reqwest::Response {
+    pub(crate) async fn get(&self, path: &str) -> reqwest::Response {
         reqwest::get(format!("http://{}{path}", self.0)).await.unwrap()
     }
 
@@ -43,7 +44,7 @@ impl Ops {
         self.get(path).await.text().await.unwrap()
     }
 
-    async fn ready(&self) -> OpsReady {
+    pub(crate) async fn ready(&self) -> OpsReady {
         let response = self.get("/ready").await;
         let (status, report): (_, OpsReady) = (response.status(), response.json().await.unwrap());
         assert_eq!(status, if report.ready { 200 } else { 503 });
@@ -51,7 +52,7 @@ impl Ops {
     }
 
     /// Waits until the process is not ready for `reason`, or is ready if that is `None`.
-    async fn wait_for(&self, reason: Option<&str>) {
+    pub(crate) async fn wait_for(&self, reason: Option<&str>) {
         eventually(&format!("the reason is {reason:?}"), async || self.ready().await.reason.as_deref() == reason).await;
     }
 
@@ -62,7 +63,7 @@ impl Ops {
         samples.map(|(series, value)| (series.to_owned(), value.parse().unwrap())).collect()
     }
 
-    async fn wait_for_values(&self, expected: &[(&str, u32)]) {
+    pub(crate) async fn wait_for_values(&self, expected: &[(&str, u32)]) {
         for (series, value) in expected {
             let has_value = async || self.metrics().await.get(*series) == Some(&f64::from(*value));
             eventually(&format!("{series} is {value}"), has_value).await;

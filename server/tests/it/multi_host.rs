@@ -13,6 +13,7 @@ mod small_changes;
 
 use std::process::Command;
 
+use grapevine_control::wire::readiness::ReadyOut;
 use grapevine_testbed::client::Outcome;
 use grapevine_testbed::fleet::{Fleet, cluster_command, form};
 use grapevine_testbed::node::Variables;
@@ -24,7 +25,7 @@ use grapevine_testbed::wait::eventually;
 use reqwest::{Method, Response};
 use serde_json::{Value, json};
 use shared::wire::fleet::{MachineState, RolloutState};
-use shared::wire::rest::{FileOut, ReadyOut};
+use shared::wire::rest::FileOut;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use grapevine_base::log_lines::Line;
+use grapevine_control::wire::readiness::ReadyOut;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::ports::free_ports;
 use grapevine_testbed::process::{Process, applied, forwarded};
@@ -14,7 +15,7 @@ use reqwest::{Method, StatusCode};
 use shared::gossip::config::VERSION_STEP;
 use shared::ids::Version;
 use shared::wire::condition::Condition;
-use shared::wire::rest::{FileOut, PeerOut, ReadyOut};
+use shared::wire::rest::{FileOut, PeerOut};
 
 /// How many files are uploaded around a crash.
 const UPLOADS: usize = 200;

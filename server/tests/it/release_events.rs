@@ -2,13 +2,13 @@
 
 use futures_util::StreamExt as _;
 use grapevine_client::watch;
+use grapevine_control::wire::rollout::StagesState;
 use grapevine_testbed::wait::TIMEOUT;
 use reqwest::Method;
 use shared::ids::{PeerId, Version};
 use shared::wire::accounts::UserRole;
 use shared::wire::event::Event;
 use shared::wire::release_event::ReleaseEvent;
-use shared::wire::rollout::StagesState;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::net::UnixStream;
 use tokio::time::timeout;

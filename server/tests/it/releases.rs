@@ -4,17 +4,17 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::process::Command;
 
+use grapevine_control::wire::deploy_status::VersionOut;
+use grapevine_control::wire::publication::PushReport;
+use grapevine_control::wire::release_status::{ReleaseOut, ReleaseState};
+use grapevine_control::wire::releases::{DiffOut, Origin};
 use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::process::{Process, binary};
 use reqwest::Method;
 use shared::wire::accounts::UserRole;
-use shared::wire::deploy_status::VersionOut;
 use shared::wire::fleet::MachineState;
-use shared::wire::names::PushReport;
-use shared::wire::release_status::{ReleaseOut, ReleaseState};
-use shared::wire::releases::{DiffOut, Origin};
 
 use crate::access::add_user_with_token;
 use crate::content::random_bytes;

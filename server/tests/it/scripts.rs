@@ -49,7 +49,7 @@ impl Machine {
     fn checkout(&self, name: &str) -> PathBuf {
         let scripts = self.0.path().join(name).join("scripts");
         std::fs::create_dir_all(&scripts).unwrap();
-        for script in ["say.sh", "wasm-setup.sh"] {
+        for script in ["say.sh", "tools.sh", "wasm-setup.sh"] {
             std::fs::copy(root().join("scripts").join(script), scripts.join(script)).unwrap();
         }
         self.0.path().join(name)

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use grapevine_base::events::Hub;
 use grapevine_base::shutdown::Tasks;
+use grapevine_control::wire::readiness::ReadyOut;
 use grapevine_net::connection::{Arrival, Connection};
 use grapevine_net::peer_client::Link;
 use grapevine_net::pki::certificates::LeafKind;
@@ -24,7 +25,6 @@ use shared::wire::fleet::RolloutState;
 use shared::wire::frame;
 use shared::wire::peer::{Hello, MAJOR, MINOR, PeerMessage, Purpose};
 use shared::wire::queue::FileEvent;
-use shared::wire::rest::ReadyOut;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::timeout;

@@ -3,6 +3,7 @@
 use std::process::Child;
 use std::time::Duration;
 
+use grapevine_control::wire::rollout::{StagesOut, StagesState};
 use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::Fleet;
@@ -11,7 +12,6 @@ use grapevine_testbed::node::{Node, Variables};
 use grapevine_testbed::process::timers_divided_by;
 use grapevine_testbed::wait::eventually;
 use shared::wire::rest::FileOut;
-use shared::wire::rollout::{StagesOut, StagesState};
 
 mod agreement;
 mod control;

@@ -2,10 +2,12 @@
 
 use std::process::Command;
 
+use grapevine_control::wire::delivery::DeliveryOut;
+use grapevine_control::wire::machine::MachineOut;
 use grapevine_testbed::fleet::{FailingHook, Fleet};
 use grapevine_testbed::process::Process;
 use reqwest::Method;
-use shared::wire::fleet::{MachineOut, MachineState, RolloutOut, RolloutState};
+use shared::wire::fleet::{MachineState, RolloutState};
 
 use crate::support::app::form;
 
@@ -68,7 +70,7 @@ async fn status_lists_failures_first_with_hook_output() {
     ];
     assert_eq!(text.lines().count(), starts.len(), "{text}");
     assert!(text.lines().zip(starts).all(|(line, start)| line.starts_with(start)), "{text}");
-    let rollout: RolloutOut = serde_json::from_str(&run(&fleet.url, "status app.conf --json", 1).0).unwrap();
+    let rollout: DeliveryOut = serde_json::from_str(&run(&fleet.url, "status app.conf --json", 1).0).unwrap();
     assert_eq!((rollout.id, rollout.done, rollout.machines.len()), (file.id, 1, 3));
 
     let closed_pipe = std::io::pipe().unwrap().1;
@@ -113,7 +115,7 @@ async fn file_is_found_by_id_name_or_owner_and_name() {
     let (older, newer) = (fleet.upload("a&b", b"1").await, fleet.upload("a&b", b"2").await);
     // Without machines, no rollout is complete.
     let find =
-        |file: &str| serde_json::from_str::<RolloutOut>(&run(url, &format!("status {file} --json"), 1).0).unwrap();
+        |file: &str| serde_json::from_str::<DeliveryOut>(&run(url, &format!("status {file} --json"), 1).0).unwrap();
     assert_error(url, "status a&b", 2, &format!("{}, {}", newer.id, older.id));
     assert_eq!(find(&older.id).id, older.id);
 

@@ -3,9 +3,9 @@
 
 use std::fmt::Debug;
 
+use grapevine_control::wire::status_message::{ToMachine, ToServer};
 use libfuzzer_sys::fuzz_target;
 use shared::wire::status::Message;
-use shared::wire::status_message::{ToMachine, ToServer};
 
 fuzz_target!(|frame: &[u8]| {
     check::<ToServer>(frame);

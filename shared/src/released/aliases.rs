@@ -182,6 +182,7 @@ pub(crate) mod sim_scenario {
 }
 
 pub(crate) mod wire {
+    pub use crate::released::ops;
     pub use crate::wire::{enrolment as joining, json_lines as lines, replica_view as copy_view};
 }
 

@@ -3,8 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::ids::PeerId;
-use crate::wire::status::{Digests, FileReport, Hello, MachineInfo, Message, StatusError};
-use crate::wire::status_message::{self, ToMachine, ToServer};
+use crate::wire::status::{
+    Digests, FileReport, Hello, MAX_TEXT_BYTES, MachineInfo, Message, StatusError, limit, paginate,
+};
 
 /// A message from a machine to a server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,34 +35,15 @@ pub enum ServerMessage {
     Refused { reason: String },
 }
 
-impl From<Report> for ToServer {
-    fn from(report: Report) -> Self {
-        match report {
-            Report::Hello(hello) => Self::Hello(hello),
-            Report::Info(info) => Self::Info(info),
-            Report::Files(files) => Self::Files(files),
-            Report::Synced { buckets } => Self::Synced { buckets },
-            Report::Heartbeat => Self::Heartbeat,
-            Report::Goodbye => Self::Goodbye,
-        }
-    }
-}
-
-impl From<ServerMessage> for ToMachine {
-    fn from(message: ServerMessage) -> Self {
-        match message {
-            ServerMessage::Welcome { server } => Self::Welcome { server },
-            ServerMessage::Sync(digests) => Self::Sync(digests),
-            ServerMessage::Refused { reason } => Self::Refused { reason },
-        }
-    }
-}
-
 impl Message for Report {
     const KINDS: u8 = 6;
 
     fn check(&self) -> Result<(), StatusError> {
-        ToServer::from(self.clone()).check()
+        match self {
+            Self::Hello(Hello { info, .. }) | Self::Info(info) => info.check(),
+            Self::Files(files) => files.iter().try_for_each(FileReport::check),
+            Self::Synced { .. } | Self::Heartbeat | Self::Goodbye => Ok(()),
+        }
     }
 }
 
@@ -69,11 +51,15 @@ impl Message for ServerMessage {
     const KINDS: u8 = 3;
 
     fn check(&self) -> Result<(), StatusError> {
-        ToMachine::from(self.clone()).check()
+        match self {
+            Self::Welcome { .. } => Ok(()),
+            Self::Sync(digests) => digests.check(),
+            Self::Refused { reason } => limit("reason", reason.len(), MAX_TEXT_BYTES),
+        }
     }
 }
 
 /// Splits `files` into [`Report::Files`] messages that each fit in a frame.
 pub fn pages(files: impl IntoIterator<Item = FileReport>) -> impl Iterator<Item = Report> {
-    status_message::pages(files).map(Report::Files)
+    paginate(files).map(Report::Files)
 }

@@ -150,80 +150,54 @@ impl Condition {
         Self::StorageUnavailable,
     ];
 
-    /// Returns the name used in JSON, metrics and the troubleshooting page.
-    pub fn code(self) -> &'static str {
+    /// Returns the code, the severity and the title.
+    fn describe(self) -> (&'static str, Severity, &'static str) {
+        use Severity::{Critical, Info, Warning};
+
         match self {
-            Self::LostContents => "lost_contents",
-            Self::BadContents => "bad_contents",
-            Self::DiskFull => "disk_full",
-            Self::CatalogueDisplaced => "catalogue_displaced",
-            Self::CatalogueBehind => "catalogue_behind",
-            Self::LockDisplaced => "lock_displaced",
-            Self::DamagedPeerState => "damaged_peer_state",
-            Self::BrokerAlarm => "broker_alarm",
-            Self::QueueUnread => "queue_unread",
-            Self::DeadLetters => "dead_letters",
-            Self::FormerQueue => "former_queue",
-            Self::UnroutedMessages => "unrouted_messages",
-            Self::QueueShared => "queue_shared",
-            Self::ChangesVanished => "changes_vanished",
-            Self::ChangesDeferred => "changes_deferred",
-            Self::FewOpenFiles => "few_open_files",
-            Self::PeersNotStarted => "peers_not_started",
-            Self::PeerAlone => "peer_alone",
-            Self::SameIdentity => "same_identity",
-            Self::ClockWrong => "clock_wrong",
-            Self::Revoked => "revoked",
-            Self::AuthoritySuperseded => "authority_superseded",
-            Self::AuthorityUnheard => "authority_unheard",
-            Self::RolloutFailed => "rollout_failed",
-            Self::MachinesOffline => "machines_offline",
-            Self::MachinesUnhealthy => "machines_unhealthy",
-            Self::CommitFailed => "commit_failed",
-            Self::SourceUnreachable => "source_unreachable",
-            Self::ExportDrift => "export_drift",
-            Self::SignaturesOptional => "signatures_optional",
-            Self::UpdatesRejected => "updates_rejected",
-            Self::Restoring => "restoring",
-            Self::StorageUnavailable => "storage_unavailable",
+            Self::LostContents => ("lost_contents", Info, "orphaned blobs"),
+            Self::BadContents => ("bad_contents", Critical, "missing or corrupt blobs"),
+            Self::DiskFull => ("disk_full", Critical, "disk full"),
+            Self::CatalogueDisplaced => ("catalogue_displaced", Critical, "catalogue file moved or replaced"),
+            Self::CatalogueBehind => ("catalogue_behind", Warning, "catalogue out of date"),
+            Self::LockDisplaced => ("lock_displaced", Warning, "lock file moved or replaced"),
+            Self::DamagedPeerState => ("damaged_peer_state", Info, "corrupt peer state"),
+            Self::BrokerAlarm => ("broker_alarm", Critical, "broker resource alarm"),
+            Self::QueueUnread => ("queue_unread", Critical, "queue has no consumer"),
+            Self::DeadLetters => ("dead_letters", Warning, "dead letters"),
+            Self::FormerQueue => ("former_queue", Info, "obsolete queue"),
+            Self::UnroutedMessages => ("unrouted_messages", Warning, "unrouted messages"),
+            Self::QueueShared => ("queue_shared", Critical, "queue has another consumer"),
+            Self::ChangesVanished => ("changes_vanished", Warning, "updates missing from queue"),
+            Self::ChangesDeferred => ("changes_deferred", Warning, "updates deferred by peers"),
+            Self::FewOpenFiles => ("few_open_files", Warning, "open file limit too low"),
+            Self::PeersNotStarted => ("peers_not_started", Critical, "peers not started"),
+            Self::PeerAlone => ("peer_alone", Warning, "isolated peer"),
+            Self::SameIdentity => ("same_identity", Warning, "duplicate peer identity"),
+            Self::ClockWrong => ("clock_wrong", Warning, "clock skew"),
+            Self::Revoked => ("revoked", Critical, "machine revoked"),
+            Self::AuthoritySuperseded => ("authority_superseded", Critical, "CA key superseded"),
+            Self::AuthorityUnheard => ("authority_unheard", Warning, "CA unreachable"),
+            Self::RolloutFailed => ("rollout_failed", Warning, "delivery failed"),
+            Self::MachinesOffline => ("machines_offline", Warning, "machines offline"),
+            Self::MachinesUnhealthy => ("machines_unhealthy", Warning, "machines unhealthy"),
+            Self::CommitFailed => ("commit_failed", Critical, "catalogue commit failed"),
+            Self::SourceUnreachable => ("source_unreachable", Warning, "content source unreachable"),
+            Self::ExportDrift => ("export_drift", Warning, "exported files modified"),
+            Self::SignaturesOptional => ("signatures_optional", Info, "signatures not required"),
+            Self::UpdatesRejected => ("updates_rejected", Warning, "updates rejected"),
+            Self::Restoring => ("restoring", Critical, "recovering after a restore"),
+            Self::StorageUnavailable => ("storage_unavailable", Critical, "shared storage unavailable"),
         }
     }
 
+    /// Returns the name used in JSON, metrics and the troubleshooting page.
+    pub fn code(self) -> &'static str {
+        self.describe().0
+    }
+
     pub fn severity(self) -> Severity {
-        match self {
-            Self::BadContents
-            | Self::DiskFull
-            | Self::CatalogueDisplaced
-            | Self::CommitFailed
-            | Self::Restoring
-            | Self::StorageUnavailable
-            | Self::BrokerAlarm
-            | Self::QueueUnread
-            | Self::QueueShared
-            | Self::PeersNotStarted
-            | Self::Revoked
-            | Self::AuthoritySuperseded => Severity::Critical,
-            Self::CatalogueBehind
-            | Self::LockDisplaced
-            | Self::DeadLetters
-            | Self::UnroutedMessages
-            | Self::ChangesVanished
-            | Self::ChangesDeferred
-            | Self::FewOpenFiles
-            | Self::PeerAlone
-            | Self::SameIdentity
-            | Self::ClockWrong
-            | Self::AuthorityUnheard
-            | Self::RolloutFailed
-            | Self::MachinesOffline
-            | Self::MachinesUnhealthy
-            | Self::SourceUnreachable
-            | Self::ExportDrift
-            | Self::UpdatesRejected => Severity::Warning,
-            Self::LostContents | Self::DamagedPeerState | Self::FormerQueue | Self::SignaturesOptional => {
-                Severity::Info
-            }
-        }
+        self.describe().1
     }
 
     /// Returns the path and fragment of this condition's section in the troubleshooting page.
@@ -233,81 +207,16 @@ impl Condition {
 
     /// Returns whether uploads are rejected while this condition is active.
     pub fn stops_uploads(self) -> bool {
-        match self {
-            Self::DiskFull
-            | Self::CatalogueDisplaced
-            | Self::CommitFailed
-            | Self::Restoring
-            | Self::StorageUnavailable => true,
-            Self::LostContents
-            | Self::BadContents
-            | Self::CatalogueBehind
-            | Self::LockDisplaced
-            | Self::DamagedPeerState
-            | Self::BrokerAlarm
-            | Self::QueueUnread
-            | Self::DeadLetters
-            | Self::FormerQueue
-            | Self::UnroutedMessages
-            | Self::QueueShared
-            | Self::ChangesVanished
-            | Self::ChangesDeferred
-            | Self::FewOpenFiles
-            | Self::PeersNotStarted
-            | Self::PeerAlone
-            | Self::SameIdentity
-            | Self::ClockWrong
-            | Self::Revoked
-            | Self::AuthoritySuperseded
-            | Self::AuthorityUnheard
-            | Self::RolloutFailed
-            | Self::MachinesOffline
-            | Self::MachinesUnhealthy
-            | Self::SourceUnreachable
-            | Self::ExportDrift
-            | Self::SignaturesOptional
-            | Self::UpdatesRejected => false,
-        }
+        matches!(
+            self,
+            Self::DiskFull | Self::CatalogueDisplaced | Self::CommitFailed | Self::Restoring | Self::StorageUnavailable
+        )
     }
 }
 
 impl fmt::Display for Condition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::LostContents => "orphaned blobs",
-            Self::BadContents => "missing or corrupt blobs",
-            Self::DiskFull => "disk full",
-            Self::CatalogueDisplaced => "catalogue file moved or replaced",
-            Self::CatalogueBehind => "catalogue out of date",
-            Self::LockDisplaced => "lock file moved or replaced",
-            Self::DamagedPeerState => "corrupt peer state",
-            Self::BrokerAlarm => "broker resource alarm",
-            Self::QueueUnread => "queue has no consumer",
-            Self::DeadLetters => "dead letters",
-            Self::FormerQueue => "obsolete queue",
-            Self::UnroutedMessages => "unrouted messages",
-            Self::QueueShared => "queue has another consumer",
-            Self::ChangesVanished => "updates missing from queue",
-            Self::ChangesDeferred => "updates deferred by peers",
-            Self::FewOpenFiles => "open file limit too low",
-            Self::PeersNotStarted => "peers not started",
-            Self::PeerAlone => "isolated peer",
-            Self::SameIdentity => "duplicate peer identity",
-            Self::ClockWrong => "clock skew",
-            Self::Revoked => "machine revoked",
-            Self::AuthoritySuperseded => "CA key superseded",
-            Self::AuthorityUnheard => "CA unreachable",
-            Self::RolloutFailed => "delivery failed",
-            Self::MachinesOffline => "machines offline",
-            Self::MachinesUnhealthy => "machines unhealthy",
-            Self::CommitFailed => "catalogue commit failed",
-            Self::SourceUnreachable => "content source unreachable",
-            Self::ExportDrift => "exported files modified",
-            Self::SignaturesOptional => "signatures not required",
-            Self::UpdatesRejected => "updates rejected",
-            Self::Restoring => "recovering after a restore",
-            Self::StorageUnavailable => "shared storage unavailable",
-        })
+        f.write_str(self.describe().2)
     }
 }
 

@@ -5,14 +5,24 @@ use std::num::NonZeroU64;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::wire::accounts::TokenOut;
-use crate::wire::rest::MeOut;
+use crate::wire::accounts::UserRole;
 
 /// The caller's identity and the server's cluster.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[expect(clippy::struct_excessive_bools, reason = "independent properties of a JSON object")]
+#[schema(as = MeOut)]
 pub struct IdentityOut {
-    #[serde(flatten)]
-    pub me: MeOut,
+    /// The user that the request runs as. `null` on a server without accounts if the request names no user.
+    pub user: Option<String>,
+    /// The caller's role. A server without accounts treats every caller as an admin.
+    pub role: UserRole,
+    /// Whether the token is read-only, regardless of the role.
+    pub reads_only: bool,
+    /// Whether a token or a trusted proxy authenticated the caller.
+    pub authenticated: bool,
+    /// Whether the server runs with `--no-experiments`.
+    #[serde(default)]
+    pub no_experiments: bool,
     /// The cluster that machines need an invitation to join. Omitted if the server accepts any peer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
@@ -40,11 +50,22 @@ pub struct ScopedTokenIn {
     pub names: Option<Vec<String>>,
 }
 
-/// An API token and its scope.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+/// An API token, as returned by `GET /tokens`. Times are in RFC 3339 format.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = TokenOut)]
 pub struct ScopedTokenOut {
-    #[serde(flatten)]
-    pub token: TokenOut,
+    /// The token's public ID.
+    pub id: String,
+    /// The user who owns the token.
+    pub user: String,
+    /// Whether the token is read-only.
+    pub reads_only: bool,
+    /// Creation time.
+    pub created_at: String,
+    /// Expiry time, or `null` if the token is valid until revoked.
+    pub expires_at: Option<String>,
+    /// Time of last use, accurate to a minute, or `null` if never used.
+    pub used_at: Option<String>,
     /// Patterns of the only names that the token reaches, or `null` if it is not limited.
     pub names: Option<Vec<String>>,
 }

@@ -1,16 +1,11 @@
 //! The JSON that the hosts of one installation store in their data directories and in their shared database.
 
-use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{FileId, PeerId, UserId, Version};
-use crate::wire::deploy_report::DeploymentReport;
-use crate::wire::deploy_status::LiveRelease;
+use crate::ids::{FileId, UserId, Version};
 use crate::wire::queue::ChangeKind;
-use crate::wire::roster::StoredMachine;
-use crate::wire::status::FileReport;
 
 /// Ties a data directory to a shared database.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,27 +32,5 @@ pub struct LoggedChange {
     pub shared_with: Vec<UserId>,
 }
 
-/// The permanent machines that any host knows.
-pub type SharedRoster = BTreeMap<PeerId, RosterEntry>;
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RosterEntry {
-    /// When the entry was written, in milliseconds since the Unix epoch.
-    pub at_ms: u64,
-    /// The machine's configuration without its file states, or `None` if it was forgotten.
-    pub machine: Option<StoredMachine>,
-}
-
-/// A machine's last known state, stored when a host loses contact with it. Internal.
 #[doc(hidden)]
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LastReports {
-    pub last_seen_ms: u64,
-    /// Whether the machine shut down in an orderly way.
-    pub stopped: bool,
-    /// Oldest version first.
-    pub files: Vec<FileReport>,
-    pub live: Vec<LiveRelease>,
-    #[serde(default)]
-    pub deployments: Vec<DeploymentReport>,
-}
+pub use crate::released::installation::*;

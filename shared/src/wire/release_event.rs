@@ -4,10 +4,10 @@
 //! each. A subscriber that opts in receives a [`ReleaseFrame`] just before that batch, so older clients never see them.
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use crate::ids::{FileId, PeerId, Version};
-use crate::wire::event::{DisplayNames, Entry};
-use crate::wire::rollout::StagesState;
+use crate::wire::event::{DisplayNames, Entry, Event};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
@@ -20,6 +20,17 @@ pub enum ReleaseEvent {
     /// server adds are read as this one.
     #[serde(other)]
     Progress,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum StagesState {
+    Running,
+    Paused,
+    Promoted,
+    Aborted,
+    /// The name was published again.
+    Superseded,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,20 +50,98 @@ pub struct ReleaseFrame {
     pub releases: Vec<ReleaseEntry>,
 }
 
-/// An element of the response to `GET /events`.
-#[derive(Debug, Serialize)]
+/// An event of either kind, as `GET /events`, `grapevine watch` and the dashboard list it.
+#[derive(Debug, Clone, Copy, Serialize)]
 #[serde(untagged)]
-pub enum ListedEntry {
-    Event(Entry),
-    Release(ReleaseEntry),
+pub enum LogEntry<'a> {
+    Event(&'a Entry),
+    Release(&'a ReleaseEntry),
 }
 
-impl ListedEntry {
-    pub fn seq(&self) -> u64 {
-        match self {
-            Self::Event(entry) => entry.seq,
-            Self::Release(entry) => entry.seq,
+/// Selects events. An empty field selects all.
+#[derive(Debug, Clone, Default)]
+pub struct LogFilter {
+    /// One of [`TOPICS`](super::event::TOPICS).
+    pub topic: Option<String>,
+    pub file: Option<FileId>,
+    pub peers: Vec<PeerId>,
+}
+
+impl<'a> LogEntry<'a> {
+    /// Returns `entry`, or the one of `releases` that it stands for.
+    pub fn of(entry: &'a Entry, releases: &'a [ReleaseEntry]) -> Self {
+        releases.iter().find(|release| release.seq == entry.seq).map_or(Self::Event(entry), Self::Release)
+    }
+
+    /// Inserts `releases` among `events`, which are sorted newest first.
+    pub fn merged(events: impl IntoIterator<Item = &'a Entry>, releases: &'a [ReleaseEntry]) -> Vec<Self> {
+        let mut all: Vec<_> = events.into_iter().map(Self::Event).collect();
+        for release in releases {
+            all.insert(all.partition_point(|newer| newer.seq() > release.seq), Self::Release(release));
         }
+        all
+    }
+
+    pub fn seq(self) -> u64 {
+        let (Self::Event(&Entry { seq, .. }) | Self::Release(&ReleaseEntry { seq, .. })) = self;
+        seq
+    }
+
+    pub fn at_ms(self) -> u64 {
+        let (Self::Event(&Entry { at_ms, .. }) | Self::Release(&ReleaseEntry { at_ms, .. })) = self;
+        at_ms
+    }
+
+    pub fn file(self) -> Option<&'a FileId> {
+        match self {
+            Self::Event(entry) => entry.event.file(),
+            Self::Release(entry) => Some(&entry.file),
+        }
+    }
+
+    pub fn topic(self) -> &'static str {
+        match self {
+            Self::Event(entry) => entry.event.topic(),
+            Self::Release(entry) => entry.event.topic(),
+        }
+    }
+
+    pub fn is_routine(self) -> bool {
+        match self {
+            Self::Event(entry) => entry.event.is_routine(),
+            Self::Release(entry) => entry.is_routine(),
+        }
+    }
+
+    /// Describes the event in one line.
+    pub fn sentence(self, names: &DisplayNames<'_>) -> String {
+        match self {
+            Self::Event(entry) => entry.event.sentence(names),
+            Self::Release(entry) => entry.sentence(names),
+        }
+    }
+}
+
+impl LogFilter {
+    pub fn matches(&self, event: &Event) -> bool {
+        self.selects(event.topic(), event.file(), |peer| event.is_about(peer))
+    }
+
+    pub fn matches_release(&self, ReleaseEntry { file, event, .. }: &ReleaseEntry) -> bool {
+        let is_about = |wanted: &PeerId| matches!(event, ReleaseEvent::Health { peer, .. } if peer == wanted);
+        self.selects(event.topic(), Some(file), is_about)
+    }
+
+    fn selects(&self, topic: &str, file: Option<&FileId>, is_about: impl Fn(&PeerId) -> bool) -> bool {
+        self.topic.as_ref().is_none_or(|wanted| wanted == topic)
+            && (self.file.is_none() || self.file.as_ref() == file)
+            && (self.peers.is_empty() || self.peers.iter().any(is_about))
+    }
+}
+
+impl ReleaseEvent {
+    fn topic(&self) -> &'static str {
+        if matches!(self, Self::Health { .. }) { "condition" } else { "file" }
     }
 }
 
@@ -61,20 +150,7 @@ impl ReleaseEntry {
         self.event == ReleaseEvent::Progress
     }
 
-    /// Returns the event's category, one of [`TOPICS`](super::event::TOPICS).
-    pub fn topic(&self) -> &'static str {
-        match self.event {
-            ReleaseEvent::Rollout { .. } | ReleaseEvent::Progress => "file",
-            ReleaseEvent::Health { .. } => "condition",
-        }
-    }
-
-    pub fn is_about(&self, wanted: &PeerId) -> bool {
-        matches!(&self.event, ReleaseEvent::Health { peer, .. } if peer == wanted)
-    }
-
-    /// Describes the event in one line, for the dashboard log and `grapevine watch`.
-    pub fn sentence(&self, names: &DisplayNames<'_>) -> String {
+    fn sentence(&self, names: &DisplayNames<'_>) -> String {
         let subject = format!("{} v{}", (names.file)(&self.file), self.version);
         let (sentence, reason) = match &self.event {
             ReleaseEvent::Rollout { state, stage, stages, reason } => {

@@ -1,56 +1,8 @@
-//! The stored form of a machine in a server's roster, encoded as JSON so that fields can be added.
-
-use std::collections::BTreeMap;
+//! Parts of the stored form of a machine in a server's roster.
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::PeerId;
-use crate::wire::deploy_report::DeploymentReport;
-use crate::wire::labels::Labels;
-use crate::wire::status::{Arrival, MachineInfo};
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StoredMachine {
-    pub source: MachineSource,
-    pub info: MachineInfo,
-    /// The cluster member that issued the peer's certificate.
-    pub member: Option<PeerId>,
-    /// Whether the machine shut down gracefully.
-    pub stopped: bool,
-    pub last_seen_ms: Option<u64>,
-    /// Timings of recent versions, by catalogue position.
-    pub timings: BTreeMap<u32, Timing>,
-    /// Failure reasons, by catalogue position.
-    pub errors: BTreeMap<u32, String>,
-}
-
-/// A row of the roster database. Internal.
-#[doc(hidden)]
-#[derive(Debug, Serialize)]
-pub struct LabelledMachine {
-    #[serde(flatten)]
-    pub machine: StoredMachine,
-    /// `None` if the machine has not reported to a server that knows labels.
-    pub labels: Option<Labels>,
-    pub deployments: Vec<DeploymentReport>,
-}
-
-impl LabelledMachine {
-    /// Parses the row twice, because serde cannot read integer keys below a flattened field.
-    ///
-    /// # Errors
-    /// Fails if the row is malformed.
-    pub fn decode(json: &str) -> serde_json::Result<Self> {
-        #[derive(Deserialize)]
-        struct Added {
-            labels: Option<Labels>,
-            #[serde(default)]
-            deployments: Vec<DeploymentReport>,
-        }
-        let Added { labels, deployments } = serde_json::from_str(json)?;
-        Ok(Self { machine: serde_json::from_str(json)?, labels, deployments })
-    }
-}
+use crate::wire::status::Arrival;
 
 /// Where the server's information about a machine comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,3 +28,6 @@ pub struct Timing {
     pub committed_ms: Option<u64>,
     pub arrival: Arrival,
 }
+
+#[doc(hidden)]
+pub use crate::released::roster::*;

@@ -1,5 +1,5 @@
 //! The framing, limits and basic fields of the status protocol, with which a machine reports to a server. The messages
-//! are in `status_message`.
+//! are in `grapevine_control`'s `wire::status_message`.
 //!
 //! A frame is a 32-bit big-endian length and a postcard-encoded message, whose first byte is its kind. Receivers ignore
 //! unknown kinds and trailing bytes, so later versions can append both.
@@ -273,6 +273,66 @@ pub trait Message: Serialize + DeserializeOwned {
         let message: Self = postcard::from_bytes(frame)?;
         message.check().map(|()| Some(message))
     }
+}
+
+#[doc(hidden)] // internal
+impl MachineInfo {
+    pub fn check(&self) -> Result<(), StatusError> {
+        let patterns = self.patterns.as_deref().unwrap_or_default();
+        limit("machine name", self.name.len(), MAX_NAME_BYTES)?;
+        limit("software version", self.version.len(), MAX_NAME_BYTES)?;
+        limit("neighbour list", self.neighbours.len(), MAX_ITEMS)?;
+        limit("condition list", self.conditions.len(), MAX_ITEMS)?;
+        limit("rejection reason", self.rejections.as_ref().map_or(0, |latest| latest.reason.len()), MAX_TEXT_BYTES)?;
+        limit("deployment list", self.deployments.len(), MAX_DEPLOYMENTS)?;
+        limit("pattern list", patterns.len(), MAX_ITEMS)?;
+        patterns.iter().try_for_each(|pattern| limit("pattern", pattern.len(), MAX_TEXT_BYTES))?;
+        self.conditions.iter().try_for_each(|condition| {
+            limit("condition code", condition.name.len(), MAX_NAME_BYTES)?;
+            limit("condition detail", condition.detail.len(), MAX_TEXT_BYTES)
+        })
+    }
+}
+
+#[doc(hidden)] // internal
+impl FileReport {
+    pub fn check(&self) -> Result<(), StatusError> {
+        limit("error text", self.error.as_ref().map_or(0, String::len), MAX_TEXT_BYTES)?;
+        limit("source list", self.progress.as_ref().map_or(0, |progress| progress.sources.len()), MAX_ITEMS)
+    }
+}
+
+#[doc(hidden)] // internal
+impl Digests {
+    pub fn check(&self) -> Result<(), StatusError> {
+        limit("digest list", self.0.len(), BUCKETS)
+    }
+}
+
+#[doc(hidden)] // internal
+pub fn limit(what: &'static str, len: usize, max: usize) -> Result<(), StatusError> {
+    if len <= max { Ok(()) } else { Err(StatusError::Limit { what, len, max }) }
+}
+
+/// Splits `files` into lists that each fit in one message.
+#[doc(hidden)] // internal
+pub fn paginate(files: impl IntoIterator<Item = FileReport>) -> impl Iterator<Item = Vec<FileReport>> {
+    // An upper bound: the fixed-size fields take less than 128 bytes.
+    let size = |report: &FileReport| {
+        let sources = report.progress.as_ref().map_or(0, |progress| progress.sources.len());
+        128 + report.file.as_str().len() + report.error.as_ref().map_or(0, String::len) + 33 * sources
+    };
+    let mut files = files.into_iter().peekable();
+    std::iter::from_fn(move || {
+        let first = files.next()?;
+        let mut bytes = size(&first);
+        let mut page = vec![first];
+        while let Some(report) = files.next_if(|report| bytes + size(report) <= MAX_FRAME_BYTES) {
+            bytes += size(&report);
+            page.push(report);
+        }
+        Some(page)
+    })
 }
 
 #[doc(hidden)]

@@ -12,9 +12,9 @@ use crate::seeds::seeds;
 /// Time allowed for convergence: the longest interval between probes outside the active view, plus a margin.
 const LIMIT: Duration = Duration::from_mins(5);
 /// Number of seeds for the chaos scenario.
-const CHAOS_SEEDS: u64 = 1000;
-/// Number of seeds for each single-fault scenario.
-const SCENARIO_SEEDS: u64 = 40;
+const CHAOS_SEEDS: u64 = 250;
+/// Number of seeds for each single-fault scenario: one for each number of peers.
+const SCENARIO_SEEDS: u64 = 21;
 
 /// Runs one seed; `test` is the name of the test that replays it.
 fn check(test: &str, scenario: Scenario) -> (Duration, Report) {

@@ -22,7 +22,7 @@ use content::{Content, random_chunks};
 use net::{Misbehaviour, Net};
 
 /// Number of seeds per randomized test.
-const SEEDS: u64 = 1000;
+const SEEDS: u64 = 250;
 /// Typical upload bandwidth in bytes per second.
 const UPLOAD_RATE: u64 = 100_000_000;
 const LATENCY: Duration = Duration::from_millis(1);

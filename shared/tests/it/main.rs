@@ -16,5 +16,4 @@ mod json_lines;
 mod overlay;
 mod replay;
 mod seeds;
-mod status;
 mod wire;

@@ -1,10 +1,10 @@
 //! The live rollout table of a file.
 
-use dashboard::fleet::matching_rollout_rows;
+use dashboard::fleet::matching_delivery_rows;
 use dashboard::views;
+use grapevine_control::wire::delivery::DeliveryOut;
 use leptos::prelude::*;
 use shared::ids::FileId;
-use shared::wire::fleet::RolloutOut;
 
 use crate::components::list_controls::{PAGE_ROWS, search_field, show_more};
 use crate::components::reactive::{memo, part};
@@ -24,29 +24,29 @@ pub fn RolloutTable(
 ) -> impl IntoView {
     let url = format!("{}{}", server_url::api(), rest::fleet::rollout_path(&file));
     let command = format!("curl {}", dashboard::format::quoted(&url));
-    let rollout = Fetched::<RolloutOut>::new();
+    let rollout = Fetched::<DeliveryOut>::new();
     let release = RwSignal::new(None);
     refetch_on_fleet_change(
         session,
         move || Some(file.clone()),
         move |file| async move {
-            rollout.set(rest::fleet::rollout(&file).await);
+            rollout.set(rest::fleet::delivery(&file).await);
             release.set(rest::releases::get(file.as_str()).await.ok());
         },
     );
     let (search, limit) = (RwSignal::new(String::new()), RwSignal::new(PAGE_ROWS));
-    let total = memo(move || rollout.map(|rollout| matching_rollout_rows(rollout, &search.get()).len()).unwrap_or(0));
+    let total = memo(move || rollout.map(|rollout| matching_delivery_rows(rollout, &search.get()).len()).unwrap_or(0));
     view! {
         <div class="rollout-panel" data-testid="rollout">
-            {part(move || rollout.map(views::rollout::heading).filter(|_| has_heading))}
+            {part(move || rollout.map(views::delivery::heading).filter(|_| has_heading))}
             <div class="title">
-                {part(move || rollout.map(|rollout| views::rollout::summary(&rollout.counts)))}
+                {part(move || rollout.map(|rollout| views::delivery::summary(&rollout.counts)))}
                 {search_field("Filter by name or state", search)}
                 <Curl lines=Signal::stored(vec![command]) />
             </div>
             {part(move || release.with(|release| views::releases::remark(release.as_ref()?)))}
             {part(move || rollout.status("the delivery"))}
-            {part(move || rollout.map(|rollout| views::rollout::table(rollout, &search.get(), limit.get())))}
+            {part(move || rollout.map(|rollout| views::delivery::table(rollout, &search.get(), limit.get())))}
             {show_more(limit, total)}
         </div>
     }

@@ -6,11 +6,11 @@ use dashboard::model::trace::Trace;
 use dashboard::model::upload::{UploadPhase, is_candidate, remaining_secs};
 use dashboard::route::Tab;
 use dashboard::{format, views};
+use grapevine_control::wire::release_status::page_of;
 use leptos::callback::{Callable, Callback};
 use leptos::prelude::*;
 use shared::ids::{FileId, Version};
 use shared::wire::fleet::RolloutCounts;
-use shared::wire::release_status::page_of;
 use shared::wire::rest::FileOut;
 
 use crate::components::reactive::{click, dynamic, memo, part, rows, text};

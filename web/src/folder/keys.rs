@@ -1,7 +1,7 @@
 //! Searches a file for a private key before it is uploaded.
 
+use grapevine_control::publish_rules::KeySearch;
 use js_sys::Uint8Array;
-use shared::publish_rules::KeySearch;
 use wasm_bindgen_futures::JsFuture;
 use web_sys::File;
 

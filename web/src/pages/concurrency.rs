@@ -31,11 +31,9 @@ pub fn Concurrency(session: Session) -> impl IntoView {
         });
     };
     let cancel = move |_| {
-        if let Some(run) = lab.with_untracked(|lab| lab.run.clone()).filter(|_| session.may_act()) {
-            requests.run(async move {
-                let ended = rest::cancel_lab(&session.user.get_untracked(), &run).await;
-                session.report(ended, "Stopping the lab run.".to_owned());
-            });
+        if let Some(run) = lab.with_untracked(|lab| lab.run.clone()) {
+            let done = "Stopping the lab run.".to_owned();
+            requests.act(session, done, async move |user| rest::cancel_lab(&user, &run).await);
         }
     };
     let result = fetch_report(session, lab, requests);

@@ -53,12 +53,8 @@ fn selected_peers(session: Session, filter: fn(PeerState) -> bool) -> BTreeSet<P
 pub fn Faults(session: Session) -> impl IntoView {
     let requests = RequestScope::new();
     let heal = move |number| {
-        if session.may_act() {
-            requests.run(async move {
-                let healed = rest::heal(&session.user.get_untracked(), number).await;
-                session.report(healed, "Healed. Peers reconnect automatically.".to_owned());
-            });
-        }
+        let done = "Healed. Peers reconnect automatically.".to_owned();
+        requests.act(session, done, async move |user| rest::heal(&user, number).await);
     };
     let active = memo(move || session.model.with(active_faults));
     let row = move |(number, description): (u32, String)| {
@@ -116,15 +112,10 @@ fn FaultForm(session: Session, requests: RequestScope) -> impl IntoView {
     effect(move || settings.is_between.set(is_link.get()));
     let button = move |name: &'static str, kind: FaultKind| {
         let inject = move |_| {
-            if !session.may_act() {
-                return;
-            }
             let fault = settings.fault(session, kind);
             let done =
                 format!("Injected: {}.", session.model.with(|model| fault.words(&|peer| model.peer_label(peer))));
-            requests.run(async move {
-                session.report(rest::inject_fault(&session.user.get_untracked(), &fault).await, done);
-            });
+            requests.act(session, done, async move |user| rest::inject_fault(&user, &fault).await);
         };
         let is_hidden = flag(move || selected_peers(session, PeerState::runs).is_empty());
         view! { <button type="button" hidden=is_hidden on:click=click(inject)>{name}</button> }

@@ -16,6 +16,7 @@ use shared::wire::event::Entry;
 use shared::wire::fleet::MachineState;
 use shared::wire::overview::Overview;
 use shared::wire::queue::ChangeKind;
+use shared::wire::release_event::LogEntry;
 use shared::wire::rest::{FileOut, ShareOut};
 
 use crate::components::dropdown::Choice;
@@ -219,7 +220,7 @@ fn event_log(session: Session, details: FileDetails, file: FileId) -> impl IntoV
         let offset_min = session::utc_offset_min();
         let log = |model: &Model| {
             let render = |events: &Vec<_>| {
-                views::events::log_with_releases(model, events.iter(), &releases, &name, offset_min, true)
+                views::events::rows(model, LogEntry::merged(events, &releases).into_iter(), &name, offset_min, true)
             };
             details.events.with(render)
         };

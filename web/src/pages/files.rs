@@ -7,11 +7,11 @@ use dashboard::model::Model;
 use dashboard::route::Tab;
 use dashboard::{format, views};
 use gloo_timers::future::TimeoutFuture;
+use grapevine_control::wire::release_status::ReleaseOut;
 use leptos::callback::{Callback, UnsyncCallback};
 use leptos::prelude::*;
 use shared::ids::Version;
 use shared::wire::accounts::UserRole;
-use shared::wire::release_status::ReleaseOut;
 use shared::wire::rest::FileOut;
 use web_sys::File;
 
@@ -214,13 +214,9 @@ fn actions(listing: &Listing, uploads: Uploads) -> FileActions {
     FileActions {
         off: session.stale.into(),
         download: Callback::new(move |file: FileOut| {
-            if !session.may_act() {
-                return;
-            }
-            listing.requests.run(async move {
-                let user = session.user.get_untracked();
-                let result = rest::files::start_download(&user, &rest::file_path(&file.id), &file.filename).await;
-                session.report(result, format!("Downloading {}.", file.filename));
+            let done = format!("Downloading {}.", file.filename);
+            listing.requests.act(session, done, async move |user| {
+                rest::files::start_download(&user, &rest::file_path(&file.id), &file.filename).await
             });
         }),
         replace: UnsyncCallback::new(move |(file, content): (FileOut, File)| {
@@ -234,14 +230,8 @@ fn actions(listing: &Listing, uploads: Uploads) -> FileActions {
                 session.say("User names must be 1 to 128 printable ASCII characters.".to_owned());
                 return;
             };
-            if !session.may_act() {
-                return;
-            }
-            listing.requests.run(async move {
-                let user = session.user.get_untracked();
-                let result = rest::share_file(&user, &file.id, &target).await;
-                session.report(result, format!("{target} can now see {}.", file.filename));
-            });
+            let done = format!("{target} can now see {}.", file.filename);
+            listing.requests.act(session, done, async move |user| rest::share_file(&user, &file.id, &target).await);
         }),
         delete: Callback::new(move |file: FileOut| {
             if !session.may_act() {

@@ -9,6 +9,7 @@ use dashboard::views::{self, inspector};
 use leptos::prelude::*;
 use shared::ids::{FileId, PeerId};
 use shared::wire::event::Entry;
+use shared::wire::release_event::LogEntry;
 use shared::wire::rest::PeerSaysOut;
 
 use crate::components::reactive::{dynamic, effect, flag, frames_while_visible, memo, part, text};
@@ -54,7 +55,9 @@ impl PeerDetails {
         let Self { session, log, .. } = self;
         let name = |file: &FileId| session.called(file);
         session.model.with_untracked(|model| {
-            log.with(|log| views::events::log(model, log.iter(), &name, session::utc_offset_min(), true))
+            log.with(|log| {
+                views::events::rows(model, log.iter().map(LogEntry::Event), &name, session::utc_offset_min(), true)
+            })
         })
     }
 

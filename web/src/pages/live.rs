@@ -9,8 +9,8 @@ use dashboard::layout::scene::SelectionKind;
 use dashboard::model::Model;
 use dashboard::route::{HOPS, RIPPLE, Ripple, Tab, View};
 use dashboard::views;
+use grapevine_control::wire::delivery::DeliveryOut;
 use leptos::prelude::*;
-use shared::wire::fleet::RolloutOut;
 
 use crate::components::lazy::{Later, Loader};
 use crate::components::peer_graph::PeerGraph;
@@ -89,13 +89,13 @@ pub fn Live(
 }
 
 /// Keeps the traced file's rollout up to date while its ripple is shown.
-fn track_rollout(session: Session) -> Fetched<RolloutOut> {
+fn track_rollout(session: Session) -> Fetched<DeliveryOut> {
     let rollout = Fetched::new();
     let shows_ripple = move || session.view().has_rings && !session.model.with(Model::is_a_peers);
     refetch_on_fleet_change(
         session,
         move || if shows_ripple() { session.traced_file() } else { None },
-        move |file| async move { rollout.set(rest::fleet::rollout(&file).await) },
+        move |file| async move { rollout.set(rest::fleet::delivery(&file).await) },
     );
     rollout
 }

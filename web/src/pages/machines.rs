@@ -1,17 +1,17 @@
 //! The Machines view: the roster, one machine's details and the deliveries of all files.
 
+mod deliveries;
 mod details;
-mod rollouts;
 
 use std::collections::BTreeSet;
 
-use dashboard::fleet::{Placements, annotated, matching_placed};
+use dashboard::fleet::{annotated, matching};
 use dashboard::route::{MachinesRoute, Tab};
 use dashboard::views;
+use grapevine_control::wire::machine::MachineOut;
 use leptos::prelude::*;
 use shared::ids::PeerId;
 use shared::wire::event::PeerState;
-use shared::wire::fleet::MachineOut;
 
 use crate::components::list_controls::{PAGE_ROWS, search_field, show_more};
 use crate::components::reactive::{click, effect, flag, memo, part, rows, text};
@@ -32,15 +32,11 @@ pub fn Machines(session: Session) -> impl IntoView {
     let is_shown = memo(move || session.tab() == Some(Tab::Machines) && file.with(Option::is_none));
     let selected = memo(move || if let MachinesRoute::Machine(id) = route.get() { Some(id) } else { None });
     let roster = Roster::new();
-    let placements = RwSignal::new(Placements::new());
     refetch_on_fleet_change(
         session,
         move || is_shown.get().then_some(()),
         move |()| async move {
-            let fetched = rest::fleet::placed_machines().await.map(|(machines, fetched)| {
-                placements.set(fetched);
-                machines
-            });
+            let fetched = rest::fleet::roster().await;
             roster.set(fetched.map(|machines| session.model.with_untracked(|model| annotated(model, machines))));
         },
     );
@@ -53,22 +49,16 @@ pub fn Machines(session: Session) -> impl IntoView {
     view! {
         {part(move || file.get().map(rollout))}
         <div class="fleet" hidden=flag(move || !is_shown.get())>
-            {list(session, roster, placements, route, selected)}
+            {list(session, roster, route, selected)}
             <div class="fleet-side">
-                {part(move || selected.get().map(|id| details::panel(session, roster, placements, id)))}
-                {rollouts::panel(session, is_shown)}
+                {part(move || selected.get().map(|id| details::panel(session, roster, id)))}
+                {deliveries::panel(session, is_shown)}
             </div>
         </div>
     }
 }
 
-fn list(
-    session: Session,
-    roster: Roster,
-    placements: RwSignal<Placements>,
-    route: Memo<MachinesRoute>,
-    selected: Memo<Option<PeerId>>,
-) -> AnyView {
+fn list(session: Session, roster: Roster, route: Memo<MachinesRoute>, selected: Memo<Option<PeerId>>) -> AnyView {
     let (search, state, limit) = (RwSignal::new(String::new()), RwSignal::new(None), RwSignal::new(PAGE_ROWS));
     let zone = RwSignal::new(String::new());
     // Opening and closing a machine's details keeps the filter.
@@ -80,17 +70,14 @@ fn list(
         }
         MachinesRoute::List | MachinesRoute::Machine(_) => {}
     });
-    let total = memo(move || {
-        roster
-            .map(|all| matching_placed(all, &placements.read(), &search.get(), state.get(), &zone.get()).len())
-            .unwrap_or(0)
-    });
+    let total =
+        memo(move || roster.map(|all| matching(all, &search.get(), state.get(), &zone.get()).len()).unwrap_or(0));
     let order = RowOrder::of("table.machines");
     let table = move |all: &Vec<MachineOut>| {
-        let mut rows = matching_placed(all, &placements.read(), &search.get(), state.get(), &zone.get());
+        let mut rows = matching(all, &search.get(), state.get(), &zone.get());
         order.apply(&mut rows, |machine| machine.id.to_string());
         rows.truncate(limit.get());
-        views::machines::labelled_table(&rows, &placements.read(), selected.get(), age_s)
+        views::roster::table(&rows, all.iter().any(|machine| machine.zone.is_some()), selected.get(), age_s)
     };
     let (is_empty, is_adding) = (memo(move || roster.map(Vec::is_empty) == Some(true)), RwSignal::new(false));
     view! {
@@ -113,8 +100,8 @@ fn list(
             <div hidden=flag(move || is_empty.get())>
                 <div class="deeds">
                     {search_field("Search machines", search)}
-                    {part(move || roster.map(|all| views::machines::state_filter(all, state.get())))}
-                    {zone_filter(placements, zone)}
+                    {part(move || roster.map(|all| views::roster::state_filter(all, state.get())))}
+                    {zone_filter(roster, zone)}
                 </div>
                 {part(move || roster.map(table))}
                 {show_more(limit, total)}
@@ -125,10 +112,11 @@ fn list(
 }
 
 /// Renders a list of the zones, if there are any. An empty `chosen` means all.
-fn zone_filter(placements: RwSignal<Placements>, chosen: RwSignal<String>) -> AnyView {
+fn zone_filter(roster: Roster, chosen: RwSignal<String>) -> AnyView {
     let zones = memo(move || {
-        let all = placements.read();
-        let zones = all.values().map(|placement| placement.zone.clone()).chain([chosen.get()]);
+        let named =
+            |all: &Vec<MachineOut>| all.iter().filter_map(|it| Some(it.zone.as_ref()?.to_string())).collect::<Vec<_>>();
+        let zones = roster.map(named).into_iter().flatten().chain([chosen.get()]);
         Vec::from_iter(zones.filter(|zone| !zone.is_empty()).collect::<BTreeSet<_>>())
     });
     view! {

@@ -145,25 +145,15 @@ fn actions(session: Session, requests: RequestScope) -> PeerActions {
     let name = move |peer: PeerId| session.model.with(|model| model.peer_label(&peer));
     let act = move |action: PeerAction, done: &'static str| {
         Callback::new(move |peer: PeerId| {
-            if !session.may_act() {
-                return;
-            }
             let done = format!("Peer {} {done}", name(peer));
-            requests.run(async move {
-                session.report(rest::act_on_peer(&session.user.get_untracked(), peer, action).await, done);
-            });
+            requests.act(session, done, async move |user| rest::act_on_peer(&user, peer, action).await);
         })
     };
     PeerActions {
         off: session.stale.into(),
         leave: Callback::new(move |peer: PeerId| {
-            if !session.may_act() {
-                return;
-            }
             let done = format!("Peer {} left.", name(peer));
-            requests.run(async move {
-                session.report(rest::leave_peer(&session.user.get_untracked(), peer).await, done);
-            });
+            requests.act(session, done, async move |user| rest::leave_peer(&user, peer).await);
         }),
         kill: act(PeerAction::Kill, "was killed."),
         rejoin: act(PeerAction::Rejoin, "is restarting."),

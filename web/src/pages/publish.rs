@@ -6,13 +6,13 @@ mod review;
 use std::rc::Rc;
 
 use dashboard::api::RestError;
+use grapevine_control::wire::releases::{self, PromoteIn};
 use leptos::callback::UnsyncCallback;
 use leptos::ev::SubmitEvent;
 use leptos::html::Dialog;
 use leptos::prelude::*;
 use shared::format::printable;
 use shared::ids::Version;
-use shared::wire::releases::{self, PromoteIn};
 use shared::wire::rest::FileOut;
 use web_sys::File;
 

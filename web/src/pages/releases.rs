@@ -11,10 +11,10 @@ mod state;
 use dashboard::releases::{matching, needs_attention};
 use dashboard::route::ReleasesRoute;
 use dashboard::views;
+use grapevine_control::wire::release_status::ReleaseOut;
 use leptos::prelude::*;
 use shared::format::printable;
 use shared::ids::FileId;
-use shared::wire::release_status::ReleaseOut;
 
 use crate::components::list_controls::{PAGE_ROWS, search_field, show_more};
 use crate::components::reactive::{click, flag, memo, part, rows, text};

@@ -3,10 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dashboard::api::RestError;
 use futures_util::future::{AbortHandle, abortable};
 use leptos::leptos_dom::helpers::set_timeout;
 use leptos::prelude::*;
+use shared::ids::UserId;
 
+use crate::session::Session;
 use crate::tasks;
 
 /// Runs requests and aborts them when the owning component is unmounted. Copies share state.
@@ -39,6 +42,20 @@ impl RequestScope {
                 self.running.try_update_value(|(_, running)| running.remove(&number));
             }
         });
+    }
+
+    /// Sends `request` as the current user if the server is reachable, and then shows `done` or the error.
+    pub(crate) fn act(
+        self,
+        session: Session,
+        done: String,
+        request: impl AsyncFnOnce(UserId) -> Result<(), RestError> + 'static,
+    ) {
+        if session.may_act() {
+            self.run(async move {
+                session.report(request(session.user.get_untracked()).await, done);
+            });
+        }
     }
 }
 

@@ -15,7 +15,7 @@ use leptos::prelude::*;
 use shared::ids::{FileId, PeerId};
 use shared::wire::event::{Event, PartState, PeerState, TOPICS};
 use shared::wire::fleet::MachineState;
-use shared::wire::release_event::ReleaseEntry;
+use shared::wire::release_event::{LogEntry, LogFilter, ReleaseEntry};
 use shared::wire::stream::FLEET_VERSION;
 use web_sys::HtmlInputElement;
 
@@ -114,28 +114,24 @@ pub fn Time(session: Session) -> impl IntoView {
 impl History {
     /// Renders the filtered events up to the playback position.
     fn event_rows(self) -> AnyView {
-        let (topic, file, peers) = (self.topic.get(), self.file.get(), self.peers.get());
-        let is_wanted = |event: &Event| {
-            (topic.is_empty() || event.topic() == topic)
-                && (file.is_empty() || event.file().is_some_and(|its| its.as_str() == file))
-                && (peers.is_empty() || peers.iter().any(|peer| event.is_about(peer)))
+        let topic = self.topic.get();
+        let filter = LogFilter {
+            topic: (!topic.is_empty()).then_some(topic),
+            file: self.file.get().parse().ok(),
+            peers: self.peers.get().into_iter().collect(),
         };
         let name = |file: &FileId| self.session.called(file);
         let has_links = self.is_from_server.get();
         self.player.controls.model.with(|model| {
             // Release events come from the live stream, because a recording has only their placeholders.
             let played = model.overview().filter(|_| has_links).map_or(0, |overview| overview.seq);
-            let is_shown = |entry: &&ReleaseEntry| {
-                entry.seq <= played
-                    && (topic.is_empty() || entry.topic() == topic)
-                    && (file.is_empty() || entry.file.as_str() == file)
-                    && (peers.is_empty() || peers.iter().any(|peer| entry.is_about(peer)))
-            };
+            let is_shown = |entry: &&ReleaseEntry| entry.seq <= played && filter.matches_release(entry);
             let releases: Vec<_> =
                 self.session.model.with_untracked(|live| live.release_log().filter(is_shown).cloned().collect());
             self.player.read(|replay| {
-                let newest = replay.newest_first(is_wanted).take(MAX_EVENTS);
-                views::events::log_with_releases(model, newest, &releases, &name, session::utc_offset_min(), has_links)
+                let newest = replay.newest_first(|event| filter.matches(event)).take(MAX_EVENTS);
+                let entries = LogEntry::merged(newest, &releases);
+                views::events::rows(model, entries.into_iter(), &name, session::utc_offset_min(), has_links)
             })
         })
     }

@@ -1,8 +1,8 @@
 //! The upload queue, with limited concurrency, progress and retries.
 
+mod deliveries;
 mod drafts;
 mod duplicates;
-mod rollouts;
 mod tray;
 
 use std::cell::RefCell;
@@ -24,14 +24,15 @@ use shared::wire::rest::FileOut;
 use wasm_bindgen_futures::JsFuture;
 use web_sys::File;
 
+use self::deliveries::Deliveries;
 pub(crate) use self::drafts::{Draft, Source};
-use self::rollouts::Rollouts;
 use crate::components::reactive::effect;
 use crate::components::upload::UploadItem;
 use crate::components::upload::picker::{PICKER_ID, UploadPicker};
 use crate::folder::Folder;
 use crate::pages::live_commands;
 use crate::recent_frames::now_ms;
+use crate::rest::browser_error;
 use crate::rest::upload::{self, Progress, Running, Target, Terms, byte_count};
 use crate::session::Session;
 use crate::tasks;
@@ -100,7 +101,7 @@ pub struct Uploads {
     drafts: RwSignal<VecDeque<(u32, Draft)>, LocalStorage>,
     /// Whether the tray is expanded.
     is_open: RwSignal<bool>,
-    rollouts: Rollouts,
+    deliveries: Deliveries,
 }
 
 /// The upload panel: a file picker and the progress list.
@@ -142,7 +143,7 @@ impl Uploads {
             duplicates: RwSignal::default(),
             drafts: RwSignal::new_local(VecDeque::new()),
             is_open: RwSignal::new(true),
-            rollouts: Rollouts::new(session, list),
+            deliveries: Deliveries::new(session, list),
         };
         effect(move || {
             if !session.stale.get() {
@@ -346,21 +347,15 @@ impl Uploads {
         while !self.session().stale.get_untracked() && self.running.with_value(BTreeMap::len) < MAX_CONCURRENT {
             let Some(id) = self.waiting.try_update_value(VecDeque::pop_front).flatten() else { return };
             let Some(mut job) = self.job(id) else { continue };
-            match upload::start_named(
-                &job.target,
-                &job.user,
-                &job.file,
-                &job.name,
-                &job.terms,
-                self.reporter(id, job.phase.clone(), job.file.clone()),
-            ) {
+            let report = self.reporter(id, job.phase.clone(), job.file.clone());
+            match upload::send(&job.target, &job.user, &job.file, &job.name, &job.terms, report) {
                 Ok(running) => {
                     job.has_begun = true;
                     job.phase.set(UploadPhase::Sending { sent: 0, total: byte_count(job.file.size()), speed: None });
                     self.running.update_value(|all| drop(all.insert(id, running)));
                     self.jobs.update_value(|jobs| drop(jobs.insert(id, job)));
                 }
-                Err(error) => self.fail(id, &error),
+                Err(error) => self.fail(id, &browser_error(&error)),
             }
         }
     }

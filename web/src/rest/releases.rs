@@ -1,12 +1,13 @@
 //! Requests about deployed names. `user` is the one on whose behalf a request runs.
 
 use dashboard::api::RestError;
+use grapevine_control::wire::deploy_status::VersionOut;
+use grapevine_control::wire::policy::Policy;
+use grapevine_control::wire::publication::PublishOut;
+use grapevine_control::wire::release_status::ReleaseOut;
+use grapevine_control::wire::releases::{DiffOut, PromoteIn};
 use shared::ids::{PeerId, UserId};
-use shared::wire::deploy_status::VersionOut;
-use shared::wire::names::{PublishOut, RollbackIn};
-use shared::wire::policy::Policy;
-use shared::wire::release_status::ReleaseOut;
-use shared::wire::releases::{DiffOut, PromoteIn};
+use shared::wire::names::RollbackIn;
 use web_sys::File;
 
 use crate::rest::request::{ApiRequest, Page, all_pages, decode};

@@ -21,7 +21,7 @@ const MAX_RETRIES: u8 = 4;
 const RETRY_DELAY_MS: u32 = 1000;
 
 #[derive(Debug)]
-pub(super) struct ApiRequest {
+pub(crate) struct ApiRequest {
     path: String,
     init: RequestInit,
     headers: Vec<(&'static str, String)>,
@@ -37,7 +37,7 @@ pub struct Page<T> {
 }
 
 impl ApiRequest {
-    pub(super) fn new(method: &str, path: &str, user: &UserId) -> Self {
+    pub(crate) fn new(method: &str, path: &str, user: &UserId) -> Self {
         Self::without_user(method, path).with_header(USER_HEADER, user.to_string())
     }
 
@@ -65,7 +65,7 @@ impl ApiRequest {
     }
 
     /// Sends the request, treating any status but 2xx as an error. GET requests are retried after network errors.
-    pub(super) async fn send(self) -> Result<Response, RestError> {
+    pub(crate) async fn send(self) -> Result<Response, RestError> {
         let mut response = self.send_once().await;
         let mut left = if self.is_retryable { MAX_RETRIES } else { 0 };
         while left > 0 && matches!(response, Err(RestError::Unreachable)) {

@@ -8,7 +8,7 @@ use wasm_bindgen::prelude::Closure;
 use wasm_bindgen::{JsCast, JsValue};
 use web_sys::{Blob, File, ProgressEvent, XmlHttpRequest};
 
-use crate::rest::{browser_error, file_path};
+use crate::rest::file_path;
 use crate::server_url;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,32 +77,9 @@ impl Drop for Running {
     }
 }
 
-/// Starts an upload. `report` receives its progress and must not drop the [`Running`] from within the callback.
-///
-/// # Errors
-/// Fails if the browser cannot start the request.
-pub fn start(
-    target: &Target,
-    user: &UserId,
-    file: &File,
-    report: impl Fn(Progress) + Clone + 'static,
-) -> Result<Running, RestError> {
-    start_named(target, user, file, &file.name(), &Terms::default(), report)
-}
-
-/// Like [`start`], but stores the file as `name`. Only [`Target::Publish`] has `terms`.
-pub(crate) fn start_named(
-    target: &Target,
-    user: &UserId,
-    file: &File,
-    name: &str,
-    terms: &Terms,
-    report: impl Fn(Progress) + Clone + 'static,
-) -> Result<Running, RestError> {
-    open(target, user, file, name, terms, report).map_err(|error| browser_error(&error))
-}
-
-fn open(
+/// Starts an upload that stores `file` as `name`. Only [`Target::Publish`] has `terms`. `report` receives the progress
+/// and must not drop the [`Running`] from within the callback.
+pub(crate) fn send(
     target: &Target,
     user: &UserId,
     file: &File,
@@ -190,3 +167,5 @@ pub fn byte_count(count: f64) -> u64 {
 
 #[doc(hidden)]
 pub use crate::released::aliases::rest_upload::*;
+#[doc(hidden)]
+pub use crate::released::rest_upload::*;

@@ -1,8 +1,9 @@
 //! Requests about a file's versions: rollback and directory listings.
 
 use dashboard::api::RestError;
+use grapevine_control::wire::publication::PublishOut;
 use shared::ids::UserId;
-use shared::wire::names::{EntryOut, PublishOut, RollbackIn};
+use shared::wire::names::{EntryOut, RollbackIn};
 use shared::wire::rest::FileOut;
 
 use crate::rest::file_path;

@@ -2,9 +2,10 @@
 
 use std::collections::BinaryHeap;
 
+use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
 use leptos::prelude::*;
 use shared::format::printable;
-use shared::wire::fleet::{RolloutMachine, RolloutOut, RolloutState};
+use shared::wire::fleet::RolloutState;
 
 use crate::format;
 use crate::views::{list, table};
@@ -13,32 +14,33 @@ use crate::views::{list, table};
 const MAX_UNFINISHED: usize = 5;
 
 /// Renders a delivery's timings and unfinished machines.
-pub fn summary(rollout: &RolloutOut) -> AnyView {
-    let hops = rollout.machines.iter().filter_map(|machine| machine.hops).max();
+#[doc(hidden)] // internal
+pub fn overview(delivery: &DeliveryOut) -> AnyView {
+    let hops = delivery.machines.iter().filter_map(|machine| machine.hops).max();
     let hops = hops.map(|hops| format!(" · at most {}", format::counted(hops.into(), "hop"))).unwrap_or_default();
-    let facts = format!("{} · v{} · {}{hops}", rollout.owner_id, rollout.version, format::bytes(rollout.size_bytes));
+    let facts = format!("{} · v{} · {}{hops}", delivery.owner_id, delivery.version, format::bytes(delivery.size_bytes));
     view! {
-        <h2>{format!("Delivery of {}", printable(&rollout.filename))}</h2>
+        <h2>{format!("Delivery of {}", printable(&delivery.filename))}</h2>
         <p class="muted">{facts}</p>
-        {timings(rollout)}
-        <ul class="unfinished">{unfinished(&rollout.machines)}</ul>
+        {timings(delivery)}
+        <ul class="unfinished">{unfinished(&delivery.machines)}</ul>
     }
     .into_any()
 }
 
 /// Renders the first, median and last of the machines that have finished, if any has a known time.
-fn timings(rollout: &RolloutOut) -> Option<AnyView> {
-    let done = rollout.machines.iter().enumerate().filter(|(_, machine)| machine.state == RolloutState::Done);
+fn timings(delivery: &DeliveryOut) -> Option<AnyView> {
+    let done = delivery.machines.iter().enumerate().filter(|(_, machine)| machine.state == RolloutState::Done);
     let times = done.filter_map(|(index, machine)| Some((machine.done_ms?, index)));
     // Heap sort keeps the standard library's larger sort out of the WASM.
     let times = times.collect::<BinaryHeap<_>>().into_sorted_vec();
     let last = times.len().checked_sub(1)?;
     let row = |(title, rank): (&str, usize)| {
-        let machine = rollout.machines.get(times.get(rank)?.1)?;
+        let machine = delivery.machines.get(times.get(rank)?.1)?;
         let time = |ms: Option<u64>| ms.map_or_else(|| "unknown".to_owned(), format::millis);
         Some(table::row(title.to_owned(), [machine.name.clone(), time(machine.announced_ms), time(machine.done_ms)]))
     };
-    let ranks = [("First", 0), ("Median", last / 2), (if rollout.complete { "Last" } else { "Last so far" }, last)];
+    let ranks = [("First", 0), ("Median", last / 2), (if delivery.complete { "Last" } else { "Last so far" }, last)];
     let timings = view! {
         <table class="figures">
             <thead><tr><td></td>{table::headers(&["Machine", "Announced", "Done"])}</tr></thead>
@@ -48,10 +50,10 @@ fn timings(rollout: &RolloutOut) -> Option<AnyView> {
     Some(timings.into_any())
 }
 
-fn unfinished(machines: &[RolloutMachine]) -> AnyView {
+fn unfinished(machines: &[DeliveryMachine]) -> AnyView {
     let is_unfinished =
-        |machine: &&RolloutMachine| !matches!(machine.state, RolloutState::Done | RolloutState::Skipped);
-    let item = |machine: &RolloutMachine| {
+        |machine: &&DeliveryMachine| !matches!(machine.state, RolloutState::Done | RolloutState::Skipped);
+    let item = |machine: &DeliveryMachine| {
         let tone = if matches!(machine.state, RolloutState::Failed | RolloutState::Offline) { "bad" } else { "idle" };
         view! {
             <li title=machine.detail.clone()>
@@ -68,6 +70,9 @@ fn unfinished(machines: &[RolloutMachine]) -> AnyView {
     list(unfinished.take(MAX_UNFINISHED).map(item).chain(more))
 }
 
+#[doc(hidden)]
+pub use crate::released::upload::*;
+
 #[cfg(test)]
 mod tests {
     use shared::ids::PeerId;
@@ -80,7 +85,7 @@ mod tests {
         let mut counts = RolloutCounts::default();
         let machine = |&(name, state, done_ms): &(&str, RolloutState, Option<u64>)| {
             counts.add(state);
-            RolloutMachine {
+            DeliveryMachine {
                 id: PeerId([1; 32]),
                 name: name.to_owned(),
                 state,
@@ -96,10 +101,11 @@ mod tests {
                 done_ms,
                 from: None,
                 hops: Some(3),
+                skipped: None,
             }
         };
         let machines = machines.iter().map(machine).collect();
-        render(summary(&RolloutOut {
+        render(overview(&DeliveryOut {
             id: "f".to_owned(),
             filename: "app.conf".to_owned(),
             owner_id: "alice".to_owned(),
@@ -111,6 +117,7 @@ mod tests {
             superseded: false,
             counts,
             machines,
+            ..DeliveryOut::default()
         }))
     }
 

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_blob::Blob;
+use grapevine_control::wire::releases::{ChangeOut, DiffOut};
 use shared::content::manifest::Manifest;
 use shared::content::sharing::{Match, Matches};
 use shared::content::tree_index::Listed;
 use shared::wire::directory::{self, DirectoryError, Entry, Kind, Rules};
 use shared::wire::names::{EntryKind, EntryOut};
-use shared::wire::releases::{ChangeOut, DiffOut};
 use similar::udiff::UnifiedHunkHeader;
 use similar::{DiffOp, DiffTag, TextDiff};
 

@@ -68,8 +68,8 @@ use crate::monitor::{Components, Monitor};
 use crate::public_url::{AllowedHost, BasePath};
 use crate::routes::ui::{self, Asset};
 use crate::routes::{
-    accounts, commits, diffs, download, entries, events, faults, files, health, history, lab, machines, names, openapi,
-    peers, policies, promote, recover, releases, replicas, republish, rollouts, shares, signin, stream,
+    accounts, commits, deliveries, diffs, download, entries, events, faults, files, health, history, lab, machines,
+    names, openapi, peers, policies, promote, recover, releases, replicas, republish, shares, signin, stream,
     troubleshooting,
 };
 
@@ -278,8 +278,8 @@ fn api() -> OpenApiRouter<AppState> {
         .routes(routes!(names::publish, names::download_name, names::delete_name))
         .routes(routes!(history::trace))
         .routes(routes!(history::way))
-        .routes(routes!(rollouts::rollout))
-        .routes(routes!(rollouts::rollouts))
+        .routes(routes!(deliveries::get))
+        .routes(routes!(deliveries::list))
         .routes(routes!(releases::list))
         .routes(routes!(releases::get))
         .routes(routes!(policies::get_policy, policies::set_policy, policies::clear_policy))

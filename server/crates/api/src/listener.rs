@@ -43,6 +43,18 @@ const READ_BYTES: usize = 64 * 1024;
 /// Backoff after a failed `accept`, and the longest wait for evicted connections to close. Not tuned.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
+/// Starts [`serve`] on `tasks`.
+#[doc(hidden)] // internal
+pub fn start(
+    listener: TcpListener,
+    router: Router,
+    limits: Limits,
+    certificate: Option<ServerCertificate>,
+    tasks: &Tasks,
+) {
+    tasks.spawn(serve(listener, router, limits, certificate, tasks.clone()));
+}
+
 /// Accepts connections until shutdown and serves each in its own task.
 pub async fn serve(
     listener: TcpListener,

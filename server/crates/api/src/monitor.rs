@@ -4,18 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, OnceLock};
 
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::clock;
 use grapevine_base::events::Hub;
 use grapevine_base::transfer_policy::TransferPolicy;
+use grapevine_control::wire::condition_code::ConditionCode;
+use grapevine_control::wire::readiness::ReadyOut;
 use grapevine_p2p::peer::settling::PeerStatus;
 use grapevine_p2p::peer::totals::PeerTotals;
 use parking_lot::Mutex;
-use shared::wire::condition::{ActiveCondition, Condition, Severity};
-use shared::wire::deploy_status::DeployCondition;
+use shared::wire::condition::ActiveCondition;
 use shared::wire::event::PartState;
-use shared::wire::notification::NOTIFICATIONS_FAILING;
-use shared::wire::rest::ReadyOut;
-use tokio::task::spawn_blocking;
 use tracing::warn;
 
 use crate::AppState;
@@ -53,7 +52,7 @@ pub enum Components {
 pub(crate) struct Health {
     /// Why the process is not ready. Never contains names or addresses.
     pub(crate) reason: Option<&'static str>,
-    pub(crate) conditions: BTreeSet<Condition>,
+    pub(crate) conditions: BTreeSet<ConditionCode>,
     server: Option<ReadyOut>,
 }
 
@@ -92,7 +91,7 @@ impl Monitor {
             .insert(number, ActiveCondition { since_ms: earlier.map_or_else(clock::now_ms, |it| it.since_ms), detail });
     }
 
-    /// Returns the condition [`NOTIFICATIONS_FAILING`], if it is active.
+    /// Returns the condition [`ConditionCode::NotificationsFailing`], if it is active.
     pub(crate) fn receiver_failures(&self) -> Option<ActiveCondition> {
         self.0.failing_receivers.lock().values().cloned().reduce(|all, next| ActiveCondition {
             since_ms: all.since_ms.min(next.since_ms),
@@ -105,17 +104,21 @@ impl Monitor {
     }
 
     pub(crate) async fn health(&self) -> Health {
-        let active = |hub: &Hub| hub.read(|overview| overview.conditions.keys().copied().collect::<BTreeSet<_>>());
+        let active = |hub: &Hub| {
+            hub.read(|overview| overview.conditions.keys().copied().map(ConditionCode::from).collect::<BTreeSet<_>>())
+        };
         let health = match self.0.components.get() {
             None => Health::default(),
             Some(Components::Server(state)) => {
                 let report = state.readiness().await;
-                let conditions = report.conditions.iter().map(|condition| condition.name).collect();
+                let receivers = self.receiver_failures().map(|_| ConditionCode::NotificationsFailing);
+                let conditions = report.conditions.iter().map(|it| it.name.into()).chain(receivers).collect();
                 Health { reason: (!report.ready).then_some("uploads are refused"), conditions, server: Some(report) }
             }
-            Some(Components::Peer { hub, status, .. }) => {
-                Health { conditions: active(hub).into_iter().chain(status.conditions()).collect(), ..Health::default() }
-            }
+            Some(Components::Peer { hub, status, .. }) => Health {
+                conditions: active(hub).into_iter().chain(status.active_conditions()).collect(),
+                ..Health::default()
+            },
             Some(Components::Bridge(hub)) => {
                 let is_up = hub.read(|overview| overview.bridge == Some(PartState::Up));
                 let reason = (!is_up).then_some("not connected to both the broker and an entry peer");
@@ -133,20 +136,13 @@ impl Monitor {
         out.add(&families::BUILD_INFO, &[env!("CARGO_PKG_VERSION"), self.0.command], 1_u32);
         out.add(&families::START_TIME, &[], self.0.started_ms / 1000);
         out.add(&families::READY, &[], health.reason.is_none());
-        for condition in Condition::ALL.into_iter().filter(|_| self.0.components.get().is_some()) {
-            let labels = [condition.code(), condition.severity().code()];
-            out.add(&families::CONDITION_ACTIVE, &labels, health.conditions.contains(&condition));
-        }
-        if let Some(Components::Peer { status, .. }) = self.0.components.get() {
-            let active = status.deploy_conditions();
-            for condition in DeployCondition::ALL {
-                let labels = [condition.code(), Severity::Warning.code()];
-                out.add(&families::CONDITION_ACTIVE, &labels, active.contains(&condition));
+        if self.0.components.get().is_some() {
+            for condition in ConditionCode::all() {
+                let labels = [condition.code(), condition.severity().code()];
+                out.add(&families::CONDITION_ACTIVE, &labels, health.conditions.contains(&condition));
             }
         }
         if let (Some(Components::Server(state)), Some(report)) = (self.0.components.get(), &health.server) {
-            let labels = [NOTIFICATIONS_FAILING, Severity::Warning.code()];
-            out.add(&families::CONDITION_ACTIVE, &labels, self.receiver_failures().is_some());
             metrics::server::collect_pipeline(report, &state.store, &mut out).await;
         }
         // A slow disk or a large catalogue must not delay a peer's event loop.

@@ -5,7 +5,8 @@ use axum::http::StatusCode;
 use axum::middleware::from_fn;
 use axum::routing::get;
 use axum::{Extension, Json, Router};
-use shared::wire::ops::{OpsCondition, OpsReady};
+use grapevine_control::wire::condition_code::ConditionCode;
+use grapevine_control::wire::readiness::{OpsCondition, OpsReady};
 
 use crate::error::ApiError;
 use crate::limits::Limits;
@@ -35,13 +36,11 @@ pub fn router(monitor: Monitor) -> Router {
 
 async fn ready(Extension(monitor): Extension<Monitor>) -> (StatusCode, Json<OpsReady>) {
     let health = monitor.health().await;
-    let conditions = health.conditions.into_iter();
-    let report = OpsReady {
-        ready: health.reason.is_none(),
-        reason: health.reason.map(str::to_owned),
-        conditions: conditions
-            .map(|name| OpsCondition { name, severity: name.severity(), docs: name.docs() })
-            .collect(),
+    let listed = |is_streamed: bool| {
+        let conditions = health.conditions.iter().filter(|it| matches!(it, ConditionCode::Streamed(_)) == is_streamed);
+        conditions.copied().map(OpsCondition::from).collect()
     };
+    let reason = health.reason;
+    let report = OpsReady { ready: reason.is_none(), reason, conditions: listed(true), more_conditions: listed(false) };
     (if report.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, Json(report))
 }

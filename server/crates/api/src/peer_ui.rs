@@ -4,8 +4,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{FromRef, Query, State};
+use axum::extract::{FromRef, State};
 use axum::http::Response;
 use axum::http::request::Parts;
 use axum::response::IntoResponse as _;
@@ -23,12 +22,13 @@ use grapevine_storage::blobs::error::BlobError;
 use grapevine_storage::blobs::reader::BlobRange;
 use grapevine_storage::store::metadata::FileRecord;
 use shared::wire::accounts::UserRole;
-use shared::wire::rest::{FileOrder, FileOut, MeOut};
+use shared::wire::identity::IdentityOut;
+use shared::wire::rest::{FileOrder, FileOut};
 use shared::wire::update::FileUpdate;
 use tracing::warn;
 
 use crate::error::ApiError;
-use crate::extract::path::Path;
+use crate::extract::path::{Path, Query};
 use crate::headers::forwarded::Proxies;
 use crate::headers::pagination;
 use crate::middleware::auth::Authenticator;
@@ -70,16 +70,23 @@ pub fn router(ui: PeerUi, config: HttpConfig, assets: &'static [Asset]) -> Route
     )
 }
 
-async fn me() -> Json<MeOut> {
-    Json(MeOut { user: None, role: UserRole::Viewer, reads_only: true, authenticated: false, no_experiments: true })
+async fn me() -> Json<IdentityOut> {
+    Json(IdentityOut {
+        cluster: None,
+        scoped: false,
+        user: None,
+        role: UserRole::Viewer,
+        reads_only: true,
+        authenticated: false,
+        no_experiments: true,
+    })
 }
 
 /// Lists files like the server's `GET /files`, but for all owners.
 async fn files(
     State(ui): State<PeerUi>,
-    query: Result<Query<ListQuery>, QueryRejection>,
+    Query(ListQuery { limit, after, name, sort }): Query<ListQuery>,
 ) -> Result<Response<Body>, ApiError> {
-    let Query(ListQuery { limit, after, name, sort }) = query?;
     let limit = pagination::limit(limit)?;
     let wanted = fold(name.as_deref().unwrap_or_default());
     let is_wanted = |update: &FileUpdate| fold(&update.name).contains(&wanted);

@@ -2,9 +2,10 @@
 
 use grapevine_base::clock;
 use grapevine_base::error_chain::explain;
+use grapevine_control::wire::readiness::ReadyOut;
 use shared::wire::event::PartState;
 use shared::wire::overview::Overview;
-use shared::wire::rest::{ConditionOut, ReadyOut};
+use shared::wire::rest::ConditionOut;
 use tracing::warn;
 
 use crate::AppState;
@@ -44,6 +45,7 @@ impl AppState {
             machines: self.swarm.fleet().machine_counts(),
             refused_reports: self.swarm.fleet().refused_reports(),
             conditions,
+            notifications_failing: None,
         }
     }
 

@@ -1,18 +1,20 @@
 //! Describes staged rollouts in the API.
 
 use grapevine_base::clock;
+use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
+use grapevine_control::wire::deploy_report::waiting_for;
+use grapevine_control::wire::release_status::ReleaseState;
+use grapevine_control::wire::rollout::{Rollout, StagesOut, State, Trial};
 use grapevine_fleet::{Audience, LegacyProbes};
 use grapevine_storage::store::metadata::FileRecord;
 use shared::format::printable;
-use shared::wire::deploy_report::waiting_for;
-use shared::wire::fleet::{MachineState, RolloutCounts, RolloutMachine, RolloutOut, RolloutState};
-use shared::wire::release_status::ReleaseState;
-use shared::wire::rollout::{Rollout, StagesOut, State, Trial};
+use shared::wire::fleet::{MachineState, RolloutCounts, RolloutState};
 
 use crate::AppState;
 
 pub(crate) fn describe(state: &AppState, rollout: &Rollout) -> StagesOut {
-    let Audience { machines, unstaged, reverting, is_reverting, halted, held } = state.swarm.fleet().audience(rollout);
+    let Audience { machines, unstaged, reverting, reverting_to, is_reverting, halted, held } =
+        state.swarm.fleet().audience(rollout);
     let states = state.swarm.fleet().trial_states(rollout);
     let names = |wanted: ReleaseState| -> Vec<_> {
         let trials = rollout.trials.iter().filter(|(id, _)| states.get(id) == Some(&wanted));
@@ -37,6 +39,7 @@ pub(crate) fn describe(state: &AppState, rollout: &Rollout) -> StagesOut {
         preparing: names(ReleaseState::Downloading),
         awaited,
         reverting,
+        reverting_to: reverting_to.into_iter().map(|version| version.0).collect(),
         settled: halted.is_some() || !(rollout.is_active() || is_reverting),
         halted,
         held,
@@ -48,14 +51,14 @@ pub(crate) fn describe(state: &AppState, rollout: &Rollout) -> StagesOut {
 ///
 /// A client that `is_waiting` here does not know stages. To end its wait after an abort, the machines that have not
 /// failed are skipped. If none has, they all fail, because the client must exit with status 1.
-pub(crate) fn machines(state: &AppState, base: &FileRecord, rollout: &Rollout, is_waiting: bool) -> RolloutOut {
-    let mut out = state.swarm.fleet().rollout(base, base.version, &LegacyProbes::default());
+pub(crate) fn machines(state: &AppState, base: &FileRecord, rollout: &Rollout, is_waiting: bool) -> DeliveryOut {
+    let mut out = state.swarm.fleet().delivery(base, base.version, &LegacyProbes::default());
     let states = state.swarm.fleet().trial_states(rollout);
     let has_failure = states.values().any(|state| *state == ReleaseState::Failed);
     let is_blameless = matches!(rollout.state, State::Aborted(_)) && !has_failure;
     let ended = is_waiting.then_some(if is_blameless { RolloutState::Failed } else { RolloutState::Skipped });
     let awaited = state.swarm.fleet().awaited(&base.id);
-    let describe = |machine: RolloutMachine| {
+    let describe = |machine: DeliveryMachine| {
         let mut row = row(states.get(&machine.id).copied(), machine, rollout, ended);
         if row.state == RolloutState::Fetching
             && let Some(name) = awaited.get(&row.id)
@@ -68,26 +71,22 @@ pub(crate) fn machines(state: &AppState, base: &FileRecord, rollout: &Rollout, i
     out.machines.sort_by(|a, b| (a.state, a.error.is_none(), &a.name).cmp(&(b.state, b.error.is_none(), &b.name)));
     let mut counts = RolloutCounts::default();
     out.machines.iter().for_each(|machine| counts.add(machine.state));
-    RolloutOut {
+    DeliveryOut {
         version: rollout.candidate.update.version.0,
         size_bytes: rollout.candidate.update.size_bytes,
-        expected: counts.expected,
-        done: 0,
-        complete: false,
         superseded: matches!(rollout.state, State::Superseded | State::Withdrawn)
             || (is_waiting && rollout.is_undone() && counts.failed == 0),
-        counts,
-        ..out
+        ..out.with_counts(counts)
     }
 }
 
 /// `ended` replaces the state of a machine that has not failed, once the rollout is over.
 fn row(
     state: Option<ReleaseState>,
-    base: RolloutMachine,
+    base: DeliveryMachine,
     rollout: &Rollout,
     ended: Option<RolloutState>,
-) -> RolloutMachine {
+) -> DeliveryMachine {
     let error = rollout.trials.get(&base.id).and_then(Trial::failure).map(str::to_owned);
     let (state, detail) = match state {
         _ if base.state == RolloutState::Skipped => (base.state, base.detail.as_str()),
@@ -107,7 +106,7 @@ fn row(
         Some(_) => (RolloutState::Pending, "waiting for its turn"),
         None => (RolloutState::Pending, "waiting for the promotion"),
     };
-    RolloutMachine {
+    DeliveryMachine {
         state,
         detail: printable(detail),
         error,

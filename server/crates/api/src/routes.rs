@@ -2,6 +2,7 @@
 
 pub mod accounts;
 pub(crate) mod commits;
+pub(crate) mod deliveries;
 pub(crate) mod diffs;
 pub mod download;
 pub(crate) mod entries;
@@ -21,7 +22,6 @@ pub mod recover;
 pub(crate) mod releases;
 pub mod replicas;
 pub mod republish;
-pub(crate) mod rollouts;
 pub mod shares;
 pub mod signin;
 pub mod stream;

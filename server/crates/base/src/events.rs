@@ -21,10 +21,10 @@ use shared::wire::release_event::ReleaseEntry;
 use shared::wire::stream::{OutboxView, StreamPosition};
 use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use crate::blocking::spawn_blocking;
 use crate::clock;
 use crate::events::format::StreamFormat;
 use crate::events::recording::Recording;

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
+use crate::blocking::spawn_blocking;
 use crate::log_throttle::LogThrottle;
 use crate::private_file::FileStamp;
 

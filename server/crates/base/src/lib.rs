@@ -1,5 +1,7 @@
 //! Task tracking, clock, identity key and event bus.
 
+#[doc(hidden)] // internal
+pub mod blocking;
 pub mod clock;
 pub mod deadline;
 pub mod error_chain;

@@ -32,11 +32,11 @@ pub enum FailureReport {
 /// Tracks repeated failures of one operation, such as dialling an address, and decides when to log them.
 #[derive(Debug, Default)]
 pub struct LogThrottle {
-    ongoing: Option<Ongoing>,
+    pub(crate) ongoing: Option<Ongoing>,
 }
 
 #[derive(Debug)]
-struct Ongoing {
+pub(crate) struct Ongoing {
     began: Instant,
     last_summary: Instant,
     failures: u64,
@@ -63,11 +63,6 @@ impl LogThrottle {
     pub fn over(&mut self, now: Instant) -> Option<String> {
         let Ongoing { began, failures, .. } = self.ongoing.take()?;
         Some(format!("after {} and {failures} failures", seconds(now - began)))
-    }
-
-    /// Returns whether an outage is in progress.
-    pub fn lasts(&self) -> bool {
-        self.ongoing.is_some()
     }
 }
 

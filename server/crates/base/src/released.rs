@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::events::Hub;
 use crate::events::format::StreamFormat;
+use crate::log_throttle::LogThrottle;
 
 impl Hub {
     /// Like [`Hub::recording_in`], in the default format.
@@ -14,5 +15,12 @@ impl Hub {
     /// Fails if serialisation fails.
     pub async fn recording(&self) -> io::Result<Bytes> {
         self.recording_in(StreamFormat::default()).await
+    }
+}
+
+impl LogThrottle {
+    /// Returns whether an outage is in progress.
+    pub fn lasts(&self) -> bool {
+        self.ongoing.is_some()
     }
 }

@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::io;
+use std::pin::Pin;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
@@ -18,6 +19,11 @@ pub struct Tasks {
     token: CancellationToken,
 }
 
+/// Lets all tasks with one result type share a copy of Tokio's task machinery, which shortens the build.
+fn boxed<T>(task: impl Future<Output = T> + Send + 'static) -> Pin<Box<dyn Future<Output = T> + Send>> {
+    Box::pin(task)
+}
+
 impl Tasks {
     /// Creates a subgroup that is cancelled with this group, and can also be cancelled alone.
     #[must_use]
@@ -27,7 +33,7 @@ impl Tasks {
 
     /// Starts a task. It should end soon after [`Tasks::token`] is cancelled.
     pub fn spawn<T: Send + 'static>(&self, task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
-        self.tracker.spawn(task)
+        self.tracker.spawn(boxed(task))
     }
 
     /// Like [`Tasks::spawn`], on another runtime.
@@ -36,7 +42,7 @@ impl Tasks {
         runtime: &Handle,
         task: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<T> {
-        self.tracker.spawn_on(task, runtime)
+        self.tracker.spawn_on(boxed(task), runtime)
     }
 
     /// Returns the token that is cancelled when this group must stop.

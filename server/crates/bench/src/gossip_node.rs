@@ -84,24 +84,7 @@ impl Observer for TimingObserver {
                 status.suspected += 1;
                 status.suspected_at_ns = now_ns();
             }
-            NodeEvent::Received { .. }
-            | NodeEvent::Learned { .. }
-            | NodeEvent::Slow { .. }
-            | NodeEvent::KeepsUp { .. }
-            | NodeEvent::Unverified { .. }
-            | NodeEvent::Rejected { .. }
-            | NodeEvent::ClockWrong { .. }
-            | NodeEvent::ClocksAgree
-            | NodeEvent::Unreached { .. }
-            | NodeEvent::Alone { .. }
-            | NodeEvent::SeenAt { .. }
-            | NodeEvent::Twin { .. }
-            | NodeEvent::Twins { .. }
-            | NodeEvent::NoTwin
-            | NodeEvent::Recorded { .. }
-            | NodeEvent::Unrecorded { .. }
-            | NodeEvent::NotUnderstood { .. }
-            | NodeEvent::Misbehaved { .. } => {}
+            _ => {}
         }
     }
 

@@ -6,6 +6,7 @@
 
 use std::io::{self, Write};
 
+use futures_util::future::LocalBoxFuture;
 use serde::Serialize;
 
 use crate::args::{BenchGossip, Phase, System};
@@ -119,6 +120,21 @@ impl Ratio {
             "ratio           last delivery p50 {last}, updates/s in a burst {saturation}, CPU per delivery in a burst {cpu}"
         )
     }
+}
+
+/// Runs any benchmark. The box makes this crate compile it, in parallel with the others, instead of the caller.
+#[doc(hidden)] // internal
+pub fn start(command: args::Bench, mut out: &mut dyn std::io::Write) -> LocalBoxFuture<'_, anyhow::Result<()>> {
+    Box::pin(async move {
+        match command {
+            args::Bench::Gossip(args) => run(&args, &mut out).await?,
+            args::Bench::Content(args) => content::run(&args, &mut out).await?,
+            args::Bench::Fleet(args) => fleet::run(&args, &mut out).await?,
+            args::Bench::Signatures(args) => signatures::run(&args, &mut out).await?,
+            args::Bench::Child(charge) => child::run(charge).await?,
+        }
+        Ok(())
+    })
 }
 
 /// Runs the gossip benchmark and prints the results as text or as one JSON object.

@@ -4,9 +4,9 @@ use std::io::Write;
 use std::time::Instant;
 
 use grapevine_base::log_lines::LISTENING;
+use grapevine_control::wire::delivery::DeliveryOut;
 use serde::Serialize;
 use shared::ids::Version;
-use shared::wire::fleet::RolloutOut;
 use shared::wire::rest::TopologyOut;
 use tokio::process::Child;
 use tokio::time::sleep;
@@ -75,7 +75,7 @@ async fn time_updates(server: &Server, args: &BenchSignatures) -> Result<Latency
     for _ in 0..args.rounds {
         let started = Instant::now();
         file = server.rest.upload(Some((&file.id, Version(file.version))), file.version.to_string().into()).await?;
-        let rollout: RolloutOut = server.rest.get(&format!("/files/{}/rollout?wait=20s", file.id)).await?;
+        let rollout: DeliveryOut = server.rest.get(&format!("/files/{}/rollout?wait=20s", file.id)).await?;
         if !rollout.complete {
             return Err(BenchError::NotHeld);
         }

@@ -60,11 +60,7 @@ impl ClientError {
             Self::Connect(_, error) => error.kind() != io::ErrorKind::InvalidData,
             Self::Interrupted(..) | Self::Timeout(_) => true,
             Self::Rejected { status, .. } => matches!(status.as_u16(), 408 | 429 | 502..=504),
-            Self::Build(_)
-            | Self::InvalidResponse(_)
-            | Self::Unauthenticated(_)
-            | Self::Unresolved(_)
-            | Self::Deleted(_) => false,
+            _ => false,
         }
     }
 

@@ -7,12 +7,14 @@ pub mod deployed;
 pub mod endpoint;
 pub mod error;
 pub mod machines;
+mod progress;
 #[doc(hidden)] // internal
 pub mod proxy;
 pub mod publish;
 #[doc(hidden)] // internal
 pub mod push_request;
 mod released;
+mod report;
 pub mod republish;
 pub mod request;
 #[doc(hidden)] // internal
@@ -20,4 +22,6 @@ pub mod rollout;
 pub mod status;
 mod terminal;
 pub mod trace;
+#[doc(hidden)] // internal
+pub mod wait;
 pub mod watch;

@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use grapevine_base::unicode::{fold, nfc};
+use grapevine_control::wire::deploy_report::Definition;
+use grapevine_control::wire::deploy_status::Disk;
+use grapevine_control::wire::machine::MachineOut;
+use grapevine_control::wire::turn::{HoldIn, HoldOut};
 use jiff::Timestamp;
 use shared::format::{self, counted, printable};
-use shared::wire::deploy_report::Definition;
-use shared::wire::deploy_status::{Disk, MachineDetailsOut};
-use shared::wire::fleet::{MachineCounts, MachineOut};
-use shared::wire::turn::{HoldIn, HoldOut};
+use shared::wire::condition::Condition;
+use shared::wire::fleet::MachineCounts;
 
 use crate::client::Client;
 use crate::error::ClientError;
@@ -28,15 +30,15 @@ const MAX_NAMED: usize = 8;
 /// # Errors
 /// Fails if `out` cannot be written.
 #[doc(hidden)]
-pub fn print_roster(mut machines: Vec<MachineDetailsOut>, json: bool, out: &mut impl Write) -> io::Result<()> {
+pub fn print_roster(mut machines: Vec<MachineOut>, json: bool, out: &mut impl Write) -> io::Result<()> {
     if json {
         return print_json(&machines, out);
     }
-    writeln!(out, "{}", summary(machines.iter().map(|details| details.machine.state).collect()))?;
+    writeln!(out, "{}", summary(machines.iter().map(|machine| machine.state).collect()))?;
     if machines.is_empty() {
         return Ok(());
     }
-    machines.sort_by_key(|MachineDetailsOut { machine, .. }| {
+    machines.sort_by_key(|machine| {
         (machine.state, machine.files_failed == 0 && machine.conditions.is_empty(), machine.rejected_updates == 0)
     });
     let labels = if machines.iter().all(|machine| machine.labels.is_empty()) { "" } else { "LABELS" };
@@ -46,8 +48,7 @@ pub fn print_roster(mut machines: Vec<MachineDetailsOut>, json: bool, out: &mut 
     let rows = [header.map(str::to_owned)].into_iter().chain(machines.iter().map(|machine| row(machine, now)));
     align(rows).iter().try_for_each(|line| writeln!(out, "{line}"))?;
     print_deployments(&machines, out)?;
-    let machines = machines.iter().map(|details| &details.machine);
-    let conditions = machines.clone().flat_map(|machine| machine.conditions.iter().map(|one| (&machine.name, one)));
+    let conditions = machines.iter().flat_map(|machine| machine.conditions.iter().map(|one| (&machine.name, one)));
     for (name, condition) in conditions.filter(|(_, condition)| !condition.detail.is_empty()).take(MAX_CONDITIONS) {
         writeln!(out, "{}", printable(&format!("{name}: {}", condition.detail)))?;
     }
@@ -62,11 +63,11 @@ pub fn print_roster(mut machines: Vec<MachineDetailsOut>, json: bool, out: &mut 
 }
 
 /// Prints each distinct deployment once, with its machines.
-fn print_deployments(machines: &[MachineDetailsOut], out: &mut impl Write) -> io::Result<()> {
+fn print_deployments(machines: &[MachineOut], out: &mut impl Write) -> io::Result<()> {
     let mut deployments: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for details in machines {
-        for Definition { name, path, defined_in } in &details.deployments {
-            deployments.entry([name, path, defined_in]).or_default().push(details.machine.name.as_str());
+    for machine in machines {
+        for Definition { name, path, defined_in } in &machine.deployments {
+            deployments.entry([name, path, defined_in]).or_default().push(machine.name.as_str());
         }
     }
     if deployments.is_empty() {
@@ -89,7 +90,7 @@ fn print_deployments(machines: &[MachineDetailsOut], out: &mut impl Write) -> io
 /// Fails if `out` cannot be written.
 pub async fn print_server_rejections(client: &Client, out: &mut impl Write) -> io::Result<()> {
     let conditions = client.conditions().await.unwrap_or_default();
-    let rejected = conditions.iter().find(|condition| condition.name == "updates_rejected");
+    let rejected = conditions.iter().find(|condition| condition.name == Condition::UpdatesRejected.code());
     rejected.map_or(Ok(()), |condition| writeln!(out, "{}", printable(&condition.detail)))
 }
 
@@ -97,18 +98,20 @@ pub async fn print_server_rejections(client: &Client, out: &mut impl Write) -> i
 ///
 /// # Errors
 /// Fails if `name` does not identify one machine, the machine is online, or a request fails.
-pub async fn forget(client: &Client, name: &str) -> Result<MachineOut, ClientError> {
-    let machines = client.machines().await?;
+#[doc(hidden)] // internal
+pub async fn forget_named(client: &Client, name: &str) -> Result<MachineOut, ClientError> {
+    let machines = client.roster().await?;
     let machine = find(&machines, name).map_err(ClientError::Unresolved)?;
     client.forget_machine(machine.id).await?;
     Ok(machine.clone())
 }
 
-/// Prints the result of [`forget`].
+/// Prints the result of [`forget_named`].
 ///
 /// # Errors
 /// Fails if `out` cannot be written.
-pub fn print_forgotten(machine: &MachineOut, json: bool, out: &mut impl Write) -> io::Result<()> {
+#[doc(hidden)] // internal
+pub fn print_removal(machine: &MachineOut, json: bool, out: &mut impl Write) -> io::Result<()> {
     if json {
         return print_json(machine, out);
     }
@@ -120,8 +123,8 @@ pub fn print_forgotten(machine: &MachineOut, json: bool, out: &mut impl Write) -
 /// # Errors
 /// Fails if `name` does not identify one machine, the machine cannot obey, or a request fails.
 #[doc(hidden)] // internal
-pub async fn set_hold(client: &Client, name: &str, hold: Option<HoldIn>) -> Result<MachineDetailsOut, ClientError> {
-    let machines = client.machines().await?;
+pub async fn set_hold(client: &Client, name: &str, hold: Option<HoldIn>) -> Result<MachineOut, ClientError> {
+    let machines = client.roster().await?;
     client.set_hold(find(&machines, name).map_err(ClientError::Unresolved)?.id, hold.as_ref()).await
 }
 
@@ -130,12 +133,12 @@ pub async fn set_hold(client: &Client, name: &str, hold: Option<HoldIn>) -> Resu
 /// # Errors
 /// Fails if `out` cannot be written.
 #[doc(hidden)] // internal
-pub fn print_hold(details: &MachineDetailsOut, json: bool, out: &mut impl Write) -> io::Result<()> {
+pub fn print_hold(machine: &MachineOut, json: bool, out: &mut impl Write) -> io::Result<()> {
     if json {
-        return print_json(details, out);
+        return print_json(machine, out);
     }
-    let name = printable(&details.machine.name);
-    match &details.hold {
+    let name = printable(&machine.name);
+    match &machine.hold {
         Some(hold) if hold.confirmed => writeln!(out, "{name}: {}", hold.describe()),
         Some(hold) => writeln!(out, "{name}: {}; it has not confirmed, and obeys once it reconnects", hold.describe()),
         None => writeln!(out, "{name}: not held; it catches up in its turn"),
@@ -177,10 +180,8 @@ fn find<'a>(machines: &'a [MachineOut], name: &str) -> Result<&'a MachineOut, St
     Err(format!("{problem}; did you mean {}?", names.join(" or ")))
 }
 
-fn row(
-    MachineDetailsOut { machine, disks, labels, zone, hold, .. }: &MachineDetailsOut,
-    now: Timestamp,
-) -> [String; 11] {
+fn row(machine: &MachineOut, now: Timestamp) -> [String; 11] {
+    let MachineOut { disks, labels, zone, .. } = machine;
     let or_dash = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
     let ago =
         |time: Timestamp| format!("{} ago", format::age(now.duration_since(time).as_secs().try_into().unwrap_or(0)));
@@ -195,7 +196,7 @@ fn row(
         or_dash(machine.files_behind.map(|count| count.to_string())),
         zone.as_ref().map(ToString::to_string).unwrap_or_default(),
         labels.to_string(),
-        notes(machine, hold.as_ref()),
+        notes(machine),
     ]
 }
 
@@ -209,8 +210,8 @@ fn describe_disks(disks: &[Disk]) -> Option<String> {
     (distinct.len() > 1).then(|| distinct.iter().map(describe).collect::<Vec<_>>().join(", "))
 }
 
-fn notes(machine: &MachineOut, hold: Option<&HoldOut>) -> String {
-    let hold = hold.map(HoldOut::describe);
+fn notes(machine: &MachineOut) -> String {
+    let hold = machine.hold.as_ref().map(HoldOut::describe);
     let failed = format!("{} failed", counted(machine.files_failed.into(), "file"));
     let has_reported = machine.last_seen.is_some() && !machine.legacy;
     let properties = [

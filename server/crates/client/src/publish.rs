@@ -23,14 +23,12 @@ pub mod owner;
 mod patch;
 mod policy;
 pub mod print;
-mod progress;
 pub mod pull;
 pub mod push;
 #[doc(hidden)] // internal
 pub mod releases;
 mod retry;
 mod rollback;
-pub mod rollout;
 mod secrets;
 
 /// A client that retries transient failures.
@@ -90,3 +88,6 @@ impl Session {
 fn warn(message: &str) {
     drop(writeln!(io::stderr(), "grapevine: warning: {}", printable(message)));
 }
+
+#[doc(hidden)]
+pub use crate::released::publish::*;

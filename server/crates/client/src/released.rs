@@ -5,3 +5,12 @@ mod methods;
 pub(crate) mod print;
 pub(crate) mod push;
 pub(crate) mod request;
+pub(crate) mod status;
+pub(crate) mod watch;
+
+pub(crate) mod publish {
+    /// The wait of `push` and `rollback`.
+    pub mod rollout {
+        pub use crate::wait::quorum::Quorum;
+    }
+}

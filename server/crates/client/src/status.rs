@@ -1,137 +1,115 @@
-//! `grapevine status`: fetches the rollout of one file or of all files, and optionally waits for it.
+//! `grapevine status`: finds one file or all files, for a wait.
 
-use shared::wire::fleet::{MachineCounts, RolloutOut};
+mod lookup;
+mod print;
+
+use grapevine_control::wire::delivery::DeliveryOut;
+use grapevine_control::wire::rollout::{StagesOut, StagesState};
+use shared::wire::fleet::MachineCounts;
 
 use crate::client::Client;
 use crate::client::routes::RolloutQuery;
 use crate::deployed::Deployed;
 use crate::error::ClientError;
-use crate::status::wait::Wait;
+use crate::wait::verdict::Verdict;
+use crate::wait::{Subject, Wait};
 
-mod lookup;
-mod print;
-pub(crate) mod report;
-pub(crate) mod wait;
-
+/// The latest versions of all visible files. Internal.
+#[doc(hidden)]
 #[derive(Debug)]
-pub enum Report {
-    File(RolloutOut),
-    /// The latest versions of all visible files, incomplete ones first, without their machines.
-    All {
-        rollouts: Vec<RolloutOut>,
-        machines: MachineCounts,
-    },
+pub struct Listing {
+    /// Incomplete ones first, without their machines.
+    pub(crate) files: Vec<Subject>,
+    pub(crate) machines: MachineCounts,
+    pub(crate) deployed: Deployed,
 }
 
-/// Why a report does not count as success.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Incomplete {
-    #[error("there are no files, or you do not have access to any")]
-    NoFiles,
-    #[error("the rollout is incomplete")]
-    InProgress,
-    #[error("the rollout failed on at least one machine")]
-    Failed,
-    #[error("timed out waiting for the rollout")]
-    TimedOut,
-    #[error("a newer version superseded the rollout")]
-    Superseded,
-}
-
-impl Incomplete {
-    pub fn exit_status(self) -> u8 {
-        match self {
-            Self::NoFiles | Self::InProgress | Self::Failed => 1,
-            Self::TimedOut => 3,
-            Self::Superseded => 4,
-        }
-    }
-}
-
-impl Report {
-    /// Fetches the rollout of `file`, which is an ID, a name or `OWNER/NAME`, without waiting for it. Internal.
+impl Wait<'_> {
+    /// Finds `file`, which is an ID, a name or `OWNER/NAME`. Without a `version`, the subject includes the rollout on top
+    /// of the latest one.
     ///
     /// # Errors
     /// Fails if `file` does not identify a file, a request is rejected, or the server is unavailable when the wait ends.
-    #[doc(hidden)]
-    pub async fn find(client: &Client, file: &str, query: RolloutQuery) -> Result<RolloutOut, ClientError> {
-        Wait::start(client, query).retry(|| lookup::rollout(client, file, RolloutQuery { wait: None, ..query })).await
+    pub async fn find(&self, file: &str, version: Option<u64>) -> Result<Subject, ClientError> {
+        let mut delivery = self.look_up(file, version).await?;
+        if version.is_none() {
+            let stages = self.retry(|| self.client.stages(&delivery.id)).await?;
+            let is_just_promoted =
+                |it: &StagesOut| it.state == StagesState::Promoted && it.base_version == delivery.version;
+            delivery.stages =
+                stages.filter(|stages| stages.would_replace(delivery.version) || is_just_promoted(stages));
+        }
+        Ok(delivery.into())
     }
 
-    /// Waits for a rollout. The wait may have any length, stays on the version that it started with, and retries while
-    /// the server is unavailable. Internal.
+    pub(crate) async fn look_up(&self, file: &str, version: Option<u64>) -> Result<DeliveryOut, ClientError> {
+        let query = RolloutQuery { version, wait: None, accept_legacy: self.terms.accept_legacy };
+        self.retry(|| lookup::delivery(self.client, file, query)).await
+    }
+
+    /// Waits until every latest version is complete and no rollout is open, including those that begin meanwhile.
     ///
     /// # Errors
     /// Fails if a request is rejected, or the server is unavailable when the wait ends.
-    #[doc(hidden)]
-    pub async fn follow(client: &Client, rollout: RolloutOut, query: RolloutQuery) -> Result<Self, ClientError> {
-        Ok(Self::File(Wait::start(client, query).follow(rollout).await?))
-    }
-
-    /// Fetches the rollouts of all visible files. Ignores `query.version`: a wait ends when every latest version is
-    /// complete, including versions uploaded in the meantime.
-    ///
-    /// # Errors
-    /// Fails if a request is rejected, or the server is unavailable when the wait ends.
-    pub async fn of_all(client: &Client, query: RolloutQuery) -> Result<Self, ClientError> {
-        let wait = Wait::start(client, query);
+    pub async fn follow_all(&self) -> Result<Listing, ClientError> {
         loop {
-            let mut rollouts = wait.retry(|| latest_rollouts(client, query.accept_legacy)).await?;
-            if wait.is_over() || rollouts.iter().all(|rollout| rollout.complete) {
-                rollouts.sort_by_key(|rollout| (rollout.complete, rollout.counts.failed == 0));
-                let machines = wait.retry(|| client.machines()).await?.iter().map(|machine| machine.state).collect();
-                return Ok(Self::All { rollouts, machines });
+            let listing = self.list().await?;
+            let mut pending = listing.files.clone();
+            // After an abort, only the delivery can change.
+            for subject in &mut pending {
+                subject.delivery.stages.take_if(|stages| !stages.is_open());
             }
-            for rollout in rollouts {
-                match wait.follow(rollout).await {
-                    Ok(_) | Err(ClientError::Deleted(_)) => {}
+            pending.retain(|subject| self.verdict(subject).is_err());
+            if self.is_over() || pending.is_empty() {
+                return Ok(listing);
+            }
+            for mut subject in pending {
+                match self.follow(&mut subject, |_line| ()).await {
+                    Ok(()) | Err(ClientError::Deleted(_)) => {}
                     Err(error) => return Err(error),
                 }
             }
         }
     }
 
-    /// Returns whether a report of all files is incomplete because of a staged rollout. Internal.
-    #[doc(hidden)]
-    pub fn awaits_stages(&self, deployed: &Deployed) -> bool {
-        matches!(self, Self::All { rollouts, .. } if deployed.is_in_progress(rollouts))
+    /// # Errors
+    /// Returns the gravest reason why a file is no success so far.
+    pub fn verdict_of_all(&self, Listing { files, .. }: &Listing) -> Result<(), Verdict> {
+        let verdicts = files.iter().filter_map(|subject| self.verdict(subject).err());
+        verdicts.chain(files.is_empty().then_some(Verdict::NoFiles)).min().map_or(Ok(()), Err)
     }
 
-    /// Returns `None` only if there are rollouts and all of them are complete.
-    pub fn incomplete(&self, has_waited: bool) -> Option<Incomplete> {
-        let rollouts = match self {
-            Self::File(rollout) => std::slice::from_ref(rollout),
-            Self::All { rollouts, .. } => rollouts.as_slice(),
+    async fn list(&self) -> Result<Listing, ClientError> {
+        let mut deliveries = self.retry(|| latest_deliveries(self.client, self.terms.accept_legacy)).await?;
+        deliveries.sort_by_key(|delivery| (delivery.complete, delivery.counts.failed == 0));
+        let machines = self.retry(|| self.client.roster()).await?.iter().map(|machine| machine.state).collect();
+        let deployed = self.retry(|| Deployed::fetch(self.client)).await?;
+        let describe = |delivery: DeliveryOut| {
+            let is_stale = deployed.has_newer(&delivery);
+            let mut subject = Subject::from(deployed.delivery(delivery));
+            subject.is_stale = is_stale;
+            subject
         };
-        if rollouts.is_empty() {
-            Some(Incomplete::NoFiles)
-        } else if rollouts.iter().all(|rollout| rollout.complete) {
-            None
-        } else if rollouts.iter().any(|rollout| rollout.superseded) {
-            Some(Incomplete::Superseded)
-        } else if rollouts.iter().any(|rollout| rollout.counts.failed > 0) {
-            Some(Incomplete::Failed)
-        } else if has_waited {
-            Some(Incomplete::TimedOut)
-        } else {
-            Some(Incomplete::InProgress)
-        }
+        Ok(Listing { files: deliveries.into_iter().map(describe).collect(), machines, deployed })
     }
 }
 
-async fn latest_rollouts(client: &Client, accept_legacy: bool) -> Result<Vec<RolloutOut>, ClientError> {
-    let mut rollouts = Vec::new();
-    for listed in client.rollouts(None).await? {
+async fn latest_deliveries(client: &Client, accept_legacy: bool) -> Result<Vec<DeliveryOut>, ClientError> {
+    let mut deliveries = Vec::new();
+    for listed in client.deliveries(None).await? {
         if !accept_legacy || listed.counts.legacy == 0 {
-            rollouts.push(listed);
+            deliveries.push(listed);
             continue;
         }
         // The listing does not probe legacy machines.
-        match client.rollout(&listed.id, RolloutQuery { accept_legacy, ..RolloutQuery::default() }).await {
-            Ok(probed) => rollouts.push(RolloutOut { machines: Vec::new(), ..probed }),
+        match client.delivery(&listed.id, RolloutQuery { accept_legacy, ..RolloutQuery::default() }).await {
+            Ok(probed) => deliveries.push(DeliveryOut { machines: Vec::new(), ..probed }),
             Err(error) if error.is_not_found() => {}
             Err(error) => return Err(error),
         }
     }
-    Ok(rollouts)
+    Ok(deliveries)
 }
+
+#[doc(hidden)]
+pub use crate::released::status::*;

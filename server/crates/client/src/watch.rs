@@ -58,20 +58,6 @@ pub enum Style {
     FleetJson,
 }
 
-/// Calls [`follow`] with [`Style::Json`] or [`Style::Text`].
-///
-/// # Errors
-/// Fails if the first connection attempt fails or `out` cannot be written.
-pub async fn run(
-    endpoint: &Endpoint,
-    trust: Option<Trust>,
-    json: bool,
-    out: &mut impl Write,
-    token: &CancellationToken,
-) -> Result<(), WatchError> {
-    follow(endpoint, trust, if json { Style::Json } else { Style::Text }, out, token).await
-}
-
 /// Prints events until `token` is cancelled. If the connection drops, reconnects and resumes after the last event
 /// received. TLS URLs require `trust`.
 ///
@@ -267,6 +253,9 @@ fn print_json(text: &str, out: &mut impl Write) -> io::Result<()> {
         None => terminal::print_json(&frame, out),
     }
 }
+
+#[doc(hidden)]
+pub use crate::released::watch::*;
 
 #[cfg(test)]
 mod tests {

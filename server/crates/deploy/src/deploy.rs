@@ -9,28 +9,30 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::clock;
 use grapevine_base::error_chain::explain;
 use grapevine_base::names::QualifiedName;
 use grapevine_base::shutdown::Tasks;
 use grapevine_base::transfer_policy::Follow;
+use grapevine_control::wire::deploy_report::Health;
+use grapevine_control::wire::status_message::{ToMachine, ToServer};
+use grapevine_control::wire::turn::Need;
 use parking_lot::Mutex;
+use shared::gossip::runtime::millis;
 use shared::gossip::trust::Trust;
 use shared::ids::FileId;
 use shared::wire::deployment::Attributes;
 use shared::wire::signed::{Signature, SignedUpdate};
 use shared::wire::status::Revision;
-use shared::wire::status_message::{ToMachine, ToServer};
 use shared::wire::update::FileUpdate;
 use tokio::sync::{Semaphore, watch};
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use crate::deploy::candidates::Candidates;
 use crate::deploy::definitions::{Reader, Sources};
 use crate::deploy::error::DeployError;
-use crate::deploy::sequence::host::RoomRequest;
-use crate::deploy::sequence::host::{Outcome, Report};
+use crate::deploy::sequence::host::{Outcome, Report, RoomRequest};
 use crate::deploy::service::Services;
 use crate::deploy::status::Statuses;
 use crate::deploy::target::Target;
@@ -80,10 +82,6 @@ pub struct Program {
     /// Absolute, so that it never resolves to a published file in the working directory.
     pub path: PathBuf,
     pub args: Vec<String>,
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Settings of all deployments. Internal.
@@ -186,6 +184,25 @@ impl Deployer {
         let deployments: Vec<_> = self.candidates.lock().deployments_of(file).collect();
         let statuses = self.statuses.lock();
         !deployments.is_empty() && deployments.into_iter().all(|index| statuses.is_serving(index))
+    }
+
+    /// Returns the files whose latest version waits for a turn or the end of a hold, while another is serving. Internal.
+    #[doc(hidden)]
+    pub fn deferred(&self) -> Vec<FileId> {
+        let is_deferred = |it: &Report| it.hold.is_held || it.claim.need == Need::Wanted;
+        let candidates = self.candidates.lock();
+        let statuses = self.statuses.lock();
+        let waiting =
+            statuses.slots.iter().filter(|(_, it)| it.is_serving() && it.report.as_ref().is_some_and(is_deferred));
+        waiting.filter_map(|(index, _)| Some(candidates.wanted(*index).latest?.file.clone())).collect()
+    }
+
+    /// Returns the health of each deployment that runs a release. Internal.
+    #[doc(hidden)]
+    pub fn health(&self) -> Vec<(QualifiedName, Health)> {
+        let statuses = self.statuses.lock();
+        let reports = statuses.slots.values().filter_map(|slot| Some((slot.target.name(), slot.report.as_ref()?)));
+        reports.filter(|(_, it)| it.runs.is_some()).map(|(name, it)| (name.clone(), it.health.clone())).collect()
     }
 
     /// Starts to report the deployed names that no file has. Internal.

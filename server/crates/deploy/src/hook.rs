@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use grapevine_base::blocking::spawn_blocking;
 use rustix::process::{Pid, Signal, kill_process_group};
 use shared::ids::{ContentHash, FileId, Version};
 use shared::wire::update::FileUpdate;
 use tokio::process::{Child, Command};
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::hook::failure::HookFailure;

@@ -5,12 +5,13 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
 use grapevine_base::transfer_policy::Follow;
+use grapevine_control::wire::condition_code::ConditionCode;
+use grapevine_control::wire::deploy_report::DeploymentReport;
+use grapevine_control::wire::deploy_status::LiveRelease;
+use grapevine_control::wire::status_message::{ToMachine, ToServer};
 use parking_lot::Mutex;
 use shared::ids::FileId;
-use shared::wire::deploy_report::DeploymentReport;
-use shared::wire::deploy_status::{DeployCondition, LiveRelease};
 use shared::wire::status::Revision;
-use shared::wire::status_message::{ToMachine, ToServer};
 use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
 
@@ -44,7 +45,7 @@ pub trait Requests: Debug + Send + Sync {
 pub struct Summary {
     /// `None` until the state of every deployment has been read.
     pub live: Option<Vec<LiveRelease>>,
-    pub conditions: Vec<(DeployCondition, String)>,
+    pub conditions: Vec<(ConditionCode, String)>,
     /// One for each name whose deployments have all been read.
     pub records: Vec<DeploymentReport>,
 }

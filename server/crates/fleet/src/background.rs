@@ -3,9 +3,9 @@
 use std::io;
 use std::time::{Duration, SystemTime};
 
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::error_chain::explain;
 use shared::ids::PeerId;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 

@@ -1,11 +1,10 @@
-//! Finds the machines that deploy a name, whether or not it has been published, and describes their deployments.
+//! Finds the machines that deploy a name, whether or not it has been published.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use grapevine_base::names::QualifiedName;
 use shared::format::printable;
 use shared::ids::{FileId, PeerId};
-use shared::wire::deploy_report::Definition;
 
 use crate::Fleet;
 
@@ -17,16 +16,6 @@ impl Fleet {
         let roster = self.0.roster.lock();
         let deployers = roster.machines().iter().filter(|(_, machine)| machine.info.deployments.contains(&key));
         deployers.map(|(id, _)| *id).collect()
-    }
-
-    /// Returns a machine's last known deployments, sorted by name.
-    #[doc(hidden)] // internal
-    pub fn definitions(&self, machine: PeerId) -> Vec<Definition> {
-        let roster = self.0.roster.lock();
-        let records = roster.machines().get(&machine).into_iter().flat_map(|machine| machine.records.values());
-        let mut definitions: Vec<_> = records.flat_map(|record| record.definitions.clone()).collect();
-        definitions.sort_by(|a, b| a.name.cmp(&b.name));
-        definitions
     }
 
     /// Returns the machines whose next release of `file` waits for another name, each with that name.

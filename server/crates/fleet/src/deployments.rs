@@ -4,21 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
+use grapevine_control::notify::Finding;
+use grapevine_control::wire::release_status::ReleaseState;
+use grapevine_control::wire::rollout::Rollout;
 use grapevine_storage::store::Store;
 use grapevine_storage::store::deployments::DeploymentChanges;
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::metadata::FileRecord;
 use grapevine_storage::store::releases::Release;
 use shared::ids::{FileId, PeerId, Version};
-use shared::notify::Finding;
-use shared::wire::deploy_status::Disk;
-use shared::wire::release_status::ReleaseState;
-use shared::wire::rollout::Rollout;
-use shared::wire::zone::Zone;
 use tokio::time::sleep;
 use tracing::debug;
 
-use crate::machine::Machine;
 use crate::{Fleet, Listed, Listing};
 
 /// Minimum pause between commits, which batches the reports of many machines.
@@ -97,14 +94,10 @@ impl Fleet {
         self.0.roster.lock().findings(latest)
     }
 
-    /// Counts the machines that run a candidate, and would return to the version `base`.
+    /// Counts the machines that run each version of a file.
     #[doc(hidden)] // internal
-    pub fn on_candidate(&self, file: &FileId, base: Version) -> u32 {
-        let is_on_candidate = |machine: &&Machine| {
-            machine.live.get(file).is_some_and(|live| live.contains(&base))
-                && machine.records.values().any(|record| record.candidate().is_some_and(|it| it.file == *file))
-        };
-        u32::try_from(self.0.roster.lock().machines().values().filter(is_on_candidate).count()).unwrap_or(u32::MAX)
+    pub fn running(&self, file: &FileId) -> BTreeMap<Version, u32> {
+        self.0.roster.lock().running(file)
     }
 
     /// Returns the state of each machine to which a rollout matters.
@@ -120,15 +113,5 @@ impl Fleet {
         let deploying = roster.key_of_file(file).into_iter().flat_map(|key| roster.deploying(key, file));
         let counted = deploying.filter(|(id, machine)| machines.contains(id) && !machine.is_held()).count();
         u32::try_from(machines.len().saturating_sub(counted)).unwrap_or(u32::MAX)
-    }
-
-    #[doc(hidden)]
-    pub fn disks(&self, machine: PeerId) -> Vec<Disk> {
-        self.0.roster.lock().machines().get(&machine).map(|machine| machine.disks.clone()).unwrap_or_default()
-    }
-
-    #[doc(hidden)]
-    pub fn zone(&self, machine: PeerId) -> Option<Zone> {
-        self.0.roster.lock().machines().get(&machine)?.zone.clone()
     }
 }

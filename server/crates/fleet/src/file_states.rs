@@ -39,7 +39,7 @@ pub(crate) struct FileState<'a> {
 
 impl FileStates {
     pub(crate) fn phase(&self, position: u32) -> Option<Phase> {
-        PHASES.into_iter().zip(&self.phases).find(|(_, positions)| positions.contains(position)).map(|(phase, _)| phase)
+        self.by_phase().find(|(_, positions)| positions.contains(position)).map(|(phase, _)| phase)
     }
 
     pub(crate) fn get(&self, file: &FileId, slots: &[Slot], revision: Revision) -> Option<FileState<'_>> {
@@ -127,19 +127,12 @@ impl FileStates {
     pub(crate) fn begin_sync(&mut self, index: &VersionIndex) -> Digests {
         self.unindexed.clear();
         self.progress.clear();
-        index.digests(self.finished().0, |position| self.phase(position))
+        let [done, ..] = &self.phases;
+        index.digests(done, |position| self.phase(position))
     }
 
-    /// Returns the positions that are done, and those that are skipped.
-    pub(crate) fn finished(&self) -> (&RoaringBitmap, &RoaringBitmap) {
-        let [done, skipped, ..] = &self.phases;
-        (done, skipped)
-    }
-
-    /// Returns the positions whose download failed, and those whose export failed.
-    pub(crate) fn failed(&self) -> [&RoaringBitmap; 2] {
-        let [.., download, export] = &self.phases;
-        [download, export]
+    pub(crate) fn by_phase(&self) -> impl Iterator<Item = (Phase, &RoaringBitmap)> {
+        PHASES.into_iter().zip(&self.phases)
     }
 
     pub(crate) fn unindexed_files(&self) -> impl Iterator<Item = &FileId> {
@@ -156,16 +149,10 @@ impl FileStates {
         }
     }
 
-    /// Counts the positions of `among` that are in a phase that `matches`.
-    pub(crate) fn count(&self, among: &RoaringBitmap, matches: impl Fn(Phase) -> bool) -> u32 {
-        let matching = PHASES.into_iter().zip(&self.phases).filter(|(phase, _)| matches(*phase));
-        let count: u64 = matching.map(|(_, positions)| positions.intersection_len(among)).sum();
-        u32::try_from(count).unwrap_or(u32::MAX)
-    }
-
-    /// Returns the positions of the latest versions that the machine has not reported.
-    pub(crate) fn unreported(&self, index: &VersionIndex) -> RoaringBitmap {
-        self.phases.iter().fold(index.live().clone(), |rest, positions| rest - positions)
+    /// Counts the positions of `among` that the machine has reported.
+    pub(crate) fn count(&self, among: &RoaringBitmap) -> u32 {
+        u32::try_from(self.phases.iter().map(|positions| positions.intersection_len(among)).sum::<u64>())
+            .unwrap_or(u32::MAX)
     }
 
     /// Concatenates the bitmaps in the portable Roaring format.

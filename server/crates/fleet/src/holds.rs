@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use grapevine_control::wire::turn::{Hold, HoldMark};
 use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
 use shared::format::printable;
 use shared::ids::PeerId;
-use shared::wire::turn::{Hold, HoldMark, HoldOut};
 use tokio::time::timeout;
 
 use crate::Fleet;
@@ -27,11 +27,6 @@ pub enum HoldError {
 }
 
 impl Fleet {
-    #[doc(hidden)] // internal
-    pub fn hold(&self, machine: PeerId) -> Option<HoldOut> {
-        self.0.roster.lock().machines().get(&machine)?.hold()
-    }
-
     /// Begins or ends a hold, and waits briefly for the machine to confirm. The store chooses the hold's time.
     #[doc(hidden)] // internal
     pub async fn set_hold(&self, store: &Store, id: PeerId, hold: Hold) -> Result<(), HoldError> {

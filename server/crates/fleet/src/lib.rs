@@ -1,6 +1,7 @@
 //! The server's view of its fleet: which machines exist, and how far each has got with every file.
 
 mod background;
+mod delivery;
 mod deployers;
 mod deployments;
 mod file_states;
@@ -10,13 +11,11 @@ pub mod link;
 mod machine;
 mod names;
 mod released;
-mod rollout;
 mod rollout_driver;
 mod roster;
 pub mod session;
 mod shared_roster;
-#[doc(hidden)] // internal
-pub mod standing;
+mod standing;
 pub mod store;
 #[doc(hidden)]
 pub mod uploads;
@@ -29,8 +28,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::events::Hub;
 use grapevine_base::shutdown::Tasks;
+use grapevine_control::wire::delivery::DeliveryOut;
+use grapevine_control::wire::machine::MachineOut;
 use grapevine_net::connection::Connection;
 use grapevine_net::pki::Cluster;
 use grapevine_storage::store::metadata::FileRecord;
@@ -39,17 +41,16 @@ use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::NodeEvent;
 use shared::gossip::trust::Trust;
 use shared::ids::{PeerId, Version};
-use shared::wire::fleet::{MachineCounts, MachineOut, MachineState, RolloutCounts, RolloutOut};
+use shared::wire::fleet::{MachineCounts, MachineState, RolloutCounts};
 use shared::wire::labels::Labels;
 use shared::wire::roster::MachineSource;
 use shared::wire::signed::SignedUpdate;
 use shared::wire::update::FileUpdate;
 use tokio::sync::{Notify, Semaphore, watch};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
+pub use crate::delivery::LegacyProbes;
 use crate::deployments::Recorder;
-pub use crate::rollout::LegacyProbes;
 #[doc(hidden)] // internal
 pub use crate::rollout_driver::Audience;
 #[doc(hidden)]
@@ -70,12 +71,6 @@ pub struct FleetConfig {
     pub expiry: Duration,
     /// Maximum number of status connections.
     pub max_connections: usize,
-}
-
-impl FleetConfig {
-    pub fn new(server: PeerId, cluster: Cluster) -> Self {
-        Self { server, cluster, expiry: Duration::from_mins(5), max_connections: MAX_MACHINES }
-    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -160,7 +155,8 @@ impl Fleet {
     }
 
     /// Returns all machines, sorted by their unique names.
-    pub fn machines(&self) -> Vec<MachineOut> {
+    #[doc(hidden)] // internal
+    pub fn roster(&self) -> Vec<MachineOut> {
         let mut machines = self.0.roster.lock().list();
         machines.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         machines
@@ -205,17 +201,24 @@ impl Fleet {
         self.0.roster.lock().counts(file)
     }
 
-    /// Returns a cheap test that recognises most complete rollouts, for skipping them when scanning many files.
+    /// Returns a cheap test that recognises complete deliveries, for skipping them when scanning many files.
     pub fn known_complete(&self) -> impl Fn(&FileRecord) -> bool {
         let complete = self.0.roster.lock().complete_positions();
         move |file| self.0.roster.lock().position(file).is_some_and(|position| complete.contains(position))
     }
 
     /// Returns every machine's progress with a version of a file whose newest version is `latest`.
-    pub fn rollout(&self, file: &FileRecord, latest: Version, legacy: &LegacyProbes) -> RolloutOut {
-        let mut rollout = self.0.roster.lock().rollout(file, latest, legacy);
-        rollout.machines.sort_unstable_by(|a, b| (a.state, &a.name).cmp(&(b.state, &b.name)));
-        rollout
+    #[doc(hidden)] // internal
+    pub fn delivery(&self, file: &FileRecord, latest: Version, legacy: &LegacyProbes) -> DeliveryOut {
+        let mut delivery = self.0.roster.lock().delivery(file, latest, legacy);
+        delivery.machines.sort_unstable_by(|a, b| (a.state, &a.name).cmp(&(b.state, &b.name)));
+        delivery
+    }
+
+    /// Describes the delivery of a file's latest version, without its machines.
+    #[doc(hidden)] // internal
+    pub fn delivery_summary(&self, latest: &FileRecord) -> DeliveryOut {
+        roster::summarise(latest, self.counts(latest))
     }
 
     /// Returns the online machines that are too old to report.
@@ -271,12 +274,6 @@ impl Fleet {
     #[doc(hidden)]
     pub fn learn_readers(&self, update: &FileUpdate, readers: Option<Labels>) {
         self.0.roster.lock().set_readers(update, readers);
-    }
-
-    /// Returns the labels with which a machine last reported. Internal.
-    #[doc(hidden)]
-    pub fn labels(&self, machine: PeerId) -> Labels {
-        self.0.roster.lock().machines().get(&machine).and_then(|machine| machine.labels.clone()).unwrap_or_default()
     }
 
     /// Sets the publishers whose versions replace all others.

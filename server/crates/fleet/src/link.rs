@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use bytes::{Bytes, BytesMut};
+use grapevine_control::wire::status_message::ToMachine;
 use grapevine_net::connection::bulk::Bulk;
 use grapevine_net::connection::{Connection, HELLO_TIMEOUT, WRITE_TIMEOUT};
 use grapevine_net::dial::{HostPort, Resolver};
@@ -11,7 +12,6 @@ use grapevine_net::pki::credentials::Credentials;
 use shared::format::printable;
 use shared::ids::PeerId;
 use shared::wire::status::{FIRST_BYTE, MAX_FRAME_BYTES, Message, StatusError};
-use shared::wire::status_message::ToMachine;
 use tokio::time::timeout;
 use tokio_util::codec::{Decoder as _, Encoder as _, LengthDelimitedCodec};
 

@@ -7,47 +7,52 @@ use std::time::Duration;
 use grapevine_base::clock;
 use grapevine_base::name_filter::NameFilter;
 use grapevine_base::names::name_key;
+use grapevine_control::wire::ability::{Abilities, Ability};
+use grapevine_control::wire::condition_code::ConditionCode;
+use grapevine_control::wire::deploy_report::{Content, DeploymentReport, Health};
+use grapevine_control::wire::deploy_status::Disk;
+use grapevine_control::wire::machine::MachineOut;
+use grapevine_control::wire::rollout::Rollout;
+use grapevine_control::wire::roster::StoredMachine;
+use grapevine_control::wire::status_message::ToMachine;
+use grapevine_control::wire::trial::{Order, Progress, RolloutId, progress_in};
+use grapevine_control::wire::turn::{Hold, HoldMark, HoldOut, TurnOrder};
 use roaring::RoaringBitmap;
 use shared::format::printable;
 use shared::ids::{FileId, PeerId, UserId, Version};
-use shared::wire::deploy_report::{Content, DeploymentReport, Health};
-use shared::wire::deploy_status::Disk;
-use shared::wire::fleet::{MachineOut, MachineState, MachineView};
+use shared::wire::fleet::{MachineState, MachineView};
 use shared::wire::labels::Labels;
-use shared::wire::rollout::Rollout;
-use shared::wire::roster::{MachineSource, StoredMachine};
+use shared::wire::roster::MachineSource;
 use shared::wire::status::{MachineInfo, NameKey, Phase};
-use shared::wire::status_message::ToMachine;
-use shared::wire::trial::{Order, Progress, RolloutId, progress_in};
-use shared::wire::turn::{Hold, HoldMark, HoldOut, TurnOrder};
-use shared::wire::update::FileUpdate;
 use shared::wire::zone::Zone;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::file_states::FileStates;
-use crate::standing::{Part, Presence, is_working};
+use crate::standing::{Facts, Part, Presence};
 use crate::versions::{VersionIndex, key_of};
 
 /// Number of most recent timings per machine that survive a restart.
 const STORED_TIMINGS: usize = 32;
 /// How long after the server's start a machine may take to report again.
 const RECONNECTION_TIME: Duration = Duration::from_secs(10);
-const RELEASES_WITHOUT_READERS: [&str; 2] = ["0.1.", "0.2."];
-const RELEASES_WITHOUT_RECORDS: [&str; 3] = ["0.1.", "0.2.", "0.3."];
 
 #[derive(Debug)]
 pub(crate) struct Machine {
     pub(crate) source: MachineSource,
     pub(crate) info: MachineInfo,
     /// The compiled `info.patterns`.
-    filter: Option<NameFilter>,
+    pub(crate) filter: Option<NameFilter>,
     /// The unique display name.
     pub(crate) name: String,
     /// The cluster member that issued the peer's certificate.
     pub(crate) member: Option<PeerId>,
     /// The labels of that member. `None` until the machine has reported.
     pub(crate) labels: Option<Labels>,
+    /// Whether it was invited as ephemeral. `None` unless the CA's registry lists it.
+    pub(crate) is_enrolled_ephemeral: Option<bool>,
+    /// `None` if it has stated none since it last connected.
+    pub(crate) abilities: Option<Abilities>,
     pub(crate) state: MachineState,
     /// When the machine entered its state, or was loaded from the database.
     pub(crate) state_since: Instant,
@@ -68,8 +73,19 @@ pub(crate) struct Machine {
     pub(crate) hold: Hold,
     pub(crate) disks: Vec<Disk>,
     pub(crate) zone: Option<Zone>,
+    pub(crate) standings: Standings,
     /// The entry most recently sent to the event stream.
     pub(crate) published: Option<MachineView>,
+}
+
+/// The positions of the latest versions, by the machine's standing. The roster refreshes them after a fact has changed.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Standings {
+    /// Expected, but not done.
+    pub(crate) unfinished: RoaringBitmap,
+    pub(crate) skipped: RoaringBitmap,
+    /// Includes deleted files that could not be removed from the export directory.
+    pub(crate) failed: RoaringBitmap,
 }
 
 /// The state of a machine's status connection.
@@ -138,6 +154,8 @@ impl Machine {
             name: String::new(),
             member: None,
             labels: None,
+            is_enrolled_ephemeral: None,
+            abilities: None,
             state: MachineState::Offline,
             state_since: Instant::now(),
             was_online: false,
@@ -152,16 +170,29 @@ impl Machine {
             hold: Hold::default(),
             disks: Vec::new(),
             zone: None,
+            standings: Standings::default(),
             published: None,
         }
     }
 
     pub(crate) fn restore(stored: StoredMachine, mut files: FileStates) -> Self {
-        let StoredMachine { source, info, member, stopped, last_seen_ms, timings, errors } = stored;
+        let StoredMachine {
+            source,
+            info,
+            member,
+            stopped,
+            last_seen_ms,
+            timings,
+            errors,
+            labels,
+            deployments,
+            abilities,
+        } = stored;
         (files.timings, files.errors) = (timings, errors);
         let state = if stopped { MachineState::Stopped } else { MachineState::Offline };
-        let mut machine = Self { source, member, state, last_seen_ms, files, ..Self::unreported() };
+        let mut machine = Self { source, member, labels, abilities, state, last_seen_ms, files, ..Self::unreported() };
         machine.set_info(MachineInfo { neighbours: Vec::new(), conditions: Vec::new(), ..info });
+        machine.restore_records(deployments);
         machine
     }
 
@@ -175,6 +206,9 @@ impl Machine {
             last_seen_ms: self.last_seen_ms,
             timings: timings.map(|(position, timing)| (*position, *timing)).collect(),
             errors: self.files.errors.clone(),
+            labels: self.labels.clone(),
+            deployments: self.records.values().cloned().collect(),
+            abilities: self.abilities,
         }
     }
 
@@ -205,10 +239,27 @@ impl Machine {
         }
     }
 
+    pub(crate) fn can(&self, ability: Ability) -> bool {
+        self.abilities.unwrap_or_else(|| Abilities::of_version(&self.info.version)).has(ability)
+    }
+
+    pub(crate) fn has_condition(&self, wanted: ConditionCode) -> bool {
+        self.info.conditions.iter().any(|condition| condition.name == wanted.code())
+    }
+
+    /// Returns the facts that are the same for every file.
+    pub(crate) fn facts(&self) -> Facts<'_> {
+        Facts {
+            presence: self.presence(),
+            has_departed: self.state == MachineState::Stopped && self.is_enrolled_ephemeral == Some(true),
+            is_legacy: self.source == MachineSource::Legacy,
+            ..Facts::default()
+        }
+    }
+
     /// Returns whether the peer sends no records, asks for no turn and obeys no hold.
     pub(crate) fn is_old(&self) -> bool {
-        matches!(self.source, MachineSource::Legacy | MachineSource::Unreported)
-            || RELEASES_WITHOUT_RECORDS.iter().any(|release| self.info.version.starts_with(release))
+        matches!(self.source, MachineSource::Legacy | MachineSource::Unreported) || !self.can(Ability::TakesTurns)
     }
 
     pub(crate) fn hold_mark(&self) -> HoldMark {
@@ -256,20 +307,6 @@ impl Machine {
         Some(Part { rollout, trial: rollout.trials.get(id)?, progress, runs_candidate })
     }
 
-    /// Returns the latest versions that the machine reported as done but that do not work there now, and those of them
-    /// that are unhealthy. It lets the views that use bitmaps agree with the machine's standing.
-    pub(crate) fn not_working(&self, index: &VersionIndex) -> (RoaringBitmap, RoaringBitmap) {
-        let mut all = RoaringBitmap::new();
-        let mut unhealthy = RoaringBitmap::new();
-        for record in self.records.values().filter(|record| !is_working(record) && !self.is_held()) {
-            let slot = record.runs.as_ref().and_then(|runs| index.slots(&runs.file).last());
-            let position = slot.map(|slot| slot.position).filter(|it| self.files.finished().0.contains(*it));
-            all.extend(position);
-            unhealthy.extend(position.filter(|_| record.health > Health::Unknown));
-        }
-        (all, unhealthy)
-    }
-
     pub(crate) fn set_state(&mut self, state: MachineState) {
         if self.state != state {
             (self.state, self.state_since) = (state, Instant::now());
@@ -299,8 +336,8 @@ impl Machine {
         self.connection.as_ref().is_some_and(|open| open.retrying.contains(file))
     }
 
-    pub(crate) fn has_filter(&self) -> bool {
-        self.filter.is_some()
+    pub(crate) fn is_ephemeral(&self) -> bool {
+        self.source != MachineSource::Local && self.is_enrolled_ephemeral.unwrap_or(self.info.ephemeral)
     }
 
     /// Returns whether the machine's last known configuration selects a file.
@@ -314,15 +351,9 @@ impl Machine {
         if self.source == MachineSource::Local {
             return Some("not a reader: a server's own peers never read confidential names".to_owned());
         }
-        let is_old = RELEASES_WITHOUT_READERS.iter().any(|release| self.info.version.starts_with(release));
+        let is_old = !self.can(Ability::ReadsConfidential);
         let too_old = is_old.then(|| "not a reader: confidential names need release 0.3.0 or later".to_owned());
         self.labels.as_ref().and_then(|labels| labels.exclusion(readers)).or(too_old)
-    }
-
-    pub(crate) fn is_expected_for(&self, file: &FileUpdate, index: &VersionIndex) -> bool {
-        let owner = file.owner.as_ref();
-        let is_excluded = self.exclusion(index.readers(&file.file)).is_some();
-        if is_excluded { self.deploys(owner, &file.name) } else { self.selects(owner, &file.name) }
     }
 
     pub(crate) fn deploys(&self, owner: Option<&UserId>, name: &str) -> bool {
@@ -334,23 +365,13 @@ impl Machine {
         Some(self.info.addr).filter(|addr| addr.port() != 0)
     }
 
-    /// Includes deleted files that could not be removed from the export directory.
-    pub(crate) fn files_failed(&self, index: &VersionIndex) -> u32 {
-        let unhealthy = u32::try_from(self.not_working(index).1.len()).unwrap_or(u32::MAX);
-        self.files.count(index.newest(), Phase::is_failure).saturating_add(unhealthy)
+    fn files_failed(&self) -> u32 {
+        u32::try_from(self.standings.failed.len()).unwrap_or(u32::MAX)
     }
 
-    fn files_behind(&self, index: &VersionIndex) -> Option<u32> {
-        let unreported = self.files.unreported(index);
-        let unreported = if self.filter.is_some() {
-            let files = unreported.iter().filter_map(|position| index.latest_at(position));
-            files.filter(|file| self.is_expected_for(file, index)).count() as u64
-        } else {
-            unreported.len()
-        };
-        let others = u32::try_from(unreported + self.not_working(index).0.intersection_len(index.live()));
-        let unfinished = self.files.count(index.live(), |phase| !matches!(phase, Phase::Done | Phase::Skipped));
-        (self.source != MachineSource::Legacy).then(|| unfinished.saturating_add(others.unwrap_or(u32::MAX)))
+    fn files_behind(&self) -> Option<u32> {
+        let count = u32::try_from(self.standings.unfinished.len()).unwrap_or(u32::MAX);
+        (self.source != MachineSource::Legacy).then_some(count)
     }
 
     pub(crate) fn view(&self, index: &VersionIndex) -> MachineView {
@@ -361,20 +382,16 @@ impl Machine {
             local: self.source == MachineSource::Local,
             legacy: self.source == MachineSource::Legacy,
             stores_content: self.info.stores_content,
-            files: self.files.count(index.live(), |_| true),
-            files_behind: self.files_behind(index),
-            files_failed: self.files_failed(index),
+            files: self.files.count(index.live()),
+            files_behind: self.files_behind(),
+            files_failed: self.files_failed(),
             neighbours: self.info.neighbours.iter().copied().collect(),
         }
     }
 
-    pub(crate) fn out(
-        &self,
-        id: PeerId,
-        ephemeral: bool,
-        last_rejection: Option<String>,
-        index: &VersionIndex,
-    ) -> MachineOut {
+    pub(crate) fn out(&self, id: PeerId, last_rejection: Option<String>) -> MachineOut {
+        let mut deployments: Vec<_> = self.records.values().flat_map(|record| record.definitions.clone()).collect();
+        deployments.sort_by(|a, b| a.name.cmp(&b.name));
         MachineOut {
             id,
             name: self.name.clone(),
@@ -384,15 +401,20 @@ impl Machine {
             version: Some(printable(&self.info.version)).filter(|version| !version.is_empty()),
             local: self.source == MachineSource::Local,
             legacy: self.source == MachineSource::Legacy,
-            ephemeral,
+            ephemeral: self.is_ephemeral(),
             stores_content: self.info.stores_content,
             free_bytes: self.info.free_bytes,
-            files_behind: self.files_behind(index),
-            files_failed: self.files_failed(index),
+            files_behind: self.files_behind(),
+            files_failed: self.files_failed(),
             neighbours: self.info.neighbours.clone(),
             conditions: self.info.conditions.clone(),
             rejected_updates: self.info.rejections.as_ref().map_or(0, |rejections| rejections.count),
             last_rejection,
+            disks: self.disks.clone(),
+            labels: self.labels.clone().unwrap_or_default(),
+            zone: self.zone.clone(),
+            hold: self.hold(),
+            deployments,
         }
     }
 

@@ -7,18 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
+use grapevine_control::rollout::coordinator::{HEARTBEAT_MS, Observation, Observations};
+use grapevine_control::rollout::turns::Coordination;
+use grapevine_control::wire::rollout::{Pulse, Rollout, State};
+use grapevine_control::wire::status_message::ToMachine;
+use grapevine_control::wire::trial::{RolloutEnd, RolloutId};
 use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::turns::Agenda;
 use shared::format::printable;
 use shared::ids::{FileId, PeerId, Version};
-use shared::rollout::coordinator::{HEARTBEAT_MS, Observation, Observations};
-use shared::rollout::turns::Coordination;
 use shared::wire::release_event::ReleaseEvent;
-use shared::wire::rollout::{Pulse, Rollout, State};
 use shared::wire::status::NameKey;
-use shared::wire::status_message::ToMachine;
-use shared::wire::trial::{RolloutEnd, RolloutId};
 use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -34,12 +34,13 @@ const TICK: Duration = Duration::from_millis(500);
 /// Beyond this, a host that was suspended or waited for its database counts as having been down.
 const MAX_STALL: Duration = Duration::from_secs(10);
 
-/// The machines that deploy a rollout's name. See [`shared::wire::rollout::StagesOut`].
+/// The machines that deploy a rollout's name. See [`grapevine_control::wire::rollout::StagesOut`].
 #[derive(Debug, Default)]
 pub struct Audience {
     pub machines: usize,
     pub unstaged: Vec<String>,
     pub reverting: Vec<String>,
+    pub reverting_to: BTreeSet<Version>,
     /// Whether any of `reverting` is online.
     pub is_reverting: bool,
     pub halted: Option<String>,
@@ -108,6 +109,12 @@ impl Fleet {
             machines: deploying().count(),
             unstaged: roster.unstaged(update),
             reverting: deploying().filter(is_reverting).map(|(_, machine)| machine.name.clone()).collect(),
+            reverting_to: deploying()
+                .filter(is_reverting)
+                .filter_map(|(_, it)| it.live.get(&update.file))
+                .flatten()
+                .copied()
+                .collect(),
             is_reverting: deploying().filter(is_reverting).any(|(_, machine)| machine.is_online()),
             halted: if rollout.is_undone() { roster.halt(&update.file) } else { None },
             held: roster.held(key, &update.file),

@@ -10,6 +10,7 @@ mod rejections;
 pub(crate) mod releases;
 pub(crate) mod reports;
 mod sharing;
+mod standings;
 pub(crate) mod summary;
 #[cfg(test)]
 mod tests;
@@ -23,6 +24,9 @@ use std::sync::Arc;
 use grapevine_base::clock;
 use grapevine_base::events::Hub;
 use grapevine_base::names::name_key;
+use grapevine_control::wire::ability::Ability;
+use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
+use grapevine_control::wire::machine::MachineOut;
 use grapevine_storage::store::metadata::FileRecord;
 use prometheus_client::metrics::histogram::Histogram;
 use roaring::RoaringBitmap;
@@ -31,19 +35,19 @@ use shared::ids::{PeerId, Version};
 use shared::wire::census::Record;
 use shared::wire::condition::Condition;
 use shared::wire::event::Event;
-use shared::wire::fleet::{MachineOut, RolloutCounts, RolloutOut};
+use shared::wire::fleet::RolloutCounts;
 use shared::wire::labels::Labels;
 use shared::wire::roster::MachineSource;
 use shared::wire::status::{Rejections, Revision};
 use shared::wire::update::FileUpdate;
 use tokio::time::Instant;
 
+use crate::delivery::{Delivery, LegacyProbes};
 use crate::machine::Machine;
-use crate::rollout::{LegacyProbes, Rollout};
 use crate::roster::deployments::Unrecorded;
 use crate::roster::publishing::Followed;
 use crate::store::{Changes, Loaded};
-use crate::versions::VersionIndex;
+use crate::versions::{VersionIndex, key_of};
 
 /// Maximum number of machines in the roster.
 pub(crate) const MAX_MACHINES: usize = 16_384;
@@ -59,7 +63,7 @@ pub(crate) struct Roster {
     machines: BTreeMap<PeerId, Machine>,
     /// When each machine was forgotten. Stops the census and the member registry from adding it again.
     forgotten: BTreeMap<PeerId, u64>,
-    /// Whether each member in the CA's registry was invited as ephemeral.
+    /// Whether each member in the CA's registry was invited as ephemeral, including those that are not listed.
     enrolled: BTreeMap<PeerId, bool>,
     /// The origin peer's neighbours.
     neighbours: BTreeMap<PeerId, SocketAddr>,
@@ -69,12 +73,14 @@ pub(crate) struct Roster {
     legacy_records: BTreeMap<PeerId, Record>,
     /// Machines that may have reported versions without a position.
     ahead: BTreeSet<PeerId>,
-    /// The rollouts that the event stream follows, oldest first.
+    /// The deliveries that the event stream follows, oldest first.
     followed: VecDeque<Followed>,
     /// Machines whose state or description has not been published.
     unpublished: BTreeSet<PeerId>,
     /// Machines whose database rows are out of date.
     unsaved: BTreeSet<PeerId>,
+    /// Machines whose standings are out of date.
+    stale: BTreeSet<PeerId>,
     unrecorded: Unrecorded,
     /// The origin peer's rejections, and the time of the latest.
     origin_rejections: Option<(Rejections, Instant)>,
@@ -91,6 +97,7 @@ impl Roster {
             server,
             index,
             unpublished: machines.keys().copied().collect(),
+            stale: machines.keys().copied().collect(),
             machines,
             forgotten,
             enrolled: BTreeMap::new(),
@@ -117,7 +124,7 @@ impl Roster {
         self.index.set_readers(update, readers);
     }
 
-    /// Indexes a version that a peer in this process has. If `is_new`, the event stream follows its rollout.
+    /// Indexes a version that a peer in this process has. If `is_new`, the event stream follows its delivery.
     pub(crate) fn register(&mut self, update: &Arc<FileUpdate>, is_new: bool) {
         self.register_from(update, None, is_new);
     }
@@ -147,7 +154,7 @@ impl Roster {
         }
     }
 
-    /// Restarts the rollout of `update` on the machines that had moved on to a forged version.
+    /// Restarts the delivery of `update` on the machines that had moved on to a forged version.
     fn roll_back(&mut self, update: &FileUpdate) {
         self.hub.roll_back(update);
         let (file, slots) = (&update.file, self.index.slots(&update.file));
@@ -170,60 +177,47 @@ impl Roster {
 
     pub(crate) fn list(&mut self) -> Vec<MachineOut> {
         self.refresh_names();
+        self.refresh_standings();
         let out = |(id, machine): (&PeerId, &Machine)| {
             let last_rejection = machine.info.rejections.as_ref().map(|rejections| self.last_rejection(rejections));
-            machine.out(*id, self.is_ephemeral(id, machine), last_rejection, &self.index)
+            machine.out(*id, last_rejection)
         };
         self.machines.iter().map(out).collect()
     }
 
-    fn is_ephemeral(&self, id: &PeerId, machine: &Machine) -> bool {
-        machine.source != MachineSource::Local && self.enrolled.get(id).copied().unwrap_or(machine.info.ephemeral)
-    }
-
     pub(crate) fn counts(&self, file: &FileRecord) -> RolloutCounts {
-        self.rollout_of(file, file.version, &LegacyProbes::default()).counts(&self.machines)
+        self.delivery_of(file, file.version, &LegacyProbes::default()).counts(&self.machines)
     }
 
-    pub(crate) fn rollout(&mut self, file: &FileRecord, latest: Version, legacy: &LegacyProbes) -> RolloutOut {
+    pub(crate) fn delivery(&mut self, file: &FileRecord, latest: Version, legacy: &LegacyProbes) -> DeliveryOut {
         self.refresh_names();
-        let rollout = self.rollout_of(file, latest, legacy);
-        let counts = rollout.counts(&self.machines);
-        RolloutOut {
-            id: file.id.to_string(),
-            filename: file.name.clone(),
-            owner_id: file.owner.to_string(),
-            version: file.version.0,
-            size_bytes: file.size_bytes,
-            expected: counts.expected,
-            done: counts.done,
-            complete: counts.is_complete(),
-            superseded: latest > file.version,
-            counts,
-            machines: self.machines.iter().map(|(id, machine)| rollout.row(*id, machine, file.stored_ms)).collect(),
-        }
+        let delivery = self.delivery_of(file, latest, legacy);
+        let machines: Vec<_> = self.machines.iter().map(|(id, it)| delivery.row(*id, it, file.stored_ms)).collect();
+        let uses = |(row, machine): (&DeliveryMachine, &Machine)| {
+            delivery.is_deployed_by(machine) || (row.skipped.is_none() && machine.can(Ability::Exports))
+        };
+        let counts = delivery.counts(&self.machines);
+        let only_stored = counts.expected > 0 && !machines.iter().zip(self.machines.values()).any(uses);
+        DeliveryOut { superseded: latest > file.version, machines, only_stored, ..summarise(file, counts) }
     }
 
-    /// Returns positions whose rollouts are complete, without assessing each file. Omits some in unusual states.
-    pub(crate) fn complete_positions(&self) -> RoaringBitmap {
-        let (mut by_all, mut by_any) = (self.index.newest().clone(), RoaringBitmap::new());
-        for machine in self.machines.values() {
-            let (done, skipped) = machine.files.finished();
-            by_all &= done | skipped;
-            by_all -= machine.not_working(&self.index).0;
-            by_any |= done;
-            for slot in machine.files.unindexed_files().filter_map(|file| self.index.slots(file).last()) {
-                by_all.remove(slot.position);
-            }
+    /// Returns the positions of the latest versions whose deliveries are complete.
+    pub(crate) fn complete_positions(&mut self) -> RoaringBitmap {
+        self.refresh_standings();
+        let mut complete = self.index.live().clone();
+        let mut unexpected = complete.clone();
+        for Machine { standings, .. } in self.machines.values() {
+            complete -= &standings.unfinished;
+            unexpected &= &standings.skipped;
         }
-        by_all & by_any
+        complete - unexpected
     }
 
     pub(crate) fn position(&self, file: &FileRecord) -> Option<u32> {
         self.index.position(&file.id, self.index.revision(file))
     }
 
-    fn rollout_of<'a>(&'a self, file: &'a FileRecord, latest: Version, legacy: &'a LegacyProbes) -> Rollout<'a> {
+    fn delivery_of<'a>(&'a self, file: &'a FileRecord, latest: Version, legacy: &'a LegacyProbes) -> Delivery<'a> {
         let slots = self.index.slots(&file.id);
         // The catalogue drops the hash of a pruned version.
         let pruned = slots.iter().rev().find(|slot| file.content.is_none() && slot.revision.version == file.version);
@@ -236,7 +230,7 @@ impl Roster {
             });
         let revision = pruned.map_or_else(|| self.index.revision(file), |slot| slot.revision);
         let highest_signed = self.index.signed_version(&file.id).map(|signed| signed.max(latest));
-        Rollout {
+        Delivery {
             file: &file.id,
             key: Some(name_key(&file.owner, &file.name)),
             owner: Some(&file.owner),
@@ -249,8 +243,33 @@ impl Roster {
             highest_signed,
             legacy,
             halt: if latest == file.version { self.halt(&file.id) } else { None },
-            enrolled: &self.enrolled,
         }
+    }
+
+    /// Describes a version as the overlay has it, without a halt.
+    fn delivery_of_update<'a>(&'a self, update: &'a FileUpdate, legacy: &'a LegacyProbes) -> Delivery<'a> {
+        let file = &update.file;
+        Delivery {
+            file,
+            key: key_of(update),
+            owner: update.owner.as_ref(),
+            name: &update.name,
+            readers: self.index.readers(file),
+            revision: Revision::of(update),
+            size_bytes: update.size_bytes,
+            slots: self.index.slots(file),
+            is_overtaken: false,
+            highest_signed: self.index.signed_version(file),
+            legacy,
+            halt: None,
+        }
+    }
+
+    /// Returns a machine's entry, which is created if there is none.
+    fn entry(&mut self, id: PeerId) -> &mut Machine {
+        let is_enrolled_ephemeral = self.enrolled.get(&id).copied();
+        self.stale.insert(id);
+        self.machines.entry(id).or_insert_with(|| Machine { is_enrolled_ephemeral, ..Machine::unreported() })
     }
 
     /// Removes a machine. It returns if it reports again.
@@ -272,11 +291,13 @@ impl Roster {
     /// Schedules a machine to be published and saved.
     fn touch(&mut self, id: PeerId) {
         self.unpublished.insert(id);
-        self.mark_unsaved(id);
+        self.mark_changed(id);
     }
 
-    /// Local peers are not stored, because the next server process may start a different number of them.
-    fn mark_unsaved(&mut self, id: PeerId) {
+    /// Notes that a fact about a machine has changed. Local peers are not stored, because the next server process may
+    /// start a different number of them.
+    fn mark_changed(&mut self, id: PeerId) {
+        self.stale.insert(id);
         if self.machines.get(&id).is_none_or(|machine| machine.source != MachineSource::Local) {
             self.unsaved.insert(id);
         }
@@ -299,4 +320,17 @@ impl Roster {
             changes.set_machine(id, machine, self.forgotten.get(&id).copied());
         }
     }
+}
+
+/// Describes a delivery without its machines.
+pub(crate) fn summarise(file: &FileRecord, counts: RolloutCounts) -> DeliveryOut {
+    let delivery = DeliveryOut {
+        id: file.id.to_string(),
+        filename: file.name.clone(),
+        owner_id: file.owner.to_string(),
+        version: file.version.0,
+        size_bytes: file.size_bytes,
+        ..DeliveryOut::default()
+    };
+    delivery.with_counts(counts)
 }

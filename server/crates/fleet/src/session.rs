@@ -5,13 +5,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
+use grapevine_control::wire::status_message::{ToMachine, ToServer};
 use grapevine_net::connection::{Connection, HELLO_TIMEOUT};
 use grapevine_net::pki::certificates::{LeafKind, Member};
 use shared::ids::PeerId;
 use shared::wire::fleet::MachineState;
 use shared::wire::labels::Labels;
 use shared::wire::status::{Digests, Hello, MAX_DEPLOYMENTS, OFFLINE_AFTER};
-use shared::wire::status_message::{ToMachine, ToServer};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
+use grapevine_control::wire::roster::{LastReports, SharedRoster};
 use grapevine_storage::database::SharedDb;
 use grapevine_storage::database::documents::{ROSTER, last_reports};
 use grapevine_storage::sqlite::DbError;
 use serde::de::DeserializeOwned;
 use shared::ids::PeerId;
-use shared::wire::installation::{LastReports, SharedRoster};
 use tokio::time::sleep;
 use tracing::debug;
 
@@ -75,7 +75,7 @@ impl Fleet {
         }
         let forgotten = changes.iter().filter(|(_, entry)| entry.machine.is_none());
         db.delete_documents(forgotten.map(|(id, _)| last_reports(*id)).collect()).await?;
-        db.edit_document(ROSTER, move |json| {
+        db.edit_named_document(ROSTER.to_owned(), move |json| {
             let mut roster: SharedRoster = json.as_deref().map(decode).transpose()?.unwrap_or_default();
             roster.extend(changes);
             drop_oldest_forgotten(&mut roster);

@@ -1,82 +1,158 @@
-//! Combines all that is known about one machine and one name into its state. Every view is a projection of this.
-//! Internal.
+//! Combines all that is known about one machine and one version into its state. Every view is a projection of this.
 
-use shared::wire::deploy_report::{Activity, DeploymentReport, Health};
+use grapevine_control::wire::delivery::SkipCause;
+use grapevine_control::wire::deploy_report::{DeploymentReport, Health};
+use grapevine_control::wire::release_status::ReleaseState;
+use grapevine_control::wire::rollout::{Rollout, State, Trial, TrialState};
+use grapevine_control::wire::trial::Progress;
+use grapevine_control::wire::turn::Need;
 use shared::wire::fleet::RolloutState;
-use shared::wire::release_status::ReleaseState;
-use shared::wire::rollout::{Rollout, State, Trial, TrialState};
-use shared::wire::trial::Progress;
-use shared::wire::turn::Need;
+use shared::wire::status::Phase;
 
-#[derive(Debug, Clone, Copy)]
+/// The default describes an online machine that only stores the file, and has not reported the version.
+#[derive(Debug, Clone, Copy, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts, not states")]
-pub struct Facts<'a> {
-    pub presence: Presence,
-    /// The machine's reported result for the version. `record` has later changes, such as a failed health check.
-    pub result: RolloutState,
-    /// Whether that report is a failure, even if the machine has gone offline.
-    pub has_failed: bool,
+pub(crate) struct Facts<'a> {
+    pub(crate) presence: Presence,
+    /// Whether the machine is ephemeral and has stopped.
+    pub(crate) has_departed: bool,
+    /// Whether it is too old to report.
+    pub(crate) is_legacy: bool,
+    /// What it has reported about the version. `record` has later changes, such as a failed health check.
+    pub(crate) phase: Option<Phase>,
+    pub(crate) other: Other,
     /// Whether it has the version's content.
-    pub holds: bool,
+    pub(crate) holds: bool,
+    /// What a probe of a legacy machine stands for, if the caller accepts probes.
+    pub(crate) probed: Option<RolloutState>,
+    /// Whether its filter leaves the file out.
+    pub(crate) is_unselected: bool,
+    /// Whether it may not read the confidential name.
+    pub(crate) is_excluded: bool,
+    pub(crate) deploys: bool,
+    /// Whether it was asked to retry the version, and has not responded.
+    pub(crate) is_retrying: bool,
     /// `None` if it does not deploy the name, or has moved on to a newer version.
-    pub record: Option<&'a DeploymentReport>,
-    pub part: Option<Part<'a>>,
+    pub(crate) record: Option<&'a DeploymentReport>,
+    /// Whether the version was unhealthy here and has not recovered, whatever the machine runs now.
+    pub(crate) is_unrecovered: bool,
+    pub(crate) part: Option<Part<'a>>,
     /// Whether it is held, and deploys the name.
-    pub is_held: bool,
+    pub(crate) is_held: bool,
     /// Whether the version has failed in another machine's turn, so that this one gets none.
-    pub is_halted: bool,
+    pub(crate) is_halted: bool,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Presence {
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Presence {
+    #[default]
     Online,
     /// It has not reported since the server started, a few seconds ago.
     Reconnecting,
     Offline,
 }
 
+/// A version on the machine that prevents it from accepting this one.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Other {
+    #[default]
+    None,
+    Newer,
+    /// One that is not in this server's catalogue.
+    Conflicting,
+}
+
 /// A machine's part in a rollout on top of the version.
 #[derive(Debug, Clone, Copy)]
-pub struct Part<'a> {
-    pub rollout: &'a Rollout,
-    pub trial: &'a Trial,
+pub(crate) struct Part<'a> {
+    pub(crate) rollout: &'a Rollout,
+    pub(crate) trial: &'a Trial,
     /// The machine's latest trial report on its present connection.
-    pub progress: Option<&'a Progress>,
+    pub(crate) progress: Option<&'a Progress>,
     /// Whether its latest record has the candidate.
-    pub runs_candidate: bool,
+    pub(crate) runs_candidate: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Standing {
+pub(crate) struct Standing {
     /// With regard to the version. It is done only while the machine runs it and is healthy.
-    pub delivery: RolloutState,
+    pub(crate) delivery: RolloutState,
+    /// Set exactly if `delivery` is skipped.
+    pub(crate) skipped: Option<SkipCause>,
     /// With regard to the name, including the rollout.
-    pub release: ReleaseState,
+    pub(crate) release: ReleaseState,
+    /// How the version has fared, for its history. A later hold, trial or outage does not change it.
+    pub(crate) fate: Option<Fate>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fate {
+    WentLive,
+    Failed,
+    Offline,
 }
 
 impl Facts<'_> {
-    pub fn standing(&self) -> Standing {
-        if self.is_held {
-            return Standing { delivery: RolloutState::Skipped, release: ReleaseState::Pending };
-        }
-        let is_online = self.presence == Presence::Online;
-        let is_waiting = is_online && self.record.is_some_and(|record| record.claim.need == Need::Wanted);
-        let is_unhealthy = self.record.is_some_and(|record| record.health > Health::Unknown);
-        let delivery = match self.result {
-            RolloutState::Done if self.record.is_none_or(is_working) => RolloutState::Done,
-            RolloutState::Done if !is_online => RolloutState::Offline,
-            RolloutState::Done if is_unhealthy => RolloutState::Failed,
-            RolloutState::Done => RolloutState::Fetching,
-            result => result,
+    pub(crate) fn standing(&self) -> Standing {
+        let skipped = self.skip_cause();
+        let delivery = if skipped.is_some() { RolloutState::Skipped } else { self.delivery() };
+        let fate = match self.phase {
+            Some(Phase::Done) if !self.is_unrecovered => Some(Fate::WentLive),
+            Some(Phase::Done | Phase::DownloadFailed | Phase::ExportFailed) => Some(Fate::Failed),
+            _ => (delivery == RolloutState::Offline).then_some(Fate::Offline),
         };
-        let is_stuck = is_waiting && self.is_halted && delivery == RolloutState::Fetching;
-        let delivery = if is_stuck { RolloutState::Pending } else { delivery };
+        let release = if self.is_held { ReleaseState::Pending } else { self.release(delivery) };
+        Standing { delivery, skipped, release, fate }
+    }
+
+    fn skip_cause(&self) -> Option<SkipCause> {
+        if self.is_held {
+            Some(SkipCause::Held)
+        } else if self.is_excluded {
+            (!self.deploys).then_some(SkipCause::NotAReader)
+        } else if self.phase.map_or(self.is_unselected, |phase| phase == Phase::Skipped) {
+            Some(SkipCause::NotSelected)
+        } else if self.has_departed {
+            (!(self.has_finished() && self.is_working())).then_some(SkipCause::Departed)
+        } else {
+            (self.is_online() && self.probed == Some(RolloutState::Skipped)).then_some(SkipCause::NotSelected)
+        }
+    }
+
+    /// Returns the state of a machine that is expected.
+    fn delivery(&self) -> RolloutState {
+        if self.is_excluded {
+            return RolloutState::Failed;
+        }
+        let has_finished = self.has_finished() && !self.is_retrying;
+        if has_finished && self.is_working() {
+            return RolloutState::Done;
+        }
+        if !self.is_online() {
+            return RolloutState::Offline;
+        }
+        let has_failed = if has_finished { self.is_unhealthy() } else { self.has_failed() && !self.is_retrying };
+        if has_failed || self.other == Other::Conflicting {
+            return RolloutState::Failed;
+        }
+        if self.phase.is_none() && self.is_legacy {
+            return self.probed.unwrap_or(RolloutState::Legacy);
+        }
+        let is_stuck = self.is_waiting() && self.is_halted;
+        if self.phase.is_none() || self.other == Other::Newer || is_stuck {
+            RolloutState::Pending
+        } else {
+            RolloutState::Fetching
+        }
+    }
+
+    fn release(&self, delivery: RolloutState) -> ReleaseState {
         let of_version = match delivery {
-            RolloutState::Offline if self.has_failed || is_unhealthy => ReleaseState::Failed,
-            _ if !is_online => self.presence.absence(),
+            RolloutState::Offline if self.has_failed() || self.is_unhealthy() => ReleaseState::Failed,
+            _ if !self.is_online() => self.presence.absence(),
             RolloutState::Failed => ReleaseState::Failed,
             RolloutState::Done => ReleaseState::Live,
-            _ if is_waiting => ReleaseState::Ready,
+            _ if self.is_waiting() => ReleaseState::Ready,
             RolloutState::Fetching if self.holds => ReleaseState::Deploying,
             RolloutState::Fetching => ReleaseState::Downloading,
             RolloutState::Pending | RolloutState::Legacy | RolloutState::Offline | RolloutState::Skipped => {
@@ -85,20 +161,38 @@ impl Facts<'_> {
         };
         let says_less = |state: &ReleaseState| match state {
             ReleaseState::Downloading | ReleaseState::Ready => of_version == ReleaseState::Failed,
-            ReleaseState::Deploying => is_waiting || of_version == ReleaseState::Failed,
+            ReleaseState::Deploying => self.is_waiting() || of_version == ReleaseState::Failed,
             _ => false,
         };
-        let of_rollout = self.part.and_then(|part| part.state(self.presence)).filter(|state| !says_less(state));
-        Standing { delivery, release: of_rollout.unwrap_or(of_version) }
+        // The failure of an aborted candidate belongs to its rollout once the machine has left it.
+        let part = self.part.filter(|part| !part.rollout.is_undone() || part.is_on_candidate());
+        part.and_then(|part| part.state(self.presence)).filter(|state| !says_less(state)).unwrap_or(of_version)
     }
-}
 
-/// Returns whether the machine runs a version, and that is known to work.
-pub(crate) fn is_working(record: &DeploymentReport) -> bool {
-    record.health == Health::Passed
-        && record.candidate().is_none()
-        && record.activity != Activity::Reverting
-        && record.claim.need != Need::Wanted
+    /// Returns whether the machine has reported that every step succeeded.
+    pub(crate) fn has_finished(&self) -> bool {
+        self.phase == Some(Phase::Done) && self.other != Other::Conflicting
+    }
+
+    fn has_failed(&self) -> bool {
+        self.phase.is_some_and(Phase::is_failure)
+    }
+
+    fn is_online(&self) -> bool {
+        self.presence == Presence::Online
+    }
+
+    fn is_working(&self) -> bool {
+        self.record.is_none_or(DeploymentReport::is_working)
+    }
+
+    fn is_unhealthy(&self) -> bool {
+        self.record.is_some_and(|record| record.health > Health::Unknown)
+    }
+
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.is_online() && self.record.is_some_and(|record| record.claim.need == Need::Wanted)
+    }
 }
 
 impl Presence {
@@ -109,12 +203,12 @@ impl Presence {
 
 impl Part<'_> {
     /// Returns whether the machine has yet to leave the candidate. The trials of an inactive rollout can be out of date.
-    pub fn is_on_candidate(self) -> bool {
+    pub(crate) fn is_on_candidate(self) -> bool {
         self.runs_candidate || (self.trial.may_run_candidate() && self.rollout.is_active() && !self.trial.is_away)
     }
 
     /// Returns `None` if the rollout no longer matters to the machine.
-    pub fn state(self, presence: Presence) -> Option<ReleaseState> {
+    pub(crate) fn state(self, presence: Presence) -> Option<ReleaseState> {
         let is_open = self.rollout.is_open();
         Some(match self.trial.state {
             TrialState::Failed { .. } => ReleaseState::Failed,

@@ -7,11 +7,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use grapevine_base::error_chain::explain;
+use grapevine_control::wire::roster::StoredMachine;
 use grapevine_storage::sqlite::connections::uri;
 use grapevine_storage::sqlite::quarantine::quarantine;
 use rusqlite::{Connection, ErrorCode, OpenFlags, params};
 use shared::ids::{FileId, PeerId, Version};
-use shared::wire::roster::LabelledMachine;
 use shared::wire::status::Revision;
 use tracing::warn;
 
@@ -78,19 +78,14 @@ pub(crate) struct Changes {
 
 #[derive(Debug)]
 enum Row {
-    Machine(Box<LabelledMachine>, Vec<u8>),
+    Machine(Box<StoredMachine>, Vec<u8>),
     Forgotten(u64),
     Absent,
 }
 
 impl Changes {
     pub(crate) fn set_machine(&mut self, id: PeerId, machine: Option<&Machine>, forgotten_ms: Option<u64>) {
-        let record = |machine: &Machine| LabelledMachine {
-            machine: machine.stored(),
-            labels: machine.labels.clone(),
-            deployments: machine.records.values().cloned().collect(),
-        };
-        let row = machine.map(|machine| Row::Machine(Box::new(record(machine)), machine.files.encode_phases()));
+        let row = machine.map(|machine| Row::Machine(Box::new(machine.stored()), machine.files.encode_phases()));
         self.machines.insert(id, row.or(forgotten_ms.map(Row::Forgotten)).unwrap_or(Row::Absent));
     }
 }
@@ -176,14 +171,10 @@ fn load(path: &Path) -> Result<Loaded, StoreError> {
         Ok(())
     })?;
     for_each_row(&connection, "SELECT id, record, phases FROM machines", |row| {
-        let LabelledMachine { machine, labels, deployments } =
-            LabelledMachine::decode(&row.get::<_, String>(1)?).map_err(StoreError::damaged)?;
+        let stored = serde_json::from_str(&row.get::<_, String>(1)?).map_err(StoreError::damaged)?;
         let mut files = FileStates::decode_phases(&row.get::<_, Vec<u8>>(2)?).map_err(StoreError::damaged)?;
         files.remove_from(loaded.index.next_position());
-        let mut machine = Machine::restore(machine, files);
-        machine.labels = labels;
-        machine.restore_records(deployments);
-        loaded.machines.insert(PeerId(row.get(0)?), machine);
+        loaded.machines.insert(PeerId(row.get(0)?), Machine::restore(stored, files));
         Ok(())
     })?;
     for_each_row(&connection, "SELECT id, at_ms FROM forgotten", |row| {

@@ -4,10 +4,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use grapevine_base::names::QualifiedName;
+use grapevine_control::wire::prefetch::{MAX_UPLOADS, Upload};
 use grapevine_storage::blobs::reader::Arrival;
 use shared::ids::PeerId;
 use shared::wire::labels::Labels;
-use shared::wire::prefetch::{MAX_UPLOADS, Upload};
 use shared::wire::roster::MachineSource;
 use shared::wire::update::FileUpdate;
 use tokio::sync::watch;

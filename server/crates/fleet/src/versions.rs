@@ -1,7 +1,7 @@
 //! Assigns each file version in the overlay a position, so that a machine's state fits in a few compressed bitmaps.
 //! Only the server's own peers add versions: reports cannot grow or evict them.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use grapevine_base::names::name_key;
@@ -28,6 +28,16 @@ pub(crate) struct VersionIndex {
     files: HashMap<FileId, IndexedFile>,
     /// The position of each file's latest version, excluding deleted files.
     live: RoaringBitmap,
+    /// The same for deleted files.
+    pub(crate) deleted: RoaringBitmap,
+    /// The positions in `live`, by name.
+    named: BTreeSet<(NameKey, u32)>,
+    /// The positions in `live` whose files have another version with the same or a higher number.
+    pub(crate) contested: RoaringBitmap,
+    /// The positions in `live` that have, or have had, readers.
+    pub(crate) confidential: RoaringBitmap,
+    /// The positions that have entered or left any of these sets since the standings were refreshed.
+    pub(crate) changed: RoaringBitmap,
     /// The position of each file's last slot.
     newest: RoaringBitmap,
     /// The digests of a machine that is done with every position in `newest`.
@@ -87,11 +97,24 @@ impl VersionIndex {
             position
         });
         let file = self.files.get_mut(&update.file)?;
-        if let Some((_, previous)) = file.latest.replace((Arc::clone(update), position)) {
-            self.live.remove(previous);
+        if let Some((former, previous)) = file.latest.replace((Arc::clone(update), position)) {
+            self.changed.insert(previous);
+            for positions in [&mut self.live, &mut self.deleted, &mut self.contested, &mut self.confidential] {
+                positions.remove(previous);
+            }
+            if let Some(key) = key_of(&former) {
+                self.named.remove(&(key, previous));
+            }
         }
-        if !update.deleted {
+        self.changed.insert(position);
+        if update.deleted {
+            self.deleted.insert(position);
+        } else {
+            let is_rival = |slot: &Slot| slot.position != position && slot.revision.version >= update.version;
             self.live.insert(position);
+            self.named.extend(key_of(update).map(|key| (key, position)));
+            self.contested.extend(file.slots.iter().any(is_rival).then_some(position));
+            self.confidential.extend(file.readers.as_ref().is_some_and(|it| it.1.is_some()).then_some(position));
         }
         let oldest = file.slots.iter().position(|slot| slot.position != position);
         let evicted = oldest.filter(|_| file.slots.len() > MAX_REVISIONS);
@@ -122,7 +145,9 @@ impl VersionIndex {
 
     /// Ignores a peer that lags behind another.
     pub(crate) fn set_readers(&mut self, update: &FileUpdate, readers: Option<Labels>) {
-        let known = &mut self.files.entry(update.file.clone()).or_default().readers;
+        let IndexedFile { readers: known, latest, .. } = self.files.entry(update.file.clone()).or_default();
+        self.changed.extend(latest.as_ref().map(|(_, position)| *position));
+        self.confidential.extend(latest.iter().filter(|(it, _)| readers.is_some() && !it.deleted).map(|(_, at)| *at));
         if known.as_ref().is_none_or(|known| known.0 <= update.version) {
             *known = Some(Box::new((update.version, readers)));
         }
@@ -167,8 +192,9 @@ impl VersionIndex {
         self.latest(self.by_position.get(&position)?)
     }
 
-    pub(crate) fn newest(&self) -> &RoaringBitmap {
-        &self.newest
+    /// Returns the positions of the latest versions of the files with a name.
+    pub(crate) fn named(&self, key: NameKey) -> impl Iterator<Item = u32> {
+        self.named.range((key, 0)..=(key, u32::MAX)).map(|(_, position)| *position)
     }
 
     /// Computes a machine's digests, visiting only the files whose newest position is not in `done`.

@@ -18,7 +18,7 @@ use shared::wire::update::FileUpdate;
 
 use crate::peer::PeerError;
 use crate::peer::observer::{Observer, PeerEndpoint, Restriction};
-use crate::transfer::events::{ContentEvent, is_disk_problem};
+use crate::transfer::events::{Cause, ContentEvent, Stalled};
 
 impl Observer for Exporter {
     fn started(&self, _at: PeerEndpoint, catalogue: &Catalogue) {
@@ -58,13 +58,7 @@ impl Observer for Exporter {
         match event {
             ContentEvent::Stored(files, dir) | ContentEvent::Kept(files, dir) => self.merge(files, Some(dir)),
             ContentEvent::Gone(update) => self.merge([update], None),
-            ContentEvent::Came { .. }
-            | ContentEvent::Held { .. }
-            | ContentEvent::Waits { .. }
-            | ContentEvent::Failed { .. }
-            | ContentEvent::Damaged { .. }
-            | ContentEvent::Unreachable(_)
-            | ContentEvent::Left { .. } => {}
+            _ => {}
         }
     }
 }
@@ -92,8 +86,19 @@ impl Observer for Deployer {
                 }
             }
             ContentEvent::Failed { update, .. } => self.merge_stalled(update),
-            ContentEvent::Waits { update, reason } if is_disk_problem(reason) => self.merge_stalled(update),
             _ => {}
+        }
+    }
+
+    fn stalled(&self, _at: PeerEndpoint, update: &Arc<FileUpdate>, stalled: &Stalled) {
+        if stalled.cause == Cause::Disk {
+            self.merge_stalled(update);
+        }
+    }
+
+    fn candidate_stalled(&self, update: &Arc<FileUpdate>, stalled: &Stalled) {
+        if stalled.cause == Cause::Disk {
+            self.merge_candidate(update, Err(stalled.reason.clone()));
         }
     }
 
@@ -128,9 +133,6 @@ impl Observer for Deployer {
                 }
             }
             ContentEvent::Failed { update, reason } => self.merge_candidate(update, Err(reason.clone())),
-            ContentEvent::Waits { update, reason } if is_disk_problem(reason) => {
-                self.merge_candidate(update, Err(reason.clone()));
-            }
             _ => {}
         }
     }

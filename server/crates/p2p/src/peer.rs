@@ -129,7 +129,7 @@ impl PeerError {
 #[derive(Debug)]
 pub struct PeerHandle {
     id: PeerId,
-    addr: SocketAddr,
+    pub(crate) addr: SocketAddr,
     commands: mpsc::Sender<Command>,
     tasks: Tasks,
     actor: JoinHandle<()>,
@@ -145,11 +145,6 @@ pub struct PeerHandle {
 impl PeerHandle {
     pub fn id(&self) -> PeerId {
         self.id
-    }
-
-    /// Returns the address at which the peer can be dialled.
-    pub fn addr(&self) -> SocketAddr {
-        self.addr
     }
 
     /// Broadcasts a file update. Does nothing if the peer has stopped.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::{TryStreamExt as _, stream};
 use grapevine_base::error_chain::explain;
 use grapevine_base::events::Hub;
+use grapevine_base::shutdown::Tasks;
 use grapevine_net::pki::Cluster;
 use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
@@ -36,6 +37,12 @@ enum RepairError {
     Peer(#[from] BlobClientError),
     #[error("failed to store the repaired blob")]
     Store(#[from] StoreError),
+}
+
+/// Starts [`run`] on `tasks`.
+#[doc(hidden)] // internal
+pub fn start(store: Store, hub: Hub, cluster: Cluster, tasks: &Tasks) {
+    tasks.spawn(run(store, hub, cluster, tasks.token().clone()));
 }
 
 /// Repairs blobs from the peers known to `hub` until `token` is cancelled.

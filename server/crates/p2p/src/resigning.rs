@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
+use grapevine_base::shutdown::Tasks;
 use grapevine_net::pki::signatures::signer_of;
 use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
@@ -34,6 +35,12 @@ enum ResignError {
     Sign(#[from] io::Error),
     #[error(transparent)]
     Store(#[from] StoreError),
+}
+
+/// Starts [`run`] on `tasks`.
+#[doc(hidden)] // internal
+pub fn start(store: Store, supervisor: Supervisor, tasks: &Tasks) {
+    tasks.spawn(run(store, supervisor, tasks.token().clone()));
 }
 
 /// Replaces missing and invalidated signatures at startup and after each change of trust, until `token` is cancelled.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::events::Hub;
 use grapevine_base::shutdown::Tasks;
 use grapevine_base::transfer_policy::{Follow, TransferPolicy};
@@ -40,7 +41,7 @@ use crate::peer::{self, PeerConfig, PeerError, PeerHandle, listener};
 use crate::transfer::TransferConfig;
 use crate::transfer::shared_blobs::SharedBlobs;
 
-mod origin;
+pub(crate) mod origin;
 mod startup;
 
 /// Capacity of the command queue. Each sender waits for its reply.
@@ -519,7 +520,7 @@ impl Actor {
         }
         if let Some(dir) = self.config.data_dir.as_deref().map(|peers| peers.join(slot.number.to_string())) {
             let removed = dir.clone();
-            let gone = tokio::task::spawn_blocking(move || remove_dir_atomically(&removed)).await;
+            let gone = spawn_blocking(move || remove_dir_atomically(&removed)).await;
             gone.map_err(io::Error::other).flatten().map_err(|source| SupervisorError::Forget { dir, source })?;
         }
         self.peers.remove(&peer);

@@ -7,3 +7,5 @@ pub mod outbox_depth;
 pub mod queue_monitor;
 pub mod relay;
 mod released;
+#[doc(hidden)] // internal
+pub mod services;

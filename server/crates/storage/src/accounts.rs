@@ -16,6 +16,7 @@ use std::{fs, io};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::private_file::{self, FileStamp};
 use grapevine_base::secret::{self, TOKEN_PREFIX};
 use grapevine_base::{clock, text};
@@ -23,7 +24,6 @@ use parking_lot::Mutex;
 use shared::ids::UserId;
 use shared::wire::accounts::{Accounts, Token, UserRole};
 use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
 use tracing::warn;
 
 use crate::accounts::in_database::SharedAccounts;

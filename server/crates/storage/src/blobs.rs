@@ -18,7 +18,7 @@ mod temporary;
 pub(crate) mod upload;
 pub mod writer;
 
-use std::fs::{self, File, Metadata};
+use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -26,8 +26,6 @@ use std::sync::Arc;
 
 use grapevine_base::paths::with_suffix;
 use grapevine_blob::{Blob, directory};
-use rustix::fs::{Mode, OFlags};
-use rustix::io::Errno;
 use shared::ids::ContentHash;
 use shared::wire::layout::Pack;
 use tracing::{info, warn};
@@ -59,16 +57,6 @@ pub struct LostBlobs {
 }
 
 impl BlobStore {
-    /// Opens or creates the blob directory `dir`. Performs blocking I/O.
-    ///
-    /// # Errors
-    /// Fails if the directory cannot be created.
-    pub fn open(dir: PathBuf) -> Result<Self, BlobError> {
-        let blobs = Self::at(dir);
-        blobs.make()?;
-        Ok(blobs)
-    }
-
     /// Returns a handle to `dir` without creating it. Call [`BlobStore::make`] before adding blobs.
     pub fn at(dir: PathBuf) -> Self {
         let temp_dir = dir.join(TEMP_DIR);
@@ -326,22 +314,6 @@ pub fn size_at(path: &Path) -> u64 {
     directory::open_path(path).map_or_else(of_entry, |blob| blob.size_bytes())
 }
 
-/// Opens a regular file without following symlinks or hanging on a FIFO. Performs blocking I/O.
-///
-/// # Errors
-/// Returns [`BlobError::Bad`] if `path` is missing or not a regular file, or an I/O error.
-pub fn open_file(path: &Path) -> Result<(File, Metadata), BlobError> {
-    let opened = rustix::fs::open(path, OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty());
-    let file = File::from(opened.map_err(|error| match error {
-        Errno::NOENT => BlobError::Bad(BlobFault::Missing),
-        // A symlink or a socket.
-        Errno::LOOP | Errno::NXIO => BlobError::Bad(BlobFault::NotAFile),
-        _ => BlobError::io("open a blob")(error.into()),
-    })?);
-    let found = file.metadata().map_err(BlobError::io("read a blob"))?;
-    if found.is_file() { Ok((file, found)) } else { Err(BlobError::Bad(BlobFault::NotAFile)) }
-}
-
 /// Renames the entry at `dir` if it is not a directory, so that one can be created there. Performs blocking I/O.
 ///
 /// # Errors
@@ -399,6 +371,9 @@ fn try_rename(from: &Path, to: &Path) -> bool {
 fn sync_dir(dir: &Path) -> Result<(), BlobError> {
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(BlobError::io("sync the blob directory"))
 }
+
+#[doc(hidden)]
+pub use crate::released::content::*;
 
 #[cfg(test)]
 mod tests {

@@ -2,7 +2,8 @@
 
 pub(crate) mod accounts;
 mod commit;
-mod content;
+pub(crate) mod content;
+mod documents;
 pub(crate) mod names;
 mod outbox;
 pub(crate) mod store;

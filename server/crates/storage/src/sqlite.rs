@@ -13,11 +13,11 @@ use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use grapevine_base::blocking::spawn_blocking;
 use parking_lot::Mutex;
 use rusqlite::{Connection, ErrorCode};
 use tokio::sync::mpsc::{self, Sender};
 use tokio::sync::{Semaphore, oneshot};
-use tokio::task;
 use tokio::time::timeout;
 use tracing::warn;
 
@@ -269,7 +269,7 @@ impl Db {
             drop(permit);
             read
         };
-        task::spawn_blocking(read).await.map_err(|_panicked| DbError::Closed)?
+        spawn_blocking(read).await.map_err(|_panicked| DbError::Closed)?
     }
 
     /// Returns the path of the database or WAL if it was moved, replaced or removed. Writes fail until it is put back.

@@ -61,18 +61,18 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::events::Hub;
 use grapevine_base::identity::Key;
 use grapevine_base::log_throttle::LogThrottle;
+use grapevine_control::wire::releases::Note;
+use grapevine_control::wire::rollout::Rollout;
 use parking_lot::Mutex;
 use shared::hybrid_clock::{Clock, Stamp};
 use shared::ids::{ContentHash, FileId, PeerId, UserId, Version};
 use shared::wire::queue::{ChangeKind, FileEvent};
-use shared::wire::releases::Note;
 use shared::wire::rest::FileOrder;
-use shared::wire::rollout::Rollout;
 use tokio::sync::{Semaphore, broadcast, watch};
-use tokio::task;
 use uuid::Uuid;
 
 use crate::blobs::BlobStore;
@@ -214,7 +214,7 @@ impl Store {
     /// still exists.
     pub async fn open(dir: &Path, config: StoreConfig, hub: Hub) -> Result<Self, StoreError> {
         let dir = dir.to_owned();
-        let (store, pending_deletions) = task::spawn_blocking(move || Self::open_blocking(&dir, config, hub))
+        let (store, pending_deletions) = spawn_blocking(move || Self::open_blocking(&dir, config, hub))
             .await
             .map_err(|_panicked| StoreError::Interrupted)??;
         store.settle().await;

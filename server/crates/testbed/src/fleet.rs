@@ -5,11 +5,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use grapevine_base::log_lines::READY;
+use grapevine_control::wire::delivery::DeliveryOut;
+use grapevine_control::wire::machine::MachineOut;
 use reqwest::multipart::{Form, Part};
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde::de::DeserializeOwned;
 use shared::wire::event::PeerState;
-use shared::wire::fleet::{MachineOut, MachineState, RolloutOut, RolloutState};
+use shared::wire::fleet::{MachineState, RolloutState};
 use shared::wire::rest::{FileOut, TopologyOut};
 use tempfile::TempDir;
 
@@ -177,7 +179,7 @@ impl Fleet {
         self.get("/machines").await
     }
 
-    pub async fn rollout(&self, file: &FileOut) -> RolloutOut {
+    pub async fn rollout(&self, file: &FileOut) -> DeliveryOut {
         self.get(&rollout_path(file)).await
     }
 
@@ -203,12 +205,12 @@ impl Fleet {
         self.wait_for_machines(|machines| machines.iter().any(matches)).await.into_iter().find(matches).unwrap()
     }
 
-    pub async fn wait_for_rollout(&self, file: &FileOut, condition: impl Fn(&RolloutOut) -> bool) -> RolloutOut {
+    pub async fn wait_for_rollout(&self, file: &FileOut, condition: impl Fn(&DeliveryOut) -> bool) -> DeliveryOut {
         self.wait_for(&rollout_path(file), condition).await
     }
 
     /// Waits until the rollout lists exactly these machines, in this order: by state, failures first, then by name.
-    pub async fn wait_for_states(&self, file: &FileOut, expected: &[(&str, RolloutState)]) -> RolloutOut {
+    pub async fn wait_for_states(&self, file: &FileOut, expected: &[(&str, RolloutState)]) -> DeliveryOut {
         self.wait_for_rollout(file, |rollout| states(rollout) == expected).await
     }
 }
@@ -239,7 +241,7 @@ impl FailingHook {
 }
 
 /// Returns the name and state of each machine in a rollout.
-pub fn states(rollout: &RolloutOut) -> Vec<(&str, RolloutState)> {
+pub fn states(rollout: &DeliveryOut) -> Vec<(&str, RolloutState)> {
     rollout.machines.iter().map(|machine| (machine.name.as_str(), machine.state)).collect()
 }
 

@@ -7,7 +7,7 @@ root=${0%/*}
 if [ "$machine" = - ]; then
     machine=$(sed -zn '/^--machine-name$/{n;p}' /proc/$PPID/cmdline | tr -d '\0')
 fi
-read -r page <page
+read -r page <./page
 
 fail() {
     echo "$1" >&2

@@ -47,7 +47,7 @@ pub struct Plan<'a> {
     /// Number of entries without such a file.
     changed: usize,
     unchanged: usize,
-    is_in_base: bool,
+    pub(crate) is_in_base: bool,
     needed_bytes: u64,
 }
 
@@ -133,11 +133,6 @@ impl<'a> Plan<'a> {
 
     pub fn is_directory(&self) -> bool {
         self.content.single.is_none()
-    }
-
-    /// Whether the earlier tree has every entry, and every file unchanged. It may have other entries too.
-    pub fn is_in_base(&self) -> bool {
-        self.is_in_base
     }
 
     /// Estimates the disk space that [`Self::unpack`] uses.

@@ -4,16 +4,17 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
 use grapevine_base::log_lines::READY;
+use grapevine_control::wire::delivery::DeliveryMachine;
+use grapevine_control::wire::readiness::ReadyOut;
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::ports::free_ports;
-use grapevine_testbed::process::Process;
-use grapevine_testbed::process::short_timers;
+use grapevine_testbed::process::{Process, short_timers};
 use grapevine_testbed::wait::eventually;
 use reqwest::Method;
 use shared::wire::condition::Condition;
 use shared::wire::fleet::{MachineState, RolloutState};
-use shared::wire::rest::{FileOut, ReadyOut};
+use shared::wire::rest::FileOut;
 
 use super::{backup_of, delete, kill_at, tree};
 use crate::support::app::{assert_problem, form};
@@ -83,8 +84,7 @@ async fn restored_server_recovers_newer_versions_before_accepting_writes() {
     fs::remove_dir_all(restored.server.dir().join("peers/1")).unwrap();
     restored.server.restart();
     let _new = restored.peer("new", &[]);
-    let has_file =
-        |machine: &shared::wire::fleet::RolloutMachine| machine.name == "new" && machine.state == RolloutState::Done;
+    let has_file = |machine: &DeliveryMachine| machine.name == "new" && machine.state == RolloutState::Done;
     restored.wait_for_rollout(&unchanged, |rollout| rollout.machines.iter().any(has_file)).await;
     assert_eq!(restored.server.process().count("after a restore"), 0);
 }

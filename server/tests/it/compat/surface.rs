@@ -2,6 +2,7 @@
 
 use grapevine_api::error::ApiError;
 use grapevine_api::metrics::families::FAMILIES;
+use grapevine_control::wire::notification::Notification;
 use reqwest::{Method, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -9,7 +10,6 @@ use serde_json::Value;
 use shared::ids::Version;
 use shared::wire::accounts::UserRole;
 use shared::wire::condition::Condition;
-use shared::wire::notification::Notification;
 use shared::wire::release_event::ReleaseFrame;
 use shared::wire::stream::StreamFrame;
 
@@ -38,7 +38,14 @@ fn schema_items(path: &str, schema: &Value) -> Vec<String> {
     items
 }
 
-fn operation_items(operation: &Value) -> Vec<String> {
+/// Lists the fields of a body too, whether they are written in place or in the schema that it refers to.
+fn body_items(path: &str, schema: &Value, document: &Value) -> Vec<String> {
+    let element = schema.get("items").unwrap_or(schema);
+    let named = element["$ref"].as_str().and_then(|target| document.pointer(target.strip_prefix('#')?));
+    [schema].into_iter().chain(named).flat_map(|schema| schema_items(path, schema)).collect()
+}
+
+fn operation_items(operation: &Value, document: &Value) -> Vec<String> {
     let mut items = vec![format!("id={}", operation["operationId"].as_str().unwrap())];
     for parameter in elements(&operation["parameters"]) {
         let name = format!("{}:{}", parameter["in"].as_str().unwrap(), parameter["name"].as_str().unwrap());
@@ -47,7 +54,7 @@ fn operation_items(operation: &Value) -> Vec<String> {
     let responses = fields(&operation["responses"]).map(|(status, response)| (status.as_str(), response));
     for (name, body) in responses.chain(operation.get("requestBody").map(|body| ("body", body))) {
         items.push(name.to_owned());
-        items.extend(fields(&body["content"]).flat_map(|(_, media)| schema_items(name, &media["schema"])));
+        items.extend(fields(&body["content"]).flat_map(|(_, media)| body_items(name, &media["schema"], document)));
     }
     items
 }
@@ -59,7 +66,7 @@ async fn openapi_operations_and_schemas_remain() {
     let mut current = Surface::new();
     for (path, operations) in fields(&document["paths"]) {
         for (method, operation) in fields(operations) {
-            add(&mut current, &format!("{path} {method}"), operation_items(operation));
+            add(&mut current, &format!("{path} {method}"), operation_items(operation, &document));
         }
     }
     for (name, schema) in fields(&document["components"]["schemas"]) {

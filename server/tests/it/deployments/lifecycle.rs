@@ -3,13 +3,13 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
+use grapevine_control::wire::publication::PushReport;
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::{Fleet, states};
 use grapevine_testbed::wait::{TIMEOUT, eventually};
 use shared::wire::fleet::MachineState;
 use shared::wire::fleet::RolloutState::{Done, Failed, Offline, Skipped};
-use shared::wire::names::PushReport;
 
 use crate::deployments::Site;
 use crate::support::disk::assert_reused;

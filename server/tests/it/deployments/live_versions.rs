@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use grapevine_control::wire::deploy_status::{Outcome, VersionOut};
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::Fleet;
@@ -9,7 +10,6 @@ use grapevine_testbed::node::Node;
 use grapevine_testbed::ports::free_ports;
 use grapevine_testbed::wait::eventually;
 use reqwest::StatusCode;
-use shared::wire::deploy_status::{Outcome, VersionOut};
 use shared::wire::fleet::MachineState;
 
 use crate::deployments::Site;

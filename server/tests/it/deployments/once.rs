@@ -3,6 +3,7 @@
 use std::fs;
 
 use grapevine_testbed::client::Workspace;
+use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::{Fleet, cluster_command};
 
 use crate::deployments::Site;
@@ -70,4 +71,24 @@ async fn ephemeral_machine_is_not_expected_after_its_run() {
     let dir = site.fleet.enrol(&["--ephemeral"]);
     site.workspace.run(&format!("peer --once --port 0 --data-dir {} --deploy alice/site=image", dir.path().display()));
     assert!(site.push("b", 0).starts_with("site v2: 1 of 1 machine done"));
+}
+
+#[tokio::test]
+async fn once_fails_while_the_release_that_is_in_place_is_unhealthy() {
+    let fleet = Fleet::open(1, &[]);
+    let workspace = Workspace::new(&fleet);
+    workspace.write("site/page", "good");
+    workspace.run("push site");
+    let down = workspace.path("down");
+    let deployment = Deployment::new("alice/site", workspace.path("live"))
+        .with("health", ["test", "!", "-e", down.to_str().unwrap()])
+        .with("timeout", "1s");
+    workspace.write("peer.toml", deployment.table());
+    let once = format!("peer --once --config peer.toml --port 0 --peer {} --data-dir data", fleet.server.addr);
+    workspace.run(&once);
+    workspace.write("down", "");
+    let outcome = workspace.expect(1, &once);
+    assert!(outcome.stderr.contains("1 file failed; alice/site: "), "{outcome:?}");
+    fs::remove_file(down).unwrap();
+    workspace.run(&once);
 }

@@ -4,11 +4,11 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::process::Command;
 
+use grapevine_control::wire::machine::MachineOut;
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::process::write_script;
 use grapevine_testbed::wait::eventually;
-use shared::wire::deploy_status::MachineDetailsOut;
 use shared::wire::fleet::MachineState;
 
 use crate::content::random_bytes;
@@ -165,7 +165,7 @@ async fn predecessor_gives_way_on_a_small_disk_whose_space_is_reported() {
     assert!(fs::read(disk.join("live/weights")).unwrap() == vec![3; 4 << 20]);
 
     let _filler = DiskFiller::fill(&disk);
-    let is_full = |all: &Vec<MachineDetailsOut>| all[0].machine.free_bytes == Some(0) && all[0].disks.len() == 2;
+    let is_full = |all: &Vec<MachineOut>| all[0].free_bytes == Some(0) && all[0].disks.len() == 2;
     fleet.wait_for("/machines", is_full).await;
     let table = workspace.run("machines");
     assert!(table.contains("0 B (deployment-1), ") && table.contains(" (data)"), "{table}");

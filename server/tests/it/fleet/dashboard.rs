@@ -1,6 +1,8 @@
 //! Healthy and broken fleets, for which the API and the dashboard must show the same, true status.
 
 use grapevine_base::log_lines::LISTENING;
+use grapevine_control::wire::delivery::DeliveryOut;
+use grapevine_control::wire::readiness::ReadyOut;
 use grapevine_testbed::fleet::{FailingHook, Fleet, states};
 use grapevine_testbed::node::Node;
 use grapevine_testbed::ports::free_ports;
@@ -9,9 +11,9 @@ use grapevine_testbed::rabbit::{Access, SharedRabbit};
 use serde_json::json;
 use shared::wire::condition::Condition;
 use shared::wire::event::PeerState;
+use shared::wire::fleet::MachineState;
 use shared::wire::fleet::RolloutState::{Done, Failed, Fetching, Offline};
-use shared::wire::fleet::{MachineState, RolloutOut};
-use shared::wire::rest::{FileOut, HoldersOut, ReadyOut, TopologyOut};
+use shared::wire::rest::{FileOut, HoldersOut, TopologyOut};
 
 use crate::support::browser::Browser;
 
@@ -30,7 +32,7 @@ async fn navigate(browser: &Browser, fragment: &str) {
 }
 
 /// Waits until the visible rollout table lists the same machines and states as `rollout`, in the same order.
-async fn wait_for_table(browser: &Browser, rollout: &RolloutOut) {
+async fn wait_for_table(browser: &Browser, rollout: &DeliveryOut) {
     let script = format!(
         "const rows = [...document.querySelectorAll('table.rollout tr[data-state]')].filter(row => row.checkVisibility());
          return JSON.stringify(rows.map(row => [row.cells[0].textContent, row.dataset.state])) === JSON.stringify({})",
@@ -41,7 +43,7 @@ async fn wait_for_table(browser: &Browser, rollout: &RolloutOut) {
 }
 
 /// Checks the only file's ripple, its row in the file list and its rollout table, which stays open.
-async fn check_views(browser: &Browser, rollout: &RolloutOut, summary: &str, verdict: &str) {
+async fn check_views(browser: &Browser, rollout: &DeliveryOut, summary: &str, verdict: &str) {
     assert_eq!((rollout.counts.to_string().as_str(), rollout.complete), (summary, verdict == "complete"));
     navigate(browser, "#ripple").await;
     browser.wait_for_text("file-way", summary).await;
@@ -66,7 +68,7 @@ async fn healthy_processes_are_all_online_and_done_with_their_times() {
     let mut peers = fleet.peers(8).await;
     let browser = open(&fleet, "8 of 8 machines online").await;
     let file = fleet.upload("app.conf", b"workers = 4").await;
-    let rollout: RolloutOut = fleet.get(&format!("/files/{}/rollout?wait=50s", file.id)).await;
+    let rollout: DeliveryOut = fleet.get(&format!("/files/{}/rollout?wait=50s", file.id)).await;
     for machine in &rollout.machines {
         let times = [machine.announced_ms, machine.stored_ms, machine.done_ms];
         assert!(times[0].is_some() && times.is_sorted() && machine.from.is_some(), "{machine:#?}");

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use grapevine_control::wire::readiness::ReadyOut;
 use grapevine_net::peer_client::Link;
 use grapevine_net::pki::Cluster;
 use grapevine_net::pki::certificates::LeafKind;
@@ -10,7 +11,6 @@ use shared::hybrid_clock::Stamp;
 use shared::ids::Version;
 use shared::wire::condition::Condition;
 use shared::wire::peer::PeerMessage;
-use shared::wire::rest::ReadyOut;
 use shared::wire::update::FileUpdate;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,6 +1,7 @@
 //! Invalid status reports from a cluster member.
 
 use grapevine_base::identity::Key;
+use grapevine_control::wire::readiness::ReadyOut;
 use grapevine_fleet::link::Link;
 use grapevine_net::connection::Connection;
 use grapevine_net::dial::Resolver;
@@ -9,7 +10,6 @@ use grapevine_net::pki::certificates::LeafKind;
 use grapevine_testbed::fleet::Fleet;
 use shared::ids::{ClusterName, PeerId};
 use shared::wire::fleet::MachineState;
-use shared::wire::rest::ReadyOut;
 use shared::wire::status::{FIRST_BYTE, Hello, MAX_FRAME_BYTES, MachineInfo, Message as _, Report, ServerMessage};
 
 fn hello(peer: PeerId, incarnation: u64) -> Report {

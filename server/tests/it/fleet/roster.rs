@@ -2,13 +2,14 @@
 
 use std::process::Command;
 
+use grapevine_control::wire::machine::MachineOut;
 use grapevine_testbed::fleet::{FailingHook, Fleet, cluster_command, states};
 use grapevine_testbed::node::Node;
 use grapevine_testbed::process::Process;
 use reqwest::{Method, StatusCode};
 use shared::ids::PeerId;
 use shared::wire::fleet::MachineState::{Offline, Online, Stopped};
-use shared::wire::fleet::{MachineOut, MachineState, RolloutState};
+use shared::wire::fleet::{MachineState, RolloutState};
 
 use crate::support::roster::wait_until_saved;
 

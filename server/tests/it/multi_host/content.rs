@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use grapevine_control::wire::readiness::ReadyOut;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
 use grapevine_testbed::process::applied;
@@ -10,7 +11,7 @@ use grapevine_testbed::wait::{eventually, wait_for};
 use reqwest::Method;
 use shared::wire::condition::Condition;
 use shared::wire::fleet::RolloutState;
-use shared::wire::rest::{FileOut, ReadyOut};
+use shared::wire::rest::FileOut;
 
 use crate::multi_host::{Storage, begin_upload, download, random_bytes};
 use crate::swarm::partial_bytes;

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use grapevine_control::wire::readiness::ReadyOut;
 use grapevine_testbed::fleet::{Fleet, form};
 use grapevine_testbed::nginx::Nginx;
 use grapevine_testbed::ports::free_ports;
@@ -12,7 +13,7 @@ use grapevine_testbed::wait::eventually;
 use reqwest::Method;
 use shared::wire::condition::Condition;
 use shared::wire::fleet::{MachineState, RolloutState};
-use shared::wire::rest::{FileOut, ReadyOut};
+use shared::wire::rest::FileOut;
 
 use crate::multi_host::{Storage, download, run, try_upload};
 use crate::support::app::assert_problem;

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 use futures_util::future::join_all;
+use grapevine_control::wire::publication::PublishOut;
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::Fleet;
 use reqwest::{Method, RequestBuilder};
 use shared::wire::directory::{self, Entry, Kind, MEDIA_TYPE};
-use shared::wire::names::{EntryOut, PublishOut};
+use shared::wire::names::EntryOut;
 use shared::wire::rest::FileOut;
 
 fn put(fleet: &Fleet, name: &str, content: impl Into<reqwest::Body>) -> RequestBuilder {

@@ -3,9 +3,9 @@
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 
+use grapevine_control::wire::publication::PushReport;
 use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::fleet::Fleet;
-use shared::wire::names::PushReport;
 use shared::wire::rest::FileOut;
 
 #[test]

@@ -3,6 +3,9 @@
 
 use std::io::{BufRead as _, BufReader, Read as _};
 
+use grapevine_control::wire::deploy_status::VersionOut;
+use grapevine_control::wire::publication::PublishOut;
+use grapevine_control::wire::rollout::{StagesOut, StagesState};
 use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::fleet::{Fleet, form};
 use grapevine_testbed::nginx::Nginx;
@@ -12,9 +15,7 @@ use grapevine_testbed::proxy::{Interruption, Proxy};
 use reqwest::Method;
 use rusqlite::Connection;
 use serde_json::{Value, json};
-use shared::wire::deploy_status::VersionOut;
 use shared::wire::rest::FileOut;
-use shared::wire::rollout::{CandidateOut, StagesOut, StagesState};
 
 use crate::content::random_bytes;
 use crate::support::app::assert_problem;
@@ -107,7 +108,7 @@ pub(crate) async fn retry_leaves_later_changes_alone(fleet: &Fleet) {
     workspace.run("push later --name app --now");
     for response in [put().await.unwrap(), fleet.get_response("/commits/k").await] {
         assert_eq!(response.headers()["idempotency-replayed"], "true");
-        assert_eq!(response.json::<CandidateOut>().await.unwrap().stages.state, StagesState::Superseded);
+        assert_eq!(response.json::<PublishOut>().await.unwrap().stages.unwrap().state, StagesState::Superseded);
     }
     let replace = || {
         let request = fleet.request(Method::PUT, &format!("/files/{}?now=true", app.id)).header("if-match", "\"2\"");

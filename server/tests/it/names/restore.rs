@@ -2,11 +2,11 @@
 
 use std::process::Command;
 
+use grapevine_control::wire::publication::PushReport;
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::wait::eventually;
 use reqwest::Method;
-use shared::wire::names::PushReport;
 use shared::wire::rest::{FileOut, RecoverOut};
 
 fn shell(workspace: &Workspace, fleet: &Fleet, script: &str) {

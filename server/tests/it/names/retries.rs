@@ -2,10 +2,10 @@
 
 use std::fs;
 
+use grapevine_control::wire::publication::PushReport;
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::proxy::{Interruption, Proxy};
-use shared::wire::names::PushReport;
 use shared::wire::rest::FileOut;
 
 use crate::content::random_bytes;

@@ -5,9 +5,10 @@ use std::os::unix::fs::{FileExt as _, PermissionsExt as _, symlink};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use grapevine_control::wire::publication::PushReport;
 use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::fleet::Fleet;
-use shared::wire::names::{EntryKind, EntryOut, PushReport};
+use shared::wire::names::{EntryKind, EntryOut};
 
 use crate::support::disk::{Mount, has_device, small_disk};
 

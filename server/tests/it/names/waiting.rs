@@ -1,9 +1,9 @@
 //! The exit status and report of `push --wait`.
 
+use grapevine_control::wire::publication::PushReport;
 use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::fleet::{FailingHook, Fleet};
 use shared::wire::fleet::MachineState;
-use shared::wire::names::PushReport;
 use shared::wire::rest::FileOut;
 
 #[tokio::test]
@@ -13,7 +13,8 @@ async fn exit_status_tells_success_timeout_failure_and_supersession_apart() {
     workspace.write("app", "1");
     assert_eq!(workspace.expect(3, "push app --wait 0.2").stdout, "app v1: no machine selects alice/app\n");
     let mut peers = fleet.peers(2).await;
-    assert_eq!(workspace.run("push app --wait"), "app v1: 2 of 2 machines done\n");
+    let unused = "no machine deploys or exports alice/app";
+    assert_eq!(workspace.run("push app --wait"), format!("app v1: {unused}; stored on 2 of 2 machines\n"));
 
     peers[1].kill();
     fleet.wait_for_machine("web-02", MachineState::Offline).await;
@@ -21,7 +22,8 @@ async fn exit_status_tells_success_timeout_failure_and_supersession_apart() {
     let report: PushReport = workspace.json("push app --wait --min 50%");
     assert_eq!(report.wait.map(|rollout| (rollout.version, rollout.done, rollout.complete)), Some((2, 1, false)));
     let report = workspace.expect(3, "push app --wait 0.2 --min 51%").stdout;
-    assert!(report.starts_with("app v2: 1 of 2 machines done, 1 offline\n  web-02  offline  last seen "), "{report}");
+    let start = format!("app v2: {unused}; 1 of 2 machines done, 1 offline\n  web-02  offline  last seen ");
+    assert!(report.starts_with(&start), "{report}");
     assert!(report.ends_with("ago (on v1)\n"), "{report}");
 
     workspace.write("app", "3");

@@ -2,6 +2,10 @@
 
 use std::fs;
 
+use grapevine_control::wire::delivery::DeliveryOut;
+use grapevine_control::wire::publication::PushReport;
+use grapevine_control::wire::release_status::{ReleaseOut, ReleaseState};
+use grapevine_control::wire::rollout::{StagesOut, StagesState};
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::{Fleet, states};
@@ -9,11 +13,10 @@ use grapevine_testbed::machine::NewMachine;
 use grapevine_testbed::process::timers_divided_by;
 use grapevine_testbed::wait::eventually;
 use serde_json::Value;
-use shared::wire::fleet::{MachineState, RolloutOut, RolloutState};
+use shared::wire::fleet::{MachineState, RolloutState};
 use shared::wire::release_event::{ReleaseEntry, ReleaseEvent};
-use shared::wire::release_status::{ReleaseOut, ReleaseState};
-use shared::wire::rollout::{StagesOut, StagesState, WithStages};
 
+use crate::monitoring::Ops;
 use crate::staged::Web;
 
 /// Starts two machines, and pauses a rollout of the page `new` after the canary.
@@ -77,7 +80,7 @@ async fn every_unhealthy_deployment_of_a_machine_is_failed() {
     workspace.write("sick", "");
     let failed = |releases: &[ReleaseOut]| releases.iter().map(|it| it.count(ReleaseState::Failed)).sum::<u32>();
     fleet.wait_for("/releases", |releases: &Vec<ReleaseOut>| failed(releases) == 5).await;
-    let rollouts: Vec<RolloutOut> = fleet.get("/rollouts").await;
+    let rollouts: Vec<DeliveryOut> = fleet.get("/rollouts").await;
     assert_eq!(rollouts.iter().map(|rollout| rollout.counts.failed).collect::<Vec<_>>(), [1; 5]);
 }
 
@@ -156,14 +159,91 @@ async fn reverted_canary_is_not_healthy_in_a_rollout_that_a_restore_reopens() {
 async fn abort_counts_only_the_machines_that_failed() {
     let fleet = Fleet::cluster(0, &[]);
     let web = Web::start(&fleet, 3, "1s", "--soak 0").await;
-    let report: WithStages = serde_json::from_str(&web.push("bad", " --wait 1m --json", 1).stdout).unwrap();
+    let report: PushReport = serde_json::from_str(&web.push("bad", " --wait 1m --json", 1).stdout).unwrap();
+    fleet.wait_for_rollout(&web.file, |delivery| delivery.complete).await;
     let stages: StagesOut = fleet.get(&web.route("stages")).await;
-    assert_eq!([stages.failed, report.stages.unwrap().failed], [1; 2]);
+    assert_eq!([stages.failed, report.published.stages.unwrap().failed], [1; 2]);
     let release: ReleaseOut = fleet.get(&web.route("release")).await;
-    assert_eq!(release.counts, [(ReleaseState::Failed, 1), (ReleaseState::Live, 2)].into());
-    for rollout in [fleet.get(&web.route("rollout?version=2")).await, report.report.wait.unwrap()] {
+    assert_eq!(release.counts, [(ReleaseState::Live, 3)].into(), "every machine runs the latest version again");
+    assert_eq!(fleet.rollout(&web.file).await.counts.done, 3);
+    for rollout in [fleet.get(&web.route("rollout?version=2")).await, report.wait.unwrap()] {
         assert_eq!((rollout.counts.failed, states(&rollout)[0]), (1, ("web-1", RolloutState::Failed)), "{rollout:?}");
     }
+}
+
+#[tokio::test]
+async fn abort_names_the_version_that_the_machines_return_to() {
+    let fleet = Fleet::cluster(0, &[]);
+    let web = Web::start(&fleet, 2, "1s", "").await;
+    web.push("bad", "", 0);
+    fleet.wait_for(&web.route("release"), |release: &ReleaseOut| release.count(ReleaseState::Failed) == 2).await;
+    web.wait_for_pages(&["good"; 2]).await;
+    web.workspace.run("policy site --stages 1,pause --soak 0");
+    web.push("new", "", 0);
+    web.wait_for_state(&fleet, StagesState::Paused).await;
+    let report = web.workspace.run("rollout abort site");
+    assert!(report.contains("revert to v1;"), "{report}");
+    web.wait_for_pages(&["good"; 2]).await;
+}
+
+#[tokio::test]
+async fn held_machine_leaves_no_delivery_incomplete_or_failed_and_is_ready_after_a_restart() {
+    let (server, machine) = (Ops::new(), Ops::new());
+    let fleet = Fleet::cluster(0, &server.flags());
+    let mut web = Web::start(&fleet, 2, "1s", "").await;
+    let wait_for = async |count: u32| {
+        let condition = r#"grapevine_condition_active{condition="rollout_failed",severity="warning"}"#;
+        server.wait_for_values(&[("grapevine_rollouts_incomplete", count), (condition, count)]).await;
+    };
+    web.workspace.write("sick-web-1", "");
+    web.push("new", "", 0);
+    wait_for(1).await;
+    web.workspace.expect(1, "status site");
+
+    web.workspace.run("machines hold web-1");
+    web.workspace.run("status site --wait 1m");
+    wait_for(0).await;
+    fs::remove_file(web.workspace.path("sick-web-1")).unwrap();
+    web.push("newer", " --wait 1m", 0);
+    wait_for(0).await;
+    assert!(fleet.get::<Vec<DeliveryOut>>("/rollouts?complete=false").await.is_empty());
+
+    web.machines[0].stop();
+    web.machines[0].restart_with(&machine.flags());
+    machine.wait_for(None).await;
+    assert_eq!(web.pages(), ["good", "newer"]);
+}
+
+#[tokio::test]
+async fn operations_listener_lists_the_conditions_of_deployments() {
+    let ops = Ops::new();
+    let fleet = Fleet::cluster(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    let deployment = Deployment::new("alice/typo", workspace.path("live"));
+    let _web = fleet.new_machine("web").deploy(&deployment).flags(&ops.flags()).start().await;
+    let is_listed = async || {
+        let ready: Value = ops.get("/ready").await.json().await.unwrap();
+        ready["more_conditions"][0]["name"] == "deployment_unknown_name"
+    };
+    eventually("the condition is listed", is_listed).await;
+    assert!(ops.ready().await.conditions.is_empty(), "a released client can parse the response");
+}
+
+#[tokio::test]
+async fn push_says_first_that_no_machine_deploys_or_exports_the_name() {
+    let fleet = Fleet::cluster(0, &[]);
+    let web = Web::start(&fleet, 1, "1m", "").await;
+    let _storing = fleet.peers(2).await;
+    let headline = || {
+        let report = web.workspace.run("push site --name typo --wait 1m");
+        report.lines().find(|line| line.starts_with("typo v1:") && line.contains("machine")).unwrap().to_owned()
+    };
+    let stored = headline();
+    assert!(stored.starts_with("typo v1: no machine deploys or exports alice/typo; stored on 2 of 2"), "{stored}");
+    let export = web.workspace.path("export").display().to_string();
+    let _exporter = fleet.new_machine("files").flags(&["--export", &export]).start().await;
+    let exported = headline();
+    assert!(exported.starts_with("typo v1: 3 of 3 machines done"), "{exported}");
 }
 
 #[tokio::test]

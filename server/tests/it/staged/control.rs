@@ -2,15 +2,17 @@
 
 use std::fs;
 
+use grapevine_control::wire::delivery::DeliveryOut;
+use grapevine_control::wire::publication::{PublishOut, PushReport};
+use grapevine_control::wire::rollout::StagesState;
 use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::fleet::{Fleet, form};
 use grapevine_testbed::node::Node;
 use grapevine_testbed::wait::{eventually, wait_for_content};
 use reqwest::{Method, StatusCode};
 use rustix::process::{Pid, Signal, kill_process};
-use shared::wire::fleet::{MachineState, RolloutOut};
+use shared::wire::fleet::MachineState;
 use shared::wire::rest::FileOut;
-use shared::wire::rollout::{CandidateOut, StagesState, WithStages};
 
 use crate::content::random_bytes;
 use crate::staged::Web;
@@ -46,8 +48,8 @@ async fn candidate_passes_its_stages_before_anything_else_sees_it() {
     assert_eq!(web.machines[0].process().count("has not been published"), 0);
 
     web.workspace.run("rollout resume site");
-    let report: WithStages = web.workspace.json("push site --wait 1m");
-    let rollout = report.report.wait.unwrap();
+    let report: PushReport = web.workspace.json("push site --wait 1m");
+    let rollout = report.wait.unwrap();
     assert_eq!((rollout.version, rollout.done, rollout.complete), (3, 5, true));
     let mut reloads = web.take_reloads();
     reloads[1..].sort();
@@ -68,7 +70,7 @@ async fn bad_candidate_reaches_one_machine_and_no_newcomer() {
     let metrics = fleet.get_response("/metrics").await.text().await.unwrap();
     assert!(metrics.contains("grapevine_staged_rollouts{state=\"aborted\"} 1\n"), "{metrics}");
     // A client of release 0.2.0 polls this route, and must see a failure.
-    let candidate: RolloutOut = fleet.get(&format!("/files/{}/rollout?version=2&wait=1s", web.file.id)).await;
+    let candidate: DeliveryOut = fleet.get(&format!("/files/{}/rollout?version=2&wait=1s", web.file.id)).await;
     assert_eq!((candidate.counts.failed, candidate.expected, candidate.complete), (1, 1, false));
     let blobs = |dir: &std::path::Path| {
         dir.join("contents").read_dir().unwrap().filter(|entry| entry.as_ref().unwrap().file_name().len() == 64).count()
@@ -180,7 +182,7 @@ async fn every_upload_route_obeys_the_policy() {
         let response = request.send().await.unwrap();
         assert_eq!(response.status(), StatusCode::ACCEPTED);
         assert_eq!(response.headers()["location"], format!("/files/{}/stages", file.id));
-        assert_eq!(response.json::<CandidateOut>().await.unwrap().stages.base_version, 1);
+        assert_eq!(response.json::<PublishOut>().await.unwrap().stages.unwrap().base_version, 1);
         assert_eq!(fleet.download(&file.id).await, b"one");
     }
     assert_eq!(replace("?now=true").send().await.unwrap().status(), StatusCode::OK);

@@ -2,13 +2,14 @@
 
 use std::fs;
 
+use grapevine_control::wire::delivery::DeliveryOut;
+use grapevine_control::wire::rollout::StagesState;
 use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
 use grapevine_testbed::process::short_timers;
 use grapevine_testbed::wait::eventually;
-use shared::wire::fleet::{MachineState, RolloutOut};
-use shared::wire::rollout::StagesState;
+use shared::wire::fleet::MachineState;
 
 use crate::staged::Web;
 
@@ -66,7 +67,7 @@ async fn aborted_rollout_settles_when_a_machine_has_reverted_unheard_and_restart
     let report = web.workspace.expect(1, "status site --wait 1m").stdout;
     assert!(report.ends_with("aborted; the machine is on v1\n"), "{report}");
     // A client of release 0.2.0 polls this route, and must see a failure.
-    let candidate: RolloutOut = fleet.get(&web.route("rollout?version=2&wait=1s")).await;
+    let candidate: DeliveryOut = fleet.get(&web.route("rollout?version=2&wait=1s")).await;
     assert_eq!((candidate.counts.failed, candidate.superseded), (1, false));
 }
 

@@ -3,10 +3,11 @@
 use std::fs;
 use std::io::Write as _;
 
+use grapevine_control::wire::delivery::DeliveryOut;
+use grapevine_control::wire::rollout::{StagesOut, StagesState};
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::wait::{Polling, eventually};
-use shared::wire::fleet::{MachineState, RolloutOut, RolloutState};
-use shared::wire::rollout::{StagesOut, StagesState};
+use shared::wire::fleet::{MachineState, RolloutState};
 
 use crate::content::random_bytes;
 use crate::staged::{Web, linger};
@@ -150,7 +151,7 @@ async fn tolerated_failure_keeps_its_release_until_the_content_is_pushed_again()
     web.machines[0].stop();
     web.machines[0].restart();
     web.machines[0].process().wait_for_log("reporting to server");
-    let is_failed = |rollout: &RolloutOut| rollout.done == 1 && rollout.machines[0].state == RolloutState::Failed;
+    let is_failed = |rollout: &DeliveryOut| rollout.done == 1 && rollout.machines[0].state == RolloutState::Failed;
     fleet.wait_for(&web.route("rollout?version=2"), is_failed).await;
     linger().await;
     assert_eq!(web.take_reloads(), ["web-1 new", "web-1 good", "web-2 new"]);

@@ -2,9 +2,9 @@
 
 use std::fs;
 
+use grapevine_control::wire::rollout::{StagesOut, StagesState};
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::wait::eventually;
-use shared::wire::rollout::{StagesOut, StagesState};
 
 use crate::staged::Web;
 

@@ -3,14 +3,14 @@
 use std::fs;
 use std::time::Duration;
 
+use grapevine_control::wire::notification::NotifyEvent::{Aborted, Failed, Paused, Promoted, Recovered, Unhealthy};
+use grapevine_control::wire::readiness::ReadyOut;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::process::short_timers;
 use grapevine_testbed::wait::eventually;
 use reqwest::StatusCode;
 use serde_json::json;
 use shared::wire::fleet::MachineState;
-use shared::wire::notification::NotifyEvent::{Aborted, Failed, Paused, Promoted, Recovered, Unhealthy};
-use shared::wire::rest::ReadyOut;
 
 use crate::browser::directories::check_appearance;
 use crate::staged::Web;

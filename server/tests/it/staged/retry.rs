@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use grapevine_control::wire::release_status::{ReleaseOut, ReleaseState};
 use grapevine_testbed::fleet::Fleet;
 use reqwest::{Method, StatusCode};
-use shared::wire::release_status::{ReleaseOut, ReleaseState};
 
 use super::Web;
 use crate::browser::directories::check_appearance;

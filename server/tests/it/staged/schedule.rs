@@ -3,15 +3,16 @@
 use std::collections::{HashMap, HashSet};
 use std::fs;
 
+use grapevine_control::wire::delivery::DeliveryOut;
+use grapevine_control::wire::release_status::{ReleaseOut, ReleaseState};
+use grapevine_control::wire::rollout::{StagesOut, StagesState};
 use grapevine_testbed::client::Outcome;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::wait::Polling;
 use serde_json::Value;
 use shared::rng::Rng;
-use shared::wire::fleet::{RolloutOut, RolloutState};
-use shared::wire::release_status::{ReleaseOut, ReleaseState};
+use shared::wire::fleet::RolloutState;
 use shared::wire::rest::FileOut;
-use shared::wire::rollout::{StagesOut, StagesState};
 
 use crate::staged::Web;
 
@@ -190,7 +191,7 @@ impl Schedule {
     async fn disagreement(&self) -> Option<String> {
         let release: ReleaseOut = self.fleet.get(&self.web.route("release")).await;
         let listed: Vec<ReleaseOut> = self.fleet.get("/releases").await;
-        let rollout: RolloutOut =
+        let rollout: DeliveryOut =
             self.fleet.get(&self.web.route(&format!("rollout?version={}", release.version))).await;
         let status = self.web.workspace.command("status site").output().unwrap().status;
         let latest = self.latest_page().await;

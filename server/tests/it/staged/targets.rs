@@ -1,10 +1,10 @@
 //! Which version a rollback or a promotion takes by default, and the warnings about a policy.
 
+use grapevine_control::wire::deploy_status::VersionOut;
+use grapevine_control::wire::policy::Limit;
+use grapevine_control::wire::release_status::{ReleaseOut, ReleaseState};
+use grapevine_control::wire::rollout::StagesState;
 use grapevine_testbed::fleet::Fleet;
-use shared::wire::deploy_status::VersionOut;
-use shared::wire::policy::Limit;
-use shared::wire::release_status::{ReleaseOut, ReleaseState};
-use shared::wire::rollout::StagesState;
 
 use crate::staged::Web;
 

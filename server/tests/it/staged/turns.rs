@@ -3,14 +3,14 @@
 use std::fs;
 use std::time::Duration;
 
+use grapevine_control::wire::machine::MachineOut;
+use grapevine_control::wire::release_status::{ReleaseOut, ReleaseState};
+use grapevine_control::wire::rollout::StagesState;
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::process::short_timers;
 use grapevine_testbed::wait::eventually;
-use shared::wire::deploy_status::MachineDetailsOut;
 use shared::wire::fleet::MachineState;
-use shared::wire::release_status::{ReleaseOut, ReleaseState};
-use shared::wire::rollout::StagesState;
 
 use crate::staged::{Web, linger};
 
@@ -245,7 +245,7 @@ async fn held_machine_changes_nothing_blocks_nothing_and_catches_up() {
 
     fleet.server.restart();
     fleet.wait_for_machine("web-1", MachineState::Online).await;
-    assert!(web.workspace.json::<MachineDetailsOut>("machines unhold web-1").hold.is_none());
+    assert!(web.workspace.json::<MachineOut>("machines unhold web-1").hold.is_none());
     web.wait_for_pages(&["new"; 2]).await;
     assert!(web.workspace.run("status site --wait 1m").starts_with("site v2: 2 of 2 machines done"));
 }

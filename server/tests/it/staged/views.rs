@@ -1,9 +1,9 @@
 //! What listings and waits report about a rollout.
 
+use grapevine_control::wire::rollout::{StagesOut, StagesState};
 use grapevine_testbed::fleet::Fleet;
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
-use shared::wire::rollout::{StagesOut, StagesState};
 
 use crate::staged::Web;
 

@@ -7,8 +7,8 @@ use std::time::Instant;
 use axum::http::StatusCode;
 use axum::routing::post;
 use axum::{Json, Router};
+use grapevine_control::wire::notification::{Notification, NotifyEvent};
 use grapevine_testbed::wait::eventually;
-use shared::wire::notification::{Notification, NotifyEvent};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 

@@ -7,6 +7,7 @@ use shared::sim::world::World;
 use shared::time::Instant;
 
 use super::{LIMIT, check, components};
+use crate::seeds::seeds;
 
 /// Minimum fraction of survivors that receive the first update after the fault within a second. Measured over 5 seeds:
 /// 100%.
@@ -35,14 +36,14 @@ fn overlay_survives_50_percent_failure() {
 
 #[test]
 fn overlay_survives_80_percent_failure() {
-    for seed in 1..=2 {
+    for seed in seeds(1) {
         check_deaths(80, seed, MIN_COVERAGE_AT_80);
     }
 }
 
 #[test]
 fn overlay_reconnects_after_95_percent_failure() {
-    for seed in 1..=2 {
+    for seed in seeds(1) {
         let scenario = Scenario::named(ScenarioName::Kill(95), 1000, seed);
         let fault_at = Instant::START + scenario.fault_at;
         let mut world = World::new(scenario);

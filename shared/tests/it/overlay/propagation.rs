@@ -9,8 +9,9 @@ use shared::sim::scenario::{Action, Scenario, ScenarioName};
 use shared::sim::world::World;
 
 use crate::overlay::{LIMIT, check, components};
+use crate::seeds::seeds;
 
-/// Upper bounds for a broadcast to 1,000 peers, averaged over [`SEEDS`].
+/// Upper bounds for a broadcast to 1,000 peers, averaged over the seeds.
 struct Bounds {
     /// Relative message redundancy.
     rmr: f64,
@@ -20,7 +21,6 @@ struct Bounds {
     last_ms: f64,
 }
 
-const SEEDS: [u64; 3] = [1, 2, 3];
 /// Measured over 5 seeds: redundancy 0.000, 6.0 hops, 175 to 184 ms.
 const ONE_SENDER: Bounds = Bounds { rmr: 0.01, ldh: 8.0, last_ms: 230.0 };
 /// Measured over 5 seeds: redundancy 0.001 to 0.002, 9.8 to 10.5 hops, 247 to 305 ms.
@@ -30,8 +30,9 @@ const RANDOM_SENDERS: Bounds = Bounds { rmr: 0.05, ldh: 12.0, last_ms: 340.0 };
 const MASS_JOIN_LDH: f64 = 9.0;
 
 fn check_spread(name: ScenarioName, bounds: &Bounds) {
-    let reports = SEEDS.map(|seed| check(name, 1000, seed).1);
-    let mean = |figure: fn(&Report) -> f64| reports.iter().map(figure).sum::<f64>() / 3.0;
+    let reports: Vec<Report> = seeds(1).map(|seed| check(name, 1000, seed).1).collect();
+    let count = f64::from(u32::try_from(reports.len()).unwrap());
+    let mean = |figure: fn(&Report) -> f64| reports.iter().map(figure).sum::<f64>() / count;
     let (rmr, ldh, last_ms) = (mean(|run| run.rmr), mean(|run| run.ldh), mean(|run| run.last_delivery_ms.mean));
     assert!(rmr <= bounds.rmr, "a redundancy of {rmr:.3}");
     assert!(ldh <= bounds.ldh, "{ldh:.1} hops");

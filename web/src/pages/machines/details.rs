@@ -1,13 +1,12 @@
 //! The details panel of one machine, with the actions that hold and forget it.
 
-use dashboard::fleet::Placements;
 use dashboard::route::Tab;
 use dashboard::views;
+use grapevine_control::wire::release_status::ReleaseOut;
 use leptos::ev::SubmitEvent;
 use leptos::prelude::*;
 use shared::ids::PeerId;
 use shared::wire::fleet::MachineState;
-use shared::wire::release_status::ReleaseOut;
 
 use super::Roster;
 use crate::components::confirm::on_escape;
@@ -21,7 +20,7 @@ use crate::refetch::{Fetched, refetch_on_fleet_change};
 use crate::session::Session;
 use crate::{rest, server_url, user};
 
-pub(super) fn panel(session: Session, roster: Roster, placements: RwSignal<Placements>, id: PeerId) -> AnyView {
+pub(super) fn panel(session: Session, roster: Roster, id: PeerId) -> AnyView {
     let machine = memo(move || roster.map(|all| all.iter().find(|machine| machine.id == id).cloned()).flatten());
     let name = memo(move || machine.get().map_or_else(|| id.short(), |machine| machine.name));
     let can_forget = memo(move || {
@@ -38,12 +37,11 @@ pub(super) fn panel(session: Session, roster: Roster, placements: RwSignal<Place
         || Some(()),
         move |()| async move { deployments.set(rest::releases::list(Some(id)).await) },
     );
-    let is_held =
-        memo(move || machine.get().is_some_and(|it| it.conditions.iter().any(|it| it.name == rest::fleet::HELD)));
+    let is_held = memo(move || machine.get().is_some_and(|it| it.hold.is_some()));
     let can_hold = memo(move || {
         user::permissions().admin && (is_held.get() || deployments.map(|all| !all.is_empty()) == Some(true))
     });
-    let defined = move || placements.read().get(&id).map(|it| it.deployments.clone()).unwrap_or_default();
+    let defined = move || machine.get().map(|it| it.deployments).unwrap_or_default();
     focus_soon("machine-title");
     view! {
         <section class="machine" aria-labelledby="machine-title" data-testid="machine-details">
@@ -52,7 +50,7 @@ pub(super) fn panel(session: Session, roster: Roster, placements: RwSignal<Place
                 <button type="button" on:click=click(|_| close())>"Close"</button>
                 <Curl lines=commands />
             </div>
-            {part(move || roster.map(|all| views::machines::details(all, id, age_s, &label)))}
+            {part(move || roster.map(|all| views::roster::details(all, id, age_s, &label)))}
             {part(move || deployments.status("the deployments"))}
             {part(move || deployments.map(|releases| views::releases::deployments(releases, &defined())))}
             <div hidden=flag(move || !can_hold.get())>{hold_form(session, id, name, is_held)}</div>

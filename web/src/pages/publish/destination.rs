@@ -1,13 +1,13 @@
 //! Resolves the name that the user has entered, and refuses what `grapevine push` refuses.
 
 use dashboard::api::RestError;
+use grapevine_control::publish_rules::{addresses_owner, has_stray_spaces, kind_change};
+use grapevine_control::wire::machine::MachineOut;
+use grapevine_control::wire::release_status::ReleaseOut;
 use leptos::prelude::*;
 use shared::format::printable;
 use shared::ids::UserId;
-use shared::publish_rules::{addresses_owner, has_stray_spaces, kind_change};
 use shared::wire::accounts::UserRole;
-use shared::wire::deploy_status::MachineDetailsOut;
-use shared::wire::release_status::ReleaseOut;
 use shared::wire::rest::FileOut;
 
 use crate::components::file_row::is_directory;
@@ -23,7 +23,7 @@ pub(super) struct Destination {
     /// `None` for a new name, like `release`.
     pub(super) latest: Option<FileOut>,
     pub(super) release: Option<ReleaseOut>,
-    pub(super) deployers: Vec<MachineDetailsOut>,
+    pub(super) deployers: Vec<MachineOut>,
 }
 
 impl Destination {

@@ -7,14 +7,14 @@ use dashboard::archive::{Remarks, is_private};
 use dashboard::format::counted;
 use dashboard::releases::{describe_policy, named};
 use dashboard::views;
+use grapevine_control::publish_rules::{former_readers_warning, no_readers_warning, private_key_warning};
+use grapevine_control::wire::release_status::ReleaseOut;
+use grapevine_control::wire::releases::DiffOut;
 use leptos::prelude::*;
 use shared::format::printable;
 use shared::ids::UserId;
-use shared::publish_rules::{former_readers_warning, no_readers_warning, private_key_warning};
 use shared::wire::labels::Labels;
 use shared::wire::names::EntryOut;
-use shared::wire::release_status::ReleaseOut;
-use shared::wire::releases::DiffOut;
 use shared::wire::rest::FileOut;
 use web_sys::File;
 
@@ -47,12 +47,12 @@ impl Review {
         // The server has checked them.
         let entered = terms.readers.parse::<Labels>().ok().filter(|readers| !readers.is_empty());
         if let Some(entered) = &entered {
-            warnings.extend(no_readers_warning(&rest::fleet::machine_details().await?, entered));
+            warnings.extend(no_readers_warning(&rest::fleet::roster().await?, entered));
             warnings.extend(former.and_then(|former| former_readers_warning(former, entered)));
         }
         let readers = entered.as_ref().or(former);
         let reading = deployers.iter().filter(|it| readers.is_none_or(|readers| it.labels.has_all(readers)));
-        let machines = reading.map(|details| details.machine.name.clone()).collect();
+        let machines = reading.map(|details| details.name.clone()).collect();
         let file = match source {
             Source::Version(_) => None,
             Source::File(file) => Some(file.clone()),

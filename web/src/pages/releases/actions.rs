@@ -2,8 +2,8 @@
 
 use dashboard::api::RestError;
 use dashboard::releases::qualified;
+use grapevine_control::wire::release_status::ReleaseOut;
 use leptos::prelude::*;
-use shared::wire::release_status::ReleaseOut;
 
 use super::state::NamePage;
 use crate::components::confirm::on_escape;
@@ -41,10 +41,9 @@ impl Action {
 
     fn question(self, release: &ReleaseOut) -> String {
         let name = qualified(release);
-        let version = release.version;
         match self {
             Self::Abort => {
-                format!("Abort the rollout of {name}? Machines that run the candidate revert to v{version}.")
+                format!("Abort the rollout of {name}? Machines that run the candidate revert to their live release.")
             }
             Self::Hurry => format!("Change {name} on all waiting machines at once? The service may be down meanwhile."),
             Self::Retry => format!("Roll out the aborted candidate of {name} again, from the first stage?"),

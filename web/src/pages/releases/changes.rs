@@ -5,8 +5,8 @@ use dashboard::format::counted;
 use dashboard::releases::history::warning;
 use dashboard::releases::{named, qualified};
 use dashboard::views;
+use grapevine_control::wire::releases::DiffOut;
 use leptos::prelude::*;
-use shared::wire::releases::DiffOut;
 use shared::wire::rest::FileOut;
 
 use super::state::{Comparison, NamePage};

@@ -3,10 +3,10 @@
 use dashboard::releases::history::{current_outcome, last_good, outcome};
 use dashboard::views::releases::{change, output};
 use dashboard::views::table::headers;
+use grapevine_control::wire::deploy_status::VersionOut;
+use grapevine_control::wire::release_status::ReleaseOut;
+use grapevine_control::wire::releases::AbortedOut;
 use leptos::prelude::*;
-use shared::wire::deploy_status::VersionOut;
-use shared::wire::release_status::ReleaseOut;
-use shared::wire::releases::AbortedOut;
 
 use super::changes;
 use super::state::{Comparison, NamePage};

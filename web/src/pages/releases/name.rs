@@ -5,10 +5,10 @@ use std::time::Duration;
 use dashboard::releases::history::last_good;
 use dashboard::releases::{describe_policy, qualified};
 use dashboard::{format, route, views};
+use grapevine_control::wire::release_status::{ReleaseOut, ReleaseState};
+use grapevine_control::wire::rollout::StagesState;
 use leptos::prelude::*;
 use shared::ids::FileId;
-use shared::wire::release_status::{ReleaseOut, ReleaseState};
-use shared::wire::rollout::StagesState;
 
 use super::actions::{Action, confirmation};
 use super::state::NamePage;

@@ -1,9 +1,9 @@
 //! The form that sets and clears a name's policy.
 
 use dashboard::releases::policy::PolicyText;
+use grapevine_control::wire::policy::Policy;
 use leptos::ev::SubmitEvent;
 use leptos::prelude::*;
-use shared::wire::policy::Policy;
 
 use super::state::NamePage;
 use crate::components::focus;

@@ -22,7 +22,7 @@ pub(super) fn page(session: Session, findings: Findings) -> AnyView {
     refetch_on_fleet_change(session, have_conditions, move |have_conditions| async move {
         if !have_conditions {
             machines.set(Vec::new());
-        } else if let Ok(fetched) = rest::fleet::machines().await {
+        } else if let Ok(fetched) = rest::fleet::roster().await {
             machines.set(fetched);
         }
     });

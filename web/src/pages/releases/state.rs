@@ -1,11 +1,11 @@
 //! The data and requests that the parts of a name's page share.
 
 use dashboard::api::RestError;
+use grapevine_control::wire::deploy_status::VersionOut;
+use grapevine_control::wire::release_status::ReleaseOut;
 use leptos::prelude::*;
 use shared::ids::{FileId, UserId};
 use shared::wire::accounts::UserRole;
-use shared::wire::deploy_status::VersionOut;
-use shared::wire::release_status::ReleaseOut;
 use shared::wire::rest::FileOut;
 
 use crate::refetch::{Fetched, refetch_on_fleet_change};

@@ -41,7 +41,7 @@ fn cards(uploads: Uploads, picker: &'static str) -> impl IntoView {
     let totals = memo(move || {
         let mut totals = UploadTotals::default();
         for item in uploads.list.read().iter() {
-            item.phase.with(|phase| totals.add(phase, |file| uploads.rollouts.counts(file)));
+            item.phase.with(|phase| totals.add(phase, |file| uploads.deliveries.counts(file)));
         }
         totals
     });
@@ -49,7 +49,7 @@ fn cards(uploads: Uploads, picker: &'static str) -> impl IntoView {
         uploads.list.update(|list| list.retain(|item| !item.phase.read_untracked().is_stored()));
         refocus(picker);
     });
-    let counts = Callback::new(move |file: FileOut| uploads.rollouts.counts(&file));
+    let counts = Callback::new(move |file: FileOut| uploads.deliveries.counts(&file));
     view! {
         <div class="totals">
             <span data-testid="upload-totals" class:error=flag(move || totals.get().is_alarm())>

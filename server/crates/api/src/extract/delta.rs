@@ -3,6 +3,7 @@
 use axum::body::{Body, Bytes};
 use axum::http::HeaderMap;
 use futures_util::StreamExt as _;
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::names::QualifiedName;
 use grapevine_fleet::uploads::Announcement;
 use grapevine_storage::blobs::writer::StagedBlob;
@@ -13,7 +14,6 @@ use shared::content::sharing::chunks;
 use shared::ids::{ContentHash, ManifestHash};
 use shared::wire::delta_upload::{Decoder, DeltaRecord, MAX_COMPRESSED_BYTES, chunks_digest};
 use shared::wire::manifest::Root;
-use tokio::task::spawn_blocking;
 
 use crate::error::ApiError;
 use crate::extract::multipart::read_with_timeout;

@@ -1,4 +1,4 @@
-//! Extraction of path parameters.
+//! Extraction of path and query parameters.
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
@@ -18,5 +18,16 @@ impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for Path<T>
             Ok(axum::extract::Path(decoded)) => Ok(Self(decoded)),
             Err(rejection) => Err(ApiError::BadRequest(rejection.body_text())),
         }
+    }
+}
+
+/// The same for axum's `Query`.
+pub(crate) struct Query<T>(pub(crate) T);
+
+impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for Query<T> {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
+        Ok(Self(axum::extract::Query::from_request_parts(parts, state).await?.0))
     }
 }

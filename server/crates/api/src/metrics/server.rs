@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use grapevine_base::clock;
 use grapevine_base::events::Hub;
+use grapevine_control::wire::readiness::ReadyOut;
 use grapevine_fleet::{Fleet, FleetSummary};
 use grapevine_storage::store::Store;
 use grapevine_storage::store::rollouts::RolloutSummary;
 use shared::wire::event::PartState;
-use shared::wire::rest::ReadyOut;
 
 use crate::metrics::{Snapshot, Value, families};
 

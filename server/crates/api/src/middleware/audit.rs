@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use axum::Extension;
 use axum::http::{Method, StatusCode};
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::clock;
 use grapevine_net::rate_limit::RateLimiter;
 use grapevine_storage::accounts::SignedIn;
@@ -19,7 +20,6 @@ use grapevine_storage::store::metadata::FileRecord;
 use parking_lot::Mutex;
 use serde_json::json;
 use shared::ids::{UserId, Version};
-use tokio::task::spawn_blocking;
 use tracing::warn;
 
 pub const FILE: &str = "audit.log";

@@ -14,6 +14,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, Method, Response, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Redirect};
+use grapevine_control::wire::releases::{self, Note};
 use grapevine_net::rate_limit::RateLimiter;
 use grapevine_storage::accounts::sessions::Sessions;
 use grapevine_storage::accounts::{AccountRegistry, AccountsError, SignedIn};
@@ -21,7 +22,6 @@ use grapevine_storage::sqlite::DbError;
 use grapevine_storage::store::status::FileScope;
 use shared::ids::UserId;
 use shared::wire::accounts::UserRole;
-use shared::wire::releases::{self, Note};
 use shared::wire::rest::USER_HEADER;
 
 use crate::error::ApiError;

@@ -27,10 +27,11 @@ pub async fn apply(request: Request, next: Next) -> Response<Body> {
     // HEAD responses still have their body here; it is dropped later.
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     let scope = CacheScope::of(request.uri().path(), is_read);
+    let is_tagged = is_read && tags_json(request.uri().path());
     let if_match = Tags::read(request.headers(), &header::IF_MATCH);
     let if_none_match = Tags::read(request.headers(), &header::IF_NONE_MATCH);
     let mut response = next.run(request).await;
-    if scope.has_tags() && is_read && response.status() == StatusCode::OK && is_untagged_json(&response) {
+    if is_tagged && response.status() == StatusCode::OK && is_untagged_json(&response) {
         response = with_etag(response, if_match, if_none_match).await;
     }
     let is_error = response.status().is_client_error() || response.status().is_server_error();
@@ -47,6 +48,11 @@ pub async fn apply(request: Request, next: Next) -> Response<Body> {
         headers.append(header::VARY, HeaderValue::from_static(USER_HEADER));
     }
     response
+}
+
+/// Returns whether the JSON that is read from `path` gets an `ETag`.
+pub(crate) fn tags_json(path: &str) -> bool {
+    matches!(CacheScope::of(path, true), CacheScope::Private | CacheScope::Shared)
 }
 
 /// Selects the cache policy for a path.
@@ -73,10 +79,6 @@ impl CacheScope {
             "ui" | "docs" => Self::Asset,
             _ => Self::Shared,
         }
-    }
-
-    fn has_tags(self) -> bool {
-        matches!(self, Self::Private | Self::Shared)
     }
 
     fn policy(self) -> Option<&'static str> {

@@ -10,6 +10,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::clock;
 use grapevine_base::name_filter::NameFilter;
 use grapevine_storage::accounts::scope::Scope;
@@ -17,10 +18,8 @@ use grapevine_storage::accounts::{
     AccountRegistry, AccountsError, SignedIn, add_user, create_scoped_token, remove_user, revoke_token,
 };
 use shared::ids::UserId;
-use shared::wire::accounts::{Accounts, NewTokenOut, TokenOut, UserIn, UserOut, UserRole};
+use shared::wire::accounts::{Accounts, NewTokenOut, UserIn, UserOut, UserRole};
 use shared::wire::identity::{IdentityOut, ScopedTokenIn, ScopedTokenOut};
-use shared::wire::rest::MeOut;
-use tokio::task::spawn_blocking;
 
 use crate::AppState;
 use crate::error::ApiError;
@@ -34,8 +33,7 @@ const NO_ACCOUNTS: &str = "this server has no accounts; run `grapevine user add 
 /// Get your user name and role
 #[utoipa::path(get, path = "/me", tag = "accounts",
     responses(
-        (status = 200, description = "The caller's identity", body = inline(IdentityOut)),
-        (status = 304, description = "Not modified (If-None-Match)"),
+        (status = 200, description = "The caller's identity", body = IdentityOut),
         (status = 401, description = "Authentication required"),
     ))]
 pub(crate) async fn me(
@@ -49,17 +47,16 @@ pub(crate) async fn me(
         None => (requested_user(&request)?, UserRole::Admin, false),
     };
     let (authenticated, no_experiments) = (identity.is_some(), state.config.no_experiments);
-    let me = MeOut { user: user.map(|user| user.to_string()), role, reads_only, authenticated, no_experiments };
+    let user = user.map(|user| user.to_string());
     let fleet = state.swarm.fleet();
     let cluster = fleet.cluster().role().map(|_| fleet.cluster().name().to_string());
-    Ok(Json(IdentityOut { me, cluster, scoped: token.is_limited() }))
+    Ok(Json(IdentityOut { user, role, reads_only, authenticated, no_experiments, cluster, scoped: token.is_limited() }))
 }
 
 /// List users
 #[utoipa::path(get, path = "/users", tag = "accounts",
     responses(
         (status = 200, description = "The users and their roles", body = Vec<UserOut>),
-        (status = 304, description = "Not modified (If-None-Match)"),
         (status = 409, description = "This server has no accounts"),
     ))]
 pub(crate) async fn users(State(state): State<AppState>) -> Result<Json<Vec<UserOut>>, ApiError> {
@@ -71,11 +68,7 @@ pub(crate) async fn users(State(state): State<AppState>) -> Result<Json<Vec<User
 #[utoipa::path(post, path = "/users", tag = "accounts", request_body = UserIn,
     responses(
         (status = 201, description = "User created; create a token to let them sign in", body = UserOut),
-        (status = 403, description = "Cross-origin request rejected"),
-        (status = 408, description = "Timed out reading the request body"),
         (status = 409, description = "The user already exists, or the server has no accounts"),
-        (status = 413, description = "The body is larger than 64 KiB"),
-        (status = 415, description = "The body must be uncompressed application/json"),
         (status = 422, description = "Invalid name or role, or unknown field"),
     ))]
 pub(crate) async fn add(
@@ -94,7 +87,6 @@ pub(crate) async fn add(
 #[utoipa::path(delete, path = "/users/{name}", tag = "accounts", params(("name" = String, Path, description = "User name")),
     responses(
         (status = 204, description = "User removed"),
-        (status = 403, description = "Cross-origin request rejected"),
         (status = 404, description = "User not found"),
         (status = 409, description = "The user is the last admin, or the server has no accounts"),
     ))]
@@ -109,22 +101,19 @@ pub(crate) async fn remove(State(state): State<AppState>, Path(name): Path<Strin
 /// Returns metadata only. Token secrets are not stored.
 #[utoipa::path(get, path = "/tokens", tag = "accounts",
     responses(
-        (status = 200, description = "The tokens with their owners and expiry times", body = inline(Vec<ScopedTokenOut>)),
-        (status = 304, description = "Not modified (If-None-Match)"),
+        (status = 200, description = "The tokens with their owners and expiry times", body = Vec<ScopedTokenOut>),
         (status = 409, description = "This server has no accounts"),
     ))]
 pub(crate) async fn tokens(State(state): State<AppState>) -> Result<Json<Vec<ScopedTokenOut>>, ApiError> {
     let accounts = accounts(&state)?;
     let tokens = accounts.tokens.iter().map(|(id, token)| ScopedTokenOut {
         names: Scope::of(token).map(|scope| scope.patterns),
-        token: TokenOut {
-            id: id.clone(),
-            user: token.user.to_string(),
-            reads_only: token.reads_only,
-            created_at: clock::rfc3339(token.created_ms),
-            expires_at: token.expires_ms.map(clock::rfc3339),
-            used_at: token.used_ms.map(clock::rfc3339),
-        },
+        id: id.clone(),
+        user: token.user.to_string(),
+        reads_only: token.reads_only,
+        created_at: clock::rfc3339(token.created_ms),
+        expires_at: token.expires_ms.map(clock::rfc3339),
+        used_at: token.used_ms.map(clock::rfc3339),
     });
     Ok(Json(tokens.collect()))
 }
@@ -135,12 +124,8 @@ pub(crate) async fn tokens(State(state): State<AppState>) -> Result<Json<Vec<Sco
 #[utoipa::path(post, path = "/tokens", tag = "accounts", request_body = ScopedTokenIn,
     responses(
         (status = 201, description = "The token", body = NewTokenOut),
-        (status = 403, description = "Cross-origin request rejected"),
         (status = 404, description = "User not found"),
-        (status = 408, description = "Timed out reading the request body"),
         (status = 409, description = "This server has no accounts"),
-        (status = 413, description = "The body is larger than 64 KiB"),
-        (status = 415, description = "The body must be uncompressed application/json"),
         (status = 422, description = "Unknown field, wrong field type or invalid pattern"),
     ))]
 pub(crate) async fn create(
@@ -167,7 +152,6 @@ pub(crate) async fn create(
     params(("id" = String, Path, description = "Token ID")),
     responses(
         (status = 204, description = "Token revoked"),
-        (status = 403, description = "Cross-origin request rejected"),
         (status = 404, description = "Token not found"),
         (status = 409, description = "This server has no accounts"),
     ))]

@@ -5,9 +5,8 @@ use std::convert::identity;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::{Response, StatusCode};
+use grapevine_control::wire::publication::{CandidateOut, PublishOut};
 use grapevine_storage::store::error::StoreError;
-use shared::wire::names::PublishOut;
-use shared::wire::rollout::CandidateOut;
 
 use crate::AppState;
 use crate::error::ApiError;
@@ -26,7 +25,6 @@ use crate::routes::files::respond;
     responses(
         (status = 200, description = "The version that the request created or left unchanged", body = PublishOut),
         (status = 202, description = "The request started this staged rollout, which may have ended", body = CandidateOut),
-        (status = 401, description = "Authentication required"),
         (status = 404, description = "No request with this key has taken effect"),
         (status = 409, description = "The request is still in progress; ask again"),
         (status = 410, description = "The request took effect, and the file has since been deleted"),

@@ -1,10 +1,11 @@
 //! The route that compares two versions, and the preview of an upload.
 
 use axum::body::Body;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::Response;
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::names::QualifiedName;
+use grapevine_control::wire::releases::DiffOut;
 use grapevine_storage::blobs::writer::StagedBlob;
 use grapevine_storage::store::error::{NameConflict, StoreError};
 use grapevine_storage::store::metadata::FileRecord;
@@ -12,13 +13,11 @@ use serde::Deserialize;
 use shared::content::manifest::Manifest;
 use shared::ids::{UserId, Version};
 use shared::wire::directory::DirectoryError;
-use shared::wire::releases::DiffOut;
-use tokio::task::spawn_blocking;
 use utoipa::IntoParams;
 
 use crate::diff::{Side, compare};
 use crate::error::ApiError;
-use crate::extract::path::Path;
+use crate::extract::path::{Path, Query};
 use crate::memory::{self, Reservation};
 use crate::middleware::auth::Caller;
 use crate::{AppState, file_id};
@@ -45,8 +44,6 @@ pub(crate) struct DiffQuery {
     params(("id" = String, Path, description = "File ID"), DiffQuery),
     responses(
         (status = 200, description = "The differences", body = DiffOut),
-        (status = 304, description = "Not modified (If-None-Match)"),
-        (status = 401, description = "Authentication required"),
         (status = 404, description = "The file or a version does not exist, or you do not have access"),
         (status = 409, description = "A version's content was pruned"),
         (status = 422, description = "A parameter is invalid, or a version is not a valid directory archive"),
@@ -56,9 +53,8 @@ pub(crate) async fn diff(
     State(state): State<AppState>,
     Caller(user): Caller,
     Path(id): Path<String>,
-    query: Result<Query<DiffQuery>, QueryRejection>,
+    Query(DiffQuery { from, to }): Query<DiffQuery>,
 ) -> Result<Response<Body>, ApiError> {
-    let Query(DiffQuery { from, to }) = query?;
     let latest = state.store.file(file_id(&id)?, user.clone(), None).await?;
     let new = find(&state, &latest, &user, to).await?;
     let old = match from {

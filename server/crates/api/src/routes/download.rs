@@ -4,8 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, Method, Response, StatusCode, header};
 use axum::response::IntoResponse;
@@ -23,7 +22,7 @@ use tokio::time::timeout;
 use utoipa::IntoParams;
 
 use crate::error::ApiError;
-use crate::extract::path::Path;
+use crate::extract::path::{Path, Query};
 use crate::headers::{csp, disposition, preconditions, range};
 use crate::middleware::auth::Caller;
 use crate::routes::files::insert_header;
@@ -64,21 +63,18 @@ pub struct VersionQuery {
                 ("repr-digest" = String, description = "SHA-256 of the whole content"))),
         (status = 206, description = "The requested byte range"),
         (status = 304, description = "Not modified (If-None-Match, If-Modified-Since)"),
-        (status = 401, description = "Authentication required"),
         (status = 404, description = "The file or version does not exist, or you do not have access"),
         (status = 412, description = "Precondition failed (If-Match, If-Unmodified-Since)"),
         (status = 416, description = "The range is outside the file"),
-        (status = 422, description = "A parameter is invalid"),
         (status = 500, description = "The file content is missing or corrupt on the server's disk"),
     ))]
 pub(crate) async fn download(
     State(state): State<AppState>,
     Caller(user): Caller,
     Path(id): Path<String>,
-    query: Result<Query<VersionQuery>, QueryRejection>,
+    Query(query): Query<VersionQuery>,
     request: Parts,
 ) -> Result<Response<Body>, ApiError> {
-    let Query(query) = query?;
     download_file(&state, user, file_id(&id)?, &query, &request).await
 }
 

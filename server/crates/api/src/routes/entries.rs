@@ -1,21 +1,20 @@
 //! The route that lists the entries of a published directory.
 
 use axum::body::Body;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::Response;
 use axum::response::IntoResponse as _;
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_blob::Blob;
 use serde::Deserialize;
 use shared::ids::Version;
 use shared::wire::directory::{self, DirectoryError};
 use shared::wire::names::EntryOut;
-use tokio::task::spawn_blocking;
 use utoipa::IntoParams;
 
 use crate::diff::{MAX_LISTED_BYTES, describe, text_bytes};
 use crate::error::ApiError;
-use crate::extract::path::Path;
+use crate::extract::path::{Path, Query};
 use crate::headers::pagination;
 use crate::middleware::auth::Caller;
 use crate::{AppState, file_id, memory};
@@ -49,8 +48,6 @@ pub(crate) struct EntriesQuery {
     responses(
         (status = 200, description = "A page of entries", body = Vec<EntryOut>,
             headers(("link" = String, description = "URL of the next page, if any"))),
-        (status = 304, description = "Not modified (If-None-Match)"),
-        (status = 401, description = "Authentication required"),
         (status = 404, description = "The file or version does not exist, or you do not have access"),
         (status = 422, description = "The file is not a valid directory archive, or a parameter is invalid"),
         (status = 500, description = "The file content is missing or corrupt on the server's disk"),
@@ -59,9 +56,8 @@ pub(crate) async fn entries(
     State(state): State<AppState>,
     Caller(user): Caller,
     Path(id): Path<String>,
-    query: Result<Query<EntriesQuery>, QueryRejection>,
+    Query(EntriesQuery { version, limit, offset, root }): Query<EntriesQuery>,
 ) -> Result<Response<Body>, ApiError> {
-    let Query(EntriesQuery { version, limit, offset, root }) = query?;
     let (limit, version) = (pagination::limit(limit)?, version.map(Version::try_from).transpose()?);
     let file = state.store.file(file_id(&id)?, user, version).await?;
     let memory = memory::reserve(PAGE_BYTES + memory::manifest_bytes(file.size_bytes)).await?;

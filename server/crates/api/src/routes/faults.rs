@@ -15,10 +15,7 @@ use crate::extract::path::Path;
 
 /// List injected faults
 #[utoipa::path(get, path = "/faults", tag = "faults",
-    responses(
-        (status = 200, description = "The active faults", body = Vec<FaultOut>),
-        (status = 304, description = "Not modified (If-None-Match)"),
-    ))]
+    responses((status = 200, description = "The active faults", body = Vec<FaultOut>)))]
 pub(crate) async fn list(State(state): State<AppState>) -> Json<Vec<FaultOut>> {
     let faults = state.swarm.faults().list().into_iter();
     Json(faults.map(|(number, fault)| FaultOut { number, fault }).collect())
@@ -33,11 +30,7 @@ pub(crate) async fn list(State(state): State<AppState>) -> Json<Vec<FaultOut>> {
     responses(
         (status = 201, description = "Fault injected", body = FaultOut,
             headers(("location" = String, description = "The fault's path"))),
-        (status = 403, description = "Cross-origin request rejected"),
-        (status = 408, description = "Timed out reading the request body"),
         (status = 409, description = "Too many active faults"),
-        (status = 413, description = "The body is larger than 64 KiB"),
-        (status = 415, description = "The body must be uncompressed application/json"),
         (status = 422, description = "The fault is invalid or does not target running local peers"),
     ))]
 pub(crate) async fn make(
@@ -55,7 +48,6 @@ pub(crate) async fn make(
     params(("number" = u32, Path, description = "Fault number")),
     responses(
         (status = 204, description = "Fault removed"),
-        (status = 403, description = "Cross-origin request rejected"),
         (status = 404, description = "Fault not found"),
     ))]
 pub(crate) async fn heal(State(state): State<AppState>, Path(number): Path<String>) -> Result<StatusCode, ApiError> {
@@ -65,10 +57,7 @@ pub(crate) async fn heal(State(state): State<AppState>, Path(number): Path<Strin
 
 /// Remove all injected faults
 #[utoipa::path(delete, path = "/faults", tag = "faults",
-    responses(
-        (status = 204, description = "All faults removed"),
-        (status = 403, description = "Cross-origin request rejected"),
-    ))]
+    responses((status = 204, description = "All faults removed")))]
 pub(crate) async fn heal_all(State(state): State<AppState>) -> StatusCode {
     state.swarm.faults().heal_all();
     StatusCode::NO_CONTENT

@@ -1,27 +1,25 @@
 //! Routes to upload, list, replace and delete files.
 
 use axum::body::Body;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use axum::response::IntoResponse;
 use axum::{Extension, Json};
 use grapevine_base::clock;
 use grapevine_base::unicode::nfc;
+use grapevine_control::wire::publication::{CandidateOut, PublishOut};
 use grapevine_fleet::Fleet;
 use grapevine_storage::store::commit::{Effect, Outcome, Request, Staging, Target};
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::metadata::FileRecord;
 use serde::{Deserialize, Serialize};
 use shared::ids::UserId;
-use shared::wire::names::PublishOut;
 use shared::wire::rest::{FileOrder, FileOut};
-use shared::wire::rollout::CandidateOut;
 use utoipa::{IntoParams, ToSchema};
 
 use crate::error::ApiError;
 use crate::extract::multipart;
-use crate::extract::path::Path;
+use crate::extract::path::{Path, Query};
 use crate::headers::{idempotency, pagination, preconditions};
 use crate::middleware::audit::Subject;
 use crate::middleware::auth::{Caller, Publisher};
@@ -69,9 +67,6 @@ pub struct ListQuery {
             headers(("location" = String, description = "The file's path"), ("etag" = String, description = "`\"1\"`"),
                 ("idempotency-replayed" = String, description = "`true` if an earlier request created the file"))),
         (status = 400, description = "Malformed or partial body, digest mismatch, or invalid idempotency key"),
-        (status = 401, description = "Authentication required"),
-        (status = 403, description = "Cross-origin request rejected"),
-        (status = 408, description = "Timed out reading the request body"),
         (status = 409, description = "An upload with this idempotency key is in progress"),
         (status = 410, description = "The file created with this idempotency key has been deleted"),
         (status = 413, description = "The file is larger than allowed"),
@@ -107,17 +102,13 @@ pub(crate) async fn upload(
     responses(
         (status = 200, description = "A page of files", body = Vec<FileOut>,
             headers(("link" = String, description = "URL of the next page, if any"))),
-        (status = 304, description = "Not modified (If-None-Match)"),
-        (status = 401, description = "Authentication required"),
-        (status = 422, description = "A parameter is invalid"),
     ))]
 pub(crate) async fn list(
     State(state): State<AppState>,
     Caller(user): Caller,
     scope: TokenScope,
-    query: Result<Query<ListQuery>, QueryRejection>,
+    Query(ListQuery { limit, after, name, sort }): Query<ListQuery>,
 ) -> Result<Response<Body>, ApiError> {
-    let Query(ListQuery { limit, after, name, sort }) = query?;
     let limit = pagination::limit(limit)?;
     let after = file_cursor(after.as_deref())?;
     let page = async |last: Option<FileRecord>| {
@@ -164,10 +155,7 @@ pub(crate) struct ReplaceQuery {
         (status = 202, description = "Staged rollout started", body = CandidateOut,
             headers(("location" = String, description = "The rollout's path"))),
         (status = 400, description = "Malformed or partial body, or digest mismatch"),
-        (status = 401, description = "Authentication required"),
         (status = 403, description = "Only the owner may replace the file"),
-        (status = 404, description = "The file does not exist, or you do not have access"),
-        (status = 408, description = "Timed out reading the request body"),
         (status = 409, description = "No online machine could try the content, the rename would bypass a policy or readers, \
             or the idempotency key is in use"),
         (status = 412, description = "Version mismatch; `ETag` holds the current version"),
@@ -183,11 +171,10 @@ pub(crate) async fn replace(
     Caller(user): Caller,
     (publisher, scope): (Publisher, TokenScope),
     Path(id): Path<String>,
-    query: Result<Query<ReplaceQuery>, QueryRejection>,
+    Query(ReplaceQuery { now, message }): Query<ReplaceQuery>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response<Body>, ApiError> {
-    let Query(ReplaceQuery { now, message }) = query?;
     let note = publisher.note(message.as_deref())?;
     scope.forbid("bypass the stages", now)?;
     let file = owned_file(&state, &id, &user).await?;
@@ -235,8 +222,8 @@ pub(crate) fn respond<T: Serialize>(
     let status = match &effect {
         Effect::Staged(rollout) => {
             insert_header(&mut headers, header::LOCATION, format!("/files/{}/stages", file.id));
-            let published = PublishOut { file: describe(&file), changed: true };
-            let candidate = CandidateOut { published, stages: rollout_view::describe(state, rollout) };
+            let stages = Some(rollout_view::describe(state, rollout));
+            let candidate = PublishOut { file: describe(&file), changed: true, stages };
             return (StatusCode::ACCEPTED, headers, subject, Json(candidate)).into_response();
         }
         Effect::Created => {
@@ -246,8 +233,8 @@ pub(crate) fn respond<T: Serialize>(
         Effect::Updated | Effect::Unchanged => StatusCode::OK,
     };
     insert_header(&mut headers, header::ETAG, etag::of(file.version));
-    let published =
-        PublishOut { file: describe_latest(state.swarm.fleet(), &file), changed: effect != Effect::Unchanged };
+    let file = describe_latest(state.swarm.fleet(), &file);
+    let published = PublishOut { file, changed: effect != Effect::Unchanged, stages: None };
     (status, headers, subject, Json(body(published))).into_response()
 }
 
@@ -259,9 +246,7 @@ pub(crate) fn respond<T: Serialize>(
         ("if-match" = String, Header, description = "The expected `ETag`, a list of them, or `*`")),
     responses(
         (status = 204, description = "File deleted"),
-        (status = 401, description = "Authentication required"),
         (status = 403, description = "Only the owner may delete the file"),
-        (status = 404, description = "The file does not exist, or you do not have access"),
         (status = 409, description = "Another file would take over a name that has a policy or readers"),
         (status = 412, description = "Version mismatch; `ETag` holds the current version"),
         (status = 428, description = "If-Match is missing"),

@@ -6,10 +6,11 @@ use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use grapevine_base::clock;
 use grapevine_base::events::format::FLEET_CONDITIONS;
+use grapevine_control::wire::condition_code::ConditionCode;
+use grapevine_control::wire::readiness::{ReadyOut, ReceiverCondition};
 use grapevine_storage::accounts::SignedIn;
-use shared::wire::condition::{ActiveCondition, Severity, TROUBLESHOOTING_PATH};
-use shared::wire::notification::{NOTIFICATIONS_FAILING, ReceiverCondition, WithReceivers};
-use shared::wire::rest::{HealthOut, ReadyOut};
+use shared::wire::condition::ActiveCondition;
+use shared::wire::rest::HealthOut;
 
 use crate::AppState;
 use crate::error::ApiError;
@@ -38,7 +39,7 @@ pub(crate) async fn ready(
     State(state): State<AppState>,
     Extension(monitor): Extension<Monitor>,
     identity: Option<Extension<SignedIn>>,
-) -> (StatusCode, Json<WithReceivers<ReadyOut>>) {
+) -> (StatusCode, Json<ReadyOut>) {
     let mut report = state.readiness().await;
     // As in the event stream, only admins and viewers see the details of fleet conditions.
     for condition in &mut report.conditions {
@@ -46,12 +47,13 @@ pub(crate) async fn ready(
             condition.detail = condition.name.to_string();
         }
     }
-    let notifications_failing = monitor.receiver_failures().map(|ActiveCondition { since_ms, detail }| {
-        let docs = state.config.base_path.join(&format!("{TROUBLESHOOTING_PATH}#{NOTIFICATIONS_FAILING}"));
-        ReceiverCondition { detail, since: clock::rfc3339(since_ms), severity: Severity::Warning, docs }
+    let condition = ConditionCode::NotificationsFailing;
+    report.notifications_failing = monitor.receiver_failures().map(|ActiveCondition { since_ms, detail }| {
+        let docs = state.config.base_path.join(&condition.docs());
+        ReceiverCondition { detail, since: clock::rfc3339(since_ms), severity: condition.severity(), docs }
     });
     let status = if report.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    (status, Json(WithReceivers { report, notifications_failing }))
+    (status, Json(report))
 }
 
 /// Get Prometheus metrics

@@ -4,23 +4,23 @@ use std::convert::identity;
 
 use axum::Json;
 use axum::body::Body;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Extension, Query, State};
+use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, Response};
 use axum::response::IntoResponse;
-use dashboard::terminal;
+use grapevine_control::trace::text::render_delivery;
+use grapevine_control::wire::deploy_status::VersionOut;
+use grapevine_control::wire::publication::PublishOut;
+use grapevine_control::wire::releases::{Note, Origin};
 use grapevine_storage::store::commit::{Content, Request, Staging, Target};
 use serde::Deserialize;
 use shared::ids::Version;
-use shared::wire::deploy_status::VersionOut;
-use shared::wire::names::{PublishOut, RollbackIn};
-use shared::wire::releases::{Note, Origin};
+use shared::wire::names::RollbackIn;
 use shared::wire::rest::FileOut;
 use utoipa::IntoParams;
 
 use crate::error::ApiError;
 use crate::extract::json::JsonBody;
-use crate::extract::path::Path;
+use crate::extract::path::{Path, Query};
 use crate::headers::{pagination, preconditions};
 use crate::middleware::auth::{Caller, Publisher, StatusScope};
 use crate::middleware::cache::Describes;
@@ -49,9 +49,6 @@ pub struct HistoryQuery {
     responses(
         (status = 200, description = "Metadata of the latest version", body = FileOut,
             headers(("etag" = String, description = "The version and a hash of this response"))),
-        (status = 304, description = "Not modified (If-None-Match)"),
-        (status = 401, description = "Authentication required"),
-        (status = 404, description = "The file does not exist, or you do not have access"),
     ))]
 pub(crate) async fn meta(
     State(state): State<AppState>,
@@ -67,11 +64,7 @@ pub(crate) async fn meta(
 /// Returns the rollout of the latest version as plain text for a terminal, with a timeline.
 #[utoipa::path(get, path = "/files/{id}/trace", tag = "files", security(("user" = [])),
     params(("id" = String, Path, description = "File ID")),
-    responses(
-        (status = 200, description = "A summary, with progress charts if timings are available", body = String),
-        (status = 401, description = "Authentication required"),
-        (status = 404, description = "The file does not exist, or you do not have access"),
-    ))]
+    responses((status = 200, description = "A summary, with progress charts if timings are available", body = String)))]
 pub(crate) async fn trace(
     State(state): State<AppState>,
     StatusScope(scope): StatusScope,
@@ -80,8 +73,8 @@ pub(crate) async fn trace(
 ) -> Result<String, ApiError> {
     let (file, latest) = state.store.file_in(scope, file_id(&id)?, None).await?;
     let legacy = probe::legacy(&state, &file, false).await?;
-    let rollout = state.swarm.fleet().rollout(&file, latest, &legacy);
-    Ok(state.hub.read(|overview| terminal::render_rollout(overview, &rollout)))
+    let delivery = state.swarm.fleet().delivery(&file, latest, &legacy);
+    Ok(state.hub.read(|overview| render_delivery(overview, &delivery)))
 }
 
 /// Trace a file's propagation (alias)
@@ -89,11 +82,7 @@ pub(crate) async fn trace(
 /// Alias of `GET /files/{id}/trace`, kept for compatibility.
 #[utoipa::path(get, path = "/files/{id}/way", tag = "files", security(("user" = [])),
     params(("id" = String, Path, description = "File ID")),
-    responses(
-        (status = 200, description = "A summary, with progress charts if timings are available", body = String),
-        (status = 401, description = "Authentication required"),
-        (status = 404, description = "The file does not exist, or you do not have access"),
-    ))]
+    responses((status = 200, description = "A summary, with progress charts if timings are available", body = String)))]
 pub(crate) async fn way(
     state: State<AppState>,
     scope: StatusScope,
@@ -112,19 +101,14 @@ pub(crate) async fn way(
     responses(
         (status = 200, description = "A page of versions", body = inline(Vec<VersionOut>),
             headers(("link" = String, description = "URL of the next page, if any"))),
-        (status = 304, description = "Not modified (If-None-Match)"),
-        (status = 401, description = "Authentication required"),
-        (status = 404, description = "The file does not exist, or you do not have access"),
-        (status = 422, description = "A parameter is invalid"),
     ))]
 pub(crate) async fn history(
     State(state): State<AppState>,
     StatusScope(scope): StatusScope,
     _required: Caller,
     Path(id): Path<String>,
-    query: Result<Query<HistoryQuery>, QueryRejection>,
+    Query(HistoryQuery { limit, before }): Query<HistoryQuery>,
 ) -> Result<Response<Body>, ApiError> {
-    let Query(HistoryQuery { limit, before }) = query?;
     let limit = pagination::limit(limit)?;
     let before = before.map(Version::try_from).transpose()?;
     let (latest, _) = state.store.file_in(scope, file_id(&id)?, None).await?;
@@ -148,15 +132,11 @@ pub(crate) async fn history(
     responses(
         (status = 200, description = "Version added, or content unchanged", body = PublishOut,
             headers(("etag" = String, description = "The latest version in quotes"))),
-        (status = 401, description = "Authentication required"),
         (status = 403, description = "Only the owner may roll back"),
         (status = 404, description = "The file or version does not exist, or you do not have access"),
-        (status = 408, description = "Timed out reading the request body"),
         (status = 409, description = "The version's content was pruned, or the idempotency key is in use"),
         (status = 410, description = "The file that this idempotency key changed has been deleted"),
         (status = 412, description = "Version mismatch; `ETag` holds the current version"),
-        (status = 413, description = "The body is larger than 64 KiB"),
-        (status = 415, description = "The body must be uncompressed application/json"),
         (status = 422, description = "The version is missing or invalid, or a field is unknown"),
         (status = 500, description = "The version's content is missing or corrupt on the server's disk"),
         (status = 503, description = "The catalogue was moved or removed, or a commit failed and may still take effect"),
@@ -169,12 +149,11 @@ pub(crate) async fn rollback(
     publisher: Publisher,
     scope: TokenScope,
     Path(id): Path<String>,
-    query: Result<Query<UndoQuery>, QueryRejection>,
+    Query(UndoQuery { now }): Query<UndoQuery>,
     headers: HeaderMap,
     body: Result<JsonBody<RollbackIn>, ApiError>,
 ) -> Result<Response<Body>, ApiError> {
     let id = file_id(&id)?;
-    let Query(UndoQuery { now }) = query?;
     scope.forbid("bypass the turns", now)?;
     let staging = if now { Staging::Bypass } else { Staging::Paced };
     let version = Version::try_from(body?.0.version)?;

@@ -19,11 +19,7 @@ use crate::extract::path::Path;
     responses(
         (status = 202, description = "Run started", body = LabRunOut,
             headers(("location" = String, description = "The run's path"))),
-        (status = 403, description = "Cross-origin request rejected"),
-        (status = 408, description = "Timed out reading the request body"),
         (status = 409, description = "Another run is in progress"),
-        (status = 413, description = "The body is larger than 64 KiB"),
-        (status = 415, description = "The body must be uncompressed application/json"),
         (status = 422, description = "A setting is out of range"),
     ))]
 pub(crate) async fn start(
@@ -52,7 +48,6 @@ pub(crate) async fn get(State(state): State<AppState>, Path(id): Path<String>) -
 #[utoipa::path(delete, path = "/lab/runs/{id}", tag = "lab", params(("id" = String, Path, description = "Run ID")),
     responses(
         (status = 204, description = "The run is stopping or has finished"),
-        (status = 403, description = "Cross-origin request rejected"),
         (status = 404, description = "The run does not exist or is no longer retained"),
     ))]
 pub(crate) async fn cancel(State(state): State<AppState>, Path(id): Path<String>) -> Result<StatusCode, ApiError> {

@@ -2,26 +2,25 @@
 
 use axum::Json;
 use axum::body::Body;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Extension, Query, State};
+use axum::extract::{Extension, State};
 use axum::http::{Response, StatusCode};
 use axum::response::IntoResponse as _;
 use grapevine_base::names::QualifiedName;
 use grapevine_base::unicode::fold;
+use grapevine_control::wire::machine::MachineOut;
+use grapevine_control::wire::releases;
+use grapevine_control::wire::turn::{Hold, HoldIn, HoldMark};
 use grapevine_fleet::holds::HoldError;
 use grapevine_storage::accounts::SignedIn;
 use serde::Deserialize;
 use shared::ids::PeerId;
-use shared::wire::deploy_status::MachineDetailsOut;
-use shared::wire::fleet::{MachineOut, MachineState};
-use shared::wire::releases;
-use shared::wire::turn::{Hold, HoldIn, HoldMark};
+use shared::wire::fleet::MachineState;
 use utoipa::IntoParams;
 
 use crate::AppState;
 use crate::error::ApiError;
 use crate::extract::json::JsonBody;
-use crate::extract::path::Path;
+use crate::extract::path::{Path, Query};
 use crate::headers::pagination;
 use crate::middleware::auth::sees_all_files;
 use crate::middleware::scope::TokenScope;
@@ -57,21 +56,18 @@ const MIN_ID_PREFIX: usize = 8;
 /// Returns the roster, including stopped and offline machines, sorted by name. The `Link` header points to the next page.
 #[utoipa::path(get, path = "/machines", tag = "machines", params(MachinesQuery),
     responses(
-        (status = 200, description = "A page of machines", body = inline(Vec<MachineDetailsOut>),
+        (status = 200, description = "A page of machines", body = Vec<MachineOut>,
             headers(("link" = String, description = "URL of the next page, if any"))),
-        (status = 304, description = "Not modified (If-None-Match)"),
-        (status = 422, description = "A parameter is invalid"),
     ))]
 pub(crate) async fn list(
     State(state): State<AppState>,
     identity: Option<Extension<SignedIn>>,
     token: TokenScope,
-    query: Result<Query<MachinesQuery>, QueryRejection>,
+    Query(query): Query<MachinesQuery>,
 ) -> Result<Response<Body>, ApiError> {
-    let Query(query) = query?;
     let limit = pagination::limit(query.limit)?;
     let search = query.q.as_deref().map(fold);
-    let mut machines = state.swarm.fleet().machines();
+    let mut machines = state.swarm.fleet().roster();
     if let Some(name) = query.deploys.as_deref().map(str::parse::<QualifiedName>).transpose()? {
         let is_visible = may_see(&name, identity.as_deref(), &token);
         let deployers = state.swarm.fleet().deployers(&name);
@@ -79,7 +75,7 @@ pub(crate) async fn list(
     }
     if let Some(text) = &query.labels {
         let selector = text.parse().map_err(|error| ApiError::Invalid(format!("invalid `labels`: {error}")))?;
-        machines.retain(|machine| state.swarm.fleet().labels(machine.id).has_all(&selector));
+        machines.retain(|machine| machine.labels.has_all(&selector));
     }
     machines.retain(|machine| {
         query.after.as_ref().is_none_or(|after| machine.name > *after)
@@ -97,8 +93,7 @@ pub(crate) async fn list(
         ];
         format!("/machines?limit={limit}{}", rest.map(|(name, value)| pagination::parameter(name, value)).concat())
     });
-    let machines: Vec<_> =
-        machines.into_iter().map(|machine| describe(&state, machine, identity.as_deref(), &token)).collect();
+    let machines: Vec<_> = machines.into_iter().map(|machine| redact(machine, identity.as_deref(), &token)).collect();
     Ok((link, Json(machines)).into_response())
 }
 
@@ -106,8 +101,7 @@ pub(crate) async fn list(
 #[utoipa::path(get, path = "/machines/{id}", tag = "machines",
     params(("id" = String, Path, description = "Peer ID")),
     responses(
-        (status = 200, description = "The machine", body = inline(MachineDetailsOut)),
-        (status = 304, description = "Not modified (If-None-Match)"),
+        (status = 200, description = "The machine", body = MachineOut),
         (status = 404, description = "Machine not found"),
     ))]
 pub(crate) async fn detail(
@@ -115,10 +109,10 @@ pub(crate) async fn detail(
     identity: Option<Extension<SignedIn>>,
     token: TokenScope,
     Path(id): Path<String>,
-) -> Result<Json<MachineDetailsOut>, ApiError> {
+) -> Result<Json<MachineOut>, ApiError> {
     let id = peer_id(&id)?;
-    let machine = state.swarm.fleet().machines().into_iter().find(|machine| machine.id == id);
-    Ok(Json(describe(&state, machine.ok_or(ApiError::NotFound)?, identity.as_deref(), &token)))
+    let machine = state.swarm.fleet().roster().into_iter().find(|machine| machine.id == id);
+    Ok(Json(redact(machine.ok_or(ApiError::NotFound)?, identity.as_deref(), &token)))
 }
 
 /// Forget a machine
@@ -148,13 +142,10 @@ pub(crate) async fn forget(State(state): State<AppState>, Path(id): Path<String>
     params(("id" = String, Path, description = "Peer ID")),
     request_body = HoldIn,
     responses(
-        (status = 200, description = "The machine", body = inline(MachineDetailsOut)),
+        (status = 200, description = "The machine", body = MachineOut),
         (status = 403, description = "Requires the admin role, or cross-origin request rejected"),
         (status = 404, description = "Machine not found"),
-        (status = 408, description = "Timed out reading the request body"),
         (status = 409, description = "The machine has no deployment, or is too old to obey"),
-        (status = 413, description = "The body is larger than 64 KiB"),
-        (status = 415, description = "The body must be uncompressed application/json"),
         (status = 422, description = "The message is too long, or a field is unknown"),
     ))]
 pub(crate) async fn hold(
@@ -162,7 +153,7 @@ pub(crate) async fn hold(
     identity: Option<Extension<SignedIn>>,
     Path(id): Path<String>,
     body: Result<JsonBody<HoldIn>, ApiError>,
-) -> Result<Json<MachineDetailsOut>, ApiError> {
+) -> Result<Json<MachineOut>, ApiError> {
     let machine = peer_id(&id)?;
     let message = releases::message(&body?.0.message.unwrap_or_default())
         .map_err(|error| ApiError::Invalid(error.to_string()))?;
@@ -178,7 +169,7 @@ pub(crate) async fn hold(
 #[utoipa::path(delete, path = "/machines/{id}/hold", tag = "machines",
     params(("id" = String, Path, description = "Peer ID")),
     responses(
-        (status = 200, description = "The machine", body = inline(MachineDetailsOut)),
+        (status = 200, description = "The machine", body = MachineOut),
         (status = 403, description = "Requires the admin role, or cross-origin request rejected"),
         (status = 404, description = "Machine not found"),
     ))]
@@ -186,7 +177,7 @@ pub(crate) async fn unhold(
     State(state): State<AppState>,
     identity: Option<Extension<SignedIn>>,
     Path(id): Path<String>,
-) -> Result<Json<MachineDetailsOut>, ApiError> {
+) -> Result<Json<MachineOut>, ApiError> {
     set_hold(&state, peer_id(&id)?, Hold::default()).await?;
     detail(State(state), identity, TokenScope::default(), Path(id)).await
 }
@@ -213,24 +204,11 @@ fn may_see(name: &QualifiedName, identity: Option<&SignedIn>, token: &TokenScope
         && token.includes(&name.owner, name.name.as_str())
 }
 
-/// Adds the disks, labels, zone and deployments. Removes condition details, which can name any file, unless the caller may see all files.
-fn describe(
-    state: &AppState,
-    mut machine: MachineOut,
-    identity: Option<&SignedIn>,
-    token: &TokenScope,
-) -> MachineDetailsOut {
-    let mut deployments = state.swarm.fleet().definitions(machine.id);
-    deployments.retain(|deployment| deployment.name.parse().is_ok_and(|name| may_see(&name, identity, token)));
+/// Removes other users' deployments and the condition details, which can name any file, unless the caller may see them.
+fn redact(mut machine: MachineOut, identity: Option<&SignedIn>, token: &TokenScope) -> MachineOut {
+    machine.deployments.retain(|deployment| deployment.name.parse().is_ok_and(|name| may_see(&name, identity, token)));
     if !sees_all_files(identity) {
         machine.conditions.iter_mut().for_each(|condition| condition.detail.clear());
     }
-    MachineDetailsOut {
-        disks: state.swarm.fleet().disks(machine.id),
-        labels: state.swarm.fleet().labels(machine.id),
-        zone: state.swarm.fleet().zone(machine.id),
-        hold: state.swarm.fleet().hold(machine.id),
-        deployments,
-        machine,
-    }
+    machine
 }

@@ -4,13 +4,15 @@ use std::convert::identity;
 
 use axum::Json;
 use axum::body::Body;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Response, StatusCode, header};
 use axum::response::IntoResponse as _;
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::names::QualifiedName;
 use grapevine_base::unicode::nfc;
+use grapevine_control::wire::publication::{CandidateOut, PublishOut};
+use grapevine_control::wire::releases::DiffOut;
 use grapevine_fleet::uploads::Announcement;
 use grapevine_storage::blobs::writer::{StagedBlob, UNCOMPUTED_SHA256};
 use grapevine_storage::store::NewContent;
@@ -23,25 +25,20 @@ use shared::ids::UserId;
 use shared::wire::delta_upload;
 use shared::wire::directory::{self, DirectoryError};
 use shared::wire::labels::Labels;
-use shared::wire::names::PublishOut;
-use shared::wire::releases::DiffOut;
 use shared::wire::rest::FileOut;
-use shared::wire::rollout::CandidateOut;
-use tokio::task::spawn_blocking;
 use utoipa::{IntoParams, ToSchema};
 
 use crate::error::ApiError;
-use crate::extract::path::Path;
+use crate::extract::path::{Path, Query};
 use crate::extract::{delta, raw};
 use crate::headers::{pagination, preconditions};
-use crate::memory;
 use crate::middleware::audit::Subject;
 use crate::middleware::auth::{Caller, Publisher};
 use crate::middleware::scope::TokenScope;
 use crate::routes::diffs;
 use crate::routes::download::{VersionQuery, download_file};
 use crate::routes::files::{describe_latest, respond, run_to_completion};
-use crate::{AppState, publishing};
+use crate::{AppState, memory, publishing};
 
 /// Query parameters for publishing.
 #[derive(Debug, Default, Deserialize, IntoParams)]
@@ -117,9 +114,6 @@ enum PublishOrDiff {
         (status = 202, description = "The name has a policy, and a staged rollout has started", body = CandidateOut,
             headers(("location" = String, description = "The rollout's path"))),
         (status = 400, description = "Partial body, or digest mismatch"),
-        (status = 401, description = "Authentication required"),
-        (status = 403, description = "Cross-origin request rejected"),
-        (status = 408, description = "Timed out reading the request body"),
         (status = 409, description = "The peers have this name from another server, a delta refers to an unknown chunk, no \
             online machine could try a candidate, the name cannot get these readers, or the idempotency key is in use"),
         (status = 410, description = "The file that this idempotency key changed has been deleted"),
@@ -135,12 +129,11 @@ pub(crate) async fn publish(
     Caller(user): Caller,
     (publisher, scope): (Publisher, TokenScope),
     Path(name): Path<String>,
-    query: Result<Query<PublishQuery>, QueryRejection>,
+    Query(query): Query<PublishQuery>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response<Body>, ApiError> {
     let name = qualify(user, &name)?;
-    let Query(query) = query?;
     let request = parse_request(&state, &name, (publisher, scope), &query, &headers).await?;
     // After a disconnect, the task keeps a partial delta, or publishes content that is complete.
     publishing::run(state, request, headers, |state, request, headers| {
@@ -159,7 +152,6 @@ pub(crate) async fn publish(
         ("if-none-match" = Option<String>, Header, description = "As for the upload")),
     responses(
         (status = 204, description = "The upload would be accepted now"),
-        (status = 401, description = "Authentication required"),
         (status = 403, description = "The token does not allow the upload"),
         (status = 409, description = "The upload would get this conflict"),
         (status = 412, description = "The upload's precondition would fail"),
@@ -170,10 +162,9 @@ pub(crate) async fn check(
     Caller(user): Caller,
     sender: (Publisher, TokenScope),
     Path(name): Path<String>,
-    query: Result<Query<CheckQuery>, QueryRejection>,
+    Query(CheckQuery { now, message, supersedes, readers, content_hash }): Query<CheckQuery>,
     headers: HeaderMap,
 ) -> Result<StatusCode, ApiError> {
-    let Query(CheckQuery { now, message, supersedes, readers, content_hash }) = query?;
     let query = PublishQuery { now, message, supersedes, readers, ..PublishQuery::default() };
     let request = parse_request(&state, &qualify(user, &name)?, sender, &query, &headers).await?;
     let hash = content_hash.as_deref().map(str::parse).transpose()?;
@@ -287,7 +278,6 @@ async fn inspect(blob: StagedBlob) -> Result<(StagedBlob, Option<u64>), ApiError
         (status = 200, description = "The hashes", body = Vec<u8>, content_type = "application/octet-stream",
             headers(("x-delta-extended" = String, description = "`1`: a delta may contain records of types 4 and 5"),
             ("x-delta-prefetch" = String, description = "`1`: machines would prefetch a delta with a record of type 6"))),
-        (status = 401, description = "Authentication required"),
         (status = 422, description = "The name is invalid"),
     ))]
 pub(crate) async fn list_chunks(
@@ -314,7 +304,6 @@ pub(crate) async fn list_chunks(
             headers(("etag" = String, description = "The version in quotes"))),
         (status = 206, description = "The requested byte range"),
         (status = 304, description = "Not modified (If-None-Match, If-Modified-Since)"),
-        (status = 401, description = "Authentication required"),
         (status = 404, description = "You have no file with this name, or the version does not exist"),
         (status = 412, description = "Precondition failed (If-Match, If-Unmodified-Since)"),
         (status = 416, description = "The range is outside the file"),
@@ -325,11 +314,11 @@ pub(crate) async fn download_name(
     State(state): State<AppState>,
     Caller(user): Caller,
     Path(name): Path<String>,
-    query: Result<Query<VersionQuery>, QueryRejection>,
+    Query(query): Query<VersionQuery>,
     request: Parts,
 ) -> Result<Response<Body>, ApiError> {
     let file = state.store.named(qualify(user.clone(), &name)?).await?;
-    download_file(&state, user, file.id, &query?.0, &request).await
+    download_file(&state, user, file.id, &query, &request).await
 }
 
 /// Delete a name
@@ -340,8 +329,6 @@ pub(crate) async fn download_name(
         ("if-match" = Option<String>, Header, description = "The expected `ETag`, a list of them, or `*`")),
     responses(
         (status = 204, description = "Name deleted"),
-        (status = 401, description = "Authentication required"),
-        (status = 403, description = "Cross-origin request rejected"),
         (status = 404, description = "You have no file with this name"),
         (status = 409, description = "Several files have this name"),
         (status = 412, description = "Version mismatch; `ETag` holds the current version"),
@@ -387,17 +374,13 @@ pub(crate) struct NamesQuery {
     responses(
         (status = 200, description = "A page of files", body = Vec<FileOut>,
             headers(("link" = String, description = "URL of the next page, if any"))),
-        (status = 304, description = "Not modified (If-None-Match)"),
-        (status = 401, description = "Authentication required"),
-        (status = 422, description = "A parameter is invalid"),
     ))]
 pub(crate) async fn list_names(
     State(state): State<AppState>,
     Caller(user): Caller,
     scope: TokenScope,
-    query: Result<Query<NamesQuery>, QueryRejection>,
+    Query(NamesQuery { limit, after, prefix, name }): Query<NamesQuery>,
 ) -> Result<Response<Body>, ApiError> {
-    let Query(NamesQuery { limit, after, prefix, name }) = query?;
     let limit = pagination::limit(limit)?;
     let prefix = prefix.map(|prefix| nfc(&prefix).into_owned());
     let mut files = if let Some(name) = name {

@@ -2,7 +2,7 @@
 
 use axum::Router;
 use shared::wire::rest::Problem;
-use utoipa::openapi::path::{Operation, PathItem};
+use utoipa::openapi::path::{Operation, Parameter, ParameterIn, PathItem};
 use utoipa::openapi::security::{ApiKey, ApiKeyValue, SecurityScheme};
 use utoipa::openapi::{Components, ContentBuilder, InfoBuilder, OpenApi, OpenApiBuilder, Ref, RefOr, Response, Server};
 use utoipa::{PartialSchema as _, ToSchema as _};
@@ -10,6 +10,7 @@ use utoipa_swagger_ui::{Config, SwaggerUi};
 
 use crate::error::PROBLEM_JSON;
 use crate::headers::csp;
+use crate::middleware::cache;
 use crate::public_url::BasePath;
 
 /// Returns the document's metadata and shared components, without any paths.
@@ -25,30 +26,60 @@ pub fn base_document() -> OpenApi {
     OpenApiBuilder::new().info(info.build()).components(Some(components)).build()
 }
 
-/// Sets the server URL, prefixes operation IDs with their tag to make them unique, and adds the problem schema to error
-/// responses.
+/// Sets the server URL, prefixes operation IDs with their tag to make them unique, and adds the common responses and
+/// the problem schema.
 pub fn finish(mut api: OpenApi, base_path: &BasePath) -> OpenApi {
     api.servers = Some(vec![Server::new(base_path.to_string())]);
     // OpenAPI has no syntax for axum's wildcard parameters.
     let paths = std::mem::take(&mut api.paths.paths).into_iter();
     api.paths.paths = paths.map(|(path, item)| (path.replace("{*", "{"), item)).collect();
-    for operation in api.paths.paths.values_mut().flat_map(operations) {
-        let area = operation.tags.iter().flatten().next().cloned().unwrap_or_default();
-        operation.operation_id = operation.operation_id.take().map(|name| format!("{area}_{name}"));
-        for (status, response) in &mut operation.responses.responses {
-            if let RefOr::T(response) = response
-                && status.as_str() >= "400"
-                && response.content.is_empty()
-            {
-                add_problem(response);
+    for (path, item) in &mut api.paths.paths {
+        for (is_write, operation) in operations(item) {
+            add_common_responses(path, is_write, operation);
+            let area = operation.tags.iter().flatten().next().cloned().unwrap_or_default();
+            operation.operation_id = operation.operation_id.take().map(|name| format!("{area}_{name}"));
+            for (status, response) in &mut operation.responses.responses {
+                if let RefOr::T(response) = response
+                    && status.as_str() >= "400"
+                    && response.content.is_empty()
+                {
+                    add_problem(response);
+                }
             }
         }
     }
     api
 }
 
-fn operations(path: &mut PathItem) -> impl Iterator<Item = &mut Operation> {
-    [&mut path.get, &mut path.put, &mut path.post, &mut path.delete, &mut path.head].into_iter().flatten()
+/// Returns each operation, and whether it is a write.
+fn operations(path: &mut PathItem) -> impl Iterator<Item = (bool, &mut Operation)> {
+    let reads = [&mut path.get, &mut path.head].into_iter().flatten();
+    let writes = [&mut path.put, &mut path.post, &mut path.delete].into_iter().flatten();
+    reads.map(|read| (false, read)).chain(writes.map(|write| (true, write)))
+}
+
+/// Adds the responses of the layers and extractors, unless the operation has its own description of that status.
+fn add_common_responses(path: &str, is_write: bool, operation: &mut Operation) {
+    let has_body = operation.request_body.is_some();
+    let is_query = |it: &RefOr<Parameter>| matches!(it, RefOr::T(it) if it.parameter_in == ParameterIn::Query);
+    let has_query = operation.parameters.iter().flatten().any(is_query);
+    let names_file = path.starts_with("/files/{id}") || path.starts_with("/shares/{id}");
+    let has_json = |it: &RefOr<Response>| matches!(it, RefOr::T(it) if it.content.contains_key("application/json"));
+    let is_tagged =
+        !is_write && cache::tags_json(path) && operation.responses.responses.get("200").is_some_and(has_json);
+    let responses = [
+        (is_tagged, "304", "Not modified (If-None-Match)"),
+        (operation.security.is_some(), "401", "Authentication required"),
+        (is_write, "403", "Cross-origin request rejected"),
+        (names_file, "404", "The file does not exist, or you do not have access"),
+        (has_body, "408", "Timed out reading the request body"),
+        (has_body, "413", "The body is larger than 64 KiB"),
+        (has_body, "415", "The body must be uncompressed application/json"),
+        (has_query, "422", "A parameter is invalid"),
+    ];
+    for (_, status, description) in responses.into_iter().filter(|(applies, ..)| *applies) {
+        operation.responses.responses.entry(status.to_owned()).or_insert_with(|| Response::new(description).into());
+    }
 }
 
 fn add_problem(response: &mut Response) {

@@ -2,8 +2,7 @@
 
 use axum::Json;
 use axum::body::Body;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::{Response, StatusCode, header};
 use axum::response::IntoResponse;
 use serde::Deserialize;
@@ -16,15 +15,12 @@ use utoipa::IntoParams;
 
 use crate::error::ApiError;
 use crate::extract::json::{EmptyBody, JsonBody};
-use crate::extract::path::Path;
+use crate::extract::path::{Path, Query};
 use crate::{AppState, MonitorState};
 
 /// List local peers
 #[utoipa::path(get, path = "/peers", tag = "peers",
-    responses(
-        (status = 200, description = "This server's running and stopped peers", body = Vec<PeerOut>),
-        (status = 304, description = "Not modified (If-None-Match)"),
-    ))]
+    responses((status = 200, description = "This server's running and stopped peers", body = Vec<PeerOut>)))]
 pub(crate) async fn list(State(state): State<AppState>) -> Json<Vec<PeerOut>> {
     Json(state.hub.read(|overview| {
         let is_listed = |state: PeerState| state.is_ours() && state != PeerState::Origin;
@@ -41,7 +37,6 @@ pub(crate) async fn list(State(state): State<AppState>) -> Json<Vec<PeerOut>> {
     responses(
         (status = 201, description = "Peer started", body = PeerOut,
             headers(("location" = String, description = "The peer's path"))),
-        (status = 403, description = "Cross-origin request rejected"),
         (status = 408, description = "Timed out reading the request body"),
         (status = 409, description = "The maximum number of peers is already running"),
         (status = 413, description = "The body is larger than 64 KiB"),
@@ -79,7 +74,6 @@ pub struct RemoveQuery {
     params(("id" = String, Path, description = "Peer ID")),
     responses(
         (status = 200, description = "The peer's details", body = PeerDetailOut),
-        (status = 304, description = "Not modified (If-None-Match)"),
         (status = 404, description = "Peer not found"),
     ))]
 pub(crate) async fn detail(
@@ -97,17 +91,15 @@ pub(crate) async fn detail(
     params(("id" = String, Path, description = "Peer ID"), RemoveQuery),
     responses(
         (status = 204, description = "Peer stopped or deleted"),
-        (status = 403, description = "Cross-origin request rejected"),
         (status = 404, description = "Local peer not found"),
         (status = 409, description = "The peer is already stopped or, with `forget`, still running"),
-        (status = 422, description = "A parameter is invalid"),
     ))]
 pub(crate) async fn remove(
     State(state): State<AppState>,
     Path(id): Path<String>,
-    query: Result<Query<RemoveQuery>, QueryRejection>,
+    Query(query): Query<RemoveQuery>,
 ) -> Result<StatusCode, ApiError> {
-    let (supervisor, id, forget) = (state.swarm.clone(), peer_id(&id)?, query?.0.forget);
+    let (supervisor, id, forget) = (state.swarm.clone(), peer_id(&id)?, query.forget);
     let task =
         state.tasks.spawn(async move { if forget { supervisor.forget(id).await } else { supervisor.leave(id).await } });
     task.await??;
@@ -119,12 +111,8 @@ pub(crate) async fn remove(
     params(("id" = String, Path, description = "Peer ID")), request_body = PeerActionIn,
     responses(
         (status = 200, description = "The peer's state after the action", body = PeerOut),
-        (status = 403, description = "Cross-origin request rejected"),
         (status = 404, description = "Local peer not found"),
-        (status = 408, description = "Timed out reading the request body"),
         (status = 409, description = "The peer's current state does not allow the action"),
-        (status = 413, description = "The body is larger than 64 KiB"),
-        (status = 415, description = "The body must be uncompressed application/json"),
         (status = 422, description = "Unknown action or field"),
     ))]
 pub(crate) async fn act(
@@ -149,10 +137,7 @@ pub(crate) async fn act(
 /// Returns the current state of local peers, including the origin peer, and the last reported state of remote peers.
 /// Members that have never started appear only in `GET /machines`.
 #[utoipa::path(get, path = "/topology", tag = "peers",
-    responses(
-        (status = 200, description = "Peers and links", body = TopologyOut),
-        (status = 304, description = "Not modified (If-None-Match)"),
-    ))]
+    responses((status = 200, description = "Peers and links", body = TopologyOut)))]
 pub(crate) async fn topology(State(state): State<MonitorState>) -> Json<TopologyOut> {
     Json(state.hub.read(|overview: &Overview| TopologyOut {
         peers:

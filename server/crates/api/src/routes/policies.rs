@@ -4,17 +4,15 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::body::Body;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Extension, Query, State};
+use axum::extract::{Extension, State};
 use axum::http::header::IF_NONE_MATCH;
 use axum::http::{HeaderMap, Response, StatusCode};
 use axum::response::IntoResponse as _;
-use grapevine_base::flag_values;
+use grapevine_control::rollout::turns::Coordination;
+use grapevine_control::wire::policy::Policy;
+use grapevine_control::wire::rollout::StagesOut;
 use grapevine_storage::accounts::SignedIn;
 use serde::Deserialize;
-use shared::rollout::turns::Coordination;
-use shared::wire::policy::Policy;
-use shared::wire::rollout::StagesOut;
 use tokio::select;
 use tokio::time::{Instant, sleep_until};
 use utoipa::{IntoParams, ToSchema};
@@ -22,16 +20,15 @@ use utoipa::{IntoParams, ToSchema};
 use crate::error::ApiError;
 use crate::etag::{self, Tags};
 use crate::extract::json::JsonBody;
-use crate::extract::path::Path;
+use crate::extract::path::{Path, Query};
 use crate::middleware::audit::Subject;
 use crate::middleware::auth::{Caller, Publisher, StatusScope};
 use crate::middleware::scope::TokenScope;
+use crate::routes::deliveries::parse_wait;
 use crate::routes::files::{owned_file, run_to_completion};
 use crate::routes::names::qualify;
 use crate::{AppState, file_id, rollout_view};
 
-/// Bounds how long one request occupies a connection.
-const MAX_WAIT: Duration = Duration::from_mins(5);
 /// How long a wait collects the progress of an unsettled rollout, and how often it looks for another host's changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -40,8 +37,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
     params(("id" = String, Path, description = "File ID")),
     responses(
         (status = 200, description = "The policy", body = Policy),
-        (status = 304, description = "Not modified (If-None-Match)"),
-        (status = 401, description = "Authentication required"),
         (status = 404, description = "The file does not exist or has no policy, or you do not have access"),
     ))]
 pub(crate) async fn get_policy(
@@ -61,12 +56,7 @@ pub(crate) async fn get_policy(
     request_body = Policy,
     responses(
         (status = 200, description = "The stored policy", body = Policy),
-        (status = 401, description = "Authentication required"),
         (status = 403, description = "Only the owner may set the policy"),
-        (status = 404, description = "The file does not exist, or you do not have access"),
-        (status = 408, description = "Timed out reading the request body"),
-        (status = 413, description = "The body is larger than 64 KiB"),
-        (status = 415, description = "The body must be uncompressed application/json"),
         (status = 422, description = "A stage or a limit is invalid, or a field is unknown"),
     ))]
 pub(crate) async fn set_policy(
@@ -89,9 +79,7 @@ pub(crate) async fn set_policy(
     params(("id" = String, Path, description = "File ID")),
     responses(
         (status = 204, description = "The file has no policy"),
-        (status = 401, description = "Authentication required"),
         (status = 403, description = "Only the owner may clear the policy"),
-        (status = 404, description = "The file does not exist, or you do not have access"),
     ))]
 pub(crate) async fn clear_policy(
     State(state): State<AppState>,
@@ -108,8 +96,6 @@ pub(crate) async fn clear_policy(
     params(("name" = String, Path, description = "The name, which may contain slashes")),
     responses(
         (status = 200, description = "The policy", body = Policy),
-        (status = 304, description = "Not modified (If-None-Match)"),
-        (status = 401, description = "Authentication required"),
         (status = 404, description = "The name has no policy"),
         (status = 422, description = "The name is invalid"),
     ))]
@@ -129,11 +115,7 @@ pub(crate) async fn get_named(
     request_body = Policy,
     responses(
         (status = 200, description = "The stored policy", body = Policy),
-        (status = 401, description = "Authentication required"),
         (status = 403, description = "The token does not allow it"),
-        (status = 408, description = "Timed out reading the request body"),
-        (status = 413, description = "The body is larger than 64 KiB"),
-        (status = 415, description = "The body must be uncompressed application/json"),
         (status = 422, description = "The name, a stage or a limit is invalid, or a field is unknown"),
     ))]
 pub(crate) async fn set_named(
@@ -153,7 +135,6 @@ pub(crate) async fn set_named(
     params(("name" = String, Path, description = "The name, which may contain slashes")),
     responses(
         (status = 204, description = "The name has no policy"),
-        (status = 401, description = "Authentication required"),
         (status = 403, description = "The token does not allow it"),
         (status = 422, description = "The name is invalid"),
     ))]
@@ -185,8 +166,6 @@ pub(crate) struct StagesQuery {
     params(("id" = String, Path, description = "File ID"), StagesQuery),
     responses(
         (status = 200, description = "The rollout, open or not", body = StagesOut),
-        (status = 304, description = "Not modified (If-None-Match)"),
-        (status = 401, description = "Authentication required"),
         (status = 404, description = "The file does not exist or has had no staged rollout, or you do not have access"),
         (status = 422, description = "`wait` is invalid"),
     ))]
@@ -196,10 +175,10 @@ pub(crate) async fn get_stages(
     identity: Option<Extension<SignedIn>>,
     Path(id): Path<String>,
     headers: HeaderMap,
-    query: Result<Query<StagesQuery>, QueryRejection>,
+    Query(query): Query<StagesQuery>,
 ) -> Result<Json<StagesOut>, ApiError> {
     let started = Instant::now();
-    let deadline = started + query?.wait.as_deref().map_or(Ok(Duration::ZERO), parse_wait)?;
+    let deadline = started + query.wait.as_deref().map_or(Ok(Duration::ZERO), parse_wait)?;
     let id = file_id(&id)?;
     let known = Tags::read(&headers, &IF_NONE_MATCH);
     let shutdown = state.tasks.token();
@@ -233,12 +212,6 @@ pub(crate) async fn get_stages(
     }
 }
 
-fn parse_wait(text: &str) -> Result<Duration, ApiError> {
-    let wait = flag_values::duration(text).map_err(|reason| ApiError::Invalid(format!("invalid `wait`: {reason}")))?;
-    let too_long = || ApiError::Invalid("`wait` must be at most 5m; repeat the request to wait longer".to_owned());
-    (wait <= MAX_WAIT).then_some(wait).ok_or_else(too_long)
-}
-
 #[derive(Debug, Clone, Copy, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Action {
@@ -264,7 +237,6 @@ pub(crate) struct UndoQuery {
     params(("id" = String, Path, description = "File ID"), ("action" = inline(Action), Path, description = "What to do"), UndoQuery),
     responses(
         (status = 200, description = "The rollout", body = StagesOut),
-        (status = 401, description = "Authentication required"),
         (status = 403, description = "Only the owner may control the rollout"),
         (status = 404, description = "The file or the action does not exist, or you do not have access"),
         (status = 409, description = "The file has no open rollout"),
@@ -276,9 +248,8 @@ pub(crate) async fn control(
     Publisher(actor): Publisher,
     Path((id, action)): Path<(String, Action)>,
     scope: TokenScope,
-    query: Result<Query<UndoQuery>, QueryRejection>,
+    Query(UndoQuery { now }): Query<UndoQuery>,
 ) -> Result<Response<Body>, ApiError> {
-    let Query(UndoQuery { now }) = query?;
     scope.forbid("bypass the turns", now)?;
     if now && !matches!(action, Action::Abort) {
         return Err(ApiError::Invalid("`now` applies only to an abort".to_owned()));
@@ -305,7 +276,8 @@ pub(crate) async fn control(
     let (changed, _) = run_to_completion(&state, async move { store.coordinate(id, change).await }).await?;
     let rollout = changed.rollout.ok_or_else(not_open)?;
     state.swarm.fleet().wake_rollouts();
-    let is_aborted = matches!((action, &rollout.state), (Action::Abort, shared::wire::rollout::State::Aborted(_)));
+    let is_aborted =
+        matches!((action, &rollout.state), (Action::Abort, grapevine_control::wire::rollout::State::Aborted(_)));
     if !(rollout.is_open() || is_aborted) {
         return Err(not_open());
     }

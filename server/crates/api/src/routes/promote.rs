@@ -6,6 +6,8 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, Response, StatusCode};
 use grapevine_base::names::QualifiedName;
+use grapevine_control::wire::publication::{CandidateOut, PublishOut};
+use grapevine_control::wire::releases::{Note, Origin, PromoteIn};
 use grapevine_storage::store::NewContent;
 use grapevine_storage::store::commit::{Request, Target};
 use grapevine_storage::store::error::{NameConflict, StoreError};
@@ -16,9 +18,6 @@ use grapevine_storage::store::releases::Release;
 use grapevine_storage::store::status::FileScope;
 use shared::ids::Version;
 use shared::wire::directory::MEDIA_TYPE;
-use shared::wire::names::PublishOut;
-use shared::wire::releases::{Note, Origin, PromoteIn};
-use shared::wire::rollout::CandidateOut;
 
 use crate::error::ApiError;
 use crate::extract::json::JsonBody;
@@ -47,16 +46,11 @@ use crate::{AppState, file_id, memory, publishing};
                 ("etag" = String, description = "The version in quotes"))),
         (status = 202, description = "The target has a policy, and a staged rollout has started", body = CandidateOut,
             headers(("location" = String, description = "The rollout's path"))),
-        (status = 401, description = "Authentication required"),
-        (status = 403, description = "Cross-origin request rejected"),
         (status = 404, description = "The file or version does not exist, or you do not have access"),
-        (status = 408, description = "Timed out reading the request body"),
         (status = 409, description = "The version's content was pruned, only one of the two is a directory, no online \
             machine could try a candidate, more machines could read the target, or without `version`, the source has \
             failed everywhere or has an open or aborted rollout"),
         (status = 410, description = "The file that this idempotency key changed has been deleted"),
-        (status = 413, description = "The body is larger than 64 KiB"),
-        (status = 415, description = "The body must be uncompressed application/json"),
         (status = 422, description = "The target, version or message is invalid, or a field is unknown"),
         (status = 500, description = "The version's content is missing or corrupt on the server's disk"),
         (status = 503, description = "The catalogue was moved or removed, or a commit failed and may still take effect"),
@@ -129,9 +123,7 @@ async fn publish(
     responses(
         (status = 202, description = "The rollout has started", body = CandidateOut,
             headers(("location" = String, description = "The rollout's path"))),
-        (status = 401, description = "Authentication required"),
         (status = 403, description = "Only the owner may retry the rollout"),
-        (status = 404, description = "The file does not exist, or you do not have access"),
         (status = 409, description = "The file has no aborted rollout or no policy, or no online machine could try it"),
         (status = 412, description = "The candidate or the policy was removed at the same time"),
         (status = 500, description = "The candidate is missing or corrupt on the server's disk"),

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use axum::Json;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use grapevine_p2p::resigning::authentic_entries;
 use serde::Deserialize;
 use shared::wire::condition::Condition;
@@ -15,6 +14,8 @@ use utoipa::IntoParams;
 use crate::AppState;
 use crate::error::ApiError;
 use crate::extract::json::{EmptyBody, JsonBody};
+use crate::extract::path::Query;
+use crate::routes::files::run_to_completion;
 
 /// Query parameters for recovery.
 #[derive(Debug, Deserialize, IntoParams)]
@@ -33,7 +34,6 @@ pub struct RecoverQuery {
 #[utoipa::path(post, path = "/recover", tag = "files", params(RecoverQuery),
     responses(
         (status = 200, description = "Catalogue updated; missing content is being fetched from peers", body = RecoverOut),
-        (status = 403, description = "Cross-origin request rejected"),
         (status = 408, description = "Timed out reading the request body"),
         (status = 413, description = "The body is larger than 64 KiB"),
         (status = 415, description = "The body must be uncompressed application/json"),
@@ -43,12 +43,12 @@ pub struct RecoverQuery {
     ))]
 pub(crate) async fn recover(
     State(state): State<AppState>,
-    query: Result<Query<RecoverQuery>, QueryRejection>,
+    Query(query): Query<RecoverQuery>,
     body: Result<Option<JsonBody<EmptyBody>>, ApiError>,
 ) -> Result<Json<RecoverOut>, ApiError> {
     let _nothing = body?;
     let local_id = state.store.node();
-    let origin = query?.0.origin.map_or(Ok(local_id), |id| id.parse());
+    let origin = query.origin.map_or(Ok(local_id), |id| id.parse());
     let origin = origin.map_err(|error| ApiError::Invalid(format!("`origin` must be a server ID: {error}")))?;
     let silent = || ApiError::PeerSilent("the origin peer is too busy to list its files; retry later".to_owned());
     let known = authentic_entries(&state.swarm).await.ok_or_else(silent)?;
@@ -59,9 +59,7 @@ pub(crate) async fn recover(
         *elsewhere.entry(update.origin.to_string()).or_default() += 1;
     }
     let store = state.store.clone();
-    // Use a task so that recovery completes even if the client disconnects.
-    let task = state.tasks.spawn(async move { store.recover(&known, origin).await });
-    let files = task.await??;
+    let files = run_to_completion(&state, async move { store.recover(&known, origin).await }).await?;
     state.swarm.fleet().recover_policies(&state.store).await?;
     if origin == local_id {
         state.hub.clear(Condition::Restoring);

@@ -2,21 +2,20 @@
 
 use axum::Json;
 use axum::body::Body;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::Response;
 use axum::response::IntoResponse as _;
 use grapevine_base::clock;
+use grapevine_control::wire::release_status::{ReleaseOut, ReleaseState};
 use grapevine_fleet::{Listed, Listing};
 use grapevine_storage::store::releases::Release;
 use serde::Deserialize;
 use shared::ids::PeerId;
-use shared::wire::release_status::{ReleaseOut, ReleaseState};
 use tokio::task::yield_now;
 use utoipa::IntoParams;
 
 use crate::error::ApiError;
-use crate::extract::path::Path;
+use crate::extract::path::{Path, Query};
 use crate::headers::pagination;
 use crate::middleware::auth::StatusScope;
 use crate::middleware::scope::TokenScope;
@@ -46,17 +45,13 @@ pub(crate) struct ReleasesQuery {
     responses(
         (status = 200, description = "A page of names", body = Vec<ReleaseOut>,
             headers(("link" = String, description = "URL of the next page, if any"))),
-        (status = 304, description = "Not modified (If-None-Match)"),
-        (status = 401, description = "Authentication required"),
-        (status = 422, description = "A parameter is invalid"),
     ))]
 pub(crate) async fn list(
     State(state): State<AppState>,
     StatusScope(scope): StatusScope,
     token: TokenScope,
-    query: Result<Query<ReleasesQuery>, QueryRejection>,
+    Query(ReleasesQuery { limit, after, machine }): Query<ReleasesQuery>,
 ) -> Result<Response<Body>, ApiError> {
-    let Query(ReleasesQuery { limit, after, machine }) = query?;
     let limit = pagination::limit(limit)?;
     let page_size = usize::try_from(limit).unwrap_or(usize::MAX);
     let only = machine.as_deref().map(str::parse::<PeerId>).transpose();
@@ -90,12 +85,7 @@ pub(crate) async fn list(
 /// Returns the state and live version of every machine that deploys the name, with any staged rollout.
 #[utoipa::path(get, path = "/files/{id}/release", tag = "rollouts", security((), ("user" = [])),
     params(("id" = String, Path, description = "File ID")),
-    responses(
-        (status = 200, description = "The name and its machines", body = ReleaseOut),
-        (status = 304, description = "Not modified (If-None-Match)"),
-        (status = 401, description = "Authentication required"),
-        (status = 404, description = "The file does not exist, or you do not have access"),
-    ))]
+    responses((status = 200, description = "The name and its machines", body = ReleaseOut)))]
 pub(crate) async fn get(
     State(state): State<AppState>,
     StatusScope(scope): StatusScope,

@@ -8,13 +8,15 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{Response, header};
 use axum::response::IntoResponse as _;
+use grapevine_control::wire::delivery::DeliveryMachine;
+use grapevine_control::wire::machine::MachineOut;
 use grapevine_fleet::LegacyProbes;
 use grapevine_net::pki::receipts;
 use grapevine_p2p::transfer::blob_client::{self, BlobClient};
 use grapevine_storage::store::metadata::FileRecord;
 use shared::content::manifest::Manifest;
 use shared::ids::PeerId;
-use shared::wire::fleet::{MachineOut, MachineState, RolloutMachine};
+use shared::wire::fleet::MachineState;
 use shared::wire::receipts::ReceiptsOut;
 use shared::wire::rest::{HolderOut, HoldersOut};
 use tokio::time::{Instant, timeout_at};
@@ -35,8 +37,6 @@ use crate::{AppState, file_id, memory};
     params(("id" = String, Path, description = "File ID")),
     responses(
         (status = 200, description = "The peers that hold all or part of the file", body = HoldersOut),
-        (status = 401, description = "Authentication required"),
-        (status = 404, description = "The file does not exist, or you do not have access"),
         (status = 409, description = "The file has not been chunked yet, for example just after a server upgrade"),
     ))]
 pub(crate) async fn holders(
@@ -47,10 +47,10 @@ pub(crate) async fn holders(
 ) -> Result<Json<HoldersOut>, ApiError> {
     let (file, latest) = state.store.file_in(scope, file_id(&id)?, None).await?;
     let (fleet, manifest) = (state.swarm.fleet(), manifest(&state, &file).await?);
-    let roster: BTreeMap<_, _> = fleet.machines().into_iter().map(|machine| (machine.id, machine)).collect();
+    let roster: BTreeMap<_, _> = fleet.roster().into_iter().map(|machine| (machine.id, machine)).collect();
     let PeerResponses { mut responses, mut asked, mut silent } =
         probe::held_bytes(&state, &file, peers_without_reports(&state, &roster), &manifest).await?;
-    for RolloutMachine { id, held_bytes, .. } in fleet.rollout(&file, latest, &LegacyProbes::default()).machines {
+    for DeliveryMachine { id, held_bytes, .. } in fleet.delivery(&file, latest, &LegacyProbes::default()).machines {
         let Some(machine) = roster.get(&id).filter(|machine| probe_address(machine).is_none()) else { continue };
         match machine.state {
             MachineState::Online => {
@@ -97,8 +97,6 @@ fn peers_without_reports(state: &AppState, roster: &BTreeMap<PeerId, MachineOut>
     params(("id" = String, Path, description = "File ID")),
     responses(
         (status = 200, description = "The signed receipts", body = ReceiptsOut),
-        (status = 401, description = "Authentication required"),
-        (status = 404, description = "The file does not exist, or you do not have access"),
         (status = 409, description = "The server is not in a cluster with a CA, or the file has not been chunked yet"),
     ))]
 pub(crate) async fn receipts(
@@ -132,7 +130,6 @@ pub(crate) async fn receipts(
     responses(
         (status = 200, description = "The file content", body = Vec<u8>, content_type = "application/octet-stream",
             headers(("etag" = String, description = "The version in quotes"))),
-        (status = 401, description = "Authentication required"),
         (status = 404, description = "The peer or file does not exist, or you do not have access"),
         (status = 409, description = "The peer does not have a complete copy of this version"),
         (status = 502, description = "The peer did not respond"),

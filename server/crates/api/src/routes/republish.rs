@@ -1,8 +1,7 @@
 //! Routes to republish the catalogue and requeue dead letters.
 
 use axum::Json;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::StatusCode;
 use jiff::Timestamp;
 use serde::Deserialize;
@@ -12,6 +11,8 @@ use utoipa::IntoParams;
 use crate::AppState;
 use crate::error::ApiError;
 use crate::extract::json::{EmptyBody, JsonBody};
+use crate::extract::path::Query;
+use crate::routes::files::run_to_completion;
 
 /// Query parameters for republishing.
 #[derive(Debug, Deserialize, IntoParams)]
@@ -29,7 +30,6 @@ pub struct RepublishQuery {
 #[utoipa::path(post, path = "/republish", tag = "files", params(RepublishQuery),
     responses(
         (status = 202, description = "Events queued for the broker", body = RepublishOut),
-        (status = 403, description = "Cross-origin request rejected"),
         (status = 408, description = "Timed out reading the request body"),
         (status = 409, description = "A republish is already in progress"),
         (status = 413, description = "The body is larger than 64 KiB"),
@@ -39,18 +39,16 @@ pub struct RepublishQuery {
     ))]
 pub(crate) async fn republish(
     State(state): State<AppState>,
-    query: Result<Query<RepublishQuery>, QueryRejection>,
+    Query(query): Query<RepublishQuery>,
     body: Result<Option<JsonBody<EmptyBody>>, ApiError>,
 ) -> Result<(StatusCode, Json<RepublishOut>), ApiError> {
     let _nothing = body?;
-    let since: Option<Timestamp> = query?.0.since.map(|since| since.parse()).transpose().map_err(|error| {
+    let since: Option<Timestamp> = query.since.map(|since| since.parse()).transpose().map_err(|error| {
         ApiError::Invalid(format!("`since` must be an RFC 3339 time such as 2026-11-28T06:00:00Z: {error}"))
     })?;
     let since_ms = since.map_or(0, |since| u64::try_from(since.as_millisecond()).unwrap_or_default());
     let store = state.store.clone();
-    // Use a task so that republishing completes even if the client disconnects.
-    let task = state.tasks.spawn(async move { store.republish(since_ms).await });
-    let versions = task.await??;
+    let versions = run_to_completion(&state, async move { store.republish(since_ms).await }).await?;
     Ok((StatusCode::ACCEPTED, Json(RepublishOut { versions })))
 }
 
@@ -61,7 +59,6 @@ pub(crate) async fn republish(
 #[utoipa::path(post, path = "/requeue", tag = "files",
     responses(
         (status = 202, description = "Messages requeued", body = RequeueOut),
-        (status = 403, description = "Cross-origin request rejected"),
         (status = 408, description = "Timed out reading the request body"),
         (status = 413, description = "The body is larger than 64 KiB"),
         (status = 415, description = "The body must be uncompressed application/json"),

@@ -11,7 +11,7 @@ use crate::error::ApiError;
 use crate::extract::json::JsonBody;
 use crate::extract::path::Path;
 use crate::middleware::auth::Caller;
-use crate::routes::files::owned_file;
+use crate::routes::files::{owned_file, run_to_completion};
 use crate::{AppState, file_id};
 
 /// Share a file with another user
@@ -21,12 +21,7 @@ use crate::{AppState, file_id};
     params(("id" = String, Path, description = "File ID")), request_body = ShareIn,
     responses(
         (status = 201, description = "File shared", body = ShareOut),
-        (status = 401, description = "Authentication required"),
         (status = 403, description = "Only the owner may share the file"),
-        (status = 404, description = "The file does not exist, or you do not have access"),
-        (status = 408, description = "Timed out reading the request body"),
-        (status = 413, description = "The body is larger than 64 KiB"),
-        (status = 415, description = "The body must be uncompressed application/json"),
         (status = 422, description = "The user ID is missing, invalid, the owner's or without an account, or a field is unknown"),
     ))]
 pub(crate) async fn share(
@@ -44,9 +39,7 @@ pub(crate) async fn share(
         )));
     }
     let store = state.store.clone();
-    // Use a task so that the event is emitted even if the client disconnects.
-    let task = state.tasks.spawn(async move { store.share(file, user, target).await });
-    let share = task.await??;
+    let share = run_to_completion(&state, async move { store.share(file, user, target).await }).await?;
     Ok((StatusCode::CREATED, Json(describe(&share))))
 }
 
@@ -55,10 +48,7 @@ pub(crate) async fn share(
     params(("id" = String, Path, description = "File ID")),
     responses(
         (status = 200, description = "The file's shares", body = Vec<ShareOut>),
-        (status = 304, description = "Not modified (If-None-Match)"),
-        (status = 401, description = "Authentication required"),
         (status = 403, description = "Only the owner may list shares"),
-        (status = 404, description = "The file does not exist, or you do not have access"),
     ))]
 pub(crate) async fn list(
     State(state): State<AppState>,
@@ -74,7 +64,6 @@ pub(crate) async fn list(
     params(("id" = String, Path, description = "File ID"), ("user" = String, Path, description = "User ID")),
     responses(
         (status = 204, description = "Share revoked"),
-        (status = 401, description = "Authentication required"),
         (status = 403, description = "Only the owner may revoke a share"),
         (status = 404, description = "The file or share does not exist, or you do not have access"),
     ))]

@@ -8,10 +8,10 @@ use axum::http::{HeaderMap, Response, StatusCode};
 use axum::response::{AppendHeaders, Html, IntoResponse as _, Redirect};
 use axum::routing::get;
 use axum::{Form, Router};
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_storage::accounts::SignedIn;
 use grapevine_storage::accounts::sessions::{Session, Sessions};
 use serde::Deserialize;
-use tokio::task::spawn_blocking;
 
 use crate::error::ApiError;
 use crate::headers::{cookies, csp};

@@ -6,10 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::rejection::QueryRejection;
 use axum::extract::ws::rejection::WebSocketUpgradeRejection;
 use axum::extract::ws::{CloseFrame, Message, WebSocket, WebSocketUpgrade, close_code};
-use axum::extract::{Extension, Query, State};
+use axum::extract::{Extension, State};
 use axum::http::Response;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse as _;
@@ -32,6 +31,7 @@ use tracing::{debug, warn};
 use utoipa::IntoParams;
 
 use crate::error::ApiError;
+use crate::extract::path::Query;
 use crate::middleware::scope::TokenScope;
 use crate::visibility::Visibility;
 use crate::{MIN_COMPRESS_BYTES, MonitorState};
@@ -87,7 +87,6 @@ pub(crate) struct RecordingQuery {
     responses(
         (status = 101, description = "WebSocket established"),
         (status = 403, description = "Cross-origin request rejected"),
-        (status = 422, description = "A parameter is invalid"),
         (status = 426, description = "The request is not a WebSocket handshake"),
     ))]
 pub(crate) async fn stream(
@@ -95,11 +94,10 @@ pub(crate) async fn stream(
     identity: Option<Extension<SignedIn>>,
     session: Option<Extension<Session>>,
     scope: TokenScope,
-    query: Result<Query<StreamQuery>, QueryRejection>,
+    Query(StreamQuery { began_ms, after, compressed, format, releases }): Query<StreamQuery>,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Result<Response<Body>, ApiError> {
     let upgrade = upgrade.map_err(|_not_a_handshake| ApiError::NotAWebSocket)?;
-    let Query(StreamQuery { began_ms, after, compressed, format, releases }) = query?;
     let position = began_ms.zip(after).map(|(began_ms, seq)| StreamPosition { began_ms, seq });
     let identity = identity.map(|Extension(identity)| identity);
     let subscriber = Subscriber {
@@ -124,15 +122,12 @@ pub(crate) async fn stream(
 /// Returns event stream frames: an initial snapshot and up to 20,000 events. The dashboard can replay a saved
 /// recording.
 #[utoipa::path(get, path = "/recording", tag = "stream", params(RecordingQuery),
-    responses(
-        (status = 200, description = "An array of frames, as in `/ws`", content_type = "application/json"),
-        (status = 422, description = "A parameter is invalid"),
-    ))]
+    responses((status = 200, description = "An array of frames, as in `/ws`", content_type = "application/json")))]
 pub(crate) async fn recording(
     State(state): State<MonitorState>,
-    query: Result<Query<RecordingQuery>, QueryRejection>,
+    Query(query): Query<RecordingQuery>,
 ) -> Result<Response<Body>, ApiError> {
-    let json = state.hub.recording_in(query?.format).await.map_err(|error| ApiError::Internal(error.into()))?;
+    let json = state.hub.recording_in(query.format).await.map_err(|error| ApiError::Internal(error.into()))?;
     Ok(([(CONTENT_TYPE, "application/json")], json).into_response())
 }
 

@@ -57,17 +57,13 @@ fn render(markdown: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use shared::wire::condition::{Condition, Severity};
-    use shared::wire::deploy_status::DeployCondition;
-    use shared::wire::notification::NOTIFICATIONS_FAILING;
+    use grapevine_control::wire::condition_code::ConditionCode;
 
     use super::*;
 
     #[test]
     fn every_condition_has_an_anchor_and_its_severity() {
-        let released = Condition::ALL.map(|condition| (condition.code(), condition.severity().code()));
-        let added = DeployCondition::ALL.map(|condition| (condition.code(), Severity::Warning.code()));
-        for (code, severity) in released.into_iter().chain(added).chain([(NOTIFICATIONS_FAILING, "warning")]) {
+        for (code, severity) in ConditionCode::all().map(|condition| (condition.code(), condition.severity().code())) {
             let start =
                 format!("<h3 id=\"{code}\"><code>{code}</code></h3>\n<ul>\n<li><strong>Severity:</strong> {severity}<");
             assert!(PAGE.contains(&start), "TROUBLESHOOTING.md needs a section for {code} with severity {severity}");

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use grapevine_storage::store::deployments::VersionResults;
+use grapevine_control::rollout::last_good::judge;
+use grapevine_control::wire::deploy_status::VersionOut;
 use grapevine_storage::store::metadata::FileRecord;
 use grapevine_storage::store::notes::VersionNotes;
-use shared::rollout::last_good::judge;
-use shared::wire::deploy_status::VersionOut;
 
 use crate::AppState;
 use crate::error::ApiError;
@@ -28,13 +27,12 @@ pub(crate) async fn page(
     fleet.record_deployments().await;
     let results = state.store.version_results(latest.id.clone(), first..=newest).await?;
     let mut notes = state.store.notes(latest.id.clone(), first..=newest).await?;
-    // A machine in a trial reports the base as its live version, because it may return to it.
-    let on_candidate = fleet.on_candidate(&latest.id, newest);
+    let running = fleet.running(&latest.id);
     let describe = |record: &FileRecord| {
         let file = if record.version == newest { describe_latest(fleet, record) } else { describe(record) };
-        let VersionResults { outcome, running, .. } = results.get(&record.version).cloned().unwrap_or_default();
+        let outcome = results.get(&record.version).and_then(|results| results.outcome);
         let VersionNotes { note, aborted } = notes.remove(&record.version.0).unwrap_or_default();
-        let running = if record.version == newest { running.saturating_sub(on_candidate) } else { running };
+        let running = running.get(&record.version).copied().unwrap_or(0);
         VersionOut { file, outcome, running, objection: None, last_good: None, note, aborted }
     };
     let mut versions: Vec<_> = all.into_values().rev().map(describe).collect();

@@ -8,6 +8,7 @@ use std::sync::Barrier;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use grapevine_base::blocking::spawn_blocking;
 use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
 
@@ -47,7 +48,7 @@ pub(super) async fn measure(source: PathBuf, dir: PathBuf, nodes: usize) -> io::
         copies.iter().try_for_each(std::fs::remove_file)?;
         Ok((floor, ideal))
     };
-    tokio::task::spawn_blocking(measured).await.map_err(io::Error::other)?
+    spawn_blocking(measured).await.map_err(io::Error::other)?
 }
 
 type Job<'a> = Box<dyn FnOnce() -> io::Result<()> + Send + 'a>;

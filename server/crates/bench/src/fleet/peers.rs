@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use grapevine_base::log_lines::LISTENING;
+use grapevine_control::wire::delivery::DeliveryMachine;
 use jiff::Timestamp;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
 use shared::ids::Version;
-use shared::wire::fleet::{MachineState, RolloutMachine};
+use shared::wire::fleet::MachineState;
 use shared::wire::rest::FileOut;
 use tokio::process::Child;
 use tokio::time::sleep;
@@ -87,7 +88,7 @@ impl Peer {
         let started = Instant::now();
         self.signal(signal)?;
         let is_offline =
-            |machine: &RolloutMachine| machine.name == self.name && machine.machine_state == MachineState::Offline;
+            |machine: &DeliveryMachine| machine.name == self.name && machine.machine_state == MachineState::Offline;
         server.wait_for("a signalled machine to be offline", file, 1, is_offline).await?;
         Ok(started.elapsed().as_secs_f64() * 1000.0)
     }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use grapevine_base::names::name_key;
+use grapevine_control::wire::release_status::{ReleaseOut, ReleaseState};
 use serde::Serialize;
-use shared::wire::release_status::{ReleaseOut, ReleaseState};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 

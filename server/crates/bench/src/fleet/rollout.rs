@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use grapevine_base::names::name_key;
+use grapevine_control::wire::policy::{Policy, Stage};
+use grapevine_control::wire::rollout::{StagesOut, StagesState};
 use serde::Serialize;
 use shared::ids::Version;
-use shared::wire::policy::{Policy, Stage};
-use shared::wire::rollout::{StagesOut, StagesState};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 

@@ -7,12 +7,13 @@ use std::time::{Duration, Instant};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use grapevine_base::log_lines::{LISTENING, READY};
 use grapevine_base::shutdown::Tasks;
+use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
 use grapevine_net::pki::open_invitations::Terms;
 use grapevine_net::pki::{self, admin};
 use jiff::Timestamp;
 use shared::ids::ClusterName;
 use shared::wire::enrolment::Role;
-use shared::wire::fleet::{MachineState, RolloutMachine, RolloutOut, RolloutState};
+use shared::wire::fleet::{MachineState, RolloutState};
 use shared::wire::labels::Labels;
 use shared::wire::rest::FileOut;
 use tempfile::TempDir;
@@ -69,7 +70,7 @@ impl Server {
         uploads.buffered(CONCURRENT_UPLOADS).try_collect().await
     }
 
-    pub(crate) async fn rollout(&self, file: &FileOut) -> Result<RolloutOut, BenchError> {
+    pub(crate) async fn rollout(&self, file: &FileOut) -> Result<DeliveryOut, BenchError> {
         self.rest.get(&format!("/files/{}/rollout", file.id)).await
     }
 
@@ -79,7 +80,7 @@ impl Server {
         what: &'static str,
         file: &FileOut,
         count: usize,
-        condition: impl Fn(&RolloutMachine) -> bool,
+        condition: impl Fn(&DeliveryMachine) -> bool,
     ) -> Result<(), BenchError> {
         let started = Instant::now();
         while self.rollout(file).await?.machines.iter().filter(|machine| condition(machine)).count() != count {
@@ -100,7 +101,7 @@ impl Server {
     pub(crate) async fn restart(&mut self, file: &FileOut, running: usize) -> Result<f64, BenchError> {
         let (started, since) = (Instant::now(), Timestamp::now());
         self.process = spawn(self.dir.path(), [self.peer_addr.port(), self.rest.addr.port()], &self.readers).await?.0;
-        let has_reported = |machine: &RolloutMachine| {
+        let has_reported = |machine: &DeliveryMachine| {
             is_up_to_date(machine) && machine.last_seen.as_ref().and_then(|time| time.parse().ok()) > Some(since)
         };
         self.wait_for("machines to reconnect", file, running, has_reported).await?;
@@ -109,11 +110,11 @@ impl Server {
     }
 }
 
-pub(crate) fn is_online(machine: &RolloutMachine) -> bool {
+pub(crate) fn is_online(machine: &DeliveryMachine) -> bool {
     machine.machine_state == MachineState::Online
 }
 
-pub(crate) fn is_up_to_date(machine: &RolloutMachine) -> bool {
+pub(crate) fn is_up_to_date(machine: &DeliveryMachine) -> bool {
     is_online(machine) && machine.state == RolloutState::Done
 }
 

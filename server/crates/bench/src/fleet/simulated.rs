@@ -9,6 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_base::identity::Key;
+use grapevine_control::wire::deploy_report::{Content, DeploymentReport, Health};
+use grapevine_control::wire::deploy_status::Details;
+use grapevine_control::wire::status_message::{ToMachine, ToServer};
+use grapevine_control::wire::trial::{Candidate, Offer, Order, Progress, TrialReport};
 use grapevine_fleet::link::{Link, LinkError};
 use grapevine_net::dial::HostPort;
 use grapevine_net::pki::Cluster;
@@ -17,14 +21,10 @@ use grapevine_net::pki::credentials::Credentials;
 use shared::backoff::Backoff;
 use shared::ids::{PeerId, Version};
 use shared::rng::Rng;
-use shared::wire::deploy_report::{Content, DeploymentReport, Health};
-use shared::wire::deploy_status::Details;
 use shared::wire::rest::FileOut;
 use shared::wire::status::{
-    Arrival, DigestKey, Digests, FileReport, HEARTBEAT, Hello, MachineInfo, NameKey, Phase, Revision,
+    Arrival, DigestKey, Digests, FileReport, HEARTBEAT, Hello, MachineInfo, NameKey, Phase, Revision, paginate,
 };
-use shared::wire::status_message::{ToMachine, ToServer, pages};
-use shared::wire::trial::{Candidate, Offer, Order, Progress, TrialReport};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::BenchError;
@@ -53,7 +53,7 @@ impl Catalogue {
     }
 
     fn reports_in(&self, buckets: u64) -> impl Iterator<Item = ToServer> + Send {
-        pages(self.files.iter().filter(move |(key, _)| key.is_in(buckets)).map(|(_, report)| report.clone()))
+        paginate(self.files.iter().filter(move |(key, _)| key.is_in(buckets)).map(|(_, report)| report.clone()))
             .map(ToServer::Files)
     }
 }

@@ -4,16 +4,17 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use grapevine_base::names::{Name, QualifiedName};
+use grapevine_control::wire::deploy_status::VersionOut;
+use grapevine_control::wire::publication::PublishOut;
+use grapevine_control::wire::releases::{DiffOut, PromoteIn};
 use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH, RANGE};
 use reqwest::{Body, Method, RequestBuilder, Response, StatusCode};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use shared::ids::{ChunkHash, ContentHash, UserId};
 use shared::wire::delta_upload;
-use shared::wire::deploy_status::VersionOut;
-use shared::wire::names::{PublishOut, RollbackIn};
-use shared::wire::releases::{DiffOut, PromoteIn};
-use shared::wire::rest::{FileOut, MeOut};
-use shared::wire::rollout::WithStages;
+use shared::wire::identity::IdentityOut;
+use shared::wire::names::RollbackIn;
+use shared::wire::rest::FileOut;
 use tokio::time::timeout;
 
 use crate::client::routes::{parameter, percent_encode};
@@ -39,13 +40,10 @@ pub(crate) struct KnownChunks {
     pub(crate) is_prefetched: bool,
 }
 
-/// A version, or a candidate with its rollout.
-pub(crate) type Committed = WithStages<PublishOut>;
-
 /// The outcome that the server reports for a push ID.
 #[derive(Debug)]
 pub(crate) enum CommitState {
-    Done(Box<Committed>),
+    Done(Box<PublishOut>),
     InProgress,
     /// None has taken effect on a host that remembers IDs. Those up to release 0.3.0 do not.
     Absent,
@@ -77,7 +75,7 @@ impl Client {
         Self { user, ..self.clone() }
     }
 
-    pub(crate) async fn me(&self) -> Result<MeOut, ClientError> {
+    pub(crate) async fn me(&self) -> Result<IdentityOut, ClientError> {
         self.fetch(Method::GET, "/me", REQUEST_TIMEOUT).await?.json()
     }
 
@@ -122,14 +120,14 @@ impl Client {
         version: u64,
         is_now: bool,
         id: &str,
-    ) -> Result<Committed, ClientError> {
+    ) -> Result<PublishOut, ClientError> {
         let query = if is_now { "?now=true" } else { "" };
         let request = self.request(Method::POST, &format!("/files/{}/rollback{query}", percent_encode(&latest.id)));
         let request = request.header(IF_MATCH, etag(latest)).header(IDEMPOTENCY_KEY, id).json(&RollbackIn { version });
         self.exchange(request, STALL_TIMEOUT).await?.json()
     }
 
-    pub(crate) async fn promote(&self, source: &str, body: &PromoteIn, id: &str) -> Result<Committed, ClientError> {
+    pub(crate) async fn promote(&self, source: &str, body: &PromoteIn, id: &str) -> Result<PublishOut, ClientError> {
         let request = self.request(Method::POST, &format!("/files/{}/promote", percent_encode(source)));
         self.exchange(request.header(IDEMPOTENCY_KEY, id).json(body), CONTENT_TIMEOUT).await?.json()
     }

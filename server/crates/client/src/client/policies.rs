@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
 use grapevine_base::names::Name;
+use grapevine_control::wire::policy::Policy;
+use grapevine_control::wire::release_status::ReleaseOut;
+use grapevine_control::wire::rollout::StagesOut;
 use reqwest::header::{ETAG, HeaderValue, IF_NONE_MATCH};
 use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
@@ -11,10 +14,7 @@ use shared::ids::UserId;
 use shared::wire::accounts::UserOut;
 use shared::wire::identity::IdentityOut;
 use shared::wire::labels::Labels;
-use shared::wire::policy::Policy;
-use shared::wire::release_status::ReleaseOut;
 use shared::wire::rest::FileOut;
-use shared::wire::rollout::StagesOut;
 
 use crate::client::names::encode;
 use crate::client::routes::percent_encode;

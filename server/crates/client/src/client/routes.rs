@@ -4,14 +4,15 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use futures_util::{Stream, TryStreamExt as _};
+use grapevine_control::wire::delivery::DeliveryOut;
+use grapevine_control::wire::machine::MachineOut;
+use grapevine_control::wire::turn::HoldIn;
 use jiff::Timestamp;
 use reqwest::Method;
 use serde::Deserialize;
 use shared::ids::PeerId;
-use shared::wire::deploy_status::MachineDetailsOut;
-use shared::wire::fleet::{MachineCondition, MachineOut, RolloutOut};
+use shared::wire::fleet::MachineCondition;
 use shared::wire::rest::{FileOut, RepublishOut};
-use shared::wire::turn::HoldIn;
 use url::form_urlencoded::byte_serialize;
 
 use crate::client::{Client, REQUEST_TIMEOUT};
@@ -20,12 +21,12 @@ use crate::error::ClientError;
 /// The server republishes about 10,000 files per second.
 const REPUBLISH_TIMEOUT: Duration = Duration::from_mins(10);
 
-/// Parameters of [`Client::rollout`].
+/// Parameters of a request for a delivery.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RolloutQuery {
     /// Defaults to the latest version.
     pub version: Option<u64>,
-    /// How long to wait for the rollout to complete or be superseded.
+    /// How long to wait for the delivery to complete or be superseded.
     pub wait: Option<Duration>,
     /// Whether a legacy machine with a full copy counts as done.
     pub accept_legacy: bool,
@@ -60,16 +61,8 @@ impl Client {
     ///
     /// # Errors
     /// Fails if a request fails.
-    pub async fn machines(&self) -> Result<Vec<MachineOut>, ClientError> {
-        self.list("/machines", "").try_collect().await
-    }
-
-    /// Like [`Self::machines`], with their disks. Internal.
-    ///
-    /// # Errors
-    /// Fails if a request fails.
-    #[doc(hidden)]
-    pub async fn machine_details(&self) -> Result<Vec<MachineDetailsOut>, ClientError> {
+    #[doc(hidden)] // internal
+    pub async fn roster(&self) -> Result<Vec<MachineOut>, ClientError> {
         self.list("/machines", "").try_collect().await
     }
 
@@ -82,7 +75,7 @@ impl Client {
         Ok(self.fetch(Method::GET, "/ready", REQUEST_TIMEOUT).await?.json::<Ready>()?.conditions)
     }
 
-    pub(crate) async fn newest_rollouts(&self) -> Result<Vec<RolloutOut>, ClientError> {
+    pub(crate) async fn newest_deliveries(&self) -> Result<Vec<DeliveryOut>, ClientError> {
         self.fetch(Method::GET, "/rollouts?limit=500", REQUEST_TIMEOUT).await?.json()
     }
 
@@ -94,7 +87,7 @@ impl Client {
         self.fetch(Method::DELETE, &format!("/machines/{id}"), REQUEST_TIMEOUT).await.map(drop)
     }
 
-    pub(crate) async fn set_hold(&self, id: PeerId, hold: Option<&HoldIn>) -> Result<MachineDetailsOut, ClientError> {
+    pub(crate) async fn set_hold(&self, id: PeerId, hold: Option<&HoldIn>) -> Result<MachineOut, ClientError> {
         let path = format!("/machines/{id}/hold");
         let request = match hold {
             Some(hold) => self.request(Method::PUT, &path).json(hold),
@@ -103,11 +96,12 @@ impl Client {
         self.exchange(request, REQUEST_TIMEOUT).await?.json()
     }
 
-    /// Returns the rollout counts of all visible files, newest first, optionally only those called exactly `name`.
+    /// Returns the delivery counts of all visible files, newest first, optionally only those called exactly `name`.
     ///
     /// # Errors
     /// Fails if a request fails.
-    pub async fn rollouts(&self, name: Option<&str>) -> Result<Vec<RolloutOut>, ClientError> {
+    #[doc(hidden)] // internal
+    pub async fn deliveries(&self, name: Option<&str>) -> Result<Vec<DeliveryOut>, ClientError> {
         self.list("/rollouts", &parameter("name", name)).try_collect().await
     }
 
@@ -115,7 +109,8 @@ impl Client {
     ///
     /// # Errors
     /// Fails if the request fails or the version does not exist.
-    pub async fn rollout(&self, id: &str, query: RolloutQuery) -> Result<RolloutOut, ClientError> {
+    #[doc(hidden)] // internal
+    pub async fn delivery(&self, id: &str, query: RolloutQuery) -> Result<DeliveryOut, ClientError> {
         let RolloutQuery { version, wait, accept_legacy } = query;
         let limit = REQUEST_TIMEOUT.saturating_add(wait.unwrap_or_default());
         let (id, version) = (percent_encode(id), parameter("version", version));

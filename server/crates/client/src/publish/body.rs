@@ -4,14 +4,14 @@ use std::io::{self, Write};
 use std::sync::Arc;
 
 use futures_util::stream;
+use grapevine_base::blocking::{Blocking, spawn_blocking};
+use grapevine_control::publish_rules::KeySearch;
 use grapevine_tree::TreeError;
 use grapevine_tree::pack::Source;
 use reqwest::Body;
 use shared::ids::ContentHash;
-use shared::publish_rules::KeySearch;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
-use tokio::task::{JoinHandle, spawn_blocking};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::publish::delta::Delta;
@@ -23,7 +23,7 @@ pub(super) struct Upload {
     pub(super) body: Body,
     pub(super) sent: watch::Receiver<Sent>,
     /// Ends with the content's BLAKE3 hash, if it was computed. [`TreeError::Output`] means that the request ended first.
-    pub(super) reader: JoinHandle<Result<Option<ContentHash>, TreeError>>,
+    pub(super) reader: Blocking<Result<Option<ContentHash>, TreeError>>,
     /// Makes the reader stop when dropped, even if the connection still holds the body.
     pub(super) guard: DropGuard,
 }

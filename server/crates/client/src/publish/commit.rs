@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use grapevine_base::names::Name;
+use grapevine_control::wire::publication::PublishOut;
 use shared::wire::labels::Labels;
-use shared::wire::names::PublishOut;
 use shared::wire::rest::FileOut;
 use tokio::time::Instant;
 use tracing::warn;
 
-use crate::client::names::{CommitState, Committed, new_commit_id};
+use crate::client::names::{CommitState, new_commit_id};
 use crate::error::ClientError;
 use crate::publish::Session;
 use crate::publish::error::PublishError;
@@ -49,8 +49,8 @@ impl<'a> Commit<'a> {
     pub(super) async fn run(
         &self,
         hash: &str,
-        attempt: impl AsyncFn() -> Result<Committed, ClientError>,
-    ) -> Result<Committed, PublishError> {
+        attempt: impl AsyncFn() -> Result<PublishOut, ClientError>,
+    ) -> Result<PublishOut, PublishError> {
         let mut retry = self.session.retry();
         loop {
             let error = match attempt().await {
@@ -70,7 +70,7 @@ impl<'a> Commit<'a> {
         error: ClientError,
         retry: &mut Retry,
         hash: impl AsyncFnOnce() -> Result<Option<String>, PublishError>,
-    ) -> Result<Option<Committed>, PublishError> {
+    ) -> Result<Option<PublishOut>, PublishError> {
         let is_in_progress = error.kind() == Some("key-at-work");
         if !error.is_transient() && !is_in_progress {
             return Err(error.into());
@@ -85,7 +85,7 @@ impl<'a> Commit<'a> {
         }
         // Even if this host remembers IDs, one of release 0.3.0 behind the same address may have taken the attempt.
         let file = self.find_by_content(hash).await?;
-        Ok(file.map(|file| Committed { report: PublishOut { file, changed: true }, stages: None }))
+        Ok(file.map(|file| PublishOut { file, changed: true, stages: None }))
     }
 
     /// Waits for as long as the server is working on an attempt, which takes nothing from the budget of `retry`.

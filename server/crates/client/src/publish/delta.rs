@@ -7,6 +7,8 @@ use std::io;
 use std::num::NonZero;
 use std::sync::Arc;
 
+use grapevine_control::publish_rules::KeySearch;
+use grapevine_control::wire::prefetch::MIN_NEW_BYTES;
 use grapevine_tree::TreeError;
 use grapevine_tree::pack::Source;
 use grapevine_tree::pack::contents::Reader;
@@ -14,17 +16,15 @@ use shared::content::manifest::{ChunkLocation, Manifest};
 use shared::content::rechunker::{Piece, Rechunker, manifest_of};
 use shared::content::sharing::{self, Match, Matches};
 use shared::ids::{ChunkHash, ContentHash};
-use shared::publish_rules::KeySearch;
 use shared::wire::delta_upload::{DeltaRecord, MAX_COMPRESSED_BYTES, MAX_MANIFEST_BYTES, chunks_digest};
 use shared::wire::listing::Listing;
 use shared::wire::manifest::Chunk;
-use shared::wire::prefetch::MIN_NEW_BYTES;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use crate::client::names::KnownChunks;
+use crate::progress::Progress;
 use crate::publish::cache::Cache;
-use crate::publish::progress::Progress;
 
 /// The data that a thread hashes and compresses at once.
 const BATCH_BYTES: usize = 512 << 10;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use grapevine_base::names::{Name, QualifiedName};
-use shared::publish_rules::addresses_owner;
+use grapevine_control::publish_rules::addresses_owner;
 use shared::wire::accounts::UserRole;
 
 use crate::error::ClientError;
@@ -87,8 +87,8 @@ impl Session {
         if !me.authenticated || me.role != UserRole::Admin {
             return Ok(self);
         }
-        let files = self.retry().run(async || self.client.rollouts(Some(name.as_str())).await).await?;
-        let machines = self.retry().run(async || self.client.machine_details().await).await?;
+        let files = self.retry().run(async || self.client.deliveries(Some(name.as_str())).await).await?;
+        let machines = self.retry().run(async || self.client.roster().await).await?;
         let deployed = machines.iter().flat_map(|it| &it.deployments).filter_map(|it| it.name.parse().ok());
         let deployed = deployed.filter(|it: &QualifiedName| it.name == *name).map(|it| it.owner);
         let owners: BTreeSet<_> = files.iter().filter_map(|file| file.owner_id.parse().ok()).chain(deployed).collect();
@@ -116,7 +116,7 @@ impl Session {
         if !me.authenticated || me.role != UserRole::Admin || self.client.user().is_some_and(|user| *user != admin) {
             return Ok(());
         }
-        let files = self.retry().run(async || anonymous.rollouts(Some(name.as_str())).await).await?;
+        let files = self.retry().run(async || anonymous.deliveries(Some(name.as_str())).await).await?;
         let others: BTreeSet<_> = files.iter().map(|file| format!("{}/{name}", file.owner_id)).collect();
         let own = QualifiedName { owner: admin, name: name.clone() };
         if others.is_empty() || self.retry().run(async || self.client.is_deployed(&own).await).await? {

@@ -1,7 +1,7 @@
 //! Changes in git's patch format, which `git apply` and GNU `patch` read.
 
+use grapevine_control::wire::releases::ChangeOut;
 use shared::wire::names::{EntryKind, EntryOut};
-use shared::wire::releases::ChangeOut;
 
 const NO_NEWLINE: &str = "\\ No newline at end of file\n";
 

@@ -1,11 +1,11 @@
 //! `grapevine policy` and `grapevine rollout`. Internal.
 
 use grapevine_base::names::Name;
+use grapevine_control::wire::policy::Policy;
+use grapevine_control::wire::release_status::ReleaseOut;
+use grapevine_control::wire::rollout::StagesOut;
 use reqwest::StatusCode;
-use shared::wire::policy::Policy;
-use shared::wire::release_status::ReleaseOut;
 use shared::wire::rest::FileOut;
-use shared::wire::rollout::StagesOut;
 
 use crate::client::policies::Holder;
 use crate::error::ClientError;

@@ -4,16 +4,17 @@
 use std::io::{self, Write};
 use std::path::Path;
 
+use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut, SkipCause};
+use grapevine_control::wire::deploy_status::{Outcome, VersionOut};
+use grapevine_control::wire::publication::PublishOut;
+use grapevine_control::wire::releases::Note;
 use shared::format::{bytes, printable};
-use shared::wire::deploy_status::{Outcome, UNKNOWN_NAME_DETAIL, VersionOut};
 use shared::wire::directory::MEDIA_TYPE;
-use shared::wire::fleet::{RolloutMachine, RolloutOut, RolloutState};
-use shared::wire::names::PublishOut;
-use shared::wire::releases::Note;
+use shared::wire::fleet::RolloutState;
 use shared::wire::rest::FileOut;
 
 use crate::deployed::Deployed;
-use crate::status::report;
+use crate::report;
 use crate::terminal::align;
 pub use crate::terminal::print_json as json;
 
@@ -23,8 +24,9 @@ const HASH_DIGITS: usize = 12;
 const MAX_SUBJECT_CHARS: usize = 100;
 
 /// `restored` is the version whose content a rollback published.
-pub fn published(
-    PublishOut { file, changed }: &PublishOut,
+#[doc(hidden)] // internal
+pub fn publication(
+    PublishOut { file, changed, .. }: &PublishOut,
     restored: Option<u64>,
     out: &mut impl Write,
 ) -> io::Result<()> {
@@ -37,13 +39,19 @@ pub fn published(
 
 /// Prints the counts, the expected machines that are not done, and those that are skipped although they run a version or
 /// may have a mistyped name.
-pub fn rollout(rollout: &RolloutOut, out: &mut impl Write) -> io::Result<()> {
-    let is_open = |machine: &RolloutMachine| match machine.state {
+#[doc(hidden)] // internal
+pub fn delivery(delivery: &DeliveryOut, out: &mut impl Write) -> io::Result<()> {
+    // Servers up to Grapevine 0.4.0 send no cause.
+    let is_mistyped = |machine: &DeliveryMachine| match machine.skipped {
+        Some(cause) => cause == SkipCause::UnknownName,
+        None => machine.detail.starts_with("deploys a name that has not been published"),
+    };
+    let is_open = |machine: &DeliveryMachine| match machine.state {
         RolloutState::Done => false,
-        RolloutState::Skipped => machine.current_version.is_some() || machine.detail == UNKNOWN_NAME_DETAIL,
+        RolloutState::Skipped => machine.current_version.is_some() || is_mistyped(machine),
         _ => true,
     };
-    report::print(rollout, is_open, out)
+    report::print(delivery, is_open, out)
 }
 
 pub fn pulled(file: &FileOut, path: &Path, out: &mut impl Write) -> io::Result<()> {
@@ -106,9 +114,9 @@ fn describe(note: &Note) -> [String; 2] {
 
 /// Like [`own_names`], for the files of several owners. Internal.
 #[doc(hidden)]
-pub fn all_names(files: &[RolloutOut], deployed: &Deployed, out: &mut impl Write) -> io::Result<()> {
-    let row = |file: &RolloutOut| {
-        let name = format!("{}/{}", file.owner_id, file.filename);
+pub fn all_names(files: &[DeliveryOut], deployed: &Deployed, out: &mut impl Write) -> io::Result<()> {
+    let row = |file: &DeliveryOut| {
+        let name = file.name();
         [name, format!("v{}", file.version), bytes(file.size_bytes), deployed.summary(&file.id, Some(file.counts))]
     };
     table(["NAME", "VERSION", "SIZE", "ROLLOUT"], files.iter().map(row), out)

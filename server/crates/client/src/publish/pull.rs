@@ -6,17 +6,17 @@ use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
 
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::names::Name;
 use grapevine_tree::TreeError;
 use rustix::fs::{fstat, stat};
 use shared::wire::directory::is_directory;
 use shared::wire::rest::FileOut;
-use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
+use crate::progress::Progress;
 use crate::publish::Session;
 use crate::publish::error::PublishError;
-use crate::publish::progress::Progress;
 use crate::publish::push::STDIO;
 
 mod directory;

@@ -8,31 +8,30 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::names::Name;
+use grapevine_control::publish_rules::{KeySearch, former_readers_warning, has_stray_spaces, kind_change};
+use grapevine_control::wire::publication::PublishOut;
+use grapevine_control::wire::releases::DiffOut;
 use grapevine_tree::TreeError;
 use grapevine_tree::pack::Source;
 use reqwest::StatusCode;
 use serde::de::DeserializeOwned;
 use shared::format::bytes;
 use shared::ids::ContentHash;
-use shared::publish_rules::{KeySearch, former_readers_warning, has_stray_spaces, kind_change};
-use shared::wire::names::PublishOut;
-use shared::wire::releases::DiffOut;
 use shared::wire::rest::FileOut;
-use shared::wire::rollout::WithStages;
 use tempfile::NamedTempFile;
 use tokio::runtime::Handle;
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::client::names::{KnownChunks, STALL_TIMEOUT};
 use crate::error::ClientError;
+use crate::progress::Progress;
 use crate::publish::body::{self, Upload};
 use crate::publish::cache::Cache;
 use crate::publish::commit::Commit;
 use crate::publish::delta::Delta;
 use crate::publish::error::PublishError;
-use crate::publish::progress::Progress;
 use crate::publish::retry::Retry;
 use crate::publish::secrets::private_file_warning;
 use crate::publish::{Session, warn};
@@ -75,7 +74,7 @@ impl Session {
     /// # Errors
     /// Fails if the source is unusable or changes while it is read, or if the server rejects it or stays unavailable.
     #[doc(hidden)] // internal
-    pub async fn publish(&self, request: PushRequest) -> Result<WithStages<PublishOut>, PublishError> {
+    pub async fn publish(&self, request: PushRequest) -> Result<PublishOut, PublishError> {
         let prepared = self.prepare(request).await?;
         let readers = prepared.request.readers.as_ref();
         let former_readers = match &prepared.before {
@@ -96,8 +95,8 @@ impl Session {
         };
         match self.send(&prepared, Some(&commit.id), recover).await {
             // Without a hash, the server has verified the chunks.
-            Ok((published, hash)) if hash.is_none_or(|it| it.to_string() == published.report.file.content_hash) => {
-                self.warn_about_readers(&prepared, Some(&published.report.file)).await;
+            Ok((published, hash)) if hash.is_none_or(|it| it.to_string() == published.file.content_hash) => {
+                self.warn_about_readers(&prepared, Some(&published.file)).await;
                 if let Some(warning) =
                     former_readers.zip(readers).and_then(|(before, now)| former_readers_warning(&before, now))
                 {

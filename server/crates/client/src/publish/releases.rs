@@ -3,14 +3,13 @@
 use std::io::{self, Write};
 
 use grapevine_base::names::{Name, QualifiedName};
+use grapevine_control::wire::delivery::DeliveryOut;
+use grapevine_control::wire::deploy_status::VersionOut;
+use grapevine_control::wire::publication::PublishOut;
+use grapevine_control::wire::release_status::page_of;
+use grapevine_control::wire::releases::{DiffOut, PromoteIn};
 use shared::format::printable;
-use shared::wire::deploy_status::VersionOut;
-use shared::wire::fleet::RolloutOut;
-use shared::wire::names::PublishOut;
-use shared::wire::release_status::page_of;
-use shared::wire::releases::{DiffOut, PromoteIn};
 use shared::wire::rest::FileOut;
-use shared::wire::rollout::{StagesState, WithStages};
 use tracing::warn;
 
 use crate::deployed::Deployed;
@@ -26,7 +25,8 @@ impl Session {
         let (session, name) = self.address(name, Access::Existing).await?;
         let id = match (session.latest(&name).await, name.as_str().parse::<QualifiedName>()) {
             (Err(unknown @ PublishError::Refused(_)), Ok(qualified)) => {
-                let files = session.retry().run(async || session.client.rollouts(Some(qualified.name.as_str())).await);
+                let files =
+                    session.retry().run(async || session.client.deliveries(Some(qualified.name.as_str())).await);
                 // The name refers to the oldest of them.
                 files.await?.into_iter().rfind(|file| file.owner_id == qualified.owner.as_str()).ok_or(unknown)?.id
             }
@@ -38,7 +38,7 @@ impl Session {
     /// Returns the version that the open staged rollout of a file would publish.
     pub async fn candidate_version(&self, id: &str) -> Option<u64> {
         let stages = self.client.stages(id).await.ok()??;
-        matches!(stages.state, StagesState::Running | StagesState::Paused).then_some(stages.version)
+        stages.is_open().then_some(stages.version)
     }
 
     /// Returns the deployed names that the user may see or, with `is_all`, those of every owner.
@@ -48,9 +48,9 @@ impl Session {
     }
 
     /// Returns the files of every owner that the caller may see, sorted by `OWNER/NAME`, which must begin with `prefix`.
-    pub async fn list_all(&self, prefix: &str) -> Result<Vec<RolloutOut>, PublishError> {
+    pub async fn list_all(&self, prefix: &str) -> Result<Vec<DeliveryOut>, PublishError> {
         let client = self.client.acting_for(None);
-        let mut files = self.retry().run(async || client.rollouts(None).await).await?;
+        let mut files = self.retry().run(async || client.deliveries(None).await).await?;
         files.retain(|file| format!("{}/{}", file.owner_id, file.filename).starts_with(prefix));
         files.sort_by(|a, b| (&a.owner_id, &a.filename, &a.id).cmp(&(&b.owner_id, &b.filename, &b.id)));
         files.dedup_by(|later, oldest| (&later.owner_id, &later.filename) == (&oldest.owner_id, &oldest.filename));
@@ -82,7 +82,7 @@ impl Session {
         target: &Name,
         version: Option<u64>,
         message: Option<String>,
-    ) -> Result<WithStages<PublishOut>, PublishError> {
+    ) -> Result<PublishOut, PublishError> {
         let mut file = reader.latest(source).await?;
         if let Some(version) = version {
             file = reader.version(source, &file, version).await?;

@@ -1,9 +1,9 @@
 //! `grapevine rollback`: chooses the version, and publishes its content again.
 
 use grapevine_base::names::Name;
-use shared::rollout::last_good::judge;
-use shared::wire::deploy_status::VersionOut;
-use shared::wire::names::PublishOut;
+use grapevine_control::rollout::last_good::judge;
+use grapevine_control::wire::deploy_status::VersionOut;
+use grapevine_control::wire::publication::PublishOut;
 use shared::wire::rest::FileOut;
 
 use crate::publish::commit::Commit;
@@ -34,7 +34,7 @@ impl Session {
         }
         let commit = Commit::new(self, name, Some(&latest)).await?;
         let restore = async || self.client.restore(&latest, target.version, is_now, &commit.id).await;
-        Ok((commit.run(&target.content_hash, restore).await?.report, target.version))
+        Ok((commit.run(&target.content_hash, restore).await?, target.version))
     }
 
     /// Returns the versions up to `latest`, newest first, with the server's verdicts.

@@ -4,12 +4,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::names::Name;
+use grapevine_control::publish_rules::{KeySearch, no_readers_warning, private_key_warning};
 use grapevine_tree::pack::Source;
-use shared::publish_rules::{KeySearch, no_readers_warning, private_key_warning};
 use shared::wire::labels::Labels;
 use shared::wire::rest::FileOut;
-use tokio::task::spawn_blocking;
 
 use crate::publish::error::PublishError;
 use crate::publish::{Session, warn};
@@ -80,9 +80,7 @@ impl Session {
     }
 
     pub(super) async fn warn_without_readers(&self, readers: &Labels) {
-        if let Some(warning) =
-            self.client.machine_details().await.ok().and_then(|all| no_readers_warning(&all, readers))
-        {
+        if let Some(warning) = self.client.roster().await.ok().and_then(|all| no_readers_warning(&all, readers)) {
             warn(&format!("{warning}; see `grapevine machines`"));
         }
     }

@@ -5,6 +5,7 @@ use std::future::pending;
 use std::path::PathBuf;
 
 use grapevine_base::names::Name;
+use shared::wire::fleet::{MachineOut, RolloutOut};
 use shared::wire::names::PublishOut;
 use shared::wire::rest::FileOut;
 
@@ -15,18 +16,28 @@ use crate::error::ClientError;
 use crate::publish::Session;
 use crate::publish::error::PublishError;
 use crate::publish::pull::Pulled;
-use crate::status::Report;
-use crate::status::wait::Wait;
 
 impl Client {
     pub async fn roll_back(&self, latest: &FileOut, version: u64) -> Result<PublishOut, ClientError> {
-        Ok(self.restore(latest, version, false, &new_commit_id()?).await?.report)
+        Ok(self.restore(latest, version, false, &new_commit_id()?).await?.into())
+    }
+
+    pub async fn machines(&self) -> Result<Vec<MachineOut>, ClientError> {
+        Ok(self.roster().await?.into_iter().map(Into::into).collect())
+    }
+
+    pub async fn rollouts(&self, name: Option<&str>) -> Result<Vec<RolloutOut>, ClientError> {
+        Ok(self.deliveries(name).await?.into_iter().map(Into::into).collect())
+    }
+
+    pub async fn rollout(&self, id: &str, query: RolloutQuery) -> Result<RolloutOut, ClientError> {
+        self.delivery(id, query).await.map(Into::into)
     }
 }
 
 impl Session {
     pub async fn roll_back(&self, name: &Name, to: Option<u64>) -> Result<(PublishOut, u64), PublishError> {
-        self.restore(name, to, false).await
+        self.restore(name, to, false).await.map(|(published, version)| (published.into(), version))
     }
 
     pub async fn history(&self, name: &Name) -> Result<Vec<FileOut>, PublishError> {
@@ -41,12 +52,5 @@ impl Session {
         destination: Option<PathBuf>,
     ) -> Result<(FileOut, Pulled), PublishError> {
         self.fetch(name, version, destination, pending()).await
-    }
-}
-
-impl Report {
-    pub async fn of_file(client: &Client, file: &str, query: RolloutQuery) -> Result<Self, ClientError> {
-        let wait = Wait::start(client, query);
-        Ok(Self::File(wait.follow(Self::find(client, file, query).await?).await?))
     }
 }

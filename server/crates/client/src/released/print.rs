@@ -2,22 +2,25 @@
 
 use std::io::{self, Write};
 
-use shared::wire::deploy_status::VersionOut;
-use shared::wire::releases::Note;
+use grapevine_control::wire::deploy_status::VersionOut;
+use grapevine_control::wire::releases::Note;
+use shared::wire::fleet::RolloutOut;
+use shared::wire::names::PublishOut;
 use shared::wire::rest::FileOut;
 
 use crate::deployed::Deployed;
 use crate::publish::print;
-use crate::status::Report;
 
-impl Report {
-    /// Prints a summary and a table. With `json`, prints the rollout or the array of rollouts instead.
-    ///
-    /// # Errors
-    /// Fails if `out` cannot be written.
-    pub fn print(&self, json: bool, out: &mut impl Write) -> io::Result<()> {
-        self.print_with(&Deployed::default(), json, out)
-    }
+/// # Errors
+/// Fails if `out` cannot be written.
+pub fn published(published: &PublishOut, restored: Option<u64>, out: &mut impl Write) -> io::Result<()> {
+    print::publication(&published.clone().into(), restored, out)
+}
+
+/// # Errors
+/// Fails if `out` cannot be written.
+pub fn rollout(rollout: &RolloutOut, out: &mut impl Write) -> io::Result<()> {
+    print::delivery(&rollout.clone().into(), out)
 }
 
 /// # Errors

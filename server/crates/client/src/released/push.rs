@@ -27,6 +27,6 @@ impl Session {
         let PushOptions { path, name, excludes, allow_empty, allow_kind_change } = options;
         let scan = ScanOptions { excludes, ..ScanOptions::default() };
         let request = PushRequest { path, name, scan, allow_empty, allow_kind_change, ..PushRequest::default() };
-        Ok(self.publish(request).await?.report)
+        Ok(self.publish(request).await?.into())
     }
 }

@@ -1,47 +1,55 @@
-//! Prints a status report.
+//! Prints what `grapevine status` has found.
 
 use std::io::{self, Write};
 
+use grapevine_control::wire::delivery::DeliveryOut;
 use shared::format::counted;
-use shared::wire::fleet::{MachineCounts, RolloutOut};
 
-use crate::deployed::Deployed;
 use crate::machines::summary;
-use crate::status::lookup::qualified_name;
-use crate::status::{Report, report};
+use crate::status::Listing;
 use crate::terminal::{align, print_json};
+use crate::wait::Subject;
+use crate::{report, rollout};
 
-impl Report {
-    /// Prints a summary and a table. With `json`, prints the rollout or the array of rollouts instead. Internal.
+impl Subject {
+    /// Prints the rollout unless it has been promoted, and otherwise the delivery with all its machines.
     ///
     /// # Errors
     /// Fails if `out` cannot be written.
-    #[doc(hidden)]
-    pub fn print_with(&self, deployed: &Deployed, json: bool, out: &mut impl Write) -> io::Result<()> {
-        match self {
-            Self::File(rollout) if json => print_json(rollout, out),
-            Self::File(rollout) => report::print(rollout, |_| true, out),
-            Self::All { rollouts, .. } if json => print_json(&deployed.listed(rollouts, |rollout| &rollout.id), out),
-            Self::All { rollouts, machines } => print_all(rollouts, *machines, deployed, out),
+    pub fn print(&self, json: bool, out: &mut impl Write) -> io::Result<()> {
+        if json {
+            return print_json(&self.delivery, out);
+        }
+        let machines = if self.is_stale { Vec::new() } else { self.delivery.machines.clone() };
+        // Only a push says that no machine uses the name.
+        let delivery = DeliveryOut { machines, only_stored: false, ..self.delivery.clone() };
+        match self.unpromoted() {
+            Some(stages) => rollout::print(&delivery, stages, &self.down, out),
+            None => report::print(&delivery, |_| true, out),
         }
     }
 }
 
-fn print_all(
-    rollouts: &[RolloutOut],
-    machines: MachineCounts,
-    deployed: &Deployed,
-    out: &mut impl Write,
-) -> io::Result<()> {
-    let is_complete = |rollout: &&RolloutOut| rollout.complete && deployed.stages(&rollout.id).is_none();
-    let (done, open): (Vec<_>, Vec<_>) = rollouts.iter().partition(is_complete);
-    let complete = done.len();
-    match rollouts.len() {
-        0 => writeln!(out, "no files; {}", summary(machines))?,
-        files => writeln!(out, "{complete} of {} complete; {}", counted(files as u64, "file"), summary(machines))?,
+impl Listing {
+    /// Prints a summary and a table or, with `json`, the array of deliveries.
+    ///
+    /// # Errors
+    /// Fails if `out` cannot be written.
+    pub fn print(&self, json: bool, out: &mut impl Write) -> io::Result<()> {
+        let deliveries: Vec<_> = self.files.iter().map(|subject| &subject.delivery).collect();
+        if json {
+            return print_json(&deliveries, out);
+        }
+        let (done, open): (Vec<&DeliveryOut>, Vec<_>) =
+            deliveries.iter().partition(|it| it.complete && it.stages.is_none());
+        let complete = done.len();
+        let machines = summary(self.machines);
+        match deliveries.len() {
+            0 => writeln!(out, "no files; {machines}")?,
+            files => writeln!(out, "{complete} of {} complete; {machines}", counted(files as u64, "file"))?,
+        }
+        let row =
+            |it: &DeliveryOut| [it.name(), format!("v{}", it.version), self.deployed.summary(&it.id, Some(it.counts))];
+        align(open.into_iter().chain(done).map(row)).iter().try_for_each(|line| writeln!(out, "  {line}"))
     }
-    let row = |rollout: &RolloutOut| {
-        [qualified_name(rollout), format!("v{}", rollout.version), deployed.summary(&rollout.id, Some(rollout.counts))]
-    };
-    align(open.into_iter().chain(done).map(row)).iter().try_for_each(|line| writeln!(out, "  {line}"))
 }

@@ -3,9 +3,9 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
+use grapevine_control::wire::delivery::DeliveryOut;
 use shared::ids::FileId;
 use shared::wire::event::Event;
-use shared::wire::fleet::RolloutOut;
 use shared::wire::queue::ChangeKind;
 use shared::wire::release_event::ReleaseEntry;
 use shared::wire::stream::StreamFrame;
@@ -57,7 +57,7 @@ impl FileNames {
         let unknown = wanted.iter().filter(|file| !self.names.contains_key(file.as_str())).count();
         let needs_page = matches!(frame, StreamFrame::Snapshot { .. }) || unknown > MAX_LOOKUPS;
         let requests = async {
-            if needs_page && let Ok(page) = client.newest_rollouts().await {
+            if needs_page && let Ok(page) = client.newest_deliveries().await {
                 for file in page {
                     self.insert(file);
                 }
@@ -67,7 +67,7 @@ impl FileNames {
             }
             for id in wanted.into_iter().take(MAX_LOOKUPS) {
                 self.names.entry(id.to_string()).or_default();
-                if let Ok(file) = client.rollout(id.as_str(), RolloutQuery::default()).await {
+                if let Ok(file) = client.delivery(id.as_str(), RolloutQuery::default()).await {
                     self.insert(file);
                 }
             }
@@ -75,7 +75,7 @@ impl FileNames {
         drop(timeout(LOOKUP_TIME, requests).await);
     }
 
-    fn insert(&mut self, file: RolloutOut) {
+    fn insert(&mut self, file: DeliveryOut) {
         self.names.insert(file.id, Some(format!("{}/{}", file.owner_id, file.filename)));
     }
 }

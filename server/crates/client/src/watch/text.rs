@@ -8,7 +8,7 @@ use shared::format::printable;
 use shared::ids::{FileId, PeerId, Version};
 use shared::wire::event::{DisplayNames, Entry, Event};
 use shared::wire::overview::Overview;
-use shared::wire::release_event::ReleaseEntry;
+use shared::wire::release_event::{LogEntry, ReleaseEntry};
 use shared::wire::stream::{FLEET_VERSION, StreamFrame};
 
 use crate::client::Client;
@@ -33,7 +33,6 @@ impl TextPrinter {
 
     pub(super) fn print(&mut self, frame: &StreamFrame, out: &mut impl Write) -> io::Result<()> {
         let releases = std::mem::take(&mut self.releases);
-        let release = |entry: &Entry| releases.iter().find(|it| it.seq == entry.seq && !it.is_routine());
         match frame {
             StreamFrame::Snapshot { format, missed, overview, .. } => {
                 if *missed > 0 {
@@ -43,7 +42,7 @@ impl TextPrinter {
                 print_overview(overview, *format, out)
             }
             StreamFrame::Batch { entries } => {
-                entries.iter().try_for_each(|entry| self.print_entry(entry, release(entry), out))
+                entries.iter().try_for_each(|entry| self.print_entry(entry, &releases, out))
             }
             StreamFrame::Kept(_) | StreamFrame::Heartbeat { .. } => Ok(()),
         }
@@ -56,13 +55,15 @@ impl TextPrinter {
         self.complete = complete.map(|(file, view)| (file.clone(), view.version)).collect();
     }
 
-    fn print_entry(&mut self, entry: &Entry, release: Option<&ReleaseEntry>, out: &mut impl Write) -> io::Result<()> {
-        if !self.apply(&entry.event) && release.is_none() {
+    fn print_entry(&mut self, entry: &Entry, releases: &[ReleaseEntry], out: &mut impl Write) -> io::Result<()> {
+        let logged = LogEntry::of(entry, releases);
+        let is_printed = if let LogEntry::Event(_) = logged { self.apply(&entry.event) } else { !logged.is_routine() };
+        if !is_printed {
             return Ok(());
         }
         let peer = |peer: &PeerId| self.names.get(peer).cloned().unwrap_or_else(|| peer.short());
         let names = DisplayNames { peer: &peer, file: &|file| self.files.get(file) };
-        let sentence = release.map_or_else(|| entry.event.sentence(&names), |release| release.sentence(&names));
+        let sentence = logged.sentence(&names);
         writeln!(out, "{} {:>6} {}", clock::rfc3339(entry.at_ms), entry.seq, printable(&sentence))
     }
 

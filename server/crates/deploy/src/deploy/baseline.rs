@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use shared::wire::deploy_report::Health;
+use grapevine_control::wire::deploy_report::Health;
 
 use crate::deploy::candidates::Candidates;
 use crate::deploy::sequence::host::{Outcome, Report};

@@ -5,13 +5,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use grapevine_base::names::QualifiedName;
+use grapevine_control::rollout::participant::{Orders, Participant};
+use grapevine_control::wire::trial::{self, Offer, RolloutEnd};
+use grapevine_control::wire::turn::{HoldMark, PolicyRecord, TurnOrder};
 use shared::gossip::trust::{Publisher, Trust};
 use shared::ids::FileId;
-use shared::rollout::participant::{Orders, Participant};
 use shared::wire::signed::{Signature, SignedUpdate};
 use shared::wire::status::{NameKey, Revision};
-use shared::wire::trial::{self, Offer, RolloutEnd};
-use shared::wire::turn::{HoldMark, PolicyRecord, TurnOrder};
 use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
 

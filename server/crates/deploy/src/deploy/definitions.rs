@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use grapevine_control::wire::deploy_report::Activity;
 use shared::format::printable;
-use shared::wire::deploy_report::Activity;
 use tokio::time::timeout;
 use tracing::{info, warn};
 

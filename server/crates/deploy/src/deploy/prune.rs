@@ -7,10 +7,10 @@ use std::os::unix::fs::{DirEntryExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use grapevine_base::error_chain::explain;
+use grapevine_control::wire::deploy_state::State;
 use grapevine_tree::remove::{remove_tree, remove_tree_with};
 use grapevine_tree::unpack::inventory::Inventory;
 use shared::format::{counted, printable};
-use shared::wire::deploy_state::State;
 use shared::wire::deployment::Release;
 use tracing::warn;
 

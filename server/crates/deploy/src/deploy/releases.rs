@@ -19,10 +19,10 @@ use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use grapevine_blob::placed;
+use grapevine_control::wire::deploy_state::State;
 use grapevine_tree::TreeError;
 use grapevine_tree::unpack::inventory::Inventory;
 use rustix::process::{Gid, geteuid, getgroups};
-use shared::wire::deploy_state::State;
 use shared::wire::deployment::{DeploymentState, Release};
 use tracing::warn;
 

@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 
+use grapevine_control::wire::deploy_report::{Activity, Content, Health};
+use grapevine_control::wire::deploy_state::{State, TrialRelease, TrialStep};
+use grapevine_control::wire::trial::Progress;
+use grapevine_control::wire::turn::Need;
 use grapevine_tree::unpack::inventory::Drift;
 use shared::rng::Rng;
-use shared::wire::deploy_report::{Activity, Content, Health};
-use shared::wire::deploy_state::{State, TrialRelease, TrialStep};
 use shared::wire::deployment::{DeploymentState, Release};
-use shared::wire::trial::Progress;
-use shared::wire::turn::Need;
 use tracing::warn;
 
 use crate::deploy::Program;

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use grapevine_base::names::QualifiedName;
+use grapevine_control::wire::condition_code::ConditionCode;
+use grapevine_control::wire::deploy_report::{Definition, DeploymentReport, Health};
+use grapevine_control::wire::trial::{Progress, TrialReport};
 use grapevine_tree::unpack::inventory::Drift;
 use shared::format::{counted, printable, truncated};
 use shared::ids::FileId;
-use shared::wire::deploy_report::{Definition, DeploymentReport, Health};
-use shared::wire::deploy_status::DeployCondition;
 use shared::wire::status::{MAX_TEXT_BYTES, NameKey};
-use shared::wire::trial::{Progress, TrialReport};
 use tracing::{info, warn};
 
 use crate::deploy::sequence::host::{Removal, Report, Wanted};
@@ -202,11 +202,11 @@ impl Statuses {
             .by_name()
             .filter_map(|slots| slots.into_iter().filter_map(Slot::record).reduce(DeploymentReport::merge));
         let conditions = [
-            (DeployCondition::UnknownName, join(unknown)),
-            (DeployCondition::Drift, join(drifted)),
-            (DeployCondition::Unhealthy, join(self.slots.values().filter_map(unhealthy))),
-            (DeployCondition::SharedPath, join(self.slots.values().filter_map(|slot| slot.shared_problem.clone()))),
-            (DeployCondition::ConfigInvalid, self.config_problem.clone().unwrap_or_default()),
+            (ConditionCode::UnknownName, join(unknown)),
+            (ConditionCode::Drift, join(drifted)),
+            (ConditionCode::Unhealthy, join(self.slots.values().filter_map(unhealthy))),
+            (ConditionCode::SharedPath, join(self.slots.values().filter_map(|slot| slot.shared_problem.clone()))),
+            (ConditionCode::ConfigInvalid, self.config_problem.clone().unwrap_or_default()),
         ];
         let conditions = conditions.into_iter().filter(|(_, detail)| !detail.is_empty()).collect();
         Summary { live, conditions, records: records.collect() }

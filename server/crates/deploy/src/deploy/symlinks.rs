@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::spawn_blocking;
+use grapevine_base::blocking::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::deploy::Deployer;

@@ -6,12 +6,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use grapevine_base::names::QualifiedName;
+use shared::gossip::runtime::millis;
 use shared::wire::deployment::Attributes;
 use shared::wire::status::MAX_DEPLOYMENTS;
 
 use crate::deploy::releases::releases_path;
 use crate::deploy::shared_paths::SharedPath;
-use crate::deploy::{Deployment, Program, millis};
+use crate::deploy::{Deployment, Program};
 
 /// How long a change of the fleet configuration may wait for deployments that are busy with their own changes.
 const CONFIGURATION_BUDGET: Duration = Duration::from_mins(10);

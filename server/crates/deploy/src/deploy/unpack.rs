@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use grapevine_base::free_space::{check_free_space, release_deleted};
 use grapevine_blob::{Blob, directory};
+use grapevine_control::wire::deploy_state::State;
 use grapevine_tree::TreeError;
 use grapevine_tree::remove::remove_tree;
 use grapevine_tree::unpack::content::Content;
@@ -17,7 +18,6 @@ use grapevine_tree::unpack::links::Links;
 use grapevine_tree::unpack::{Plan, skeleton};
 use shared::content::tree_index::TreeIndex;
 use shared::format::{counted, printable};
-use shared::wire::deploy_state::State;
 use shared::wire::deployment::{Attributes, DeploymentState, Release};
 use shared::wire::directory::Kind;
 use tracing::{info, warn};

@@ -5,11 +5,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use grapevine_blob::directory;
+use grapevine_control::wire::deploy_state::State;
 use grapevine_tree::unpack::inventory::Drift;
 use parking_lot::Mutex;
 use shared::format::truncated;
+use shared::gossip::runtime::millis;
 use shared::rng::Rng;
-use shared::wire::deploy_state::State;
 use shared::wire::deployment::Release;
 use shared::wire::status::MAX_TEXT_BYTES;
 use tokio::time::{sleep, timeout};
@@ -22,7 +23,7 @@ use crate::deploy::service::Member;
 use crate::deploy::status::Slot;
 use crate::deploy::target::{Source, Target};
 use crate::deploy::unpack::Unpacked;
-use crate::deploy::{Deployer, Program, millis, seeds, symlinks};
+use crate::deploy::{Deployer, Program, seeds, symlinks};
 use crate::hook::{Hook, HookArgs, Step, orphan};
 
 /// Time for a running change to finish when the peer shuts down.

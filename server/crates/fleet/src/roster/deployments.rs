@@ -3,16 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grapevine_base::names::name_key;
+use grapevine_control::wire::deploy_report::DeploymentReport;
+use grapevine_control::wire::deploy_status::{Details, LiveRelease, Outcome};
+use grapevine_control::wire::status_message::ToMachine;
+use grapevine_control::wire::trial::Progress;
 use grapevine_storage::store::deployments::DeploymentChanges;
 use grapevine_storage::store::metadata::FileRecord;
 use shared::ids::{FileId, PeerId, Version};
-use shared::wire::deploy_status::{Details, LiveRelease, Outcome};
 use shared::wire::status::{FileReport, Phase};
-use shared::wire::status_message::ToMachine;
-use shared::wire::trial::Progress;
 
+use crate::delivery::{Delivery, LegacyProbes};
 use crate::machine::Machine;
 use crate::roster::Roster;
+use crate::standing::Fate;
 
 /// The rows of the catalogue that are out of date.
 #[derive(Debug, Default)]
@@ -85,16 +88,14 @@ impl Roster {
         }
     }
 
-    /// Updates the outcomes of the versions that a machine had not finished when it disconnected.
-    pub(super) fn note_absence(&mut self, peer: PeerId) {
-        let Some(machine) = self.machines.get(&peer).filter(|machine| !machine.info.deployments.is_empty()) else {
-            return;
-        };
-        let (done, skipped) = machine.files.finished();
-        let unfinished = self.index.live() - done - skipped;
-        let updates = unfinished.iter().filter_map(|position| self.index.latest_at(position));
-        let deployed = updates.filter(|update| machine.deploys(update.owner.as_ref(), &update.name));
-        self.unrecorded.outcomes.extend(deployed.map(|update| (update.file.clone(), update.version)));
+    /// Updates the outcomes that a machine has not finished, after it has disconnected or its hold has changed.
+    pub(super) fn note_outcomes_of(&mut self, peer: PeerId) {
+        let Some(machine) = self.machines.get(&peer) else { return };
+        let done = machine.files.by_phase().find(|(phase, _)| *phase == Phase::Done);
+        let named = machine.info.deployments.iter().flat_map(|key| self.index.named(*key));
+        let unfinished = named.filter(|position| done.is_none_or(|(_, done)| !done.contains(*position)));
+        let updates = unfinished.filter_map(|position| self.index.latest_at(position));
+        self.unrecorded.outcomes.extend(updates.map(|update| (update.file.clone(), update.version)));
     }
 
     pub(super) fn note_outcome(&mut self, file: &FileId, version: Version) {
@@ -120,19 +121,36 @@ impl Roster {
     }
 
     fn outcome(&self, file: &FileId, version: Version) -> Option<(Outcome, Vec<PeerId>)> {
-        let key = self.key_of_file(file)?;
+        let latest = self.index.latest(file).filter(|update| !update.deleted)?;
         let slot = self.index.slots(file).iter().rfind(|slot| slot.revision.version == version)?;
+        let legacy = LegacyProbes::default();
+        let delivery = Delivery { revision: slot.revision, ..self.delivery_of_update(latest, &legacy) };
         let mut outcome = Outcome::default();
         let mut failed = Vec::new();
-        for (id, machine) in self.machines.iter().filter(|(_, machine)| machine.info.deployments.contains(&key)) {
-            let is_unhealthy = machine.unrecovered.get(&key) == Some(&version);
-            match machine.files.phase(slot.position) {
-                Some(Phase::Done) if !is_unhealthy => outcome.live += 1,
-                Some(phase) if phase == Phase::Done || phase.is_failure() => failed.push(*id),
-                _ => outcome.offline += u32::from(!machine.is_online()),
+        for (id, machine) in self.machines.iter().filter(|(_, machine)| delivery.is_deployed_by(machine)) {
+            match delivery.standing(id, machine).fate {
+                Some(Fate::WentLive) => outcome.live += 1,
+                Some(Fate::Failed) => failed.push(*id),
+                Some(Fate::Offline) => outcome.offline += 1,
+                None => {}
             }
         }
         Some((Outcome { failed: u32::try_from(failed.len()).unwrap_or(u32::MAX), ..outcome }, failed))
+    }
+
+    /// Counts the machines that run each version of a file. One that runs a candidate runs none.
+    pub(crate) fn running(&self, file: &FileId) -> BTreeMap<Version, u32> {
+        let mut running = BTreeMap::new();
+        let key = self.key_of_file(file);
+        for machine in self.machines.values() {
+            let record = key.and_then(|key| machine.records.get(&key));
+            if record.and_then(DeploymentReport::candidate).is_none() {
+                for version in machine.live.get(file).into_iter().flatten() {
+                    *running.entry(*version).or_default() += 1;
+                }
+            }
+        }
+        running
     }
 
     /// Lets the machines on which a candidate has failed try a version that was pushed instead of promoted, in case it
@@ -151,7 +169,7 @@ impl Roster {
         let revision = self.index.revision(record);
         let Some(position) = self.index.position(&record.id, revision) else { return };
         let key = name_key(&record.owner, &record.name);
-        for machine in self.machines.values_mut().filter(|machine| machine.info.deployments.contains(&key)) {
+        for (id, machine) in self.machines.iter_mut().filter(|(_, machine)| machine.info.deployments.contains(&key)) {
             // A machine that runs the version may be repairing its blob.
             let has_result = matches!(machine.files.phase(position), Some(Phase::Done | Phase::ExportFailed))
                 || machine.live.get(&record.id).is_some_and(|live| live.contains(&record.version));
@@ -159,6 +177,7 @@ impl Roster {
             // If the queue is full, the machine keeps its present result.
             if open.request(ToMachine::Retry { file: record.id.clone(), revision }) {
                 open.retrying.insert(record.id.clone());
+                self.stale.insert(*id);
             }
         }
     }

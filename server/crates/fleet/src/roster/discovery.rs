@@ -42,18 +42,22 @@ impl Roster {
         }
         self.forgotten.remove(&id);
         let neighbours = if is_legacy { self.resolve(&record.active) } else { Vec::new() };
-        let machine = self.machines.entry(id).or_insert_with(Machine::unreported);
+        let linked_addr = self.neighbours.get(&id).copied();
+        let machine = self.entry(id);
         machine.in_census = !record.left;
         let is_downgrade = is_legacy && !machine.is_online() && machine.last_seen_ms < Some(record.started);
         match machine.source {
-            MachineSource::Remote if is_downgrade => machine.files = FileStates::default(),
+            MachineSource::Remote if is_downgrade => {
+                machine.files = FileStates::default();
+                machine.abilities = None;
+            }
             MachineSource::Local | MachineSource::Remote => return,
             MachineSource::Legacy | MachineSource::Unreported => {}
         }
         // A record may come from a clone, so a legacy peer keeps its address for as long as it responds there.
         let kept = machine.is_online().then_some(machine.info.addr);
-        let addr = self.neighbours.get(&id).copied().or(kept).unwrap_or(record.addr);
-        self.names_changed |= machine.info.addr != addr;
+        let addr = linked_addr.or(kept).unwrap_or(record.addr);
+        let has_moved = machine.info.addr != addr;
         let version = Advert::split(&record.version).0.to_owned();
         machine.set_info(MachineInfo { version, addr, neighbours, patterns: None, ..machine.info.clone() });
         // A legacy peer is permanent unless a probe shows that it has no data directory.
@@ -64,6 +68,7 @@ impl Roster {
             (false, true) => MachineState::Online,
             (false, false) => MachineState::Offline,
         });
+        self.names_changed |= has_moved;
         self.touch(id);
     }
 
@@ -131,11 +136,17 @@ impl Roster {
     /// Adds the members of the CA's registry, which are expected even if they have never started.
     pub(crate) fn set_enrolled(&mut self, members: Vec<EnrolledPeer>) {
         self.enrolled = members.iter().map(|member| (member.machine, member.ephemeral)).collect();
+        for (id, machine) in &mut self.machines {
+            let is_ephemeral = self.enrolled.get(id).copied();
+            if std::mem::replace(&mut machine.is_enrolled_ephemeral, is_ephemeral) != is_ephemeral {
+                self.stale.insert(*id);
+            }
+        }
         for EnrolledPeer { machine: id, name, ephemeral: _ } in members {
             if self.forgotten.contains_key(&id) || self.machines.len() >= MAX_MACHINES {
                 continue;
             }
-            let machine = self.machines.entry(id).or_insert_with(Machine::unreported);
+            let machine = self.entry(id);
             if machine.member.replace(id).is_none() && machine.info.name.is_empty() {
                 machine.info.name = name;
                 self.names_changed = true;
@@ -156,7 +167,7 @@ impl Roster {
                 && machine.info.ephemeral
                 && !machine.info.deployments.is_empty();
             let has_expired =
-                !may_run && self.is_ephemeral(id, machine) && (has_finished || machine.state_since.elapsed() >= expiry);
+                !may_run && machine.is_ephemeral() && (has_finished || machine.state_since.elapsed() >= expiry);
             has_expired || is_revoked(machine.member.as_ref().unwrap_or(id))
         };
         let gone: Vec<PeerId> = self.machines.iter().filter(is_gone).map(|(id, _)| *id).collect();

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use grapevine_base::clock;
+use grapevine_control::wire::deploy_status::LiveRelease;
+use grapevine_control::wire::roster::LastReports;
 use shared::ids::PeerId;
-use shared::wire::deploy_status::LiveRelease;
 use shared::wire::fleet::MachineState;
-use shared::wire::installation::LastReports;
 use shared::wire::roster::MachineSource;
 use shared::wire::status::FileReport;
 
@@ -24,8 +24,8 @@ const RECONNECT_TIME: Duration = Duration::from_secs(1);
 impl Roster {
     /// Returns the permanent machines that are offline, each with its `last_seen_ms` if its reports should be shared.
     pub(crate) fn absentees(&self) -> Vec<(PeerId, Option<u64>)> {
-        let is_absent = |(id, machine): &(&PeerId, &Machine)| {
-            machine.source == MachineSource::Remote && !machine.is_online() && !self.is_ephemeral(id, machine)
+        let is_absent = |(_, machine): &(&PeerId, &Machine)| {
+            machine.source == MachineSource::Remote && !machine.is_online() && !machine.is_ephemeral()
         };
         let last_seen = |machine: &Machine| {
             let wait = if machine.was_online { RECONNECT_TIME } else { CONNECT_GRACE };

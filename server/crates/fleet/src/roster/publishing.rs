@@ -1,4 +1,4 @@
-//! Publishes the roster to the event hub: machines, recent rollouts, remote progress and conditions.
+//! Publishes the roster to the event hub: machines, recent deliveries, remote progress and conditions.
 
 use std::time::Duration;
 
@@ -10,14 +10,13 @@ use shared::wire::fleet::{MachineState, RolloutCounts};
 use shared::wire::roster::MachineSource;
 use shared::wire::status::{Arrival, FileReport, Phase, Progress, Revision};
 
+use crate::delivery::{Delivery, LegacyProbes, unspecified_failure};
 use crate::file_states::timing;
 use crate::machine::Machine;
 use crate::names::unique_names;
-use crate::rollout::{LegacyProbes, Rollout, unspecified_failure};
 use crate::roster::Roster;
-use crate::versions::key_of;
 
-/// Number of most recently changed files whose rollouts the event stream follows.
+/// Number of most recently changed files whose deliveries the event stream follows.
 const MAX_FOLLOWED: usize = 32;
 /// Time for a machine to connect after the server starts or first learns of it, before it causes a condition.
 pub(super) const CONNECT_GRACE: Duration = Duration::from_secs(10);
@@ -28,7 +27,7 @@ const MAX_LEAD_MS: u64 = 1000;
 /// Number of machines that a condition names.
 const MAX_NAMED: usize = 5;
 
-/// A file whose latest rollout the event stream follows.
+/// A file whose latest delivery the event stream follows.
 #[derive(Debug)]
 pub(super) struct Followed {
     file: FileId,
@@ -45,16 +44,16 @@ impl Roster {
             self.hub.emit(Event::RolloutChanged { file, version: update.version, counts: None });
         }
         let mut followed = Followed { file: file.clone(), published: None };
-        self.publish_rollout(&mut followed);
+        self.publish_delivery(&mut followed);
         self.followed.push_back(followed);
     }
 
-    /// Publishes changed machines, rollouts and conditions.
+    /// Publishes changed machines, deliveries and conditions.
     pub(crate) fn publish(&mut self) {
         self.publish_machines();
         let mut all = std::mem::take(&mut self.followed);
         for followed in &mut all {
-            self.publish_rollout(followed);
+            self.publish_delivery(followed);
         }
         self.followed = all;
         self.publish_conditions();
@@ -83,6 +82,7 @@ impl Roster {
 
     fn publish_machines(&mut self) {
         self.refresh_names();
+        self.refresh_standings();
         for peer in std::mem::take(&mut self.unpublished) {
             let Some(machine) = self.machines.get_mut(&peer) else { continue };
             let is_joining = machine.source == MachineSource::Unreported && machine.published.is_none();
@@ -98,24 +98,11 @@ impl Roster {
         }
     }
 
-    fn publish_rollout(&self, Followed { file, published }: &mut Followed) {
+    fn publish_delivery(&self, Followed { file, published }: &mut Followed) {
         let Some(update) = self.index.latest(file) else { return };
-        let rollout = Rollout {
-            file,
-            key: key_of(update),
-            owner: update.owner.as_ref(),
-            name: &update.name,
-            readers: self.index.readers(file),
-            revision: Revision::of(update),
-            size_bytes: update.size_bytes,
-            slots: self.index.slots(file),
-            is_overtaken: false,
-            highest_signed: self.index.signed_version(file),
-            legacy: &LegacyProbes::default(),
-            halt: self.halt(file),
-            enrolled: &self.enrolled,
-        };
-        let counts = Some(rollout.counts(&self.machines));
+        let legacy = LegacyProbes::default();
+        let delivery = Delivery { halt: self.halt(file), ..self.delivery_of_update(update, &legacy) };
+        let counts = Some(delivery.counts(&self.machines));
         if std::mem::replace(published, counts) != counts {
             self.hub.emit(Event::RolloutChanged { file: file.clone(), version: update.version, counts });
         }
@@ -193,13 +180,14 @@ impl Roster {
                 .emit_at(at_ms, Event::UpdateReceived { peer, from, file, version, hops, fresh: true, owner: None });
         }
         let deleted = self.index.latest(&file).is_some_and(|update| update.deleted && update.version == version);
-        let files = machine.files.count(self.index.live(), |_| true).saturating_add(u32::from(!deleted));
+        let files = machine.files.count(self.index.live()).saturating_add(u32::from(!deleted));
         self.hub.emit_at(at_ms, Event::UpdateApplied { peer, file, version, deleted, files, owner: None });
     }
 
-    pub(crate) fn publish_conditions(&self) {
+    pub(crate) fn publish_conditions(&mut self) {
+        self.refresh_standings();
         self.set_condition(Condition::RolloutFailed, "run `grapevine status` for details", |machine| {
-            machine.is_online() && machine.files_failed(&self.index) > 0
+            machine.is_online() && !machine.standings.failed.is_empty()
         });
         self.set_condition(Condition::MachinesOffline, "run `grapevine machines` for details", |machine| {
             machine.state == MachineState::Offline
@@ -261,6 +249,7 @@ fn transfer_event(
 
 /// Returns the message of an online machine's [`Condition::SourceUnreachable`].
 fn unreachable_source(machine: &Machine) -> Option<&str> {
-    let reported = machine.info.conditions.iter().find(|condition| condition.name == "source_unreachable")?;
+    let reported =
+        machine.info.conditions.iter().find(|condition| condition.name == Condition::SourceUnreachable.code())?;
     machine.is_online().then_some(&reported.detail)
 }

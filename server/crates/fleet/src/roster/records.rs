@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use grapevine_base::names::QualifiedName;
+use grapevine_control::wire::condition_code::ConditionCode;
+use grapevine_control::wire::deploy_report::{Activity, Content, DeploymentReport, Health};
+use grapevine_control::wire::trial::{Failure, Progress, RolloutId};
 use shared::ids::{FileId, PeerId};
-use shared::wire::deploy_report::{Activity, Content, DeploymentReport, Health};
-use shared::wire::deploy_status::DeployCondition;
 use shared::wire::release_event::ReleaseEvent;
-use shared::wire::trial::{Failure, Progress, RolloutId};
 
 use crate::roster::Roster;
 use crate::versions::key_of;
@@ -30,7 +30,7 @@ impl Roster {
             Health::Unhealthy(_) | Health::ReloadFailed(_) => machine.unhealthy.insert(record.name),
         };
         self.files_changed = true;
-        self.mark_unsaved(peer);
+        self.mark_changed(peer);
         let Some(Content { file, version, .. }) = record.runs else { return };
         self.unrecorded.changed.insert(file.clone());
         if has_new_result {
@@ -67,7 +67,7 @@ impl Roster {
     /// text of a condition.
     pub(super) fn convert_records(&mut self, peer: PeerId) {
         let Some(machine) = self.machines.get(&peer).filter(|machine| machine.is_old()) else { return };
-        let condition = machine.info.conditions.iter().find(|it| it.name == DeployCondition::Unhealthy.code());
+        let condition = machine.info.conditions.iter().find(|it| it.name == ConditionCode::Unhealthy.code());
         let parts = || condition.into_iter().flat_map(|condition| condition.detail.split("; "));
         let convert = |(file, versions): (&FileId, &BTreeSet<_>)| {
             let trial = machine.trials().and_then(|trials| trials.reports.get(file));

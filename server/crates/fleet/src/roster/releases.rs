@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use grapevine_base::clock;
 use grapevine_base::names::name_key;
+use grapevine_control::wire::release_status::{ReleaseMachine, ReleaseState};
+use grapevine_control::wire::rollout::Rollout;
 use grapevine_storage::store::metadata::FileRecord;
 use shared::ids::PeerId;
-use shared::wire::release_status::{ReleaseMachine, ReleaseState};
-use shared::wire::rollout::Rollout;
 
 use crate::LegacyProbes;
 use crate::machine::Machine;
@@ -37,7 +37,7 @@ impl Roster {
     pub(crate) fn release(&mut self, latest: &FileRecord, staged: Option<&Rollout>, listed: Listed) -> Listing {
         self.refresh_names();
         let legacy = LegacyProbes::default();
-        let base = self.rollout_of(latest, latest.version, &legacy);
+        let base = self.delivery_of(latest, latest.version, &legacy);
         let key = name_key(&latest.owner, &latest.name);
         let drift = |machine: &Machine| machine.records.get(&key)?.drift.clone();
         let mut listing = Listing { halted: base.halt.clone(), held: self.held(key, &latest.id), ..Listing::default() };

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use grapevine_base::clock;
+use grapevine_control::wire::status_message::{ToMachine, ToServer};
 use roaring::RoaringBitmap;
 use shared::ids::PeerId;
 use shared::wire::fleet::MachineState;
 use shared::wire::labels::Labels;
 use shared::wire::roster::MachineSource;
 use shared::wire::status::{Digests, FileReport, Hello, MachineInfo, Phase};
-use shared::wire::status_message::{ToMachine, ToServer};
 use tokio::sync::mpsc;
 
 use crate::machine::{Connected, Machine, Trials};
@@ -57,13 +57,14 @@ impl Roster {
             _ if peer == self.server => return Err(Refusal::Duplicate),
             Some(machine) if remote.is_some() && is_taken(machine) => return Err(Refusal::Duplicate),
             None if remote.is_some() && self.machines.len() >= MAX_MACHINES => return Err(Refusal::Full),
-            Some(_) => self.mark_unsaved(peer),
+            Some(_) => self.mark_changed(peer),
             None => {}
         }
         self.forgotten.remove(&peer);
         self.last_connection += 1;
         let ticket = Ticket { peer, number: self.last_connection, remote };
-        let machine = self.machines.entry(peer).or_insert_with(Machine::unreported);
+        self.entry(peer).abilities = None;
+        let machine = self.machines.get_mut(&peer).ok_or(Refusal::Replaced)?;
         let is_new = machine.source == MachineSource::Unreported;
         machine.source = if remote.is_some() { MachineSource::Remote } else { MachineSource::Local };
         machine.member = member;
@@ -145,6 +146,7 @@ impl Roster {
                 let next = self.index.next_position();
                 if open.syncing.is_none() && open.dropped_at.take_if(|then| *then != next).is_some() {
                     open.syncing = Some(RoaringBitmap::new());
+                    self.stale.insert(peer);
                     return Ok(Some(machine.files.begin_sync(&self.index)));
                 }
             }
@@ -160,12 +162,16 @@ impl Roster {
             }
             ToServer::Trial(report) => open.trials.as_mut().ok_or(Refusal::OutOfSequence)?.record(report),
             ToServer::Deployment(record) => self.set_record(peer, record),
+            ToServer::Abilities(abilities) => {
+                machine.abilities = Some(abilities);
+                self.mark_changed(peer);
+            }
         }
         if may_concern_records {
             self.convert_records(peer);
         }
         if previous_ms / LAST_SEEN_INTERVAL_MS != now_ms / LAST_SEEN_INTERVAL_MS {
-            self.mark_unsaved(peer);
+            self.mark_changed(peer);
         }
         Ok(None)
     }
@@ -175,7 +181,7 @@ impl Roster {
         if open.is_some_and(|open| open.number == ticket.number) {
             self.presume_trials(ticket.peer);
             self.machines.entry(ticket.peer).and_modify(|machine| machine.set_state(state));
-            self.note_absence(ticket.peer);
+            self.note_outcomes_of(ticket.peer);
             self.touch(ticket.peer);
         }
     }
@@ -236,6 +242,6 @@ impl Roster {
             }
         }
         self.files_changed = true;
-        self.mark_unsaved(peer);
+        self.mark_changed(peer);
     }
 }

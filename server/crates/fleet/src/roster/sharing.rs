@@ -2,12 +2,10 @@
 //!
 //! This covers membership and configuration. Online machines report their file states to every host themselves.
 
-use std::collections::BTreeMap;
-
 use grapevine_base::clock;
+use grapevine_control::wire::roster::{RosterEntry, SharedRoster, StoredMachine};
 use shared::ids::PeerId;
-use shared::wire::installation::{RosterEntry, SharedRoster};
-use shared::wire::roster::{MachineSource, StoredMachine};
+use shared::wire::roster::MachineSource;
 use shared::wire::status::MachineInfo;
 
 use crate::file_states::FileStates;
@@ -23,9 +21,8 @@ impl Roster {
                 changes.insert(*id, RosterEntry { at_ms: later_than(Some(entry)), machine: None });
             }
         }
-        let is_shared = |(id, machine): &(&PeerId, &Machine)| {
-            machine.source != MachineSource::Local && !self.is_ephemeral(id, machine)
-        };
+        let is_shared =
+            |(_, machine): &(&PeerId, &Machine)| machine.source != MachineSource::Local && !machine.is_ephemeral();
         for (id, machine) in self.machines.iter().filter(is_shared) {
             let (entry, own) = (shared.get(id), description(machine));
             let listed = entry.and_then(|entry| entry.machine.as_ref());
@@ -54,7 +51,9 @@ impl Roster {
             }
             (None, Some(listed)) if may_add => {
                 self.forgotten.remove(&id);
-                self.machines.insert(id, Machine::restore(listed.clone(), FileStates::default()));
+                let is_enrolled_ephemeral = self.enrolled.get(&id).copied();
+                let restored = Machine::restore(listed.clone(), FileStates::default());
+                self.machines.insert(id, Machine { is_enrolled_ephemeral, ..restored });
             }
             (Some(known), Some(listed))
                 if is_outdated(known)
@@ -86,8 +85,7 @@ fn description(machine: &Machine) -> StoredMachine {
         rejections: None,
         ..machine.info.clone()
     };
-    let (source, member, timings, errors) = (machine.source, machine.member, BTreeMap::new(), BTreeMap::new());
-    StoredMachine { source, info, member, stopped: false, last_seen_ms: None, timings, errors }
+    StoredMachine { source: machine.source, info, member: machine.member, ..Machine::unreported().stored() }
 }
 
 /// Returns the time for an entry that replaces `entry`, whose writer's clock may be ahead.

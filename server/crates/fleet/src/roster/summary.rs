@@ -1,17 +1,16 @@
-//! Summarises all rollouts at once with bitmap operations, for metrics and for recovery after a restore.
+//! Summarises all deliveries at once with bitmap operations, for metrics and for recovery after a restore.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use prometheus_client::metrics::histogram::Histogram;
-use roaring::RoaringBitmap;
+use roaring::MultiOps as _;
 use shared::ids::PeerId;
 use shared::wire::fleet::MachineCounts;
 use shared::wire::roster::MachineSource;
 use shared::wire::status::{FileReport, Phase};
 use shared::wire::update::FileUpdate;
 
-use crate::machine::Machine;
 use crate::roster::Roster;
 
 /// Upper bounds of the time-to-done histogram, in seconds.
@@ -33,44 +32,21 @@ pub struct FleetSummary {
 }
 
 impl Roster {
-    pub(crate) fn summary(&self) -> FleetSummary {
-        // Runs intersect quickly with any encoding, whereas `is_subset` visits every position for some.
-        let mut live = self.index.live().clone();
-        live.optimize();
-        let (mut incomplete, mut failed) = (RoaringBitmap::new(), RoaringBitmap::new());
-        for machine in self.machines.values() {
-            let (done, skipped) = machine.files.finished();
-            let (not_working, unhealthy) = machine.not_working(&self.index);
-            incomplete |= not_working & &live;
-            failed.extend(unhealthy.iter().filter(|_| machine.is_online()));
-            if done.intersection_len(&live) == live.len() {
-                continue;
-            }
-            let unfinished = self.index.live() - done - skipped;
-            if machine.has_filter() || machine.source == MachineSource::Legacy {
-                let expected = (unfinished - &incomplete).into_iter();
-                incomplete.extend(expected.filter(|position| self.is_expected(machine, *position)));
-            } else {
-                incomplete |= unfinished;
-            }
-            if machine.is_online() {
-                machine.files.failed().into_iter().for_each(|positions| failed |= positions);
-            }
-        }
+    pub(crate) fn summary(&mut self) -> FleetSummary {
+        self.refresh_standings();
+        let live = self.index.live();
+        let incomplete = self.machines.values().map(|machine| &machine.standings.unfinished).union();
+        let online = self.machines.values().filter(|machine| machine.is_online());
+        let failed = online.map(|machine| &machine.standings.failed).union();
         let oldest = incomplete.min().and_then(|position| self.index.latest_at(position));
         FleetSummary {
             machines: self.machines.values().map(|machine| machine.state).collect(),
             files: live.len(),
             incomplete: incomplete.len(),
-            failed: failed.intersection_len(&live),
+            failed: failed.intersection_len(live),
             oldest_incomplete_ms: oldest.map(|update| update.stamp.wall_ms()),
             done_seconds: self.done_seconds.clone(),
         }
-    }
-
-    fn is_expected(&self, machine: &Machine, position: u32) -> bool {
-        machine.files.phase(position).is_some()
-            || self.index.latest_at(position).is_some_and(|file| machine.is_expected_for(file, &self.index))
     }
 
     /// Measures the time to done. Ignores versions from before the machine came online, whose age says nothing about

@@ -1,8 +1,13 @@
 //! Drives the roster with reports, without sockets.
 
+mod simulation;
+
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use grapevine_control::wire::delivery::DeliveryMachine;
+use grapevine_control::wire::roster::SharedRoster;
+use grapevine_control::wire::status_message::ToServer;
 use grapevine_net::pki::member_registry::EnrolledPeer;
 use shared::gossip::close_reason;
 use shared::gossip::close_reason::Refusal::RevokedSigner;
@@ -13,12 +18,10 @@ use shared::rng::Rng;
 use shared::wire::broadcast::Source;
 use shared::wire::census::Record;
 use shared::wire::condition::Condition;
-use shared::wire::fleet::{MachineState, RolloutMachine, RolloutState};
-use shared::wire::installation::SharedRoster;
+use shared::wire::fleet::{MachineState, RolloutState};
 use shared::wire::roster::MachineSource;
 use shared::wire::signed::SignedUpdate;
 use shared::wire::status::{Arrival, DigestKey, Digests, FileReport, Hello, MachineInfo, Phase};
-use shared::wire::status_message::ToServer;
 
 use super::*;
 use crate::roster::reports::{Refusal, Ticket};
@@ -68,9 +71,9 @@ fn join(roster: &mut Roster, files: Vec<FileReport>) -> (Ticket, usize) {
     (ticket, synchronise(roster, ticket, &digests, files))
 }
 
-fn row(roster: &mut Roster, update: &FileUpdate) -> RolloutMachine {
+fn row(roster: &mut Roster, update: &FileUpdate) -> DeliveryMachine {
     let record = FileRecord::told(update, 0).unwrap();
-    roster.rollout(&record, update.version, &LegacyProbes::default()).machines.remove(0)
+    roster.delivery(&record, update.version, &LegacyProbes::default()).machines.remove(0)
 }
 
 fn save(roster: &mut Roster, store: &mut Store) {
@@ -284,7 +287,7 @@ fn legacy_peer_is_done_only_on_request_and_stays_forgotten_until_it_returns() {
     server.probed(PEER, Some(true));
     for (bytes, accept, complete) in [(10, false, false), (9, true, false), (10, true, true)] {
         let probes = LegacyProbes { held_bytes: [(PEER, bytes)].into(), accept };
-        let rollout = server.rollout(&FileRecord::told(&file, 0).unwrap(), file.version, &probes);
+        let rollout = server.delivery(&FileRecord::told(&file, 0).unwrap(), file.version, &probes);
         assert_eq!((rollout.complete, rollout.counts.legacy), (complete, u32::from(!complete)));
     }
     server.probed(PEER, None);
@@ -299,7 +302,7 @@ fn legacy_peer_is_done_only_on_request_and_stays_forgotten_until_it_returns() {
     assert_eq!(row(&mut server, &file).state, RolloutState::Legacy);
     server.probed(PEER, Some(false));
     let probes = LegacyProbes { held_bytes: [(PEER, 0)].into(), accept: true };
-    assert_eq!(server.rollout(&FileRecord::told(&file, 0).unwrap(), file.version, &probes).counts.skipped, 1);
+    assert_eq!(server.delivery(&FileRecord::told(&file, 0).unwrap(), file.version, &probes).counts.skipped, 1);
 }
 
 #[test]

@@ -2,17 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use grapevine_control::rollout::coordinator::{Absence, Observation, Observations};
+use grapevine_control::wire::deploy_report::Content;
+use grapevine_control::wire::deploy_report::Health;
+use grapevine_control::wire::rollout::Rollout;
+use grapevine_control::wire::status_message::ToMachine;
+use grapevine_control::wire::trial::{Candidate, Order, Progress, RolloutId, TrialReport};
+use grapevine_control::wire::turn::Need;
 use shared::ids::{FileId, PeerId};
-use shared::rollout::coordinator::{Absence, Observation, Observations};
-use shared::wire::deploy_report::Content;
-use shared::wire::deploy_report::Health;
 use shared::wire::fleet::MachineState;
-use shared::wire::rollout::Rollout;
 use shared::wire::roster::MachineSource;
 use shared::wire::status::{MAX_DEPLOYMENTS, NameKey};
-use shared::wire::status_message::ToMachine;
-use shared::wire::trial::{Candidate, Order, Progress, RolloutId, TrialReport};
-use shared::wire::turn::Need;
 use shared::wire::update::FileUpdate;
 
 use crate::machine::{Machine, Trials};

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use grapevine_base::timers::scaled;
+use grapevine_control::rollout::turns::{Coordination, REMINDER_MS, fallback_delay_ms};
+use grapevine_control::wire::deploy_report::DeploymentReport;
+use grapevine_control::wire::status_message::ToMachine;
+use grapevine_control::wire::turn::{Hold, Need, PolicyRecord, TurnOrder, Turns};
 use shared::format::printable;
 use shared::ids::{FileId, PeerId};
-use shared::rollout::turns::{Coordination, REMINDER_MS, fallback_delay_ms};
-use shared::wire::deploy_report::DeploymentReport;
 use shared::wire::release_event::ReleaseEvent;
 use shared::wire::status::NameKey;
-use shared::wire::status_message::ToMachine;
-use shared::wire::turn::{Hold, Need, PolicyRecord, TurnOrder, Turns};
 use tokio::time::Instant;
 
 use crate::machine::Machine;
@@ -156,6 +156,7 @@ impl Roster {
                 self.hub.emit_release(runs.file.clone(), runs.version, ReleaseEvent::Progress);
             }
             self.files_changed = true;
+            self.note_outcomes_of(id);
             self.touch(id);
         }
     }

@@ -71,14 +71,6 @@ impl<'a> Recorder<'a> {
 pub(super) fn log_line(thread: LabThread, step: &LabStep) -> Option<String> {
     match step {
         LabStep::Generated { .. } | LabStep::Logged { .. } => Some(format!("{thread} {step}")),
-        LabStep::WaitsForPermit
-        | LabStep::Works
-        | LabStep::Queued { .. }
-        | LabStep::ReleasedPermit
-        | LabStep::WaitsForPacket
-        | LabStep::Took { .. }
-        | LabStep::WaitsForLock
-        | LabStep::Writes
-        | LabStep::Finished => None,
+        _ => None,
     }
 }

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt as _};
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::identity::{Key, peer_id_of, verify_bound};
 use rustls::client::Resumption;
 use rustls::crypto::aws_lc_rs;
@@ -218,7 +219,7 @@ impl Applicant {
             let request: Request = receive_message(&mut stream).await?;
             let (Request::Join(JoinRequest { key, .. }) | Request::Renew(Renewal { key, .. })) = &request;
             let (machine, joins) = (peer_id_of(key), matches!(request, Request::Join(_)));
-            let admitted = tokio::task::spawn_blocking(move || {
+            let admitted = spawn_blocking(move || {
                 let admission = match request {
                     Request::Join(join) => authority.admit(&join, &binding),
                     Request::Renew(renewal) => authority.renew(&renewal, &binding),

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, io};
 
 use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::file_watch::watch_file;
 use grapevine_base::identity::Key;
 use grapevine_base::private_file;
@@ -18,7 +19,6 @@ use shared::ids::{ClusterName, PeerId};
 use shared::wire::enrolment;
 use shared::wire::revocations::{MAX_REVOKED, RevocationList};
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use crate::pki::signature_policy::{self, RESERVED_ID};

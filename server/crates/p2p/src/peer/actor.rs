@@ -62,8 +62,6 @@ const SAVE_ADDRS_DELAY: Duration = Duration::from_secs(1);
 const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Interval between wall clock readings. Well below the threshold for reporting clock skew.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
-/// The start of the message of [`shared::wire::frame::FrameError::Version`].
-const VERSION_MISMATCH: &str = "peer protocol version";
 /// Backoff after `accept` fails, usually because file descriptors are exhausted.
 const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
 
@@ -225,7 +223,11 @@ impl Actor {
         let placement = Box::new(move |update: &FileUpdate| observers.placement(update));
         let observers = self.observers.clone();
         let request_room = Box::new(move |update: &FileUpdate, bytes| observers.request_room(update, bytes));
-        let listeners = Listeners { reporter, candidate_reporter, placement, request_room };
+        let observers = self.observers.clone();
+        let stalled = Box::new(move |update: &_, stalled: &_| observers.stalled(endpoint, update, stalled));
+        let observers = self.observers.clone();
+        let candidate_stalled = Box::new(move |update: &_, stalled: &_| observers.candidate_stalled(update, stalled));
+        let listeners = Listeners { reporter, candidate_reporter, stalled, candidate_stalled, placement, request_room };
         let me = self.context.me.clone();
         let cluster = self.config.cluster.name();
         let known = self.node.catalogue().iter().map(|update| self.confidential.for_transfer(update));
@@ -424,14 +426,12 @@ impl Actor {
                 self.feed(Input::LinkDown { link, reason });
             }
             ConnEvent::Unreadable { link, reason } => {
-                if reason.contains(VERSION_MISMATCH) {
-                    // Older versions can decode a goodbye. The link closes whether or not it is sent.
-                    self.send(
-                        &[link],
-                        &PeerMessage::Goodbye { reason: reason.clone(), leaving: false, others: Vec::new() },
-                    );
-                    self.links.write(link);
-                }
+                // Every protocol version can decode a goodbye. The link closes whether or not it is sent.
+                self.send(
+                    &[link],
+                    &PeerMessage::Goodbye { reason: reason.clone(), leaving: false, others: Vec::new() },
+                );
+                self.links.write(link);
                 self.links.close(link);
                 self.feed(Input::Unreadable { link, reason });
             }

@@ -56,22 +56,7 @@ pub(super) fn change(at: PeerEndpoint, event: &NodeEvent) -> Option<ConditionCha
         NodeEvent::NeighbourUp { .. } => ConditionChange::Clear(&[Condition::PeerAlone]),
         NodeEvent::NoTwin => ConditionChange::Clear(&[Condition::SameIdentity]),
         NodeEvent::ClocksAgree => ConditionChange::Clear(&[Condition::ClockWrong]),
-        NodeEvent::Applied { .. }
-        | NodeEvent::Received { .. }
-        | NodeEvent::Learned { .. }
-        | NodeEvent::NeighbourDown { .. }
-        | NodeEvent::Suspected { .. }
-        | NodeEvent::Unreached { .. }
-        | NodeEvent::SeenAt { .. }
-        | NodeEvent::Twins { .. }
-        | NodeEvent::Recorded { .. }
-        | NodeEvent::Unrecorded { .. }
-        | NodeEvent::NotUnderstood { .. }
-        | NodeEvent::Slow { .. }
-        | NodeEvent::KeepsUp { .. }
-        | NodeEvent::Unverified { .. }
-        | NodeEvent::Rejected { .. }
-        | NodeEvent::Misbehaved { .. } => return None,
+        _ => return None,
     })
 }
 

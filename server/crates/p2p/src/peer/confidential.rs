@@ -9,6 +9,7 @@ use std::future::pending;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::private_file;
 use grapevine_base::shutdown::Tasks;
 use grapevine_base::transfer_policy::Follow;
@@ -21,7 +22,6 @@ use shared::wire::seal::{Opening, Seal, public_view};
 use shared::wire::signed::SignedUpdate;
 use shared::wire::update::FileUpdate;
 use tokio::sync::{mpsc, watch};
-use tokio::task::spawn_blocking;
 use tracing::warn;
 
 use crate::peer::PeerConfig;

@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use grapevine_base::transfer_policy::{Follow, TransferPolicy};
+use grapevine_control::wire::prefetch::Upload;
 use grapevine_net::pki::Cluster;
 use shared::gossip::io::NodeEvent;
 use shared::gossip::node::Node;
 use shared::ids::PeerId;
 use shared::wire::advert::Advert;
-use shared::wire::prefetch::Upload;
 use shared::wire::zone::ZoneId;
 
 use crate::peer::PeerConfig;

@@ -130,11 +130,7 @@ impl Observer for EventPublisher {
                 return;
             }
             // The roster raises `SourceUnreachable` for local and remote peers together.
-            ContentEvent::Unreachable(_)
-            | ContentEvent::Left { .. }
-            | ContentEvent::Stored(..)
-            | ContentEvent::Gone(_)
-            | ContentEvent::Damaged { .. } => return,
+            _ => return,
         });
     }
 }

@@ -21,7 +21,7 @@ use crate::peer::PeerError;
 use crate::peer::conditions::{self, ConditionChange, PeerConditions};
 use crate::peer::log::warning_throttle::WarningThrottle;
 use crate::peer::observer::{Observer, PeerEndpoint};
-use crate::transfer::events::{ContentEvent, DOWNLOADING_AGAIN};
+use crate::transfer::events::{Cause, ContentEvent, Stalled};
 
 mod warning_throttle;
 
@@ -109,6 +109,11 @@ impl Observer for PeerLogger {
         );
     }
 
+    fn stalled(&self, at: PeerEndpoint, update: &Arc<FileUpdate>, Stalled { cause, reason }: &Stalled) {
+        let activity = if *cause == Cause::Lost { "repairing" } else { "cannot download" };
+        warn!(peer.addr = %at.addr, "[P2P] {activity} {} v{}: {reason}", update.file, update.version);
+    }
+
     fn content(&self, at: PeerEndpoint, event: &ContentEvent) {
         let me = at.addr;
         match event {
@@ -116,9 +121,6 @@ impl Observer for PeerLogger {
                 let FileUpdate { file, version, size_bytes, .. } = &**update;
                 let duration_ms = took.as_millis();
                 info!(peer.addr = %me, size_bytes, fetched_bytes, duration_ms, "{}", Line::Holds(file, *version));
-            }
-            ContentEvent::Waits { update, reason } if reason.ends_with(DOWNLOADING_AGAIN) => {
-                warn!(peer.addr = %me, "[P2P] repairing {} v{}: {reason}", update.file, update.version);
             }
             ContentEvent::Waits { update, reason } | ContentEvent::Failed { update, reason } => {
                 warn!(peer.addr = %me, "[P2P] cannot download {} v{}: {reason}", update.file, update.version);
@@ -133,10 +135,7 @@ impl Observer for PeerLogger {
             ContentEvent::Kept(files, _) => {
                 debug!(peer.addr = %me, files = files.len(), "[P2P] file content is already on disk");
             }
-            ContentEvent::Came { .. }
-            | ContentEvent::Stored(..)
-            | ContentEvent::Gone(_)
-            | ContentEvent::Damaged { .. } => {}
+            _ => {}
         }
     }
 }
@@ -196,13 +195,7 @@ impl PeerLogger {
             | NodeEvent::Twin { .. }
             | NodeEvent::Twins { .. } => self.log_throttled(at, event),
             // These appear only in the event stream, or are logged as conditions.
-            NodeEvent::Received { .. }
-            | NodeEvent::Recorded { .. }
-            | NodeEvent::Unrecorded { .. }
-            | NodeEvent::NoTwin
-            | NodeEvent::Alone { .. }
-            | NodeEvent::ClockWrong { .. }
-            | NodeEvent::ClocksAgree => {}
+            _ => {}
         }
     }
 

@@ -17,7 +17,7 @@ use shared::wire::signed::{Signature, SignedUpdate};
 use shared::wire::update::FileUpdate;
 
 use crate::peer::PeerError;
-use crate::transfer::events::ContentEvent;
+use crate::transfer::events::{ContentEvent, Stalled};
 
 /// The ID and addresses of the local peer that emitted an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,6 +50,14 @@ pub trait Observer: Debug + Send + Sync {
     fn state_was_damaged(&self, aside: &Path, why: &PeerError);
     /// Called for each blob transfer event, from the transfer threads.
     fn content(&self, _at: PeerEndpoint, _event: &ContentEvent) {}
+    /// Called when the download of a version stalls. Internal.
+    #[doc(hidden)]
+    fn stalled(&self, at: PeerEndpoint, update: &Arc<FileUpdate>, stalled: &Stalled) {
+        self.content(at, &ContentEvent::Waits { update: Arc::clone(update), reason: stalled.reason.clone() });
+    }
+    /// Called when the download of a candidate stalls. Internal.
+    #[doc(hidden)]
+    fn candidate_stalled(&self, _update: &Arc<FileUpdate>, _stalled: &Stalled) {}
     /// Like [`Self::content`], for the candidates of staged rollouts. Internal.
     #[doc(hidden)]
     fn candidate_content(&self, _event: &ContentEvent) {}
@@ -110,6 +118,14 @@ impl Observer for Observers {
 
     fn content(&self, at: PeerEndpoint, event: &ContentEvent) {
         self.0.iter().for_each(|observer| observer.content(at, event));
+    }
+
+    fn stalled(&self, at: PeerEndpoint, update: &Arc<FileUpdate>, stalled: &Stalled) {
+        self.0.iter().for_each(|observer| observer.stalled(at, update, stalled));
+    }
+
+    fn candidate_stalled(&self, update: &Arc<FileUpdate>, stalled: &Stalled) {
+        self.0.iter().for_each(|observer| observer.candidate_stalled(update, stalled));
     }
 
     fn candidate_content(&self, event: &ContentEvent) {

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use shared::ids::FileId;
-use shared::wire::condition::Condition;
-use shared::wire::deploy_status::{DeployCondition, Disk};
+use grapevine_control::wire::condition_code::ConditionCode;
+use grapevine_control::wire::deploy_status::Disk;
+use shared::ids::{FileId, Version};
 use tokio::time::sleep;
 
 use crate::peer::PeerHandle;
@@ -65,19 +65,21 @@ impl PeerStatus {
         Unfinished { in_progress, failed }
     }
 
+    /// Removes a file from [`Self::backlog`]. Internal.
+    #[doc(hidden)]
+    pub fn excuse(&self, file: &FileId) {
+        self.0.iter().for_each(|tracker| tracker.finish_backlog(file, Version(u64::MAX)));
+    }
+
     /// Like [`Self::unfinished`], but ignores the versions that arrive after the first call.
     pub fn backlog(&self) -> Unfinished {
         let (in_progress, failed) = self.0.as_ref().map(|tracker| tracker.backlog()).unwrap_or_default();
         Unfinished { in_progress, failed }
     }
 
-    pub fn conditions(&self) -> Vec<Condition> {
-        self.0.as_ref().map(|tracker| tracker.conditions()).unwrap_or_default()
-    }
-
     #[doc(hidden)]
-    pub fn deploy_conditions(&self) -> Vec<DeployCondition> {
-        self.0.as_ref().map(|tracker| tracker.deploy_conditions()).unwrap_or_default()
+    pub fn active_conditions(&self) -> Vec<ConditionCode> {
+        self.0.as_ref().map(|tracker| tracker.conditions()).unwrap_or_default()
     }
 
     /// Counts the servers that list the peer as online.

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::identity::Key;
 use grapevine_base::paths::quarantine_path;
 use grapevine_base::private_file;
@@ -20,7 +21,6 @@ use shared::gossip::io::JournalSeq;
 use shared::wire::signed::SignedUpdate;
 use shared::wire::update::FileUpdate;
 use tokio::sync::{mpsc, watch};
-use tokio::task;
 use tracing::{error, info, warn};
 
 use crate::peer::PeerError;
@@ -109,7 +109,7 @@ pub(super) async fn load_signed(
         return Ok((PersistedState { key, catalogue, known, journal: None, set_aside: None }, Vec::new()));
     };
     let (dir, path) = (dir.to_owned(), dir.join(FILE));
-    let opened = task::spawn_blocking(move || open(&dir, identity)).await;
+    let opened = spawn_blocking(move || open(&dir, identity)).await;
     let (key, db, Tables { rows, catalogue, known }, set_aside) = opened.map_err(|_panicked| DbError::Closed)??;
     let signatures = rows.intact.iter().filter_map(Record::to_signed).collect();
     repair(&db, &path, rows).await;
@@ -179,15 +179,8 @@ fn quarantine_non_directory(dir: &Path) -> std::io::Result<Option<PathBuf>> {
     Ok(Some(quarantined))
 }
 
-/// Checks a stopped peer's database without modifying it. Blocking.
-///
-/// # Errors
-/// Fails if the database is corrupt or unreadable.
-pub fn check(path: &Path) -> Result<(), PeerError> {
-    damaged_records(path)?.map_or(Ok(()), |damage| Err(PeerError::Damaged(damage)))
-}
-
-/// Like [`check`], but returns a description of any damage that [`drop_damaged_records`] can repair.
+/// Checks a stopped peer's database without modifying it, and describes any damage that [`drop_damaged_records`] can
+/// repair. Blocking.
 ///
 /// # Errors
 /// Fails if the database as a whole is corrupt or unreadable.
@@ -298,6 +291,9 @@ async fn commit(db: &Db, batch: Arc<Batch>) -> Result<(), DbError> {
     });
     written.await
 }
+
+#[doc(hidden)]
+pub use crate::released::state::*;
 
 #[cfg(test)]
 mod tests {

@@ -97,12 +97,7 @@ impl Observer for PeerTotals {
             ContentEvent::Waits { .. } => self.state.lock().totals.downloads_stalled += 1,
             ContentEvent::Failed { .. } => self.state.lock().totals.downloads_failed += 1,
             ContentEvent::Left { .. } => self.state.lock().totals.sources_dropped += 1,
-            ContentEvent::Came { .. }
-            | ContentEvent::Stored(..)
-            | ContentEvent::Gone(_)
-            | ContentEvent::Kept(..)
-            | ContentEvent::Damaged { .. }
-            | ContentEvent::Unreachable(_) => {}
+            _ => {}
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The released items of [`crate::peer`].
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use grapevine_base::shutdown::Tasks;
@@ -25,6 +26,11 @@ pub async fn spawn(
 }
 
 impl PeerHandle {
+    /// Returns the address at which the peer can be dialled.
+    pub fn addr(&self) -> SocketAddr {
+        self.addr
+    }
+
     /// Like [`PeerHandle::publish`], for a signed update. The peer verifies it if signatures are required.
     pub async fn publish_signed(&self, signed: Arc<SignedUpdate>) {
         drop(self.commands().send(Command::PublishSigned(signed)).await);

@@ -12,7 +12,7 @@ use shared::wire::update::FileUpdate;
 use tokio::task::JoinHandle;
 
 use crate::fault_injection::InjectedFaults;
-use crate::transfer::events::{Listeners, Reporter};
+use crate::transfer::events::{ContentEvent, Listeners, Reporter};
 use crate::transfer::mailbox::Mailbox;
 use crate::transfer::{Transfer, TransferConfig};
 
@@ -29,8 +29,13 @@ impl Transfer {
         reporter: Reporter,
         tasks: &Tasks,
     ) -> Result<(Self, JoinHandle<()>), getrandom::Error> {
+        let report = Arc::clone(&reporter.0);
         let listeners = Listeners {
             reporter,
+            stalled: Box::new(move |update, stalled| {
+                report(ContentEvent::Waits { update: Arc::clone(update), reason: stalled.reason.clone() });
+            }),
+            candidate_stalled: Box::new(|_update, _stalled| {}),
             candidate_reporter: Reporter(Arc::new(drop)),
             placement: Box::new(|_| None),
             request_room: Box::new(|_update, _bytes| {}),

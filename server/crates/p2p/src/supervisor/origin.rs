@@ -17,38 +17,30 @@ const CATALOGUE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Supervisor {
     /// Returns the origin peer's catalogue, including tombstones, or `None` if it is not running or does not reply.
-    ///
-    /// # Errors
-    /// Fails if the server is shutting down.
-    pub async fn known(&self) -> Result<Option<Vec<Arc<FileUpdate>>>, SupervisorError> {
-        let origin = self.request(Command::Origin).await?;
-        Ok(query(origin, PeerCommand::Known).await)
-    }
-
-    /// Like [`Supervisor::known`], but omits entries without a valid signature if signatures are required.
+    /// Omits entries without a valid signature if signatures are required.
     pub async fn trusted(&self) -> Option<Vec<Arc<FileUpdate>>> {
-        query(self.origin().await, PeerCommand::Trusted).await
+        query(self.origin().await.ok()?, PeerCommand::Trusted).await
     }
 
     /// Returns the origin peer's entries whose signature a revocation or CA key rotation has invalidated, or `None` if
     /// it is not running or does not reply.
     pub async fn stale_signatures(&self) -> Option<Vec<Arc<SignedUpdate>>> {
-        query(self.origin().await, PeerCommand::StaleSignatures).await
+        query(self.origin().await.ok()?, PeerCommand::StaleSignatures).await
     }
 
     /// Publishes a signed update through the origin peer, waiting while it is busy. Does nothing if it is not running.
     pub async fn publish_signed(&self, signed: Arc<SignedUpdate>) {
-        if let Some(origin) = self.origin().await {
+        if let Ok(Some(origin)) = self.origin().await {
             drop(origin.send(PeerCommand::PublishSigned(signed)).await);
         }
     }
 
-    async fn origin(&self) -> Option<mpsc::Sender<PeerCommand>> {
-        self.request(Command::Origin).await.ok()?
+    pub(crate) async fn origin(&self) -> Result<Option<mpsc::Sender<PeerCommand>>, SupervisorError> {
+        self.request(Command::Origin).await
     }
 }
 
-async fn query<T>(
+pub(crate) async fn query<T>(
     peer: Option<mpsc::Sender<PeerCommand>>,
     command: fn(oneshot::Sender<T>) -> PeerCommand,
 ) -> Option<T> {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_fleet::uploads::Arriving;
 use grapevine_storage::blobs::reader::Arrival;
 use shared::content::bitset::BitSet;
@@ -11,7 +12,6 @@ use shared::content::manifest::Manifest;
 use shared::ids::{ManifestHash, PeerId};
 use shared::wire::content::Run;
 use tokio::sync::{mpsc, watch};
-use tokio::task::spawn_blocking;
 
 use crate::transfer::blob_file::BlobFile;
 use crate::transfer::local_blob::LocalBlob;

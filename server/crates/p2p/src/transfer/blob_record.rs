@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use grapevine_control::wire::prefetch::Upload;
 use grapevine_storage::blobs::damage::Inode;
 use shared::content::io::NoSourceReason;
 use shared::ids::{FileId, ManifestHash, PeerId};
-use shared::wire::prefetch::Upload;
 use shared::wire::update::FileUpdate;
 use tokio::time::Instant;
 use tokio_util::sync::DropGuard;

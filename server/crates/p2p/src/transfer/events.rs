@@ -16,13 +16,24 @@ use tokio::time::Instant;
 const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) const NO_SPACE: &str = "not enough disk space or quota";
-pub(super) const WRITE_FAILED: &str = "failed to write to disk";
-/// Ends the reason of a [`ContentEvent::Waits`] for a stored blob that was lost.
-pub(crate) const DOWNLOADING_AGAIN: &str = "downloading it again";
 
-/// Returns whether the reason of a [`ContentEvent::Waits`] is this machine's disk, which no other peer can resolve.
-pub(crate) fn is_disk_problem(reason: &str) -> bool {
-    reason.starts_with(NO_SPACE) || reason.starts_with(WRITE_FAILED)
+/// A download that is stalled, and will be retried. Internal.
+#[doc(hidden)]
+#[derive(Debug, Clone)]
+pub struct Stalled {
+    pub cause: Cause,
+    /// Describes the cause and its remedy.
+    pub reason: String,
+}
+
+#[doc(hidden)] // internal
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    /// This machine's disk is full or has failed, which no other peer can resolve.
+    Disk,
+    NoSource,
+    /// The stored blob was lost, and is downloaded again.
+    Lost,
 }
 
 #[derive(Debug, Clone)]
@@ -78,6 +89,7 @@ impl fmt::Debug for Reporter {
 }
 
 type FindPlacement = dyn Fn(&FileUpdate) -> Option<PathBuf> + Send + Sync;
+type ReportStall = dyn Fn(&Arc<FileUpdate>, &Stalled) + Send + Sync;
 type RequestRoom = dyn Fn(&FileUpdate, u64) + Send + Sync;
 
 /// Receives the events of a transfer task.
@@ -85,6 +97,8 @@ pub(crate) struct Listeners {
     pub(crate) reporter: Reporter,
     /// Receives the events about candidates instead, which must not be exported or listed.
     pub(crate) candidate_reporter: Reporter,
+    pub(crate) stalled: Box<ReportStall>,
+    pub(crate) candidate_stalled: Box<ReportStall>,
     /// Returns the directory for a download's large files, if they are to be deployed.
     pub(crate) placement: Box<FindPlacement>,
     /// Receives the number of bytes that a download needs, if they do not fit.

@@ -6,13 +6,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use grapevine_base::transfer_policy::Follow;
+use grapevine_control::wire::prefetch::Upload;
 use grapevine_net::connection::bulk::Detached;
 use grapevine_storage::blobs::reader::Arrival;
 use parking_lot::Mutex;
 use shared::ids::{FileId, PeerId};
 use shared::wire::advert::Advert;
 use shared::wire::labels::Labels;
-use shared::wire::prefetch::Upload;
 use shared::wire::update::FileUpdate;
 use tokio::sync::{Notify, watch};
 

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::clock::now_ms;
 use grapevine_base::error_chain::explain;
 use grapevine_base::throttle::Throttle;
@@ -15,7 +16,6 @@ use grapevine_storage::blobs::damage::Inode;
 use grapevine_storage::blobs::hashes_in;
 use grapevine_storage::store::Store;
 use shared::ids::ContentHash;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};

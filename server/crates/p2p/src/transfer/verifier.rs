@@ -7,11 +7,11 @@ use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_blob::Blob;
 use grapevine_storage::blobs::damage::Inode;
 use shared::ids::ContentHash;
 use tokio::sync::Mutex;
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use crate::transfer::file_io::is_data_loss;

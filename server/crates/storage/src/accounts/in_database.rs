@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use grapevine_base::blocking::spawn_blocking;
 use parking_lot::Mutex;
 use shared::wire::accounts::{Accounts, SessionRecord};
 use tokio::runtime::Handle;
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use tracing::info;
 
@@ -132,7 +132,7 @@ impl SharedAccounts {
         edit: impl FnOnce(Option<String>) -> Result<(T, String), AccountsError> + Send + 'static,
     ) -> Result<T, AccountsError> {
         self.runtime.block_on(async {
-            let value = self.db.edit_document(name, edit).await?;
+            let value = self.db.edit_named_document(name.to_owned(), edit).await?;
             // The change is committed, and a failed refresh denies access until one succeeds.
             drop(self.refresh().await);
             Ok(value)

@@ -6,10 +6,11 @@ mod usage;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use grapevine_base::blocking::spawn_blocking;
 use parking_lot::Mutex;
 use shared::ids::ContentHash;
 use tokio::sync::{Semaphore, watch};
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::warn;
 

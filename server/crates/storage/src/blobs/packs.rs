@@ -3,12 +3,12 @@
 use std::io;
 use std::sync::Arc;
 
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_blob::Blob;
 use rusqlite::params;
 use shared::content::sharing::{Matches, Packing, plan};
 use shared::ids::ContentHash;
 use shared::wire::layout::{Extent, Layout};
-use tokio::task::spawn_blocking;
 
 use crate::blobs::error::BlobError;
 use crate::blobs::manifests::parse_valid;

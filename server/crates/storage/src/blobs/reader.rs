@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{Stream, stream};
+use grapevine_base::blocking::{Blocking, spawn_blocking};
 use grapevine_base::error_chain::explain;
 use grapevine_blob::{Blob, directory};
 use shared::content::bitset::BitSet;
 use shared::content::manifest::{ChunkLocation, Manifest};
 use shared::ids::{ChunkHash, ContentHash, ManifestHash};
 use tokio::sync::watch;
-use tokio::task::{self, JoinHandle};
 
 use crate::blobs::damage::{BlobFault, Inode};
 use crate::blobs::error::BlobError;
@@ -73,7 +73,7 @@ pub struct BlobReader {
 #[derive(Debug)]
 enum Prefetch {
     Ready(ReadBlock),
-    Pending(JoinHandle<Result<ReadBlock, BlobError>>),
+    Pending(Blocking<Result<ReadBlock, BlobError>>),
     /// The next chunk may not have been downloaded yet.
     Waiting(Source),
 }
@@ -100,7 +100,7 @@ struct Source {
 impl BlobReader {
     /// Opens a blob and reads the first chunk of the range.
     pub(super) async fn open(blob_dir: PathBuf, range: BlobRange) -> Result<Self, BlobError> {
-        let first = task::spawn_blocking(move || Source::open(&blob_dir, &range)?.read()).await;
+        let first = spawn_blocking(move || Source::open(&blob_dir, &range)?.read()).await;
         Ok(Self { prefetch: Some(Prefetch::Ready(first.map_err(|_panicked| BlobError::Interrupted)??)) })
     }
 
@@ -138,7 +138,7 @@ impl BlobReader {
         if source.next_chunk().is_some() {
             self.prefetch = Some(match source.arrival {
                 Some(_) => Prefetch::Waiting(source),
-                None => Prefetch::Pending(task::spawn_blocking(move || source.read())),
+                None => Prefetch::Pending(spawn_blocking(move || source.read())),
             });
         }
         Some(Ok(block))
@@ -162,7 +162,7 @@ impl Source {
         if let Some(arrival) = &mut self.arrival {
             Arrival::wait(arrival, |now| now.bytes >= end).await?;
         }
-        task::spawn_blocking(move || self.read()).await.map_err(|_panicked| BlobError::Interrupted)?
+        spawn_blocking(move || self.read()).await.map_err(|_panicked| BlobError::Interrupted)?
     }
 
     /// Returns the location of the next chunk, or `None` past the end of the range.

@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use grapevine_base::blocking::spawn_blocking;
 use tokio::sync::{SemaphorePermit, watch};
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 
 use crate::blobs::error::BlobError;
 use crate::blobs::objects::{BUFFER_KIB, LeasedKey, Objects};

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::{io, thread};
 
 use bytes::Bytes;
+use grapevine_base::blocking::{Blocking, spawn_blocking};
 use grapevine_blob::{Blob, directory};
 use sha2::{Digest as _, Sha256};
 use shared::content::bitset::BitSet;
@@ -19,7 +20,6 @@ use shared::content::sharing::Match;
 use shared::ids::ContentHash;
 use tempfile::NamedTempFile;
 use tokio::sync::watch;
-use tokio::task::{self, JoinHandle};
 
 use crate::blobs::disk_space::DiskSpace;
 use crate::blobs::error::BlobError;
@@ -57,7 +57,7 @@ pub struct BlobWriter {
 #[derive(Debug)]
 enum Work {
     Idle(PartialFile, Box<Hashes>),
-    Running(JoinHandle<Result<PartialFile, BlobError>>, JoinHandle<Result<Box<Hashes>, BlobError>>),
+    Running(Blocking<Result<PartialFile, BlobError>>, Blocking<Result<Box<Hashes>, BlobError>>),
 }
 
 /// The temporary file with its running size and SHA-256.
@@ -123,7 +123,7 @@ impl BlobWriter {
     pub(super) async fn begin(temp_dir: PathBuf, bytes_max: u64, space: Arc<DiskSpace>) -> Result<Self, BlobError> {
         let make = move || NamedTempFile::new_in(temp_dir).map_err(BlobError::io("create a temporary file"));
         let partial = PartialFile {
-            file: join_task(task::spawn_blocking(make)).await?,
+            file: join_task(spawn_blocking(make)).await?,
             space,
             sha256: Sha256::new(),
             sharing: None,
@@ -250,7 +250,7 @@ impl BlobWriter {
             partial.announce(&hashes);
             partial.finish(*hashes, self.upload, trusts_repeat)
         };
-        join_task(task::spawn_blocking(finish)).await
+        join_task(spawn_blocking(finish)).await
     }
 
     fn end_tail(&mut self) {
@@ -268,8 +268,8 @@ impl BlobWriter {
         self.buffered_bytes = 0;
         let same = Arc::clone(&pieces);
         self.work = Some(Work::Running(
-            task::spawn_blocking(move || partial.add(&pieces).map(|()| partial)),
-            task::spawn_blocking(move || hashes.add(&same).map(|()| hashes)),
+            spawn_blocking(move || partial.add(&pieces).map(|()| partial)),
+            spawn_blocking(move || hashes.add(&same).map(|()| hashes)),
         ));
         if let Some(upload) = &mut self.upload {
             upload.advance(written_bytes).await?;
@@ -401,7 +401,7 @@ fn is_hole(piece: &[u8]) -> bool {
 }
 
 /// Joins a blocking task, mapping a panic to [`BlobError::Interrupted`].
-async fn join_task<T>(work: JoinHandle<Result<T, BlobError>>) -> Result<T, BlobError> {
+async fn join_task<T: 'static>(work: Blocking<Result<T, BlobError>>) -> Result<T, BlobError> {
     work.await.map_err(|_panicked| BlobError::Interrupted)?
 }
 

@@ -78,19 +78,6 @@ impl SharedDb {
     ///
     /// # Errors
     /// Fails on a database error, or with the error of `edit`.
-    pub async fn edit_document<T, E>(
-        &self,
-        name: &'static str,
-        edit: impl FnOnce(Option<String>) -> Result<(T, String), E> + Send + 'static,
-    ) -> Result<T, E>
-    where
-        T: Send + 'static,
-        E: From<DbError> + Send + 'static,
-    {
-        self.edit_named_document(name.to_owned(), edit).await
-    }
-
-    /// Like [`Self::edit_document`], for a computed name.
     #[doc(hidden)]
     pub async fn edit_named_document<T, E>(
         &self,

@@ -1,8 +1,8 @@
 //! The ways to publish in release 0.2.0. It had no policies, so they bypass any.
 
 use grapevine_base::names::QualifiedName;
+use grapevine_control::wire::releases::{Note, Origin};
 use shared::ids::{FileId, UserId, Version};
-use shared::wire::releases::{Note, Origin};
 
 use crate::released::names::Published;
 use crate::released::store::Created;

@@ -1,9 +1,9 @@
 //! Stores what has been announced about each name, so that neither a restart nor another host repeats it. Internal.
 
+use grapevine_control::wire::notification::Announced;
+use grapevine_control::wire::releases::Note;
 use rusqlite::params;
 use shared::ids::{FileId, Version};
-use shared::wire::notification::Announced;
-use shared::wire::releases::Note;
 
 use crate::sql::{Sql, encoding_error};
 use crate::sqlite::DbError;

@@ -4,10 +4,10 @@
 //! there. The row belongs to a placeholder in `files` that is deleted and has no current version, so no listing,
 //! republication or search joins the two. Both rows are reused and never removed, because backups count versions.
 
+use grapevine_control::wire::trial::candidate_id;
 use rusqlite::params;
 use shared::hybrid_clock::Stamp;
 use shared::ids::{ContentHash, FileId, PeerId, Version};
-use shared::wire::trial::candidate_id;
 
 use crate::sql::{Sql, to_column};
 use crate::sqlite::DbError;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use grapevine_base::blocking::Erased;
 use rusqlite::Connection;
 use shared::ids::{ContentHash, UserId};
 use shared::wire::event::{Audience, Event};
@@ -33,10 +34,7 @@ impl Catalogue {
         T: Send + 'static,
         E: From<DbError> + Send + 'static,
     {
-        match self {
-            Self::Embedded(db) => db.read(|connection| work(connection)).await,
-            Self::Shared(db) => Box::pin(db.query(work)).await,
-        }
+        self.run(Box::new(|sql| work(sql).map(Erased::new)), false).await.map(Erased::restore)
     }
 
     /// Runs a transaction that is safe to repeat. Changes to files use [`Store::change`].
@@ -45,12 +43,21 @@ impl Catalogue {
         T: Send + 'static,
         E: From<DbError> + Send + 'static,
     {
+        self.run(Box::new(|sql| work(sql).map(Erased::new)), true).await.map(Erased::restore)
+    }
+
+    /// Takes erased types, so that it is compiled once instead of for each query.
+    async fn run<E: From<DbError> + Send + 'static>(&self, work: Work<E>, is_write: bool) -> Result<Erased, E> {
         match self {
-            Self::Embedded(db) => db.write(|connection| work(connection)).await,
-            Self::Shared(db) => Box::pin(db.write(work)).await,
+            Self::Embedded(db) if is_write => db.write(|connection| work(connection)).await,
+            Self::Embedded(db) => db.read(|connection| work(connection)).await,
+            Self::Shared(db) if is_write => Box::pin(db.write(work)).await,
+            Self::Shared(db) => Box::pin(db.query(work)).await,
         }
     }
 }
+
+type Work<E> = Box<dyn FnOnce(&dyn Sql) -> Result<Erased, E> + Send>;
 
 /// The outcome of a transaction that may have changed a file.
 #[derive(Debug)]

@@ -8,12 +8,12 @@ mod plan;
 
 use grapevine_base::clock;
 use grapevine_base::names::Name;
+use grapevine_control::wire::policy::Policy;
+use grapevine_control::wire::releases::Note;
+use grapevine_control::wire::rollout::{Rollout, State};
+use grapevine_control::wire::trial::Candidate;
 use shared::ids::{ContentHash, FileId, UserId, Version};
-use shared::wire::policy::Policy;
 use shared::wire::queue::ChangeKind;
-use shared::wire::releases::Note;
-use shared::wire::rollout::{Rollout, State};
-use shared::wire::trial::Candidate;
 use shared::wire::update::FileUpdate;
 
 use crate::blobs::error::BlobError;

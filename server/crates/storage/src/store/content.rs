@@ -3,12 +3,12 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_blob::Blob;
 use shared::content::manifest::Manifest;
 use shared::ids::{ContentHash, ManifestHash};
 use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
-use tokio::task;
 use tracing::warn;
 
 use crate::blobs::damage::{BlobFault, Inode};
@@ -30,7 +30,7 @@ impl Store {
     /// Returns [`BlobError::NoRoom`] or an I/O error.
     pub async fn admit(&self, bytes: u64) -> Result<(), StoreError> {
         let space = Arc::clone(&self.inner.space);
-        let admitted = task::spawn_blocking(move || space.admit(bytes)).await;
+        let admitted = spawn_blocking(move || space.admit(bytes)).await;
         let admitted = admitted.map_err(|_panicked| StoreError::Interrupted)?;
         if admitted.is_err() {
             self.inner.interrupted.discard_all();
@@ -89,7 +89,7 @@ impl Store {
         let hash = file.content.ok_or(StoreError::NotFound)?;
         self.cache_blob(hash, file.size_bytes).await?;
         let blobs = self.inner.blobs.clone();
-        Ok(task::spawn_blocking(move || blobs.open_blob(hash)).await.map_err(|_panicked| StoreError::Interrupted)??)
+        Ok(spawn_blocking(move || blobs.open_blob(hash)).await.map_err(|_panicked| StoreError::Interrupted)??)
     }
 
     /// Downloads a blob from the shared bucket to [`Store::contents_dir`], unless it is there or the store is not shared.
@@ -179,6 +179,6 @@ impl Store {
             kept.or_else(|| manifests::rebuild(&dir, content, size_bytes).ok())
         };
         // The runtime has already reported any panic.
-        Ok(task::spawn_blocking(read).await.ok().flatten().filter(|manifest| manifest.name() == name))
+        Ok(spawn_blocking(read).await.ok().flatten().filter(|manifest| manifest.name() == name))
     }
 }

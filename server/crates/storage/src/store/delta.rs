@@ -8,11 +8,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
 use grapevine_base::names::QualifiedName;
+use grapevine_control::wire::prefetch::MIN_NEW_BYTES;
 use shared::content::bitset::BitSet;
 use shared::content::manifest::Manifest;
 use shared::content::sharing::{MIN_SHARED_BYTES, chunks};
 use shared::ids::ChunkHash;
-use shared::wire::prefetch::MIN_NEW_BYTES;
 use tokio::sync::watch;
 
 use crate::blobs::error::BlobError;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
+use grapevine_control::wire::deploy_status::{LiveRelease, Outcome};
 use rusqlite::params;
 use shared::ids::{FileId, PeerId, Version};
-use shared::wire::deploy_status::{LiveRelease, Outcome};
 
 use crate::sql::{Row, Sql, column_error, encoding_error, to_column};
 use crate::sqlite::DbError;
@@ -27,8 +27,6 @@ pub struct VersionResults {
     pub outcome: Option<Outcome>,
     /// The machines that have failed, unless release 0.3.0 recorded the outcome.
     pub failed: Vec<PeerId>,
-    /// Number of machines that run it.
-    pub running: u32,
 }
 
 impl DeploymentChanges {
@@ -100,12 +98,6 @@ impl Store {
             let select = "SELECT version, machines FROM failures WHERE file = ?1 AND version >= ?2 AND version <= ?3";
             sql.for_each(select, range, &mut |row| {
                 results.entry(version(row, 0)?).or_default().failed = row.json(1)?;
-                Ok(())
-            })?;
-            let select = "SELECT version, count(*) FROM live_versions
-                          WHERE file = ?1 AND version >= ?2 AND version <= ?3 GROUP BY version";
-            sql.for_each(select, range, &mut |row| {
-                results.entry(version(row, 0)?).or_default().running = row.get(1)?;
                 Ok(())
             })?;
             Ok::<_, DbError>(results)

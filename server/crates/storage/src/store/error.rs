@@ -105,23 +105,7 @@ impl StoreError {
         match self {
             Self::Db(error) => error.is_disk_full(),
             Self::Contents(error) => error.is_disk_full(),
-            Self::NoCatalogue { .. }
-            | Self::EmptyCatalogue { .. }
-            | Self::DamagedCatalogue { .. }
-            | Self::NewerCatalogue { .. }
-            | Self::Key(_)
-            | Self::Interrupted
-            | Self::NotFound
-            | Self::NotOwner
-            | Self::VersionMismatch { .. }
-            | Self::NoMoreVersions
-            | Self::Republishing
-            | Self::KeyReused
-            | Self::KeySpent
-            | Self::SharedWithOwner
-            | Self::Setup(_)
-            | Self::KeyInUse
-            | Self::Name(_) => false,
+            _ => false,
         }
     }
 }

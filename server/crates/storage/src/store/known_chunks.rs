@@ -7,13 +7,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::names::QualifiedName;
 use grapevine_blob::Blob;
 use parking_lot::Mutex;
 use shared::content::manifest::Manifest;
 use shared::ids::ChunkHash;
 use tokio::sync::{Notify, RwLock};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
 use crate::blobs::damage::{BlobFault, Inode};

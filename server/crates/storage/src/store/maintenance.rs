@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::shutdown::Tasks;
 use rusqlite::Connection;
 use shared::ids::ContentHash;
 use shared::wire::condition::Condition;
-use tokio::task;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tracing::{info, warn};
 
@@ -115,7 +115,7 @@ impl Store {
         for tick in 0_u32.. {
             ticks.tick().await;
             let (inner, db) = (Arc::clone(&self.inner), self.db.clone());
-            let check = task::spawn_blocking(move || {
+            let check = spawn_blocking(move || {
                 inner.check_free_space();
                 inner.report_displaced(if let Catalogue::Embedded(db) = &db { db.displaced() } else { None });
                 if tick.is_multiple_of(CHECKS_PER_RECOUNT) {
@@ -166,7 +166,7 @@ impl Store {
         } {
             after = content.to_string();
             let inner = Arc::clone(&self.inner);
-            let created = task::spawn_blocking(move || manifests::create(inner.blobs.dir(), content)).await;
+            let created = spawn_blocking(move || manifests::create(inner.blobs.dir(), content)).await;
             match created.map_err(|_panicked| StoreError::Interrupted)? {
                 Ok(manifest) => {
                     self.set_manifest(content, manifest.name()).await?;
@@ -192,7 +192,7 @@ impl Store {
             let Some((last, _)) = batch.last() else { return Ok(()) };
             after = last.to_string();
             let inner = Arc::clone(&self.inner);
-            let suspects = task::spawn_blocking(move || inner.suspects(batch)).await;
+            let suspects = spawn_blocking(move || inner.suspects(batch)).await;
             let suspects = suspects.map_err(|_panicked| StoreError::Interrupted)?;
             if suspects.is_empty() {
                 continue;

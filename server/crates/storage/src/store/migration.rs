@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::identity::{IDENTITY_FILE, Key, KeyError};
 use grapevine_blob::{Blob, directory};
 use parking_lot::Mutex;
@@ -19,7 +20,6 @@ use shared::content::sharing::MIN_SHARED_BYTES;
 use shared::ids::{ContentHash, PeerId};
 use shared::wire::accounts::Accounts;
 use shared::wire::layout::Extent;
-use tokio::task::spawn_blocking;
 
 use crate::accounts::{self, AccountsError, in_database};
 use crate::blobs::error::BlobError;

@@ -11,11 +11,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::events::Hub;
 use grapevine_base::identity::Key;
 use shared::ids::{ClusterName, UserId};
 use shared::wire::installation::Link;
-use tokio::task::spawn_blocking;
 
 use crate::blobs::BlobStore;
 use crate::blobs::cache::Cache;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use grapevine_base::clock;
+use grapevine_control::wire::releases::{AbortedOut, Note};
+use grapevine_control::wire::rollout::{Rollout, State};
 use rusqlite::params;
 use shared::format::printable;
 use shared::ids::{FileId, Version};
-use shared::wire::releases::{AbortedOut, Note};
-use shared::wire::rollout::{Rollout, State};
 
 use crate::sql::{Sql, encoding_error, to_column};
 use crate::sqlite::DbError;

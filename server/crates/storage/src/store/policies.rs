@@ -7,11 +7,11 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use grapevine_base::identity::{Key, peer_id_of, verify_bound};
 use grapevine_base::names::QualifiedName;
+use grapevine_control::wire::policy::Policy;
+use grapevine_control::wire::turn::PolicyRecord;
 use rusqlite::params;
 use shared::format::printable;
 use shared::ids::{FileId, PeerId, UserId};
-use shared::wire::policy::Policy;
-use shared::wire::turn::PolicyRecord;
 use tracing::warn;
 
 use crate::sql::{Sql, encoding_error};

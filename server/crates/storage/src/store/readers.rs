@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use grapevine_base::names::QualifiedName;
 use grapevine_base::unicode::nfc;
+use grapevine_control::wire::trial::CANDIDATE_PREFIX;
 use rusqlite::params;
 use shared::ids::{ContentHash, FileId, Version};
 use shared::wire::labels::Labels;
 use shared::wire::seal::{Opening, Salt, Seal};
-use shared::wire::trial::CANDIDATE_PREFIX;
 use shared::wire::update::FileUpdate;
 
 use crate::sql::{Row, Sql, column_error, json_list, to_column};

@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
+use grapevine_base::blocking::spawn_blocking;
 use rusqlite::params;
 use shared::ids::{ContentHash, FileId, PeerId};
 use shared::wire::directory;
 use shared::wire::update::FileUpdate;
-use tokio::task;
 use tracing::info;
 use uuid::Uuid;
 
@@ -50,7 +50,7 @@ impl Store {
             self.scan_blobs().await;
             let inner = Arc::clone(&self.inner);
             // The runtime has already reported any panic.
-            drop(task::spawn_blocking(move || inner.count_lost()).await);
+            drop(spawn_blocking(move || inner.count_lost()).await);
         }
         self.compare(updates).await;
         Ok(files)

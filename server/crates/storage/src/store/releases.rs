@@ -1,11 +1,11 @@
 //! Reads what the catalogue knows about deployed names. Internal.
 
+use grapevine_control::wire::policy::Policy;
+use grapevine_control::wire::releases::Note;
+use grapevine_control::wire::rollout::Rollout;
 use rusqlite::params;
 use shared::ids::FileId;
 use shared::wire::labels::Labels;
-use shared::wire::policy::Policy;
-use shared::wire::releases::Note;
-use shared::wire::rollout::Rollout;
 
 use crate::sql::{Row, Sql};
 use crate::sqlite::DbError;

@@ -2,11 +2,11 @@
 
 use std::time::Instant;
 
+use grapevine_control::rollout::turns::Coordination;
+use grapevine_control::wire::releases::Note;
+use grapevine_control::wire::rollout::{Pause, Pulse, Rollout, State};
 use rusqlite::params;
 use shared::ids::FileId;
-use shared::rollout::turns::Coordination;
-use shared::wire::releases::Note;
-use shared::wire::rollout::{Pause, Pulse, Rollout, State};
 use tokio::sync::broadcast;
 
 use crate::sql::{Sql, encoding_error, to_column};

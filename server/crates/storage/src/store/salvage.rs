@@ -9,15 +9,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_blob::{Blob, directory};
+use grapevine_control::wire::trial::CANDIDATE_PREFIX;
 use rusqlite::params;
 use shared::content::bitset::BitSet;
 use shared::content::manifest::{ChunkLocation, Manifest};
 use shared::content::sharing::chunks;
 use shared::ids::{ChunkHash, ContentHash};
 use shared::wire::directory::is_directory;
-use shared::wire::trial::CANDIDATE_PREFIX;
-use tokio::task::spawn_blocking;
 
 use crate::blobs::DAMAGED_DIR;
 use crate::blobs::damage::{BlobFault, Inode};

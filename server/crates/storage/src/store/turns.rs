@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use grapevine_control::rollout::turns::Coordination;
+use grapevine_control::wire::turn::{Hold, HoldMark, PolicyRecord, Turns};
 use rusqlite::params;
 use shared::ids::{FileId, PeerId};
-use shared::rollout::turns::Coordination;
-use shared::wire::turn::{Hold, HoldMark, PolicyRecord, Turns};
 
 use crate::sql::{Row, Sql, encoding_error};
 use crate::sqlite::DbError;

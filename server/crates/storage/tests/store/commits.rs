@@ -1,5 +1,8 @@
 //! The part of the conformance suite that covers what every commit must respect: policies, readers, notes and keys.
 
+use grapevine_control::wire::policy::Policy;
+use grapevine_control::wire::releases::Note;
+use grapevine_control::wire::rollout::{Rollout, State};
 use grapevine_storage::store::Store;
 use grapevine_storage::store::commit::{CommitError, Content, Effect, Outcome, Request, Staging, Target};
 use grapevine_storage::store::error::StoreError;
@@ -7,10 +10,7 @@ use grapevine_storage::store::metadata::FileRecord;
 use grapevine_storage::store::precondition::Precondition;
 use grapevine_storage::store::readers::{Readers, ReadersError};
 use shared::ids::Version;
-use shared::wire::policy::Policy;
 use shared::wire::queue::ChangeKind;
-use shared::wire::releases::Note;
-use shared::wire::rollout::{Rollout, State};
 
 use crate::backend::Backend;
 use crate::names::name;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use grapevine_base::names::QualifiedName;
+use grapevine_control::wire::deploy_status;
 use grapevine_storage::store::Store;
 use grapevine_storage::store::commit::{Content, Effect, Outcome};
 use grapevine_storage::store::deployments::DeploymentChanges;
@@ -13,7 +14,6 @@ use grapevine_storage::store::metadata::FileRecord;
 use grapevine_storage::store::precondition::Precondition;
 use grapevine_storage::store::status::FileScope;
 use shared::ids::Version;
-use shared::wire::deploy_status;
 
 use crate::backend::Backend;
 use crate::commits::{by_id, by_name, upload};

@@ -5,10 +5,10 @@
 
 use std::future::pending;
 
-use shared::wire::deploy_report::{Activity, Health};
-use shared::wire::deploy_state::{State, TrialRelease, TrialStep};
+use grapevine_control::wire::deploy_report::{Activity, Health};
+use grapevine_control::wire::deploy_state::{State, TrialRelease, TrialStep};
+use grapevine_control::wire::trial::Progress;
 use shared::wire::deployment::{DeploymentState, Release};
-use shared::wire::trial::Progress;
 use tracing::{info, warn};
 
 use crate::deploy::sequence::Sequence;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use shared::wire::deploy_report::Health;
+use grapevine_control::wire::deploy_report::Health;
 
 use crate::deploy::sequence::Sequence;
 use crate::deploy::sequence::guard::Stop;

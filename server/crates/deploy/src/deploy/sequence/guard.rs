@@ -1,7 +1,7 @@
 //! Decides when a running step has lost its purpose.
 
-use shared::rollout::participant::Verdict;
-use shared::wire::deploy_state::TrialRelease;
+use grapevine_control::rollout::participant::Verdict;
+use grapevine_control::wire::deploy_state::TrialRelease;
 use shared::wire::deployment::Release;
 
 use crate::deploy::sequence::Sequence;

@@ -4,12 +4,12 @@ use std::future::pending;
 use std::time::Duration;
 
 use grapevine_base::timers::scaled;
-use shared::wire::deploy_report::Health;
-use shared::wire::deploy_state::State;
+use grapevine_control::wire::deploy_report::Health;
+use grapevine_control::wire::deploy_state::State;
+use grapevine_control::wire::trial::Progress;
+use shared::gossip::runtime::millis;
 use shared::wire::deployment::Release;
-use shared::wire::trial::Progress;
 
-use crate::deploy::millis;
 use crate::deploy::sequence::Sequence;
 use crate::deploy::sequence::guard::{Purpose, Stop};
 use crate::deploy::sequence::host::{Fault, Host};

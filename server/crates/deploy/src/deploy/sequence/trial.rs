@@ -3,12 +3,12 @@
 //! The live release in the state stays the one to return to until the candidate is promoted.
 
 use grapevine_base::names::QualifiedName;
+use grapevine_control::wire::deploy_report::Health;
+use grapevine_control::wire::deploy_state::{FailedTrial, State, TrialRelease, TrialStep};
+use grapevine_control::wire::trial::{Candidate, Failure, Progress, RolloutId, TrialReport};
 use shared::format::truncated;
 use shared::ids::FileId;
-use shared::wire::deploy_report::Health;
-use shared::wire::deploy_state::{FailedTrial, State, TrialRelease, TrialStep};
 use shared::wire::status::MAX_TEXT_BYTES;
-use shared::wire::trial::{Candidate, Failure, Progress, RolloutId, TrialReport};
 use tracing::{info, warn};
 
 use crate::deploy::sequence::guard::{Purpose, Stop};

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use grapevine_base::timers::scaled;
-use shared::rollout::turns::PATIENCE_MS;
-use shared::wire::deploy_report::Health;
-use shared::wire::deploy_state::State;
-use shared::wire::turn::{Claim, Need};
+use grapevine_control::rollout::turns::PATIENCE_MS;
+use grapevine_control::wire::deploy_report::Health;
+use grapevine_control::wire::deploy_state::State;
+use grapevine_control::wire::turn::{Claim, Need};
+use shared::gossip::runtime::millis;
 use tracing::{info, warn};
 
-use crate::deploy::millis;
 use crate::deploy::sequence::Sequence;
 use crate::deploy::sequence::host::{Host, Link, Task, Wanted};
 

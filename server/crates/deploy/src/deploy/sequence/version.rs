@@ -6,13 +6,13 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use grapevine_base::names::QualifiedName;
+use grapevine_control::wire::deploy_report::Health;
+use grapevine_control::wire::deploy_state::{Rejection, State};
 use shared::backoff::Backoff;
-use shared::wire::deploy_report::Health;
-use shared::wire::deploy_state::{Rejection, State};
+use shared::gossip::runtime::millis;
 use shared::wire::deployment::{DeploymentState, Release};
 use tracing::warn;
 
-use crate::deploy::millis;
 use crate::deploy::sequence::guard::Stop;
 use crate::deploy::sequence::host::{Goal, Host, Link, Outcome, Task, Wanted};
 use crate::deploy::sequence::{Prepared, Sequence};

@@ -73,23 +73,7 @@ impl WarningThrottle {
                 .same_identity(&format!("the peer at {addr} has the same identity as this peer, {}", me.short()), now),
             NodeEvent::Twins { peer, addrs: [one, other] } => self
                 .same_identity(&format!("two peers claim the identity {}, at {one} and at {other}", peer.short()), now),
-            NodeEvent::Applied { .. }
-            | NodeEvent::Received { .. }
-            | NodeEvent::Learned { .. }
-            | NodeEvent::NeighbourUp { .. }
-            | NodeEvent::NeighbourDown { .. }
-            | NodeEvent::Suspected { .. }
-            | NodeEvent::Alone { .. }
-            | NodeEvent::NoTwin
-            | NodeEvent::Recorded { .. }
-            | NodeEvent::Unrecorded { .. }
-            | NodeEvent::SeenAt { .. }
-            | NodeEvent::ClockWrong { .. }
-            | NodeEvent::ClocksAgree
-            | NodeEvent::Slow { .. }
-            | NodeEvent::KeepsUp { .. }
-            | NodeEvent::Unverified { .. }
-            | NodeEvent::Rejected { .. } => None,
+            _ => None,
         }
     }
 

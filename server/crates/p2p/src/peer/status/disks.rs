@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use grapevine_base::blocking::{Blocking, spawn_blocking};
+use grapevine_control::wire::deploy_status::Disk;
 use grapevine_deploy::results::ExportResults;
-use shared::wire::deploy_status::Disk;
 use shared::wire::status::MAX_ITEMS;
-use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
 
 const DATA: &str = "data";
@@ -53,7 +53,7 @@ fn measure(directory: String, path: &Path) -> Option<Disk> {
 /// Measures repeatedly, with at most one measurement in flight.
 pub(super) struct DiskMonitor {
     directories: Arc<Directories>,
-    in_flight: Option<JoinHandle<Vec<Disk>>>,
+    in_flight: Option<Blocking<Vec<Disk>>>,
     pub(super) disks: Vec<Disk>,
 }
 

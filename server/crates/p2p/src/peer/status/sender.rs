@@ -4,6 +4,8 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use grapevine_control::wire::deploy_status::Details;
+use grapevine_control::wire::status_message::{ToMachine, ToServer};
 use grapevine_deploy::results::Summary;
 use grapevine_fleet::Fleet;
 use grapevine_fleet::link::{Link, LinkError};
@@ -13,9 +15,7 @@ use grapevine_net::dial::wildcard_to_loopback;
 use grapevine_net::pki::credentials::Credentials;
 use shared::ids::PeerId;
 use shared::rng::Rng;
-use shared::wire::deploy_status::Details;
-use shared::wire::status::{Digests, HEARTBEAT, Hello, MachineInfo, OFFLINE_AFTER};
-use shared::wire::status_message::{ToMachine, ToServer, pages};
+use shared::wire::status::{Digests, HEARTBEAT, Hello, MachineInfo, OFFLINE_AFTER, paginate};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::fault_injection::InjectedFaults;
@@ -201,6 +201,7 @@ impl Sender {
 
     async fn stream(&mut self, mut channel: Channel, digests: Digests) -> Result<(), LinkError> {
         let mut changed = self.tracker.changed.subscribe();
+        channel.send(ToServer::Abilities(self.tracker.abilities())).await?;
         let mut cursor = self.synchronise(&mut channel, &digests).await?;
         let mut monitor = self.measure_disks().await;
         let mut rejections = self.tracker.rejections();
@@ -257,7 +258,7 @@ impl Sender {
     async fn synchronise(&self, channel: &mut Channel, digests: &Digests) -> Result<u64, LinkError> {
         let mut cursor = 0;
         let (buckets, files) = self.tracker.compare(digests, &mut cursor);
-        for page in pages(files.into_iter().filter_map(|file| self.tracker.report(&file))) {
+        for page in paginate(files.into_iter().filter_map(|file| self.tracker.report(&file))) {
             channel.send_records(&self.tracker).await?;
             channel.send(ToServer::Files(page)).await?;
             tokio::task::yield_now().await;
@@ -269,7 +270,7 @@ impl Sender {
     async fn send_changes(&self, channel: &mut Channel, cursor: &mut u64) -> Result<(), LinkError> {
         let last = self.tracker.last_change();
         while *cursor < last {
-            for page in pages(self.tracker.changes(cursor)) {
+            for page in paginate(self.tracker.changes(cursor)) {
                 channel.send_records(&self.tracker).await?;
                 channel.send(ToServer::Files(page)).await?;
             }

@@ -7,6 +7,10 @@ use std::sync::Arc;
 
 use grapevine_base::names::QualifiedName;
 use grapevine_base::transfer_policy::Follow;
+use grapevine_control::wire::ability::Abilities;
+use grapevine_control::wire::condition_code::ConditionCode;
+use grapevine_control::wire::deploy_status::{Disk, LiveRelease};
+use grapevine_control::wire::status_message::ToServer;
 use grapevine_deploy::results::{ExportResults, Requests, Subscriber, Summary};
 use grapevine_net::pki::Cluster;
 use parking_lot::Mutex;
@@ -16,7 +20,6 @@ use shared::gossip::io::NodeEvent;
 use shared::gossip::stats::Stats;
 use shared::ids::{FileId, PeerId, Version};
 use shared::wire::condition::Condition;
-use shared::wire::deploy_status::{DeployCondition, Disk, LiveRelease};
 use shared::wire::event::PeerState;
 use shared::wire::fleet::MachineCondition;
 use shared::wire::signed::Signature;
@@ -24,7 +27,6 @@ use shared::wire::status::{
     DigestKey, Digests, FileReport, MAX_ITEMS, MAX_NAME_BYTES, MAX_TEXT_BYTES, MachineInfo, NameKey, Phase, Progress,
     Rejections, Revision, SERVER_SUFFIX,
 };
-use shared::wire::status_message::ToServer;
 use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
 
@@ -34,7 +36,7 @@ use crate::peer::status::StatusConfig;
 use crate::peer::status::disks::Directories;
 use crate::peer::status::file_status::{Download, FileStatus};
 use crate::peer::{PeerConfig, PeerError};
-use crate::transfer::events::{ContentEvent, is_disk_problem};
+use crate::transfer::events::{Cause, ContentEvent, Stalled};
 use crate::transfer::zoning::Zoning;
 
 /// Maximum number of announced servers that a peer reports to.
@@ -150,6 +152,10 @@ impl Tracker {
         Ok(tracker)
     }
 
+    pub(super) fn abilities(&self) -> Abilities {
+        Abilities::own(self.exports)
+    }
+
     pub(super) fn rejections(&self) -> Option<Rejections> {
         self.state.lock().rejections.clone()
     }
@@ -158,13 +164,11 @@ impl Tracker {
     pub(super) fn info(&self, free_bytes: Option<u64>, rejections: Option<Rejections>) -> MachineInfo {
         let state = self.state.lock();
         let neighbours = state.neighbours.keys().take(MAX_ITEMS).copied().collect();
-        let own = state.conditions.iter().map(|(condition, detail)| (condition.code(), detail));
-        let of_deployments = state.deployments.conditions.iter().map(|(condition, detail)| (condition.code(), detail));
-        let condition = |(code, detail): (&str, &String)| MachineCondition {
-            name: code.to_owned(),
+        let condition = |(condition, detail): (ConditionCode, &String)| MachineCondition {
+            name: condition.code().to_owned(),
             detail: truncated(detail, MAX_TEXT_BYTES).to_owned(),
         };
-        let conditions = own.chain(of_deployments).map(condition).collect();
+        let conditions = state.conditions().map(condition).collect();
         let patterns = state.patterns.clone();
         let deployments = state.deployed.clone();
         MachineInfo {
@@ -256,20 +260,16 @@ impl Tracker {
     }
 
     /// Removes a file from the backlog if its last step succeeded, even if a newer version has arrived meanwhile.
-    fn finish_backlog(&self, update: &FileUpdate) {
+    pub(crate) fn finish_backlog(&self, file: &FileId, done: Version) {
         if let Some(backlog) = &mut self.state.lock().backlog
-            && backlog.get(&update.file).is_some_and(|version| *version <= update.version)
+            && backlog.get(file).is_some_and(|version| *version <= done)
         {
-            backlog.remove(&update.file);
+            backlog.remove(file);
         }
     }
 
-    pub(crate) fn conditions(&self) -> Vec<Condition> {
-        self.state.lock().conditions.keys().copied().collect()
-    }
-
-    pub(crate) fn deploy_conditions(&self) -> Vec<DeployCondition> {
-        self.state.lock().deployments.conditions.iter().map(|(condition, _)| *condition).collect()
+    pub(crate) fn conditions(&self) -> Vec<ConditionCode> {
+        self.state.lock().conditions().map(|(condition, _)| condition).collect()
     }
 
     /// Blocking.
@@ -351,6 +351,11 @@ impl Tracker {
 }
 
 impl State {
+    fn conditions(&self) -> impl Iterator<Item = (ConditionCode, &String)> {
+        let own = self.conditions.iter().map(|(condition, detail)| ((*condition).into(), detail));
+        own.chain(self.deployments.conditions.iter().map(|(condition, detail)| (*condition, detail)))
+    }
+
     /// Returns the former filter.
     fn select(&mut self, follow: Follow) -> Option<Follow> {
         self.patterns = follow.patterns();
@@ -403,14 +408,14 @@ impl Subscriber for Tracker {
     fn exported(&self, update: &FileUpdate, result: Result<(), &str>) {
         self.modify(update, |status| status.exported(result));
         if result.is_ok() && !self.state.lock().deploys(update) {
-            self.finish_backlog(update);
+            self.finish_backlog(&update.file, update.version);
         }
     }
 
     fn deployed(&self, update: &FileUpdate, result: Result<(), &str>) {
         self.modify(update, |status| status.deployed(result));
         if result.is_ok() {
-            self.finish_backlog(update);
+            self.finish_backlog(&update.file, update.version);
         }
     }
 
@@ -531,6 +536,10 @@ impl Observer for Tracker {
             .insert(Condition::DamagedPeerState, conditions::damaged_state_message(quarantined));
     }
 
+    fn stalled(&self, _at: PeerEndpoint, update: &Arc<FileUpdate>, Stalled { cause, reason }: &Stalled) {
+        self.modify(update, |status| status.interrupted(reason, *cause == Cause::Disk));
+    }
+
     fn content(&self, _at: PeerEndpoint, event: &ContentEvent) {
         match event {
             ContentEvent::Came { update, held_bytes, bytes_per_second, from } => {
@@ -544,12 +553,9 @@ impl Observer for Tracker {
                     self.modify(update, |status| status.downloaded(true));
                 }
             }
-            ContentEvent::Waits { update, reason } => {
-                self.modify(update, |status| status.interrupted(reason, is_disk_problem(reason)));
-            }
             ContentEvent::Unreachable(detail) => self.notify(Some(conditions::unreachable(detail.clone()))),
             ContentEvent::Failed { update, reason } => self.modify(update, |status| status.interrupted(reason, true)),
-            ContentEvent::Gone(_) | ContentEvent::Damaged { .. } | ContentEvent::Left { .. } => {}
+            _ => {}
         }
     }
 }

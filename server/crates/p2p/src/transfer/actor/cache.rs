@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
+use grapevine_control::wire::prefetch::MIN_NEW_BYTES;
 use grapevine_storage::blobs::error::BlobError;
 use shared::ids::ManifestHash;
-use shared::wire::prefetch::MIN_NEW_BYTES;
 use tokio::time::Instant;
 use tracing::debug;
 

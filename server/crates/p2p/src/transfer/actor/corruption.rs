@@ -12,7 +12,7 @@ use crate::transfer::actor::Actor;
 use crate::transfer::actor::jobs::JobResult;
 use crate::transfer::blob_dir::CompleteBlob;
 use crate::transfer::blob_record::{List, Missing};
-use crate::transfer::events::{ContentEvent, DOWNLOADING_AGAIN};
+use crate::transfer::events::{Cause, ContentEvent, Stalled};
 
 /// Corruption reports are ignored while this many blobs are being rechecked or checkpointed.
 const MAX_INSPECTIONS: usize = 64;
@@ -79,8 +79,8 @@ impl Actor {
         // The store reports and repairs the origin peer's blobs. It also deletes them before the tombstone arrives.
         if self.policy.follow != Follow::Origin {
             let reason =
-                format!("the copy in {} {problem}; {DOWNLOADING_AGAIN}", self.inventory.blob_dir.dir().display());
-            self.report_purposes(name, |update| ContentEvent::Waits { update, reason: reason.clone() });
+                format!("the copy in {} {problem}; downloading it again", self.inventory.blob_dir.dir().display());
+            self.report_stalled(self.blobs.purposes(name), &Stalled { cause: Cause::Lost, reason });
         }
         self.start_download(name, Vec::new());
     }

@@ -4,13 +4,13 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::transfer_policy::Follow;
 use shared::content::io::Input;
 use shared::content::sharing::MIN_SHARED_BYTES;
 use shared::ids::ManifestHash;
 use shared::wire::content::{ContentMessage, Held};
 use shared::wire::update::FileUpdate;
-use tokio::task;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
@@ -19,7 +19,7 @@ use crate::transfer::actor::{Actor, MAINTENANCE_INTERVAL};
 use crate::transfer::blob_dir::{BlobDir, CompleteBlob, PreviousVersions};
 use crate::transfer::blob_record::{Activity, Missing, Purpose, Stall};
 use crate::transfer::blob_table::Change;
-use crate::transfer::events::{ContentEvent, WRITE_FAILED};
+use crate::transfer::events::{Cause, ContentEvent, Stalled};
 use crate::transfer::file_io::is_data_loss;
 use crate::transfer::local_blob::LocalBlob;
 use crate::transfer::placer::Finish;
@@ -58,7 +58,7 @@ impl Actor {
                     Ok((0, PreviousVersions::new()))
                 }
             };
-            match task::spawn_blocking(tidy).await {
+            match spawn_blocking(tidy).await {
                 Ok(Ok((removed, previous_versions))) => {
                     if removed > 0 {
                         info!(removed, "removed blobs of superseded or deleted files");
@@ -148,7 +148,7 @@ impl Actor {
             self.start_download(name, previous);
         } else if let Activity { stall: Some(stall), report_at: None, .. } = *self.blobs.activity(name) {
             // The stall was reported before this version existed.
-            self.report_to(&purpose, |update| ContentEvent::Waits { update, reason: self.explain_stall(name, stall) });
+            self.report_stalled(std::slice::from_ref(&purpose), &self.explain_stall(name, stall));
         } else if self.fetcher.rest_bytes(name).is_none() {
             match self.inventory.partial(name) {
                 // `start_download` would visit every file that shares the blob.
@@ -443,13 +443,13 @@ impl Actor {
         if self.blobs.activity(name).retry_at.is_some() || !self.blobs.is_needed(name) {
             return;
         }
-        let reason = format!("{WRITE_FAILED} in {}: {error}", self.inventory.blob_dir.dir().display());
+        let reason = format!("failed to write to disk in {}: {error}", self.inventory.blob_dir.dir().display());
         self.feed(Input::Forget { manifest: name });
         if self.inventory.partial(name).is_some_and(|blob| blob.file.check_usable().is_err()) {
             self.inventory.remove(name);
             self.delete_files(name, None);
         }
-        self.report_purposes(name, |update| ContentEvent::Waits { update, reason: reason.clone() });
+        self.report_stalled(self.blobs.purposes(name), &Stalled { cause: Cause::Disk, reason });
         self.blobs.update(name, |activity| activity.retry_at = Some(Instant::now() + DISK_RETRY_DELAY));
     }
 }

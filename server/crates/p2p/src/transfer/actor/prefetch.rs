@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use grapevine_base::transfer_policy::Follow;
+use grapevine_control::wire::prefetch::Upload;
 use grapevine_storage::blobs::reader::Arrival;
 use shared::content::io::Input;
 use shared::format::printable;
 use shared::ids::{ManifestHash, PeerId};
 use shared::wire::content::Run;
-use shared::wire::prefetch::Upload;
 use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
 use tokio::time::Instant;

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::transfer::actor::Actor;
 use crate::transfer::blob_record::Purpose;
-use crate::transfer::events::{ContentEvent, ProgressReport};
+use crate::transfer::events::{ContentEvent, ProgressReport, Stalled};
 
 impl Actor {
     /// Emits the progress events that are due.
@@ -20,8 +20,18 @@ impl Actor {
     }
 
     pub(super) fn report_stall(&self, name: ManifestHash) {
-        if let Some(reason) = self.blobs.activity(name).stall.map(|stall| self.explain_stall(name, stall)) {
-            self.report_purposes(name, |update| ContentEvent::Waits { update, reason: reason.clone() });
+        if let Some(stall) = self.blobs.activity(name).stall {
+            self.report_stalled(self.blobs.purposes(name), &self.explain_stall(name, stall));
+        }
+    }
+
+    pub(super) fn report_stalled(&self, purposes: &[Purpose], stalled: &Stalled) {
+        for purpose in purposes {
+            match purpose {
+                Purpose::Version(update) => (self.listeners.stalled)(update, stalled),
+                Purpose::Candidate(update) => (self.listeners.candidate_stalled)(update, stalled),
+                Purpose::Prefetch(_) => {}
+            }
         }
     }
 

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::transfer::actor::Actor;
 use crate::transfer::blob_record::{Inherited, List, Purpose, Stall};
 use crate::transfer::delta::inherited_bytes;
-use crate::transfer::events::NO_SPACE;
+use crate::transfer::events::{Cause, NO_SPACE, Stalled};
 use crate::transfer::space_budget::SpaceBudget;
 
 /// The disk space that each partial file occupies.
@@ -95,14 +95,16 @@ impl Actor {
     }
 
     /// Returns the reason for a stall, with the current figures if that is lack of space.
-    pub(super) fn explain_stall(&self, name: ManifestHash, stall: Stall) -> String {
-        match (stall, self.fetcher.space_needed(name)) {
+    pub(super) fn explain_stall(&self, name: ManifestHash, stall: Stall) -> Stalled {
+        let cause = if stall == Stall::NoSpace { Cause::Disk } else { Cause::NoSource };
+        let reason = match (stall, self.fetcher.space_needed(name)) {
             (Stall::NoSpace, Some(needed_bytes)) => {
                 self.space.budget.explain(&self.inventory.blob_dir.dir(), needed_bytes)
             }
             (Stall::NoSpace, None) => NO_SPACE.to_owned(),
             (Stall::NoSource(reason), _) => reason.to_string(),
-        }
+        };
+        Stalled { cause, reason }
     }
 
     /// Lets the deployments of a download delete an old release. A prefetch may never be published, and gets no room.

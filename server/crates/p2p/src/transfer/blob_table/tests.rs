@@ -1,10 +1,10 @@
 //! Tests of the blob table.
 
+use grapevine_control::wire::prefetch::Upload;
 use grapevine_net::pki::clearance::Clearance;
 use shared::content::io::NoSourceReason;
 use shared::hybrid_clock::Stamp;
 use shared::ids::{ContentHash, PeerId, Version};
-use shared::wire::prefetch::Upload;
 use tokio_util::sync::CancellationToken;
 
 use super::*;

@@ -5,6 +5,7 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
 use futures_util::TryStreamExt as _;
+use grapevine_base::blocking::spawn_blocking;
 use grapevine_blob::{Blob, digest, directory, sharing};
 use shared::content::manifest::Manifest;
 use shared::content::scanner::Scanned;
@@ -13,7 +14,6 @@ use shared::ids::ContentHash;
 use shared::wire::layout::{Extent, Layout};
 use tempfile::{NamedTempFile, TempPath};
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
 
 use crate::blobs::bucket::Object;
 use crate::blobs::cache::Cache;

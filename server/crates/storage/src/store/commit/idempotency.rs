@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use grapevine_base::clock;
+use grapevine_control::wire::rollout::{Rollout, State};
 use rusqlite::params;
 use shared::ids::{FileId, UserId, Version};
-use shared::wire::rollout::{Rollout, State};
 
 use crate::sql::{Row, Sql, encoding_error, to_column};
 use crate::sqlite::DbError;

@@ -2,10 +2,10 @@
 
 use grapevine_base::names::{Name, QualifiedName};
 use grapevine_base::unicode::nfc;
+use grapevine_control::wire::policy::Policy;
+use grapevine_control::wire::rollout::Rollout;
 use shared::ids::{ContentHash, FileId, Version};
 use shared::wire::labels::Labels;
-use shared::wire::policy::Policy;
-use shared::wire::rollout::Rollout;
 
 use crate::sql::Sql;
 use crate::store::commit::{CommitError, Request, Staging, Target};

@@ -1,0 +1,41 @@
+#!/usr/bin/env bash
+# Prints the arguments with which Cargo builds the tests whose names contain one of the filters. It may select more.
+#
+#   scripts/test-targets.sh [FILTER...]   without a filter, or with an option, it selects all tests
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+
+select_all() {
+    echo --workspace --exclude web --tests
+    exit
+}
+
+# may_match SOURCE FILTER: a test's name consists of its file's path, the modules in that file, and a word of its text.
+may_match() {
+    local modules=${2%::*} last=${2##*::} file module
+    [[ $2 = *::* ]] || modules=
+    while read -r file; do
+        for module in ${modules//::/ }; do
+            [[ ${file%.rs}/ = *"$module"/* ]] || grep -qE "mod \w*$module \{" "$file" || continue 2
+        done
+        if [[ $file = *"$last"* ]] || grep -qE "^[^/]*$last" "$file"; then return 0; fi
+    done < <(grep -rlE --include='*.rs' '#\[(tokio::)?test|_tests!|proptest!' "$1")
+    return 1
+}
+
+[ $# -gt 0 ] || select_all
+for filter; do [[ $filter =~ ^[[:alnum:]_:]+$ ]] || select_all; done
+selected=()
+for dir in dashboard shared server server/crates/*; do
+    package=$(sed -n 's/^name = "\(.*\)"/\1/p;T;q' "$dir/Cargo.toml")
+    for source in "$dir"/src "$dir"/tests/*.rs "$dir"/tests/*/main.rs; do
+        [ -e "$source" ] || continue
+        source=${source%/main.rs}
+        if [ "$source" = "$dir/src" ]; then target=--lib; else target=--test=$(basename "$source" .rs); fi
+        for filter; do
+            if may_match "$source" "$filter"; then selected+=("--package=$package" "$target"); fi
+        done
+    done
+done
+[ ${#selected[@]} -gt 0 ] || select_all
+printf '%s\n' --package=grapevine-test-features "${selected[@]}" | sort -u | xargs

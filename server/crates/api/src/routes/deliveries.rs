@@ -1,0 +1,190 @@
+//! Routes that report, or wait for, the delivery of files to machines.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::{Extension, State};
+use axum::http::Response;
+use axum::response::IntoResponse as _;
+use grapevine_base::flag_values;
+use grapevine_control::wire::delivery::DeliveryOut;
+use grapevine_fleet::LegacyProbes;
+use grapevine_storage::accounts::SignedIn;
+use grapevine_storage::store::error::StoreError;
+use grapevine_storage::store::status::FileScope;
+use serde::Deserialize;
+use shared::ids::{FileId, Version};
+use tokio::select;
+use tokio::time::{Instant, sleep_until};
+use utoipa::IntoParams;
+
+use crate::error::ApiError;
+use crate::extract::path::{Path, Query};
+use crate::headers::pagination;
+use crate::middleware::auth::StatusScope;
+use crate::middleware::scope::TokenScope;
+use crate::{AppState, file_cursor, file_id, probe, rollout_view};
+
+/// Bounds how long one request occupies a connection.
+const MAX_WAIT_MINUTES: u64 = 5;
+/// How often a wait checks for changes that no machine reports: a new version, a deletion or a legacy peer's progress.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Number of files that a listing reads at once. Other tasks can run between batches.
+const SCAN_BATCH: u32 = 128;
+
+/// Query parameters for a file's delivery.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct DeliveryQuery {
+    /// Version to report on, or that a candidate would become. Defaults to the latest at the start of the request.
+    version: Option<u64>,
+    /// How long to wait for completion, such as `30s`. At most `5m`.
+    wait: Option<String>,
+    /// Count a machine that is too old to report as done once it has the content.
+    #[serde(default)]
+    accept_legacy: bool,
+}
+
+/// Get a file's delivery status
+///
+/// Returns the progress of every machine, failures first. With `wait`, responds when the delivery is complete or
+/// superseded, the time is up or the server shuts down; check `complete`. A failure does not end the wait, because
+/// machines retry. Admins and viewers can read the status of every file.
+#[utoipa::path(get, path = "/files/{id}/rollout", tag = "machines", operation_id = "rollout",
+    security((), ("user" = [])),
+    params(("id" = String, Path, description = "File ID"), DeliveryQuery),
+    responses(
+        (status = 200, description = "The delivery, complete or not", body = DeliveryOut),
+        (status = 404, description = "The file or version does not exist, was deleted during the wait, or you do not have access"),
+    ))]
+pub(crate) async fn get(
+    State(state): State<AppState>,
+    StatusScope(scope): StatusScope,
+    identity: Option<Extension<SignedIn>>,
+    Path(id): Path<String>,
+    Query(DeliveryQuery { version, wait, accept_legacy }): Query<DeliveryQuery>,
+) -> Result<Json<DeliveryOut>, ApiError> {
+    let deadline = Instant::now() + wait.as_deref().map_or(Ok(Duration::ZERO), parse_wait)?;
+    let (id, mut version) = (file_id(&id)?, version.map(Version::try_from).transpose()?);
+    let (fleet, shutdown) = (state.swarm.fleet(), state.tasks.token());
+    let (mut changes, mut probe_at) = (fleet.changes(), Instant::now());
+    loop {
+        changes.mark_unchanged();
+        let (file, latest) = match state.store.file_in(scope.clone(), id.clone(), version).await {
+            Err(StoreError::NotFound) if version.is_some() => {
+                return of_candidate(&state, scope, id, version, wait.is_some()).await;
+            }
+            found => found?,
+        };
+        version = Some(file.version);
+        let (counts, now) = (fleet.counts(&file), Instant::now());
+        let is_over = now >= deadline || latest > file.version || shutdown.is_cancelled();
+        let awaits_only_legacy = accept_legacy && counts.done + counts.legacy == counts.expected;
+        // Probes and the list of machines are expensive, so skip them until the counts allow completion.
+        if is_over || counts.is_complete() || (awaits_only_legacy && now >= probe_at) {
+            let delivery = fleet.delivery(&file, latest, &probe::legacy(&state, &file, accept_legacy).await?);
+            if is_over || delivery.complete {
+                return Ok(Json(delivery));
+            }
+            probe_at = Instant::now() + POLL_INTERVAL;
+        }
+        select! {
+            Ok(()) = changes.changed() => {}
+            () = sleep_until(deadline.min(Instant::now() + POLL_INTERVAL)) => {}
+            () = shutdown.cancelled() => {}
+        }
+        if !state.accounts.lets_stay(identity.as_deref()) {
+            return Err(ApiError::WrongToken);
+        }
+    }
+}
+
+/// Describes the candidate that would become `version`, without waiting.
+async fn of_candidate(
+    state: &AppState,
+    scope: FileScope,
+    id: FileId,
+    version: Option<Version>,
+    is_waiting: bool,
+) -> Result<Json<DeliveryOut>, ApiError> {
+    // Read first, so that a promotion in between is seen.
+    let rollout = state.store.staged_rollout(id.clone()).await?;
+    let (latest, _) = state.store.file_in(scope, id, None).await?;
+    if Some(latest.version) == version {
+        return Ok(Json(state.swarm.fleet().delivery(&latest, latest.version, &LegacyProbes::default())));
+    }
+    let rollout = rollout.filter(|rollout| Some(rollout.candidate.update.version) == version);
+    Ok(Json(rollout_view::machines(state, &latest, &rollout.ok_or(ApiError::NotFound)?, is_waiting)))
+}
+
+pub(super) fn parse_wait(text: &str) -> Result<Duration, ApiError> {
+    let wait = flag_values::duration(text).map_err(|reason| ApiError::Invalid(format!("invalid `wait`: {reason}")))?;
+    if wait > Duration::from_mins(MAX_WAIT_MINUTES) {
+        let reason = format!("`wait` must be at most {MAX_WAIT_MINUTES}m; repeat the request to wait longer");
+        return Err(ApiError::Invalid(reason));
+    }
+    Ok(wait)
+}
+
+/// Query parameters for listing deliveries.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct DeliveriesQuery {
+    /// Page size, from 1 to 500. Defaults to 100.
+    limit: Option<u32>,
+    /// Start the page after the file with this ID.
+    after: Option<String>,
+    /// Return only files with exactly this name.
+    name: Option<String>,
+    /// Return only complete, or only incomplete, deliveries.
+    complete: Option<bool>,
+    /// Return only files that some machine, or that no machine, expects. The latter are never complete.
+    expected: Option<bool>,
+}
+
+/// List deliveries
+///
+/// Returns the counts for the latest version of each file, newest file first. Admins and viewers see every file, as
+/// does a request without `X-User-Id` on a server without accounts. The `Link` header points to the next page.
+#[utoipa::path(get, path = "/rollouts", tag = "machines", operation_id = "rollouts",
+    security((), ("user" = [])), params(DeliveriesQuery),
+    responses(
+        (status = 200, description = "A page of deliveries, with `machines` empty", body = Vec<DeliveryOut>,
+            headers(("link" = String, description = "URL of the next page, if any"))),
+    ))]
+pub(crate) async fn list(
+    State(state): State<AppState>,
+    StatusScope(scope): StatusScope,
+    token: TokenScope,
+    Query(DeliveriesQuery { limit, after, name, complete, expected }): Query<DeliveriesQuery>,
+) -> Result<Response<Body>, ApiError> {
+    let limit = pagination::limit(limit)?;
+    let page_size = usize::try_from(limit).unwrap_or(usize::MAX);
+    let (mut after, mut deliveries) = (file_cursor(after.as_deref())?, Vec::new());
+    let known_complete = (complete == Some(false)).then(|| state.swarm.fleet().known_complete());
+    while deliveries.len() <= page_size {
+        let files = state.store.list_in(scope.clone(), name.clone(), after, SCAN_BATCH).await?;
+        let Some(last) = files.last() else { break };
+        after = Some(last.id.clone());
+        let files =
+            files.into_iter().filter(|file| !known_complete.as_ref().is_some_and(|is_complete| is_complete(file)));
+        let batch = files.filter(|file| token.has(file)).map(|file| state.swarm.fleet().delivery_summary(&file));
+        let wanted = batch.filter(|delivery| complete.is_none_or(|complete| delivery.complete == complete));
+        let wanted = wanted.filter(|delivery| expected.is_none_or(|expected| (delivery.expected > 0) == expected));
+        deliveries.extend(wanted.take(page_size + 1 - deliveries.len()));
+    }
+    let link = pagination::paginate(&mut deliveries, limit, |last| {
+        let [complete, expected] = [complete, expected].map(|filter| filter.map(|wanted| wanted.to_string()));
+        let rest = [
+            ("name", name.as_deref()),
+            ("complete", complete.as_deref()),
+            ("expected", expected.as_deref()),
+            ("after", Some(last.id.as_str())),
+        ];
+        format!("/rollouts?limit={limit}{}", rest.map(|(name, value)| pagination::parameter(name, value)).concat())
+    });
+    Ok((link, Json(deliveries)).into_response())
+}

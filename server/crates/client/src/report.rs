@@ -1,0 +1,162 @@
+//! Prints one delivery for `status`, `push` and `rollback`. Machines with the same result share a row.
+
+use std::collections::HashMap;
+use std::io::{self, Write};
+
+use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
+use shared::format::{counted, printable};
+use shared::wire::fleet::RolloutState;
+
+use crate::terminal::align;
+
+const MAX_ROWS: usize = 20;
+/// Number of rows that are followed by a command's output.
+const MAX_OUTPUTS: usize = 5;
+/// Number of machines that a row names.
+const MAX_NAMED: usize = 3;
+
+struct Row<'a> {
+    machines: Vec<&'a DeliveryMachine>,
+    detail: String,
+}
+
+/// Prints the counts, and the machines that `is_listed` selects.
+pub(crate) fn print(
+    delivery: &DeliveryOut,
+    is_listed: impl Fn(&DeliveryMachine) -> bool,
+    out: &mut impl Write,
+) -> io::Result<()> {
+    writeln!(out, "{}", printable(&headline(delivery)))?;
+    print_rows(delivery, is_listed, out)
+}
+
+pub(crate) fn print_rows(
+    delivery: &DeliveryOut,
+    is_listed: impl Fn(&DeliveryMachine) -> bool,
+    out: &mut impl Write,
+) -> io::Result<()> {
+    let listed: Vec<_> = delivery.machines.iter().filter(|machine| is_listed(machine)).collect();
+    let rows = group(&listed, delivery.version);
+    let (shown, omitted) = rows.split_at(rows.len().min(MAX_ROWS));
+    let cells = shown.iter().filter_map(|row| Some([row.names(), row.first()?.state.to_string(), row.detail.clone()]));
+    for (index, (line, row)) in align(cells).iter().zip(shown).enumerate() {
+        writeln!(out, "  {line}")?;
+        let error = row.first().and_then(|machine| machine.error.as_deref()).filter(|_| index < MAX_OUTPUTS);
+        // The error's first line is the detail. The bar keeps a command's output from passing for another row.
+        for output in error.unwrap_or_default().lines().skip(1) {
+            writeln!(out, "      | {}", printable(output))?;
+        }
+    }
+    match omitted.iter().map(|row| row.machines.len() as u64).sum() {
+        0 => Ok(()),
+        count => writeln!(out, "  and {}; --json lists all", counted(count, "more machine")),
+    }
+}
+
+fn headline(DeliveryOut { filename, owner_id, version, counts, superseded, only_stored, .. }: &DeliveryOut) -> String {
+    let summary = match counts.expected {
+        0 if *superseded => "no results".to_owned(),
+        0 if counts.skipped > 0 => format!("no machine selects {owner_id}/{filename}, {} skipped", counts.skipped),
+        0 => format!("no machine selects {owner_id}/{filename}"),
+        expected if *only_stored => {
+            let stored = format!("stored on {} of {}", counts.done, counted(expected.into(), "machine"));
+            let progress = if counts.is_complete() { stored } else { counts.to_string() };
+            format!("no machine deploys or exports {owner_id}/{filename}; {progress}")
+        }
+        _ => counts.to_string(),
+    };
+    format!("{filename} v{version}{}: {summary}", if *superseded { " (superseded)" } else { "" })
+}
+
+/// Keeps the order, which has failures first. Finished machines get a row each, with their time, if all fit.
+fn group<'a>(machines: &[&'a DeliveryMachine], version: u64) -> Vec<Row<'a>> {
+    let mut rows: Vec<Row<'a>> = Vec::new();
+    let mut positions = HashMap::new();
+    for machine in machines {
+        let has_own_row = machine.state == RolloutState::Done && machines.len() <= MAX_ROWS;
+        let detail = if has_own_row { timed_detail(machine) } else { detail(machine, version) };
+        let key = (machine.state as u8, detail.clone(), has_own_row.then_some(&machine.name));
+        let position = *positions.entry(key).or_insert(rows.len());
+        match rows.get_mut(position) {
+            Some(row) => row.machines.push(machine),
+            None => rows.push(Row { machines: vec![machine], detail }),
+        }
+    }
+    rows
+}
+
+/// Adds the version that an unfinished machine runs.
+fn detail(machine: &DeliveryMachine, version: u64) -> String {
+    match (machine.current_version, machine.state) {
+        (None, _) | (_, RolloutState::Done | RolloutState::Skipped) => machine.detail.clone(),
+        (Some(current), RolloutState::Failed) if current < version => {
+            format!("{} (still on v{current})", machine.detail)
+        }
+        (Some(current), _) => format!("{} (on v{current})", machine.detail),
+    }
+}
+
+fn timed_detail(machine: &DeliveryMachine) -> String {
+    match machine.done_ms {
+        Some(ms @ ..=999) => format!("in {ms} ms; {}", machine.detail),
+        Some(ms) => format!("in {}.{} s; {}", ms / 1000, ms % 1000 / 100, machine.detail),
+        None => machine.detail.clone(),
+    }
+}
+
+impl Row<'_> {
+    fn first(&self) -> Option<&DeliveryMachine> {
+        self.machines.first().copied()
+    }
+
+    fn names(&self) -> String {
+        let named: Vec<_> = self.machines.iter().take(MAX_NAMED).map(|machine| machine.name.as_str()).collect();
+        match self.machines.len() - named.len() {
+            0 => named.join(", "),
+            more => format!("{} and {more} more", named.join(", ")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Prints a delivery of v2 with a failed machine for each error.
+    fn report(errors: impl Iterator<Item = String>) -> String {
+        let machine = |(number, error): (usize, String)| {
+            json!({
+                "id": "0".repeat(64), "name": format!("web-{number}"), "state": "failed", "machine_state": "online",
+                "detail": error.lines().next(), "error": error, "current_version": 1,
+            })
+        };
+        let machines: Vec<_> = errors.enumerate().map(machine).collect();
+        let mut counts = shared::wire::fleet::RolloutCounts::default();
+        for _ in &machines {
+            counts.add(RolloutState::Failed);
+        }
+        let delivery = json!({
+            "id": "f", "filename": "site", "owner_id": "ci", "version": 2, "size_bytes": 1, "expected": counts.expected,
+            "done": 0, "complete": false, "superseded": false, "counts": counts, "machines": machines,
+        });
+        let mut out = Vec::new();
+        print(&serde_json::from_value(delivery).unwrap(), |_| true, &mut out).unwrap();
+        String::from_utf8(out).unwrap()
+    }
+
+    #[test]
+    fn identical_errors_are_printed_once() {
+        let expected = "site v2: 0 of 8 machines done, 8 failed\n  \
+            web-0, web-1, web-2 and 5 more  failed  check: bad (still on v1)\n      | line 7\n";
+        assert_eq!(report((0..8).map(|_| "check: bad\nline 7".to_owned())), expected);
+    }
+
+    #[test]
+    fn distinct_errors_are_bounded() {
+        let report = report((0..1000).map(|number| format!("check: {number}\noutput")));
+        assert_eq!(report.lines().count(), 1 + MAX_ROWS + MAX_OUTPUTS + 1);
+        assert!(report.ends_with("  and 980 more machines; --json lists all\n"), "{report}");
+    }
+}

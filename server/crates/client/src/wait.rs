@@ -1,0 +1,288 @@
+//! The wait of `push`, `promote`, `rollback` and `status`: first for a rollout, if there is one, and then for the
+//! delivery. It uses long polls, and retries while the server is unavailable. Internal.
+
+pub mod quorum;
+pub mod verdict;
+
+use std::time::Duration;
+
+use grapevine_base::error_chain::explain;
+use grapevine_base::log_throttle::LogThrottle;
+use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
+use grapevine_control::wire::publication::PublishOut;
+use grapevine_control::wire::rollout::{StagesOut, StagesState};
+use shared::wire::fleet::RolloutState;
+use shared::wire::rest::FileOut;
+use tokio::time::{Instant, sleep, sleep_until};
+use tracing::{debug, warn};
+
+use crate::client::Client;
+use crate::client::policies::Polled;
+use crate::client::routes::RolloutQuery;
+use crate::error::ClientError;
+use crate::progress::Progress;
+use crate::rollout;
+use crate::wait::verdict::{Terms, Verdict};
+
+/// Longest single poll, below the usual one-minute read timeout of proxies.
+const MAX_POLL: Duration = Duration::from_secs(30);
+/// Longest poll of a command that shows its progress.
+const PROGRESS_POLL: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Shortest time between requests for a rollout. It matters only if the server does not hold them.
+const STAGES_INTERVAL: Duration = Duration::from_millis(250);
+/// How long failures must persist before they end a wait. Machines retry twice in this time.
+const FAILURE_GRACE: Duration = Duration::from_secs(4);
+
+/// A time limit shared by several requests. Without a limit, each request is sent once.
+#[derive(Debug)]
+pub struct Wait<'a> {
+    pub(crate) client: &'a Client,
+    pub(crate) terms: Terms,
+    started: Instant,
+}
+
+/// What a wait knows about one file.
+#[derive(Debug, Clone, Default)]
+pub struct Subject {
+    /// With a rollout that has not been promoted, it describes the candidate.
+    pub delivery: DeliveryOut,
+    /// Whether the counts and machines of `delivery` are unknown or out of date.
+    pub is_stale: bool,
+    /// The machines that have failed the version below a rollout.
+    pub(crate) down: Vec<DeliveryMachine>,
+    /// The rollout that publishing the version again has ended, while machines may still run its candidate.
+    withdrawn: Option<StagesOut>,
+}
+
+impl From<DeliveryOut> for Subject {
+    fn from(delivery: DeliveryOut) -> Self {
+        Self { delivery, ..Self::default() }
+    }
+}
+
+impl Subject {
+    pub fn published(file: &FileOut, stages: Option<StagesOut>) -> Self {
+        let delivery = DeliveryOut {
+            id: file.id.clone(),
+            filename: file.filename.clone(),
+            owner_id: file.owner_id.clone(),
+            version: file.version,
+            size_bytes: file.size_bytes,
+            stages,
+            ..DeliveryOut::default()
+        };
+        Self { is_stale: true, ..delivery.into() }
+    }
+
+    /// Returns the rollout, unless it has been promoted.
+    pub fn unpromoted(&self) -> Option<&StagesOut> {
+        self.delivery.stages.as_ref().filter(|stages| stages.state != StagesState::Promoted)
+    }
+}
+
+impl<'a> Wait<'a> {
+    pub fn start(client: &'a Client, terms: Terms) -> Self {
+        Self { client, terms, started: Instant::now() }
+    }
+
+    /// # Errors
+    /// Returns why `subject` is no success so far.
+    pub fn verdict(&self, subject: &Subject) -> Result<(), Verdict> {
+        self.terms.verdict(&subject.delivery)?;
+        if subject.is_stale || subject.withdrawn.is_some() { Err(self.terms.unfinished()) } else { Ok(()) }
+    }
+
+    /// Returns the subject of a publication.
+    ///
+    /// # Errors
+    /// Fails if a request is rejected, or the server is unavailable when the wait ends.
+    pub async fn published(&self, PublishOut { file, changed, stages }: &PublishOut) -> Result<Subject, ClientError> {
+        let mut subject = Subject::published(file, stages.clone());
+        if !changed && stages.is_none() {
+            let ended = self.retry(|| self.client.stages(&file.id)).await?;
+            subject.withdrawn = ended.filter(|it| it.state == StagesState::Superseded && !has_reverted(it));
+        }
+        Ok(subject)
+    }
+
+    /// Updates `subject` until it is decided or the time is up, and passes each change of a rollout to `show`. It stays
+    /// on the version that it started with, or that the candidate becomes.
+    ///
+    /// # Errors
+    /// Fails if a request is rejected, the file is deleted, or the server is unavailable when the wait ends.
+    pub async fn follow(&self, subject: &mut Subject, show: impl Fn(&str)) -> Result<(), ClientError> {
+        let DeliveryOut { id, filename, version, stages, .. } = &mut subject.delivery;
+        if let Some(stages) = stages {
+            subject.is_stale = true;
+            let mut shown = None;
+            let is_settled = |stages: &StagesOut| {
+                let line = rollout::activity(filename, stages);
+                if let Some(line) = line.filter(|line| shown.as_ref() != Some(line) && !stages.settled) {
+                    show(shown.insert(line));
+                }
+                stages.settled
+            };
+            self.follow_stages((id, filename), stages, is_settled).await?;
+            if stages.state != StagesState::Promoted {
+                // The verdict does not depend on the machines.
+                drop(self.fetch_candidate(subject).await);
+                return Ok(());
+            }
+            *version = stages.version;
+        }
+        if let Some(stages) = &mut subject.withdrawn {
+            warn!("ended the staged rollout; waiting for its machines to return to {}", stages.revert_targets());
+            // Offline machines do not count against `--min`.
+            let is_lenient = self.terms.min.is_some();
+            let is_over = |it: &StagesOut| has_reverted(it) || (it.settled && (is_lenient || it.halted.is_some()));
+            self.follow_stages((id, filename), stages, is_over).await?;
+            if is_over(stages) {
+                subject.withdrawn = None;
+            } else if let Some(line) = rollout::activity(filename, stages) {
+                warn!("{line}; to keep waiting, run `grapevine status {} --wait`", shared::format::printable(filename));
+            }
+        }
+        self.follow_delivery(subject).await
+    }
+
+    async fn follow_stages(
+        &self,
+        (id, name): (&str, &str),
+        stages: &mut StagesOut,
+        mut is_over: impl FnMut(&StagesOut) -> bool,
+    ) -> Result<(), ClientError> {
+        let mut known = None;
+        let mut earliest = Instant::now();
+        while !self.is_over() && !is_over(stages) {
+            sleep_until(earliest).await;
+            let began = Instant::now();
+            let polled =
+                self.retry(|| self.client.poll_stages(id, known.as_ref(), self.remaining().min(MAX_POLL))).await?;
+            let is_first_tag = known.is_none() && matches!(polled, Polled::Changed(_, Some(_)));
+            earliest = if is_first_tag { began } else { began + STAGES_INTERVAL };
+            match polled {
+                Polled::Unchanged => {}
+                Polled::Missing => return Err(ClientError::Deleted(name.to_owned())),
+                Polled::Changed(latest, tag) => {
+                    *stages = self.retry(|| self.interpret(id, stages, &latest)).await?;
+                    known = tag;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The server keeps only the latest rollout. If that is another one, the history shows how this one ended.
+    async fn interpret(&self, id: &str, own: &StagesOut, latest: &StagesOut) -> Result<StagesOut, ClientError> {
+        if latest.started_at == own.started_at {
+            return Ok(latest.clone());
+        }
+        let versions = self.client.versions(id, usize::MAX).await?;
+        let ended = versions.iter().flat_map(|version| &version.aborted).find(|it| it.started_at == own.started_at);
+        let reason = ended.and_then(|ended| ended.reason.clone());
+        let next = versions.iter().rfind(|version| version.file.version >= own.version);
+        let state = if reason.is_some() {
+            StagesState::Aborted
+        } else if ended.is_none() && next.is_some_and(|next| next.file.content_hash == own.content_hash) {
+            StagesState::Promoted
+        } else {
+            StagesState::Superseded
+        };
+        Ok(StagesOut { state, reason, settled: true, reverting: Vec::new(), ..own.clone() })
+    }
+
+    /// Fetches every machine's progress with the candidate, and the failures of the version below it.
+    async fn fetch_candidate(&self, subject: &mut Subject) -> Result<(), ClientError> {
+        let DeliveryOut { id, stages: Some(stages), .. } = &subject.delivery else { return Ok(()) };
+        let fetch =
+            |version| self.client.delivery(id, RolloutQuery { version: Some(version), ..RolloutQuery::default() });
+        if stages.state != StagesState::Superseded {
+            subject.down = fetch(stages.base_version).await?.machines;
+            subject.down.retain(|machine| machine.state == RolloutState::Failed);
+        }
+        subject.delivery = DeliveryOut { stages: Some(stages.clone()), ..fetch(stages.version).await? };
+        subject.is_stale = false;
+        Ok(())
+    }
+
+    async fn follow_delivery(&self, Subject { delivery, is_stale, .. }: &mut Subject) -> Result<(), ClientError> {
+        if *is_stale {
+            *delivery = self.retry(|| self.poll(delivery)).await?;
+            *is_stale = false;
+            if !delivery.superseded
+                && let Some(shortfall) = self.terms.shortfall(&delivery.counts)
+            {
+                warn!("{shortfall}; waiting for more to join");
+            }
+        }
+        let mut progress = self.terms.has_published.then(|| Progress::new("waiting"));
+        let mut blocked_since = None;
+        let mut earliest = Instant::now();
+        while self.terms.verdict(delivery).is_err() && !delivery.superseded && !self.is_over() {
+            let counts = &delivery.counts;
+            debug!("waiting for {:?} v{}: {counts}", delivery.filename, delivery.version);
+            if let Some(progress) = &mut progress {
+                progress.set(counts.done.into(), counts.expected.into(), counts.to_string());
+            }
+            // Machines in progress still get their result into the report. Those that get no turn are pending.
+            let is_blocked = self.terms.has_published && self.terms.quorum().is_blocked(counts) && counts.fetching == 0;
+            blocked_since = is_blocked.then(|| blocked_since.unwrap_or_else(Instant::now));
+            if blocked_since.is_some_and(|since| since.elapsed() >= FAILURE_GRACE) {
+                break;
+            }
+            // A server that is shutting down ends polls early.
+            sleep_until(earliest).await;
+            earliest = Instant::now() + RETRY_INTERVAL.min(self.remaining());
+            *delivery = self.retry(|| self.poll(delivery)).await?;
+        }
+        Ok(())
+    }
+
+    async fn poll(&self, last: &DeliveryOut) -> Result<DeliveryOut, ClientError> {
+        let wait = Some(self.remaining().min(if self.terms.has_published { PROGRESS_POLL } else { MAX_POLL }));
+        let query = RolloutQuery { version: Some(last.version), wait, accept_legacy: self.terms.accept_legacy };
+        let missing = match self.client.delivery(&last.id, query).await {
+            Err(error) if error.is_not_found() => error,
+            result => return Ok(DeliveryOut { stages: last.stages.clone(), ..result? }),
+        };
+        // Either a newer upload pruned this version, or the whole file is gone.
+        match self.client.delivery(&last.id, RolloutQuery::default()).await {
+            Ok(latest) if latest.version > last.version => Ok(DeliveryOut { superseded: true, ..last.clone() }),
+            Ok(_) => Err(missing),
+            Err(error) if error.is_not_found() => Err(ClientError::Deleted(last.filename.clone())),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Repeats `request` after transient errors until the wait is over.
+    pub(crate) async fn retry<T, F>(&self, request: impl Fn() -> F) -> Result<T, ClientError>
+    where
+        F: Future<Output = Result<T, ClientError>>,
+    {
+        let mut outage = LogThrottle::default();
+        loop {
+            match request().await {
+                Err(error) if error.is_transient() && !self.is_over() => {
+                    if let Some(text) = outage.failed(&explain(&error), Instant::now()) {
+                        warn!("retrying: {text}");
+                    }
+                    sleep(RETRY_INTERVAL.min(self.remaining())).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    pub(crate) fn is_over(&self) -> bool {
+        self.remaining().is_zero()
+    }
+
+    fn remaining(&self) -> Duration {
+        self.terms.limit.unwrap_or_default().saturating_sub(self.started.elapsed())
+    }
+}
+
+fn has_reverted(stages: &StagesOut) -> bool {
+    stages.settled && stages.reverting.is_empty()
+}

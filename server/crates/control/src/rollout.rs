@@ -1,0 +1,10 @@
+//! The state machines of staged rollouts: the server's and a machine's.
+//!
+//! A name's file always holds the last good version. A candidate travels only over status connections, and becomes a
+//! version when its rollout is promoted.
+
+pub mod coordinator;
+pub mod last_good;
+pub mod participant;
+mod trial;
+pub mod turns;

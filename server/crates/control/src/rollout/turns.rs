@@ -1,0 +1,180 @@
+//! The server's side of turns. Trials and all other changes of a name share the policy's limits.
+
+use std::collections::BTreeSet;
+
+use shared::ids::PeerId;
+
+use crate::rollout::coordinator::{ASSUMED_BUDGET_MS, Absence, Observation, Observations};
+use crate::rollout::trial::TRANSIT_MS;
+use crate::wire::policy::Policy;
+use crate::wire::rollout::Rollout;
+use crate::wire::trial::{Progress, RolloutId};
+use crate::wire::turn::{Claim, Need, Turn, Turns};
+
+/// How often a server tells a waiting machine that it is still there.
+pub const REMINDER_MS: u64 = 10_000;
+/// How long a machine waits for a turn without hearing from a server, before its own delay begins.
+pub const PATIENCE_MS: u64 = 60_000;
+/// How long `--now` lasts. Machines that return later take turns again.
+const URGENCY_MS: u64 = 3_600_000;
+
+/// All that is stored about when the machines change one file. It is stepped in one transaction.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Coordination {
+    pub rollout: Option<Rollout>,
+    /// The file's policy. Without one, there are no turns.
+    pub policy: Option<Policy>,
+    pub turns: Turns,
+}
+
+/// Returns how long a machine waits beyond [`PATIENCE_MS`], so that machines without a server restart at different times.
+/// While turns are halted, it waits for ever, because the change would break its service too.
+pub fn fallback_delay_ms(machine: &PeerId, is_halted: bool) -> u64 {
+    if is_halted {
+        return u64::MAX;
+    }
+    let [high, low, ..] = machine.0;
+    u64::from(u16::from_be_bytes([high, low])) * PATIENCE_MS / (1 << 16)
+}
+
+impl Coordination {
+    /// Applies the observations, and hands out turns and trials. The mere passing of time changes nothing.
+    pub fn step(&mut self, observations: &Observations, now_ms: u64) {
+        self.step_turns(observations, now_ms);
+        if self.rollout.as_mut().is_some_and(|rollout| rollout.step(observations, &self.turns, now_ms)) {
+            self.step_turns(observations, now_ms);
+        }
+    }
+
+    fn step_turns(&mut self, observations: &Observations, now_ms: u64) {
+        let Some(policy) = &self.policy else { return self.turns = Turns::default() };
+        let rollout = self.rollout.as_ref();
+        self.turns.follow_trials(rollout.filter(|rollout| rollout.is_active()), observations, now_ms);
+        self.turns.follow_claims(rollout, observations, now_ms);
+        self.turns.grant(policy, rollout, observations, now_ms);
+    }
+
+    /// Returns whether a machine has asked for a turn, and does not have it.
+    pub fn is_waiting(&self, machine: &PeerId, observation: &Observation) -> bool {
+        self.policy.is_some() && self.turns.lacks(machine, observation.claim(self.rollout.as_ref()))
+    }
+}
+
+impl Turns {
+    /// Records whether the latest push, rollback or abort had `--now`.
+    pub fn set_urgent(&mut self, is_urgent: bool, now_ms: u64) {
+        self.urgent_until_ms = if is_urgent { now_ms + URGENCY_MS } else { 0 };
+    }
+
+    /// Returns the number of a machine's claim that may proceed, or 0.
+    pub fn granted(&self, machine: &PeerId) -> u64 {
+        self.holders.get(machine).and_then(|turn| turn.claim).unwrap_or(0)
+    }
+
+    fn lacks(&self, machine: &PeerId, claim: Claim) -> bool {
+        claim.need == Need::Wanted && self.granted(machine) < claim.number
+    }
+
+    /// Returns the turns that count against the limits, apart from the trials of `rollout`.
+    pub(super) fn beside(&self, rollout: Option<RolloutId>, now_ms: u64) -> impl Iterator<Item = (&PeerId, &Turn)> {
+        let counts = move |turn: &Turn| now_ms < turn.deadline_ms && (turn.claim.is_some() || turn.trial != rollout);
+        self.holders.iter().filter(move |(_, turn)| counts(turn))
+    }
+
+    fn follow_trials(&mut self, active: Option<&Rollout>, observations: &Observations, now_ms: u64) {
+        let active_id = active.map(|rollout| rollout.candidate.rollout);
+        for (id, turn) in &mut self.holders {
+            let has_left = |rollout| observations.online.get(id).is_some_and(|it| it.has_left(rollout));
+            turn.trial
+                .take_if(|rollout| Some(*rollout) == active_id || now_ms >= turn.deadline_ms || has_left(*rollout));
+        }
+        for (id, trial) in active.iter().flat_map(|rollout| &rollout.trials) {
+            if let Some(lease) = trial.lease().filter(|lease| now_ms < lease.end_ms) {
+                let turn = self.holders.entry(*id).or_default();
+                turn.zone.clone_from(&trial.zone);
+                turn.deadline_ms = turn.deadline_ms.max(lease.end_ms);
+                turn.trial = active_id;
+            }
+        }
+    }
+
+    fn follow_claims(&mut self, rollout: Option<&Rollout>, observations: &Observations, now_ms: u64) {
+        for (id, observation) in &observations.online {
+            let claim = observation.claim(rollout);
+            if claim.need == Need::Taken && self.granted(id) < claim.number {
+                self.give(*id, observation, claim, now_ms);
+            }
+        }
+        self.holders.retain(|id, turn| {
+            let is_late = now_ms >= turn.deadline_ms;
+            let claim = observations.online.get(id).map(|observation| observation.claim(rollout));
+            // A late turn that is still taken stays on record, or it would begin again.
+            turn.claim.take_if(|number| match claim {
+                Some(claim) if claim.number < *number => is_late,
+                Some(Claim { need: Need::Taken, .. }) => false,
+                // A host with an old report can restore a turn that has ended, which the next claim must not inherit.
+                Some(Claim { need: Need::Wanted, number: next, .. }) => is_late || next > *number,
+                Some(_) => true,
+                None => is_late || observations.away.get(id) == Some(&Absence::Stopped),
+            });
+            (turn.claim.is_some() || turn.trial.is_some()) && observations.away.get(id) != Some(&Absence::Forgotten)
+        });
+    }
+
+    fn grant(&mut self, policy: &Policy, rollout: Option<&Rollout>, observations: &Observations, now_ms: u64) {
+        let is_urgent = now_ms < self.urgent_until_ms;
+        if observations.is_halted && !is_urgent {
+            return;
+        }
+        let claims = observations.online.iter().map(|(id, observation)| (id, observation, observation.claim(rollout)));
+        let mut waiting: Vec<_> = claims.filter(|(id, _, claim)| self.lacks(id, *claim)).collect();
+        waiting.sort_by_key(|(_, observation, _)| (&observation.zone, &observation.name));
+        let mut free = policy.parallel(observations.serving()).saturating_sub(self.beside(None, now_ms).count());
+        let mut zones: BTreeSet<_> = self.beside(None, now_ms).map(|(_, turn)| turn.zone.clone()).collect();
+        for (id, observation, claim) in waiting {
+            let has_turn = self.holders.get(id).is_some_and(|turn| now_ms < turn.deadline_ms);
+            let is_in_zone = !policy.one_zone_at_a_time || zones.iter().all(|zone| *zone == observation.zone);
+            if is_urgent || has_turn || (free > 0 && is_in_zone) {
+                free = free.saturating_sub(usize::from(!has_turn));
+                zones.insert(observation.zone.clone());
+                self.give(*id, observation, claim, now_ms);
+            }
+        }
+    }
+
+    fn give(&mut self, machine: PeerId, observation: &Observation, claim: Claim, now_ms: u64) {
+        let turn = self.holders.entry(machine).or_default();
+        turn.zone.clone_from(&observation.zone);
+        turn.deadline_ms = turn.deadline_ms.max(now_ms.saturating_add(claim.budget_ms).saturating_add(2 * TRANSIT_MS));
+        turn.claim = Some(claim.number);
+    }
+}
+
+impl Observation {
+    /// Returns whether the machine can no longer begin or fail a trial in `rollout`.
+    fn has_left(&self, rollout: RolloutId) -> bool {
+        self.trial.as_ref().is_none_or(|(known, progress)| (*known, progress.has_left()) > (rollout, false))
+    }
+
+    /// A peer of release 0.3.0 does not ask. It needs a turn before it hears that its candidate is no longer wanted.
+    fn claim(&self, stored: Option<&Rollout>) -> Claim {
+        self.claim.unwrap_or_else(|| {
+            let Some((rollout, progress)) = &self.trial else { return Claim { number: u64::MAX, ..Claim::default() } };
+            let must_leave = stored.is_some_and(|stored| {
+                let id = stored.candidate.rollout;
+                (id >= *rollout && stored.is_undone()) || (id > *rollout && stored.is_open())
+            });
+            let need = match progress {
+                Progress::Trying { .. } | Progress::Healthy { .. } if must_leave => Need::Wanted,
+                Progress::Failed(failure) if !failure.is_reverted => Need::Taken,
+                Progress::Failed(_)
+                | Progress::Preparing
+                | Progress::Ready { .. }
+                | Progress::Trying { .. }
+                | Progress::Healthy { .. }
+                | Progress::Ended => Need::None,
+            };
+            Claim { number: *rollout, need, budget_ms: ASSUMED_BUDGET_MS }
+        })
+    }
+}

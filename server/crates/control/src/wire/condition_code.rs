@@ -1,0 +1,63 @@
+//! Every health problem that a server, peer or bridge can have.
+
+use shared::wire::condition::{Condition, Severity, TROUBLESHOOTING_PATH};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ConditionCode {
+    /// One that the event stream carries. Its clients cannot parse another, so [`Condition`] never grows.
+    Streamed(Condition),
+    /// No file has a deployed name.
+    UnknownName,
+    /// Published files in a live release were modified locally.
+    Drift,
+    /// The `health` command of a live release fails.
+    Unhealthy,
+    /// A path in `shared` keeps no data, or hides a published directory.
+    SharedPath,
+    /// The peer has refused to read its deployments again.
+    ConfigInvalid,
+    /// The latest request to a receiver of notifications has failed.
+    NotificationsFailing,
+}
+
+impl ConditionCode {
+    pub fn all() -> impl Iterator<Item = Self> {
+        let later = [
+            Self::UnknownName,
+            Self::Drift,
+            Self::Unhealthy,
+            Self::SharedPath,
+            Self::ConfigInvalid,
+            Self::NotificationsFailing,
+        ];
+        Condition::ALL.into_iter().map(Self::Streamed).chain(later)
+    }
+
+    /// Returns the name used in JSON, metrics and the troubleshooting page.
+    pub fn code(self) -> &'static str {
+        match self {
+            Self::Streamed(condition) => condition.code(),
+            Self::UnknownName => "deployment_unknown_name",
+            Self::Drift => "deployment_drift",
+            Self::Unhealthy => "deployment_unhealthy",
+            Self::SharedPath => "deployment_shared_path",
+            Self::ConfigInvalid => "deployment_config_invalid",
+            Self::NotificationsFailing => "notifications_failing",
+        }
+    }
+
+    pub fn severity(self) -> Severity {
+        if let Self::Streamed(condition) = self { condition.severity() } else { Severity::Warning }
+    }
+
+    /// Returns the path and fragment of this condition's section in the troubleshooting page.
+    pub fn docs(self) -> String {
+        [TROUBLESHOOTING_PATH, "#", self.code()].concat()
+    }
+}
+
+impl From<Condition> for ConditionCode {
+    fn from(condition: Condition) -> Self {
+        Self::Streamed(condition)
+    }
+}

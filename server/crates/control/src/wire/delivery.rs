@@ -1,0 +1,110 @@
+//! A version's progress to all machines, in the REST API. Names, errors and details are untrusted text.
+
+use serde::{Deserialize, Serialize};
+use shared::ids::PeerId;
+use shared::wire::fleet::{MachineState, RolloutCounts, RolloutState};
+use utoipa::ToSchema;
+
+use crate::wire::rollout::StagesOut;
+
+/// The status of one file version on every machine.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = RolloutOut)]
+pub struct DeliveryOut {
+    /// File ID.
+    pub id: String,
+    pub filename: String,
+    pub owner_id: String,
+    pub version: u64,
+    pub size_bytes: u64,
+    /// Number of machines that should receive the file, including offline and stopped ones.
+    pub expected: u32,
+    /// Number of machines on which every configured step succeeded.
+    pub done: u32,
+    /// Whether at least one machine is expected and all expected machines are done.
+    pub complete: bool,
+    /// Whether a newer version exists. Machines may then never receive this one.
+    pub superseded: bool,
+    pub counts: RolloutCounts,
+    /// Sorted by state, failures first, and then by name. Empty in `GET /rollouts`.
+    pub machines: Vec<DeliveryMachine>,
+    /// Whether no expected machine deploys or exports the file, so that they only store it. Omitted if it is `false`, and
+    /// in `GET /rollouts`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub only_stored: bool,
+    /// The rollout that would replace the version. Only `--json` output has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(ignore)]
+    pub stages: Option<StagesOut>,
+    /// Number of machines whose live release has drifted, if any has. Only `--json` listings have it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(ignore)]
+    pub drifted: Option<u32>,
+}
+
+/// One machine in a delivery. Times are milliseconds since the server stored the version, and are kept only for recent
+/// versions.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = RolloutMachine)]
+pub struct DeliveryMachine {
+    /// Peer ID, as 64 hexadecimal digits.
+    #[schema(value_type = String)]
+    pub id: PeerId,
+    pub name: String,
+    pub state: RolloutState,
+    /// Why the machine failed, followed by the end of the command's output, if any.
+    pub error: Option<String>,
+    /// One line that explains the state.
+    pub detail: String,
+    pub machine_state: MachineState,
+    /// When the server last received a report or probe response (RFC 3339).
+    pub last_seen: Option<String>,
+    /// The version of this file that is live on the machine or, if it does not deploy it, the newest that it finished.
+    pub current_version: Option<u64>,
+    /// Verified bytes of this version on the machine. `null` if unknown.
+    pub held_bytes: Option<u64>,
+    /// Current download rate.
+    pub bytes_per_second: Option<u64>,
+    /// When the announcement arrived.
+    pub announced_ms: Option<u64>,
+    /// When the content was complete and verified.
+    pub stored_ms: Option<u64>,
+    /// When the last step succeeded.
+    pub done_ms: Option<u64>,
+    /// Peer ID of the neighbour that delivered the announcement.
+    #[schema(value_type = Option<String>)]
+    pub from: Option<PeerId>,
+    /// Number of links that the announcement crossed.
+    pub hops: Option<u16>,
+    /// Why the machine is not expected. Omitted unless its state is `skipped`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub skipped: Option<SkipCause>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum SkipCause {
+    Held,
+    /// It is ephemeral, and has stopped.
+    Departed,
+    /// It may not read the confidential name.
+    NotAReader,
+    /// It deploys a name that has not been published, which may be a mistyped form of this one.
+    UnknownName,
+    /// Its configuration does not select the file. Causes that a later server adds are read as this one.
+    #[serde(other)]
+    NotSelected,
+}
+
+impl DeliveryOut {
+    /// Sets the counts, and the fields that repeat them.
+    #[must_use]
+    pub fn with_counts(self, counts: RolloutCounts) -> Self {
+        Self { expected: counts.expected, done: counts.done, complete: counts.is_complete(), counts, ..self }
+    }
+
+    /// Returns `OWNER/NAME`.
+    pub fn name(&self) -> String {
+        format!("{}/{}", self.owner_id, self.filename)
+    }
+}

@@ -1,0 +1,150 @@
+//! What a machine runs under a deployed name, and whether it works.
+
+use serde::{Deserialize, Serialize};
+use shared::format::truncated;
+use shared::ids::{FileId, Version};
+use shared::wire::status::{MAX_ITEMS, NameKey};
+use utoipa::ToSchema;
+
+use crate::wire::trial::RolloutId;
+use crate::wire::turn::{Claim, HoldMark, Need, PolicyRecord};
+
+/// Maximum length of each text in a [`Definition`].
+pub const MAX_DEFINITION_BYTES: usize = 512;
+
+/// Replaces the machine's previous record of the name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeploymentReport {
+    pub name: NameKey,
+    /// The version or candidate that the symlink leads to.
+    pub runs: Option<Content>,
+    pub activity: Activity,
+    pub health: Health,
+    /// How the live release differs from the published content.
+    pub drift: Option<String>,
+    pub claim: Claim,
+    pub hold: HoldMark,
+    pub policy: Option<Box<PolicyRecord>>,
+    /// The name that must be live on the machine before this one changes.
+    pub awaited: Option<String>,
+    /// The name's first [`MAX_ITEMS`] deployments.
+    pub definitions: Vec<Definition>,
+}
+
+/// A deployment on a machine.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Definition {
+    /// `OWNER/NAME`.
+    pub name: String,
+    pub path: String,
+    /// `local configuration`, `config-from` for the fleet configuration itself, or a file of the fleet configuration.
+    pub defined_in: String,
+}
+
+/// Describes a machine that waits for `names`.
+pub fn waiting_for(names: &str) -> String {
+    format!("waiting until {names} is live")
+}
+
+impl Definition {
+    pub fn new(name: &str, path: &str, defined_in: &str) -> Self {
+        let [name, path, defined_in] =
+            [name, path, defined_in].map(|it| truncated(it, MAX_DEFINITION_BYTES).to_owned());
+        Self { name, path, defined_in }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Content {
+    pub file: FileId,
+    /// A candidate has the number that it would become.
+    pub version: Version,
+    /// Set for a candidate.
+    pub rollout: Option<RolloutId>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Activity {
+    #[default]
+    Idle,
+    Activating,
+    Reverting,
+}
+
+/// Worse results compare as greater.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Health {
+    /// The reload succeeded, and so did a recent health check, if the deployment has one.
+    Passed,
+    /// The release is starting, or its health check is overdue.
+    #[default]
+    Unknown,
+    Unhealthy(String),
+    ReloadFailed(String),
+}
+
+impl Health {
+    /// Describes a failure in a sentence that already calls the release unhealthy.
+    pub fn reason(&self) -> Option<String> {
+        if let Self::Unhealthy(reason) = self { Some(reason.clone()) } else { self.problem() }
+    }
+
+    /// Describes a failure.
+    pub fn problem(&self) -> Option<String> {
+        match self {
+            Self::Passed | Self::Unknown => None,
+            Self::Unhealthy(reason) => Some(format!("unhealthy: {reason}")),
+            Self::ReloadFailed(reason) => Some(format!("the service may be down: reload: {reason}")),
+        }
+    }
+}
+
+impl DeploymentReport {
+    /// Describes an idle deployment without drift, a claim or a hold.
+    pub fn new(name: NameKey, runs: Option<Content>, health: Health) -> Self {
+        let claim = Claim::default();
+        Self {
+            name,
+            runs,
+            activity: Activity::Idle,
+            health,
+            drift: None,
+            claim,
+            hold: HoldMark::default(),
+            policy: None,
+            awaited: None,
+            definitions: Vec::new(),
+        }
+    }
+
+    /// Returns whether the machine runs a version, and that is known to work.
+    pub fn is_working(&self) -> bool {
+        self.health == Health::Passed
+            && self.candidate().is_none()
+            && self.activity != Activity::Reverting
+            && self.claim.need != Need::Wanted
+    }
+
+    /// Returns the candidate, if the machine runs one.
+    pub fn candidate(&self) -> Option<&Content> {
+        self.runs.as_ref().filter(|content| content.rollout.is_some())
+    }
+
+    /// Combines two deployments of one name. The worse of each part counts: a candidate, or else the older version.
+    #[must_use]
+    pub fn merge(self, other: Self) -> Self {
+        let contents = self.runs.into_iter().chain(other.runs);
+        Self {
+            name: self.name,
+            runs: contents.min_by_key(|content| (content.rollout.is_none(), content.version)),
+            activity: self.activity.max(other.activity),
+            health: self.health.max(other.health),
+            drift: self.drift.or(other.drift),
+            claim: self.claim.merge(other.claim),
+            hold: self.hold.min(other.hold),
+            policy: self.policy.max(other.policy),
+            awaited: self.awaited.or(other.awaited),
+            definitions: self.definitions.into_iter().chain(other.definitions).take(MAX_ITEMS).collect(),
+        }
+    }
+}

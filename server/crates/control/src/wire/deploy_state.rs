@@ -1,0 +1,88 @@
+//! The whole state file of a deployment. Release 0.2.0 reads the part that it knows.
+
+use serde::{Deserialize, Serialize};
+use shared::ids::{ContentHash, FileId, Version};
+use shared::wire::deployment::{DeploymentState, Release};
+
+use crate::wire::deploy_status::LiveRelease;
+use crate::wire::trial::RolloutId;
+use crate::wire::turn::{HoldMark, PolicyRecord};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct State {
+    #[serde(flatten)]
+    pub releases: DeploymentState,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rejected: Option<Rejection>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub trial: Option<TrialRelease>,
+    /// The candidate that the latest change has replaced. Its workers may still be finishing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replaced: Option<Release>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failed_trial: Option<FailedTrial>,
+    /// The version that has failed in the machine's latest turn, which keeps other machines from changing to it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failed_turn: Option<Version>,
+    /// How often the peer has started with the pending release unfinished.
+    #[serde(default)]
+    pub restarts: u32,
+    /// Whether `drain` may have run since the last `undrain`.
+    #[serde(default)]
+    pub must_undrain: bool,
+    /// Set while the name has a policy: how much longer to wait for a turn once no server responds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub turn_delay_ms: Option<u64>,
+    #[serde(default)]
+    pub hold: HoldMark,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub policy: Option<Box<PolicyRecord>>,
+    /// The name that the policy and the turns belong to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+}
+
+/// The candidate of a staged rollout. The live release remains the one to return to.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrialRelease {
+    pub rollout: RolloutId,
+    pub base: Version,
+    pub release: Release,
+    pub step: TrialStep,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TrialStep {
+    /// Only release 0.3.0 saves this step.
+    Unpacked,
+    /// The symlink may lead to the candidate. A restart reverts it.
+    Trying,
+    Confirmed {
+        attempt: u32,
+    },
+}
+
+/// A version whose reload or health check failed. Stored so that a restart does not disturb the service with it again.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rejection {
+    pub file: FileId,
+    pub version: Version,
+    /// A fingerprint of the deployment's settings. With other settings, the version is tried again.
+    pub configuration: String,
+    pub message: String,
+}
+
+/// A candidate that failed after it was linked. If it is promoted nevertheless, that version is rejected.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailedTrial {
+    pub rollout: RolloutId,
+    pub content: ContentHash,
+    pub rejection: Rejection,
+}
+
+impl State {
+    pub fn live_release(&self) -> Option<LiveRelease> {
+        self.releases.live.as_ref().map(|live| LiveRelease { file: live.file.clone(), version: live.version })
+    }
+}

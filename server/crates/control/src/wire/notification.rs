@@ -1,0 +1,54 @@
+//! The messages of `serve --notify`, and what they have said so far. [`crate::notify`] has the rules.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use shared::ids::{PeerId, Version};
+
+/// The body of one request to a receiver.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Notification {
+    pub event: NotifyEvent,
+    /// When the server noticed it (RFC 3339).
+    pub time: String,
+    /// `OWNER/NAME`.
+    pub name: String,
+    /// A candidate has the number that it would become.
+    pub version: u64,
+    pub publisher: Option<String>,
+    /// The names of the first machines that the event is about.
+    pub machines: Vec<String>,
+    /// The number of all such machines.
+    pub machine_count: usize,
+    pub reason: Option<String>,
+    /// The name's page in the dashboard.
+    pub url: String,
+    /// One line for a chat.
+    pub text: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NotifyEvent {
+    Promoted,
+    Aborted,
+    Paused,
+    Failed,
+    Unhealthy,
+    Recovered,
+}
+
+/// What has been announced about one name's deployments, as it is stored. Times are Unix milliseconds.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Announced {
+    /// The latest version whose failure was announced.
+    pub failed: Option<Version>,
+    /// The machines that were announced as unhealthy, and not yet as recovered.
+    pub unhealthy: BTreeSet<PeerId>,
+    /// When the latest of them was announced.
+    pub alarmed_ms: u64,
+    /// Since when all of them have been healthy again.
+    pub passing_since_ms: Option<u64>,
+    /// Number of outages that closely followed a recovery.
+    pub relapses: u32,
+}

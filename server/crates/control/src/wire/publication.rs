@@ -1,0 +1,52 @@
+//! The results of publishing a name, in the REST API and in `--json` output.
+
+use serde::{Deserialize, Serialize};
+use shared::wire::rest::FileOut;
+use utoipa::ToSchema;
+
+use crate::wire::delivery::DeliveryOut;
+use crate::wire::rollout::StagesOut;
+
+/// Response to `PUT /names/{name}` and `POST /files/{id}/rollback`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PublishOut {
+    #[serde(flatten)]
+    pub file: FileOut,
+    /// Whether a version was created. `false` if the latest version already had this content.
+    pub changed: bool,
+    /// The rollout that has begun instead of a version. The other fields then describe the version that its candidate
+    /// would become.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stages: Option<StagesOut>,
+}
+
+/// The `--json` output of `grapevine push` and `grapevine rollback`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PushReport {
+    #[serde(flatten)]
+    pub published: PublishOut,
+    /// The delivery at the end of `--wait`.
+    pub wait: Option<DeliveryOut>,
+}
+
+/// An element of `grapevine ls --json`.
+#[derive(Debug, Serialize)]
+pub struct ListedFile<'a> {
+    #[serde(flatten)]
+    pub file: &'a FileOut,
+    /// The open or aborted rollout on top of the latest version.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stages: Option<&'a StagesOut>,
+    /// Number of machines whose live release has drifted, if any has.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drifted: Option<u32>,
+}
+
+/// Response to an upload that began a staged rollout. It describes the version that the candidate would become.
+// Only the released name and schema of a `PublishOut` that has `stages`.
+#[derive(Debug, ToSchema)]
+pub struct CandidateOut {
+    #[serde(flatten)]
+    pub published: PublishOut,
+    pub stages: StagesOut,
+}

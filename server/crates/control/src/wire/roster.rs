@@ -1,0 +1,60 @@
+//! The stored forms of a machine in a server's roster, encoded as JSON so that fields can be added.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use shared::ids::PeerId;
+use shared::wire::labels::Labels;
+use shared::wire::roster::{MachineSource, Timing};
+use shared::wire::status::{FileReport, MachineInfo};
+
+use crate::wire::ability::Abilities;
+use crate::wire::deploy_report::DeploymentReport;
+use crate::wire::deploy_status::LiveRelease;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredMachine {
+    pub source: MachineSource,
+    pub info: MachineInfo,
+    /// The cluster member that issued the peer's certificate.
+    pub member: Option<PeerId>,
+    /// Whether the machine shut down gracefully.
+    pub stopped: bool,
+    pub last_seen_ms: Option<u64>,
+    /// Timings of recent versions, by catalogue position.
+    pub timings: BTreeMap<u32, Timing>,
+    /// Failure reasons, by catalogue position.
+    pub errors: BTreeMap<u32, String>,
+    /// `None` if the machine has not reported to a server that knows labels.
+    #[serde(default)]
+    pub labels: Option<Labels>,
+    #[serde(default)]
+    pub deployments: Vec<DeploymentReport>,
+    /// `None` if the machine has not stated any.
+    #[serde(default)]
+    pub abilities: Option<Abilities>,
+}
+
+/// The permanent machines that any host knows.
+pub type SharedRoster = BTreeMap<PeerId, RosterEntry>;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RosterEntry {
+    /// When the entry was written, in milliseconds since the Unix epoch.
+    pub at_ms: u64,
+    /// The machine's configuration without its file states, or `None` if it was forgotten.
+    pub machine: Option<StoredMachine>,
+}
+
+/// A machine's last known state, stored when a host loses contact with it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastReports {
+    pub last_seen_ms: u64,
+    /// Whether the machine shut down in an orderly way.
+    pub stopped: bool,
+    /// Oldest version first.
+    pub files: Vec<FileReport>,
+    pub live: Vec<LiveRelease>,
+    #[serde(default)]
+    pub deployments: Vec<DeploymentReport>,
+}

@@ -1,0 +1,139 @@
+//! The messages of the status protocol, in one enum for each direction.
+//!
+//! ```text
+//! machine                          server
+//!    FIRST_BYTE              ──►
+//!                            ◄──   Welcome
+//!    Hello                   ──►
+//!                            ◄──   Sync
+//!    Abilities               ──►
+//!    Files …, Synced         ──►
+//!    Files, Info, Heartbeat  ──►
+//!    Goodbye                 ──►
+//! ```
+//!
+//! A variant's position is its kind on the wire, so a new message goes last and raises [`Message::KINDS`].
+
+use serde::{Deserialize, Serialize};
+use shared::ids::{FileId, PeerId};
+use shared::wire::status::{
+    Digests, FileReport, Hello, MAX_DEPLOYMENTS, MAX_ITEMS, MAX_NAME_BYTES, MAX_TEXT_BYTES, MachineInfo, Message,
+    NameKey, Revision, StatusError, limit,
+};
+
+use crate::wire::ability::Abilities;
+use crate::wire::deploy_report::{DeploymentReport, Health, MAX_DEFINITION_BYTES};
+use crate::wire::deploy_status::Details;
+use crate::wire::prefetch::{MAX_UPLOADS, Upload};
+use crate::wire::trial::{Offer, Progress, RolloutEnd, TrialReport};
+use crate::wire::turn::{HoldMark, PolicyRecord, TurnOrder};
+
+/// Far above the size of the longest policy with its proof.
+pub const MAX_POLICY_BYTES: usize = 4096;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ToServer {
+    Hello(Hello),
+    /// Replaces the machine's description.
+    Info(MachineInfo),
+    /// Replaces the status of the listed files.
+    Files(Vec<FileReport>),
+    /// Ends the response to [`ToMachine::Sync`]. Bit `n` is set if every file of bucket `n` was sent.
+    Synced {
+        buckets: u64,
+    },
+    Heartbeat,
+    /// The machine is shutting down gracefully.
+    Goodbye,
+    /// Replaces the machine's details, and shows that it understands [`ToMachine::Retry`] and [`ToMachine::Uploads`].
+    Details(Details),
+    /// The machine takes part in staged rollouts, and goes first for the listed names. Repeated when its names change.
+    Join {
+        canary_for: Vec<NameKey>,
+    },
+    Trial(TrialReport),
+    /// Precedes every result and trial report that depends on it.
+    Deployment(DeploymentReport),
+    /// Precedes the first file report of a connection.
+    Abilities(Abilities),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ToMachine {
+    /// Identifies the server, which a machine may know by several addresses.
+    Welcome {
+        server: PeerId,
+    },
+    /// Requests the files of every bucket whose digest differs from the server's.
+    Sync(Digests),
+    /// The server is closing the connection.
+    Refused {
+        reason: String,
+    },
+    /// The version was pushed again. The machine retries it or repairs its release, and then reports on the file.
+    Retry {
+        file: FileId,
+        revision: Revision,
+    },
+    Offer(Box<Offer>),
+    End(RolloutEnd),
+    /// Replaces the list of uploads that the machine may prefetch.
+    Uploads(Vec<Upload>),
+    Turn(TurnOrder),
+    Hold(HoldMark),
+    Policy(NameKey, Box<PolicyRecord>),
+}
+
+impl Message for ToServer {
+    const KINDS: u8 = 11;
+
+    fn check(&self) -> Result<(), StatusError> {
+        match self {
+            Self::Hello(Hello { info, .. }) | Self::Info(info) => info.check(),
+            Self::Files(files) => files.iter().try_for_each(FileReport::check),
+            Self::Details(Details { live, disks, .. }) => {
+                limit("release list", live.len(), MAX_DEPLOYMENTS)?;
+                limit("disk list", disks.len(), MAX_ITEMS)?;
+                disks.iter().try_for_each(|disk| limit("disk name", disk.directory.len(), MAX_NAME_BYTES))
+            }
+            Self::Join { canary_for } => limit("canary list", canary_for.len(), MAX_DEPLOYMENTS),
+            Self::Trial(TrialReport { progress: Progress::Failed(failure), .. }) => {
+                limit("failure reason", failure.reason.len(), MAX_TEXT_BYTES)
+            }
+            Self::Deployment(DeploymentReport { health, drift, policy, awaited, definitions, .. }) => {
+                limit("awaited name", awaited.as_ref().map_or(0, String::len), MAX_TEXT_BYTES)?;
+                limit("definition list", definitions.len(), MAX_ITEMS)?;
+                let mut texts = definitions.iter().flat_map(|it| [&it.name, &it.path, &it.defined_in]);
+                texts.try_for_each(|text| limit("definition", text.len(), MAX_DEFINITION_BYTES))?;
+                policy.as_deref().map_or(Ok(()), check_policy)?;
+                if let Health::Unhealthy(reason) | Health::ReloadFailed(reason) = health {
+                    limit("failure reason", reason.len(), MAX_TEXT_BYTES)?;
+                }
+                limit("drift description", drift.as_ref().map_or(0, String::len), MAX_TEXT_BYTES)
+            }
+            Self::Synced { .. } | Self::Heartbeat | Self::Goodbye | Self::Trial(_) | Self::Abilities(_) => Ok(()),
+        }
+    }
+}
+
+impl Message for ToMachine {
+    const KINDS: u8 = 10;
+
+    fn check(&self) -> Result<(), StatusError> {
+        match self {
+            Self::Sync(digests) => digests.check(),
+            Self::Refused { reason } => limit("reason", reason.len(), MAX_TEXT_BYTES),
+            Self::Offer(offer) => limit("file name", offer.candidate.update.name.len(), MAX_TEXT_BYTES),
+            Self::Uploads(uploads) => {
+                limit("upload list", uploads.len(), MAX_UPLOADS)?;
+                uploads.iter().try_for_each(|upload| limit("file name", upload.update.name.len(), MAX_TEXT_BYTES))
+            }
+            Self::Policy(_, record) => check_policy(record),
+            Self::Welcome { .. } | Self::Retry { .. } | Self::End(_) | Self::Turn(_) | Self::Hold(_) => Ok(()),
+        }
+    }
+}
+
+fn check_policy(record: &PolicyRecord) -> Result<(), StatusError> {
+    limit("policy", record.policy.len() + record.proof.len(), MAX_POLICY_BYTES)
+}

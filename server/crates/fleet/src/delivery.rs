@@ -1,0 +1,329 @@
+//! Gathers the facts about each machine in the delivery of one version, and describes its standing.
+
+use std::collections::BTreeMap;
+
+use grapevine_base::clock;
+use grapevine_control::notify::{Finding, Service};
+use grapevine_control::wire::condition_code::ConditionCode;
+use grapevine_control::wire::delivery::{DeliveryMachine, SkipCause};
+use grapevine_control::wire::deploy_report::{Activity, DeploymentReport, Health, waiting_for};
+use grapevine_control::wire::release_status::ReleaseState;
+use grapevine_control::wire::rollout::Rollout;
+use shared::format::{self, printable};
+use shared::ids::{FileId, PeerId, UserId, Version};
+use shared::wire::fleet::{MachineState, RolloutCounts, RolloutState};
+use shared::wire::labels::Labels;
+use shared::wire::roster::MachineSource;
+use shared::wire::status::{NameKey, Phase, Revision};
+
+use crate::file_states::FileState;
+use crate::machine::Machine;
+use crate::standing::{Facts, Other, Standing};
+use crate::versions::Slot;
+
+const LEGACY_WITHOUT_DATA: &str = "too old to report, and holds no bytes without a data directory";
+
+/// The results of probing legacy peers for one file version.
+#[derive(Debug, Default)]
+pub struct LegacyProbes {
+    /// Verified bytes on each peer that responded.
+    pub held_bytes: BTreeMap<PeerId, u64>,
+    /// Whether a complete copy counts as done, although the export and hook results are unknown.
+    pub accept: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Delivery<'a> {
+    pub(crate) file: &'a FileId,
+    pub(crate) key: Option<NameKey>,
+    pub(crate) owner: Option<&'a UserId>,
+    pub(crate) name: &'a str,
+    /// The selector of a confidential name.
+    pub(crate) readers: Option<&'a Labels>,
+    pub(crate) revision: Revision,
+    pub(crate) size_bytes: u64,
+    pub(crate) slots: &'a [Slot],
+    /// Whether the overlay has a newer version that this server did not issue.
+    pub(crate) is_overtaken: bool,
+    /// The highest version that this server stored or verified. `None` unless the file is signed.
+    pub(crate) highest_signed: Option<Version>,
+    pub(crate) legacy: &'a LegacyProbes,
+    /// Why machines get no turn to change to the latest version. It only turns fetching into pending.
+    pub(crate) halt: Option<String>,
+}
+
+/// One machine's standing, and the evidence for it.
+struct Assessment<'a> {
+    standing: Standing,
+    facts: Facts<'a>,
+    reported: Option<FileState<'a>>,
+    /// A version on the machine that prevents it from accepting this one.
+    other: Option<Revision>,
+    /// Why the machine cannot read a confidential name.
+    exclusion: Option<String>,
+}
+
+impl Delivery<'_> {
+    pub(crate) fn counts(&self, machines: &BTreeMap<PeerId, Machine>) -> RolloutCounts {
+        let mut counts = RolloutCounts::default();
+        for (id, machine) in machines {
+            let Assessment { standing, facts: Facts { phase, other, holds, .. }, .. } = self.assess(id, machine);
+            counts.add(standing.delivery);
+            if machine.is_online() && other != Other::Conflicting {
+                counts.reached += u32::from(phase.is_some() || other == Other::Newer || holds);
+                counts.holding += u32::from(holds);
+            }
+        }
+        counts
+    }
+
+    pub(crate) fn standing(&self, id: &PeerId, machine: &Machine) -> Standing {
+        self.assess(id, machine).standing
+    }
+
+    fn assess<'m>(&self, id: &PeerId, machine: &'m Machine) -> Assessment<'m> {
+        let reported = machine.files.get(self.file, self.slots, self.revision);
+        let newest = machine.files.history(self.file, self.slots).next().map(|(revision, _)| revision);
+        let other = newest.filter(|newest| *newest != self.revision && newest.version >= self.revision.version);
+        let classify = |other: Revision| {
+            let is_unsigned = self.highest_signed.is_some_and(|highest| other.version > highest);
+            let is_conflict = self.is_overtaken || is_unsigned || other.version == self.revision.version;
+            if is_conflict { Other::Conflicting } else { Other::Newer }
+        };
+        let phase = reported.map(|reported| reported.phase);
+        let probed = self.legacy.held_bytes.get(id);
+        let exclusion = machine.exclusion(self.readers);
+        let holds = exclusion.is_none()
+            && match probed {
+                Some(held_bytes) => machine.info.stores_content && *held_bytes == self.size_bytes,
+                None => other.is_none() && phase.is_some_and(|phase| machine.holds(phase)),
+            };
+        let accepted = if holds {
+            Some(RolloutState::Done)
+        } else {
+            (!machine.info.stores_content).then_some(RolloutState::Skipped)
+        };
+        let deploys = self.is_deployed_by(machine);
+        let facts = Facts {
+            phase,
+            other: other.map_or(Other::None, classify),
+            holds,
+            probed: if self.legacy.accept && probed.is_some() && phase.is_none() { accepted } else { None },
+            is_unselected: phase.is_none() && !machine.selects(self.owner, self.name),
+            is_excluded: exclusion.is_some(),
+            deploys,
+            is_retrying: phase.is_some() && other.is_none() && machine.is_retrying(self.file),
+            record: if other.is_none() { self.record(machine) } else { None },
+            is_unrecovered: self.key.and_then(|key| machine.unrecovered.get(&key)) == Some(&self.revision.version),
+            is_held: deploys && machine.is_held(),
+            is_halted: self.halt.is_some(),
+            ..machine.facts()
+        };
+        Assessment { standing: facts.standing(), facts, reported, other, exclusion }
+    }
+
+    pub(crate) fn is_deployed_by(&self, machine: &Machine) -> bool {
+        self.key.is_some_and(|key| machine.info.deployments.contains(&key))
+    }
+
+    fn record<'m>(&self, machine: &'m Machine) -> Option<&'m DeploymentReport> {
+        machine.records.get(&self.key?).filter(|record| record.runs.as_ref().is_none_or(|runs| runs.file == *self.file))
+    }
+
+    /// Returns the state of a machine that deploys the name, or `None` if the name refers to another file there.
+    pub(crate) fn release_state(
+        &self,
+        id: &PeerId,
+        machine: &Machine,
+        staged: Option<&Rollout>,
+    ) -> Option<ReleaseState> {
+        let facts =
+            Facts { part: staged.and_then(|staged| machine.part(id, staged)), ..self.assess(id, machine).facts };
+        let Standing { release, skipped, .. } = facts.standing();
+        matches!(skipped, None | Some(SkipCause::Held)).then_some(release)
+    }
+
+    pub(crate) fn error(&self, id: &PeerId, machine: &Machine) -> Option<String> {
+        error(&self.assess(id, machine))
+    }
+
+    /// Returns `None` if the name refers to another file on the machine.
+    pub(crate) fn finding(&self, id: &PeerId, machine: &Machine) -> Option<Finding> {
+        let assessment = self.assess(id, machine);
+        let record = assessment.facts.record;
+        let Standing { delivery, skipped, .. } = assessment.standing;
+        // A release that became unhealthy later is announced as such.
+        let failure = if delivery == RolloutState::Failed && !assessment.facts.has_finished() {
+            error(&assessment)
+        } else {
+            None
+        };
+        let service = match record.and_then(|record| Some((record, record.runs.as_ref()?.version))) {
+            Some((record, _)) if record.activity != Activity::Idle || record.candidate().is_some() => Service::Unknown,
+            // A first release stays linked if it fails, which is no second piece of news.
+            Some((_, version)) if failure.is_some() && version == self.revision.version => Service::Unknown,
+            Some((record, version)) if machine.is_online() && record.health != Health::Unknown => {
+                record.health.reason().map_or(Service::Healthy(version), |reason| Service::Unhealthy(version, reason))
+            }
+            Some(_) | None => Service::Unknown,
+        };
+        skipped.is_none().then(|| Finding { id: *id, name: machine.name.clone(), failure, service })
+    }
+
+    /// Describes one machine, with times relative to `stored_ms`.
+    pub(crate) fn row(&self, id: PeerId, machine: &Machine, stored_ms: u64) -> DeliveryMachine {
+        let assessment = self.assess(&id, machine);
+        let Assessment { standing, reported, facts: Facts { holds, .. }, .. } = assessment;
+        let state = standing.delivery;
+        let skipped = match standing.skipped {
+            Some(SkipCause::NotSelected) if machine.has_condition(ConditionCode::UnknownName) => {
+                Some(SkipCause::UnknownName)
+            }
+            cause => cause,
+        };
+        let progress = reported.and_then(|reported| reported.progress);
+        let timing = reported.and_then(|reported| reported.timing);
+        let announced_ms =
+            timing.map(|timing| timing.announced_ms.saturating_sub(timing.committed_ms.unwrap_or(stored_ms)));
+        let arrival = timing.map(|timing| timing.arrival).unwrap_or_default();
+        let after = |ms: Option<u32>| Some(announced_ms?.saturating_add(ms?.into()));
+        let held_bytes = match progress {
+            _ if holds => Some(self.size_bytes),
+            _ if machine.source == MachineSource::Legacy => self.legacy.held_bytes.get(&id).copied(),
+            Some(progress) => Some(progress.held_bytes.min(self.size_bytes)),
+            None => machine.is_online().then_some(0),
+        };
+        DeliveryMachine {
+            id,
+            name: machine.name.clone(),
+            state,
+            error: error(&assessment),
+            detail: printable(&skipped.map_or_else(
+                || self.detail(machine, &assessment, held_bytes),
+                |cause| explain_skip(cause, machine, &assessment),
+            )),
+            machine_state: machine.state,
+            last_seen: machine.last_seen_ms.map(clock::rfc3339),
+            current_version: self.current_version(machine).map(|version| version.0),
+            held_bytes,
+            bytes_per_second: progress.filter(|_| state == RolloutState::Fetching).map(|now| now.bytes_per_second),
+            announced_ms,
+            stored_ms: after(arrival.stored_after_ms),
+            done_ms: after(arrival.done_after_ms).filter(|_| state == RolloutState::Done),
+            from: arrival.from,
+            hops: arrival.hops,
+            skipped,
+        }
+    }
+
+    /// Of several releases of the file on one machine, returns the oldest. A candidate has the number that it would
+    /// become.
+    pub(crate) fn current_version(&self, machine: &Machine) -> Option<Version> {
+        if let Some(candidate) = self.record(machine).and_then(DeploymentReport::candidate) {
+            return Some(candidate.version);
+        }
+        if let Some(live) = machine.live.get(self.file) {
+            return live.first().copied();
+        }
+        let has_none = machine.reports_details() && self.is_deployed_by(machine);
+        let finished = machine.files.history(self.file, self.slots).find(|(_, phase)| *phase == Phase::Done);
+        finished.filter(|_| !has_none).map(|(revision, _)| revision.version)
+    }
+
+    fn detail(&self, machine: &Machine, assessment: &Assessment<'_>, held_bytes: Option<u64>) -> String {
+        let share = |held_bytes| format!("{} of {}", format::bytes(held_bytes), format::bytes(self.size_bytes));
+        let Facts { holds, record, deploys, .. } = assessment.facts;
+        match assessment.standing.delivery {
+            RolloutState::Fetching
+                if let Some(name) = self.key.and_then(|key| machine.records.get(&key)?.awaited.as_ref()) =>
+            {
+                waiting_for(name)
+            }
+            RolloutState::Pending | RolloutState::Fetching if assessment.facts.is_waiting() => {
+                self.halt.clone().unwrap_or_else(|| "waiting for its turn".to_owned())
+            }
+            RolloutState::Failed => error(assessment).unwrap_or_default().lines().take(1).collect(),
+            RolloutState::Offline => match error(assessment).as_deref().and_then(|error| error.lines().next()) {
+                Some(reason) => format!("{}; last error: {reason}", absence(machine)),
+                None => absence(machine),
+            },
+            _ if machine.source == MachineSource::Legacy && !machine.info.stores_content => {
+                LEGACY_WITHOUT_DATA.to_owned()
+            }
+            _ if machine.source == MachineSource::Legacy => match held_bytes {
+                Some(held_bytes) => format!("holds {}; too old to report its export and hook", share(held_bytes)),
+                None => "too old to report, and did not respond to a probe".to_owned(),
+            },
+            RolloutState::Pending | RolloutState::Legacy | RolloutState::Skipped => match assessment.other {
+                Some(newer) => format!("moved on to v{}; no result is recorded for this version", newer.version),
+                None => "waiting for the announcement".to_owned(),
+            },
+            RolloutState::Fetching if assessment.facts.has_finished() && !assessment.facts.is_retrying => {
+                match record {
+                    Some(record) if record.activity == Activity::Reverting => "reverting".to_owned(),
+                    Some(record) if record.candidate().is_some() => "runs the candidate of a rollout".to_owned(),
+                    _ => "waiting for the health check".to_owned(),
+                }
+            }
+            RolloutState::Fetching if holds && deploys => "downloaded; deploying".to_owned(),
+            RolloutState::Fetching if holds => "downloaded; syncing, exporting or running the hook".into(),
+            RolloutState::Fetching => {
+                let activity = match assessment.reported {
+                    Some(FileState { error: Some(reason), .. }) => format!(", stalled: {reason}"),
+                    Some(FileState { progress: Some(now), .. }) => {
+                        format!(" at {}/s", format::bytes(now.bytes_per_second))
+                    }
+                    _ => String::new(),
+                };
+                let limit = machine.info.download_limit.map(|rate| format!(" (limited to {}/s)", format::bytes(rate)));
+                format!("{}{activity}{}", share(held_bytes.unwrap_or(0)), limit.unwrap_or_default())
+            }
+            RolloutState::Done if !machine.is_online() => format!("finished earlier; {}", absence(machine)),
+            RolloutState::Done if deploys => "deployed".to_owned(),
+            RolloutState::Done if machine.info.stores_content => "stored and verified".to_owned(),
+            RolloutState::Done => "announcement only; holds no bytes without a data directory".to_owned(),
+        }
+    }
+}
+
+fn explain_skip(cause: SkipCause, machine: &Machine, assessment: &Assessment<'_>) -> String {
+    match cause {
+        SkipCause::Held => machine.hold().map(|hold| hold.describe()).unwrap_or_default(),
+        SkipCause::Departed => format!("ephemeral; {}", absence(machine)),
+        SkipCause::NotAReader => assessment.exclusion.clone().unwrap_or_default(),
+        SkipCause::UnknownName => "deploys a name that has not been published; see `grapevine machines`".to_owned(),
+        SkipCause::NotSelected if assessment.facts.is_legacy => LEGACY_WITHOUT_DATA.to_owned(),
+        SkipCause::NotSelected if machine.info.deployments.is_empty() => "excluded by --content".to_owned(),
+        SkipCause::NotSelected => "deploys other names".to_owned(),
+    }
+}
+
+fn error(assessment: &Assessment<'_>) -> Option<String> {
+    if let Some(exclusion) = &assessment.exclusion {
+        return (assessment.standing.delivery == RolloutState::Failed).then(|| exclusion.clone());
+    }
+    if let Some(other) = assessment.other.filter(|_| assessment.facts.other == Other::Conflicting) {
+        return Some(format!("has a conflicting v{} that is not in this server's catalogue", other.version));
+    }
+    if assessment.facts.has_finished() && !assessment.facts.is_retrying {
+        return assessment.facts.record?.health.problem();
+    }
+    let reported = assessment.reported.filter(|reported| reported.phase.is_failure())?;
+    Some(reported.error.cloned().unwrap_or_else(|| unspecified_failure(reported.phase)))
+}
+
+/// Describes a failure whose reason was not reported or not kept.
+pub(crate) fn unspecified_failure(phase: Phase) -> String {
+    let step = if phase == Phase::DownloadFailed { "download" } else { "export, hook or deployment" };
+    format!("the {step} failed; see the machine's log")
+}
+
+fn absence(machine: &Machine) -> String {
+    let age = machine.last_seen_ms.map(|ms| format::age(clock::now_ms().saturating_sub(ms) / 1000));
+    match (machine.state, age) {
+        (MachineState::Stopped, Some(age)) => format!("stopped {age} ago"),
+        (_, Some(age)) => format!("last seen {age} ago"),
+        (_, None) if machine.in_census => "joined the overlay but has never reported; see --report-to".to_owned(),
+        (_, None) => "has never reported".to_owned(),
+    }
+}

@@ -1,0 +1,3 @@
+//! A package needs a target, and only `--all-targets` compiles this one.
+
+fn main() {}
