@@ -21,9 +21,10 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/progress.sh
 TARGET=wasm32-unknown-unknown
 PROFILE=wasm-release
+TOOL_PROFILE=release
 ONLY=
 case "${1:-}" in
-    --dev) PROFILE=wasm-dev; shift ;;
+    --dev) PROFILE=wasm-dev; TOOL_PROFILE=watch; shift ;;
     --quick) PROFILE=wasm-quick; shift ;;
 esac
 case "${1:-}" in
@@ -71,7 +72,8 @@ tool() {
     local features=()
     [ "$PROFILE" = wasm-release ] || features=(--no-default-features)
     counted "bundler" \
-        cargo build --locked --release --manifest-path scripts/pack/Cargo.toml --target-dir "$TARGET_DIR/pack" "${features[@]}"
+        cargo build --locked --profile "$TOOL_PROFILE" --manifest-path scripts/pack/Cargo.toml \
+        --target-dir "$TARGET_DIR/pack" "${features[@]}"
 }
 
 need cargo
@@ -90,7 +92,7 @@ mkdir -p "$OUT"
 new=$(mktemp -d "${OUT%/}.new.XXXXXX")
 trap 'rm -rf "$new"' EXIT
 case $PROFILE in wasm-release) packed=release ;; *) packed=dev ;; esac
-"$TARGET_DIR/pack/release/pack" bind "$packed" "$TARGET_DIR/$TARGET/$PROFILE/web.wasm" "$new"
+"$TARGET_DIR/pack/$TOOL_PROFILE/pack" bind "$packed" "$TARGET_DIR/$TARGET/$PROFILE/web.wasm" "$new"
 cp web/ui/{index.html,start.js,icon.svg} "$new/"
 # In cascade order: later files override earlier ones.
 cat web/ui/styles/{base,shell,controls,tables,graph,status,files,machines,releases,lab}.css >"$new/style.css"
