@@ -42,7 +42,7 @@ pub struct Wait<'a> {
     started: Instant,
 }
 
-/// What a wait knows about one file.
+/// The state of one file during a wait.
 #[derive(Debug, Clone, Default)]
 pub struct Subject {
     /// With a rollout that has not been promoted, it describes the candidate.

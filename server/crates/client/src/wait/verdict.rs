@@ -9,7 +9,7 @@ use shared::wire::fleet::RolloutCounts;
 
 use crate::wait::quorum::Quorum;
 
-/// What a command waits for. The default does not wait, and needs every machine.
+/// The conditions of a wait. The default does not wait, and needs every machine.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Terms {
     pub limit: Option<Duration>,

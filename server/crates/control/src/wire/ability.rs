@@ -1,4 +1,4 @@
-//! What a peer states that it does, so that a server need not infer it from a version number.
+//! The abilities that a peer reports, so that a server need not infer them from a version number.
 
 use serde::{Deserialize, Serialize};
 
