@@ -114,7 +114,7 @@ pub enum Command {
         - 1: a machine or a request failed, or a staged rollout was aborted\n\
         - 2: invalid arguments or an unusable source; nothing was published\n\
         - 3: the wait timed out and no machine has failed\n\
-        - 4: a newer version superseded the incomplete rollout\n\n\
+        - 4: a newer version superseded the incomplete one\n\n\
         Examples:\n  \
         grapevine push app.conf --user alice\n  \
         grapevine push ./nginx --name web/nginx --exclude .git --wait 2m\n  \
@@ -144,10 +144,10 @@ pub enum Command {
     /// Show which machines have a file, and why the others do not.
     #[command(after_help = "Exit status:\n\n\
         - 0: at least one machine is expected, and all expected machines are done\n\
-        - 1: the rollout is incomplete, failed or was aborted, there are no files, or a request failed\n\
+        - 1: a delivery is incomplete or failed, a rollout was aborted, there are no files, or a request failed\n\
         - 2: invalid arguments, or an unknown or ambiguous file\n\
         - 3: the wait timed out and no machine has failed\n\
-        - 4: a newer version superseded the incomplete rollout\n\n\
+        - 4: a newer version superseded the incomplete one\n\n\
         Examples:\n  \
         grapevine status\n  \
         grapevine status app.conf --wait 2m\n  \

@@ -14,6 +14,7 @@ use std::process::Command;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use grapevine_blob::directory;
 use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::Fleet;
@@ -24,6 +25,7 @@ use grapevine_tree::pack::Source;
 use reqwest::Method;
 use sha2::{Digest as _, Sha256};
 use shared::format::bytes;
+use shared::ids::ContentHash;
 use shared::wire::delta_upload::{DeltaRecord, MEDIA_TYPE};
 use shared::wire::fleet::MachineState;
 
@@ -258,10 +260,14 @@ async fn damage_in_a_shared_pack_is_never_inherited_by_a_push_and_is_repaired_on
     assert_live(&workspace);
 
     let content = archive(&workspace.path("site"));
-    let blob = fleet.server.dir().join("contents").join(blake3::hash(&content).to_string());
-    edit_in_place(&blob, b"damage", 10 * MIB);
+    let hash = ContentHash(blake3::hash(&content).into());
+    let blobs = fleet.server.dir().join("contents");
+    edit_in_place(&directory::plain_path(&blobs, hash), b"damage", 10 * MIB);
     workspace.run("push site --rescan");
-    assert!(fs::read(blob).unwrap() == content, "a rescan repairs the server's copy");
+    // The repaired copy is layered if the server has salvaged it before the client's second attempt.
+    let mut stored = vec![0; content.len()];
+    directory::open(&blobs, hash).unwrap().read_exact_at(&mut stored, 0).unwrap();
+    assert!(stored == content, "a rescan repairs the server's copy");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -33,9 +33,10 @@ pub(crate) fn print(
     }
     let base = stages.base_version;
     let is_aborted = stages.state == StagesState::Aborted;
+    let down_ids: HashSet<_> = down.iter().map(|machine| machine.id).collect();
     let is_astray = |machine: &DeliveryMachine| {
         let is_back = machine.current_version == Some(base) && !stages.reverting.contains(&machine.name);
-        machine.state != RolloutState::Skipped && !is_back
+        machine.state != RolloutState::Skipped && !is_back && !down_ids.contains(&machine.id)
     };
     report::print_rows(delivery, |machine| machine.error.is_some() || (is_aborted && is_astray(machine)), out)?;
     let name = printable(name);
@@ -55,8 +56,7 @@ pub(crate) fn print(
     if let Some(line) = reverting(&name, stages) {
         writeln!(out, "{line}")?;
     }
-    let down: HashSet<_> = down.iter().map(|machine| machine.id).collect();
-    let is_unwell = |machine: &&DeliveryMachine| is_astray(machine) || down.contains(&machine.id);
+    let is_unwell = |machine: &&DeliveryMachine| is_astray(machine) || down_ids.contains(&machine.id);
     let expected = u64::from(delivery.counts.expected);
     let share = match delivery.machines.iter().filter(is_unwell).count() as u64 {
         0 if expected == 1 => "the machine is".to_owned(),

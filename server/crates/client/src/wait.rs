@@ -199,7 +199,8 @@ impl<'a> Wait<'a> {
             |version| self.client.delivery(id, RolloutQuery { version: Some(version), ..RolloutQuery::default() });
         if stages.state != StagesState::Superseded {
             subject.down = fetch(stages.base_version).await?.machines;
-            subject.down.retain(|machine| machine.state == RolloutState::Failed);
+            let runs_candidate = |it: &DeliveryMachine| stages.is_open() && it.current_version == Some(stages.version);
+            subject.down.retain(|machine| machine.state == RolloutState::Failed && !runs_candidate(machine));
         }
         subject.delivery = DeliveryOut { stages: Some(stages.clone()), ..fetch(stages.version).await? };
         subject.is_stale = false;

@@ -176,23 +176,14 @@ impl Machine {
     }
 
     pub(crate) fn restore(stored: StoredMachine, mut files: FileStates) -> Self {
-        let StoredMachine {
-            source,
-            info,
-            member,
-            stopped,
-            last_seen_ms,
-            timings,
-            errors,
-            labels,
-            deployments,
-            abilities,
-        } = stored;
-        (files.timings, files.errors) = (timings, errors);
-        let state = if stopped { MachineState::Stopped } else { MachineState::Offline };
+        let StoredMachine { source, info, member, last_seen_ms, labels, abilities, .. } = stored;
+        files.timings = stored.timings;
+        files.errors = stored.errors;
+        let state = if stored.stopped { MachineState::Stopped } else { MachineState::Offline };
         let mut machine = Self { source, member, labels, abilities, state, last_seen_ms, files, ..Self::unreported() };
+        machine.unrecovered.extend(stored.unrecovered);
         machine.set_info(MachineInfo { neighbours: Vec::new(), conditions: Vec::new(), ..info });
-        machine.restore_records(deployments);
+        machine.restore_records(stored.deployments);
         machine
     }
 
@@ -209,6 +200,7 @@ impl Machine {
             labels: self.labels.clone(),
             deployments: self.records.values().cloned().collect(),
             abilities: self.abilities,
+            unrecovered: self.unrecovered.clone().into_iter().collect(),
         }
     }
 

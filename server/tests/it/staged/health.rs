@@ -3,10 +3,11 @@
 use std::fs;
 
 use grapevine_control::wire::rollout::{StagesOut, StagesState};
+use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::wait::eventually;
 
-use crate::staged::Web;
+use crate::staged::{Web, linger};
 
 #[tokio::test]
 async fn without_a_policy_health_must_pass_once_and_is_then_only_reported() {
@@ -46,4 +47,27 @@ async fn confirmed_machine_survives_a_restart_and_aborts_the_rollout_when_it_fal
     let report = web.workspace.expect(1, "status site --wait 1m").stdout;
     assert!(report.starts_with("site: stage 2 of 3: web-1 failed: health: connection refused"), "{report}");
     assert_eq!(web.take_reloads(), ["web-1 good"]);
+}
+
+/// After a graceful reload, as of nginx, old and new workers answer side by side for a moment.
+#[tokio::test]
+async fn workers_of_a_failed_candidate_do_not_make_the_restored_release_unhealthy() {
+    let fleet = Fleet::cluster(0, &[]);
+    let web = Web::without_machines(&fleet, "");
+    let passed = web.workspace.path("passed").display().to_string();
+    let is_overlap_over = format!("[ -z \"$(find {passed} -newermt '0.5 seconds ago')\" ]");
+    let health = format!("grep -q good page && if [ -e {passed} ]; then {is_overlap_over}; else touch {passed}; fi");
+    let deployment = Deployment::new("alice/site", web.workspace.path("live"))
+        .shell("reload", &format!("rm -f {passed}"))
+        .shell("health", &health)
+        .with("timeout", "3s");
+    let machine = fleet.new_machine("web-1").deploy(&deployment).start().await;
+    web.workspace.run("status site --wait 1m");
+    web.workspace.run("policy site --stages 1 --soak 0");
+
+    let report = web.push("bad", " --wait 1m", 1).stdout;
+    assert!(report.ends_with("site: aborted; the machine is on v1\n"), "{report}");
+    web.workspace.run("status site --version 1 --wait 1m");
+    linger().await;
+    assert_eq!(machine.process().count("is unhealthy"), 0);
 }

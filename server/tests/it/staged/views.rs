@@ -69,3 +69,19 @@ async fn rollback_is_not_done_while_an_unreachable_machine_runs_the_candidate() 
     web.workspace.run("rollback site --to 1 --wait 1m");
     assert_eq!(web.pages(), ["good"; 2]);
 }
+
+#[tokio::test]
+async fn canary_on_top_of_a_rejected_version_is_not_listed_as_failed() {
+    let fleet = Fleet::cluster(0, &[]);
+    let web = Web::start(&fleet, 2, "1s", "").await;
+    web.push("bad", " --wait 1m", 1);
+    web.workspace.run("policy site --stages 1,pause --soak 0");
+    web.push("new", "", 0);
+    web.wait_for_state(&fleet, StagesState::Paused).await;
+    let report = web.workspace.expect(1, "status site").stdout;
+    assert!(report.contains("  web-2  failed") && !report.contains("web-1"), "{report}");
+
+    web.workspace.run("rollout abort site");
+    let report = web.workspace.expect(1, "status site --wait 1m").stdout;
+    assert_eq!(report.matches("web-2").count(), 1, "{report}");
+}

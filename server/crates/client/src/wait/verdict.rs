@@ -29,15 +29,15 @@ pub enum Verdict {
     NoFiles,
     #[error("the staged rollout was aborted")]
     Aborted,
-    #[error("a newer version superseded the rollout")]
+    #[error("a newer version superseded this one")]
     Superseded,
-    #[error("the rollout failed on at least one machine")]
+    #[error("the version failed on at least one machine")]
     Failed,
     #[error("--min {required} cannot be met with {} expected", counted((*expected).into(), "machine"))]
     TooFewMachines { required: u32, expected: u32 },
-    #[error("timed out waiting for the rollout")]
+    #[error("timed out waiting for the machines")]
     TimedOut,
-    #[error("the rollout is incomplete")]
+    #[error("the delivery is incomplete")]
     InProgress,
 }
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use shared::ids::PeerId;
+use shared::ids::{PeerId, Version};
 use shared::wire::labels::Labels;
 use shared::wire::roster::{MachineSource, Timing};
-use shared::wire::status::{FileReport, MachineInfo};
+use shared::wire::status::{FileReport, MachineInfo, NameKey};
 
 use crate::wire::ability::Abilities;
 use crate::wire::deploy_report::DeploymentReport;
@@ -33,6 +33,8 @@ pub struct StoredMachine {
     /// `None` if the machine has not stated any.
     #[serde(default)]
     pub abilities: Option<Abilities>,
+    #[serde(default)]
+    pub unrecovered: Vec<(NameKey, Version)>,
 }
 
 /// The permanent machines that any host knows.

@@ -66,8 +66,8 @@ pub struct Sequence<H: Host> {
     unanswered_since_ms: Option<u64>,
     /// When the latest health check that passed began, unless the release has changed since.
     passed_ms: Option<u64>,
-    /// When the service was reloaded, until its health check has passed or timed out.
-    starting_since_ms: Option<u64>,
+    /// Until when a failed health check is repeated, because the service has just been reloaded.
+    starting_until_ms: Option<u64>,
     /// Whether `drain` has succeeded, and no `undrain` can have run since.
     is_drained: bool,
     drift: Option<Drift>,
@@ -102,7 +102,7 @@ impl<H: Host> Sequence<H> {
             health_took_ms: 0,
             unanswered_since_ms: None,
             passed_ms: None,
-            starting_since_ms: None,
+            starting_until_ms: None,
             is_drained: false,
             drift: None,
             turn: Turn::default(),

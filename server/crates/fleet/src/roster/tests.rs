@@ -21,9 +21,10 @@ use shared::wire::condition::Condition;
 use shared::wire::fleet::{MachineState, RolloutState};
 use shared::wire::roster::MachineSource;
 use shared::wire::signed::SignedUpdate;
-use shared::wire::status::{Arrival, DigestKey, Digests, FileReport, Hello, MachineInfo, Phase};
+use shared::wire::status::{Arrival, DigestKey, Digests, FileReport, Hello, MachineInfo, NameKey, Phase};
 
 use super::*;
+use crate::file_states::FileStates;
 use crate::roster::reports::{Refusal, Ticket};
 use crate::store::{ROSTER_FILE, Store};
 
@@ -395,4 +396,15 @@ fn other_hosts_learn_of_a_machine_that_reported_only_between_two_exchanges() {
     assert!(second.merge(&shared).is_empty() && first.merge(&shared).is_empty());
     let machine = &second.machines()[&PEER];
     assert_eq!((machine.source, machine.info.name.as_str()), (MachineSource::Remote, "web"));
+}
+
+#[test]
+fn version_that_was_unhealthy_stays_failed_after_a_restart() {
+    let name = NameKey::new(&"ci".parse().unwrap(), "site");
+    let mut machine = Machine::unreported();
+    machine.info.deployments.push(name);
+    machine.unrecovered.insert(name, Version(2));
+    let stored = serde_json::to_string(&machine.stored()).unwrap();
+    let restored = Machine::restore(serde_json::from_str(&stored).unwrap(), FileStates::default());
+    assert_eq!(restored.unrecovered, machine.unrecovered);
 }

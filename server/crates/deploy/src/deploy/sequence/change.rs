@@ -8,6 +8,7 @@ use std::future::pending;
 use grapevine_control::wire::deploy_report::{Activity, Health};
 use grapevine_control::wire::deploy_state::{State, TrialRelease, TrialStep};
 use grapevine_control::wire::trial::Progress;
+use shared::gossip::runtime::millis;
 use shared::wire::deployment::{DeploymentState, Release};
 use tracing::{info, warn};
 
@@ -179,7 +180,7 @@ impl<H: Host> Sequence<H> {
         } else if !is_revert && self.state.releases.live.is_some() {
             return Err(Stop::Failed(format!("reload: the peer restarted {MAX_RESTARTS} times before it finished")));
         }
-        self.starting_since_ms = Some(self.host.now_ms());
+        self.starting_until_ms = Some(self.host.now_ms().saturating_add(millis(self.target.deployment.timeout)));
         if is_revert {
             // A restart need not reload it again.
             let releases = DeploymentState { pending: None, ..self.state.releases.clone() };

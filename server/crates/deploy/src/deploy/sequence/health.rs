@@ -25,6 +25,8 @@ const CANDIDATE_INTERVAL_MS: u64 = 2000;
 const LIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The previous pass stops counting when a check has run for this long, and for twice as long as the previous one.
 const OVERDUE_MS: u64 = 5000;
+/// How long the workers of a failed release may still answer after the first pass of the release that replaces it.
+const OVERLAP_MS: u64 = 2000;
 
 impl<H: Host> Sequence<H> {
     /// Runs the check once, and `undrain` if it passes. The outer error means that it was cancelled.
@@ -50,7 +52,8 @@ impl<H: Host> Sequence<H> {
             self.health = Health::Passed;
             self.proven_health.clone_from(&self.target.health);
             self.passed_ms = Some(started_ms);
-            self.starting_since_ms = None;
+            let overlap_ms = if self.begun_trial().is_some() { 0 } else { OVERLAP_MS };
+            self.starting_until_ms = self.starting_until_ms.min(Some(self.host.now_ms() + overlap_ms));
             self.health_took_ms = self.host.now_ms() - started_ms;
         } else {
             self.proceed(purpose, release)?;
@@ -127,9 +130,9 @@ impl<H: Host> Sequence<H> {
         while let Err(fault) = self.probe(purpose, release).await? {
             // Another deployment or a cancelled change has restarted the service, which has not come back yet.
             let restarted_ms = self.host.service().restarted_ms.filter(|at_ms| Some(*at_ms) >= self.passed_ms);
-            let restarted_ms = restarted_ms.max(self.starting_since_ms);
+            let until_ms = restarted_ms.map(|at_ms| at_ms.saturating_add(millis(self.target.deployment.timeout)));
             let now_ms = self.host.now_ms();
-            if restarted_ms.is_none_or(|at_ms| now_ms.saturating_sub(at_ms) >= millis(self.target.deployment.timeout)) {
+            if Some(now_ms) >= until_ms.max(self.starting_until_ms) {
                 return self.fail_health(purpose, fault);
             }
             self.health = self.health.clone().max(Health::Unknown);
