@@ -32,12 +32,13 @@ install_axe() {
 
 have_rabbitmq() { [ -x "$RABBITMQ" ]; }
 have_nginx() { have nginx || [ -x /usr/sbin/nginx ]; } # not in everybody's PATH
+have_haproxy() { have haproxy || [ -x /usr/sbin/haproxy ]; }
 have_browser() { have chromium && have chromedriver; }
 # Optional: the browser tests start much faster with it.
 can_install_headless_shell() { ! have chromium-headless-shell && have apt-cache && apt-cache show chromium-headless-shell >/dev/null 2>&1; }
 have_network_tools() { (PATH=$PATH:/usr/sbin && have ip && have nft); }
 have_compiler() { have c++; }
-have_all() { have_rabbitmq && have_nginx && have_browser && have faketime; }
+have_all() { have_rabbitmq && have_nginx && have_haproxy && have_browser && have faketime; }
 
 restore_guard() {
     as_root rm -f "$GUARD"
@@ -98,15 +99,16 @@ have pgbouncer || [ -x /usr/sbin/pgbouncer ] || { have apt-get && install_quietl
 have_seaweedfs || install_seaweedfs
 have_nextest || install_nextest
 if ! have_all; then
-    have apt-get || die "the tests need RabbitMQ (with $RABBITMQ), nginx, faketime, and chromium and chromedriver of one version in
+    have apt-get || die "the tests need RabbitMQ (with $RABBITMQ), nginx, HAProxy, faketime, and chromium and chromedriver of one version in
        PATH. Install them with your distribution's package manager."
     have_rabbitmq || install_quietly rabbitmq-server
     have_nginx || install_quietly nginx
+    have_haproxy || install_quietly haproxy
     have_browser || apt_install chromium chromium-driver
     have faketime || apt_install faketime
-    have_all || die "$RABBITMQ, nginx, faketime, chromium or chromedriver is still missing after installation"
+    have_all || die "$RABBITMQ, nginx, HAProxy, faketime, chromium or chromedriver is still missing after installation"
 fi
 if can_install_headless_shell; then
     (apt_install chromium-headless-shell chromium chromium-driver) || say "continuing with the full Chromium"
 fi
-say "RabbitMQ, PostgreSQL, SeaweedFS, nginx, Chromium, ChromeDriver, axe-core and nextest are installed"
+say "RabbitMQ, PostgreSQL, SeaweedFS, nginx, HAProxy, Chromium, ChromeDriver, axe-core and nextest are installed"

@@ -69,7 +69,7 @@ wrong_health_command_aborts_at_one_machine() {
     as_admin control "grapevine status shop --wait 1m"
     touch "$WORK/aborted"
     wait "$load"
-    prints 1 grep -cP '^  shop[12]  failed  health: ops/shop has become unhealthy' "$WORK/report"
+    prints 1 grep -cP '^  shop[12]  failed  health: ops/shop(\.service)? has become unhealthy' "$WORK/report"
     prints 200 sort -u "$WORK/statuses"
     report "$(grep -c . "$WORK/statuses") requests during the aborted change, of which none failed"
     [ "$started" = "$(on shop1 systemctl show --property InvocationID shop && on shop2 systemctl show --property InvocationID shop)" ]

@@ -18,6 +18,7 @@ use grapevine_client::endpoint::Endpoint;
 use grapevine_deploy::deploy::shared_paths::SharedPath;
 use grapevine_deploy::deploy::target::Target;
 
+use crate::args::deploy::service::ServiceTable;
 use crate::args::setup::Config;
 use crate::args::{self, Cli, URL_FLAG, help};
 use crate::config::file::{ConfigFile, Setting};
@@ -185,7 +186,8 @@ fn parse(
 /// Works on an incomplete command too, such as a peer whose port is not in the file.
 fn shared_path_warnings(matches: &ArgMatches) -> impl Iterator<Item = String> {
     let targets = innermost(matches).try_get_many::<Target>("deploy").into_iter().flatten().flatten();
-    targets.flat_map(|target| &target.shared).filter_map(SharedPath::mistake)
+    let services = innermost(matches).try_get_many::<ServiceTable>("service").into_iter().flatten().flatten();
+    targets.chain(services.flat_map(|table| &table.0)).flat_map(|target| &target.shared).filter_map(SharedPath::mistake)
 }
 
 /// Fills the fields that clap cannot, and checks the combination of flags.

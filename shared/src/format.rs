@@ -51,6 +51,14 @@ pub fn counted(count: u64, noun: &str) -> String {
     if count == 1 { format!("1 {noun}") } else { format!("{count} {noun}s") }
 }
 
+/// Joins the first few names, and counts the others.
+#[doc(hidden)] // internal
+pub fn listed(names: &[String]) -> String {
+    const MAX_NAMED: usize = 3;
+    let (shown, rest) = names.split_at(if names.len() > MAX_NAMED + 1 { MAX_NAMED } else { names.len() });
+    if rest.is_empty() { shown.join(", ") } else { format!("{} and {} more", shown.join(", "), rest.len()) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

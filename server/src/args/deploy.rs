@@ -1,4 +1,5 @@
-//! The values of `peer --deploy`: the short form `OWNER/NAME=PATH`, or a TOML table from `[[peer.deploy]]`.
+//! The values of `peer --deploy`: the short form `OWNER/NAME=PATH`, or a TOML table from `[[peer.deploy]]`. A service
+//! has the same keys.
 
 use std::error::Error as _;
 use std::ffi::OsStr;
@@ -9,12 +10,15 @@ use clap::builder::TypedValueParser as _;
 use grapevine_base::flag_values::{path, seconds};
 use grapevine_base::names::QualifiedName;
 use grapevine_deploy::deploy::shared_paths::SharedPath;
-use grapevine_deploy::deploy::target::{Source, Target};
+use grapevine_deploy::deploy::target::{HealthCheck, Source, Target};
 use grapevine_deploy::deploy::{Deployment, Program};
 use grapevine_deploy::hook::executable;
 use shared::wire::deployment::Attributes;
 use shared::wire::labels::Labels;
 use toml::{Table, Value};
+use url::Url;
+
+pub(crate) mod service;
 
 use crate::args::system_users::{group_id, user_id};
 
@@ -31,76 +35,170 @@ pub(crate) struct Fleet<'a> {
     pub(crate) file: &'a str,
 }
 
-pub(super) fn target(text: &str) -> Result<Target, String> {
-    let value = if text.trim_start().starts_with('{') {
-        text.trim().parse::<Value>().map_err(|error| error.message().to_owned())?
-    } else {
-        text.into()
-    };
-    parse(&value, None)?.ok_or_else(|| ONLY_IN_FLEET.to_owned())
+/// Reads the keys of one table.
+#[derive(Clone, Copy)]
+struct Reader<'a> {
+    fleet: Option<Fleet<'a>>,
+    /// The programs and users of a table for other machines need not exist here.
+    applies: bool,
 }
 
-/// Returns `None` for a table that is for other machines, whose programs and users need not exist here.
-pub(crate) fn parse(value: &Value, fleet: Option<Fleet<'_>>) -> Result<Option<Target>, String> {
-    let mut table = match value {
-        Value::Table(table) => table.clone(),
-        value => {
-            let (name, path) =
-                value.as_str().and_then(|text| text.split_once('=')).ok_or("expected OWNER/NAME=PATH")?;
-            Table::from_iter([("name", name), ("path", path)].map(|(key, value)| (key.to_owned(), value.trim().into())))
-        }
-    };
-    let matches = |value: &Value| Ok(fleet.ok_or(ONLY_IN_FLEET)?.labels.has_all(&selector(value)?));
-    let applies = field(&mut table, "labels", matches)?.unwrap_or(true);
-    // The peer and `config check` have different working directories.
-    let resolve = |text: &str| match fleet {
-        Some(_) if !text.starts_with('/') => Err(format!("expected an absolute path, not {text:?}")),
-        Some(_) | None => absolute(text),
-    };
-    let command = |value: &Value| {
-        let written = program(value, resolve)?;
-        if applies { locate(written) } else { Ok(written) }
-    };
-    let id_of = |value: &Value, look_up| if applies { id(value, look_up) } else { text_of(value).map(|_| 0) };
-    let name = field(&mut table, "name", qualified_name)?;
-    let path = field(&mut table, "path", |value| link_path(string(value)?).and_then(resolve))?;
-    let after = field(&mut table, "after", |value| items(value).iter().map(qualified_name).collect())?;
-    let check = field(&mut table, "check", command)?;
-    let reload = field(&mut table, "reload", command)?;
-    let health = field(&mut table, "health", command)?;
-    let drain = field(&mut table, "drain", command)?;
-    let undrain = field(&mut table, "undrain", command)?;
-    let is_selector = |value: &Value| value.is_array() || value.as_str().is_some_and(|text| text.contains('='));
-    let canary = |value: &Value| if is_selector(value) { matches(value) } else { boolean(value) };
-    let is_canary = field(&mut table, "canary", canary)?.unwrap_or(false);
-    let shared = field(&mut table, "shared", shared_paths)?.unwrap_or_default();
-    let timeout = field(&mut table, "timeout", timeout)?.unwrap_or(DEFAULT_TIMEOUT);
-    let attributes = Attributes {
-        uid: field(&mut table, "owner", |value| id_of(value, user_id as fn(&str) -> _))?,
-        gid: field(&mut table, "group", |value| id_of(value, group_id))?,
-        mode: field(&mut table, "mode", mode)?,
-    };
-    if let Some(key) = table.keys().next() {
-        return Err(format!("unknown key {key:?}; the keys are {KEYS}"));
+/// The keys that a service has for all its deployments.
+#[derive(Clone)]
+struct Commands {
+    reload: Option<Program>,
+    health: Option<HealthCheck>,
+    drain: Option<Program>,
+    undrain: Option<Program>,
+    is_canary: bool,
+    timeout: Duration,
+}
+
+pub(super) fn target(text: &str) -> Result<Target, String> {
+    parse(&flag_value(text)?, None)?.ok_or_else(|| ONLY_IN_FLEET.to_owned())
+}
+
+fn flag_value(text: &str) -> Result<Value, String> {
+    if text.trim_start().starts_with('{') {
+        text.trim().parse::<Value>().map_err(|error| error.message().to_owned())
+    } else {
+        Ok(text.into())
     }
-    let (name, path) = name.zip(path).ok_or("a deployment needs a name and a path")?;
-    if drain.is_some() != undrain.is_some() {
+}
+
+/// Returns `None` for a table that is for other machines.
+pub(crate) fn parse(value: &Value, fleet: Option<Fleet<'_>>) -> Result<Option<Target>, String> {
+    let mut table = table_of(value)?;
+    let reader = Reader::new(&mut table, fleet)?;
+    let commands = reader.commands(&mut table)?;
+    let is_paired = commands.drain.is_some() == commands.undrain.is_some();
+    let target = reader.deployment(table, commands, KEYS)?;
+    if !is_paired {
         return Err("a deployment needs both drain and undrain, or neither".to_owned());
     }
-    let deployment = Deployment { name, path, check, reload, timeout, attributes };
-    let after = after.unwrap_or_default();
-    let source = fleet.map_or(Source::Local, |fleet| Source::Fleet(fleet.file.to_owned()));
-    Ok(applies.then_some(Target { deployment, shared, health, drain, undrain, is_canary, after, source }))
+    Ok(reader.applies.then_some(target))
 }
 
-/// Returns an error message if the deployments cannot run together.
-pub(super) fn conflict(deployments: &[Target]) -> Option<String> {
-    (0..deployments.len()).find_map(|index| deployments.get(index)?.conflict(deployments.get(..index)?))
+fn table_of(value: &Value) -> Result<Table, String> {
+    if let Value::Table(table) = value {
+        return Ok(table.clone());
+    }
+    let (name, path) = value.as_str().and_then(|text| text.split_once('=')).ok_or("expected OWNER/NAME=PATH")?;
+    Ok(Table::from_iter([("name", name), ("path", path)].map(|(key, value)| (key.to_owned(), value.trim().into()))))
+}
+
+impl<'a> Reader<'a> {
+    fn new(table: &mut Table, fleet: Option<Fleet<'a>>) -> Result<Self, String> {
+        let reader = Self { fleet, applies: true };
+        Ok(Self { fleet, applies: field(table, "labels", |value| reader.matches(value))?.unwrap_or(true) })
+    }
+
+    fn matches(self, value: &Value) -> Result<bool, String> {
+        Ok(self.fleet.ok_or(ONLY_IN_FLEET)?.labels.has_all(&selector(value)?))
+    }
+
+    /// The peer and `config check` have different working directories.
+    fn resolve(self, text: &str) -> Result<PathBuf, String> {
+        match self.fleet {
+            Some(_) if !text.starts_with('/') => Err(format!("expected an absolute path, not {text:?}")),
+            Some(_) | None => absolute(text),
+        }
+    }
+
+    fn command(self, value: &Value) -> Result<Program, String> {
+        let written = program(value, |text| self.resolve(text))?;
+        if self.applies { locate(written) } else { Ok(written) }
+    }
+
+    fn health(self, value: &Value) -> Result<HealthCheck, String> {
+        let first = items(value).first().and_then(|first| string(first).ok());
+        let Some(text) = first.filter(|text| text.contains("://") && !text.contains(' ')) else {
+            return self.command(value).map(HealthCheck::Command);
+        };
+        let url = Url::parse(text).map_err(|error| format!("invalid URL: {error}"))?;
+        if !["http", "https"].contains(&url.scheme()) || items(value).len() > 1 {
+            return Err("expected one http:// or https:// URL, or a command".to_owned());
+        }
+        Ok(HealthCheck::Url(url.into()))
+    }
+
+    fn commands(self, table: &mut Table) -> Result<Commands, String> {
+        let is_selector = |value: &Value| value.is_array() || value.as_str().is_some_and(|text| text.contains('='));
+        let canary = |value: &Value| if is_selector(value) { self.matches(value) } else { boolean(value) };
+        Ok(Commands {
+            reload: field(table, "reload", |value| self.command(value))?,
+            health: field(table, "health", |value| self.health(value))?,
+            drain: field(table, "drain", |value| self.command(value))?,
+            undrain: field(table, "undrain", |value| self.command(value))?,
+            is_canary: field(table, "canary", canary)?.unwrap_or(false),
+            timeout: field(table, "timeout", timeout)?.unwrap_or(DEFAULT_TIMEOUT),
+        })
+    }
+
+    /// Reads all remaining keys. `keys` lists the valid ones.
+    fn deployment(self, mut table: Table, commands: Commands, keys: &str) -> Result<Target, String> {
+        let id_of = |value: &Value, look_up| if self.applies { id(value, look_up) } else { text_of(value).map(|_| 0) };
+        let name = field(&mut table, "name", qualified_name)?;
+        let path = field(&mut table, "path", |value| self.resolve(link_path(string(value)?)?))?;
+        let after = field(&mut table, "after", |value| items(value).iter().map(qualified_name).collect())?;
+        let check = field(&mut table, "check", |value| self.command(value))?;
+        let shared = field(&mut table, "shared", shared_paths)?.unwrap_or_default();
+        let attributes = Attributes {
+            uid: field(&mut table, "owner", |value| id_of(value, user_id as fn(&str) -> _))?,
+            gid: field(&mut table, "group", |value| id_of(value, group_id))?,
+            mode: field(&mut table, "mode", mode)?,
+        };
+        refuse_rest(&table, keys)?;
+        let (name, path) = name.zip(path).ok_or("a deployment needs a name and a path")?;
+        let Commands { reload, health, drain, undrain, is_canary, timeout } = commands;
+        let deployment = Deployment { name, path, check, reload, timeout, attributes };
+        let source = self.fleet.map_or(Source::Local, |fleet| Source::Fleet(fleet.file.to_owned()));
+        Ok(Target {
+            shared,
+            health,
+            drain,
+            undrain,
+            is_canary,
+            after: after.unwrap_or_default(),
+            source,
+            ..deployment.into()
+        })
+    }
+}
+
+fn refuse_rest(table: &Table, keys: &str) -> Result<(), String> {
+    table.keys().next().map_or(Ok(()), |key| Err(format!("unknown key {key:?}; the keys are {keys}")))
+}
+
+/// Adds the deployments of one table to `others`, unless they cannot run together.
+pub(crate) fn admit(table: Vec<Target>, others: &mut Vec<Target>) -> Result<(), String> {
+    if let Some(name) = table.first().and_then(Target::service_name)
+        && let Some(other) = others.iter().find(|other| other.service_name() == Some(name))
+    {
+        return Err(format!("name: the machine already has a service {name} ({})", other.source));
+    }
+    let count = others.len();
+    for target in table {
+        if let Some(conflict) = target.conflict(others) {
+            others.truncate(count);
+            return Err(conflict);
+        }
+        others.push(target);
+    }
+    Ok(())
+}
+
+/// Returns an error message if the deployments of the tables cannot run together.
+pub(super) fn conflict(tables: impl IntoIterator<Item = Vec<Target>>) -> Option<String> {
+    let mut admitted = Vec::new();
+    tables.into_iter().find_map(|table| admit(table, &mut admitted).err())
 }
 
 /// Returns an error message if `target` would wait for a name that none of `deployments` has.
 pub(crate) fn endless_wait(target: &Target, deployments: &[Target]) -> Option<String> {
-    let awaited = target.after.iter().find(|name| deployments.iter().all(|other| other.name() != *name))?;
+    let is_deployed =
+        |name: &QualifiedName| deployments.iter().any(|other| other.name() == name && other.removal.is_none());
+    let awaited = target.after.iter().find(|name| target.removal.is_none() && !is_deployed(name))?;
     Some(format!("after: {} waits for {awaited}, which this machine does not deploy", target.name()))
 }
 
@@ -136,7 +234,7 @@ fn shared_paths(value: &Value) -> Result<Vec<SharedPath>, String> {
 
 /// Removes and parses a key, ignoring its case.
 fn field<T>(table: &mut Table, key: &str, parse: impl Fn(&Value) -> Result<T, String>) -> Result<Option<T>, String> {
-    let spelling = table.keys().find(|known| known.eq_ignore_ascii_case(key)).cloned();
+    let spelling = table.keys().find(|known| known.replace('_', "-").eq_ignore_ascii_case(key)).cloned();
     let value = spelling.and_then(|spelling| table.remove(&spelling));
     value.map(|value| parse(&value).map_err(|reason| format!("{key}: {reason}"))).transpose()
 }
@@ -237,6 +335,8 @@ mod tests {
             (r#"relaod = ["true"]"#, r#"unknown key "relaod""#),
             (r#"reload = "systemctl reload nginx""#, "reload: write the command as a list"),
             (r#"drain = ["true"]"#, "a deployment needs both drain and undrain"),
+            (r#"health = "ftp://host/""#, "health: expected one http:// or https:// URL"),
+            (r#"health = "http://host:x/""#, "health: invalid URL"),
             ("check = []", "check: expected a command"),
             (r#"check = ["/absent"]"#, "check: /absent: program not found"),
             (r#"group = "absent-group""#, "group: \"absent-group\" does not exist"),
@@ -259,9 +359,7 @@ mod tests {
 
     #[test]
     fn nested_or_equal_paths_conflict() {
-        let of = |paths: &[&str]| {
-            conflict(&paths.iter().map(|path| target(&format!("ci/a={path}")).unwrap()).collect::<Vec<_>>())
-        };
+        let of = |paths: &[&str]| conflict(paths.iter().map(|path| vec![target(&format!("ci/a={path}")).unwrap()]));
         assert!(of(&["/a/b", "/a-b", "/a"]).is_some() && of(&["/a", "/a/"]).is_some());
         assert_eq!(of(&["/a", "/a-b", "/ab/c"]), None);
     }

@@ -14,6 +14,7 @@ use shared::wire::zone::Zone;
 
 use crate::args::cluster::JoinFlags;
 use crate::args::contents::ContentFlags;
+use crate::args::deploy::service::ServiceTable;
 use crate::args::values::{dialable, injection, machine_name};
 use crate::args::{OpsFlags, OverlayFlags, deploy};
 
@@ -72,6 +73,11 @@ pub struct Peer {
     #[arg(long, value_name = "OWNER/NAME=PATH", value_parser = deploy::target, env = "GRAPEVINE_DEPLOY",
         help_heading = "Deployments")]
     pub deploy: Vec<Target>,
+    /// Run a service of several names, which share a turn, a drain and a health check (repeatable). Write it as a
+    /// `[[peer.service]]` table in the configuration file.
+    #[arg(long, value_name = "TABLE", value_parser = deploy::service::table, env = "GRAPEVINE_SERVICE",
+        help_heading = "Deployments")]
+    pub service: Vec<ServiceTable>,
     /// Take further deployments from the `*.toml` files of this published directory. Whoever can publish it can run
     /// commands as this peer's user. Requires a cluster with signed updates.
     #[arg(long, value_name = "OWNER/NAME", env = "GRAPEVINE_CONFIG_FROM", help_heading = "Deployments")]
@@ -100,17 +106,22 @@ pub struct Peer {
 impl Peer {
     /// Includes the deployment of the fleet configuration.
     pub(crate) fn local_deployments(&self) -> Vec<Target> {
+        self.local_tables().flatten().collect()
+    }
+
+    fn local_tables(&self) -> impl Iterator<Item = Vec<Target>> {
         let data_dir = self.data_dir.as_ref().and_then(|dir| std::path::absolute(dir).ok());
         let configuration = self.config_from.clone().zip(data_dir).map(|(name, dir)| Target::config_from(name, &dir));
-        self.deploy.iter().cloned().chain(configuration).collect()
+        let single = self.deploy.iter().cloned().chain(configuration).map(|target| vec![target]);
+        single.chain(self.service.iter().map(|table| table.0.clone()))
     }
 
     pub(crate) fn validation_error(&self) -> Option<String> {
         if self.data_dir.is_some() {
             // The fleet configuration may define the awaited names.
-            let checked = if self.config_from.is_some() { &[][..] } else { &self.deploy };
-            let endless_wait = || checked.iter().find_map(|target| deploy::endless_wait(target, checked));
-            return deploy::conflict(&self.local_deployments()).or_else(endless_wait);
+            let checked = if self.config_from.is_some() { Vec::new() } else { self.local_deployments() };
+            let endless_wait = || checked.iter().find_map(|target| deploy::endless_wait(target, &checked));
+            return deploy::conflict(self.local_tables()).or_else(endless_wait);
         }
         let exports = self.contents.export.is_some() || self.contents.on_held.is_some();
         let message = if self.new_identity {
@@ -119,6 +130,8 @@ impl Peer {
             "--export and --on-held require --data-dir, where the peer stores downloaded files"
         } else if !self.deploy.is_empty() || self.once {
             "--deploy and --once require --data-dir, where the peer stores downloaded files"
+        } else if !self.service.is_empty() {
+            "--service requires --data-dir, where the peer stores downloaded files"
         } else if self.config_from.is_some() {
             "--config-from requires --data-dir, where the peer stores downloaded files"
         } else if !self.contents.content.patterns().is_empty() {

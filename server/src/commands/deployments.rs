@@ -52,6 +52,8 @@ pub(super) fn start(
         filter: transfer_policy(&flags.contents).follow,
         keeps_filter: flags.content_given || flags.contents.export.is_some() || flags.contents.on_held.is_some(),
         reader: cluster.labels().map(|labels| Arc::new(LabelledReader(labels)) as _),
+        // Single runs on one data directory have nothing to do with each other.
+        data_dir: if flags.once { None } else { flags.data_dir.clone() },
     };
     // Before the first reading, so that no change is missed.
     let labels = cluster.labels();

@@ -7,6 +7,7 @@ use grapevine_client::publish::owner::Access;
 use grapevine_client::publish::print;
 use grapevine_client::rollout;
 use grapevine_control::wire::rollout::StagesState;
+use shared::format::printable;
 use tracing::warn;
 
 use crate::args::rollout::{PolicyFlags, Rollout, RolloutFlags};
@@ -16,6 +17,12 @@ use crate::output::Output;
 pub(super) async fn policy(flags: PolicyFlags) -> anyhow::Result<()> {
     let (session, name) = address(&flags.common, flags.name.clone(), Access::Policy).await?;
     let session = session.find_owner(&name).await.map_err(classify)?;
+    let file = session.file(&name).await.map_err(classify)?;
+    let release = match &file {
+        Some(file) => session.release(file).await.map_err(classify)?,
+        None => None,
+    };
+    let declared = release.as_ref().and_then(|release| release.service_policy.clone());
     let change = async {
         let current = session.policy(&name).await?;
         if flags.clear {
@@ -24,21 +31,21 @@ pub(super) async fn policy(flags: PolicyFlags) -> anyhow::Result<()> {
         if !flags.has_changes() {
             return Ok::<_, PublishError>(current);
         }
-        session.set_policy(&name, Some(flags.applied_to(current.unwrap_or_default()))).await
+        session.set_policy(&name, Some(flags.applied_to(current.or(declared.clone()).unwrap_or_default()))).await
     };
-    let policy = change.await.map_err(classify)?;
-    let release = match session.file(&name).await.map_err(classify)? {
-        Some(file) => session.release(&file).await.map_err(classify)?,
+    let own = change.await.map_err(classify)?;
+    let is_declared = own.is_none() && declared.is_some();
+    let policy = own.or(declared);
+    match file {
         None if policy.is_none() && !flags.clear => {
             let message = format!("you have no file or policy named {name}; check the name with `grapevine ls`");
             return Err(classify(PublishError::Refused(message)));
         }
-        None if policy.is_none() => None,
-        None => {
+        None if policy.is_some() => {
             warn!("{name} has no version yet; its first one is not staged, because no machine could revert from it");
-            None
         }
-    };
+        Some(_) | None => {}
+    }
     if let Some(warning) =
         policy.as_ref().zip(release.as_ref()).and_then(|(policy, it)| policy.warning(it.total() as usize))
     {
@@ -49,6 +56,9 @@ pub(super) async fn policy(flags: PolicyFlags) -> anyhow::Result<()> {
         return Ok(print::json(&policy, &mut out)?);
     }
     writeln!(out, "{}", rollout::describe_policy(name.as_str(), policy.as_ref()))?;
+    if let Some(release) = release.as_ref().filter(|_| is_declared) {
+        writeln!(out, "{name}: the policy is that of the service {}", printable(&release.services.join(", ")))?;
+    }
     if let Some(readers) = release.and_then(|release| release.readers) {
         writeln!(out, "{name}: confidential; the readers are the machines with {readers}")?;
     }

@@ -47,14 +47,16 @@ fn check_fleet(dir: &Path, labels: &Labels) -> anyhow::Result<()> {
         let after: Vec<_> = target.after.iter().map(|name| format!(", after {name}")).collect();
         let canary = if target.is_canary { ", as a canary" } else { "" };
         let path = target.deployment.path.display();
-        let line = format!("{}: {} at {path}{}{canary}", target.source, target.name(), after.concat());
+        let state = if target.removal.is_some() { "removed service" } else { "service" };
+        let service = target.service_name().map(|name| format!("{state} {name}: ")).unwrap_or_default();
+        let line = format!("{}: {service}{} at {path}{}{canary}", target.source, target.name(), after.concat());
         writeln!(out, "{}", printable(&line))?;
         for warning in target.shared.iter().filter_map(SharedPath::mistake) {
             writeln!(out, "{}", printable(&format!("{}: warning: {warning}", target.source)))?;
         }
     }
     let machine = if labels.is_empty() { "without labels".to_owned() } else { format!("with {labels}") };
-    let count = counted(targets.len() as u64, "deployment");
+    let count = counted(targets.iter().filter(|target| target.removal.is_none()).count() as u64, "deployment");
     Ok(writeln!(out, "{} is valid: a machine {machine} gets {count}.", dir.display())?)
 }
 

@@ -131,6 +131,7 @@ fn to_arg_values(key: &str, value: &Value, arg: &Arg) -> Result<Vec<Setting<Stri
             return Ok(values);
         }
         Value::Table(table) if arg_name(arg) == "deploy" => Value::Table(trim_deployment(table.clone())).to_string(),
+        Value::Table(_) if arg_name(arg) == "service" => value.to_string(),
         Value::Table(_) => return Err("expected a value, not a table"),
     };
     Ok(vec![Setting { key: key.to_owned(), value: text }])

@@ -1,4 +1,5 @@
-//! Reads a fleet configuration: a directory whose `*.toml` files contain only `[[peer.deploy]]` tables.
+//! Reads a fleet configuration: a directory whose `*.toml` files contain only `[[peer.service]]` and `[[peer.deploy]]`
+//! tables.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -10,7 +11,7 @@ use shared::wire::labels::Labels;
 use tokio::sync::watch;
 use toml::Value;
 
-use crate::args::deploy::{self, Fleet};
+use crate::args::deploy::{self, Fleet, service};
 use crate::config::file;
 use crate::config::keys::{dotted, normalise};
 use crate::config::lines::Lines;
@@ -45,14 +46,15 @@ pub(crate) fn read(dir: &Path, labels: &Labels, local: Vec<Target>) -> Definitio
         };
         for (key, table) in tables {
             let place = |reason: &str| lines.place(name, lines.blamed(&key, reason));
-            let checked = |target: Target| target.conflict(&definitions.targets).map_or(Ok(target), Err);
-            let parsed = deploy::parse(&table, Some(Fleet { labels, file: &name.to_string_lossy() }));
-            match parsed.and_then(|target| target.map(checked).transpose()) {
-                Ok(Some(target)) => {
-                    definitions.targets.push(target);
-                    places.push(place("after:"));
-                }
-                Ok(None) => {}
+            let fleet = Some(Fleet { labels, file: &name.to_string_lossy() });
+            let is_service = key.split('.').nth(1).is_some_and(|kind| normalise(kind) == "service");
+            let parsed = if is_service {
+                service::parse(&table, fleet)
+            } else {
+                deploy::parse(&table, fleet).map(Vec::from_iter)
+            };
+            match parsed.and_then(|targets| deploy::admit(targets, &mut definitions.targets)) {
+                Ok(()) => places.resize(definitions.targets.len(), place("after:")),
                 Err(reason) => definitions.problems.push(format!("{}: {reason}", place(&reason))),
             }
         }
@@ -106,14 +108,16 @@ fn read_tables(path: &Path, name: &Path) -> Result<(Vec<(String, Value)>, Lines)
     let document = file::parse(&text)
         .map_err(|(line, reason)| format!("{} at line {line}: not valid TOML: {reason}", name.display()))?;
     let lines = Lines::new(&text);
-    let refuse = |key: &str| format!("{}: expected only [[peer.deploy]] tables, not {key:?}", lines.place(name, key));
+    let refuse = |key: &str| {
+        format!("{}: expected only [[peer.service]] and [[peer.deploy]] tables, not {key:?}", lines.place(name, key))
+    };
     let mut tables = Vec::new();
     for (outer, value) in &document {
         let peer = if normalise(outer) == "peer" { value.as_table() } else { None };
         for (inner, value) in peer.ok_or_else(|| refuse(outer))? {
             let key = dotted(outer, inner);
             match value {
-                _ if normalise(inner) != "deploy" => return Err(refuse(&key)),
+                _ if !["service", "deploy"].contains(&normalise(inner).as_str()) => return Err(refuse(&key)),
                 Value::Array(items) => {
                     tables.extend((0..).zip(items).map(|(index, item)| (format!("{key}.{index}"), item.clone())));
                 }

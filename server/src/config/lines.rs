@@ -51,7 +51,9 @@ impl Lines {
                 || reason.starts_with(&format!("unknown key {key:?}"))
         };
         let mut keys = self.0.keys().map(String::as_str);
-        keys.find(|key| key.strip_prefix(table).and_then(|rest| rest.strip_prefix('.')).is_some_and(is_blamed))
-            .unwrap_or(table)
+        let key =
+            keys.find(|key| key.strip_prefix(table).and_then(|rest| rest.strip_prefix('.')).is_some_and(is_blamed));
+        // The key may be a table itself.
+        key.map_or(table, |key| self.blamed(key, reason.split_once(": ").map_or("", |(_, inner)| inner)))
     }
 }

@@ -321,7 +321,7 @@ pub mod peer {
         join: JoinFlags,
         contents: ContentFlags,
         overlay: OverlayFlags,
-    } without { zone, config_from });
+    } without { zone, service, config_from });
 
     impl Released<Vec<Target>> for Vec<Deployment> {
         fn into_current(self) -> Vec<Target> {

@@ -66,6 +66,7 @@ mod releases;
 mod schema;
 mod scoped_tokens;
 mod scripts;
+mod services;
 mod shares;
 mod sign_in;
 mod signed_queue;

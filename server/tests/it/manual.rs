@@ -24,6 +24,7 @@ use crate::support::app::App;
 
 mod rollouts;
 mod secrets;
+mod shop;
 mod tutorial;
 
 /// Runs before each block. Makes HTTP errors fatal and carries shell variables over from the previous block.
@@ -213,7 +214,8 @@ async fn publishing_and_deployment_examples_run() {
     let machine = Machine::new();
     let [api, local, _origin] = free_ports();
     let [commands, model] = examples("docs/PUBLISHING.md", &[]);
-    let [peer, config, stateful, push_stateful, once] = examples("docs/DEPLOYMENTS.md", &[(9001, local), (9201, 0)]);
+    let [peer, config, stateful, push_stateful, _service, once] =
+        examples("docs/DEPLOYMENTS.md", &[(9001, local), (9201, 0)]);
     let _server = machine.serve(api, local);
     machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api}\n{commands}"));
     assert_eq!(machine.read("copy/index.html"), "one\n");

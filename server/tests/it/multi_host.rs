@@ -34,6 +34,7 @@ use crate::content::random_bytes;
 use crate::deployments::live_versions::live_versions_outlast_retention_and_restarts;
 use crate::fleet_configuration::published::configuration_is_pushed_staged_and_rolled_back;
 use crate::releases::history_tells_who_published_what_and_how_it_went;
+use crate::services::names_of_a_service_share_one_limit;
 use crate::staged::faults::{machines_return_a_newer_policy, other_host_finishes_the_rollout};
 use crate::staged::notifications::each_event_is_announced_once;
 use crate::staged::schedule::random_operations_break_no_promise;
@@ -271,6 +272,12 @@ async fn restored_database_recovers_a_newer_policy() {
     };
     let back_up = |_: &_| storage.database.copy_to(&copy.database);
     machines_return_a_newer_policy(&mut storage.first_host(&[]), back_up, restore).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn service_has_one_limit_on_shared_storage() {
+    let storage = Storage::new();
+    names_of_a_service_share_one_limit(&storage.first_host(&[])).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use grapevine_base::clock;
 use grapevine_base::error_chain::explain;
+use grapevine_base::names::QualifiedName;
 use grapevine_control::notify::News;
 use grapevine_control::wire::notification::{Notification, NotifyEvent};
 use grapevine_control::wire::release_status::page_of;
@@ -163,11 +164,11 @@ impl Announcer {
 
     fn send(&self, news: News, name: String, note: Note) {
         let url = format!("{}{}", self.dashboard, page_of(&name));
+        let declared = name.parse().map(|name: QualifiedName| self.state.swarm.fleet().declared(name.key()));
+        let services = declared.unwrap_or_default().names;
+        let message = news.describe(name, services, note.publisher, url, clock::rfc3339(clock::now_ms()));
         // The receivers are gone only at shutdown.
-        drop(
-            self.queue
-                .send((Instant::now(), news.describe(name, note.publisher, url, clock::rfc3339(clock::now_ms())))),
-        );
+        drop(self.queue.send((Instant::now(), message)));
     }
 }
 

@@ -81,7 +81,7 @@ pub(crate) async fn commit(
     } else if matches!(request.staging, Staging::Bypass | Staging::Paced) {
         // The version is committed, so a failed read must not fail the request.
         let has_policy = state.store.policy(outcome.file.id.clone()).await.map_or(true, |policy| policy.is_some());
-        has_policy.then_some("bypassed")
+        (has_policy || request.default_policy.is_some()).then_some("bypassed")
     } else {
         None
     };
@@ -114,7 +114,11 @@ async fn prepare(state: &AppState, mut request: Request) -> Result<Request, ApiE
     // A version that has just gone live must not be pruned.
     fleet.record_deployments().await;
     let can_stage = match latest {
-        Ok(latest) => fleet.can_stage(name_key(&latest.owner, &latest.name), &latest.id),
+        Ok(latest) => {
+            let name = name_key(&latest.owner, &latest.name);
+            request.default_policy = fleet.declared(name).policy;
+            fleet.can_stage(name, &latest.id)
+        }
         // A new name has no policy.
         Err(StoreError::NotFound) => true,
         Err(error) => return Err(error.into()),

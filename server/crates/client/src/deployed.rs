@@ -20,10 +20,11 @@ impl Deployed {
         Ok(Self(client.releases().await?.into_iter().map(|release| (release.id.clone(), release)).collect()))
     }
 
-    /// Describes the delivery of a file's latest version, followed by its rollout and drift.
+    /// Describes the delivery of a file's latest version, followed by its services, rollout and drift.
     pub(crate) fn summary(&self, id: &str, counts: Option<RolloutCounts>) -> String {
         let remark = self.0.get(id).and_then(ReleaseOut::remark);
-        counts.map(|counts| counts.to_string()).into_iter().chain(remark).collect::<Vec<_>>().join("; ")
+        let services = self.0.get(id).into_iter().flat_map(|it| &it.services).map(|name| format!("service {name}"));
+        counts.map(|counts| counts.to_string()).into_iter().chain(services).chain(remark).collect::<Vec<_>>().join("; ")
     }
 
     /// Returns whether a rollout has published a version since `delivery` was fetched.

@@ -67,18 +67,22 @@ fn print_deployments(machines: &[MachineOut], out: &mut impl Write) -> io::Resul
     let mut deployments: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for machine in machines {
         for Definition { name, path, defined_in } in &machine.deployments {
-            deployments.entry([name, path, defined_in]).or_default().push(machine.name.as_str());
+            let service = machine.services.iter().find(|service| service.deployments.contains(name));
+            let service = service.map(|service| service.name.as_str());
+            deployments.entry((service, [name, path, defined_in])).or_default().push(machine.name.as_str());
         }
     }
     if deployments.is_empty() {
         return Ok(());
     }
-    let rows = deployments.into_iter().map(|([name, path, defined_in], names)| {
+    let service_heading = if machines.iter().all(|machine| machine.services.is_empty()) { "" } else { "SERVICE" };
+    let rows = deployments.into_iter().map(|((service, [name, path, defined_in]), names)| {
         let listed = names.iter().take(MAX_NAMED).copied().collect::<Vec<_>>().join(", ");
         let more = names.len().checked_sub(MAX_NAMED).filter(|more| *more > 0).map(|more| format!(" and {more} more"));
-        [name.clone(), path.clone(), defined_in.clone(), listed + &more.unwrap_or_default()]
+        let service = service.unwrap_or_default().to_owned();
+        [name.clone(), service, path.clone(), defined_in.clone(), listed + &more.unwrap_or_default()]
     });
-    let header = ["DEPLOYMENT", "PATH", "DEFINED IN", "MACHINES"].map(str::to_owned);
+    let header = ["DEPLOYMENT", service_heading, "PATH", "DEFINED IN", "MACHINES"].map(str::to_owned);
     writeln!(out)?;
     align([header].into_iter().chain(rows)).iter().try_for_each(|line| writeln!(out, "{line}"))
 }

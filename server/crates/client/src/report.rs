@@ -27,7 +27,8 @@ pub(crate) fn print(
     out: &mut impl Write,
 ) -> io::Result<()> {
     writeln!(out, "{}", printable(&headline(delivery)))?;
-    print_rows(delivery, is_listed, out)
+    print_rows(delivery, is_listed, out)?;
+    delivery.notes.iter().try_for_each(|note| writeln!(out, "  {}", printable(note)))
 }
 
 pub(crate) fn print_rows(

@@ -7,13 +7,10 @@ use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
 use grapevine_control::wire::deploy_report::waiting_for;
 use grapevine_control::wire::policy::{Policy, Stage};
 use grapevine_control::wire::rollout::{StagesOut, StagesState};
-use shared::format::{counted, printable};
+use shared::format::{counted, listed, printable};
 use shared::wire::fleet::RolloutState;
 
 use crate::report;
-
-/// Number of machines that a line names.
-const MAX_NAMED: usize = 3;
 
 /// Prints the state, and the machines that have failed or, after an abort, do not run the version below the rollout.
 /// `down` has the machines that have failed that version.
@@ -71,7 +68,7 @@ pub(crate) fn print(
 pub fn unstaged(stages: &StagesOut) -> Option<String> {
     let names = Some(&stages.unstaged).filter(|names| !names.is_empty())?;
     let reason = "they do not deploy the name, or their Grapevine is too old, so they all switch at the promotion";
-    Some(printable(&format!("the stages do not cover {}: {reason}", list(names))))
+    Some(printable(&format!("the stages do not cover {}: {reason}", listed(names))))
 }
 
 /// Describes an open rollout, or the machines that have yet to leave one that has ended.
@@ -82,7 +79,7 @@ pub(crate) fn activity(name: &str, stages: &StagesOut) -> Option<String> {
 fn reverting(name: &str, stages: &StagesOut) -> Option<String> {
     let names = Some(&stages.reverting).filter(|names| !names.is_empty())?;
     let halted = stages.halted.as_ref().map(|reason| format!("; {reason}")).unwrap_or_default();
-    Some(printable(&format!("{name}: not yet reverted to {}: {}{halted}", stages.revert_targets(), list(names))))
+    Some(printable(&format!("{name}: not yet reverted to {}: {}{halted}", stages.revert_targets(), listed(names))))
 }
 
 /// Describes a rollout in one line.
@@ -94,8 +91,8 @@ pub fn progress(name: &str, stages: &StagesOut) -> String {
     let trying = match (stages.trying.as_slice(), stages.preparing.as_slice()) {
         ([], []) => String::new(),
         ([], _) if let Some(name) = &stages.awaited => format!("; {}", waiting_for(name)),
-        ([], preparing) => format!("; downloading to {}", list(preparing)),
-        (trying, _) => format!("; trying {}", list(trying)),
+        ([], preparing) => format!("; downloading to {}", listed(preparing)),
+        (trying, _) => format!("; trying {}", listed(trying)),
     };
     let counts = format!("{healthy} of {} healthy{failed}{trying}", counted(*machines as u64, "machine"));
     let state = match stages.state {
@@ -123,11 +120,6 @@ pub fn describe_policy(name: &str, policy: Option<&Policy>) -> String {
     let limits = format!("--max-parallel {} --max-failures {}", policy.parallel_limit(), policy.failure_limit());
     let zones = if *one_zone_at_a_time { " --one-zone-at-a-time" } else { "" };
     format!("{name}: --stages {stages} {limits} --soak {soak}{unit}{zones}")
-}
-
-fn list(names: &[String]) -> String {
-    let (shown, rest) = names.split_at(if names.len() > MAX_NAMED + 1 { MAX_NAMED } else { names.len() });
-    if rest.is_empty() { shown.join(", ") } else { format!("{} and {} more", shown.join(", "), rest.len()) }
 }
 
 #[cfg(test)]

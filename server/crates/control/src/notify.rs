@@ -118,7 +118,14 @@ fn gather(
 }
 
 impl News {
-    pub fn describe(self, name: String, publisher: Option<String>, url: String, time: String) -> Notification {
+    pub fn describe(
+        self,
+        name: String,
+        services: Vec<String>,
+        publisher: Option<String>,
+        url: String,
+        time: String,
+    ) -> Notification {
         let Self { event, version, mut machines, reason } = self;
         machines.sort_unstable();
         let machine_count = machines.len();
@@ -138,9 +145,22 @@ impl News {
         };
         let cause = reason.as_deref().and_then(|reason| reason.lines().next());
         let cause = cause.map(|line| format!(": {}", truncated(line, MAX_TEXT_REASON_BYTES))).unwrap_or_default();
-        let text = format!("{} {url}", inert(&format!("{sentence}{cause}")));
+        let service = if services.is_empty() { String::new() } else { format!("Service {}: ", services.join(", ")) };
+        let text = format!("{} {url}", inert(&format!("{service}{sentence}{cause}")));
         machines.truncate(MAX_LISTED);
-        Notification { event, time, name, version: version.0, publisher, machines, machine_count, reason, url, text }
+        Notification {
+            event,
+            time,
+            name,
+            services,
+            version: version.0,
+            publisher,
+            machines,
+            machine_count,
+            reason,
+            url,
+            text,
+        }
     }
 }
 

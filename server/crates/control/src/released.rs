@@ -78,6 +78,7 @@ impl From<fleet::MachineOut> for MachineOut {
             zone: None,
             hold: None,
             deployments: Vec::new(),
+            services: Vec::new(),
         }
     }
 }
@@ -157,6 +158,7 @@ impl From<RolloutOut> for DeliveryOut {
             counts,
             machines,
             only_stored: false,
+            notes: Vec::new(),
             stages: None,
             drifted: None,
         }

@@ -6,5 +6,6 @@
 pub mod coordinator;
 pub mod last_good;
 pub mod participant;
+pub mod services;
 mod trial;
 pub mod turns;

@@ -9,6 +9,7 @@ use grapevine_control::wire::ability::Abilities;
 use grapevine_control::wire::deploy_report::{Activity, Content, Definition, DeploymentReport, Health};
 use grapevine_control::wire::deploy_status::{Details, Disk, LiveRelease};
 use grapevine_control::wire::prefetch::{MAX_UPLOADS, Upload};
+use grapevine_control::wire::service::{Membership, Presence};
 use grapevine_control::wire::status_message::{MAX_POLICY_BYTES, ToMachine, ToServer};
 use grapevine_control::wire::trial::{self, Candidate, Failure, Offer, Order, RolloutEnd, TrialReport};
 use grapevine_control::wire::turn::{Claim, HoldMark, Need, PolicyRecord, TurnOrder};
@@ -100,6 +101,14 @@ fn unhealthy(reason: String) -> DeploymentReport {
         policy: Some(policy("AA==".to_owned()).into()),
         awaited: Some("o/u".to_owned()),
         definitions: vec![Definition::new("o/n", "/p", "n.toml")],
+        memberships: vec![Membership {
+            group: info().deployments[0],
+            service: Some("shop".to_owned()),
+            policy: Some("{}".to_owned()),
+            presence: Presence::Leaving,
+            after: info().deployments,
+            omitted: vec!["o/m".to_owned()],
+        }],
     }
 }
 
@@ -165,8 +174,18 @@ fn corpus_has_every_message_to_a_machine() {
         ToMachine::Turn(TurnOrder { name: info().deployments[0], delay_ms: Some(300), granted: 5 }),
         ToMachine::Hold(HoldMark { at_ms: 3, is_held: true }),
         ToMachine::Policy(info().deployments[0], policy("AA==".to_owned()).into()),
+        ToMachine::Unsettled(info().deployments[0], true),
     ];
     check_all::<_, ServerMessage>("server", messages);
+}
+
+#[test]
+fn record_of_grapevine_0_4_0_has_no_memberships_and_is_a_prefix_of_the_present_one() {
+    let frame = include_bytes!("../../../../shared/fuzz/corpus/status/report-9-0.4.0");
+    let record = unhealthy("down".to_owned());
+    assert!(ToServer::Deployment(record.clone()).encode().unwrap().starts_with(frame));
+    let expected = ToServer::Deployment(DeploymentReport { memberships: Vec::new(), ..record });
+    assert_eq!(ToServer::decode(frame), Ok(Some(expected)));
 }
 
 fn assert_oversized<M: Message + Debug>(message: &M) {

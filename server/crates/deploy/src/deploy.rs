@@ -1,8 +1,9 @@
 //! Deploys named files and directories atomically: unpack a release, check it, swap a symlink and reload.
 //!
 //! The [`Deployer`] observes one peer and selects the version that each name should have (`candidates`). Each
-//! deployment has a `sequence` that decides its steps, and a `worker` that runs them in its `releases` directory. Paths,
-//! owners and commands come only from the machine's `definitions`, which `slots` follows while the peer runs.
+//! service has a `sequence` that decides its steps, and each of its deployments a `worker` that runs them in its `releases`
+//! directory. Paths, owners and commands come only from the machine's `definitions`, which `slots` follows while the peer
+//! runs.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use grapevine_control::wire::turn::Need;
 use parking_lot::Mutex;
 use shared::gossip::runtime::millis;
 use shared::gossip::trust::Trust;
-use shared::ids::FileId;
+use shared::ids::{FileId, PeerId};
 use shared::wire::deployment::Attributes;
 use shared::wire::signed::{Signature, SignedUpdate};
 use shared::wire::status::Revision;
@@ -33,22 +34,26 @@ use crate::deploy::candidates::Candidates;
 use crate::deploy::definitions::{Reader, Sources};
 use crate::deploy::error::DeployError;
 use crate::deploy::sequence::host::{Outcome, Report, RoomRequest};
-use crate::deploy::service::Services;
 use crate::deploy::status::Statuses;
 use crate::deploy::target::Target;
 use crate::results::{ExportResults, Requests};
 
-mod baseline;
 mod candidates;
 #[doc(hidden)] // internal
 pub mod definitions;
 mod error;
+mod known;
+#[doc(hidden)] // internal
+pub mod ordering;
+#[doc(hidden)] // internal
+pub mod plan;
 mod prune;
+#[doc(hidden)] // internal
+pub mod record;
 mod releases;
 mod seeds;
 #[doc(hidden)] // internal
 pub mod sequence;
-mod service;
 #[doc(hidden)]
 pub mod shared_paths;
 mod shared_review;
@@ -58,6 +63,7 @@ mod symlinks;
 #[doc(hidden)] // internal
 pub mod target;
 mod unpack;
+mod url_check;
 mod worker;
 
 /// Number of deployments that may use the disk at once, each on a thread.
@@ -97,6 +103,8 @@ pub struct Options {
     /// Whether that filter also applies beside deployments, because the peer has another use for files.
     pub keeps_filter: bool,
     pub reader: Option<Arc<dyn Reader>>,
+    /// Where to remember the deployments for the next run.
+    pub data_dir: Option<PathBuf>,
 }
 
 impl Options {
@@ -125,7 +133,8 @@ pub struct Deployer {
     last_claim: AtomicU64,
     /// Announces every change of `statuses`.
     changed: watch::Sender<()>,
-    services: Services,
+    /// The targets of all slots.
+    known: watch::Sender<Vec<Arc<Target>>>,
     results: ExportResults,
     tasks: Tasks,
 }
@@ -135,6 +144,7 @@ impl Deployer {
     #[doc(hidden)] // internal
     pub fn spawn(local: Vec<Target>, options: Options, tasks: &Tasks) -> Arc<Self> {
         let (sources, definitions) = Sources::read_at_start(local, options.reader.as_deref());
+        let known = options.data_dir.as_deref().map(known::load).unwrap_or_default();
         let deployer = Arc::new(Self {
             options,
             sources: sources.into(),
@@ -145,12 +155,17 @@ impl Deployer {
             started: Instant::now(),
             last_claim: AtomicU64::new(clock::now_ms()),
             changed: watch::Sender::new(()),
-            services: Services::default(),
+            known: watch::Sender::new(known.clone()),
             results: ExportResults::default(),
             tasks: tasks.clone(),
         });
         deployer.results.set_deployer(&deployer);
-        deployer.start_first(definitions);
+        if let Some(data_dir) = deployer.options.data_dir.clone() {
+            tasks.spawn(
+                tasks.token().clone().run_until_cancelled_owned(known::keep(data_dir, deployer.known.subscribe())),
+            );
+        }
+        deployer.start_first(definitions, &known);
         tasks.spawn(tasks.token().clone().run_until_cancelled_owned(symlinks::watch(Arc::clone(&deployer))));
         deployer
     }
@@ -186,10 +201,10 @@ impl Deployer {
         !deployments.is_empty() && deployments.into_iter().all(|index| statuses.is_serving(index))
     }
 
-    /// Returns the files whose latest version waits for a turn or the end of a hold, while another is serving. Internal.
+    /// Returns the files whose latest version waits for a turn, another name or the end of a hold, while another is serving. Internal.
     #[doc(hidden)]
     pub fn deferred(&self) -> Vec<FileId> {
-        let is_deferred = |it: &Report| it.hold.is_held || it.claim.need == Need::Wanted;
+        let is_deferred = |it: &Report| it.hold.is_held || it.claim.need == Need::Wanted || it.awaited.is_some();
         let candidates = self.candidates.lock();
         let statuses = self.statuses.lock();
         let waiting =
@@ -304,7 +319,7 @@ impl Deployer {
         let deployments = self.candidates.lock().deployments_named(update);
         let statuses = self.statuses.lock();
         let mut slots = deployments.iter().filter_map(|index| statuses.slots.get(index));
-        slots.find(|slot| !slot.is_removed()).map(|slot| releases::placed_root(&slot.target.deployment.path))
+        slots.find(|slot| slot.target.removal.is_none()).map(|slot| releases::placed_root(&slot.target.deployment.path))
     }
 
     async fn blocking<T: Send + 'static>(
@@ -374,7 +389,12 @@ impl Requests for Deployer {
             ToMachine::Turn(order) => self.candidates.lock().receive_turn(order, now_ms),
             ToMachine::Hold(mark) => self.candidates.lock().receive_hold(mark),
             ToMachine::Policy(name, record) => self.candidates.lock().receive_policy(name, record),
+            ToMachine::Unsettled(name, is_unsettled) => self.change(|it| it.receive_unsettled(name, is_unsettled)),
             _ => {}
         }
+    }
+
+    fn note_server(&self, server: PeerId, grants_turns: bool) {
+        self.candidates.lock().note_server(server, grants_turns);
     }
 }

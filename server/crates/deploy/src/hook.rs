@@ -68,6 +68,7 @@ pub enum Step {
     Reload,
     Health,
     Undrain,
+    Stop,
 }
 
 impl Step {
@@ -78,6 +79,7 @@ impl Step {
             Self::Undrain => "undrain",
             Self::Reload => "reload",
             Self::Health => "health",
+            Self::Stop => "stop",
         }
     }
 

@@ -10,7 +10,7 @@ use grapevine_control::wire::deploy_report::DeploymentReport;
 use grapevine_control::wire::deploy_status::LiveRelease;
 use grapevine_control::wire::status_message::{ToMachine, ToServer};
 use parking_lot::Mutex;
-use shared::ids::FileId;
+use shared::ids::{FileId, PeerId};
 use shared::wire::status::Revision;
 use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
@@ -38,6 +38,8 @@ pub trait Requests: Debug + Send + Sync {
     fn retry(&self, file: &FileId, revision: Revision) -> bool;
     /// Applies a request about a rollout, a turn or a hold.
     fn obey(&self, request: ToMachine);
+    /// Records a server that has announced itself in the overlay.
+    fn note_server(&self, server: PeerId, grants_turns: bool);
 }
 
 /// The state of all deployments.

@@ -9,6 +9,7 @@ use grapevine_control::wire::delivery::{DeliveryMachine, SkipCause};
 use grapevine_control::wire::deploy_report::{Activity, DeploymentReport, Health, waiting_for};
 use grapevine_control::wire::release_status::ReleaseState;
 use grapevine_control::wire::rollout::Rollout;
+use grapevine_control::wire::service::Presence;
 use shared::format::{self, printable};
 use shared::ids::{FileId, PeerId, UserId, Version};
 use shared::wire::fleet::{MachineState, RolloutCounts, RolloutState};
@@ -117,6 +118,7 @@ impl Delivery<'_> {
             is_unrecovered: self.key.and_then(|key| machine.unrecovered.get(&key)) == Some(&self.revision.version),
             is_held: deploys && machine.is_held(),
             is_halted: self.halt.is_some(),
+            is_held_up: self.record(machine).is_some_and(|record| machine.is_held_up(record)),
             ..machine.facts()
         };
         Assessment { standing: facts.standing(), facts, reported, other, exclusion }
@@ -162,6 +164,7 @@ impl Delivery<'_> {
             Some((record, _)) if record.activity != Activity::Idle || record.candidate().is_some() => Service::Unknown,
             // A first release stays linked if it fails, which is no second piece of news.
             Some((_, version)) if failure.is_some() && version == self.revision.version => Service::Unknown,
+            Some((record, _)) if record.health > Health::Unknown && machine.repeats_health(record) => Service::Unknown,
             Some((record, version)) if machine.is_online() && record.health != Health::Unknown => {
                 record.health.reason().map_or(Service::Healthy(version), |reason| Service::Unhealthy(version, reason))
             }
@@ -279,6 +282,7 @@ impl Delivery<'_> {
                 format!("{}{activity}{}", share(held_bytes.unwrap_or(0)), limit.unwrap_or_default())
             }
             RolloutState::Done if !machine.is_online() => format!("finished earlier; {}", absence(machine)),
+            RolloutState::Done if record.is_some_and(|it| it.has(Presence::Incomplete)) => "linked".to_owned(),
             RolloutState::Done if deploys => "deployed".to_owned(),
             RolloutState::Done if machine.info.stores_content => "stored and verified".to_owned(),
             RolloutState::Done => "announcement only; holds no bytes without a data directory".to_owned(),
@@ -309,7 +313,17 @@ fn error(assessment: &Assessment<'_>) -> Option<String> {
         return assessment.facts.record?.health.problem();
     }
     let reported = assessment.reported.filter(|reported| reported.phase.is_failure())?;
-    Some(reported.error.cloned().unwrap_or_else(|| unspecified_failure(reported.phase)))
+    let error = reported.error.cloned().unwrap_or_else(|| unspecified_failure(reported.phase));
+    Some(explain_old_configuration(error))
+}
+
+/// Grapevine 0.4.0 takes a service for a mistake in the fleet configuration.
+pub(crate) fn explain_old_configuration(error: String) -> String {
+    if error.to_lowercase().contains("expected only [[peer.deploy]] tables, not \"peer.service\"") {
+        format!("upgrade this machine, because services need Grapevine 0.5.0 or later\n{error}")
+    } else {
+        error
+    }
 }
 
 /// Describes a failure whose reason was not reported or not kept.

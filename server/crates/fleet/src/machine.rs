@@ -116,8 +116,9 @@ pub(crate) struct Trials {
     pub(crate) granted: BTreeMap<NameKey, Content>,
     /// The latest order that was sent for each file, or `None` for the rollout's end.
     pub(crate) sent: BTreeMap<FileId, (RolloutId, Option<Order>)>,
-    /// The latest order about each name's turns, and when it was sent.
-    pub(crate) told: BTreeMap<NameKey, (TurnOrder, Instant)>,
+    /// The latest order about each name's turns, the number of the claim at that time, and when it was sent.
+    pub(crate) told: BTreeMap<NameKey, (TurnOrder, u64, Instant)>,
+    pub(crate) told_unsettled: BTreeMap<NameKey, bool>,
     pub(crate) told_hold: HoldMark,
     /// The time of the latest policy record that was sent for each name.
     pub(crate) told_policies: BTreeMap<NameKey, u64>,
@@ -407,6 +408,7 @@ impl Machine {
             zone: self.zone.clone(),
             hold: self.hold(),
             deployments,
+            services: self.services(),
         }
     }
 

@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
 use grapevine_control::rollout::coordinator::{HEARTBEAT_MS, Observation, Observations};
+use grapevine_control::rollout::services::Services;
 use grapevine_control::rollout::turns::Coordination;
 use grapevine_control::wire::rollout::{Pulse, Rollout, State};
 use grapevine_control::wire::status_message::ToMachine;
 use grapevine_control::wire::trial::{RolloutEnd, RolloutId};
+use grapevine_control::wire::turn::Turns;
 use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::turns::Agenda;
@@ -26,6 +28,7 @@ use tracing::{debug, info, warn};
 
 use crate::Fleet;
 use crate::machine::Machine;
+use crate::roster::services::Declared;
 use crate::standing::Part;
 use crate::versions::key_of;
 
@@ -57,6 +60,16 @@ struct Driver {
     pulse: Option<(Pulse, Instant)>,
     /// The active rollouts as the event stream knows them.
     announced: BTreeMap<FileId, Rollout>,
+}
+
+/// What the steps of all files have in common.
+struct Round {
+    services: Services,
+    /// The name of each file that has a claim.
+    claimed: BTreeMap<FileId, NameKey>,
+    /// As the steps so far have left them.
+    turns: BTreeMap<FileId, Turns>,
+    latest: BTreeMap<FileId, Version>,
 }
 
 impl Fleet {
@@ -92,7 +105,13 @@ impl Fleet {
     /// Returns whether an online machine could try a candidate for the name.
     #[doc(hidden)]
     pub fn can_stage(&self, name: NameKey, file: &FileId) -> bool {
-        self.0.roster.lock().deploying(name, file).any(|(_, machine)| machine.trials().is_some() && !machine.is_held())
+        let takes_part = |it: &Machine| it.trials().is_some() && !it.is_held() && !it.is_out_of_service(name);
+        self.0.roster.lock().deploying(name, file).any(|(_, machine)| takes_part(machine))
+    }
+
+    #[doc(hidden)]
+    pub fn declared(&self, name: NameKey) -> Declared {
+        self.0.roster.lock().declared(name)
     }
 
     #[doc(hidden)]
@@ -163,32 +182,38 @@ impl Driver {
     async fn step_all(&mut self) -> Result<bool, StoreError> {
         // Read before the database, which therefore has every rollout that these reports can be about.
         let mut unended = self.fleet.0.roster.lock().unended_trials();
-        let Agenda { mut files, holds, policies, now_ms: read_ms } = self.store.agenda().await?;
+        let Agenda { mut files, unsettled, holds, policies, now_ms: read_ms } = self.store.agenda().await?;
         let read_at = Instant::now();
         let newer = self.fleet.0.roster.lock().exchange_policies(&policies);
         if self.store.recover_policies(newer).await? {
             return Ok(false);
         }
-        let claimed = self.fleet.update(|roster| {
+        let (services, claimed) = self.fleet.update(|roster| {
             for (machine, hold) in holds {
                 roster.set_hold(machine, hold);
             }
-            roster.announce_policies(&files)
+            let services = roster.services(&files);
+            roster.announce_policies(&services);
+            roster.announce_unsettled(&unsettled);
+            (services, roster.claimed_files())
         });
-        let reported: BTreeSet<_> = unended.keys().map(|(file, _)| file).chain(&claimed).collect();
+        let reported: BTreeSet<_> = unended.keys().map(|(file, _)| file).chain(claimed.keys()).collect();
         files.retain(|file, it| it.rollout.is_some() || !it.turns.holders.is_empty() || reported.contains(file));
         let is_idle = files.is_empty() && reported.is_empty();
         self.serve_candidates(&files);
-        let latest = self.store.latest_versions(&files.keys().chain(&claimed).cloned().collect::<Vec<_>>()).await?;
+        let latest =
+            self.store.latest_versions(&files.keys().chain(claimed.keys()).cloned().collect::<Vec<_>>()).await?;
         // Machines also ask about the names of other servers in the overlay.
-        for file in claimed.into_iter().filter(|file| latest.contains_key(file)) {
-            files.entry(file).or_default();
+        for file in claimed.keys().filter(|file| latest.contains_key(file)) {
+            files.entry(file.clone()).or_default();
         }
+        let turns = files.iter().map(|(file, coordination)| (file.clone(), coordination.turns.clone())).collect();
+        let mut round = Round { services, claimed, turns, latest };
         let mut ended: BTreeSet<_> = self.announced.keys().cloned().collect();
         for (file, coordination) in files {
             let now_ms = read_ms + u64::try_from(read_at.elapsed().as_millis()).unwrap_or_default();
             ended.retain(|it| *it != file || coordination.rollout.is_none());
-            let (open, withheld) = self.drive(&file, coordination, latest.get(&file).copied(), now_ms).await?;
+            let (open, withheld) = self.drive(&file, coordination, &mut round, now_ms).await?;
             for ((_, rollout), machines) in unended.range_mut((file.clone(), 0)..=(file, RolloutId::MAX)) {
                 machines.retain(|machine| open != Some(*rollout) && !withheld.contains(machine));
             }
@@ -213,7 +238,7 @@ impl Driver {
         &mut self,
         file: &FileId,
         mut coordination: Coordination,
-        latest: Option<Version>,
+        round: &mut Round,
         now_ms: u64,
     ) -> Result<(Option<RolloutId>, BTreeSet<PeerId>), StoreError> {
         let is_active = coordination.rollout.is_some();
@@ -229,14 +254,23 @@ impl Driver {
             Some(_) | None => None,
         };
         let key = of_rollout.or_else(|| self.fleet.0.roster.lock().key_of_file(file));
+        let key = key.or(round.claimed.get(file).copied());
         let trials = coordination.rollout.iter().flat_map(|rollout| rollout.trials.keys());
         let known = trials.chain(coordination.turns.holders.keys());
-        let seen = key.map(|key| self.fleet.0.roster.lock().observations(key, file, known)).unwrap_or_default();
-        let observations = Arc::new(Observations { pulse, ..seen });
-        let (stepped, now_ms) = self.step(file, coordination, latest, &observations, now_ms).await?;
-        let is_withheld = |(id, seen): &(&PeerId, &Observation)| seen.claim.is_none() && stepped.is_waiting(id, seen);
+        let seen = key.map(|key| self.fleet.0.roster.lock().observations(key, file, &round.services, known));
+        let observations = Arc::new(Observations { pulse, ..seen.unwrap_or_default() });
+        let siblings =
+            key.map(|key| self.fleet.0.roster.lock().sibling_files(key, &round.services)).unwrap_or_default();
+        coordination.sibling_turns = siblings.iter().filter_map(|file| round.turns.get(file).cloned()).collect();
+        let latest = round.latest.get(file).copied();
+        let (stepped, now_ms) = self.step(file, siblings, coordination, latest, &observations, now_ms).await?;
+        round.turns.insert(file.clone(), stepped.turns.clone());
+        let turns = stepped.pace(&observations).map(|_| &stepped.turns);
+        let is_withheld = |(id, seen): &(&PeerId, &Observation)| {
+            seen.claim.is_none() && turns.is_some() && stepped.is_waiting(id, seen)
+        };
         let withheld = observations.online.iter().filter(is_withheld).map(|(id, _)| *id).collect();
-        self.fleet.0.roster.lock().answer_claims(file, key, stepped.policy.as_ref().map(|_| &stepped.turns));
+        self.fleet.0.roster.lock().answer_claims(file, turns, &observations);
         if let Some(rollout) = stepped.rollout.as_ref().filter(|rollout| is_active || rollout.is_open()) {
             self.fleet.0.roster.lock().send_offers(rollout, &withheld, now_ms);
             self.announce(rollout);
@@ -289,7 +323,7 @@ impl Driver {
             let returned = machines.clone();
             let hear =
                 move |it: &mut Coordination, now_ms| it.rollout.iter_mut().for_each(|it| it.hear(&returned, now_ms));
-            store.coordinate(file.clone(), hear).await?;
+            store.coordinate(file.clone(), Vec::new(), hear).await?;
         }
         // Without a row, as after a restore, the machines return to what the catalogue has.
         let has_moved_on = stored.is_some_and(|stored| !stored.is_undone() && latest > stored.candidate.base);
@@ -305,6 +339,7 @@ impl Driver {
     async fn step(
         &self,
         file: &FileId,
+        siblings: Vec<FileId>,
         known: Coordination,
         latest: Option<Version>,
         observations: &Arc<Observations>,
@@ -319,7 +354,7 @@ impl Driver {
         }
         let observations = Arc::clone(observations);
         let step = move |stored: &mut Coordination, now_ms| stored.step(&observations, now_ms);
-        let (stepped, now_ms) = self.store.coordinate(file.clone(), step).await?;
+        let (stepped, now_ms) = self.store.coordinate(file.clone(), siblings, step).await?;
         if let Some(rollout) =
             stepped.rollout.as_ref().filter(|it| known.rollout.is_some_and(|was| was.state != it.state))
         {

@@ -9,6 +9,7 @@ mod records;
 mod rejections;
 pub(crate) mod releases;
 pub(crate) mod reports;
+pub(crate) mod services;
 mod sharing;
 mod standings;
 pub(crate) mod summary;
@@ -198,7 +199,8 @@ impl Roster {
         };
         let counts = delivery.counts(&self.machines);
         let only_stored = counts.expected > 0 && !machines.iter().zip(self.machines.values()).any(uses);
-        DeliveryOut { superseded: latest > file.version, machines, only_stored, ..summarise(file, counts) }
+        let notes = if latest == file.version { self.notes(name_key(&file.owner, &file.name)) } else { Vec::new() };
+        DeliveryOut { superseded: latest > file.version, machines, only_stored, notes, ..summarise(file, counts) }
     }
 
     /// Returns the positions of the latest versions whose deliveries are complete.

@@ -41,6 +41,8 @@ pub(crate) struct Facts<'a> {
     pub(crate) is_held: bool,
     /// Whether the version has failed in another machine's turn, so that this one gets none.
     pub(crate) is_halted: bool,
+    /// Whether the version is a fleet configuration whose changes wait for a turn.
+    pub(crate) is_held_up: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -191,7 +193,7 @@ impl Facts<'_> {
     }
 
     pub(crate) fn is_waiting(&self) -> bool {
-        self.is_online() && self.record.is_some_and(|record| record.claim.need == Need::Wanted)
+        self.is_online() && (self.is_held_up || self.record.is_some_and(|record| record.claim.need == Need::Wanted))
     }
 }
 

@@ -53,11 +53,17 @@ async fn resume(installation: &Installation, server: &Server) {
     server.wait_until_online("web-2").await;
     assert_eq!(installation.read("held.log"), "");
     installation.run("machines unhold web-2");
-    wait_for_content(&installation.path("held.log"), "check app.conf 2\nreload app.conf 2\n").await;
+    // On `web-1`, this name has the same `reload` as the site, so it waits for the same turn.
+    let is_waiting = async || {
+        let releases = server.json("alice", "/releases").await;
+        elements(&releases).any(|release| release["filename"] == "app.conf" && release["counts"]["ready"] == 1)
+    };
+    eventually("web-2 waits for its turn", is_waiting).await;
 
     assert_eq!(installation.read("hooks.log"), "");
     assert_eq!(installation.read("srv/site/index.html"), "candidate\n");
     installation.run("machines forget web-3");
+    wait_for_content(&installation.path("held.log"), "check app.conf 2\nreload app.conf 2\n").await;
     eventually("web-1 has reverted", async || installation.hooks().len() >= REVERT.len()).await;
     assert_eq!(installation.hooks(), REVERT);
     assert_eq!(installation.read("srv/site/index.html"), "version 1\n");
@@ -79,7 +85,9 @@ async fn data_directories_open_whole_and_take_further_versions() {
     fs::write(installation.path("model.bin"), &model).unwrap();
     installation.run("push model.bin --wait 1m");
     assert!(installation.read("srv/model.bin") == model, "the release differs from the pushed file");
-    assert_eq!(installation.hooks()[REVERT.len()..], ["check model.bin 2", "reload model.bin 2"]);
+    // The two names have the same `reload`, so they are one service with one drain.
+    let hooks = ["check model.bin 2", "drain web/site 1", "reload model.bin 2", "undrain web/site 1"];
+    assert_eq!(installation.hooks()[REVERT.len()..], hooks);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -31,7 +31,7 @@ fn errors_name_the_file_and_the_line() {
     workspace.refuses("config check fleet", "no *.toml file");
     let other = "[[peer.deploy]]\nname = 'ci/db'\npath = '/srv/db'\n";
     for (text, reason) in [
-        ("[serve]\nport = 1".to_owned(), "a.toml at line 1: expected only [[peer.deploy]] tables"),
+        ("[serve]\nport = 1".to_owned(), "a.toml at line 1: expected only [[peer.service]] and [[peer.deploy]]"),
         ("[peer]\nconfig-from = 'a/b'".to_owned(), "a.toml at line 2: expected only"),
         (format!("{SHOP}labels = ''"), "a.toml at line 4: labels: \"\" is not a label"),
         (format!("{SHOP}labels = []"), "a.toml at line 4: labels:"),

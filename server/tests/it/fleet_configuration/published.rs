@@ -70,7 +70,10 @@ async fn invalid_configuration_fails_its_check_and_changes_nothing() {
     operator.push_configuration(0);
     for (text, reason) in [
         ("\n[[peer.deploy]".to_owned(), "check: more.toml at line 2: not valid TOML"),
-        ("[peer]\nport = 1".to_owned(), "check: more.toml at line 2: expected only [[peer.deploy]] tables"),
+        (
+            "[peer]\nport = 1".to_owned(),
+            "check: more.toml at line 2: expected only [[peer.service]] and [[peer.deploy]] tables",
+        ),
         (operator.table("web-1", "a", "health") + "check = 'absent'", "at line 7: check: absent: program not found"),
         (operator.table("web-1", "local", "health"), "overlap; the first is for alice/local (local configuration)"),
     ] {
@@ -117,12 +120,13 @@ async fn release_waits_for_a_confidential_name_and_says_so() {
     operator.define("shop", &["web-1"], "health", "after = 'alice/key'");
     operator.define("key", &["web-1"], "health", "");
     operator.push_configuration(0);
-    operator.wait_for_output("status shop", "waiting until alice/key is live").await;
-    operator.wait_for_page("web-1/key", "bad").await;
+    // At a first start, being linked is enough.
+    operator.workspace.run("status shop --wait 1m");
+    assert_eq!(operator.workspace.read("web-1/key/page"), "bad");
     operator.workspace.run("policy shop --stages 1 --soak 200ms");
     operator.push("shop", "two", "", 0);
-    operator.wait_for_output("status shop", "waiting until alice/key is live").await;
-    assert!(!operator.workspace.path("web-1/shop").exists());
+    operator.wait_for_output("status shop", "waiting until the latest push of alice/key is live").await;
+    assert_eq!(operator.workspace.read("web-1/shop/page"), "one");
 
     operator.push("key", "good", " --wait 1m", 0);
     operator.workspace.run("status shop --wait 1m");

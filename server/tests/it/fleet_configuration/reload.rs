@@ -39,13 +39,16 @@ async fn deployments_are_added_changed_and_removed() {
     operator.push("shop", "bad", " --wait 1m", 1);
     operator.take_reloads();
 
-    // Neither the new commands nor the rejected version restart the service.
+    // A rejection belongs to the content and the definition together, so each change tries the version once.
+    let retry = ["web-1 shop bad", "web-1 shop one"];
     operator.reload(&web, &operator.table("web-1", "shop", "other"));
     operator.wait_for_output("machines", "alice/shop is unhealthy: unknown step other").await;
     assert!(!operator.workspace.run("machines").contains("deployment_config_invalid"));
+    operator.wait_for_output("status shop", "the service may be down").await;
+    assert_eq!(operator.take_reloads(), retry);
     operator.reload(&web, &shop);
     web.process().wait_for_log("alice/shop is healthy again");
-    assert_eq!(operator.take_reloads(), [""; 0]);
+    assert_eq!(operator.take_reloads(), retry);
 
     // Another name takes the path over.
     operator.push("blog", "post", "", 0);

@@ -28,7 +28,7 @@ async fn failure_at_another_path_returns_the_service_to_the_former() {
     let (operator, _web) = serve_shop(&fleet).await;
     operator.edit_shop("web-1/shop", "web-1/moved");
     operator.edit_shop(r#""health""#, r#""helth""#);
-    assert!(operator.push_configuration(1).contains("alice/shop fails in place of alice/shop"));
+    assert!(operator.push_configuration(1).contains("alice/shop fails in place of another deployment"));
     operator.workspace.run("status shop --wait 1m");
     assert_eq!(operator.take_reloads()[..2], ["web-1 shop one", "web-1 shop one"]);
     let state = operator.workspace.read("web-1/.shop.releases/state.json");
@@ -49,7 +49,7 @@ async fn another_name_must_work_and_inherits_no_policy() {
     assert!(operator.push_configuration(1).contains("it has not been published"));
 
     operator.push("store", "bad", "", 0);
-    assert!(operator.push_configuration(1).contains("alice/store fails in place of alice/shop"));
+    assert!(operator.push_configuration(1).contains("alice/store fails in place of another deployment"));
     assert_eq!(operator.workspace.read("web-1/shop/page"), "two");
 
     operator.push("store", "three", "", 0);

@@ -18,7 +18,8 @@ async fn rollout_examples_promote_abort_and_bypass() {
     let _server = machine.serve(api, local);
     machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api} GRAPEVINE_USER=ci"));
     machine.run("mkdir site && echo one >site/page && grapevine push ./site --name web/site");
-    let config = config.replace("/srv/", "srv/").replace("systemctl", "true").replace("curl", "true");
+    let config = config.replace("/srv/", "srv/").replace("systemctl", "true");
+    let config = config.replace("8080/healthz", &format!("{api}/ready"));
     fs::write(machine.path("site.toml"), config).unwrap();
     let command = format!("grapevine peer --port 0 --peer 127.0.0.1:{local} --data-dir machine --config site.toml");
     let command = format!("{command} --machine-name web-3");

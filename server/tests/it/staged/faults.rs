@@ -54,10 +54,13 @@ async fn another_server_in_the_overlay_leaves_the_rollout_alone() {
 async fn aborted_rollout_settles_when_a_machine_has_reverted_unheard_and_restarted() {
     let mut fleet = Fleet::cluster(0, &[]);
     let mut web = Web::start(&fleet, 1, "1m", "--soak 1h").await;
+    // A peer that dies during the reload reverts.
+    web.workspace.write("hold-reload", "");
     web.push("new", "", 0);
     web.wait_for_pages(&["new"]).await;
     fleet.server.kill();
     web.machines[0].kill();
+    fs::remove_file(web.workspace.path("hold-reload")).unwrap();
     web.machines[0].restart();
     web.machines[0].process().wait_for_log("v1 is live");
     web.machines[0].kill();

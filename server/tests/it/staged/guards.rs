@@ -227,7 +227,7 @@ async fn report_warns_if_the_restored_release_is_unhealthy_too() {
 #[tokio::test]
 async fn candidate_whose_reload_restarts_the_peer_is_tried_once() {
     let fleet = Fleet::cluster(0, &[]);
-    let mut web = Web::start(&fleet, 1, "1m", "--soak 1h").await;
+    let mut web = Web::start(&fleet, 1, "1m", "--soak 1s").await;
     web.workspace.write("restart", "");
     web.push("new", "", 0);
     let polling = Polling::start();
@@ -239,8 +239,8 @@ async fn candidate_whose_reload_restarts_the_peer_is_tried_once() {
         }
         polling.pause().await;
     }
-    assert_eq!(web.wait_for_state(&fleet, StagesState::Aborted).await.failed, 1);
-    assert_eq!(web.reloads().matches("new").count(), 1);
+    web.wait_for_state(&fleet, StagesState::Promoted).await;
+    assert_eq!(web.take_reloads(), ["web-1 new"]);
 }
 
 #[tokio::test]

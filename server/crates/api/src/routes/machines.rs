@@ -206,7 +206,10 @@ fn may_see(name: &QualifiedName, identity: Option<&SignedIn>, token: &TokenScope
 
 /// Removes other users' deployments and the condition details, which can name any file, unless the caller may see them.
 fn redact(mut machine: MachineOut, identity: Option<&SignedIn>, token: &TokenScope) -> MachineOut {
-    machine.deployments.retain(|deployment| deployment.name.parse().is_ok_and(|name| may_see(&name, identity, token)));
+    let is_visible = |name: &String| name.parse().is_ok_and(|name| may_see(&name, identity, token));
+    machine.deployments.retain(|deployment| is_visible(&deployment.name));
+    machine.services.iter_mut().for_each(|service| service.deployments.retain(is_visible));
+    machine.services.retain(|service| !service.deployments.is_empty());
     if !sees_all_files(identity) {
         machine.conditions.iter_mut().for_each(|condition| condition.detail.clear());
     }

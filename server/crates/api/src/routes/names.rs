@@ -191,6 +191,7 @@ async fn parse_request(
         precondition: preconditions::optional(headers),
         supersedes: query.supersedes.as_deref().map(str::parse).transpose()?,
         staging: if query.now { Staging::Bypass } else { Staging::Obey },
+        default_policy: None,
         readers,
         note: publisher.note(query.message.as_deref())?,
         promotes: None,

@@ -273,7 +273,7 @@ pub(crate) async fn control(
     };
     let store = state.store.clone();
     let id = file.id.clone();
-    let (changed, _) = run_to_completion(&state, async move { store.coordinate(id, change).await }).await?;
+    let (changed, _) = run_to_completion(&state, async move { store.coordinate(id, Vec::new(), change).await }).await?;
     let rollout = changed.rollout.ok_or_else(not_open)?;
     state.swarm.fleet().wake_rollouts();
     let is_aborted =

@@ -95,9 +95,11 @@ pub(crate) async fn get(
 }
 
 fn describe(state: &AppState, release: Release, listed: Listed) -> ReleaseOut {
-    let Listing { counts, drifted, halted, held, old, machines } = state.swarm.fleet().release(&release, listed);
+    let Listing { counts, drifted, halted, held, old, declared, machines } =
+        state.swarm.fleet().release(&release, listed);
     let Release { latest, policy, readers, rollout, note } = release;
     let online = counts.iter().filter(|(state, _)| **state != ReleaseState::Offline).map(|(_, count)| *count as usize);
+    let effective = policy.as_ref().or(declared.policy.as_ref());
     ReleaseOut {
         id: latest.id.to_string(),
         owner_id: latest.owner.to_string(),
@@ -105,9 +107,11 @@ fn describe(state: &AppState, release: Release, listed: Listed) -> ReleaseOut {
         version: latest.version.0,
         changed_at: clock::rfc3339(rollout.as_ref().map_or(latest.stored_ms, |rollout| rollout.candidate.rollout)),
         note,
-        unpaced: if policy.is_some() { old } else { Vec::new() },
-        policy: policy.as_ref().map(|policy| policy.resolved(online.sum())),
+        unpaced: if effective.is_some() { old } else { Vec::new() },
+        policy: effective.map(|policy| policy.resolved(online.sum())),
         stored_policy: policy,
+        services: declared.names,
+        service_policy: declared.policy,
         readers,
         stages: rollout.map(|rollout| rollout_view::describe(state, &rollout)),
         counts,

@@ -81,6 +81,7 @@ fn text_is_one_line_that_mentions_and_links_only_the_dashboard() {
     let news = News { event: NotifyEvent::Failed, version: Version(2), machines, reason: Some(reason.to_owned()) };
     let message = news.describe(
         "ci/a\n@all".to_owned(),
+        Vec::new(),
         Some("ann@d.example".to_owned()),
         "http://host/ui/".to_owned(),
         String::new(),

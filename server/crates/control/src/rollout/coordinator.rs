@@ -7,11 +7,13 @@ use shared::ids::PeerId;
 use shared::wire::release_event::ReleaseEvent;
 use shared::wire::zone::Zone;
 
+use crate::rollout::services::Pace;
+pub use crate::rollout::trial::Absence;
 use crate::wire::policy::Policy;
 use crate::wire::rollout::{Pause, Pulse, Rollout, StagesState, State, Trial, TrialState};
 use crate::wire::status_message::ToMachine;
 use crate::wire::trial::{Candidate, Offer, Order, Progress, RolloutEnd, RolloutId, progress_in};
-use crate::wire::turn::{Claim, Turns};
+use crate::wire::turn::Claim;
 
 /// How often a server renews the [`Pulse`] while any rollout is active.
 pub const HEARTBEAT_MS: u64 = 2000;
@@ -33,15 +35,12 @@ pub struct Observations {
     /// Whether the latest version may have failed in a machine's turn. No further turn is then granted.
     pub is_halted: bool,
     pub pulse: Pulse,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Absence {
-    /// Its peer has shut down cleanly, between two changes.
-    Stopped,
-    /// It is held, or may not read the name.
-    Excused,
-    Forgotten,
+    /// The policy that applies if the file has none: that of the name's services.
+    pub default_policy: Option<Policy>,
+    /// The strictest limit among the other names of those services.
+    pub sibling_pace: Option<Pace>,
+    /// The machines that wait for a turn to change one of those names. They go before further trials.
+    pub sibling_claims: BTreeSet<PeerId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,6 +54,17 @@ pub struct Observation {
     pub claim: Option<Claim>,
     /// The rollout whose candidate is live and healthy there, if any.
     pub passes: Option<RolloutId>,
+    /// Whether it has yet to follow the latest push, rollback or abort, which is all that `--now` covers.
+    pub is_behind: bool,
+    /// Whether it is applying a fleet configuration that has failed on another machine.
+    pub is_halted: bool,
+}
+
+/// The machines whose turns count against the limits, with their zones.
+pub(super) struct Busy {
+    /// Omits the trials of the rollout that is being stepped.
+    pub(super) own: BTreeMap<PeerId, Option<Zone>>,
+    pub(super) siblings: BTreeMap<PeerId, Option<Zone>>,
 }
 
 impl Observations {
@@ -116,7 +126,7 @@ impl Rollout {
 
     /// Applies the observations and hands out grants. Returns whether the rollout has changed, which the mere passing
     /// of time does not cause.
-    pub(super) fn step(&mut self, observations: &Observations, turns: &Turns, now_ms: u64) -> bool {
+    pub(super) fn step(&mut self, observations: &Observations, busy: &Busy, now_ms: u64) -> bool {
         if !self.is_active() {
             return false;
         }
@@ -139,7 +149,7 @@ impl Rollout {
             self.trials.values_mut().for_each(|trial| trial.expire(now_ms));
             self.note_stages();
             self.abort_on_failures(observations.serving());
-            self.advance(observations, turns, now_ms);
+            self.advance(observations, busy, now_ms);
             self.note_stages();
         }
         let is_newly_gone = |trial: &Trial| trial.is_present(before.stepped_ms) && !trial.is_present(now_ms);
@@ -162,7 +172,9 @@ impl Rollout {
             self.trials.entry(*id).or_insert_with(|| Trial::new(&observation.name, observation.is_canary, now_ms));
         }
         for (id, trial) in &mut self.trials {
-            if let Some(absence) = observations.away.get(id) {
+            if let Some(absence) =
+                observations.away.get(id).filter(|it| **it != Absence::Halting || !trial.holds_slot())
+            {
                 trial.leave(*absence);
                 trial.is_heard = false;
                 continue;
@@ -197,6 +209,7 @@ impl Rollout {
             }
             if matches!(trial.state, TrialState::Trying(_)) && observation.passes == Some(self.candidate.rollout) {
                 trial.soaking_ms.get_or_insert(now_ms);
+                trial.renew(self.policy.soak_ms, now_ms);
             }
         }
     }
@@ -229,7 +242,7 @@ impl Rollout {
         }
     }
 
-    fn advance(&mut self, observations: &Observations, turns: &Turns, now_ms: u64) {
+    fn advance(&mut self, observations: &Observations, busy: &Busy, now_ms: u64) {
         let is_in_doubt = |(id, trial): (&PeerId, &Trial)| {
             trial.is_confirmed() && !trial.is_passing(observations.progress(id, self.candidate.rollout))
         };
@@ -241,7 +254,7 @@ impl Rollout {
             let Some(target) = stage.covers(observations.deploying.max(self.trials.len())) else {
                 return self.state = State::Paused(Pause::Stage);
             };
-            self.grant(target, observations, turns, now_ms);
+            self.grant(target, observations, busy, now_ms);
             let confirmed = self.count(Trial::is_confirmed);
             let is_awaited = |trial: &Trial| trial.is_waiting() && trial.is_present(now_ms);
             let is_complete = confirmed >= target || self.count(is_awaited) == 0;
@@ -253,29 +266,31 @@ impl Rollout {
     }
 
     /// Starts trials until `target` machines have one.
-    fn grant(&mut self, target: usize, observations: &Observations, turns: &Turns, now_ms: u64) {
+    fn grant(&mut self, target: usize, observations: &Observations, busy: &Busy, now_ms: u64) {
         let rollout = self.candidate.rollout;
         let started = self.count(|trial| matches!(trial.state, TrialState::Trying(_)) || trial.is_confirmed());
         let in_trial = self.trials.iter().filter(|(_, trial)| trial.holds_slot()).map(|(id, trial)| (id, &trial.zone));
-        let in_turn = turns.beside(Some(rollout), now_ms).map(|(id, turn)| (id, &turn.zone));
-        let busy: BTreeMap<_, _> = in_trial.chain(in_turn).collect();
-        let limit = self.policy.parallel(observations.serving());
-        let mut slots = limit.saturating_sub(busy.len());
-        let in_turn: BTreeSet<_> = busy.keys().map(|id| **id).collect();
-        let mut wanted = target.saturating_sub(started).min(limit.saturating_sub(self.count(Trial::holds_slot)));
+        let disturbed: BTreeMap<_, _> = in_trial.chain(&busy.own).chain(&busy.siblings).collect();
+        let own = Pace::of(&self.policy, observations.serving());
+        let Pace { parallel, is_by_zone } = observations.sibling_pace.map_or(own, |pace| pace.strictest(own));
+        let queued = observations.sibling_claims.iter().filter(|id| !disturbed.contains_key(id)).count();
+        let mut slots = parallel.saturating_sub(disturbed.len() + queued);
+        let is_within_limit = disturbed.len() <= parallel;
+        let mut wanted = target.saturating_sub(started).min(parallel.saturating_sub(self.count(Trial::holds_slot)));
         let is_ready_in_turn = |id| self.trials.get(id).is_some_and(|trial| trial.state == TrialState::Ready);
-        if wanted == 0 || (slots == 0 && !in_turn.iter().any(is_ready_in_turn)) {
+        if wanted == 0 || (slots == 0 && !busy.own.keys().any(is_ready_in_turn)) {
             return;
         }
-        let is_by_zone = self.policy.one_zone_at_a_time;
-        let mut zones: BTreeSet<_> = busy.into_values().cloned().collect();
+        let mut zones: BTreeSet<_> = disturbed.into_values().cloned().collect();
         let waiting = self.trials.iter_mut().filter(|(_, trial)| trial.is_waiting() && trial.is_present(now_ms));
         let mut waiting: Vec<_> = waiting.collect();
         waiting.sort_by_cached_key(|(id, trial)| rank(rollout, is_by_zone, id, trial));
         let is_ready = |id: &PeerId, trial: &Trial| {
             // A machine that has restarted prepares again.
             let progress = observations.progress(id, rollout);
-            trial.state == TrialState::Ready && matches!(progress, Some(Progress::Ready { .. } | Progress::Failed(_)))
+            trial.state == TrialState::Ready
+                && matches!(progress, Some(Progress::Ready { .. } | Progress::Failed(_)))
+                && !busy.siblings.contains_key(id)
         };
         // The rest of one zone must not overtake another zone's canary.
         let is_canary_late = waiting.iter().any(|(id, trial)| trial.is_canary && (is_by_zone || !is_ready(id, trial)));
@@ -283,7 +298,7 @@ impl Rollout {
             waiting.into_iter().filter(|(id, trial)| is_ready(id, trial) && (trial.is_canary || !is_canary_late));
         // A machine whose turn has not ended, as when its restored release hangs, has its trial in that turn.
         for (id, trial) in ready {
-            let has_turn = in_turn.contains(id);
+            let has_turn = is_within_limit && busy.own.contains_key(id);
             let is_in_zone = !is_by_zone || zones.iter().all(|zone| *zone == trial.zone);
             if wanted > 0 && is_in_zone && (has_turn || slots > 0) {
                 zones.insert(trial.zone.clone());

@@ -16,6 +16,8 @@ pub struct Orders {
     pub granted: u64,
     pub heard_ms: u64,
     pub hold: HoldMark,
+    /// Whether every known server is too old to grant a turn.
+    pub are_servers_old: bool,
 }
 
 impl Orders {

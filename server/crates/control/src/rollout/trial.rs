@@ -1,6 +1,5 @@
 //! The server's state transitions for one machine in a rollout.
 
-use crate::rollout::coordinator::Absence;
 use crate::wire::rollout::{Lease, Trial, TrialState};
 use crate::wire::trial::{Failure, Progress};
 
@@ -8,6 +7,17 @@ use crate::wire::trial::{Failure, Progress};
 const SILENCE_MS: u64 = 12_000;
 /// Allowance for a grant or a report to travel. A status connection that is slower is closed.
 pub(super) const TRANSIT_MS: u64 = 10_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Absence {
+    /// Its peer has shut down cleanly, between two changes.
+    Stopped,
+    /// It is held, may not read the name, or does not run its service.
+    Excused,
+    /// It is excused, but has not confirmed that, and may be finishing a change.
+    Halting,
+    Forgotten,
+}
 
 impl Trial {
     pub(super) fn new(name: &str, is_canary: bool, now_ms: u64) -> Self {
@@ -69,23 +79,34 @@ impl Trial {
     }
 
     pub(super) fn grant(&mut self, soak_ms: u64, now_ms: u64) {
-        let deadline_ms = now_ms.saturating_add(self.budget_ms).saturating_add(soak_ms + TRANSIT_MS);
-        let end_ms = deadline_ms.saturating_add(self.budget_ms).saturating_add(TRANSIT_MS);
-        self.state = TrialState::Trying(Lease { deadline_ms, end_ms });
+        self.begin_lease(soak_ms, now_ms);
         self.attempt += 1;
         self.is_excused = false;
         self.soaking_ms = None;
     }
 
+    fn begin_lease(&mut self, soak_ms: u64, now_ms: u64) {
+        let deadline_ms = now_ms.saturating_add(self.budget_ms).saturating_add(soak_ms + TRANSIT_MS);
+        let end_ms = deadline_ms.saturating_add(self.budget_ms).saturating_add(TRANSIT_MS);
+        self.state = TrialState::Trying(Lease { deadline_ms, end_ms });
+    }
+
+    /// Extends the lease of a machine that is healthy on the candidate at its deadline, because its soak has begun again.
+    pub(super) fn renew(&mut self, soak_ms: u64, now_ms: u64) {
+        if self.lease().is_some_and(|lease| now_ms >= lease.deadline_ms) {
+            self.begin_lease(soak_ms, now_ms);
+        }
+    }
+
     /// Takes the machine out of the rollout, unless it has stopped during its trial, which a bad release can cause.
     pub(super) fn leave(&mut self, absence: Absence) {
         match &mut self.state {
-            TrialState::Trying(_) if absence == Absence::Stopped => return,
             // It may keep the candidate. If it returns without it, it gets another trial.
-            TrialState::Trying(_) => {
+            TrialState::Trying(_) | TrialState::Confirmed if absence != Absence::Stopped => {
                 self.state = TrialState::Confirmed;
                 self.is_excused = true;
             }
+            TrialState::Trying(_) => return,
             TrialState::Failed { lease, .. } if absence != Absence::Stopped => *lease = None,
             TrialState::Preparing
             | TrialState::Ready

@@ -1,10 +1,12 @@
-//! The server's side of turns. Trials and all other changes of a name share the policy's limits.
+//! The server's side of turns. Trials and all other changes of a service's names share the strictest limit.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use shared::ids::PeerId;
+use shared::wire::zone::Zone;
 
-use crate::rollout::coordinator::{ASSUMED_BUDGET_MS, Absence, Observation, Observations};
+use crate::rollout::coordinator::{ASSUMED_BUDGET_MS, Absence, Busy, Observation, Observations};
+use crate::rollout::services::Pace;
 use crate::rollout::trial::TRANSIT_MS;
 use crate::wire::policy::Policy;
 use crate::wire::rollout::Rollout;
@@ -22,9 +24,10 @@ const URGENCY_MS: u64 = 3_600_000;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Coordination {
     pub rollout: Option<Rollout>,
-    /// The file's policy. Without one, there are no turns.
     pub policy: Option<Policy>,
     pub turns: Turns,
+    /// The turns of the other names of the file's services, which a step only reads.
+    pub sibling_turns: Vec<Turns>,
 }
 
 /// Returns how long a machine waits beyond [`PATIENCE_MS`], so that machines without a server restart at different times.
@@ -41,22 +44,36 @@ impl Coordination {
     /// Applies the observations, and hands out turns and trials. The mere passing of time changes nothing.
     pub fn step(&mut self, observations: &Observations, now_ms: u64) {
         self.step_turns(observations, now_ms);
-        if self.rollout.as_mut().is_some_and(|rollout| rollout.step(observations, &self.turns, now_ms)) {
+        let busy = self.busy(self.rollout.as_ref().map(|rollout| rollout.candidate.rollout), now_ms);
+        if self.rollout.as_mut().is_some_and(|rollout| rollout.step(observations, &busy, now_ms)) {
             self.step_turns(observations, now_ms);
         }
     }
 
     fn step_turns(&mut self, observations: &Observations, now_ms: u64) {
-        let Some(policy) = &self.policy else { return self.turns = Turns::default() };
+        let Some(pace) = self.pace(observations) else { return self.turns = Turns::default() };
         let rollout = self.rollout.as_ref();
         self.turns.follow_trials(rollout.filter(|rollout| rollout.is_active()), observations, now_ms);
         self.turns.follow_claims(rollout, observations, now_ms);
-        self.turns.grant(policy, rollout, observations, now_ms);
+        let busy = self.busy(None, now_ms);
+        self.turns.grant(pace, &busy, rollout, observations, now_ms);
+    }
+
+    /// Returns `None` if no name of the file's services has a policy. There are no turns then.
+    pub fn pace(&self, observations: &Observations) -> Option<Pace> {
+        let policy = self.policy.as_ref().or(observations.default_policy.as_ref());
+        let own = policy.map(|policy| Pace::of(policy, observations.serving()));
+        own.into_iter().chain(observations.sibling_pace).reduce(Pace::strictest)
+    }
+
+    fn busy(&self, rollout: Option<RolloutId>, now_ms: u64) -> Busy {
+        let siblings = self.sibling_turns.iter().flat_map(|turns| turns.beside(None, now_ms)).collect();
+        Busy { own: self.turns.beside(rollout, now_ms).collect(), siblings }
     }
 
     /// Returns whether a machine has asked for a turn, and does not have it.
     pub fn is_waiting(&self, machine: &PeerId, observation: &Observation) -> bool {
-        self.policy.is_some() && self.turns.lacks(machine, observation.claim(self.rollout.as_ref()))
+        self.turns.lacks(machine, observation.claim(self.rollout.as_ref()))
     }
 }
 
@@ -76,9 +93,9 @@ impl Turns {
     }
 
     /// Returns the turns that count against the limits, apart from the trials of `rollout`.
-    pub(super) fn beside(&self, rollout: Option<RolloutId>, now_ms: u64) -> impl Iterator<Item = (&PeerId, &Turn)> {
+    fn beside(&self, rollout: Option<RolloutId>, now_ms: u64) -> impl Iterator<Item = (PeerId, Option<Zone>)> {
         let counts = move |turn: &Turn| now_ms < turn.deadline_ms && (turn.claim.is_some() || turn.trial != rollout);
-        self.holders.iter().filter(move |(_, turn)| counts(turn))
+        self.holders.iter().filter(move |(_, turn)| counts(turn)).map(|(id, turn)| (*id, turn.zone.clone()))
     }
 
     fn follow_trials(&mut self, active: Option<&Rollout>, observations: &Observations, now_ms: u64) {
@@ -121,22 +138,23 @@ impl Turns {
         });
     }
 
-    fn grant(&mut self, policy: &Policy, rollout: Option<&Rollout>, observations: &Observations, now_ms: u64) {
-        let is_urgent = now_ms < self.urgent_until_ms;
-        if observations.is_halted && !is_urgent {
-            return;
-        }
+    fn grant(&mut self, pace: Pace, busy: &Busy, rollout: Option<&Rollout>, observations: &Observations, now_ms: u64) {
         let claims = observations.online.iter().map(|(id, observation)| (id, observation, observation.claim(rollout)));
         let mut waiting: Vec<_> = claims.filter(|(id, _, claim)| self.lacks(id, *claim)).collect();
         waiting.sort_by_key(|(_, observation, _)| (&observation.zone, &observation.name));
-        let mut free = policy.parallel(observations.serving()).saturating_sub(self.beside(None, now_ms).count());
-        let mut zones: BTreeSet<_> = self.beside(None, now_ms).map(|(_, turn)| turn.zone.clone()).collect();
+        let disturbed: BTreeMap<_, _> = busy.own.iter().chain(&busy.siblings).collect();
+        let mut free = pace.parallel.saturating_sub(disturbed.len());
+        // A turn that was seized beyond the limit covers no further change.
+        let is_within_limit = disturbed.len() <= pace.parallel;
+        let mut zones: BTreeSet<_> = disturbed.into_values().collect();
         for (id, observation, claim) in waiting {
-            let has_turn = self.holders.get(id).is_some_and(|turn| now_ms < turn.deadline_ms);
-            let is_in_zone = !policy.one_zone_at_a_time || zones.iter().all(|zone| *zone == observation.zone);
-            if is_urgent || has_turn || (free > 0 && is_in_zone) {
+            let is_urgent = now_ms < self.urgent_until_ms && observation.is_behind;
+            let may_begin = !(observations.is_halted || observation.is_halted || busy.siblings.contains_key(id));
+            let has_turn = is_within_limit && busy.own.contains_key(id);
+            let is_in_zone = !pace.is_by_zone || zones.iter().all(|zone| **zone == observation.zone);
+            if is_urgent || (may_begin && (has_turn || (free > 0 && is_in_zone))) {
                 free = free.saturating_sub(usize::from(!has_turn));
-                zones.insert(observation.zone.clone());
+                zones.insert(&observation.zone);
                 self.give(*id, observation, claim, now_ms);
             }
         }

@@ -32,6 +32,10 @@ pub struct DeliveryOut {
     /// in `GET /rollouts`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub only_stored: bool,
+    /// What the counts do not show, such as the deployments that a fleet configuration has taken off machines. Omitted if
+    /// it is empty, and in `GET /rollouts`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
     /// The rollout that would replace the version. Only `--json` output has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(ignore)]

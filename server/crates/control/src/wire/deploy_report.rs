@@ -6,11 +6,14 @@ use shared::ids::{FileId, Version};
 use shared::wire::status::{MAX_ITEMS, NameKey};
 use utoipa::ToSchema;
 
+use crate::wire::service::{Membership, Presence, appended};
 use crate::wire::trial::RolloutId;
 use crate::wire::turn::{Claim, HoldMark, Need, PolicyRecord};
 
 /// Maximum length of each text in a [`Definition`].
 pub const MAX_DEFINITION_BYTES: usize = 512;
+/// Where the deployment of a fleet configuration is defined.
+pub const CONFIG_FROM: &str = "config-from";
 
 /// Replaces the machine's previous record of the name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,10 +28,13 @@ pub struct DeploymentReport {
     pub claim: Claim,
     pub hold: HoldMark,
     pub policy: Option<Box<PolicyRecord>>,
-    /// The name that must be live on the machine before this one changes.
+    /// The name that must be live on the machine before this one changes, or the names without which it cannot start.
     pub awaited: Option<String>,
     /// The name's first [`MAX_ITEMS`] deployments.
     pub definitions: Vec<Definition>,
+    /// One for each of `definitions`. Empty up to Grapevine 0.4.0.
+    #[serde(default, deserialize_with = "appended")]
+    pub memberships: Vec<Membership>,
 }
 
 /// A deployment on a machine.
@@ -43,7 +49,7 @@ pub struct Definition {
 
 /// Describes a machine that waits for `names`.
 pub fn waiting_for(names: &str) -> String {
-    format!("waiting until {names} is live")
+    format!("waiting until the latest push of {names} is live")
 }
 
 impl Definition {
@@ -114,6 +120,7 @@ impl DeploymentReport {
             policy: None,
             awaited: None,
             definitions: Vec::new(),
+            memberships: Vec::new(),
         }
     }
 
@@ -123,6 +130,19 @@ impl DeploymentReport {
             && self.candidate().is_none()
             && self.activity != Activity::Reverting
             && self.claim.need != Need::Wanted
+    }
+
+    pub fn has(&self, presence: Presence) -> bool {
+        self.memberships.iter().any(|membership| membership.presence == presence)
+    }
+
+    pub fn is_configuration(&self) -> bool {
+        self.definitions.iter().any(|definition| definition.defined_in == CONFIG_FROM)
+    }
+
+    /// Returns whether the two names of one machine share a turn.
+    pub fn is_grouped_with(&self, other: &Self) -> bool {
+        self.memberships.iter().any(|own| other.memberships.iter().any(|it| it.group == own.group))
     }
 
     /// Returns the candidate, if the machine runs one.
@@ -145,6 +165,7 @@ impl DeploymentReport {
             policy: self.policy.max(other.policy),
             awaited: self.awaited.or(other.awaited),
             definitions: self.definitions.into_iter().chain(other.definitions).take(MAX_ITEMS).collect(),
+            memberships: self.memberships.into_iter().chain(other.memberships).take(MAX_ITEMS).collect(),
         }
     }
 }

@@ -27,7 +27,7 @@ pub struct State {
     /// How often the peer has started with the pending release unfinished.
     #[serde(default)]
     pub restarts: u32,
-    /// Whether `drain` may have run since the last `undrain`.
+    /// Whether `drain` may have run, and `undrain` has to wait for this deployment's health check.
     #[serde(default)]
     pub must_undrain: bool,
     /// Set while the name has a policy: how much longer to wait for a turn once no server responds.
@@ -40,6 +40,9 @@ pub struct State {
     /// The name that the policy and the turns belong to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
+    /// A fingerprint of the health check that has last passed, until that same check fails.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub passed_check: Option<String>,
 }
 
 /// The candidate of a staged rollout. The live release remains the one to return to.
@@ -49,6 +52,16 @@ pub struct TrialRelease {
     pub base: Version,
     pub release: Release,
     pub step: TrialStep,
+    /// Set once the service has been reloaded with the candidate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub soak: Option<Soak>,
+}
+
+/// What a peer needs in order to begin a soak again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Soak {
+    pub attempt: u32,
+    pub duration_ms: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,11 +69,10 @@ pub struct TrialRelease {
 pub enum TrialStep {
     /// Only release 0.3.0 saves this step.
     Unpacked,
-    /// The symlink may lead to the candidate. A restart reverts it.
+    /// The symlink may lead to the candidate. A restart reverts it, unless its soak can begin again.
     Trying,
-    Confirmed {
-        attempt: u32,
-    },
+    /// The candidate has been healthy throughout its soak.
+    Confirmed { attempt: u32 },
 }
 
 /// A version whose reload or health check failed. Stored so that a restart does not disturb the service with it again.

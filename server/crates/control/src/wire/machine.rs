@@ -12,6 +12,7 @@ use utoipa::ToSchema;
 use crate::wire::condition_code::ConditionCode;
 use crate::wire::deploy_report::Definition;
 use crate::wire::deploy_status::Disk;
+use crate::wire::service::ServiceOut;
 use crate::wire::turn::HoldOut;
 
 /// A machine in the roster.
@@ -72,6 +73,10 @@ pub struct MachineOut {
     #[serde(default)]
     #[schema(inline)]
     pub deployments: Vec<Definition>,
+    /// The declared services among `deployments`. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(inline)]
+    pub services: Vec<ServiceOut>,
 }
 
 impl MachineOut {

@@ -13,6 +13,9 @@ pub struct Notification {
     pub time: String,
     /// `OWNER/NAME`.
     pub name: String,
+    /// The declared services that the name belongs to. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub services: Vec<String>,
     /// A candidate has the number that it would become.
     pub version: u64,
     pub publisher: Option<String>,

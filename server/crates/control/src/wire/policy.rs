@@ -85,6 +85,27 @@ impl Default for Policy {
 }
 
 impl Policy {
+    /// Returns the default of a declared service: one machine, and then a quarter at a time.
+    pub fn of_service() -> Self {
+        Self::default().with_limits(Limit::Percent(25), Limit::Machines(0))
+    }
+
+    /// Combines the stricter value of each setting, for `total` machines.
+    #[must_use]
+    pub fn strictest(self, other: Self, total: usize) -> Self {
+        let least = |limits: [Limit; 2]| if limits[1].of(total) < limits[0].of(total) { limits[1] } else { limits[0] };
+        let parallel = least([self.parallel_limit(), other.parallel_limit()]);
+        let failures = least([self.failure_limit(), other.failure_limit()]);
+        let covered = |stages: &Vec<Stage>| stages.iter().map(|stage| stage.covers(total)).collect::<Vec<_>>();
+        let policy = Self {
+            soak_ms: self.soak_ms.max(other.soak_ms),
+            one_zone_at_a_time: self.one_zone_at_a_time || other.one_zone_at_a_time,
+            stages: std::cmp::min_by_key(self.stages, other.stages, |it| (!it.contains(&Stage::Pause), covered(it))),
+            ..self
+        };
+        policy.with_limits(parallel, failures)
+    }
+
     /// Returns the policy with a stage for all machines.
     ///
     /// # Errors

@@ -27,9 +27,15 @@ pub struct ReleaseOut {
     pub note: Note,
     /// The policy for the next upload, with its limits as numbers.
     pub policy: Option<Policy>,
-    /// The same policy as it was set, in which a limit may be a percentage.
+    /// The name's own policy as it was set, in which a limit may be a percentage.
     #[serde(default)]
     pub stored_policy: Option<Policy>,
+    /// The declared services that the name belongs to. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub services: Vec<String>,
+    /// Their policy, which applies unless the name has its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service_policy: Option<Policy>,
     /// For a confidential name, the labels that a machine needs.
     #[serde(default)]
     #[schema(value_type = Option<Vec<String>>)]

@@ -25,6 +25,7 @@ use crate::wire::ability::Abilities;
 use crate::wire::deploy_report::{DeploymentReport, Health, MAX_DEFINITION_BYTES};
 use crate::wire::deploy_status::Details;
 use crate::wire::prefetch::{MAX_UPLOADS, Upload};
+use crate::wire::service::Membership;
 use crate::wire::trial::{Offer, Progress, RolloutEnd, TrialReport};
 use crate::wire::turn::{HoldMark, PolicyRecord, TurnOrder};
 
@@ -82,6 +83,8 @@ pub enum ToMachine {
     Turn(TurnOrder),
     Hold(HoldMark),
     Policy(NameKey, Box<PolicyRecord>),
+    /// Whether a name in `after` has a rollout that is open, or aborted and not yet discarded.
+    Unsettled(NameKey, bool),
 }
 
 impl Message for ToServer {
@@ -100,7 +103,9 @@ impl Message for ToServer {
             Self::Trial(TrialReport { progress: Progress::Failed(failure), .. }) => {
                 limit("failure reason", failure.reason.len(), MAX_TEXT_BYTES)
             }
-            Self::Deployment(DeploymentReport { health, drift, policy, awaited, definitions, .. }) => {
+            Self::Deployment(DeploymentReport { health, drift, policy, awaited, definitions, memberships, .. }) => {
+                limit("service list", memberships.len(), MAX_ITEMS)?;
+                memberships.iter().try_for_each(check_membership)?;
                 limit("awaited name", awaited.as_ref().map_or(0, String::len), MAX_TEXT_BYTES)?;
                 limit("definition list", definitions.len(), MAX_ITEMS)?;
                 let mut texts = definitions.iter().flat_map(|it| [&it.name, &it.path, &it.defined_in]);
@@ -117,7 +122,7 @@ impl Message for ToServer {
 }
 
 impl Message for ToMachine {
-    const KINDS: u8 = 10;
+    const KINDS: u8 = 11;
 
     fn check(&self) -> Result<(), StatusError> {
         match self {
@@ -129,11 +134,23 @@ impl Message for ToMachine {
                 uploads.iter().try_for_each(|upload| limit("file name", upload.update.name.len(), MAX_TEXT_BYTES))
             }
             Self::Policy(_, record) => check_policy(record),
-            Self::Welcome { .. } | Self::Retry { .. } | Self::End(_) | Self::Turn(_) | Self::Hold(_) => Ok(()),
+            Self::Welcome { .. }
+            | Self::Retry { .. }
+            | Self::End(_)
+            | Self::Turn(_)
+            | Self::Hold(_)
+            | Self::Unsettled(..) => Ok(()),
         }
     }
 }
 
 fn check_policy(record: &PolicyRecord) -> Result<(), StatusError> {
     limit("policy", record.policy.len() + record.proof.len(), MAX_POLICY_BYTES)
+}
+
+fn check_membership(Membership { service, policy, after, omitted, .. }: &Membership) -> Result<(), StatusError> {
+    limit("service name", service.as_ref().map_or(0, String::len), MAX_NAME_BYTES)?;
+    limit("policy", policy.as_ref().map_or(0, String::len), MAX_POLICY_BYTES)?;
+    limit("name list", after.len().max(omitted.len()), MAX_ITEMS)?;
+    omitted.iter().try_for_each(|name| limit("definition", name.len(), MAX_DEFINITION_BYTES))
 }

@@ -36,7 +36,7 @@ pub enum Need {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TurnOrder {
     pub name: NameKey,
-    /// `None` if the name has no policy. Otherwise, how much longer the machine waits once no server responds.
+    /// `None` if no name of the service has a policy. Otherwise, how much longer the machine waits once no server responds.
     pub delay_ms: Option<u64>,
     /// The number of the claim that may proceed, or 0.
     pub granted: u64,
@@ -58,7 +58,7 @@ pub struct PolicyRecord {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Turns {
     pub holders: BTreeMap<PeerId, Turn>,
-    /// Until when every claim is granted at once, because an operator said `--now`.
+    /// Until when the claims for the latest push, rollback or abort are granted at once, because an operator said `--now`.
     pub urgent_until_ms: u64,
 }
 

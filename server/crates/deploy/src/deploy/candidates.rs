@@ -1,6 +1,6 @@
 //! Selects the version to deploy for each name: the latest version of the oldest file that has the name.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -9,9 +9,9 @@ use grapevine_control::rollout::participant::{Orders, Participant};
 use grapevine_control::wire::trial::{self, Offer, RolloutEnd};
 use grapevine_control::wire::turn::{HoldMark, PolicyRecord, TurnOrder};
 use shared::gossip::trust::{Publisher, Trust};
-use shared::ids::FileId;
+use shared::ids::{FileId, PeerId};
 use shared::wire::signed::{Signature, SignedUpdate};
-use shared::wire::status::{NameKey, Revision};
+use shared::wire::status::{MAX_ITEMS, NameKey, Revision};
 use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
 
@@ -28,6 +28,9 @@ pub(super) struct Candidates {
     /// Whether the machine may read each confidential file.
     confidential: HashMap<FileId, bool>,
     hold: HoldMark,
+    has_old_server: bool,
+    /// The first few servers that can grant turns.
+    granting_servers: BTreeSet<PeerId>,
 }
 
 #[derive(Debug, Default)]
@@ -36,13 +39,14 @@ struct Named {
     is_listed: bool,
     /// The live files that have the name. IDs sort by age.
     files: BTreeMap<FileId, Candidate>,
-    /// The latest result of each deployment of the name.
+    /// The latest result of each deployment of the name, except those that are ending.
     outcomes: BTreeMap<usize, Option<Outcome>>,
     /// How often a server has asked for a retry, and the version that it last named.
     pushes: u64,
     pushed: Option<(FileId, Revision)>,
     participant: Participant,
     orders: Orders,
+    is_unsettled: bool,
     policy: Option<Box<PolicyRecord>>,
     /// The rollout's candidate, while its content is wanted.
     offered: Option<Arc<FileUpdate>>,
@@ -106,24 +110,29 @@ struct Candidate {
 
 /// The methods that apply an event wake the workers that it concerns, and return whether there are any.
 impl Candidates {
-    /// Adds a deployment, and returns its goal if the name has one already.
+    /// Adds a deployment or makes it report a result again, and returns its goal if the name has one already.
     pub(super) fn add(&mut self, index: usize, name: &QualifiedName) -> Option<Arc<FileUpdate>> {
         self.deployments.insert(index, name.clone());
         self.names.entry(name.clone()).or_default().outcomes.insert(index, None);
         self.goal(index).map(|goal| goal.update)
     }
 
-    /// Removes a deployment, and returns the result of the name's other deployments.
-    pub(super) fn remove(&mut self, index: usize) -> Option<Outcome> {
-        let name = self.deployments.remove(&index)?;
-        let named = self.names.get_mut(&name)?;
-        named.outcomes.remove(&index);
-        if let Some(other) = named.outcomes.values().next() {
-            return named.result(&other.as_ref()?.0);
+    /// Adds a deployment that is ending, or stops expecting its result. Returns that of the name's other deployments.
+    pub(super) fn add_ending(&mut self, index: usize, name: &QualifiedName) -> Option<Outcome> {
+        self.deployments.insert(index, name.clone());
+        let named = self.names.entry(name.clone()).or_default();
+        named.outcomes.remove(&index)?;
+        named.result(&named.outcomes.values().next()?.as_ref()?.0)
+    }
+
+    /// Removes a deployment that has ended.
+    pub(super) fn remove(&mut self, index: usize) {
+        if let Some(name) =
+            self.deployments.remove(&index).filter(|name| self.deployments.values().all(|it| it != name))
+        {
+            self.names.remove(&name);
+            self.files.retain(|_, listed| *listed != name);
         }
-        self.names.remove(&name);
-        self.files.retain(|_, listed| *listed != name);
-        None
     }
 
     pub(super) fn deployed_names(&self) -> Arc<[QualifiedName]> {
@@ -239,6 +248,28 @@ impl Candidates {
         }
     }
 
+    pub(super) fn receive_unsettled(&mut self, key: NameKey, is_unsettled: bool) -> bool {
+        let named = self.names.iter_mut().find(|(name, _)| name.key() == key);
+        named.is_some_and(|(_, named)| std::mem::replace(&mut named.is_unsettled, is_unsettled) != is_unsettled)
+    }
+
+    pub(super) fn note_server(&mut self, server: PeerId, grants_turns: bool) {
+        let were_old = self.are_servers_old();
+        if !grants_turns {
+            self.has_old_server = true;
+            self.granting_servers.remove(&server);
+        } else if self.granting_servers.len() < MAX_ITEMS {
+            self.granting_servers.insert(server);
+        }
+        if were_old != self.are_servers_old() {
+            self.names.values().for_each(Named::wake);
+        }
+    }
+
+    fn are_servers_old(&self) -> bool {
+        self.has_old_server && self.granting_servers.is_empty()
+    }
+
     pub(super) fn receive_hold(&mut self, mark: HoldMark) {
         self.hold = self.hold.max(mark);
         self.names.values().for_each(Named::wake);
@@ -299,7 +330,8 @@ impl Candidates {
             pushes: if is_pushed { named.pushes } else { 0 },
             participant: named.participant.clone(),
             candidate,
-            orders: Orders { hold: self.hold, ..named.orders },
+            orders: Orders { hold: self.hold, are_servers_old: self.are_servers_old(), ..named.orders },
+            is_unsettled: named.is_unsettled,
             policy: named.policy.clone(),
             trust: self.trust.clone(),
             ..Wanted::default()
@@ -391,7 +423,7 @@ mod tests {
     use shared::gossip::close_reason::Refusal;
     use shared::gossip::signatures::Verifier;
     use shared::hybrid_clock::Stamp;
-    use shared::ids::{ContentHash, PeerId, Version};
+    use shared::ids::{ContentHash, Version};
 
     use super::*;
 
@@ -466,6 +498,6 @@ mod tests {
         assert_eq!(finish(0, Ok(())), Some(failure()));
         assert_eq!(finish(1, Ok(())), Some(Ok(())));
         assert_eq!(finish(1, failure()), Some(failure()));
-        assert_eq!(candidates.remove(1), Some((update, Ok(()))));
+        assert_eq!(candidates.add_ending(1, &"ci/app".parse().unwrap()), Some((update, Ok(()))));
     }
 }

@@ -6,18 +6,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use grapevine_control::wire::deploy_report::Activity;
-use shared::format::printable;
+use grapevine_control::wire::deploy_report::{Activity, MAX_DEFINITION_BYTES};
+use shared::format::{printable, truncated};
+use shared::wire::status::MAX_ITEMS;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::deploy::Deployer;
-use crate::deploy::baseline::Baseline;
+use crate::deploy::ordering::Adoption;
+use crate::deploy::releases::has_releases;
 use crate::deploy::sequence::host::Report;
 use crate::deploy::target::{Source, Target};
 use crate::hook::Step;
 
-const MAX_FIRST_RELOAD_WAIT: Duration = Duration::from_mins(5);
+/// How long a fleet configuration waits for the downloads that it causes.
+const MAX_DOWNLOAD_WAIT: Duration = Duration::from_mins(5);
 
 /// Parses a fleet configuration for this machine.
 pub trait Reader: Debug + Send + Sync {
@@ -37,14 +40,13 @@ pub struct Definitions {
 pub(super) struct Sources {
     /// Includes the deployment of the fleet configuration.
     local: Vec<Target>,
-    baseline: Baseline,
 }
 
 impl Sources {
     /// An invalid table must not keep the others from starting. The health check reports it. Blocks briefly.
     pub(super) fn read_at_start(local: Vec<Target>, reader: Option<&dyn Reader>) -> (Self, Definitions) {
         let definitions = read(reader, None, local.clone());
-        (Self { local, baseline: Baseline::default() }, definitions)
+        (Self { local }, definitions)
     }
 }
 
@@ -53,10 +55,12 @@ fn read(reader: Option<&dyn Reader>, release: Option<PathBuf>, local: Vec<Target
     let configuration = local.iter().find(|target| target.source == Source::ConfigFrom);
     // The symlink may move while the files are being read.
     let dir = release.or_else(|| configuration?.deployment.path.canonicalize().ok());
-    match reader.zip(dir) {
+    let mut definitions = match reader.zip(dir) {
         Some((reader, dir)) => reader.read(&dir, local),
         None => Definitions { targets: local, problems: Vec::new() },
-    }
+    };
+    definitions.targets.retain(|target| target.removal.is_none() || has_releases(&target.deployment.path));
+    definitions
 }
 
 impl Deployer {
@@ -118,27 +122,38 @@ impl Deployer {
     ) -> Result<(), String> {
         match step {
             Step::Check => self.check_configuration(release).await,
-            Step::Reload => self.refresh().await,
+            Step::Reload => self.reload_configuration().await,
             Step::Health => self.judge_configuration(index).await,
-            Step::Drain | Step::Undrain => Ok(()),
+            Step::Drain | Step::Undrain | Step::Stop => Ok(()),
         }
     }
 
     async fn check_configuration(&self, release: PathBuf) -> Result<(), String> {
-        let mut sources = self.sources.lock().await;
+        let sources = self.sources.lock().await;
         let Definitions { problems, .. } = self.read(Some(release), sources.local.clone()).await?;
         if !problems.is_empty() {
             return Err(problems.join("\n"));
         }
-        // A deployment that has yet to recover from the previous configuration still counts as working.
-        if self.is_settled() {
-            sources.baseline = Baseline::default();
-        }
-        sources.baseline.extend(&self.statuses.lock());
+        // The failures so far are no fault of this configuration.
+        self.statuses.lock().slots.values_mut().for_each(|slot| slot.is_changed = false);
         Ok(())
     }
 
-    /// Fails if a table is invalid or, until the configuration is live, if a deployment has stopped working.
+    async fn reload_configuration(self: &Arc<Self>) -> Result<(), String> {
+        let sources = self.sources.lock().await;
+        let definitions = self.read(None, sources.local.clone()).await?;
+        {
+            let mut statuses = self.statuses.lock();
+            let is_omitted =
+                |it: &&Target| it.removal.is_none() && definitions.targets.iter().all(|new| new.name() != it.name());
+            let name = |it: &Target| truncated(&it.name().to_string(), MAX_DEFINITION_BYTES).to_owned();
+            statuses.omitted = statuses.defined.iter().filter(is_omitted).map(name).take(MAX_ITEMS).collect();
+        }
+        self.define(definitions);
+        Ok(())
+    }
+
+    /// Fails if a table is invalid or, until the configuration is live, if a deployment fails with its new definition.
     async fn judge_configuration(self: &Arc<Self>, index: usize) -> Result<(), String> {
         // A missing program may have been installed since.
         if self.invalid_table().is_some() {
@@ -147,17 +162,35 @@ impl Deployer {
         self.invalid_table().map_or(Ok(()), Err)?;
         let Report { activity, runs, .. } = self.statuses.lock().get(index).cloned().unwrap_or_default();
         let is_on_probation = activity == Activity::Activating || runs.is_some_and(|runs| runs.rollout.is_some());
-        if is_on_probation || activity == Activity::Reverting {
-            self.wait_until(Self::is_settled).await;
-        }
-        if !is_on_probation {
+        if !is_on_probation && activity != Activity::Reverting {
             return Ok(());
         }
-        let baseline = self.sources.lock().await.baseline.clone();
-        let is_decided = |this: &Self| baseline.is_decided(&this.candidates.lock(), &this.statuses.lock());
-        // A long download must not outlast the turn.
-        drop(timeout(MAX_FIRST_RELOAD_WAIT, self.wait_until(is_decided)).await);
-        baseline.regression(&self.candidates.lock(), &self.statuses.lock()).map_or(Ok(()), Err)
+        let is_without = |this: &Self, open: &[Adoption]| {
+            let is_listed = this.candidates.lock().is_listed();
+            is_listed && !this.adoptions().iter().any(|adoption| open.contains(adoption))
+        };
+        // A long download must not outlast the trial.
+        let downloads = self.wait_until(|this| is_without(this, &[Adoption::Applying, Adoption::Downloading]));
+        drop(timeout(MAX_DOWNLOAD_WAIT, downloads).await);
+        self.wait_until(|this| is_without(this, &[Adoption::Applying])).await;
+        let failure = |adoption| if let Adoption::Failed(reason) = adoption { Some(reason) } else { None };
+        let Some(reason) = self.adoptions().into_iter().find_map(failure).filter(|_| is_on_probation) else {
+            return Ok(());
+        };
+        // A first configuration stays, and is judged again.
+        self.statuses.lock().slots.values_mut().for_each(|slot| slot.is_changed = false);
+        Err(reason)
+    }
+
+    /// Returns the progress of the deployments whose definition has changed, or is about to.
+    fn adoptions(&self) -> Vec<Adoption> {
+        let candidates = self.candidates.lock();
+        let statuses = self.statuses.lock();
+        statuses.view(&candidates, |views| {
+            let others =
+                views.iter().zip(statuses.slots.values()).filter(|(it, _)| it.target.source != Source::ConfigFrom);
+            others.filter(|(_, slot)| slot.is_changed || slot.is_outdated).map(|(view, _)| view.adoption()).collect()
+        })
     }
 
     async fn wait_until(&self, condition: impl Fn(&Self) -> bool) {

@@ -100,6 +100,11 @@ pub(super) fn displaced_path(release: &Path) -> PathBuf {
     release.with_extension("displaced")
 }
 
+/// Returns whether anything has been deployed at `link`, and not been deleted.
+pub(super) fn has_releases(link: &Path) -> bool {
+    releases_path(link).join(STATE_FILE).exists()
+}
+
 pub(super) fn load_inventory(release: &Path) -> Option<Inventory> {
     fs::read(inventory_path(release)).ok().filter(|bytes| !bytes.is_empty()).map(|bytes| Inventory::from_bytes(&bytes))
 }
@@ -161,6 +166,17 @@ impl Releases {
         if linked_release(&self.link)?.is_some() {
             fs::remove_file(&self.link).map_err(TreeError::io("delete", &self.link))?;
         }
+        Ok(())
+    }
+
+    /// Deletes the symlink, the releases and the state. The shared data stays.
+    pub(super) fn delete_all(&self) -> Result<(), DeployError> {
+        self.unlink()?;
+        self.save(&State::default())?;
+        self.prune(None)?;
+        fs::remove_file(self.root.path.join(STATE_FILE))?;
+        // The log names a release that could not be deleted.
+        drop(fs::remove_dir(self.path()));
         Ok(())
     }
 

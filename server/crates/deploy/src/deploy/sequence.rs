@@ -1,283 +1,290 @@
-//! Decides every step of one deployment. Does no I/O: a [`Host`] supplies the time and the inputs, and runs the steps.
+//! Decides every step of one service. Does no I/O: each deployment's [`Host`] supplies the time and the inputs, and runs
+//! the steps.
 //!
-//! The state machine is an `async fn` that awaits only its host, so it needs no runtime. Dropping it is a crash.
-//! `version` and `trial` decide what should run, `turn` decides when, and `change` is the only way to get there.
+//! The state machine is an `async fn` that awaits only its hosts, so it needs no runtime. Dropping it is a crash.
+//! `version` and `trial` decide what should run, `turn` decides when, and `change` is the only way to get there. A
+//! sequence has one definition. With another one, a new sequence continues from the saved state, as after a restart.
 
+use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 
-use grapevine_control::wire::deploy_report::{Activity, Content, Health};
-use grapevine_control::wire::deploy_state::{State, TrialRelease, TrialStep};
+use futures_util::future::select_all;
+use grapevine_base::names::QualifiedName;
+use grapevine_control::wire::deploy_report::{Content, Health};
+use grapevine_control::wire::deploy_state::{State, TrialStep};
 use grapevine_control::wire::trial::Progress;
 use grapevine_control::wire::turn::Need;
-use grapevine_tree::unpack::inventory::Drift;
 use shared::rng::Rng;
-use shared::wire::deployment::{DeploymentState, Release};
 use tracing::warn;
 
-use crate::deploy::Program;
-use crate::deploy::sequence::host::{Goal, Host, Link, Outcome, Report, RoomRequest, Task};
-use crate::deploy::sequence::trial::Participation;
-use crate::deploy::sequence::turn::Turn;
-use crate::deploy::sequence::version::Pursuit;
+use crate::deploy::sequence::host::{Fit, Host, Outcome, Report};
+pub use crate::deploy::sequence::member::Member;
 use crate::deploy::target::Target;
 
 mod change;
-mod definition;
+mod drain;
 mod guard;
 mod health;
 pub mod host;
+mod member;
+mod removal;
 mod trial;
 mod turn;
 mod version;
 
-/// A release that is unpacked, and waits for its turn.
-#[derive(Debug, Clone)]
-struct Prepared<U> {
-    goal: Goal,
-    release: Release,
-    unpacked: U,
-}
+/// A deployment of the sequence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Id(usize);
 
 #[derive(Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "independent facts, not states")]
 pub struct Sequence<H: Host> {
-    host: H,
-    target: Arc<Target>,
-    /// The definition with which a round has last run to its end.
-    adopted: Option<Arc<Target>>,
+    /// Never empty.
+    members: Vec<Member<H>>,
     rng: Rng,
     is_one_run: bool,
-    /// The revision of the inputs that the current round began with.
-    revision: u64,
-    state: State,
-    is_loaded: bool,
-    /// Whether `state` is newer than the disk's, as after a revert on a full disk.
-    is_unsaved: bool,
-    link: Link,
-    activity: Activity,
-    /// Of the linked release.
-    health: Health,
-    /// The latest health check that has passed, or else the first. Only its failure counts against a candidate.
-    proven_health: Option<Program>,
+    /// How much longer to wait for a turn without a server, if none has ever said that.
+    default_delay_ms: u64,
+    /// Whether a round has run to its end.
+    has_looked: bool,
     health_due_ms: u64,
     /// How long the latest health check took.
     health_took_ms: u64,
     /// When the first health check since the latest result began. Cancelling a check must not renew a pass.
     unanswered_since_ms: Option<u64>,
-    /// When the latest health check that passed began, unless the release has changed since.
-    passed_ms: Option<u64>,
     /// Until when a failed health check is repeated, because the service has just been reloaded.
-    starting_until_ms: Option<u64>,
+    starting_until_ms: u64,
     /// Whether `drain` has succeeded, and no `undrain` can have run since.
     is_drained: bool,
-    drift: Option<Drift>,
-    turn: Turn,
-    prepared: Option<Prepared<H::Unpacked>>,
-    pursuit: Pursuit,
-    participation: Participation,
-    /// The linked release until it is live, because it can write to the live one through hard links.
-    on_probation: Option<H::Unpacked>,
-    must_prune: bool,
-    handled_room: Option<RoomRequest>,
+    /// When to try again to stop a removed service.
+    stop_due_ms: u64,
+}
+
+#[expect(clippy::indexing_slicing, reason = "an ID is an index of the members, which never change")]
+impl<H: Host> Index<Id> for Sequence<H> {
+    type Output = Member<H>;
+
+    fn index(&self, id: Id) -> &Member<H> {
+        &self.members[id.0]
+    }
+}
+
+#[expect(clippy::indexing_slicing, reason = "an ID is an index of the members, which never change")]
+impl<H: Host> IndexMut<Id> for Sequence<H> {
+    fn index_mut(&mut self, id: Id) -> &mut Member<H> {
+        &mut self.members[id.0]
+    }
 }
 
 impl<H: Host> Sequence<H> {
     /// With `is_one_run`, it takes no turns, and tries a version again that was rejected before the start.
-    pub fn new(host: H, target: Arc<Target>, is_one_run: bool, rng: Rng) -> Self {
+    pub fn new(mut members: Vec<Member<H>>, is_one_run: bool, mut rng: Rng) -> Self {
+        for member in &mut members {
+            member.pursuit.is_pushed = is_one_run;
+        }
         Self {
-            host,
-            health: if target.has_health() { Health::Unknown } else { Health::Passed },
-            proven_health: target.health.clone(),
-            target,
-            adopted: None,
+            members,
+            default_delay_ms: rng.below(grapevine_control::rollout::turns::PATIENCE_MS),
             rng,
             is_one_run,
-            revision: 0,
-            state: State::default(),
-            is_loaded: false,
-            is_unsaved: false,
-            link: Link::default(),
-            activity: Activity::Idle,
+            has_looked: false,
             health_due_ms: 0,
             health_took_ms: 0,
             unanswered_since_ms: None,
-            passed_ms: None,
-            starting_until_ms: None,
+            starting_until_ms: 0,
             is_drained: false,
-            drift: None,
-            turn: Turn::default(),
-            prepared: None,
-            pursuit: Pursuit::new(is_one_run),
-            participation: Participation::default(),
-            on_probation: None,
-            must_prune: false,
-            handled_room: None,
+            stop_due_ms: 0,
         }
     }
 
-    /// Runs until the peer stops or the deployment is removed.
-    pub async fn run(mut self) {
-        loop {
-            let wanted = self.host.wanted();
-            if wanted.is_stopping {
-                if let Some(removal) = wanted.removal {
-                    Box::pin(self.retire(removal)).await;
-                }
-                if self.state.must_undrain {
-                    warn!("[Deploy] {} stays drained, because its health check has not passed", self.target.name());
-                }
-                return;
+    /// Runs until the peer stops, the definition changes, or removed deployments have ended. Returns those.
+    pub async fn run(mut self) -> Vec<Arc<Target>> {
+        while !self.is_ending() {
+            Box::pin(self.round()).await;
+            let ended: Vec<_> = self.ids().filter(|id| self.has_ended(*id)).collect();
+            if !ended.is_empty() {
+                return ended.into_iter().map(|id| Arc::clone(&self[id].target)).collect();
             }
-            self.revision = wanted.revision;
-            Box::pin(self.round(wanted.target)).await;
-            let attempt_ms = if self.is_held() { u64::MAX } else { self.pursuit.due_ms() };
-            self.host.changed(self.revision, attempt_ms.min(self.health_due_ms).min(self.turn_due_ms())).await;
+            let revisions: Vec<_> = self.members.iter().map(|member| member.seen.revision).collect();
+            self.changed(&revisions, self.due_ms()).await;
         }
+        if let Some(drained) = self.members.iter().find(|it| it.state.must_undrain && it.host.wanted().is_stopping) {
+            warn!("[Deploy] {} stays drained, because its health check has not passed", drained.target.name());
+        }
+        Vec::new()
     }
 
     /// Does whatever is new or due.
-    async fn round(&mut self, definition: Option<Arc<Target>>) {
-        self.link = self.host.observe().await;
-        let loaded = self.load().await;
-        if let Some(definition) = &definition {
-            self.adopt(definition).await;
-        }
-        self.turn.is_asking = false;
-        if loaded.is_ok() {
-            self.remember_orders().await;
-        }
-        if self.is_held() {
-            self.decline();
-        } else {
-            if loaded.is_ok() {
-                self.make_room().await;
-                self.settle_trial().await;
+    async fn round(&mut self) {
+        self.refresh().await;
+        // A former path is what a failure at the new one returns to, so its interrupted change ends first.
+        let mut ids: Vec<_> = self.ids().collect();
+        ids.sort_by_key(|id| self[*id].target.removal.is_none() || self[*id].state.releases.pending.is_none());
+        for id in ids {
+            self[id].turn.is_asking = false;
+            if self.is_held() {
+                self.decline(id);
+            } else if self[id].target.removal.is_some() {
+                Box::pin(self.retire(id)).await;
+            } else {
+                self[id].make_room().await;
+                Box::pin(self.settle_trial(id)).await;
+                Box::pin(self.follow_version(id)).await;
+                Box::pin(self.follow_offer(id)).await;
             }
-            self.follow_version(&loaded).await;
-            self.follow_offer(&loaded).await;
+            // A turn that another name has seized must not outlast the change either.
+            for other in self.ids() {
+                if other == id || self[other].turn.claim.need == Need::Taken {
+                    self.review_turn(other).await;
+                }
+            }
         }
-        self.review_turn().await;
-        if self.watch_health().await {
-            self.adopted = definition;
+        if Box::pin(self.watch_health()).await {
+            self.has_looked = true;
+            self.members.iter_mut().for_each(|member| member.pursuit.is_unchecked = false);
         }
-        self.review_turn().await;
+        for id in self.ids() {
+            self.review_turn(id).await;
+        }
+        self.publish();
         // After the report, because deleting a large release takes time.
-        if std::mem::take(&mut self.must_prune) {
-            // The attempt has reported an unreadable state.
-            drop(self.host.perform(Task::Prune(self.prepared.as_ref().map(|it| it.release.clone()))).await);
+        for member in &mut self.members {
+            member.prune().await;
         }
     }
 
-    async fn make_room(&mut self) {
-        let Some(room) = self.host.wanted().room else { return };
-        // Until a revert has been reloaded, the service still runs the previous release.
-        let may_delete = self.state.releases.pending.is_none();
-        if self.handled_room.replace(room) != Some(room) && room.is_current(self.host.now_ms()) && may_delete {
-            // The download reports a lack of space that remains.
-            drop(self.host.perform(Task::MakeRoom(room.bytes)).await);
-            drop(self.load().await);
+    /// Reads the inputs, and the disk of each deployment that has something to do.
+    async fn refresh(&mut self) {
+        let now_ms = self.now_ms();
+        let is_alone = self.members.len() == 1;
+        let mut first = Vec::new();
+        for id in self.ids() {
+            let member = &mut self[id];
+            let wanted = member.host.wanted();
+            let is_due = wanted.revision != member.seen.revision || now_ms >= member.pursuit.due_ms();
+            member.seen = wanted;
+            if (is_due || is_alone || !member.has_loaded) && member.refresh().await {
+                first.push(id);
+            }
         }
-    }
-
-    async fn load(&mut self) -> Result<(), String> {
-        let state = self.host.load().await?;
-        if self.is_unsaved {
-            self.insist(self.state.clone()).await;
-        } else {
-            self.state = state;
+        for id in &first {
+            self.resume(*id).await;
         }
-        if !std::mem::replace(&mut self.is_loaded, true) {
-            if self.state.trial.as_ref().is_some_and(|trial| trial.step == TrialStep::Unpacked) {
-                self.insist(State { trial: None, ..self.state.clone() }).await;
+        // The turn may be on record under any of the names.
+        let has_turn = first.iter().any(|id| self[*id].turn.claim.need == Need::Taken);
+        for id in first.iter().filter(|_| has_turn) {
+            if self[*id].turn.claim.need == Need::None {
+                self.seize_turn(*id);
             }
-            self.forget_other_name().await;
-            self.recall_trial();
-            self.claim(self.state.failed_turn.map_or(Need::None, Need::Failed));
-            let is_trying = self.begun_trial().is_some_and(|trial| trial.step == TrialStep::Trying);
-            if is_trying || self.state.must_undrain || self.state.releases.pending.is_some() {
-                self.seize_turn();
-            }
-            if self.state.releases.pending.is_some() && self.begun_trial().is_none() {
-                self.health = Health::Unknown;
-                self.insist(State { restarts: self.state.restarts + 1, ..self.state.clone() }).await;
-            }
+        }
+        for id in first {
             // Servers need the live version now, although the rest may take long.
-            self.publish();
-            self.host.perform(Task::AwaitOrphan).await?;
+            self.publish_one(id);
+            self[id].await_orphan().await;
         }
-        Ok(())
-    }
-
-    async fn save(&mut self, state: State) -> Result<(), String> {
-        self.host.perform(Task::Save(Box::new(state.clone()))).await?;
-        self.state = state;
-        self.is_unsaved = false;
-        Ok(())
-    }
-
-    /// Adopts `state` even if it cannot be saved, because a full disk must not prevent a revert.
-    async fn insist(&mut self, state: State) {
-        if self.save(state.clone()).await.is_err() {
-            self.state = state;
-            self.is_unsaved = true;
+        for member in self.members.iter_mut().filter(|member| member.loaded.is_ok()) {
+            member.remember_orders().await;
         }
     }
 
-    /// Returns the release of `goal`, and unpacks it unless that has been done.
-    async fn prepare(&mut self, goal: &Goal) -> Result<Prepared<H::Unpacked>, String> {
-        if let Some(prepared) = self.prepared.clone().filter(|prepared| prepared.goal == *goal) {
-            return Ok(prepared);
+    /// Takes up what an earlier sequence has left unfinished.
+    async fn resume(&mut self, id: Id) {
+        self[id].recall_trial();
+        self.claim(id, self[id].state.failed_turn.map_or(Need::None, Need::Failed));
+        let state = self[id].state.clone();
+        let is_pending = state.releases.pending.is_some() && self.missing(id).is_empty();
+        let is_starting = state.trial.as_ref().is_some_and(|it| it.step == TrialStep::Trying && it.soak.is_none());
+        // A first release that needs no undraining may already be serving, and has had no turn.
+        if is_starting || state.must_undrain || (is_pending && self[id].has_run()) {
+            self.seize_turn(id);
         }
-        self.discard_prepared();
-        let DeploymentState { live, pending, .. } = &self.state.releases;
-        let (release, unpacked) = self.host.unpack(goal, live.as_ref().or(pending.as_ref())).await?;
-        Ok(self.prepared.insert(Prepared { goal: goal.clone(), release, unpacked }).clone())
-    }
-
-    /// Takes the release of `goal` in order to change to it. The service may have written to it while it waited.
-    async fn take_prepared(&mut self, goal: &Goal, has_waited: bool) -> Result<Prepared<H::Unpacked>, String> {
-        let mut prepared = self.prepare(goal).await?;
-        if has_waited && self.host.is_stale(&prepared.unpacked).await {
-            self.discard_prepared();
-            prepared = self.prepare(goal).await?;
+        if state.trial.is_some() {
+            // The machine may have been rebooted.
+            self.begin_start(id);
+        } else if is_pending {
+            self[id].health = Health::Unknown;
+            self[id].insist(State { restarts: state.restarts + 1, ..state }).await;
         }
-        self.discard_prepared();
-        Ok(prepared)
     }
 
-    fn discard_prepared(&mut self) {
-        self.prepared = None;
-        self.must_prune = true;
+    fn ids(&self) -> impl Iterator<Item = Id> + Clone + use<H> {
+        (0..self.members.len()).map(Id)
     }
 
-    fn is_live(&self, release: &Release) -> bool {
-        self.state.releases.live.as_ref().is_some_and(|live| live.dir == release.dir)
+    fn now_ms(&self) -> u64 {
+        self[Id(0)].host.now_ms()
     }
 
-    /// Returns the trial, if the service may run its candidate.
-    fn begun_trial(&self) -> Option<&TrialRelease> {
-        self.state.trial.as_ref()
+    /// Returns whether no further change may begin.
+    fn is_ending(&self) -> bool {
+        self.members.first().map(|member| member.host.wanted()).is_none_or(|it| it.is_stopping || it.is_outdated)
     }
 
-    fn linked(&self) -> Option<&Release> {
-        let DeploymentState { live, previous, pending } = &self.state.releases;
-        let candidate = self.state.trial.iter().map(|trial| &trial.release);
-        [live, pending, previous, &self.state.replaced]
-            .into_iter()
-            .flatten()
-            .chain(candidate)
-            .find(|release| self.link.leads_to(release))
+    /// Completes at `until_ms`, or once the inputs of any deployment differ from its entry in `revisions`.
+    async fn changed(&self, revisions: &[u64], until_ms: u64) {
+        let each = self.members.iter().zip(revisions);
+        select_all(each.map(|(member, revision)| Box::pin(member.host.changed(*revision, until_ms)))).await;
+    }
+
+    fn due_ms(&self) -> u64 {
+        let due_ms = |id| match self[id].target.removal {
+            _ if self.is_held() => u64::MAX,
+            Some(_) => self.removal_due_ms(id).min(self.turn_due_ms(id)),
+            None => self[id].pursuit.due_ms().min(self.turn_due_ms(id)).min(self[id].lease_end_ms()),
+        };
+        self.ids().map(due_ms).fold(self.health_due_ms, u64::min)
+    }
+
+    /// Returns the deployments of the declared service of `id`, or only `id`.
+    fn family(&self, id: Id) -> impl Iterator<Item = Id> + Clone + use<'_, H> {
+        self.ids().filter(move |other| *other == id || self[*other].target.is_declared_with(&self[id].target))
+    }
+
+    /// Returns the deployments of the same name at its former or its new path.
+    fn twins(&self, id: Id) -> Vec<Id> {
+        self.ids().filter(|other| self[*other].target.is_twin_of(&self[id].target)).collect()
+    }
+
+    fn has_started(&self, id: Id) -> bool {
+        // Services that only share a command start by themselves, but a converted table may continue as a service.
+        let is_related = |other: &Member<H>| {
+            let own = &self[id].target;
+            own.service.is_none() || other.target.service.is_none() || other.target.is_declared_with(own)
+        };
+        self.members.iter().any(|other| other.has_run() && is_related(other))
+    }
+
+    /// Returns the other names that a declared service lacks for its first start.
+    fn missing(&self, id: Id) -> Vec<QualifiedName> {
+        if self[id].target.service.is_none() || self.has_started(id) {
+            return Vec::new();
+        }
+        let others = self.family(id).filter(|other| *other != id).map(|other| &self[other]);
+        let unlinked = others.filter(|other| other.target.removal.is_none() && other.linked().is_none());
+        unlinked.map(|other| other.target.name().clone()).collect()
     }
 
     fn publish(&self) {
-        self.host.report(self.report(&self.health));
+        self.ids().for_each(|id| self.publish_one(id));
     }
 
-    fn report(&self, health: &Health) -> Report {
-        let rollout = self.begun_trial().filter(|trial| self.link.leads_to(&trial.release)).map(|trial| trial.rollout);
-        let runs = self.linked().map(|it| Content { file: it.file.clone(), version: it.version, rollout });
-        let health = if runs.is_some() { health.clone() } else { Health::Unknown };
-        let mut trial = self.participation.report.clone();
+    fn publish_one(&self, id: Id) {
+        self[id].host.report(self.report(id, &self[id].health));
+    }
+
+    fn report(&self, id: Id, health: &Health) -> Report {
+        let member = &self[id];
+        let trial = member.state.trial.as_ref().filter(|trial| member.link.leads_to(&trial.release));
+        let rollout = trial.map(|trial| trial.rollout);
+        let runs = member.linked().map(|it| Content { file: it.file.clone(), version: it.version, rollout });
+        let missing = self.missing(id);
+        let health = match &member.stop_failure {
+            Some(message) => Health::Unhealthy(trial::headline(message).to_owned()),
+            None if runs.is_none() => Health::Unknown,
+            // Being linked is all that it can do for now.
+            None if !missing.is_empty() => Health::Passed,
+            None => health.clone(),
+        };
+        let mut trial = member.participation.report.clone();
         if health != Health::Passed
             && let Some(trial) = &mut trial
             && let Progress::Healthy { attempt } = trial.progress
@@ -285,37 +292,42 @@ impl<H: Host> Sequence<H> {
             trial.progress = Progress::Trying { attempt };
         }
         let explain = |outcome: Outcome| Outcome {
-            result: outcome.result.map(|result| result.map_err(|message| self.explain(message))),
+            result: outcome.result.map(|result| result.map_err(|message| member.explain(message))),
             ..outcome
         };
         Report {
-            link: self.link.clone(),
-            live: self.state.live_release(),
+            link: member.link.clone(),
+            live: member.state.live_release(),
             runs,
-            activity: self.activity,
+            activity: member.activity,
             health,
-            drift: self.drift.clone(),
-            outcome: self.pursuit.outcome.clone().map(explain),
+            drift: member.drift.clone(),
+            outcome: member.pursuit.checked_outcome().map(explain),
             trial,
-            claim: self.turn.claim,
-            hold: self.state.hold,
-            policy: self.state.policy.clone(),
-            awaited: self.pursuit.awaited.clone().or_else(|| self.participation.awaited.clone()),
-            adopted: self.adopted.clone(),
+            claim: member.turn.claim,
+            hold: member.state.hold,
+            policy: member.state.policy.clone(),
+            awaited: member.pursuit.awaited.clone().or_else(|| member.participation.awaited.clone()),
+            missing,
+            has_started: self.has_started(id),
+            is_reloading: member.is_reloading,
+            fit: self.fit(id),
+            has_stop_failed: member.stop_failure.is_some(),
+            is_check_unproven: member.is_check_unproven(),
+            pushes: member.pursuit.pushes,
         }
     }
 
-    /// Begins the message of a failed version with the state of the live release, if that does not work either.
-    fn explain(&self, message: String) -> String {
-        let Some(Release { version, .. }) = &self.state.releases.live else { return message };
-        match &self.health {
-            Health::Passed | Health::Unknown => message,
-            Health::Unhealthy(reason) => {
-                format!("the service may be down: v{version} is unhealthy: {reason}\n{message}")
-            }
-            Health::ReloadFailed(reason) => {
-                format!("the service may be down: reloading v{version} fails: {reason}\n{message}")
-            }
+    fn fit(&self, id: Id) -> Fit {
+        let member = &self[id];
+        let working = member.state.trial.as_ref().map(|trial| &trial.release).or(member.state.releases.live.as_ref());
+        match working {
+            _ if !self.has_looked => Fit::Unknown,
+            Some(_) if member.has_other_name() => Fit::Inherited,
+            Some(release) if release.attributes == member.target.deployment.attributes => Fit::Current,
+            Some(_) => Fit::OtherAttributes,
+            None if self.twins(id).is_empty() => Fit::Absent,
+            None => Fit::Inherited,
         }
     }
 }

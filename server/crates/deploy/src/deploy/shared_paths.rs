@@ -23,6 +23,7 @@ use crate::root::set_mode;
 
 mod entries;
 mod merge;
+pub(super) mod relocation;
 
 /// Files beside an open SQLite database, which hold transactions and would stay behind.
 const SQLITE_SIDECARS: [&str; 2] = ["-wal", "-journal"];
@@ -30,9 +31,9 @@ const SQLITE_SIDECARS: [&str; 2] = ["-wal", "-journal"];
 /// A path inside a release.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SharedPath {
-    path: PathBuf,
+    pub(super) path: PathBuf,
     /// Whether to create a directory if nothing exists yet. A file's link dangles until the service creates it.
-    is_directory: bool,
+    pub(super) is_directory: bool,
 }
 
 impl FromStr for SharedPath {

@@ -5,15 +5,18 @@ use std::sync::Arc;
 
 use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::condition_code::ConditionCode;
-use grapevine_control::wire::deploy_report::{Definition, DeploymentReport, Health};
-use grapevine_control::wire::trial::{Progress, TrialReport};
-use grapevine_tree::unpack::inventory::Drift;
-use shared::format::{counted, printable, truncated};
+use grapevine_control::wire::deploy_report::{DeploymentReport, Health, waiting_for};
+use grapevine_control::wire::trial::TrialReport;
+use grapevine_control::wire::turn::Need;
+use shared::format::printable;
 use shared::ids::FileId;
-use shared::wire::status::{MAX_TEXT_BYTES, NameKey};
+use shared::wire::status::{MAX_DEPLOYMENTS, NameKey};
 use tracing::{info, warn};
 
-use crate::deploy::sequence::host::{Removal, Report, Wanted};
+use crate::deploy::candidates::Candidates;
+use crate::deploy::ordering::View;
+use crate::deploy::record::{describe, least_advanced};
+use crate::deploy::sequence::host::{Report, Wanted};
 use crate::deploy::target::{Source, Target};
 use crate::results::Summary;
 
@@ -23,9 +26,13 @@ const MAX_NAMED: usize = 3;
 #[derive(Debug, Default)]
 pub(super) struct Statuses {
     /// All definitions, including those that wait for a removed deployment to end.
-    pub(super) defined: Vec<Arc<Target>>,
-    /// The running deployments. An index is never reused.
+    pub(super) defined: Vec<Target>,
+    /// The deployments that have not ended. An index is never reused.
     pub(super) slots: BTreeMap<usize, Slot>,
+    /// The slots of each running sequence.
+    pub(super) sequences: Vec<Vec<usize>>,
+    /// The names that the latest reload of the fleet configuration has taken off the machine.
+    pub(super) omitted: Vec<String>,
     next_index: usize,
     unknown: BTreeSet<QualifiedName>,
     /// Why tables of the linked fleet configuration do not apply.
@@ -37,9 +44,13 @@ pub(super) struct Statuses {
 #[derive(Debug)]
 pub(super) struct Slot {
     pub(super) target: Arc<Target>,
-    /// Set if the deployment ends once its current change has.
-    pub(super) removal: Option<Removal>,
-    /// The first name in `after` that is not live.
+    /// Identifies its sequence to servers.
+    pub(super) group: NameKey,
+    /// Whether its sequence ends once the current change has.
+    pub(super) is_outdated: bool,
+    /// Whether its definition has changed since the fleet configuration was last judged.
+    pub(super) is_changed: bool,
+    /// The name that must be live before it changes.
     pub(super) awaited: Option<QualifiedName>,
     /// `None` until the deployment's state has been read.
     pub(super) report: Option<Report>,
@@ -49,44 +60,8 @@ pub(super) struct Slot {
 }
 
 impl Slot {
-    pub(super) fn is_removed(&self) -> bool {
-        self.removal.is_some()
-    }
-
-    /// Returns whether a release is live, and no reload of it has failed since.
     pub(super) fn is_serving(&self) -> bool {
-        let works =
-            |it: &Report| it.live.is_some() && it.runs.is_some() && !matches!(it.health, Health::ReloadFailed(_));
-        self.report.as_ref().is_some_and(works)
-    }
-
-    /// Returns the result of the latest version. One that cannot arrive has failed.
-    pub(super) fn has_succeeded(&self, wanted: &Wanted) -> Option<bool> {
-        let outcome = self.report.as_ref().and_then(|report| report.outcome.as_ref());
-        let result = outcome.filter(|it| Some(&it.update) == wanted.latest.as_ref()).and_then(|it| it.result.as_ref());
-        result.map(Result::is_ok).or(wanted.is_stalled.then_some(false))
-    }
-
-    /// Returns whether the deployment has reported on its present settings. The fleet configuration cannot wait for itself.
-    pub(super) fn is_settled(&self) -> bool {
-        let adopted = self.report.as_ref().and_then(|report| report.adopted.as_ref());
-        self.target.source == Source::ConfigFrom || (!self.is_removed() && adopted == Some(&self.target))
-    }
-
-    fn record(&self) -> Option<DeploymentReport> {
-        let Report { runs, activity, health, drift, claim, hold, policy, awaited, .. } = self.report.as_ref()?;
-        let Target { deployment, source, .. } = &*self.target;
-        let path = deployment.path.to_string_lossy();
-        Some(DeploymentReport {
-            activity: *activity,
-            drift: drift.as_ref().map(|drift| truncated(&describe(drift), MAX_TEXT_BYTES).to_owned()),
-            claim: *claim,
-            hold: *hold,
-            policy: policy.clone(),
-            awaited: awaited.as_ref().map(|name| truncated(&name.to_string(), MAX_TEXT_BYTES).to_owned()),
-            definitions: vec![Definition::new(&deployment.name.to_string(), &path, &source.to_string())],
-            ..DeploymentReport::new(deployment.name.key(), runs.clone(), health.clone())
-        })
+        self.report.as_ref().is_some_and(Report::is_serving)
     }
 }
 
@@ -94,9 +69,36 @@ impl Statuses {
     /// Returns the index of the new slot.
     pub(super) fn add(&mut self, target: Arc<Target>) -> usize {
         self.next_index += 1;
-        let slot = Slot { target, removal: None, awaited: None, report: None, unhealthy: None, shared_problem: None };
+        let slot = Slot {
+            group: target.name().key(),
+            target,
+            is_outdated: false,
+            is_changed: true,
+            awaited: None,
+            report: None,
+            unhealthy: None,
+            shared_problem: None,
+        };
         self.slots.insert(self.next_index, slot);
         self.next_index
+    }
+
+    /// Returns all inputs of a deployment, except whether the peer is stopping.
+    pub(super) fn wanted(&self, index: usize, candidates: &Candidates) -> Wanted {
+        let slot = self.slots.get(&index);
+        let awaited = slot.and_then(|slot| slot.awaited.clone());
+        Wanted { awaited, is_outdated: slot.is_none_or(|slot| slot.is_outdated), ..candidates.wanted(index) }
+    }
+
+    /// Applies `read` to the views of all deployments, which are in the order of their slots.
+    pub(super) fn view<T>(&self, candidates: &Candidates, read: impl FnOnce(&[View<'_>]) -> T) -> T {
+        let wanted: Vec<_> = self.slots.keys().map(|index| self.wanted(*index, candidates)).collect();
+        let views = self.slots.values().zip(&wanted);
+        read(
+            &views
+                .map(|(slot, wanted)| View { target: &slot.target, report: slot.report.as_ref(), wanted })
+                .collect::<Vec<_>>(),
+        )
     }
 
     /// Returns the previous report.
@@ -106,7 +108,7 @@ impl Statuses {
         if let Some(awaited) = &report.awaited
             && known.as_ref().is_none_or(|known| known.awaited != report.awaited)
         {
-            info!("[Deploy] {name} waits until {awaited} is live");
+            info!("[Deploy] {name} is {}", waiting_for(&awaited.to_string()));
         }
         if let Some(drift) = &report.drift
             && known.as_ref().is_none_or(|known| known.drift.is_none())
@@ -175,32 +177,36 @@ impl Statuses {
 
     /// Returns each name's progress in its newest rollout. Of several deployments, the least advanced counts.
     pub(super) fn trials(&self) -> impl Iterator<Item = TrialReport> {
-        self.by_name().filter_map(|slots| {
-            let trials = || slots.iter().map(|slot| slot.report.as_ref()?.trial.as_ref());
-            let newest = trials().flatten().max_by_key(|trial| trial.rollout)?;
-            let progress = |trial: Option<&TrialReport>| {
-                trial.filter(|it| it.rollout == newest.rollout).map_or(Progress::Preparing, |it| it.progress.clone())
-            };
-            let slowest = |a, b| match (&a, &b) {
-                (Progress::Ready { .. }, Progress::Ready { .. }) => a.max(b),
-                _ => a.min(b),
-            };
-            Some(TrialReport { progress: trials().map(progress).reduce(slowest)?, ..newest.clone() })
-        })
+        let reports = |slots: Vec<&'_ Slot>| {
+            least_advanced(&slots.iter().filter_map(|it| it.report.as_ref()).collect::<Vec<_>>())
+        };
+        self.by_name().filter_map(reports)
     }
 
     pub(super) fn summary(&self) -> Summary {
         let known = || self.slots.values().filter_map(|slot| Some((slot.target.name(), slot.report.as_ref()?)));
         let is_complete = known().count() == self.slots.len();
-        let live = is_complete.then(|| known().filter_map(|(_, status)| status.live.clone()).collect());
+        let live =
+            is_complete.then(|| known().filter_map(|(_, status)| status.live.clone()).take(MAX_DEPLOYMENTS).collect());
         let drifted =
             known().filter_map(|(name, status)| Some(format!("{name} has {}", describe(status.drift.as_ref()?))));
-        let unknown = self.unknown.iter().map(|name| format!("{name} has not been published"));
+        let unknown = self.unknown.iter().map(|name| {
+            let service =
+                self.slots.values().filter(|it| it.target.name() == name).find_map(|it| it.target.service_name());
+            let consequence = service.map(|service| format!(", and a new machine cannot start {service} without it"));
+            format!("{name} has not been published{}", consequence.unwrap_or_default())
+        });
         let unhealthy =
             |slot: &Slot| Some(format!("{} is unhealthy: {}", slot.target.name(), slot.unhealthy.as_ref()?));
-        let records = self
-            .by_name()
-            .filter_map(|slots| slots.into_iter().filter_map(Slot::record).reduce(DeploymentReport::merge));
+        let record = |slots: Vec<&Slot>| {
+            slots
+                .into_iter()
+                .filter_map(|slot| Some(slot.report.as_ref()?.record(&slot.target, slot.group, &self.omitted)))
+                .reduce(DeploymentReport::merge)
+        };
+        let mut records: Vec<_> = self.by_name().filter_map(record).collect();
+        // A server must know the whole service before it answers a claim.
+        records.sort_by_key(|record| record.claim.need == Need::Wanted);
         let conditions = [
             (ConditionCode::UnknownName, join(unknown)),
             (ConditionCode::Drift, join(drifted)),
@@ -209,13 +215,8 @@ impl Statuses {
             (ConditionCode::ConfigInvalid, self.config_problem.clone().unwrap_or_default()),
         ];
         let conditions = conditions.into_iter().filter(|(_, detail)| !detail.is_empty()).collect();
-        Summary { live, conditions, records: records.collect() }
+        Summary { live, conditions, records }
     }
-}
-
-fn describe(Drift { count, first }: &Drift) -> String {
-    let example = if *count > 1 { "such as " } else { "" };
-    format!("{} modified or deleted locally ({example}{})", counted(*count, "file"), printable(first))
 }
 
 fn join(mut details: impl Iterator<Item = String>) -> String {

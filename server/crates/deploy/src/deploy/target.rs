@@ -1,11 +1,13 @@
 //! The definition of a deployment. Internal.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use grapevine_base::names::QualifiedName;
+pub use grapevine_control::wire::known::{Removal, Source};
+use grapevine_control::wire::policy::Policy;
+use serde_json::Value;
 use shared::gossip::runtime::millis;
 use shared::wire::deployment::Attributes;
 use shared::wire::status::MAX_DEPLOYMENTS;
@@ -13,6 +15,7 @@ use shared::wire::status::MAX_DEPLOYMENTS;
 use crate::deploy::releases::releases_path;
 use crate::deploy::shared_paths::SharedPath;
 use crate::deploy::{Deployment, Program};
+use crate::hook::Step;
 
 /// How long a change of the fleet configuration may wait for deployments that are busy with their own changes.
 const CONFIGURATION_BUDGET: Duration = Duration::from_mins(10);
@@ -24,7 +27,7 @@ pub struct Target {
     /// Paths whose content outlives the releases.
     pub shared: Vec<SharedPath>,
     /// Succeeds while the service works.
-    pub health: Option<Program>,
+    pub health: Option<HealthCheck>,
     /// Takes the machine out of its load balancer before each swap.
     pub drain: Option<Program>,
     /// Puts it back once the service is healthy.
@@ -34,26 +37,26 @@ pub struct Target {
     /// The names that must be live on the machine before a new release of this one.
     pub after: Vec<QualifiedName>,
     pub source: Source,
+    /// `None` for a `[[peer.deploy]]` table. Otherwise `health`, `drain` and `undrain` are those of the service.
+    pub service: Option<Service>,
+    pub removal: Option<Removal>,
 }
 
-/// Where a deployment is defined.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Source {
-    Local,
-    /// It deploys the fleet configuration, with built-in steps.
-    ConfigFrom,
-    /// In this file of the fleet configuration.
-    Fleet(String),
+pub enum HealthCheck {
+    Command(Program),
+    /// Must respond to a GET request with a 2xx status.
+    Url(String),
 }
 
-impl fmt::Display for Source {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Local => "local configuration",
-            Self::ConfigFrom => "config-from",
-            Self::Fleet(file) => file,
-        })
-    }
+/// The settings of a `[[peer.service]]` table that its deployments do not inherit.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Service {
+    pub name: String,
+    pub policy: Option<Policy>,
+    /// A deployment may have another.
+    pub reload: Option<Program>,
+    pub stop: Option<Program>,
 }
 
 impl From<Deployment> for Target {
@@ -67,6 +70,8 @@ impl From<Deployment> for Target {
             is_canary: false,
             after: Vec::new(),
             source: Source::Local,
+            service: None,
+            removal: None,
         }
     }
 }
@@ -111,6 +116,43 @@ impl Target {
         (self.name(), &self.deployment.path) == (other.name(), &other.deployment.path)
     }
 
+    pub fn service_name(&self) -> Option<&str> {
+        self.service.as_ref().map(|service| service.name.as_str())
+    }
+
+    /// Returns whether both are of one declared service.
+    pub(super) fn is_declared_with(&self, other: &Self) -> bool {
+        self.service.is_some() && self.service_name() == other.service_name()
+    }
+
+    /// Returns whether one is the other's name at its former path.
+    pub(super) fn is_twin_of(&self, other: &Self) -> bool {
+        let removals = [self.removal, other.removal];
+        self.name() == other.name() && removals.contains(&None) && removals.contains(&Some(Removal::Moved))
+    }
+
+    /// Returns whether a change of one can disturb the program behind the other.
+    pub(super) fn shares_turn_with(&self, other: &Self) -> bool {
+        let is_equal = |own: &Option<Program>, other: &Option<Program>| own.is_some() && own == other;
+        self.is_declared_with(other)
+            || self.is_twin_of(other)
+            || is_equal(&self.deployment.reload, &other.deployment.reload)
+            || is_equal(&self.drain, &other.drain)
+    }
+
+    /// Returns the command of a step. A health check may be a URL instead.
+    pub fn program(&self, step: Step) -> Option<&Program> {
+        match (step, &self.health) {
+            (Step::Check, _) => self.deployment.check.as_ref(),
+            (Step::Drain, _) => self.drain.as_ref(),
+            (Step::Reload, _) => self.deployment.reload.as_ref(),
+            (Step::Health, Some(HealthCheck::Command(program))) => Some(program),
+            (Step::Health, _) => None,
+            (Step::Undrain, _) => self.undrain.as_ref(),
+            (Step::Stop, _) => self.service.as_ref()?.stop.as_ref(),
+        }
+    }
+
     pub(super) fn has_health(&self) -> bool {
         self.health.is_some() || self.source == Source::ConfigFrom
     }
@@ -122,11 +164,21 @@ impl Target {
     /// Identifies the settings that a reload's success can depend on.
     pub(super) fn fingerprint(&self) -> String {
         let Deployment { reload, timeout, attributes, .. } = &self.deployment;
-        let programs = [reload, &self.health].map(Option::as_ref);
-        let programs = programs.map(|program| program.map(|program| (program.path.to_string_lossy(), &program.args)));
+        let programs = [words(reload.as_ref()), self.health_words()];
         let shared: Vec<_> = self.shared.iter().map(|path| path.as_ref().to_string_lossy()).collect();
         let settings = serde_json::json!([programs, timeout, attributes, shared]);
         blake3::hash(settings.to_string().as_bytes()).to_string()
+    }
+
+    pub(super) fn health_fingerprint(&self) -> String {
+        format!("{:.16}", blake3::hash(self.health_words().to_string().as_bytes()).to_hex())
+    }
+
+    fn health_words(&self) -> Value {
+        match &self.health {
+            Some(HealthCheck::Url(url)) => url.as_str().into(),
+            Some(HealthCheck::Command(_)) | None => words(self.program(Step::Health)),
+        }
     }
 
     /// Returns the longest time that the commands of one change may take, apart from the soak.
@@ -134,16 +186,20 @@ impl Target {
         if self.source == Source::ConfigFrom {
             return millis(CONFIGURATION_BUDGET);
         }
-        let Deployment { check, reload, timeout, .. } = &self.deployment;
+        let steps = [Step::Check, Step::Drain, Step::Reload, Step::Undrain];
+        let commands = steps.into_iter().filter_map(|step| self.program(step)).count() as u64;
         // The last health check may begin just before the start-up deadline.
-        let commands = [check, &self.drain, reload, &self.health, &self.health, &self.undrain];
-        let commands = commands.into_iter().flatten().count() as u64;
-        millis(*timeout).saturating_mul(commands)
+        millis(self.deployment.timeout).saturating_mul(commands + 2 * u64::from(self.health.is_some()))
     }
 }
 
+/// Stored fingerprints depend on this form.
+fn words(program: Option<&Program>) -> Value {
+    serde_json::json!(program.map(|program| (program.path.to_string_lossy(), &program.args)))
+}
+
 /// Returns whether `from` is `to`, or waits for it through any of `targets`.
-fn leads_to(from: &QualifiedName, to: &QualifiedName, targets: &[Target]) -> bool {
+pub(super) fn leads_to(from: &QualifiedName, to: &QualifiedName, targets: &[Target]) -> bool {
     let mut seen = BTreeSet::from([from]);
     let mut unvisited = vec![from];
     while let Some(name) = unvisited.pop() {

@@ -1,9 +1,10 @@
-//! Runs one deployment's sequence on this machine's disk, clock and processes.
+//! Runs a service's sequence on this machine's disk, clock and processes.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use grapevine_blob::directory;
 use grapevine_control::wire::deploy_state::State;
 use grapevine_tree::unpack::inventory::Drift;
@@ -16,14 +17,13 @@ use shared::wire::status::MAX_TEXT_BYTES;
 use tokio::time::{sleep, timeout};
 
 use crate::deploy::error::{DeployError, command_message};
-use crate::deploy::releases::{Releases, linked_release};
-use crate::deploy::sequence::Sequence;
-use crate::deploy::sequence::host::{Fault, Goal, Host, Link, Report, Service, Task, Wanted};
-use crate::deploy::service::Member;
-use crate::deploy::status::Slot;
-use crate::deploy::target::{Source, Target};
+use crate::deploy::releases::{Releases, linked_release, shared_path};
+use crate::deploy::sequence::host::{Fault, Goal, Host, Link, Report, Task, Wanted};
+use crate::deploy::sequence::{Member, Sequence};
+use crate::deploy::shared_paths::relocation::inherit;
+use crate::deploy::target::{HealthCheck, Source, Target};
 use crate::deploy::unpack::Unpacked;
-use crate::deploy::{Deployer, Program, seeds, symlinks};
+use crate::deploy::{Deployer, Program, seeds, symlinks, url_check};
 use crate::hook::{Hook, HookArgs, Step, orphan};
 
 /// Time for a running change to finish when the peer shuts down.
@@ -34,33 +34,41 @@ struct Worker {
     deployer: Arc<Deployer>,
     index: usize,
     target: Arc<Target>,
-    member: Member,
+    /// For a `health` URL.
+    client: OnceLock<Result<reqwest::Client, String>>,
     /// Opened on first use, and then kept for its lock.
     releases: Mutex<Option<Arc<Releases>>>,
 }
 
-pub(super) async fn run(deployer: Arc<Deployer>, index: usize, target: Arc<Target>, member: Member) {
+/// Runs the deployments of one service. Each has the index of its slot, and the pushes that it has acted on.
+pub(super) async fn run(deployer: Arc<Deployer>, slots: Vec<(usize, Arc<Target>, u64)>) {
     let shutdown = deployer.tasks.token().clone();
-    let is_one_run = deployer.options.is_one_run;
-    let worker = Worker {
-        deployer: Arc::clone(&deployer),
-        index,
-        target: Arc::clone(&target),
-        member,
-        releases: Mutex::default(),
+    let indices: Vec<_> = slots.iter().map(|(index, ..)| *index).collect();
+    let member = |(index, target, pushes): (usize, Arc<Target>, u64)| {
+        let worker = Worker {
+            deployer: Arc::clone(&deployer),
+            index,
+            target: Arc::clone(&target),
+            client: OnceLock::new(),
+            releases: Mutex::default(),
+        };
+        Member::new(worker, target, pushes)
     };
     let rng = Rng::from_seed(getrandom::u64().unwrap_or_default());
+    let sequence = Sequence::new(slots.into_iter().map(member).collect(), deployer.options.is_one_run, rng);
     let stop = async {
         shutdown.cancelled().await;
-        deployer.candidates.lock().wake(index);
+        for index in &indices {
+            deployer.candidates.lock().wake(*index);
+        }
         sleep(SHUTDOWN_GRACE).await;
     };
-    tokio::select! {
-        () = Sequence::new(worker, target, is_one_run, rng).run() => {}
-        () = stop => {}
-    }
+    let ended = tokio::select! {
+        ended = sequence.run() => ended,
+        () = stop => return,
+    };
     if !shutdown.is_cancelled() {
-        deployer.end(index);
+        deployer.end(&indices, &ended);
     }
 }
 
@@ -115,24 +123,7 @@ impl Host for Worker {
     fn wanted(&self) -> Wanted {
         let candidates = self.deployer.candidates.lock();
         let statuses = self.deployer.statuses.lock();
-        let slot = statuses.slots.get(&self.index);
-        Wanted {
-            target: slot.map(|slot| Arc::clone(&slot.target)),
-            awaited: slot.and_then(|slot| slot.awaited.clone()),
-            is_stopping: self.deployer.tasks.token().is_cancelled() || slot.is_none_or(Slot::is_removed),
-            removal: slot.and_then(|slot| slot.removal),
-            ..candidates.wanted(self.index)
-        }
-    }
-
-    fn adopt(&mut self, target: Arc<Target>) {
-        if target.deployment.reload != self.target.deployment.reload {
-            self.member = self.deployer.services.join(self.index, target.deployment.reload.as_ref());
-        }
-        if target.shared.is_empty() {
-            self.deployer.report_shared_problem(self.index, None);
-        }
-        self.target = target;
+        Wanted { is_stopping: self.deployer.tasks.token().is_cancelled(), ..statuses.wanted(self.index, &candidates) }
     }
 
     async fn changed(&self, revision: u64, until_ms: u64) {
@@ -144,10 +135,6 @@ impl Host for Worker {
     fn next_claim(&self) -> u64 {
         // Starts at the time of day, which has advanced further than this counter by the next start.
         self.deployer.last_claim.fetch_add(1, Ordering::Relaxed) + 1
-    }
-
-    fn service(&self) -> Service {
-        self.member.service()
     }
 
     fn report(&self, report: Report) {
@@ -208,8 +195,6 @@ impl Host for Worker {
             Task::AwaitOrphan => {
                 orphan::finish(&self.releases()?.command_marker(), self.target.deployment.timeout).await;
             }
-            Task::LockService => self.member.lock().await,
-            Task::UnlockService => self.member.unlock(self.now_ms()),
             Task::Swap(None) if self.target.source == Source::ConfigFrom => {
                 self.on_disk(|releases, _| releases.unlink()).await?;
                 self.deployer.refresh().await?;
@@ -225,7 +210,7 @@ impl Host for Worker {
                 self.on_disk(|releases, _| releases.prune(None)).await?;
                 self.on_disk(move |releases, _| releases.prepare_skeleton(keep_free_bytes)).await?;
             }
-            Task::Secure(_) | Task::Share(_) if self.target.shared.is_empty() => {}
+            Task::Secure(_) | Task::Share(_) | Task::Inherit(_) if self.target.shared.is_empty() => {}
             task @ (Task::Secure(_) | Task::Swap(_)) if !self.target.shared.is_empty() => {
                 let review = move |releases: &Releases, target: &Target| {
                     perform(task, releases, target).map(|()| releases.shared_problem(target))
@@ -239,27 +224,31 @@ impl Host for Worker {
     }
 
     async fn run(&self, step: Step, release: &Release, cancel: impl Future<Output = ()> + Send) -> Result<(), Fault> {
-        if self.target.source == Source::ConfigFrom {
-            let fault = |message: String| Fault {
-                headline: truncated(message.lines().next().unwrap_or_default(), MAX_TEXT_BYTES).to_owned(),
-                message: format!("{}: {message}", step.name()),
-            };
-            let content = self.releases().map_err(fault)?.content_path(release);
+        let deployment = &self.target.deployment;
+        let fault = |message: String| Fault {
+            headline: truncated(message.lines().next().unwrap_or_default(), MAX_TEXT_BYTES).to_owned(),
+            message: format!("{}: {message}", step.name()),
+        };
+        let built_in = match &self.target.health {
+            _ if self.target.source == Source::ConfigFrom => {
+                let content = self.releases().map_err(fault)?.content_path(release);
+                Some(self.deployer.run_built_in(self.index, step, content).boxed())
+            }
+            Some(HealthCheck::Url(url)) if step == Step::Health => {
+                let client =
+                    self.client.get_or_init(|| url_check::client(url)).as_ref().map_err(|it| fault(it.clone()))?;
+                Some(url_check::run(client, url, deployment.timeout).boxed())
+            }
+            Some(_) | None => None,
+        };
+        if let Some(built_in) = built_in {
             return tokio::select! {
                 biased;
-                result = self.deployer.run_built_in(self.index, step, content) => result.map_err(fault),
+                result = built_in => result.map_err(fault),
                 () = cancel => Err(fault("cancelled".to_owned())),
             };
         }
-        let deployment = &self.target.deployment;
-        let program = match step {
-            Step::Check => &deployment.check,
-            Step::Drain => &self.target.drain,
-            Step::Undrain => &self.target.undrain,
-            Step::Reload => &deployment.reload,
-            Step::Health => &self.target.health,
-        };
-        let Some(Program { path, args }) = program else { return Ok(()) };
+        let Some(Program { path, args }) = self.target.program(step) else { return Ok(()) };
         let releases = self.releases().map_err(|message| Fault { headline: message.clone(), message })?;
         let details = HookArgs {
             file: release.file.clone(),
@@ -279,7 +268,9 @@ impl Host for Worker {
 
 fn perform(task: Task<Arc<Unpacked>>, releases: &Releases, target: &Target) -> Result<(), DeployError> {
     match task {
-        Task::AwaitOrphan | Task::LockService | Task::UnlockService | Task::Protect(_) | Task::MakeRoom(_) => Ok(()),
+        Task::AwaitOrphan | Task::Protect(_) | Task::MakeRoom(_) => Ok(()),
+        Task::Inherit(former) => Ok(inherit(&shared_path(&former), &releases.shared_dir())?),
+        Task::Delete => releases.delete_all(),
         Task::Save(state) => releases.save(&state),
         Task::Secure(release) => releases.secure(&release, target),
         Task::Share(release) => releases.share(&release, target, false),

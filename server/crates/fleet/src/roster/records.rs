@@ -29,6 +29,9 @@ impl Roster {
             Health::Unknown => false,
             Health::Unhealthy(_) | Health::ReloadFailed(_) => machine.unhealthy.insert(record.name),
         };
+        // One of them may now have to speak for the service's health.
+        let siblings = machine.records.values().filter(|other| has_turned && other.is_grouped_with(&record));
+        self.unrecorded.changed.extend(siblings.filter_map(|other| Some(other.runs.as_ref()?.file.clone())));
         self.files_changed = true;
         self.mark_changed(peer);
         let Some(Content { file, version, .. }) = record.runs else { return };
@@ -47,9 +50,11 @@ impl Roster {
             let known = self.machines.get(&peer).and_then(|machine| machine.records.get(&name)?.runs.as_ref());
             if known.is_none_or(|runs| runs.version < candidate.version) {
                 let last = self.machines.get(&peer).and_then(|machine| machine.records.get(&name));
-                let (hold, definitions) = last.map(|it| (it.hold, it.definitions.clone())).unwrap_or_default();
-                let idle = DeploymentReport::new(name, Some(candidate), Health::Unknown);
-                let record = DeploymentReport { activity: Activity::Activating, hold, definitions, ..idle };
+                let mut record = DeploymentReport::new(name, Some(candidate), Health::Unknown);
+                record.activity = Activity::Activating;
+                if let Some(DeploymentReport { hold, definitions, memberships, .. }) = last.cloned() {
+                    record = DeploymentReport { hold, definitions, memberships, ..record };
+                }
                 self.set_record(peer, record);
             }
         }

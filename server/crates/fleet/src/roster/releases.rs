@@ -12,6 +12,7 @@ use shared::ids::PeerId;
 use crate::LegacyProbes;
 use crate::machine::Machine;
 use crate::roster::Roster;
+use crate::roster::services::Declared;
 
 /// The machines to describe in full.
 #[derive(Debug, Clone, Copy)]
@@ -30,6 +31,7 @@ pub struct Listing {
     pub held: Vec<String>,
     /// The machines that never ask for a turn.
     pub old: Vec<String>,
+    pub declared: Declared,
     pub machines: Vec<ReleaseMachine>,
 }
 
@@ -80,7 +82,7 @@ impl Roster {
                 soak_ends_at: if state == ReleaseState::Trying { soak_end_ms.map(clock::rfc3339) } else { None },
             }
         };
-        Listing { machines: rows.into_iter().map(describe).collect(), ..listing }
+        Listing { machines: rows.into_iter().map(describe).collect(), declared: self.declared(key), ..listing }
     }
 
     /// Returns the state of each machine to which a rollout matters.

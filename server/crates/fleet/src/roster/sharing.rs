@@ -3,6 +3,7 @@
 //! This covers membership and configuration. Online machines report their file states to every host themselves.
 
 use grapevine_base::clock;
+use grapevine_control::wire::deploy_report::{DeploymentReport, Health};
 use grapevine_control::wire::roster::{RosterEntry, SharedRoster, StoredMachine};
 use shared::ids::PeerId;
 use shared::wire::roster::MachineSource;
@@ -27,8 +28,10 @@ impl Roster {
             let (entry, own) = (shared.get(id), description(machine));
             let listed = entry.and_then(|entry| entry.machine.as_ref());
             // Two hosts may see different addresses, so an address alone never causes a write.
-            let differs =
-                |listed: &StoredMachine| MachineInfo { addr: own.info.addr, ..listed.info.clone() } != own.info;
+            let differs = |listed: &StoredMachine| {
+                MachineInfo { addr: own.info.addr, ..listed.info.clone() } != own.info
+                    || listed.deployments != own.deployments
+            };
             // A machine may report for the first time and stop between two exchanges.
             let is_first_report = |listed: &StoredMachine| {
                 listed.source == MachineSource::Unreported && own.source == MachineSource::Remote
@@ -85,7 +88,20 @@ fn description(machine: &Machine) -> StoredMachine {
         rejections: None,
         ..machine.info.clone()
     };
-    StoredMachine { source: machine.source, info, member: machine.member, ..Machine::unreported().stored() }
+    let definition = |record: &DeploymentReport| DeploymentReport {
+        definitions: record.definitions.clone(),
+        memberships: record.memberships.clone(),
+        ..DeploymentReport::new(record.name, None, Health::Unknown)
+    };
+    // A host that has never heard the machine must know its services.
+    let deployments = machine.records.values().filter(|it| !it.memberships.is_empty()).map(definition).collect();
+    StoredMachine {
+        source: machine.source,
+        info,
+        member: machine.member,
+        deployments,
+        ..Machine::unreported().stored()
+    }
 }
 
 /// Returns the time for an entry that replaces `entry`, whose writer's clock may be ahead.

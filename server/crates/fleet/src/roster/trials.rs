@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grapevine_control::rollout::coordinator::{Absence, Observation, Observations};
+use grapevine_control::rollout::services::{Pace, Services};
 use grapevine_control::wire::deploy_report::Content;
 use grapevine_control::wire::deploy_report::Health;
 use grapevine_control::wire::rollout::Rollout;
@@ -12,16 +13,20 @@ use grapevine_control::wire::turn::Need;
 use shared::ids::{FileId, PeerId};
 use shared::wire::fleet::MachineState;
 use shared::wire::roster::MachineSource;
-use shared::wire::status::{MAX_DEPLOYMENTS, NameKey};
+use shared::wire::status::{MAX_DEPLOYMENTS, NameKey, Phase, Revision};
 use shared::wire::update::FileUpdate;
 
+use crate::delivery::explain_old_configuration;
 use crate::machine::{Machine, Trials};
 use crate::roster::Roster;
 use crate::standing::Presence;
 use crate::versions::key_of;
 
 impl Trials {
-    pub(super) fn record(&mut self, TrialReport { file, rollout, progress }: TrialReport) {
+    pub(super) fn record(&mut self, TrialReport { file, rollout, mut progress }: TrialReport) {
+        if let Progress::Failed(failure) = &mut progress {
+            failure.reason = explain_old_configuration(std::mem::take(&mut failure.reason));
+        }
         let has_left = progress.has_left();
         self.granted.retain(|_, it| it.file != file || (Some(rollout), has_left) <= (it.rollout, false));
         let reports = &mut self.reports;
@@ -48,10 +53,13 @@ impl Roster {
         &mut self,
         key: NameKey,
         file: &FileId,
+        services: &Services,
         known: impl Iterator<Item = &'a PeerId>,
     ) -> Observations {
         self.refresh_names();
-        let mut seen = Observations { is_halted: self.halting(key, file).is_some(), ..Observations::default() };
+        let halted = self.halted_names();
+        let mut seen = self.observe_siblings(key, services, &halted);
+        seen.is_halted = self.halting(key, file).is_some();
         seen.away.extend(known.filter_map(|id| match self.machines.get(id) {
             Some(machine) => {
                 (machine.is_online() && !machine.info.deployments.contains(&key)).then_some((*id, Absence::Excused))
@@ -60,9 +68,13 @@ impl Roster {
         }));
         let readers = self.index.readers(file);
         for (id, machine) in self.machines.iter().filter(|(_, machine)| machine.info.deployments.contains(&key)) {
-            let is_excused = machine.is_held() || machine.exclusion(readers).is_some();
+            let is_out = machine.is_out_of_service(key);
+            let is_excused = machine.is_held() || is_out || machine.exclusion(readers).is_some();
             let claim = machine.records.get(&key).map(|record| record.claim).unwrap_or_default();
-            if is_excused {
+            // Another host may have newer reports of an offline machine.
+            if (machine.is_held() && !machine.knows_hold()) || (is_out && !machine.is_online()) {
+                seen.away.insert(*id, Absence::Halting);
+            } else if is_excused {
                 seen.away.insert(*id, Absence::Excused);
             } else if machine.state == MachineState::Stopped && claim.need != Need::Taken {
                 seen.away.insert(*id, Absence::Stopped);
@@ -79,11 +91,42 @@ impl Roster {
                     trial: trials.reports.get(file).cloned(),
                     claim: (!machine.is_old()).then_some(claim),
                     passes: passing.and_then(|record| record.candidate()?.rollout),
+                    is_behind: claim.need != Need::Wanted || self.is_behind(machine, key, file),
+                    is_halted: machine.applies_any(&halted),
                 };
                 (*id, observation)
             }));
         }
         seen
+    }
+
+    /// Describes the other names of the services of `key`.
+    fn observe_siblings(&self, key: NameKey, services: &Services, halted: &BTreeSet<NameKey>) -> Observations {
+        let serving = |name: NameKey| {
+            let online = self.machines.values().filter(|it| it.trials().is_some() && !it.is_held());
+            online.filter(move |it| it.info.deployments.contains(&name) && !it.is_out_of_service(name))
+        };
+        let pace = |name| Some(Pace::of(services.policy(name)?, serving(name).count()));
+        let is_granted = |name: &NameKey| !halted.contains(name) && self.file_of(*name).is_some();
+        let asked: Vec<_> = services.siblings(key).filter(is_granted).collect();
+        let is_waiting = |(_, machine): &(_, &Machine)| {
+            asked.iter().any(|name| machine.is_waiting(name)) && machine.is_online() && !machine.applies_any(halted)
+        };
+        Observations {
+            default_policy: services.policy(key).cloned(),
+            sibling_pace: services.siblings(key).filter_map(pace).reduce(Pace::strictest),
+            sibling_claims: self.machines.iter().filter(is_waiting).map(|(id, _)| *id).collect(),
+            ..Observations::default()
+        }
+    }
+
+    /// Returns whether a machine has yet to reach a file's latest version, as opposed to changing its settings.
+    fn is_behind(&self, machine: &Machine, key: NameKey, file: &FileId) -> bool {
+        let Some((latest, record)) = self.index.latest(file).zip(machine.records.get(&key)) else { return false };
+        let phase = self.index.position(file, Revision::of(latest)).and_then(|it| machine.files.phase(it));
+        // Without the content, the machine would spend the turn on another change.
+        let can_apply = matches!(phase, Some(Phase::Stored | Phase::ExportFailed));
+        record.candidate().is_some() || (can_apply && (!machine.has_only(latest) || record.drift.is_some()))
     }
 
     /// Returns the names of the online machines that will take a candidate only when it is promoted. Omits the

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use grapevine_base::timers::scaled;
-use grapevine_control::rollout::turns::{Coordination, REMINDER_MS, fallback_delay_ms};
+use grapevine_control::rollout::coordinator::Observations;
+use grapevine_control::rollout::services::Services;
+use grapevine_control::rollout::turns::{REMINDER_MS, fallback_delay_ms};
 use grapevine_control::wire::deploy_report::DeploymentReport;
 use grapevine_control::wire::status_message::ToMachine;
 use grapevine_control::wire::turn::{Hold, Need, PolicyRecord, TurnOrder, Turns};
@@ -12,6 +14,7 @@ use shared::format::printable;
 use shared::ids::{FileId, PeerId};
 use shared::wire::release_event::ReleaseEvent;
 use shared::wire::status::NameKey;
+use shared::wire::update::FileUpdate;
 use tokio::time::Instant;
 
 use crate::machine::Machine;
@@ -19,23 +22,29 @@ use crate::roster::Roster;
 use crate::versions::key_of;
 
 impl Machine {
-    fn is_waiting(&self, name: &NameKey) -> bool {
+    pub(super) fn is_waiting(&self, name: &NameKey) -> bool {
         self.records.get(name).is_some_and(|record| record.claim.need == Need::Wanted)
+    }
+
+    /// Returns whether `version` is live, and no other version of its file is.
+    pub(super) fn has_only(&self, version: &FileUpdate) -> bool {
+        self.live.get(&version.file).is_some_and(|live| live.iter().eq([&version.version]))
     }
 
     /// Sends an order that the machine lacks, and repeats it now and then while the machine waits.
     fn tell(&mut self, order: TurnOrder) {
         let is_waiting = self.is_waiting(&order.name);
-        let is_due = |(told, at): &(TurnOrder, Instant)| {
+        let claim = self.records.get(&order.name).map_or(0, |record| record.claim.number);
+        let is_due = |(told, answered, at): &(TurnOrder, u64, Instant)| {
             (told.delay_ms != order.delay_ms || told.granted < order.granted)
-                || (is_waiting && at.elapsed() >= scaled(Duration::from_millis(REMINDER_MS)))
+                || (is_waiting && (*answered < claim || at.elapsed() >= scaled(Duration::from_millis(REMINDER_MS))))
         };
         if !self.is_old()
             && self.trials().is_some_and(|trials| trials.told.get(&order.name).is_none_or(is_due))
             && let Some(open) = self.connection.as_mut().filter(|open| open.request(ToMachine::Turn(order)))
             && let Some(trials) = &mut open.trials
         {
-            trials.told.insert(order.name, (order, Instant::now()));
+            trials.told.insert(order.name, (order, claim, Instant::now()));
         }
     }
 }
@@ -45,11 +54,20 @@ impl Roster {
         key_of(self.index.latest(file).filter(|update| !update.deleted)?)
     }
 
-    /// Tells the machines which of their names have a policy. Returns the files that have a claim, with or without one.
-    pub(crate) fn announce_policies(&mut self, files: &BTreeMap<FileId, Coordination>) -> BTreeSet<FileId> {
-        let paced = files.iter().filter(|(_, coordination)| coordination.policy.is_some());
-        let paced: BTreeMap<_, _> = paced.filter_map(|(file, _)| Some((self.key_of_file(file)?, file))).collect();
-        let mut claimed = BTreeSet::new();
+    /// Returns the file in which a record's turns are stored. A deleted name has only the one that the machine runs.
+    fn claimed_file<'a>(&'a self, record: &'a DeploymentReport) -> Option<&'a FileId> {
+        self.file_of(record.name).or(record.runs.as_ref().map(|runs| &runs.file))
+    }
+
+    /// Returns the files that have a claim, each with its name.
+    pub(crate) fn claimed_files(&self) -> BTreeMap<FileId, NameKey> {
+        let records = self.machines.values().filter(|it| it.trials().is_some()).flat_map(|it| it.records.values());
+        let claims = records.filter(|record| record.claim.need >= Need::Taken);
+        claims.filter_map(|record| Some((self.claimed_file(record)?.clone(), record.name))).collect()
+    }
+
+    /// Tells the machines which of their names need turns.
+    pub(crate) fn announce_policies(&mut self, services: &Services) {
         for (id, machine) in self.machines.iter_mut().filter(|(_, machine)| machine.trials().is_some()) {
             let delay_ms = Some(fallback_delay_ms(id, false));
             let told = machine.trials().map(|trials| &trials.told);
@@ -57,17 +75,11 @@ impl Roster {
             let is_news = |name: &&NameKey| {
                 told.and_then(|told| told.get(*name)?.0.delay_ms) != delay_ms && !machine.is_waiting(name)
             };
-            let news: Vec<_> =
-                machine.info.deployments.iter().filter(|it| paced.contains_key(it)).filter(is_news).copied().collect();
-            for name in news {
+            let paced = machine.info.deployments.iter().filter(|name| services.is_paced(**name));
+            for name in paced.filter(is_news).copied().collect::<Vec<_>>() {
                 machine.tell(TurnOrder { name, delay_ms, granted: 0 });
             }
-            let file = |record: &DeploymentReport| {
-                paced.get(&record.name).copied().or(record.runs.as_ref().map(|runs| &runs.file)).cloned()
-            };
-            claimed.extend(machine.records.values().filter(|record| record.claim.need >= Need::Taken).filter_map(file));
         }
-        claimed
     }
 
     /// Sends the machines the `stored` records that they lack. Returns those of theirs that are newer.
@@ -89,23 +101,31 @@ impl Roster {
         reported.filter(is_newer).filter(|record| self.key_of_file(&record.file).is_some()).cloned().collect()
     }
 
-    /// Answers the machines that ask for a turn to change `file`. Without `turns`, it has no policy.
-    pub(crate) fn answer_claims(&mut self, file: &FileId, key: Option<NameKey>, turns: Option<&Turns>) {
-        let is_halted = key.is_some_and(|key| self.halting(key, file).is_some());
-        for (id, machine) in &mut self.machines {
-            let is_about = |record: &&DeploymentReport| match key {
-                Some(key) if turns.is_some() => record.name == key,
-                Some(_) | None => record.runs.as_ref().is_some_and(|runs| runs.file == *file),
-            };
-            if let Some(record) = machine.records.values().filter(is_about).find(|it| it.claim.need == Need::Wanted) {
+    /// Answers the machines that ask for a turn to change `file`. Without `turns`, they need none.
+    pub(crate) fn answer_claims(&mut self, file: &FileId, turns: Option<&Turns>, observations: &Observations) {
+        let is_halted = self.key_of_file(file).is_some_and(|key| self.halting(key, file).is_some());
+        let mut orders = Vec::new();
+        for (id, machine) in &self.machines {
+            let is_halted = is_halted || observations.online.get(id).is_some_and(|seen| seen.is_halted);
+            let waiting = machine.records.values().filter(|record| record.claim.need == Need::Wanted);
+            for record in waiting.filter(|record| self.claimed_file(record) == Some(file)) {
+                let delay_ms = turns.map(|_| fallback_delay_ms(id, is_halted));
                 let granted = turns.map_or(0, |turns| turns.granted(id));
-                machine.tell(TurnOrder {
-                    name: record.name,
-                    delay_ms: turns.map(|_| fallback_delay_ms(id, is_halted)),
-                    granted,
-                });
+                orders.push((*id, TurnOrder { name: record.name, delay_ms, granted }));
             }
         }
+        for (id, order) in orders {
+            self.machines.entry(id).and_modify(|machine| machine.tell(order));
+        }
+    }
+
+    /// Returns the names whose latest version has failed in a machine's turn.
+    pub(crate) fn halted_names(&self) -> BTreeSet<NameKey> {
+        let records = self.machines.values().flat_map(|machine| machine.records.values());
+        let mut names: BTreeSet<_> =
+            records.filter(|it| matches!(it.claim.need, Need::Failed(_))).map(|record| record.name).collect();
+        names.retain(|name| self.file_of(*name).is_some_and(|file| self.halting(*name, file).is_some()));
+        names
     }
 
     /// Returns the machine in whose turn a file's latest version has failed.
@@ -120,15 +140,23 @@ impl Roster {
     pub(crate) fn halt(&self, file: &FileId) -> Option<String> {
         let key = self.key_of_file(file)?;
         let failed = &self.halting(key, file)?.name;
-        let is_waiting = |it: &DeploymentReport| it.claim.need == Need::Wanted || it.candidate().is_some();
-        self.deploying(key, file).find(|(_, it)| it.is_online() && it.records.get(&key).is_some_and(is_waiting))?;
+        let is_waiting = |(_, machine): &(_, &Machine)| {
+            let waits = |it: &DeploymentReport| {
+                it.claim.need == Need::Wanted || it.candidate().is_some() || machine.is_held_up(it)
+            };
+            machine.is_online() && machine.records.get(&key).is_some_and(waits)
+        };
+        let (_, waiting) = self.deploying(key, file).find(is_waiting)?;
         let latest = self.index.latest(file)?;
-        Some(printable(&format!(
-            "v{version} does not work on {failed}, so no further machine changes to it; to change them all at once, run \
-             `grapevine rollback {name} --to {version} --now`",
-            version = latest.version,
-            name = latest.name,
-        )))
+        let FileUpdate { version, name, .. } = &**latest;
+        let remedy = if waiting.records.get(&key)?.is_configuration() {
+            format!("push a correction, or run `grapevine rollback {name}`")
+        } else if waiting.has_only(latest) && waiting.records.get(&key)?.candidate().is_none() {
+            format!("correct its deployment, or run `grapevine machines hold {failed}`")
+        } else {
+            format!("to change them all at once, run `grapevine rollback {name} --to {version} --now`")
+        };
+        Some(printable(&format!("v{version} does not work on {failed}, so no further machine changes to it; {remedy}")))
     }
 
     /// Describes the held machines that deploy a name.

@@ -38,6 +38,8 @@ pub struct Request {
     /// request is a retry: the file must still have this candidate, and a policy.
     pub supersedes: Option<ContentHash>,
     pub staging: Staging,
+    /// The policy of the name's services, which applies unless the file has its own.
+    pub default_policy: Option<Policy>,
     /// Ignored for [`Target::File`], which keeps its readers.
     pub readers: Readers,
     pub note: Note,
@@ -128,6 +130,7 @@ impl Request {
             precondition: Precondition::ANY,
             supersedes: None,
             staging: Staging::Obey,
+            default_policy: None,
             readers: Readers::Inherit,
             note: Note::default(),
             promotes: None,
@@ -268,6 +271,9 @@ impl StoreInner {
             }
         };
         if let Outcome { file, effect: Effect::Created | Effect::Updated, .. } = committed.value() {
+            if latest.is_none() && request.staging == Staging::Bypass {
+                rollouts::set_urgent(sql, &file.id, true)?;
+            }
             let exposed_until = readers::exposed_until(sql, latest.as_ref(), file, readers.as_ref())?;
             notes::add_for_version(sql, &file.id, file.version, &Note { exposed_until, ..request.note.clone() })?;
             readers.iter().try_for_each(|labels| readers::set(sql, file, labels))?;

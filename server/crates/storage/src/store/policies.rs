@@ -169,7 +169,7 @@ fn save(sql: &dyn Sql, record: &PolicyRecord, policy: Option<&Policy>) -> Result
     remove(sql, file)?;
     let json = serde_json::to_string(record).map_err(encoding_error)?;
     sql.submit("INSERT INTO meta (key, value) VALUES (?1, ?2)", params![key(file), json])?;
-    let Some(policy) = policy else { return sql.submit("DELETE FROM turns WHERE file = ?1", params![file.as_str()]) };
+    let Some(policy) = policy else { return Ok(()) };
     let json = serde_json::to_string(policy).map_err(encoding_error)?;
     sql.submit("INSERT INTO policies (file, policy) VALUES (?1, ?2)", params![file.as_str(), json])
 }

@@ -70,19 +70,23 @@ impl Store {
     }
 
     /// Changes a file's rollout and turns, given the database's time, and publishes the candidate if it has passed.
-    /// Returns the result and that time.
+    /// Returns the result and that time. A change that may grant a turn lists the other files of the file's services.
     #[doc(hidden)] // internal
     pub async fn coordinate(
         &self,
         file: FileId,
+        siblings: Vec<FileId>,
         change: impl FnOnce(&mut Coordination, u64) + Send + 'static,
     ) -> Result<(Coordination, u64), StoreError> {
         let stepped = self.change(None, move |inner, sql| {
+            // Two hosts must not give the same slot to different names.
+            sql.lock(format_args!("turns"))?;
             metadata::lock_file(sql, &file)?;
             let before = Coordination {
                 rollout: load(sql, &file)?,
                 policy: policies::load(sql, &file)?,
                 turns: turns::load(sql, &file)?,
+                sibling_turns: siblings.iter().map(|file| turns::load(sql, file)).collect::<Result<_, _>>()?,
             };
             let mut after = before.clone();
             let latest = metadata::latest(sql, &file)?;
@@ -178,10 +182,10 @@ impl StoreInner {
 
 /// Records whether a commit to a file had `--now`.
 pub(super) fn set_urgent(sql: &dyn Sql, file: &FileId, is_urgent: bool) -> Result<(), DbError> {
-    if policies::load(sql, file)?.is_none() {
+    let mut turns = turns::load(sql, file)?;
+    if !is_urgent && turns.urgent_until_ms == 0 {
         return Ok(());
     }
-    let mut turns = turns::load(sql, file)?;
     turns.set_urgent(is_urgent, sql.now_ms()?);
     turns::save(sql, file, &turns)
 }

@@ -1,4 +1,4 @@
-//! Stores the turns of files that have a policy, and the holds of machines. Internal.
+//! Stores the turns of files, and the holds of machines. Internal.
 
 use std::collections::BTreeMap;
 
@@ -15,8 +15,10 @@ use crate::store::{Store, policies};
 /// All that the next step of the rollouts and turns depends on.
 #[derive(Debug, Default)]
 pub struct Agenda {
-    /// The files that have a policy or an active rollout. An inactive one is left out.
+    /// The files that have a policy, turns or an active rollout. An inactive one is left out.
     pub files: BTreeMap<FileId, Coordination>,
+    /// For each file that has had a rollout, whether that is open, or aborted and not yet discarded.
+    pub unsettled: BTreeMap<FileId, bool>,
     pub holds: Vec<(PeerId, Hold)>,
     pub policies: BTreeMap<FileId, PolicyRecord>,
     pub now_ms: u64,
@@ -27,23 +29,29 @@ impl Store {
     pub async fn agenda(&self) -> Result<Agenda, StoreError> {
         let read = |sql: &dyn Sql| {
             let mut files: BTreeMap<FileId, Coordination> = BTreeMap::new();
-            let select =
-                "SELECT p.file, p.policy, coalesce(t.turns, ?1) FROM policies p LEFT JOIN turns t ON t.file = p.file";
-            let none = serde_json::to_string(&Turns::default()).map_err(encoding_error)?;
-            sql.for_each(select, params![none], &mut |row| {
-                files.insert(
-                    row.parsed(0)?,
-                    Coordination { rollout: None, policy: Some(row.json(1)?), turns: row.json(2)? },
-                );
+            sql.for_each("SELECT file, policy FROM policies", &[], &mut |row| {
+                files.entry(row.parsed(0)?).or_default().policy = Some(row.json(1)?);
                 Ok(())
             })?;
+            sql.for_each("SELECT file, turns FROM turns", &[], &mut |row| {
+                files.entry(row.parsed(0)?).or_default().turns = row.json(1)?;
+                Ok(())
+            })?;
+            let state = |row: &dyn Row| Ok((row.parsed(0)?, row.get::<String>(1)? != "ended"));
+            let unsettled = sql.all("SELECT file, state FROM rollouts", &[], state)?.into_iter().collect();
             sql.for_each("SELECT file, rollout FROM rollouts WHERE is_active = 1", &[], &mut |row| {
                 files.entry(row.parsed(0)?).or_default().rollout = Some(row.json(1)?);
                 Ok(())
             })?;
             let holds =
                 sql.all("SELECT machine, hold FROM holds", &[], |row: &dyn Row| Ok((row.parsed(0)?, row.json(1)?)))?;
-            Ok::<_, DbError>(Agenda { files, holds, policies: policies::records(sql)?, now_ms: sql.now_ms()? })
+            Ok::<_, DbError>(Agenda {
+                files,
+                unsettled,
+                holds,
+                policies: policies::records(sql)?,
+                now_ms: sql.now_ms()?,
+            })
         };
         Ok(self.db.read(read).await?)
     }
@@ -73,6 +81,9 @@ pub(super) fn load(sql: &dyn Sql, file: &FileId) -> Result<Turns, DbError> {
 }
 
 pub(super) fn save(sql: &dyn Sql, file: &FileId, turns: &Turns) -> Result<(), DbError> {
+    if *turns == Turns::default() {
+        return sql.submit("DELETE FROM turns WHERE file = ?1", params![file.as_str()]);
+    }
     let upsert = "INSERT INTO turns (file, turns) VALUES (?1, ?2) ON CONFLICT (file) DO UPDATE SET turns = ?2";
     sql.submit(upsert, params![file.as_str(), serde_json::to_string(turns).map_err(encoding_error)?])
 }

@@ -1,113 +1,295 @@
 //! The one sequence that changes the running release, for a version, a trial and a revert alike.
 //!
 //! The intent is saved before the symlink moves. A restart then repeats a version's steps from the swap, so its
-//! commands run at least once, and reverts an unconfirmed trial.
+//! commands run at least once, and reverts a trial that has not reached its reload's end.
 
 use std::future::pending;
 
 use grapevine_control::wire::deploy_report::{Activity, Health};
-use grapevine_control::wire::deploy_state::{State, TrialRelease, TrialStep};
-use grapevine_control::wire::trial::Progress;
-use shared::gossip::runtime::millis;
+use grapevine_control::wire::deploy_state::State;
 use shared::wire::deployment::{DeploymentState, Release};
-use tracing::{info, warn};
+use tracing::info;
 
-use crate::deploy::sequence::Sequence;
-use crate::deploy::sequence::guard::{Purpose, Stop};
+use crate::deploy::sequence::guard::{Change, Purpose, Stop};
 use crate::deploy::sequence::host::{Host, Task};
+use crate::deploy::sequence::{Id, Member, Sequence};
 use crate::hook::Step;
 
 /// Number of restarts in a row after which a reload is taken to be their cause.
 const MAX_RESTARTS: u32 = 3;
 
 impl<H: Host> Sequence<H> {
-    /// Makes the service run `release`. Without `unpacked`, the release is a retained one that has passed its check.
-    pub(super) async fn change(
-        &mut self,
-        purpose: &Purpose,
-        release: &Release,
-        unpacked: Option<&H::Unpacked>,
-    ) -> Result<(), Stop> {
-        self.activity = if matches!(purpose, Purpose::Revert) { Activity::Reverting } else { Activity::Activating };
-        self.publish();
-        let result = async {
-            if let Some(unpacked) = unpacked {
-                self.check(purpose, release, unpacked).await?;
-            }
-            // A `drain` that needs the service must not keep a failed release in place.
-            if let Err(message) = self.drain(release).await
-                && (self.health == Health::Passed || (self.health == Health::Unknown && unpacked.is_some()))
-            {
-                return Err(Stop::Failed(message));
-            }
-            if let Some(unpacked) = unpacked {
-                self.seal(purpose, release, unpacked).await?;
-            }
-            self.save_intent(purpose, release).await?;
-            self.swap(Some(release), unpacked.is_none()).await?;
-            self.on_probation = unpacked.cloned();
-            self.reload(purpose, release).await?;
-            self.await_health(purpose, release).await?;
-            self.review_turn().await;
-            self.soak(purpose, release).await?;
-            self.settle(purpose, release).await
-        };
-        let result = result.await;
-        // No health check follows, but another deployment may be serving.
-        if self.state.must_undrain && self.linked().is_none() {
-            drop(self.undrain(release).await);
-        }
-        self.activity = Activity::Idle;
-        self.must_prune = true;
-        if self.state.restarts > 0 {
-            self.insist(State { restarts: 0, ..self.state.clone() }).await;
-        }
+    /// Makes the service run a release. Without `unpacked`, the release is a retained one that has passed its check.
+    pub(super) async fn change(&mut self, change: &Change, unpacked: Option<&H::Unpacked>) -> Result<(), Stop> {
+        let id = change.id;
+        let is_revert = matches!(change.purpose, Purpose::Revert);
+        self[id].activity = if is_revert { Activity::Reverting } else { Activity::Activating };
+        self.publish_one(id);
+        let result = self.take_steps(change, unpacked).await;
+        self.undrain_unlinked(id, &change.release).await;
+        let member = &mut self[id];
+        member.activity = Activity::Idle;
+        member.is_reloading = false;
+        member.must_prune = true;
+        member.amend(|state| state.restarts = 0).await;
         result
     }
 
-    async fn check(&mut self, purpose: &Purpose, release: &Release, unpacked: &H::Unpacked) -> Result<(), Stop> {
-        if let Some(linked) = self.linked() {
-            self.host.perform(Task::Secure(linked.clone())).await?;
+    async fn take_steps(&mut self, change: &Change, unpacked: Option<&H::Unpacked>) -> Result<(), Stop> {
+        let Change { id, ref release, ref purpose } = *change;
+        let inherited = self.inherit(id).await;
+        if let Some(unpacked) = unpacked {
+            inherited?;
+            self.check(change, unpacked).await?;
         }
-        self.host.perform(Task::Share(release.clone())).await?;
-        let cancel = async { drop(self.wait(purpose, release, u64::MAX).await) };
-        let checked = self.host.run(Step::Check, release, cancel).await;
-        if self.target.deployment.check.is_some() {
-            self.host.perform(Task::Protect(unpacked.clone())).await?;
+        let can_start = self.missing(id).is_empty();
+        if can_start
+            && let Err(message) = self.drain(id, release).await
+            && self.needs_drain(id, unpacked.is_some())
+        {
+            return Err(Stop::Failed(message));
         }
-        self.proceed(purpose, release)?;
-        Ok(checked.map_err(|fault| fault.message)?)
-    }
-
-    /// Waits for the service's other deployments, and takes the machine out of its load balancer. The next health check
-    /// that passes puts it back.
-    pub(super) async fn drain(&mut self, next: &Release) -> Result<(), String> {
-        self.host.perform(Task::LockService).await?;
-        if self.target.drain.is_none() || self.is_drained {
+        if let Some(unpacked) = unpacked {
+            self.proceed(Some(change))?;
+            self[id].seal(unpacked).await?;
+        }
+        self[id].save_intent(purpose, release).await?;
+        self.swap(id, Some(release), unpacked.is_none()).await?;
+        self[id].on_probation = unpacked.cloned();
+        // Again, because the service has kept running at the other path.
+        drop(self.inherit(id).await);
+        if !can_start {
             return Ok(());
         }
-        self.insist(State { must_undrain: true, ..self.state.clone() }).await;
-        self.health_due_ms = 0;
-        match self.host.run(Step::Drain, self.linked().unwrap_or(next), pending()).await {
-            Ok(()) => self.is_drained = true,
-            // The service may not have started yet.
-            Err(_) if self.linked().is_none() => {}
-            Err(fault) => return Err(fault.message),
+        self.reload(change).await?;
+        self.await_health(change).await?;
+        match purpose {
+            Purpose::Version => self.accept(id, release.clone()).await,
+            Purpose::Revert if self[id].health == Health::Passed => self[id].log_live(release),
+            Purpose::Revert | Purpose::Trial(..) => {}
         }
         Ok(())
     }
 
+    /// Brings the shared data over from the name's other path.
+    pub(super) async fn inherit(&self, id: Id) -> Result<(), String> {
+        for twin in self.twins(id).into_iter().map(|twin| &self[twin]) {
+            if let Some(linked) = twin.linked() {
+                twin.host.perform(Task::Secure(linked.clone())).await?;
+            }
+            self[id].host.perform(Task::Inherit(twin.target.deployment.path.clone())).await?;
+        }
+        Ok(())
+    }
+
+    async fn check(&self, change: &Change, unpacked: &H::Unpacked) -> Result<(), Stop> {
+        let member = &self[change.id];
+        if let Some(linked) = member.linked() {
+            member.host.perform(Task::Secure(linked.clone())).await?;
+        }
+        member.host.perform(Task::Share(change.release.clone())).await?;
+        let cancel = async { drop(self.wait(Some(change), u64::MAX).await) };
+        let checked = member.host.run(Step::Check, &change.release, cancel).await;
+        if member.target.deployment.check.is_some() {
+            member.host.perform(Task::Protect(unpacked.clone())).await?;
+        }
+        self.proceed(Some(change))?;
+        Ok(checked.map_err(|fault| fault.message)?)
+    }
+
+    /// Points the symlink at `release`, and brings the shared directory up to date before the service reads it.
+    async fn swap(&mut self, id: Id, release: Option<&Release>, is_retained: bool) -> Result<(), String> {
+        let member = &mut self[id];
+        if let Some(unpacked) = member.on_probation.take() {
+            member.attempt_task(Task::Protect(unpacked)).await;
+        }
+        let former = member.linked().cloned();
+        // Again afterwards, because the service keeps running meanwhile.
+        if let Some(former) = former.clone() {
+            member.attempt_task(Task::Secure(former)).await;
+        }
+        let swapped = member.host.perform(Task::Swap(release.cloned())).await;
+        member.link = member.host.observe().await;
+        swapped?;
+        member.health = Health::Unknown;
+        member.is_reloaded = false;
+        member.is_reloading = release.is_some();
+        self.health_due_ms = 0;
+        self.publish();
+        let member = &self[id];
+        if let Some(former) = former {
+            member.attempt_task(Task::Secure(former)).await;
+        }
+        if is_retained && let Some(release) = release {
+            member.attempt_task(Task::Secure(release.clone())).await;
+        }
+        if is_retained && let Some(rejected) = &member.state.releases.previous {
+            member.attempt_task(Task::Unseed(rejected.clone())).await;
+        }
+        // A first release stays linked even if it fails.
+        if !member.has_run() && release.is_some() {
+            member.attempt_task(Task::KeepSeeds).await;
+        }
+        Ok(())
+    }
+
+    async fn reload(&mut self, change: &Change) -> Result<(), Stop> {
+        let id = change.id;
+        let is_revert = matches!(change.purpose, Purpose::Revert);
+        for other in self.ids() {
+            if self.is_checked(other) && (self[other].health == Health::Passed || self.must_pass(id, other)) {
+                self[other].health = Health::Unknown;
+            }
+            if other != id {
+                self[other].participation.interrupt_soak();
+            }
+        }
+        self.publish();
+        // At a first start, the other names have only been linked.
+        let is_due = |other: &Id| {
+            let is_first = !self[*other].has_run() && self[*other].state.releases.pending.is_some();
+            *other == id || (is_first && self[*other].linked().is_some() && !self[*other].is_active())
+        };
+        let due: Vec<_> = self.family(id).filter(is_due).collect();
+        let reloaded = self.run_reloads(id, &due).await;
+        self.begin_start(id);
+        reloaded?;
+        for other in due {
+            self[other].is_reloaded = true;
+        }
+        self[id].is_reloading = false;
+        if is_revert {
+            // A restart need not reload it again.
+            let finish = |state: &mut State| {
+                state.releases.pending.take_if(|pending| Some(&*pending) == state.releases.live.as_ref());
+                state.restarts = 0;
+            };
+            self[id].amend(finish).await;
+        } else if let Purpose::Trial(_, soak) = change.purpose {
+            self[id].amend(|state| state.trial.iter_mut().for_each(|trial| trial.soak = Some(soak))).await;
+        }
+        self.publish();
+        Ok(())
+    }
+
+    async fn run_reloads(&mut self, id: Id, due: &[Id]) -> Result<(), String> {
+        let is_revert = self[id].activity == Activity::Reverting;
+        if self[id].state.restarts >= MAX_RESTARTS {
+            let has_failed = !is_revert && self[id].state.releases.live.is_some();
+            let message = format!("reload: the peer restarted {MAX_RESTARTS} times before it finished");
+            return if has_failed { Err(message) } else { Ok(()) };
+        }
+        // A fleet configuration has a built-in reload.
+        let runners = if due == [id] { vec![id] } else { self.distinct(Step::Reload, due.iter().copied()) };
+        for runner in runners {
+            let Some(release) = self[runner].linked() else { continue };
+            if let Err(fault) = self[runner].host.run(Step::Reload, release, pending()).await {
+                if is_revert {
+                    self[id].health = Health::ReloadFailed(fault.headline);
+                }
+                return Err(fault.message);
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the linked release, which works, the live one.
+    pub(super) async fn accept(&mut self, id: Id, release: Release) {
+        // The service has left the former path, so a return to it is a first release again.
+        for twin in self.twins(id) {
+            let leave = |state: &mut State| {
+                let left = state.trial.take().map(|trial| trial.release).or(state.releases.live.take());
+                state.releases =
+                    DeploymentState { previous: left.or(state.releases.previous.take()), ..Default::default() };
+                state.replaced = None;
+            };
+            if self[twin].target.removal.is_some() {
+                self[twin].amend(leave).await;
+            }
+        }
+        let member = &mut self[id];
+        member.attempt_task(Task::KeepSeeds).await;
+        let DeploymentState { live, previous, pending } = member.state.releases.clone();
+        let previous = live.or(pending.filter(|pending| pending.dir != release.dir)).or(previous);
+        let releases = DeploymentState { live: Some(release.clone()), previous, pending: None };
+        let name = Some(member.target.name().to_string());
+        let mut state = State { releases, rejected: None, trial: None, restarts: 0, name, ..member.state.clone() };
+        // A candidate that has failed here may yet be promoted.
+        state.failed_trial.take_if(|it| it.rejection.version <= release.version);
+        member.insist(state).await;
+        member.on_probation = None;
+        member.drift = None;
+        member.must_prune = true;
+        member.log_live(&release);
+    }
+
+    /// Adopts `state`, and leaves `failed` for the release that ran before it, if there is one. `failed` stays on disk,
+    /// because its workers may still be finishing.
+    pub(super) async fn revert(&mut self, id: Id, failed: Release, state: State) {
+        let DeploymentState { live, previous, pending } = state.releases.clone();
+        let base = live.clone().or(pending.filter(|pending| pending.dir != failed.dir));
+        // After a crash, the symlink may still lead to the candidate that `failed` was to replace.
+        let former = self[id].linked().filter(|linked| Some(*linked) != base.as_ref()).cloned().unwrap_or(failed);
+        let previous = if base.as_ref() == Some(&former) { previous } else { Some(former.clone()) };
+        let releases = DeploymentState { live, previous, pending: base.clone() };
+        self[id].health = Health::Unknown;
+        self.seize_turn(id);
+        let stand_in = if base.is_none() { self.stand_in(id) } else { None };
+        if let Some((other, release)) = &stand_in {
+            drop(self.drain(id, &former).await);
+            if self[*other].is_live(release) {
+                self[*other].amend(|state| state.releases.pending = Some(release.clone())).await;
+            }
+        }
+        self[id].insist(State { releases, trial: None, restarts: 0, ..state }).await;
+        // A failure leaves the base pending, so the next attempt repeats and reports it.
+        if let Some(base) = base {
+            return drop(self.change(&self.change_to(id, base), None).await);
+        }
+        drop(self.swap(id, None, true).await);
+        match stand_in {
+            Some((other, release)) => self.restart(other, release).await,
+            None => self.undrain_unlinked(id, &former).await,
+        }
+    }
+
+    /// Returns the deployment whose reload makes the service forget a name that is no longer linked.
+    fn stand_in(&self, id: Id) -> Option<(Id, Release)> {
+        let others = self.twins(id).into_iter().chain(self.family(id)).chain(self.ids());
+        let mut running = others.filter(|other| *other != id && self[*other].has_run());
+        running.find_map(|other| Some((other, self[other].linked()?.clone())))
+    }
+
+    /// Reloads the service with the release that a deployment has linked.
+    async fn restart(&mut self, id: Id, release: Release) {
+        let change = Change { id, release, purpose: Purpose::Revert };
+        self[id].activity = Activity::Reverting;
+        self[id].participation.interrupt_soak();
+        drop(self.inherit(id).await);
+        if self.reload(&change).await.is_ok() {
+            drop(self.await_health(&change).await);
+        } else {
+            self[id].pursuit.restart();
+        }
+        self[id].activity = Activity::Idle;
+    }
+
+    pub(super) fn change_to(&self, id: Id, release: Release) -> Change {
+        Change { id, purpose: if self[id].is_live(&release) { Purpose::Revert } else { Purpose::Version }, release }
+    }
+}
+
+impl<H: Host> Member<H> {
     /// Lets a new release supply the shared paths that nothing else has, in place of a candidate that it replaces.
-    async fn seal(&mut self, purpose: &Purpose, release: &Release, unpacked: &H::Unpacked) -> Result<(), Stop> {
-        self.proceed(purpose, release)?;
-        if let Some(trial) = self.begun_trial() {
+    async fn seal(&self, unpacked: &H::Unpacked) -> Result<(), String> {
+        if let Some(trial) = &self.state.trial {
             self.attempt_task(Task::Secure(trial.release.clone())).await;
             self.attempt_task(Task::Unseed(trial.release.clone())).await;
         }
-        Ok(self.host.perform(Task::Seal(unpacked.clone())).await?)
+        self.host.perform(Task::Seal(unpacked.clone())).await
     }
 
-    async fn save_intent(&mut self, purpose: &Purpose, release: &Release) -> Result<(), Stop> {
+    async fn save_intent(&mut self, purpose: &Purpose, release: &Release) -> Result<(), String> {
         let mut state = self.state.clone();
         if let Some(replaced) = state.trial.take() {
             self.participation.has_left |= replaced.rollout == self.participation.rollout();
@@ -118,9 +300,15 @@ impl<H: Host> Sequence<H> {
         }
         if state.releases.pending.as_ref() != Some(release) {
             state.restarts = 0;
+            // Half of a fix has been linked in place of the live release, and may have workers.
+            let is_half_a_fix =
+                |it: &Release| state.releases.live.is_some() && !self.is_live(it) && self.link.leads_to(it);
+            state.replaced = state.releases.pending.clone().filter(is_half_a_fix).or(state.replaced);
         }
-        if let Purpose::Trial { trial, .. } = purpose {
+        self.participation.interrupt_soak();
+        if let Purpose::Trial(trial, soak) = purpose {
             state.trial = Some(trial.clone());
+            self.participation.lease = Some(soak.attempt);
         } else {
             let replaced = state.releases.pending.replace(release.clone());
             // A first release that has failed is still linked, and may have workers.
@@ -135,121 +323,8 @@ impl<H: Host> Sequence<H> {
         Ok(())
     }
 
-    /// Points the symlink at `release`, and brings the shared directory up to date before the service reads it.
-    async fn swap(&mut self, release: Option<&Release>, is_retained: bool) -> Result<(), String> {
-        if let Some(unpacked) = self.on_probation.take() {
-            self.attempt_task(Task::Protect(unpacked)).await;
-        }
-        let former = self.linked().cloned();
-        // Again afterwards, because the service keeps running meanwhile.
-        if let Some(former) = former.clone() {
-            self.attempt_task(Task::Secure(former)).await;
-        }
-        let swapped = self.host.perform(Task::Swap(release.cloned())).await;
-        self.link = self.host.observe().await;
-        swapped?;
-        self.health = Health::Unknown;
-        self.passed_ms = None;
-        self.health_due_ms = 0;
-        self.publish();
-        if let Some(former) = former {
-            self.attempt_task(Task::Secure(former)).await;
-        }
-        if is_retained && let Some(release) = release {
-            self.attempt_task(Task::Secure(release.clone())).await;
-        }
-        if is_retained && let Some(rejected) = &self.state.releases.previous {
-            self.attempt_task(Task::Unseed(rejected.clone())).await;
-        }
-        // A first release stays linked even if it fails.
-        if self.state.releases.live.is_none() && self.begun_trial().is_none() && release.is_some() {
-            self.attempt_task(Task::KeepSeeds).await;
-        }
-        Ok(())
-    }
-
-    async fn reload(&mut self, purpose: &Purpose, release: &Release) -> Result<(), Stop> {
-        let is_revert = matches!(purpose, Purpose::Revert);
-        if self.state.restarts < MAX_RESTARTS {
-            if let Err(fault) = self.host.run(Step::Reload, release, pending()).await {
-                if is_revert {
-                    self.health = Health::ReloadFailed(fault.headline);
-                }
-                return Err(Stop::Failed(fault.message));
-            }
-        } else if !is_revert && self.state.releases.live.is_some() {
-            return Err(Stop::Failed(format!("reload: the peer restarted {MAX_RESTARTS} times before it finished")));
-        }
-        self.starting_until_ms = Some(self.host.now_ms().saturating_add(millis(self.target.deployment.timeout)));
-        if is_revert {
-            // A restart need not reload it again.
-            let releases = DeploymentState { pending: None, ..self.state.releases.clone() };
-            self.insist(State { releases, restarts: 0, ..self.state.clone() }).await;
-        }
-        Ok(())
-    }
-
-    async fn settle(&mut self, purpose: &Purpose, release: &Release) -> Result<(), Stop> {
-        match purpose {
-            Purpose::Trial { trial, attempt, .. } => {
-                let trial = TrialRelease { step: TrialStep::Confirmed { attempt: *attempt }, ..trial.clone() };
-                self.save(State { trial: Some(trial), ..self.state.clone() }).await?;
-                self.set_progress(Progress::Healthy { attempt: *attempt });
-            }
-            Purpose::Version => self.accept(release.clone()).await,
-            Purpose::Revert | Purpose::Watch(_) if self.health == Health::Passed => self.log_live(release),
-            Purpose::Revert | Purpose::Watch(_) => {}
-        }
-        Ok(())
-    }
-
-    /// Makes the linked release, which works, the live one.
-    pub(super) async fn accept(&mut self, release: Release) {
-        self.attempt_task(Task::KeepSeeds).await;
-        let DeploymentState { live, previous, pending } = self.state.releases.clone();
-        let previous = live.or(pending.filter(|pending| pending.dir != release.dir)).or(previous);
-        let releases = DeploymentState { live: Some(release.clone()), previous, pending: None };
-        let state = self.state.clone();
-        // A candidate that has failed here may yet be promoted.
-        let failed_trial = self.state.failed_trial.clone().filter(|it| it.rejection.version > release.version);
-        self.insist(State { releases, rejected: None, trial: None, failed_trial, restarts: 0, ..state }).await;
-        self.on_probation = None;
-        self.drift = None;
-        self.must_prune = true;
-        self.log_live(&release);
-    }
-
     fn log_live(&self, release: &Release) {
         let deployment = &self.target.deployment;
         info!("[Deploy] {} v{} is live at {}", deployment.name, release.version, deployment.path.display());
-    }
-
-    /// Adopts `state`, and leaves `failed` for the release that ran before it. `failed` stays on disk, because its
-    /// workers may still be finishing.
-    pub(super) async fn revert(&mut self, failed: Release, state: State) {
-        let DeploymentState { live, pending, .. } = state.releases.clone();
-        let base = live.clone().or(pending);
-        // After a crash, the symlink may still lead to the candidate that `failed` was to replace.
-        let former = self.linked().filter(|linked| Some(*linked) != base.as_ref()).cloned().unwrap_or(failed);
-        let releases = DeploymentState { live, previous: Some(former), pending: base.clone() };
-        self.health = Health::Unknown;
-        self.seize_turn();
-        self.insist(State { releases, trial: None, restarts: 0, ..state }).await;
-        // A failure leaves the base pending, so the next attempt repeats and reports it.
-        match base {
-            Some(base) => drop(self.change(&self.purpose_of(&base), &base, None).await),
-            None => drop(self.swap(None, true).await),
-        }
-    }
-
-    pub(super) fn purpose_of(&self, release: &Release) -> Purpose {
-        if self.is_live(release) { Purpose::Revert } else { Purpose::Version }
-    }
-
-    /// Performs a task whose failure must not stop the sequence.
-    async fn attempt_task(&self, task: Task<H::Unpacked>) {
-        if let Err(message) = self.host.perform(task).await {
-            warn!("[Deploy] {message}");
-        }
     }
 }

@@ -1,18 +1,16 @@
-//! Runs the health check: while a release starts, during its soak, and for as long as it stays.
+//! Runs the service's health checks: while a release starts, during its soak, and for as long as it stays.
+//!
+//! A declared service has one check. Converted tables each have their own, and their own result.
 
-use std::future::pending;
 use std::time::Duration;
 
 use grapevine_base::timers::scaled;
-use grapevine_control::wire::deploy_report::Health;
-use grapevine_control::wire::deploy_state::State;
-use grapevine_control::wire::trial::Progress;
+use grapevine_control::wire::deploy_report::{Activity, Health};
 use shared::gossip::runtime::millis;
-use shared::wire::deployment::Release;
 
-use crate::deploy::sequence::Sequence;
-use crate::deploy::sequence::guard::{Purpose, Stop};
+use crate::deploy::sequence::guard::{Change, Purpose, Stop};
 use crate::deploy::sequence::host::{Fault, Host};
+use crate::deploy::sequence::{Id, Sequence};
 use crate::hook::Step;
 
 /// The pause between the checks of a service that is starting is a tenth of the time so far, within these limits.
@@ -28,171 +26,246 @@ const OVERDUE_MS: u64 = 5000;
 /// How long the workers of a failed release may still answer after the first pass of the release that replaces it.
 const OVERLAP_MS: u64 = 2000;
 
+/// The deployments whose check has failed.
+type Failures = Vec<(Id, Fault)>;
+
 impl<H: Host> Sequence<H> {
-    /// Runs the check once, and `undrain` if it passes. The outer error means that it was cancelled.
-    async fn probe(&mut self, purpose: &Purpose, release: &Release) -> Result<Result<(), Fault>, Stop> {
-        let started_ms = self.host.now_ms();
+    /// Returns whether the service runs the deployment's linked release, as far as that is known.
+    pub(super) fn is_checked(&self, id: Id) -> bool {
+        self[id].is_active() && !self.is_superseded(id)
+    }
+
+    /// Returns whether the name is linked at its new path. A symlink from an earlier use of that path does not count.
+    pub(super) fn is_superseded(&self, id: Id) -> bool {
+        let is_linked = |twin: Id| {
+            self[twin].linked().is_some() && (self[twin].has_run() || self[twin].state.releases.pending.is_some())
+        };
+        self[id].target.removal.is_some() && self.twins(id).into_iter().any(is_linked)
+    }
+
+    /// Returns the deployment in whose release the check of `id` runs.
+    fn judge(&self, id: Id) -> Id {
+        self.family(id).find(|other| self[*other].linked().is_some() && !self.is_superseded(*other)).unwrap_or(id)
+    }
+
+    /// Returns whether the check of `id` has never passed. A former path is judged by its service's new check.
+    pub(super) fn is_unproven(&self, id: Id) -> bool {
+        self[id].is_check_unproven() || (self[id].target.removal.is_some() && self[self.judge(id)].is_check_unproven())
+    }
+
+    /// Returns whether a change of `id` needs the check of `other` to pass. A table that was failing before does not count.
+    pub(super) fn must_pass(&self, id: Id, other: Id) -> bool {
+        let was_passing = self[other].state.passed_check.is_some() && !self[other].is_check_unproven();
+        id == other || self[id].target.is_declared_with(&self[other].target) || was_passing
+    }
+
+    /// Tolerates failed checks for the timeout of `id`.
+    pub(super) fn begin_start(&mut self, id: Id) {
+        self.starting_until_ms = self.now_ms().saturating_add(millis(self[id].target.deployment.timeout));
+    }
+
+    /// Runs each check of `subjects` once. Fails if it was cancelled.
+    async fn run_checks(&mut self, change: Option<&Change>, subjects: &[Id]) -> Result<Failures, Stop> {
+        let started_ms = self.now_ms();
         let overdue_ms = *self.unanswered_since_ms.get_or_insert(started_ms) + OVERDUE_MS.max(2 * self.health_took_ms);
         let mut is_overdue = false;
-        let cancel = async {
-            if self.wait(purpose, release, overdue_ms).await.is_ok() {
-                is_overdue = true;
-                self.host.report(self.report(&self.health.clone().max(Health::Unknown)));
-                drop(self.wait(purpose, release, u64::MAX).await);
+        let mut judges: Vec<_> = subjects.iter().map(|id| self.judge(*id)).collect();
+        judges.sort_by_key(|judge| judge.0);
+        judges.dedup();
+        let mut failures = Vec::new();
+        for judge in judges {
+            let Some(release) = self[judge].linked() else { continue };
+            let cancel = async {
+                if self.wait(change, overdue_ms).await.is_ok() {
+                    is_overdue = true;
+                    for id in subjects {
+                        self[*id].host.report(self.report(*id, &self[*id].health.clone().max(Health::Unknown)));
+                    }
+                    drop(self.wait(change, u64::MAX).await);
+                }
+            };
+            if let Err(fault) = self[judge].host.run(Step::Health, release, cancel).await {
+                failures.extend(subjects.iter().filter(|id| self.judge(**id) == judge).map(|id| (*id, fault.clone())));
+                if self.proceed(change).is_err() {
+                    break;
+                }
             }
-        };
-        let mut result = self.host.run(Step::Health, release, cancel).await;
-        if result.is_ok() && self.state.must_undrain {
-            result = self.undrain_after_pass(release, started_ms).await;
         }
-        if is_overdue && self.health == Health::Passed {
-            self.health = Health::Unknown;
+        for id in subjects.iter().filter(|_| is_overdue) {
+            self[*id].health = self[*id].health.clone().max(Health::Unknown);
         }
-        if result.is_ok() {
-            self.health = Health::Passed;
-            self.proven_health.clone_from(&self.target.health);
-            self.passed_ms = Some(started_ms);
-            let overlap_ms = if self.begun_trial().is_some() { 0 } else { OVERLAP_MS };
-            self.starting_until_ms = self.starting_until_ms.min(Some(self.host.now_ms() + overlap_ms));
-            self.health_took_ms = self.host.now_ms() - started_ms;
+        if failures.is_empty() {
+            self.health_took_ms = self.now_ms() - started_ms;
         } else {
-            self.proceed(purpose, release)?;
+            self.proceed(change)?;
         }
         self.unanswered_since_ms = None;
-        self.schedule_health();
-        self.publish();
-        Ok(result)
+        Ok(failures)
     }
 
-    /// Undrains after a health check that began at `started_ms`, unless that says nothing about the service any more.
-    async fn undrain_after_pass(&mut self, release: &Release, started_ms: u64) -> Result<(), Fault> {
-        if self.host.service().restarted_ms > Some(started_ms) {
-            let message = "another deployment is restarting the service".to_owned();
-            return Err(Fault { headline: message.clone(), message });
+    /// Checks the service once, undrains it if it has passed, and records each pass.
+    async fn probe(&mut self, change: Option<&Change>) -> Result<Failures, Stop> {
+        let started_ms = self.now_ms();
+        // A service may still work after a failed swap or reload. Its users get it back, but the failure stays on record.
+        let is_drained = |id: Id| self[id].state.must_undrain && self[id].linked().is_some() && !self.is_superseded(id);
+        let is_relevant =
+            |id: Id| self[id].health <= Health::Unknown || change.is_none_or(|it| self.must_pass(it.id, id));
+        let subjects: Vec<_> =
+            self.ids().filter(|id| is_drained(*id) || (self.is_checked(*id) && is_relevant(*id))).collect();
+        let drained: Vec<_> = self.ids().filter(|id| is_drained(*id)).collect();
+        let mut failures = self.run_checks(change, &subjects).await?;
+        let has_passed = |id: &Id, failures: &Failures| failures.iter().all(|(failed, _)| failed != id);
+        let is_well = |id: &Id| {
+            let has_evidence =
+                self[*id].is_active() || self[*id].target.has_health() || self[*id].health == Health::Passed;
+            has_evidence && has_passed(id, &failures)
+        };
+        let first = change.map(|it| it.id).or(subjects.first().copied());
+        if let Some(first) = first
+            && self.members.iter().any(|member| member.state.must_undrain)
+            && drained.iter().all(is_well)
+            && let Err(fault) = self.undrain(first, None).await
+        {
+            self.proceed(change)?;
+            failures.extend(drained.into_iter().map(|id| (id, fault.clone())));
         }
-        self.undrain(release).await
-    }
-
-    pub(super) async fn undrain(&mut self, release: &Release) -> Result<(), Fault> {
-        self.is_drained = false;
-        let undrained = self.host.run(Step::Undrain, release, pending()).await;
-        undrained.map_err(|fault| Fault { headline: format!("undrain: {}", fault.headline), ..fault })?;
-        self.insist(State { must_undrain: false, ..self.state.clone() }).await;
-        Ok(())
-    }
-
-    /// A service may still work after a failed swap or reload. Its users get it back, but the failure stays on record.
-    async fn undrain_after_failure(&mut self, purpose: &Purpose, release: &Release) {
-        let started_ms = self.host.now_ms();
-        let cancel = async { drop(self.wait(purpose, release, u64::MAX).await) };
-        let checked = self.host.run(Step::Health, release, cancel).await;
-        if checked.is_ok() && (self.target.has_health() || self.health == Health::Passed) {
-            drop(self.undrain_after_pass(release, started_ms).await);
+        failures.retain(|(id, _)| self.is_checked(*id));
+        for id in subjects {
+            if self.is_checked(id) && has_passed(&id, &failures) {
+                self.note_pass(id).await;
+            }
+        }
+        for id in self.ids() {
+            let is_well = failures.iter().all(|(failed, _)| !self.must_pass(id, *failed));
+            let is_held = self.is_held();
+            let passed_ms = if change.is_some() { self.now_ms() } else { started_ms };
+            self[id].advance_soak((is_well && !is_held).then_some(passed_ms)).await;
+        }
+        if failures.is_empty() {
+            let has_candidate = self.members.iter().any(|member| member.state.trial.is_some());
+            let is_trial = change.map_or(has_candidate, |it| matches!(it.purpose, Purpose::Trial(..)));
+            self.starting_until_ms = self.starting_until_ms.min(self.now_ms() + if is_trial { 0 } else { OVERLAP_MS });
         }
         self.schedule_health();
+        Ok(failures)
+    }
+
+    async fn note_pass(&mut self, id: Id) {
+        let member = &mut self[id];
+        member.health = Health::Passed;
+        if member.target.health.is_some() {
+            let fingerprint = member.target.health_fingerprint();
+            member.amend(|state| state.passed_check = Some(fingerprint)).await;
+        }
+        // A release that has stayed linked works once its service does, whichever name has completed that.
+        if member.activity == Activity::Idle
+            && member.state.trial.is_none()
+            && let Some(release) = member.state.releases.pending.clone().filter(|pending| !member.is_live(pending))
+        {
+            self.accept(id, release).await;
+            self[id].pursuit.restart();
+        }
+    }
+
+    /// A failure of a service that is starting decides nothing, but an earlier pass no longer counts.
+    fn void_passes(&mut self, failures: &Failures) {
+        for (id, _) in failures {
+            self[*id].health = self[*id].health.clone().max(Health::Unknown);
+        }
+    }
+
+    async fn note_failures(&mut self, failures: Failures) {
+        for (id, fault) in failures {
+            self[id].health = Health::Unhealthy(fault.headline);
+            if !self.is_unproven(id) {
+                self[id].amend(|state| state.passed_check = None).await;
+            }
+        }
     }
 
     fn schedule_health(&mut self) {
-        let pause_ms = if self.begun_trial().is_some() { CANDIDATE_INTERVAL_MS } else { millis(scaled(LIVE_INTERVAL)) };
-        let has_work = self.target.has_health() || self.state.must_undrain;
-        self.health_due_ms = if has_work { self.host.now_ms() + pause_ms } else { u64::MAX };
-    }
-
-    /// Repeats the check until it passes, or the deployment's timeout is over.
-    pub(super) async fn await_health(&mut self, purpose: &Purpose, release: &Release) -> Result<(), Stop> {
-        let started_ms = self.host.now_ms();
-        while let Err(fault) = self.probe(purpose, release).await? {
-            let now_ms = self.host.now_ms();
-            let elapsed_ms = now_ms - started_ms;
-            if elapsed_ms >= millis(self.target.deployment.timeout) {
-                return self.fail_health(purpose, fault);
-            }
-            let pause_ms = (elapsed_ms / 10).clamp(MIN_START_INTERVAL_MS, MAX_START_INTERVAL_MS);
-            self.wait(purpose, release, now_ms + pause_ms).await?;
-        }
-        Ok(())
-    }
-
-    /// A failure of the live release is only reported, because there is nothing to return to and its cause may be
-    /// elsewhere.
-    fn fail_health(&mut self, purpose: &Purpose, fault: Fault) -> Result<(), Stop> {
-        let must_stay = self.begun_trial().is_none() || self.is_held() || self.proven_health != self.target.health;
-        if matches!(purpose, Purpose::Revert | Purpose::Watch(_)) && must_stay {
-            self.health = Health::Unhealthy(fault.headline);
-            return Ok(());
-        }
-        self.health = Health::Unknown;
-        Err(Stop::Failed(fault.message))
-    }
-
-    async fn check_at(&mut self, at_ms: u64, purpose: &Purpose, release: &Release) -> Result<(), Stop> {
-        self.wait(purpose, release, at_ms).await?;
-        while let Err(fault) = self.probe(purpose, release).await? {
-            // Another deployment or a cancelled change has restarted the service, which has not come back yet.
-            let restarted_ms = self.host.service().restarted_ms.filter(|at_ms| Some(*at_ms) >= self.passed_ms);
-            let until_ms = restarted_ms.map(|at_ms| at_ms.saturating_add(millis(self.target.deployment.timeout)));
-            let now_ms = self.host.now_ms();
-            if Some(now_ms) >= until_ms.max(self.starting_until_ms) {
-                return self.fail_health(purpose, fault);
-            }
-            self.health = self.health.clone().max(Health::Unknown);
-            self.publish();
-            self.wait(purpose, release, now_ms + MIN_SOAK_INTERVAL_MS).await?;
-        }
-        Ok(())
-    }
-
-    /// Succeeds once a candidate has been healthy throughout its soak and the server has accepted that, or its trial
-    /// has ended while it works.
-    pub(super) async fn soak(&mut self, purpose: &Purpose, release: &Release) -> Result<(), Stop> {
-        let Purpose::Trial { attempt, soak_ms, .. } = *purpose else { return Ok(()) };
-        let interval_ms = (soak_ms / CHECKS_PER_SOAK).clamp(MIN_SOAK_INTERVAL_MS, CANDIDATE_INTERVAL_MS);
-        let end_ms = self.host.now_ms().saturating_add(soak_ms);
-        loop {
-            let now_ms = self.host.now_ms();
-            let at_ms = if now_ms < end_ms {
-                end_ms.min(now_ms + interval_ms)
-            } else {
-                self.set_progress(Progress::Healthy { attempt });
-                now_ms + CANDIDATE_INTERVAL_MS
-            };
-            match self.check_at(at_ms, purpose, release).await {
-                Ok(()) => {}
-                Err(Stop::Decided) => return Ok(()),
-                Err(stop) => return Err(stop),
-            }
-        }
-    }
-
-    /// Checks the live release or the confirmed candidate if that is due. Returns `false` if it was cancelled.
-    pub(super) async fn watch_health(&mut self) -> bool {
-        if self.host.now_ms() < self.health_due_ms {
-            return true;
-        }
-        let is_live = |it: &Release| self.is_live(it) && self.state.releases.pending.is_none();
-        let is_settled = self.linked().is_some_and(|it| self.begun_trial().is_some() || is_live(it));
-        let release = match self.linked() {
-            Some(release) if is_settled || self.state.must_undrain => release.clone(),
-            Some(_) | None => {
-                self.schedule_health();
-                return true;
+        let now_ms = self.now_ms();
+        let due_ms = |id: Id| {
+            let member = &self[id];
+            match (member.state.trial.as_ref(), member.participation.soak_end_ms) {
+                (Some(trial), Some(end_ms)) => {
+                    let interval_ms = trial.soak.map_or(0, |soak| soak.duration_ms / CHECKS_PER_SOAK);
+                    end_ms.min(now_ms + interval_ms.clamp(MIN_SOAK_INTERVAL_MS, CANDIDATE_INTERVAL_MS))
+                }
+                (Some(_), None) => now_ms + CANDIDATE_INTERVAL_MS,
+                _ if member.target.has_health() || member.state.must_undrain => now_ms + millis(scaled(LIVE_INTERVAL)),
+                _ => u64::MAX,
             }
         };
-        let wanted = self.host.wanted();
-        // The round that follows has more urgent work.
-        if wanted.revision != self.revision {
-            return false;
+        self.health_due_ms = self.ids().map(due_ms).fold(u64::MAX, u64::min);
+    }
+
+    /// Repeats the checks until they pass, or the deployment's timeout is over.
+    pub(super) async fn await_health(&mut self, change: &Change) -> Result<(), Stop> {
+        let started_ms = self.now_ms();
+        loop {
+            let mut failures = self.probe(Some(change)).await?;
+            self.void_passes(&failures);
+            self.publish();
+            failures.retain(|(id, _)| self.must_pass(change.id, *id));
+            failures.sort_by_key(|(id, _)| *id != change.id);
+            let Some((failed, fault)) = failures.first() else { return Ok(()) };
+            let now_ms = self.now_ms();
+            let elapsed_ms = now_ms - started_ms;
+            if elapsed_ms < millis(self[change.id].target.deployment.timeout) {
+                let pause_ms = (elapsed_ms / 10).clamp(MIN_START_INTERVAL_MS, MAX_START_INTERVAL_MS);
+                self.wait(Some(change), now_ms + pause_ms).await?;
+            } else if matches!(change.purpose, Purpose::Revert) {
+                // There is nothing to return to, and the cause may be elsewhere.
+                self.note_failures(failures).await;
+                return Ok(());
+            } else {
+                return Err(self.blame(change.id, *failed, fault));
+            }
         }
-        let purpose = Purpose::Watch(Box::new(wanted));
-        if !is_settled {
-            self.undrain_after_failure(&purpose, &release).await;
+    }
+
+    /// Names the table whose check has failed, unless that is the check of `id`.
+    fn blame(&self, id: Id, failed: Id, fault: &Fault) -> Stop {
+        let other = if self.judge(id) == self.judge(failed) { None } else { Some(self[failed].target.name()) };
+        Stop::Failed(format!("{}{}", other.map(|name| format!("{name}: ")).unwrap_or_default(), fault.message))
+    }
+
+    /// Checks the service if that is due. Returns `false` if the result is still open.
+    pub(super) async fn watch_health(&mut self) -> bool {
+        if self.now_ms() < self.health_due_ms {
             return true;
         }
-        match self.check_at(0, &purpose, &release).await {
-            Ok(()) => {}
-            Err(stop @ Stop::Failed(_)) => self.leave_candidate(&stop).await,
-            Err(_) => return false,
+        // The round that follows has more urgent work.
+        if self.members.iter().any(|member| member.host.wanted().revision != member.seen.revision) {
+            return false;
+        }
+        let Ok(failures) = self.probe(None).await else { return false };
+        if failures.is_empty() {
+            return true;
+        }
+        if self.now_ms() < self.starting_until_ms {
+            self.void_passes(&failures);
+            self.health_due_ms = self.now_ms() + MIN_SOAK_INTERVAL_MS;
+            return false;
+        }
+        match self.suspect(&failures) {
+            Some((id, stop)) => self.leave_candidate(id, &stop).await,
+            None => self.note_failures(failures).await,
         }
         true
+    }
+
+    /// Returns the candidate that a failure counts against: that of the latest trial. A check that has never passed counts
+    /// against none.
+    fn suspect(&self, failures: &Failures) -> Option<(Id, Stop)> {
+        let accuse = |id: Id| {
+            let trial = self[id].state.trial.as_ref()?;
+            let counts = |(failed, _): &&(Id, Fault)| self.must_pass(id, *failed) && !self.is_unproven(*failed);
+            let (failed, fault) = failures.iter().find(counts)?;
+            Some(((self[id].participation.began_ms, trial.rollout), id, self.blame(id, *failed, fault)))
+        };
+        let (_, id, stop) = self.ids().filter_map(accuse).max_by_key(|(began, ..)| *began)?;
+        (!self.is_held()).then_some((id, stop))
     }
 }

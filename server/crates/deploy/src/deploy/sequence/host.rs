@@ -1,7 +1,7 @@
-//! The inputs and outputs of a deployment's sequence.
+//! The inputs and outputs of each deployment in a service's sequence.
 
 use std::fmt::Debug;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use base64::Engine as _;
@@ -19,10 +19,9 @@ use shared::ids::ContentHash;
 use shared::wire::deployment::Release;
 use shared::wire::update::FileUpdate;
 
-use crate::deploy::target::Target;
 use crate::hook::Step;
 
-/// The machine that a sequence runs on. An error is a message for the operator.
+/// One deployment's access to the machine. An error is a message for the operator.
 pub trait Host: Send + Sync {
     /// The host's record of a release, from its unpacking until it is live.
     type Unpacked: Debug + Clone + Send + Sync;
@@ -30,13 +29,10 @@ pub trait Host: Send + Sync {
     /// Returns the time on the monotonic clock of grants.
     fn now_ms(&self) -> u64;
     fn wanted(&self) -> Wanted;
-    /// Uses other settings for all later steps.
-    fn adopt(&mut self, target: Arc<Target>);
     /// Completes at `until_ms`, or once [`Wanted::revision`] differs from `revision`.
     fn changed(&self, revision: u64, until_ms: u64) -> impl Future<Output = ()> + Send;
     /// Returns a number above all that this machine has used for claims, also before a restart.
     fn next_claim(&self) -> u64;
-    fn service(&self) -> Service;
     /// May repeat the previous report.
     fn report(&self, report: Report);
     fn observe(&self) -> impl Future<Output = Link> + Send;
@@ -61,16 +57,9 @@ pub trait Host: Send + Sync {
     ) -> impl Future<Output = Result<(), Fault>> + Send;
 }
 
-/// The deployments on the machine that have the same `reload`.
-#[derive(Debug, Clone, Copy)]
-pub struct Service {
-    pub deployments: u64,
-    /// When another of them was last restarting it.
-    pub restarted_ms: Option<u64>,
-}
-
 /// The sequence's inputs: a name's latest version, and the servers' orders about it.
 #[derive(Debug, Clone, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts, not states")]
 pub struct Wanted {
     /// Changes with any other field, and with the symlink.
     pub revision: u64,
@@ -89,13 +78,14 @@ pub struct Wanted {
     pub orders: Orders,
     pub policy: Option<Box<PolicyRecord>>,
     pub trust: Trust,
-    /// The deployment's latest definition.
-    pub target: Option<Arc<Target>>,
+    /// Whether the name has a rollout that is open, or aborted and not yet discarded. Known only for a name in `after`.
+    pub is_unsettled: bool,
     /// The name that must be live before a new release.
     pub awaited: Option<QualifiedName>,
-    /// Whether the peer is shutting down, or the deployment has been removed.
+    /// Whether the peer is shutting down.
     pub is_stopping: bool,
-    pub removal: Option<Removal>,
+    /// Whether the service has another definition, with which a new sequence begins once the running change has ended.
+    pub is_outdated: bool,
 }
 
 /// A download's request for disk space. It is repeated for as long as the download waits.
@@ -116,14 +106,6 @@ impl RoomRequest {
     pub(crate) fn repeats(self, last: Self) -> bool {
         (self.content, self.bytes) == (last.content, last.bytes) && last.is_current(self.at_ms)
     }
-}
-
-/// Why a deployment is no longer defined.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Removal {
-    Removed,
-    /// Its name is deployed at another path instead.
-    Moved,
 }
 
 /// A trusted version or a candidate whose content is stored.
@@ -186,9 +168,10 @@ pub enum Task<U> {
     Prune(Option<Release>),
     /// Delete the previous release, and remove it from the saved state, if this many bytes fit only without it.
     MakeRoom(u64),
-    /// Wait until no other deployment restarts the service, and keep them from doing so.
-    LockService,
-    UnlockService,
+    /// Take over the shared data of the deployment at this path.
+    Inherit(PathBuf),
+    /// Delete the symlink, the releases and the state.
+    Delete,
 }
 
 /// The failure of a command.
@@ -201,6 +184,7 @@ pub struct Fault {
 
 /// The state of one deployment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts, not states")]
 pub struct Report {
     pub link: Link,
     /// The release to return to.
@@ -216,8 +200,33 @@ pub struct Report {
     pub policy: Option<Box<PolicyRecord>>,
     /// The name for which a prepared release waits.
     pub awaited: Option<QualifiedName>,
-    /// The latest definition whose effect this report shows.
-    pub adopted: Option<Arc<Target>>,
+    /// The other names without which the service cannot start.
+    pub missing: Vec<QualifiedName>,
+    /// Whether any deployment of the service has had a release that works.
+    pub has_started: bool,
+    /// Whether the symlink has moved, and the reload has yet to finish.
+    pub is_reloading: bool,
+    pub fit: Fit,
+    /// Whether `health` has the failure to stop a removed service.
+    pub has_stop_failed: bool,
+    /// Whether the health check is new, and has yet to pass where its predecessor did.
+    pub is_check_unproven: bool,
+    /// The greatest value of [`Wanted::pushes`] that has been acted on.
+    pub pushes: u64,
+}
+
+/// How the linked release relates to the deployment's definition.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Fit {
+    /// The sequence has yet to look, and to check the service's health.
+    #[default]
+    Unknown,
+    Current,
+    /// There is no release that works.
+    Absent,
+    /// The name's release is at its former path, or the path has that of another name.
+    Inherited,
+    OtherAttributes,
 }
 
 /// The latest attempt to deploy a version.
@@ -228,4 +237,12 @@ pub struct Outcome {
     pub pushes: u64,
     /// `None` while a release that had succeeded is being repaired.
     pub result: Option<Result<(), String>>,
+}
+
+/// A release that is unpacked, and waits for its turn.
+#[derive(Debug, Clone)]
+pub(super) struct Prepared<U> {
+    pub(super) goal: Goal,
+    pub(super) release: Release,
+    pub(super) unpacked: U,
 }

@@ -3,17 +3,18 @@
 //! The live release in the state stays the one to return to until the candidate is promoted.
 
 use grapevine_base::names::QualifiedName;
+use grapevine_control::rollout::participant::Verdict;
 use grapevine_control::wire::deploy_report::Health;
-use grapevine_control::wire::deploy_state::{FailedTrial, State, TrialRelease, TrialStep};
+use grapevine_control::wire::deploy_state::{FailedTrial, Soak, State, TrialRelease, TrialStep};
 use grapevine_control::wire::trial::{Candidate, Failure, Progress, RolloutId, TrialReport};
 use shared::format::truncated;
 use shared::ids::FileId;
 use shared::wire::status::MAX_TEXT_BYTES;
 use tracing::{info, warn};
 
-use crate::deploy::sequence::guard::{Purpose, Stop};
-use crate::deploy::sequence::host::{Goal, Host, Wanted};
-use crate::deploy::sequence::{Prepared, Sequence};
+use crate::deploy::sequence::guard::{Change, Purpose, Stop};
+use crate::deploy::sequence::host::{Goal, Host, Prepared, Wanted};
+use crate::deploy::sequence::{Id, Member, Sequence};
 
 /// Pause after a failure of `drain` that has kept a withdrawn candidate in place.
 const DRAIN_RETRY_MS: u64 = 10_000;
@@ -23,6 +24,12 @@ const DRAIN_RETRY_MS: u64 = 10_000;
 pub(super) struct Participation {
     pub(super) report: Option<TrialReport>,
     last_attempt: u32,
+    /// When that attempt began.
+    pub(super) began_ms: u64,
+    /// The attempt whose grant allows a revert without a turn, and demands one at its deadline.
+    pub(super) lease: Option<u32>,
+    /// Set from the first pass of a soak until its end.
+    pub(super) soak_end_ms: Option<u64>,
     /// The name for which the prepared candidate waits.
     pub(super) awaited: Option<QualifiedName>,
     /// Whether it will not try the candidate again.
@@ -30,7 +37,7 @@ pub(super) struct Participation {
     /// Whether the running candidate has been withdrawn. A later rollout does not change that.
     pub(super) must_revert: bool,
     /// When to run `drain` again for that revert.
-    drain_due_ms: u64,
+    pub(super) drain_due_ms: u64,
 }
 
 impl Participation {
@@ -45,15 +52,29 @@ impl Participation {
     fn progress(&self) -> Option<&Progress> {
         self.report.as_ref().map(|report| &report.progress)
     }
+
+    fn set_progress(&mut self, progress: Progress) {
+        if let Some(report) = &mut self.report {
+            report.progress = progress;
+        }
+    }
+
+    /// Makes a soak begin again at the next pass. It may then outlast its grant.
+    pub(super) fn interrupt_soak(&mut self) {
+        self.lease = None;
+        self.soak_end_ms = None;
+    }
 }
 
-impl<H: Host> Sequence<H> {
-    /// Takes up the trial from before a restart.
+impl<H: Host> Member<H> {
+    /// Takes up the trial of an earlier sequence.
     pub(super) fn recall_trial(&mut self) {
-        if let Some(TrialRelease { rollout, release, step, .. }) = self.begun_trial() {
+        if let Some(TrialRelease { rollout, release, step, soak, .. }) = &self.state.trial {
             let progress = match *step {
                 TrialStep::Confirmed { attempt } => Progress::Healthy { attempt },
-                TrialStep::Unpacked | TrialStep::Trying => Progress::Trying { attempt: 0 },
+                TrialStep::Unpacked | TrialStep::Trying => {
+                    Progress::Trying { attempt: soak.map_or(0, |it| it.attempt) }
+                }
             };
             self.participation = Participation::new(&release.file, *rollout, progress);
         } else if let Some(FailedTrial { rollout, rejection, .. }) = &self.state.failed_trial {
@@ -62,94 +83,45 @@ impl<H: Host> Sequence<H> {
         }
     }
 
-    /// Promotes or reverts the running candidate, if its time has come. Other content replaces it directly.
-    pub(super) async fn settle_trial(&mut self) {
-        let Some(trial) = self.state.trial.clone() else { return };
-        if trial.step == TrialStep::Trying {
-            return self.leave_candidate(&Stop::Failed("the peer restarted during its trial".to_owned())).await;
-        }
-        let Wanted { latest, is_stalled, version, participant, .. } = self.host.wanted();
-        let newer = version.filter(|goal| goal.update.file != trial.release.file || goal.update.version > trial.base);
-        let is_linked = self.link.leads_to(&trial.release);
-        if let Some(goal) = newer.as_ref().filter(|goal| is_linked && self.has_content(&trial.release, goal)) {
-            self.participation.has_left |= self.is_on_own_candidate();
-            self.participation.must_revert = false;
-            self.accept(goal.label(trial.release)).await;
-            self.pursuit.restart();
-            return self.report_return();
-        }
-        let is_stranded =
-            is_stalled && latest.is_some_and(|it| it.version > trial.base && it.content != Some(trial.release.content));
-        self.participation.must_revert |= participant.withdraws(trial.rollout, trial.base);
-        let must_revert = newer.map_or(is_stranded || self.participation.must_revert, |goal| {
-            self.has_failed(&goal) || self.state.releases.live.as_ref().is_some_and(|it| self.has_content(it, &goal))
-        });
-        let is_due = (must_revert || !is_linked) && self.host.now_ms() >= self.participation.drain_due_ms;
-        if !is_due || !self.take_turn().await {
-            return;
-        }
-        match self.drain(&trial.release).await {
-            Err(message) if self.health <= Health::Unknown => {
-                warn!("[Deploy] {} stays on the candidate: {}", self.target.deployment.name, headline(&message));
-                self.participation.drain_due_ms = self.host.now_ms() + DRAIN_RETRY_MS;
-                self.pursuit.fail(message);
+    /// Counts a check that began at `passed_ms` towards the soak. Without one, the soak begins again.
+    pub(super) async fn advance_soak(&mut self, passed_ms: Option<u64>) {
+        let soaking = self.state.trial.as_ref().filter(|trial| trial.step == TrialStep::Trying);
+        let Some((Soak { attempt, duration_ms }, passed_ms)) = soaking.and_then(|trial| trial.soak).zip(passed_ms)
+        else {
+            return self.participation.soak_end_ms = None;
+        };
+        let first_ms = if duration_ms == 0 { passed_ms } else { self.host.now_ms().saturating_add(duration_ms) };
+        if passed_ms >= *self.participation.soak_end_ms.get_or_insert(first_ms) {
+            // Saved first, because the server may promote the candidate as soon as it hears of this.
+            self.amend(|state| state.trial.iter_mut().for_each(|it| it.step = TrialStep::Confirmed { attempt })).await;
+            self.participation.soak_end_ms = None;
+            if self.is_on_own_candidate() {
+                self.participation.set_progress(Progress::Healthy { attempt });
             }
-            _ if is_linked => self.leave_candidate(&Stop::Cancelled).await,
-            _ => self.leave_candidate(&Stop::Failed("the symlink was changed during the rollout".to_owned())).await,
+        }
+    }
+
+    fn lease_verdict(&self) -> Option<Verdict> {
+        let (trial, attempt) = self.state.trial.as_ref().zip(self.participation.lease)?;
+        Some(self.host.wanted().participant.verdict(trial.rollout, attempt, self.host.now_ms()))
+    }
+
+    /// Returns when the candidate must be left, unless a server confirms its trial first.
+    pub(super) fn lease_end_ms(&self) -> u64 {
+        match self.lease_verdict() {
+            Some(Verdict::Until(deadline_ms)) => deadline_ms,
+            Some(Verdict::Expired) => 0,
+            Some(_) | None => u64::MAX,
         }
     }
 
     /// Returns whether the machine runs the candidate of the rollout that it reports on.
     fn is_on_own_candidate(&self) -> bool {
-        self.begun_trial().is_some_and(|trial| trial.rollout == self.participation.rollout())
+        self.state.trial.as_ref().is_some_and(|trial| trial.rollout == self.participation.rollout())
     }
 
     pub(super) fn is_offered(&self, goal: &Goal) -> bool {
         self.host.wanted().candidate.is_some_and(|candidate| candidate.as_ref() == Ok(goal))
-    }
-
-    /// Takes the next steps in the name's rollout.
-    pub(super) async fn follow_offer(&mut self, loaded: &Result<(), String>) {
-        let wanted = self.host.wanted();
-        self.participation.awaited = None;
-        let participant = &wanted.participant;
-        let rollout = participant.rollout();
-        if rollout > self.participation.rollout()
-            && let Some(file) = participant.file()
-        {
-            let must_revert = self.participation.must_revert;
-            self.participation =
-                Participation { must_revert, ..Participation::new(file, rollout, Progress::Preparing) };
-        }
-        let is_current = rollout == self.participation.rollout() && !self.is_on_own_candidate();
-        self.participation.has_left |= is_current && !participant.is_open(rollout);
-        self.report_return();
-        let Some(candidate) = participant.candidate().filter(|_| is_current && !self.participation.has_left) else {
-            if self.prepared.is_some() && !self.pursuit.is_waiting {
-                self.discard_prepared();
-            }
-            return;
-        };
-        let is_failed = matches!(self.participation.progress(), Some(Progress::Failed(_)));
-        if !is_failed && let Some(attempt) = participant.confirmed_attempt() {
-            // For example, the server was restored from a backup. It may grant another attempt.
-            self.participation.last_attempt = attempt;
-            self.set_progress(failure("it no longer runs the candidate", Some(attempt)));
-            self.report_return();
-        }
-        let result = match (loaded, &wanted.candidate) {
-            (Err(message), _) | (_, Some(Err(message))) => Err(Stop::Failed(message.clone())),
-            (_, Some(Ok(goal))) if self.has_base(candidate, &wanted) => self.try_candidate(candidate, goal).await,
-            _ => Ok(()),
-        };
-        match result {
-            Ok(()) => {}
-            Err(stop) if self.is_on_own_candidate() => self.leave_candidate(&stop).await,
-            Err(stop) => {
-                self.end_participation(&stop);
-                self.report_return();
-            }
-        }
     }
 
     /// Returns whether the version before the candidate has had its attempt, or cannot have one now.
@@ -158,100 +130,202 @@ impl<H: Host> Sequence<H> {
         let is_handled = self.pursuit.outcome.as_ref().map(|outcome| &outcome.update) == latest;
         latest.is_some_and(|it| it.version == candidate.base)
             && (is_handled || wanted.is_stalled || self.pursuit.is_waiting)
-            && !wanted.is_stopping
-    }
-
-    /// Prepares the candidate, and changes to it if it has a grant.
-    async fn try_candidate(&mut self, candidate: &Candidate, goal: &Goal) -> Result<(), Stop> {
-        self.prepare(goal).await?;
-        if self.state.failed_trial.is_some() {
-            self.save(State { failed_trial: None, ..self.state.clone() }).await?;
-        }
-        // A machine that is ready must use its grant, or the trial would fail.
-        if self.participation.progress() == Some(&Progress::Preparing)
-            && let Some(awaited) = self.host.wanted().awaited
-        {
-            self.participation.awaited = Some(awaited);
-            return Ok(());
-        }
-        if self.participation.last_attempt == 0 {
-            self.set_progress(Progress::Ready { budget_ms: self.budget_ms() });
-        }
-        let last_attempt = self.participation.last_attempt;
-        let Some(grant) = self.host.wanted().participant.grant(candidate.rollout, last_attempt, self.host.now_ms())
-        else {
-            return Ok(());
-        };
-        self.participation.last_attempt = grant.attempt;
-        self.seize_turn();
-        self.set_progress(Progress::Trying { attempt: grant.attempt });
-        info!("[Deploy] trying the candidate for {}", self.target.deployment.name);
-        let Prepared { release, unpacked, .. } = self.take_prepared(goal, true).await?;
-        let Candidate { rollout, base, .. } = *candidate;
-        let trial = TrialRelease { rollout, base, release: release.clone(), step: TrialStep::Trying };
-        let purpose = Purpose::Trial { trial, attempt: grant.attempt, soak_ms: grant.soak_ms };
-        self.change(&purpose, &release, Some(&unpacked)).await
+            && !(wanted.is_stopping || wanted.is_outdated)
     }
 
     /// Gives up the rollout that the machine reports on. After an expiry, it may get another grant.
     fn end_participation(&mut self, stop: &Stop) {
-        let (reason, expired) = cause(stop);
+        let (reason, expired) = match stop {
+            Stop::Failed(reason) => (Some(reason.as_str()), None),
+            Stop::Expired(attempt) => (Some("no server confirmed its trial in time"), Some(*attempt)),
+            Stop::Cancelled => (None, None),
+            Stop::Interrupted => return,
+        };
         let headline = reason.map_or("the rollout has ended", headline);
         warn!("[Deploy] leaving the candidate for {}: {headline}", self.target.deployment.name);
         self.participation.has_left = expired.is_none();
-        if let Some((reason, report)) = reason.zip(self.participation.report.as_mut()) {
-            report.progress = failure(reason, expired);
+        if let Some(reason) = reason {
+            self.participation.set_progress(failure(reason, expired));
         }
+    }
+
+    /// Notes that the deployment no longer runs a candidate that it has failed or left, once that is so.
+    fn note_return(&mut self) {
+        let is_astray = self.state.releases.previous.as_ref().is_some_and(|failed| self.link.leads_to(failed));
+        let progress = match self.participation.progress() {
+            _ if is_astray || self.is_on_own_candidate() => return,
+            Some(Progress::Failed(failure)) => Progress::Failed(Failure { is_reverted: true, ..failure.clone() }),
+            Some(_) if self.participation.has_left => Progress::Ended,
+            Some(_) | None => return,
+        };
+        self.participation.set_progress(progress);
+    }
+}
+
+impl<H: Host> Sequence<H> {
+    /// Promotes or reverts the running candidate, if its time has come. Other content replaces it directly.
+    pub(super) async fn settle_trial(&mut self, id: Id) {
+        let Some(trial) = self[id].state.trial.clone().filter(|_| self[id].loaded.is_ok()) else { return };
+        if trial.step == TrialStep::Trying && trial.soak.is_none() {
+            return self.leave_candidate(id, &Stop::Failed("the peer restarted during its trial".to_owned())).await;
+        }
+        let member = &mut self[id];
+        let Wanted { latest, is_stalled, version, participant, .. } = member.host.wanted();
+        let is_over = latest.as_ref().is_some_and(|it| it.file == trial.release.file && it.version > trial.base);
+        match (member.lease_verdict(), member.participation.lease) {
+            (Some(Verdict::Expired), Some(attempt)) if !is_over => {
+                return self.leave_candidate(id, &Stop::Expired(attempt)).await;
+            }
+            (Some(Verdict::Until(_)), _) if !is_over => {}
+            // Leaving a candidate that works is another change, which needs a turn.
+            _ => member.participation.lease = None,
+        }
+        let newer = version.filter(|goal| goal.update.file != trial.release.file || goal.update.version > trial.base);
+        let is_linked = member.link.leads_to(&trial.release);
+        let is_promoted =
+            |goal: &&Goal| is_linked && goal.content == trial.release.content && member.target.removal.is_none();
+        if let Some(goal) = newer.as_ref().filter(is_promoted) {
+            member.participation.has_left |= member.is_on_own_candidate();
+            member.participation.must_revert = false;
+            self.accept(id, goal.label(trial.release)).await;
+            self[id].pursuit.restart();
+            return self[id].note_return();
+        }
+        let is_stranded =
+            is_stalled && latest.is_some_and(|it| it.version > trial.base && it.content != Some(trial.release.content));
+        member.participation.must_revert |= participant.withdraws(trial.rollout, trial.base);
+        let must_revert = match newer {
+            Some(goal) if member.target.removal.is_none() => {
+                member.has_failed(&goal)
+                    || member.state.releases.live.as_ref().is_some_and(|it| it.content == goal.content)
+            }
+            _ => is_stranded || member.participation.must_revert,
+        };
+        let is_due = (must_revert || !is_linked) && member.host.now_ms() >= member.participation.drain_due_ms;
+        if !is_due || !self.take_turn(id).await {
+            return;
+        }
+        self.publish();
+        match self.drain(id, &trial.release).await {
+            Err(message) if self[id].health <= Health::Unknown => {
+                warn!("[Deploy] {} stays on the candidate: {}", self[id].target.name(), headline(&message));
+                self[id].participation.drain_due_ms = self.now_ms() + DRAIN_RETRY_MS;
+                self[id].pursuit.fail(message);
+            }
+            _ if is_linked => self.leave_candidate(id, &Stop::Cancelled).await,
+            _ => self.leave_candidate(id, &Stop::Failed("the symlink was changed during the rollout".to_owned())).await,
+        }
+    }
+
+    /// Takes the next steps in the name's rollout.
+    pub(super) async fn follow_offer(&mut self, id: Id) {
+        let member = &mut self[id];
+        let wanted = member.host.wanted();
+        member.participation.awaited = None;
+        let participant = &wanted.participant;
+        let rollout = participant.rollout();
+        if rollout > member.participation.rollout()
+            && let Some(file) = participant.file()
+        {
+            let must_revert = member.participation.must_revert;
+            member.participation =
+                Participation { must_revert, ..Participation::new(file, rollout, Progress::Preparing) };
+        }
+        let is_current = rollout == member.participation.rollout() && !member.is_on_own_candidate();
+        member.participation.has_left |= is_current && !participant.is_open(rollout);
+        member.note_return();
+        let Some(candidate) = participant.candidate().filter(|_| is_current && !member.participation.has_left) else {
+            if member.prepared.is_some() && !member.pursuit.is_waiting {
+                member.discard_prepared();
+            }
+            return;
+        };
+        let has_failed = |attempt: &u32| match member.participation.progress() {
+            Some(Progress::Failed(failure)) => failure.expired.is_none_or(|expired| expired >= *attempt),
+            _ => false,
+        };
+        if let Some(attempt) = participant.confirmed_attempt().filter(|attempt| !has_failed(attempt)) {
+            // For example, the server was restored from a backup. It may grant another attempt.
+            member.participation.last_attempt = attempt;
+            member.participation.set_progress(failure("it no longer runs the candidate", Some(attempt)));
+            member.note_return();
+        }
+        let result = match (member.loaded.clone(), &wanted.candidate) {
+            (Err(message), _) => Err(Stop::Failed(message)),
+            (_, Some(Err(message))) => Err(Stop::Failed(message.clone())),
+            (_, Some(Ok(goal))) if member.has_base(candidate, &wanted) => self.try_candidate(id, candidate, goal).await,
+            _ => Ok(()),
+        };
+        match result {
+            Ok(()) => {}
+            Err(stop) if self[id].is_on_own_candidate() => self.leave_candidate(id, &stop).await,
+            Err(stop) => {
+                self[id].end_participation(&stop);
+                self[id].note_return();
+            }
+        }
+    }
+
+    /// Prepares the candidate, and changes to it if it has a grant.
+    async fn try_candidate(&mut self, id: Id, candidate: &Candidate, goal: &Goal) -> Result<(), Stop> {
+        self.publish_one(id);
+        let budget_ms = self.budget_ms();
+        let missing = self.missing(id).pop();
+        // The server withdraws the grant of a name that is moving to another path.
+        let is_moving = !self.twins(id).is_empty();
+        let member = &mut self[id];
+        member.prepare(goal).await?;
+        if member.state.failed_trial.is_some() {
+            member.save(State { failed_trial: None, ..member.state.clone() }).await?;
+        }
+        let Wanted { participant, awaited, .. } = member.host.wanted();
+        let last_attempt = member.participation.last_attempt;
+        // A machine that has a grant must use it, or the trial would fail.
+        let grant = participant.grant(candidate.rollout, last_attempt, member.host.now_ms());
+        let Some(grant) = grant.filter(|_| missing.is_none() && !is_moving) else {
+            member.participation.awaited = missing.or(awaited);
+            if last_attempt == 0 {
+                let is_ready = member.participation.awaited.is_none();
+                member.participation.set_progress(if is_ready {
+                    Progress::Ready { budget_ms }
+                } else {
+                    Progress::Preparing
+                });
+            }
+            return Ok(());
+        };
+        member.participation.last_attempt = grant.attempt;
+        member.participation.began_ms = member.host.now_ms();
+        member.participation.set_progress(Progress::Trying { attempt: grant.attempt });
+        info!("[Deploy] trying the candidate for {}", member.target.deployment.name);
+        self.seize_turn(id);
+        self.publish_one(id);
+        let Prepared { release, unpacked, .. } = self[id].take_prepared(goal, true).await?;
+        let Candidate { rollout, base, .. } = *candidate;
+        let trial = TrialRelease { rollout, base, release: release.clone(), step: TrialStep::Trying, soak: None };
+        let purpose = Purpose::Trial(trial, Soak { attempt: grant.attempt, duration_ms: grant.soak_ms });
+        self.change(&Change { id, release, purpose }, Some(&unpacked)).await
     }
 
     /// Returns from the running candidate to the live release, at once.
-    pub(super) async fn leave_candidate(&mut self, stop: &Stop) {
-        let Some(TrialRelease { rollout, release, .. }) = self.begun_trial().cloned() else { return };
-        if self.is_on_own_candidate() {
-            self.end_participation(stop);
+    pub(super) async fn leave_candidate(&mut self, id: Id, stop: &Stop) {
+        let member = &mut self[id];
+        let Some(TrialRelease { rollout, release, .. }) = member.state.trial.clone() else { return };
+        if member.is_on_own_candidate() {
+            member.end_participation(stop);
         }
-        let rejection = if let Stop::Failed(reason) = stop { Some(self.reject(&release, reason)) } else { None };
+        let rejection = if let Stop::Failed(reason) = stop { Some(member.reject(&release, reason)) } else { None };
         let failed_trial = rejection.map(|rejection| FailedTrial { rollout, content: release.content, rejection });
-        self.participation.must_revert = false;
-        self.revert(release, State { failed_trial, ..self.state.clone() }).await;
-        self.pursuit.restart();
-        self.report_return();
-    }
-
-    /// Tells the servers once the deployment no longer runs a candidate that it has failed or left.
-    fn report_return(&mut self) {
-        let is_astray = self.state.releases.previous.as_ref().is_some_and(|failed| self.link.leads_to(failed));
-        if is_astray || self.is_on_own_candidate() {
-            return;
-        }
-        match self.participation.progress() {
-            Some(Progress::Failed(failure)) => {
-                self.set_progress(Progress::Failed(Failure { is_reverted: true, ..failure.clone() }));
-            }
-            Some(_) if self.participation.has_left => self.set_progress(Progress::Ended),
-            Some(_) | None => {}
-        }
-    }
-
-    pub(super) fn set_progress(&mut self, progress: Progress) {
-        if let Some(report) = &mut self.participation.report {
-            report.progress = progress;
-        }
-        self.publish();
+        member.participation.must_revert = false;
+        let state = State { failed_trial, ..member.state.clone() };
+        self.revert(id, release, state).await;
+        self[id].pursuit.restart();
+        self[id].note_return();
     }
 }
 
-/// Returns why a trial has failed, if it has, and the attempt if that has only expired.
-fn cause(stop: &Stop) -> (Option<&str>, Option<u32>) {
-    match stop {
-        Stop::Failed(reason) => (Some(reason), None),
-        Stop::Expired(attempt) => (Some("no server confirmed its trial in time"), Some(*attempt)),
-        Stop::Cancelled | Stop::Decided => (None, None),
-    }
-}
-
-fn headline(message: &str) -> &str {
-    message.lines().next().unwrap_or_default()
+pub(super) fn headline(message: &str) -> &str {
+    truncated(message.lines().next().unwrap_or_default(), MAX_TEXT_BYTES)
 }
 
 fn failure(reason: &str, expired: Option<u32>) -> Progress {

@@ -1,4 +1,6 @@
-//! Decides when the service may be disturbed: in a turn if the name has a policy, and never while the machine is held.
+//! Decides when the service may be disturbed: in a turn if it has a policy, and never while the machine is held.
+//!
+//! The service has one turn, which it claims under the name that it wants to change.
 
 use std::time::Duration;
 
@@ -10,8 +12,8 @@ use grapevine_control::wire::turn::{Claim, Need};
 use shared::gossip::runtime::millis;
 use tracing::{info, warn};
 
-use crate::deploy::sequence::Sequence;
-use crate::deploy::sequence::host::{Host, Link, Task, Wanted};
+use crate::deploy::sequence::host::{Host, Wanted};
+use crate::deploy::sequence::{Id, Member, Sequence};
 
 #[derive(Debug, Default)]
 pub(super) struct Turn {
@@ -21,129 +23,158 @@ pub(super) struct Turn {
     pub(super) is_asking: bool,
 }
 
-impl<H: Host> Sequence<H> {
+impl<H: Host> Member<H> {
     /// Saves what the servers have said about the policy and the hold, so that it applies without them.
     pub(super) async fn remember_orders(&mut self) {
         let Wanted { orders, policy, .. } = self.host.wanted();
         let policy = policy.max(self.state.policy.clone());
         let turn_delay_ms = orders.latest.map_or(self.state.turn_delay_ms, |order| order.delay_ms);
         let hold = self.state.hold.max(orders.hold);
-        if hold.is_held != self.is_held() {
+        if hold.is_held != self.state.hold.is_held {
             let change = if hold.is_held { "is held, and stays as it is" } else { "is no longer held" };
             info!("[Deploy] {} {change}", self.target.deployment.name);
         }
+        if hold != self.state.hold {
+            self.participation.interrupt_soak();
+        }
         if (turn_delay_ms, hold, &policy) != (self.state.turn_delay_ms, self.state.hold, &self.state.policy) {
-            let name = Some(self.target.name().to_string());
+            let name = self.state.name.clone().or_else(|| Some(self.target.name().to_string()));
             self.insist(State { turn_delay_ms, hold, policy, name, ..self.state.clone() }).await;
         }
     }
+}
 
-    /// Forgets the policy of another name that had this path.
-    pub(super) async fn forget_other_name(&mut self) {
-        if self.state.name.as_ref().is_some_and(|name| *name != self.target.name().to_string()) {
-            self.insist(State {
-                turn_delay_ms: None,
-                failed_turn: None,
-                policy: None,
-                name: None,
-                ..self.state.clone()
-            })
-            .await;
-        }
-    }
-
+impl<H: Host> Sequence<H> {
     pub(super) fn is_held(&self) -> bool {
-        self.state.hold.is_held
+        self.members.iter().map(|member| member.state.hold).max().is_some_and(|hold| hold.is_held)
     }
 
-    /// Returns whether a change could interrupt a service that works, on a name with a policy.
-    fn is_protected(&self) -> bool {
-        let has_release =
-            self.state.releases.live.is_some() || self.state.trial.is_some() || self.state.replaced.is_some();
-        self.state.turn_delay_ms.is_some()
-            && !self.is_one_run
-            && has_release
-            && self.link != Link::Missing
-            && self.health <= Health::Unknown
+    /// Returns whether any name of the service has a policy, which a server can enforce.
+    pub(super) fn is_paced(&self) -> bool {
+        let has_policy = |member: &Member<H>| {
+            member.state.turn_delay_ms.is_some() || member.target.service.as_ref().is_some_and(|it| it.policy.is_some())
+        };
+        !self.is_one_run && self.members.iter().any(has_policy) && !self[Id(0)].seen.orders.are_servers_old
     }
 
-    /// Returns whether a change may begin now. Otherwise asks for a turn, for as long as each round repeats the call.
-    pub(super) async fn take_turn(&mut self) -> bool {
-        self.remember_orders().await;
-        if self.is_held() {
+    /// Returns whether the service may have users. A check that has never passed is no evidence to the contrary.
+    pub(super) fn is_up(&self) -> bool {
+        let running = || self.ids().filter(|id| self[*id].has_run() && self[*id].linked().is_some());
+        let has_checks = running().any(|id| self[id].target.has_health());
+        let mut witnesses = running().filter(|id| self[*id].target.has_health() || !has_checks);
+        witnesses.any(|id| match self[id].health {
+            Health::Unhealthy(_) => self.is_unproven(id),
+            ref health => *health <= Health::Unknown,
+        })
+    }
+
+    /// Returns whether a change of `id` may begin now. Otherwise asks for a turn, for as long as each round repeats the call.
+    pub(super) async fn take_turn(&mut self, id: Id) -> bool {
+        self[id].remember_orders().await;
+        if self.is_held() || self.is_ending() {
             return false;
         }
-        if !self.is_protected() || self.turn.claim.need == Need::Taken {
-            if self.turn.claim.need == Need::Wanted {
-                self.turn.claim.need = Need::None;
+        let need = self[id].turn.claim.need;
+        if need == Need::Taken {
+            return true;
+        }
+        if self.members.iter().any(|member| member.turn.claim.need == Need::Taken) {
+            self.claim(id, Need::Taken);
+            return true;
+        }
+        let orders = self[id].host.wanted().orders;
+        // Grapevine 0.4.0 grants turns by name, so it has none for a name without a policy.
+        let is_waived = need == Need::Wanted
+            && orders.latest.is_some_and(|order| order.delay_ms.is_none())
+            && orders.heard_ms > self[id].turn.asked_ms;
+        if !(self.is_paced() && self.is_up()) {
+            if need == Need::Wanted {
+                self[id].turn.claim.need = Need::None;
             }
             return true;
         }
-        if self.turn.claim.need != Need::Wanted {
-            self.claim(Need::Wanted);
-            self.turn.asked_ms = self.host.now_ms();
+        if need != Need::Wanted {
+            self.claim(id, Need::Wanted);
+            self[id].turn.asked_ms = self.now_ms();
         }
-        let is_granted = self.host.wanted().orders.granted >= self.turn.claim.number;
-        if !is_granted && self.host.now_ms() < self.turn_due_ms() {
-            self.turn.is_asking = true;
+        let is_granted = is_waived || orders.granted >= self[id].turn.claim.number;
+        if !is_granted && self.now_ms() < self.turn_due_ms(id) {
+            self[id].turn.is_asking = true;
             return false;
         }
         if !is_granted {
-            warn!("[Deploy] no server responds, so {} changes without a turn", self.target.deployment.name);
+            warn!("[Deploy] no server responds, so {} changes without a turn", self[id].target.name());
         }
-        self.turn.claim.need = Need::Taken;
+        self[id].turn.claim.need = Need::Taken;
         true
     }
 
     /// Tells the servers about a change that cannot wait, so that it counts against the policy's limit.
-    pub(super) fn seize_turn(&mut self) {
+    pub(super) fn seize_turn(&mut self, id: Id) {
         // The trial of a fix has its own lease, and must not let other machines change to the failed version.
-        let is_halting = self.host.wanted().latest.is_some_and(|it| self.turn.claim.need == Need::Failed(it.version));
-        if self.is_protected() && !is_halting {
-            self.claim(Need::Taken);
+        let latest = self[id].host.wanted().latest;
+        let is_halting = latest.is_some_and(|it| self[id].turn.claim.need == Need::Failed(it.version));
+        if self.is_paced() && self.is_up() && !is_halting {
+            self.claim(id, Need::Taken);
         }
     }
 
-    pub(super) fn claim(&mut self, need: Need) {
-        self.turn.claim = Claim { number: self.host.next_claim(), need, budget_ms: self.budget_ms() };
+    pub(super) fn claim(&mut self, id: Id, need: Need) {
+        self[id].turn.claim = Claim { number: self[id].host.next_claim(), need, budget_ms: self.budget_ms() };
     }
 
-    /// Returns the longest time that a change may take, including those of the service's other deployments.
+    /// Returns the longest time that a change may take, including a running one of another name.
     pub(super) fn budget_ms(&self) -> u64 {
-        self.target.budget_ms().saturating_mul(self.host.service().deployments)
+        let longest_ms = self.members.iter().map(|member| member.target.budget_ms()).max().unwrap_or_default();
+        longest_ms.saturating_mul(self.members.len().min(2) as u64)
     }
 
     /// Returns when a machine that waits proceeds without a server.
-    pub(super) fn turn_due_ms(&self) -> u64 {
-        let (Need::Wanted, Some(delay_ms)) = (self.turn.claim.need, self.state.turn_delay_ms) else { return u64::MAX };
+    pub(super) fn turn_due_ms(&self, id: Id) -> u64 {
+        let member = &self[id];
+        if member.turn.claim.need != Need::Wanted {
+            return u64::MAX;
+        }
+        let delay_ms = member.state.turn_delay_ms.unwrap_or(self.default_delay_ms);
         let patience = scaled(Duration::from_millis(PATIENCE_MS.saturating_add(delay_ms)));
-        self.turn.asked_ms.max(self.host.wanted().orders.heard_ms).saturating_add(millis(patience))
+        member.turn.asked_ms.max(member.host.wanted().orders.heard_ms).saturating_add(millis(patience))
+    }
+
+    /// Returns whether the service has yet to show the result of a change.
+    fn is_undecided(&self) -> bool {
+        let is_open = |id: Id| {
+            let member = &self[id];
+            let is_starting = self.is_checked(id) || (member.has_run() && member.state.releases.pending.is_some());
+            member.linked().is_some() && is_starting && member.health == Health::Unknown
+        };
+        let drained = || self.members.iter().filter(|member| member.state.must_undrain);
+        let awaits_undrain = drained().count() > 0 && drained().all(|member| member.health <= Health::Unknown);
+        awaits_undrain || (!self.is_held() && self.ids().any(is_open))
     }
 
     /// Ends a turn once its result is known, and withdraws a claim that is no longer needed.
-    pub(super) async fn review_turn(&mut self) {
-        drop(self.host.perform(Task::UnlockService).await);
-        // Another deployment of the service may now undrain it.
-        self.is_drained &= self.host.service().deployments == 1;
-        let is_undecided = self.health == Health::Unknown || (self.health == Health::Passed && self.state.must_undrain);
-        let need = self.turn.claim.need;
+    pub(super) async fn review_turn(&mut self, id: Id) {
+        let need = self[id].turn.claim.need;
         let continues = match need {
-            Need::Taken => is_undecided && self.linked().is_some() && !self.is_held(),
-            Need::Wanted => self.turn.is_asking,
+            Need::Taken => self.is_undecided() && self.is_up(),
+            Need::Wanted => self[id].turn.is_asking,
             Need::None | Need::Failed(_) => false,
         };
         if !continues {
-            let is_rejected = self.state.rejected.as_ref().map(|it| it.version) == self.state.failed_turn;
-            let failed_turn = match &self.host.wanted().latest {
-                Some(latest) if need == Need::Taken && self.health > Health::Unknown => Some(latest.version),
-                _ if self.health == Health::Passed && !is_rejected && self.begun_trial().is_none() => None,
-                _ => self.state.failed_turn,
+            let is_unwell = self.members.iter().any(|it| it.state.must_undrain && it.health > Health::Unknown);
+            let member = &mut self[id];
+            let State { rejected, failed_turn, trial, .. } = &member.state;
+            let is_rejected = rejected.as_ref().map(|it| it.version) == *failed_turn;
+            let failed_turn = match &member.host.wanted().latest {
+                Some(latest) if need == Need::Taken && (is_unwell || member.health > Health::Unknown) => {
+                    Some(latest.version)
+                }
+                _ if member.health == Health::Passed && !is_unwell && !is_rejected && trial.is_none() => None,
+                _ => *failed_turn,
             };
-            if failed_turn != self.state.failed_turn {
-                self.insist(State { failed_turn, ..self.state.clone() }).await;
-            }
-            self.turn.claim.need = failed_turn.map_or(Need::None, Need::Failed);
+            member.amend(|state| state.failed_turn = failed_turn).await;
+            member.turn.claim.need = failed_turn.map_or(Need::None, Need::Failed);
         }
-        self.publish();
+        self.publish_one(id);
     }
 }

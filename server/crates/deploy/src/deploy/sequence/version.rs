@@ -8,14 +8,17 @@ use base64::prelude::BASE64_STANDARD;
 use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::deploy_report::Health;
 use grapevine_control::wire::deploy_state::{Rejection, State};
+use grapevine_control::wire::turn::Need;
 use shared::backoff::Backoff;
 use shared::gossip::runtime::millis;
 use shared::wire::deployment::{DeploymentState, Release};
 use tracing::warn;
 
 use crate::deploy::sequence::guard::Stop;
-use crate::deploy::sequence::host::{Goal, Host, Link, Outcome, Task, Wanted};
-use crate::deploy::sequence::{Prepared, Sequence};
+use crate::deploy::sequence::host::{Goal, Host, Link, Outcome, Prepared, Task, Wanted};
+use crate::deploy::sequence::trial::headline;
+use crate::deploy::sequence::{Id, Member, Sequence};
+use crate::deploy::target::Source;
 
 const BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), longest: Duration::from_mins(5) };
 /// For a service that may be down.
@@ -27,12 +30,13 @@ const DRIFT_IDLE_FACTOR: u64 = 100;
 
 /// The attempts to deploy the wanted version.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts, not states")]
 pub(super) struct Pursuit {
     /// The version and the symlink as the latest attempt left them. `None` calls for an attempt at once.
     handled: Option<(Option<Goal>, Link)>,
-    pushes: u64,
+    pub(super) pushes: u64,
     /// Whether rejections are to be forgotten.
-    is_pushed: bool,
+    pub(super) is_pushed: bool,
     /// Whether drift is to be repaired. Stays set through retries.
     must_repair: bool,
     /// Whether the latest attempt stopped for lack of a turn, or for `awaited`.
@@ -43,11 +47,18 @@ pub(super) struct Pursuit {
     /// When to retry, or else to search for drift.
     due_ms: u64,
     pub(super) outcome: Option<Outcome>,
+    /// Whether the latest health result is older than `outcome`.
+    pub(super) is_unchecked: bool,
 }
 
 impl Pursuit {
-    pub(super) fn new(is_pushed: bool) -> Self {
-        Self { is_pushed, ..Self::default() }
+    pub(super) fn new(pushes: u64) -> Self {
+        Self { pushes, ..Self::default() }
+    }
+
+    /// A success is reported together with a health result that is at least as new.
+    pub(super) fn checked_outcome(&self) -> Option<Outcome> {
+        self.outcome.clone().filter(|outcome| !self.is_unchecked || outcome.result != Some(Ok(())))
     }
 
     pub(super) fn due_ms(&self) -> u64 {
@@ -59,6 +70,14 @@ impl Pursuit {
         if let Some(outcome) = &mut self.outcome {
             outcome.result = Some(Err(message));
         }
+    }
+
+    fn begin(&mut self, pushes: u64, is_pushed: bool) {
+        self.failures = 0;
+        self.outcome = None;
+        self.pushes = self.pushes.max(pushes);
+        self.is_pushed |= is_pushed;
+        self.must_repair |= is_pushed;
     }
 
     pub(super) fn restart(&mut self) {
@@ -84,97 +103,91 @@ impl From<String> for Failure {
 
 impl<H: Host> Sequence<H> {
     /// Makes an attempt if its inputs are new or one is due.
-    pub(super) async fn follow_version(&mut self, loaded: &Result<(), String>) {
-        let wanted = self.host.wanted();
-        let started_ms = self.host.now_ms();
-        let is_pushed = wanted.pushes > self.pursuit.pushes;
-        let is_new = is_pushed || self.pursuit.handled != Some((wanted.version.clone(), self.link.clone()));
-        if wanted.is_stopping {
+    pub(super) async fn follow_version(&mut self, id: Id) {
+        if self.is_ending() {
             return;
         }
-        let was_waiting = self.pursuit.is_waiting;
-        let is_due = match &self.pursuit.awaited {
+        let member = &self[id];
+        let wanted = member.host.wanted();
+        let started_ms = self.now_ms();
+        let is_pushed = wanted.pushes > member.pursuit.pushes;
+        let is_new = is_pushed || member.pursuit.handled != Some((wanted.version.clone(), member.link.clone()));
+        let was_waiting = member.pursuit.is_waiting;
+        let is_due = match &member.pursuit.awaited {
             _ if is_new => true,
             Some(awaited) => wanted.awaited.as_ref() != Some(awaited),
-            None if was_waiting => self.take_turn().await,
-            None => started_ms >= self.pursuit.due_ms,
+            None if was_waiting => self.take_turn(id).await,
+            None => started_ms >= member.pursuit.due_ms,
         };
         if !is_due {
             return;
         }
-        self.pursuit.awaited = None;
+        if is_new && wanted.version.is_some() && self[id].target.has_health() {
+            self.health_due_ms = 0;
+        }
+        let member = &mut self[id];
+        member.pursuit.awaited = None;
         if is_new {
-            self.begin(&wanted, is_pushed);
+            member.pursuit.begin(wanted.pushes, is_pushed);
         }
-        let is_search = !is_new && !was_waiting && self.pursuit.failures == 0;
-        self.must_prune |= !is_search;
-        let mut result = match loaded {
-            Ok(()) => self.attempt(&wanted).await,
-            Err(message) => Err(Failure::Transient(message.clone())),
+        let is_search = !is_new && !was_waiting && member.pursuit.failures == 0;
+        member.must_prune |= !is_search;
+        let result = match member.loaded.clone() {
+            Ok(()) => self.attempt(id, &wanted).await,
+            Err(message) => Err(Failure::Transient(message)),
         };
-        // A success is reported together with a health result that is at least as new.
-        let is_idle = self.begun_trial().is_none() && !self.has_new_candidate(&wanted);
-        if is_new && result.is_ok() && is_idle && !self.watch_health().await {
-            result = Err(Failure::Superseded);
-        }
-        let searched_ms = if is_search { self.host.now_ms() - started_ms } else { 0 };
-        self.conclude(wanted, result, searched_ms);
+        let now_ms = self.now_ms();
+        let is_check_due = now_ms >= self.health_due_ms;
+        let member = &mut self[id];
+        let is_idle = member.state.trial.is_none() && !member.has_new_candidate(&wanted);
+        member.pursuit.is_unchecked |= is_new && is_idle && is_check_due && member.target.has_health();
+        self.conclude(id, wanted, result, if is_search { now_ms - started_ms } else { 0 });
     }
 
     /// Makes `peer --once` fail on a held machine, instead of waiting.
-    pub(super) fn decline(&mut self) {
-        let Wanted { version, pushes, .. } = self.host.wanted();
+    pub(super) fn decline(&mut self, id: Id) {
+        let Wanted { version, pushes, .. } = self[id].host.wanted();
         if self.is_one_run
             && let Some(goal) = version
         {
             let result = Some(Err("the machine is held; run `grapevine machines unhold`".to_owned()));
-            self.pursuit.outcome = Some(Outcome { update: goal.update, pushes, result });
+            self[id].pursuit.outcome = Some(Outcome { update: goal.update, pushes, result });
         }
     }
 
-    fn begin(&mut self, wanted: &Wanted, is_pushed: bool) {
-        let pursuit = &mut self.pursuit;
-        pursuit.failures = 0;
-        pursuit.outcome = None;
-        pursuit.pushes = pursuit.pushes.max(wanted.pushes);
-        pursuit.is_pushed |= is_pushed;
-        pursuit.must_repair |= is_pushed;
-        if wanted.version.is_some() && self.target.has_health() {
-            self.health_due_ms = 0;
-        }
-    }
-
-    fn conclude(&mut self, wanted: Wanted, result: Result<(), Failure>, searched_ms: u64) {
-        self.pursuit.is_waiting = matches!(result, Err(Failure::Waiting));
-        if !self.pursuit.is_waiting && self.prepared.as_ref().is_some_and(|it| !self.is_offered(&it.goal)) {
-            self.discard_prepared();
+    fn conclude(&mut self, id: Id, wanted: Wanted, result: Result<(), Failure>, searched_ms: u64) {
+        let member = &mut self[id];
+        member.pursuit.is_waiting = matches!(result, Err(Failure::Waiting));
+        if !member.pursuit.is_waiting && member.prepared.as_ref().is_some_and(|it| !member.is_offered(&it.goal)) {
+            member.discard_prepared();
         }
         let (result, pause_ms) = match result {
             Err(Failure::Waiting) => {
-                self.pursuit.due_ms = u64::MAX;
-                return self.pursuit.handled = Some((wanted.version, self.link.clone()));
+                member.pursuit.due_ms = u64::MAX;
+                return member.pursuit.handled = Some((wanted.version, member.link.clone()));
             }
-            Err(Failure::Superseded) => return self.pursuit.restart(),
+            Err(Failure::Superseded) => return member.pursuit.restart(),
             Ok(()) => {
-                self.pursuit.failures = 0;
-                self.pursuit.must_repair &= wanted.version.is_none();
+                member.pursuit.failures = 0;
+                member.pursuit.must_repair &= wanted.version.is_none();
                 (Ok(()), DRIFT_INTERVAL_MS.max(searched_ms * DRIFT_IDLE_FACTOR))
             }
-            Err(Failure::Transient(message)) => (Err(message.clone()), self.plan_retry(&wanted, message, false)),
-            Err(Failure::Rejected(message)) => (Err(message.clone()), self.plan_retry(&wanted, message, true)),
+            Err(Failure::Transient(message)) => (Err(message.clone()), self.plan_retry(id, &wanted, message, false)),
+            Err(Failure::Rejected(message)) => (Err(message.clone()), self.plan_retry(id, &wanted, message, true)),
         };
+        let member = &mut self[id];
         let update = wanted.version.as_ref().map(|goal| Arc::clone(&goal.update));
-        self.pursuit.outcome = update.map(|update| Outcome { update, pushes: wanted.pushes, result: Some(result) });
-        self.pursuit.due_ms = self.host.now_ms() + pause_ms;
-        self.pursuit.handled = Some((wanted.version, self.link.clone()));
-        self.publish();
+        member.pursuit.outcome = update.map(|update| Outcome { update, pushes: wanted.pushes, result: Some(result) });
+        member.pursuit.due_ms = member.host.now_ms() + pause_ms;
+        member.pursuit.handled = Some((wanted.version, member.link.clone()));
+        self.publish_one(id);
     }
 
     /// Logs a failure, and returns the pause before the next attempt.
-    fn plan_retry(&mut self, wanted: &Wanted, message: String, is_rejected: bool) -> u64 {
-        let failures = self.pursuit.failures;
-        self.pursuit.failures = failures.saturating_add(1);
-        let delay = match self.health {
+    fn plan_retry(&mut self, id: Id, wanted: &Wanted, message: String, is_rejected: bool) -> u64 {
+        let failures = self[id].pursuit.failures;
+        self[id].pursuit.failures = failures.saturating_add(1);
+        let delay = match self[id].health {
             Health::ReloadFailed(_) => Some(OUTAGE_BACKOFF.delay(failures, &mut self.rng)),
             // Each failed reload disturbs a working service, so further attempts only search for drift.
             _ if is_rejected && failures > 0 => return DRIFT_INTERVAL_MS,
@@ -184,87 +197,135 @@ impl<H: Host> Sequence<H> {
         let version = wanted.version.as_ref().map(|goal| format!(" v{}", goal.update.version)).unwrap_or_default();
         let next = delay.map_or_else(|| "waiting for a push".to_owned(), |delay| format!("retrying in {delay:.1?}"));
         // Further lines repeat a command's output, which is already in the log.
-        let message = self.explain(message);
-        let headline = message.lines().next().unwrap_or_default();
-        warn!("[Deploy] {}{version} failed: {headline}; {next}", self.target.deployment.name);
+        let message = self[id].explain(message);
+        warn!("[Deploy] {}{version} failed: {}; {next}", self[id].target.name(), headline(&message));
         delay.map_or(DRIFT_INTERVAL_MS, millis)
     }
 
     /// Without a wanted version, only finishes an interrupted change and restores the symlink.
-    async fn attempt(&mut self, wanted: &Wanted) -> Result<(), Failure> {
+    async fn attempt(&mut self, id: Id, wanted: &Wanted) -> Result<(), Failure> {
         let goal = wanted.version.as_ref();
-        let has_rejection = self.state.rejected.is_some() || self.state.failed_trial.is_some();
-        if std::mem::take(&mut self.pursuit.is_pushed) && has_rejection {
-            self.insist(State { rejected: None, failed_trial: None, ..self.state.clone() }).await;
+        let member = &mut self[id];
+        if std::mem::take(&mut member.pursuit.is_pushed) {
+            member.amend(|state| (state.rejected, state.failed_trial) = (None, None)).await;
         }
-        let live = self.state.releases.live.clone();
-        if let Some(trial) = self.begun_trial() {
+        let DeploymentState { live, pending, .. } = member.state.releases.clone();
+        if let Some(trial) = &member.state.trial {
             match goal.filter(|goal| live.as_ref().is_none_or(|live| live.content != goal.content)) {
                 Some(goal) if trial.release.file != goal.update.file || goal.update.version > trial.base => {}
                 Some(_) => return Err(Failure::Rejected("a candidate runs instead".to_owned())),
                 None => return Ok(()),
             }
-        } else if let Some(release) = self.state.releases.pending.clone().or(live.filter(|it| !self.link.leads_to(it)))
-        {
-            let is_interrupted = self.state.releases.pending.is_some() && self.health != Health::Passed;
-            if !is_interrupted && !self.take_turn().await {
-                return Err(Failure::Waiting);
-            }
-            let result = self.deploy(&release, None).await;
-            if goal.is_none_or(|goal| self.has_content(&release, goal)) {
-                result?;
+        } else if let Some(release) = pending.or(live.filter(|it| !member.link.leads_to(it))) {
+            let is_wanted = goal.is_none_or(|goal| member.has_content(&release, goal));
+            let result = self.finish(id, release, is_wanted).await;
+            if matches!(result, Err(Failure::Waiting)) || (is_wanted && (result.is_err() || !self[id].has_run())) {
+                return result;
             }
         }
         let Some(goal) = goal else { return Ok(()) };
-        if self.begun_trial().is_none()
-            && let Some(live) = self.state.releases.live.clone()
+        let member = &mut self[id];
+        if member.state.trial.is_none()
+            && let Some(live) = member.state.releases.live.clone()
         {
             refuse_downgrade(&live, goal, wanted)?;
-            self.host.perform(Task::Secure(live.clone())).await?;
-            if !self.has_content(&live, goal) && self.pursuit.failures > 0 {
-                self.drift = self.host.drift(&live, None).await?;
-            } else if self.has_content(&live, goal) && self.keep(live, goal, wanted.pushes).await? {
+            member.host.perform(Task::Secure(live.clone())).await?;
+            if !member.has_content(&live, goal) && member.pursuit.failures > 0 {
+                member.drift = member.host.drift(&live, None).await?;
+            } else if member.has_content(&live, goal) && member.keep(live, goal, wanted.pushes).await? {
                 return Ok(());
             }
         }
-        if let Some(rejection) = self.rejection(goal).cloned() {
-            if self.state.rejected.as_ref() != Some(&rejection) {
-                self.insist(State { rejected: Some(rejection.clone()), ..self.state.clone() }).await;
-            }
+        if let Some(rejection) = member.rejection(goal).cloned() {
+            member.amend(|state| state.rejected = Some(rejection.clone())).await;
             return Err(Failure::Rejected(rejection.message));
         }
-        self.prepare(goal).await?;
-        self.pursuit.awaited = self.host.wanted().awaited;
-        if self.pursuit.awaited.is_some() || !self.take_turn().await {
+        self.publish_one(id);
+        // Another path, owner or mode brings no new content.
+        let is_live = |it: Id| self[it].state.releases.live.as_ref().is_some_and(|live| live.content == goal.content);
+        let is_running = is_live(id) || self.twins(id).into_iter().any(is_live);
+        let member = &mut self[id];
+        member.prepare(goal).await?;
+        // A rollback must not wait for the name that may have caused it.
+        let is_return = member.state.releases.previous.as_ref().is_some_and(|it| member.has_content(it, goal));
+        let is_known = is_running || (is_return && member.has_run());
+        member.pursuit.awaited = if is_known { None } else { member.host.wanted().awaited };
+        if member.pursuit.awaited.is_some() || !self.take_turn(id).await {
             return Err(Failure::Waiting);
         }
-        let Prepared { release, unpacked, .. } = self.take_prepared(goal, self.pursuit.is_waiting).await?;
-        self.deploy(&release, Some(&unpacked)).await
+        let has_waited = self[id].pursuit.is_waiting;
+        let Prepared { release, unpacked, .. } = self[id].take_prepared(goal, has_waited).await?;
+        self.deploy(id, release, Some(&unpacked)).await
     }
 
-    /// Changes to `release`, and reverts if that fails. A release with no predecessor stays linked, because its service
-    /// may need it in order to start.
-    async fn deploy(&mut self, release: &Release, unpacked: Option<&H::Unpacked>) -> Result<(), Failure> {
-        let Err(stop) = self.change(&self.purpose_of(release), release, unpacked).await else { return Ok(()) };
-        let can_revert = self.state.releases.live.is_some() && !self.is_live(release) && self.link.leads_to(release);
+    /// Finishes the change to a retained release, or restores its symlink.
+    async fn finish(&mut self, id: Id, release: Release, is_wanted: bool) -> Result<(), Failure> {
+        let member = &self[id];
+        if !member.is_live(&release) && member.link.leads_to(&release) {
+            if !self.missing(id).is_empty() || (member.is_reloaded && !is_wanted && !member.has_run()) {
+                return Ok(());
+            }
+            // Another name's change has interrupted the wait for a first start.
+            if member.is_reloaded && member.pursuit.failures == 0 && self.now_ms() < self.starting_until_ms {
+                return match self.await_health(&self.change_to(id, release)).await {
+                    Err(Stop::Failed(message)) => Err(Failure::Transient(message)),
+                    result => result.map_err(|_cancelled| Failure::Superseded),
+                };
+            }
+        }
+        let is_interrupted =
+            member.has_run() && member.state.releases.pending.is_some() && member.health != Health::Passed;
+        if !is_interrupted && !self.take_turn(id).await {
+            return Err(Failure::Waiting);
+        }
+        self.deploy(id, release, None).await
+    }
+
+    /// Changes to `release`, and reverts if that fails. A first release stays linked unless the service has worked
+    /// without it, because the service may need it in order to start.
+    async fn deploy(&mut self, id: Id, release: Release, unpacked: Option<&H::Unpacked>) -> Result<(), Failure> {
+        let is_optional = self.has_started(id) && self.is_up() && !self[id].is_reloaded && !self[id].has_run();
+        let is_optional = is_optional || self.twins(id).into_iter().any(|twin| self[twin].has_run());
+        // A service that is down may need the fixes of two names, each of which fails by itself.
+        let has_fix = |other: Id| {
+            let State { rejected, failed_trial, .. } = &self[other].state;
+            other != id && (rejected.is_some() || failed_trial.is_some() || self[other].pursuit.awaited.is_some())
+        };
+        let may_be_half_a_fix = !self.is_up() && self.ids().any(has_fix);
+        let change = self.change_to(id, release.clone());
+        let Err(stop) = self.change(&change, unpacked).await else { return Ok(()) };
+        let member = &self[id];
+        let has_base = member.state.releases.live.is_some() || is_optional;
+        let can_revert = has_base && !member.is_live(&release) && member.link.leads_to(&release);
         match stop {
+            Stop::Failed(message) if may_be_half_a_fix && member.is_reloaded => {
+                self[id].health = Health::Unhealthy(headline(&message).to_owned());
+                Err(Failure::Transient(message))
+            }
             Stop::Failed(message) if can_revert => {
-                let rejection = self.reject(release, &message);
-                let failed_turn = self.state.turn_delay_ms.is_some().then_some(release.version);
-                let state = State { rejected: Some(rejection.clone()), failed_turn, ..self.state.clone() };
-                self.revert(release.clone(), state).await;
+                let rejection = member.reject(&release, &message);
+                let is_configuration = member.target.source == Source::ConfigFrom;
+                let failed_turn = (self.is_paced() || is_configuration).then_some(release.version);
+                let state = State { rejected: Some(rejection.clone()), failed_turn, ..member.state.clone() };
+                if is_configuration {
+                    // Before its deployments recover, which would let the next machine have its turn.
+                    self.claim(id, Need::Failed(release.version));
+                }
+                self.revert(id, release, state).await;
                 Err(Failure::Rejected(rejection.message))
             }
             Stop::Failed(message) => Err(Failure::Transient(message)),
-            Stop::Cancelled | Stop::Expired(_) | Stop::Decided => {
+            Stop::Cancelled | Stop::Expired(_) | Stop::Interrupted => {
                 if can_revert {
-                    self.revert(release.clone(), self.state.clone()).await;
+                    self.revert(id, release, member.state.clone()).await;
                 }
                 Err(Failure::Superseded)
             }
         }
     }
+}
 
+impl<H: Host> Member<H> {
     /// Keeps the live release, which has the content of `goal`, unless it has drifted and was pushed again.
     async fn keep(&mut self, live: Release, goal: &Goal, pushes: u64) -> Result<bool, Failure> {
         let is_new_version = (&live.file, live.version) != (&goal.update.file, goal.update.version);
@@ -280,13 +341,13 @@ impl<H: Host> Sequence<H> {
                 warn!("[Deploy] {} was modified locally; deploying it again", self.target.deployment.path.display());
             }
             self.pursuit.outcome = Some(Outcome { update: Arc::clone(&goal.update), pushes, result: None });
-            self.publish();
             return Ok(false);
         }
         let live = Some(goal.label(live));
-        if live != self.state.releases.live {
+        if live != self.state.releases.live || self.has_other_name() {
+            let name = Some(self.target.name().to_string());
             let releases = DeploymentState { live, ..self.state.releases.clone() };
-            self.save(State { releases, rejected: None, ..self.state.clone() }).await?;
+            self.save(State { releases, rejected: None, name, ..self.state.clone() }).await?;
         }
         Ok(true)
     }

@@ -123,7 +123,8 @@ impl Channel {
                     | ToMachine::End(_)
                     | ToMachine::Turn(_)
                     | ToMachine::Hold(_)
-                    | ToMachine::Policy(..)) => {
+                    | ToMachine::Policy(..)
+                    | ToMachine::Unsettled(..)) => {
                         tracker.deployer().inspect(|deployer| deployer.obey(request));
                     }
                     ToMachine::Uploads(uploads) => {

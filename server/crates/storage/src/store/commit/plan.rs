@@ -139,6 +139,7 @@ fn plan_rollout(
     changes_readers: bool,
 ) -> Result<Option<Step>, CommitError> {
     let open = || rollouts::load(sql, &latest.id).map(|rollout| rollout.filter(Rollout::is_open));
+    let policy = || policies::load(sql, &latest.id).map(|own| own.or_else(|| request.default_policy.clone()));
     // Two jobs that both expect the latest version must not replace each other's candidate.
     if matches!(request.target, Target::Name { .. })
         && request.precondition.these != Versions::Any
@@ -148,16 +149,14 @@ fn plan_rollout(
     }
     if matches!(request.target, Target::File(_)) && request.supersedes.is_some() {
         let kept = rollouts::load(sql, &latest.id)?.filter(Rollout::keeps_candidate);
-        if kept.is_none_or(|kept| kept.candidate.update.content != request.supersedes)
-            || policies::load(sql, &latest.id)?.is_none()
-        {
+        if kept.is_none_or(|kept| kept.candidate.update.content != request.supersedes) || policy()?.is_none() {
             return Err(StoreError::VersionMismatch { current: latest.version }.into());
         }
     }
     if matches!(request.staging, Staging::Bypass | Staging::Paced) || has_content(latest, hash) {
         return Ok(None);
     }
-    let Some(policy) = policies::load(sql, &latest.id)? else { return Ok(None) };
+    let Some(policy) = policy()? else { return Ok(None) };
     if changes_readers {
         return Err(ReadersError::Staged.into());
     }

@@ -1,6 +1,6 @@
 //! A simulated server host: the real roster, with the status connections and the steps of the driver around it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
@@ -8,21 +8,23 @@ use grapevine_base::events::Hub;
 use grapevine_control::rollout::coordinator::Observations;
 use grapevine_control::rollout::turns::Coordination;
 use grapevine_control::wire::ability::Abilities;
-use grapevine_control::wire::deploy_report::DeploymentReport;
 use grapevine_control::wire::deploy_status::Details;
 use grapevine_control::wire::rollout::{Pulse, Rollout};
 use grapevine_control::wire::status_message::{ToMachine, ToServer};
 use grapevine_control::wire::trial::RolloutEnd;
 use grapevine_control::wire::turn::Hold;
-use shared::ids::{ClusterName, PeerId, Version};
+use shared::ids::{ClusterName, PeerId};
 use shared::rng::Rng;
 use shared::wire::fleet::MachineState;
 use shared::wire::labels::Labels;
-use shared::wire::status::{FileReport, Hello, MAX_DEPLOYMENTS, MachineInfo, NameKey, Phase, Revision};
+use shared::wire::status::{FileReport, Hello, MAX_DEPLOYMENTS, MachineInfo, Phase, Revision};
 use shared::wire::update::FileUpdate;
 use shared::wire::zone::Zone;
 use tokio::sync::mpsc;
 
+use super::definition::NAMES;
+use super::machine::IS_TRACED;
+use super::name::Name;
 use super::peer::{MAX_DELAY_MS, Peer, Status};
 use crate::file_states::FileStates;
 use crate::machine::Machine;
@@ -39,15 +41,13 @@ pub(crate) struct Host {
     pub(crate) has_stopped: bool,
     /// Whether it has learnt something since its views were last read.
     pub(crate) has_news: bool,
+    /// Whether a report or an operator has woken its driver.
+    pub(crate) is_woken: bool,
 }
 
 /// Two zones, and some machines without one.
 pub(crate) fn zone(machine: PeerId) -> Option<Zone> {
     ["", "a", "b"][usize::from(machine.0[0]) % 3].parse().ok()
-}
-
-pub(crate) fn name() -> NameKey {
-    NameKey::new(&"ci".parse().unwrap(), "site")
 }
 
 impl Host {
@@ -57,6 +57,7 @@ impl Host {
             down_until_ms: 0,
             has_stopped: false,
             has_news: true,
+            is_woken: true,
         }
     }
 
@@ -85,24 +86,24 @@ impl Host {
     }
 
     /// Ends and opens the peer's connection number `number`, and applies the reports that have arrived on it.
-    pub(crate) fn hear(&mut self, peer: &mut Peer, number: usize, versions: &[Arc<FileUpdate>], now_ms: u64) {
+    pub(crate) fn hear(&mut self, peer: &mut Peer, number: usize, names: &[Name], now_ms: u64) {
         let is_running = peer.is_running();
         let connection = &mut peer.connections[number];
         if let Some((ticket, last)) = connection.ended.take() {
             if let Some(status) = last {
-                self.apply(ticket, messages(peer.id, None, &status, versions));
+                self.apply(ticket, messages(peer.id, None, &status, names));
                 self.apply(ticket, vec![ToServer::Goodbye]);
             }
             self.roster.disconnect(ticket, MachineState::Offline);
             self.has_news = true;
         }
-        if is_running && connection.session.is_none() && connection.down_until_ms <= now_ms {
-            connection.session = Some(self.accept(peer.id, peer.labels.clone()));
+        if is_running && !peer.status.is_empty() && connection.session.is_none() && connection.down_until_ms <= now_ms {
+            connection.session = Some(self.accept(peer.id, peer.labels.clone(), &peer.status));
         }
         while let Some((_, status)) = connection.reports.pop_front_if(|(at_ms, _)| *at_ms <= now_ms) {
             let known = connection.received.as_ref();
             let (ticket, _) = connection.session.as_ref().unwrap();
-            self.apply(*ticket, messages(peer.id, known, &status, versions));
+            self.apply(*ticket, messages(peer.id, known, &status, names));
             connection.received = Some(status);
         }
         if peer.hold.at_ms > 0 {
@@ -111,15 +112,8 @@ impl Host {
         }
     }
 
-    fn accept(&mut self, peer: PeerId, labels: Labels) -> (Ticket, mpsc::Receiver<ToMachine>) {
-        let info = MachineInfo {
-            name: format!("web-{}", peer.0[0]),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            ephemeral: false,
-            deployments: vec![name()],
-            ..Machine::unreported().info
-        };
-        let hello = Hello { cluster: ClusterName::default(), peer, incarnation: 1, info };
+    fn accept(&mut self, peer: PeerId, labels: Labels, status: &Status) -> (Ticket, mpsc::Receiver<ToMachine>) {
+        let hello = Hello { cluster: ClusterName::default(), peer, incarnation: 1, info: info(peer, status) };
         let (ticket, _digests) = self.roster.connect(hello, Some(Ipv4Addr::LOCALHOST.into()), None).unwrap();
         let (sender, requests) = mpsc::channel(MAX_DEPLOYMENTS);
         self.roster.set_link(ticket, labels, Some(sender));
@@ -131,32 +125,56 @@ impl Host {
         for message in messages {
             self.roster.report(ticket, message).unwrap();
         }
+        self.is_woken = true;
         self.has_news = true;
     }
 
-    /// Steps `stored` and tells the machines the result, in the order of the driver. `promote` stands for the store.
-    pub(crate) fn drive(
-        &mut self,
-        stored: &mut Coordination,
-        (latest, pulse): (&FileUpdate, &Pulse),
-        now_ms: u64,
-        promote: impl FnOnce(&mut Rollout) -> Version,
-    ) {
-        let file = &latest.file;
+    /// Steps the published names and tells the machines the result, in the order of the driver.
+    pub(crate) fn drive(&mut self, names: &mut [Name], pulse: &Pulse, now_ms: u64) {
         let unended = self.roster.unended_trials();
-        let was_active = stored.rollout.as_ref().is_some_and(Rollout::is_active);
-        let paced = Coordination { policy: stored.policy.clone(), ..Coordination::default() };
-        self.roster.announce_policies(&BTreeMap::from([(file.clone(), paced)]));
-        let trials = stored.rollout.iter().flat_map(|rollout| rollout.trials.keys());
-        let seen = self.roster.observations(name(), file, trials.chain(stored.turns.holders.keys()));
-        stored.step(&Observations { pulse: pulse.clone(), ..seen }, now_ms);
-        let latest = stored.rollout.as_mut().map_or(latest.version, promote);
-        self.roster.answer_claims(file, Some(name()), stored.policy.as_ref().map(|_| &stored.turns));
-        if let Some(rollout) = stored.rollout.as_ref().filter(|rollout| was_active || rollout.is_open()) {
-            self.roster.send_offers(rollout, &BTreeSet::new(), now_ms);
+        let files = names
+            .iter()
+            .map(|name| (name.file.clone(), Coordination { policy: name.policy.clone(), ..Coordination::default() }));
+        let services = self.roster.services(&files.collect());
+        self.roster.announce_policies(&services);
+        let unsettled =
+            names.iter().filter_map(|name| Some((name.file.clone(), name.rollout.as_ref()?.keeps_candidate())));
+        self.roster.announce_unsettled(&unsettled.collect());
+        for index in (0..names.len()).filter(|index| names[*index].latest.is_some()).collect::<Vec<_>>() {
+            let siblings = self.roster.sibling_files(NAMES[index].key(), &services);
+            let sibling_turns =
+                names.iter().filter(|it| siblings.contains(&it.file)).map(|it| it.turns.clone()).collect();
+            let name = &mut names[index];
+            let was_active = name.rollout.as_ref().is_some_and(Rollout::is_active);
+            let turns = std::mem::take(&mut name.turns);
+            let mut stored =
+                Coordination { rollout: name.rollout.take(), policy: name.policy.clone(), turns, sibling_turns };
+            let before = IS_TRACED.then(|| stored.clone());
+            let trials = stored.rollout.iter().flat_map(|rollout| rollout.trials.keys());
+            let seen = self.roster.observations(
+                NAMES[index].key(),
+                &name.file,
+                &services,
+                trials.chain(stored.turns.holders.keys()),
+            );
+            let seen = Observations { pulse: pulse.clone(), ..seen };
+            stored.step(&seen, now_ms);
+            if before.is_some_and(|before| before != stored) {
+                let trials = stored.rollout.iter().flat_map(|it| &it.trials).map(|(id, trial)| (id, &trial.state));
+                let state = stored.rollout.as_ref().map(|rollout| &rollout.state);
+                println!("{now_ms} server: {index} {:?} {state:?} {:?}", stored.turns, trials.collect::<Vec<_>>());
+            }
+            self.roster.answer_claims(&name.file, stored.pace(&seen).map(|_| &stored.turns), &seen);
+            Coordination { rollout: name.rollout, turns: name.turns, .. } = stored;
+            name.promote();
+            if let Some(rollout) = name.rollout.as_ref().filter(|rollout| was_active || rollout.is_open()) {
+                self.roster.send_offers(rollout, &BTreeSet::new(), now_ms);
+            }
         }
         for ((file, id), machines) in unended {
-            let mut own = stored.rollout.as_mut().filter(|rollout| rollout.candidate.rollout == id);
+            let name = names.iter_mut().find(|name| name.file == file).unwrap();
+            let latest = name.latest().version;
+            let mut own = name.rollout.as_mut().filter(|rollout| rollout.candidate.rollout == id);
             if own.as_ref().is_some_and(|rollout| rollout.is_open()) {
                 continue;
             }
@@ -180,32 +198,40 @@ pub(crate) fn send_requests(peer: &mut Peer, number: usize, now_ms: u64, rng: &m
     }
 }
 
-/// Returns what a peer sends when its status changes from `known`, in the order of its sender.
-fn messages(peer: PeerId, known: Option<&Status>, now: &Status, versions: &[Arc<FileUpdate>]) -> Vec<ToServer> {
-    let report = &now.report;
-    let idle = DeploymentReport::new(name(), report.runs.clone(), report.health.clone());
-    let awaited = report.awaited.as_ref().map(ToString::to_string);
-    let record =
-        DeploymentReport { activity: report.activity, claim: report.claim, hold: report.hold, awaited, ..idle };
-    let mut messages = vec![ToServer::Deployment(record)];
-    let is_news = known.is_none_or(|known| (known.result, known.retries) != (now.result, now.retries));
-    if is_news && let Some((version, result)) = now.result {
-        let update = versions.iter().find(|update| update.version == version).unwrap();
-        let phase = result.map_or(Phase::Stored, |is_done| if is_done { Phase::Done } else { Phase::ExportFailed });
-        let file = update.file.clone();
-        let result =
-            FileReport { file, revision: Revision::of(update), phase, arrival: None, progress: None, error: None };
-        messages.push(ToServer::Files(vec![result]));
+fn info(peer: PeerId, status: &Status) -> MachineInfo {
+    MachineInfo {
+        name: format!("web-{}", peer.0[0]),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        ephemeral: false,
+        patterns: Some(Vec::new()),
+        deployments: status.keys().map(|name| NAMES[*name].key()).collect(),
+        ..Machine::unreported().info
     }
-    messages.push(ToServer::Details(Details {
-        live: Vec::from_iter(report.live.clone()),
-        disks: Vec::new(),
-        zone: zone(peer),
-    }));
+}
+
+/// Returns what a peer sends when its status changes from `known`, in the order of its sender.
+fn messages(peer: PeerId, known: Option<&Status>, now: &Status, names: &[Name]) -> Vec<ToServer> {
+    let known = known.filter(|known| known.keys().eq(now.keys()));
+    let mut messages = Vec::from_iter(known.is_none().then(|| ToServer::Info(info(peer, now))));
+    messages.extend(now.values().filter_map(|status| status.record.clone()).map(ToServer::Deployment));
+    for (name, status) in now {
+        let is_news =
+            known.is_none_or(|known| (known[name].result, known[name].retries) != (status.result, status.retries));
+        if is_news && let Some((version, result)) = status.result {
+            let update = names[*name].versions.iter().find(|update| update.version == version).unwrap();
+            let phase = result.map_or(Phase::Stored, |is_done| if is_done { Phase::Done } else { Phase::ExportFailed });
+            let file = update.file.clone();
+            let result =
+                FileReport { file, revision: Revision::of(update), phase, arrival: None, progress: None, error: None };
+            messages.push(ToServer::Files(vec![result]));
+        }
+    }
+    let live = now.values().flat_map(|status| status.live.clone()).collect();
+    messages.push(ToServer::Details(Details { live, disks: Vec::new(), zone: zone(peer) }));
     if known.is_none() {
         messages.push(ToServer::Join { canary_for: Vec::new() });
     }
-    let is_new_trial = known.is_none_or(|known| known.report.trial != report.trial);
-    messages.extend(report.trial.clone().filter(|_| is_new_trial).map(ToServer::Trial));
+    let changed = now.iter().filter(|(name, status)| known.is_none_or(|known| known[name].trial != status.trial));
+    messages.extend(changed.filter_map(|(_, status)| status.trial.clone()).map(ToServer::Trial));
     messages
 }

@@ -1,30 +1,31 @@
-//! A simulated disk and service, which are the host of a real sequence.
+//! A simulated machine with its service, which is the host of a real sequence.
 
-use std::collections::BTreeMap;
 use std::future::{pending, poll_fn};
+use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::{Arc, LazyLock};
 use std::task::Poll;
-use std::time::Duration;
 
 use grapevine_control::rollout::turns::PATIENCE_MS;
 use grapevine_control::wire::deploy_report::{Activity, Health};
-use grapevine_control::wire::deploy_state::State;
+use grapevine_control::wire::deploy_state::{State, TrialStep};
 use grapevine_control::wire::trial::{Failure, Progress};
 use grapevine_control::wire::turn::Need;
-use grapevine_deploy::deploy::sequence::host::{Fault, Goal, Host, Link, Report, Service, Task, Wanted};
+use grapevine_deploy::deploy::ordering::View;
+use grapevine_deploy::deploy::sequence::host::{Fault, Goal, Host, Link, Report, Task, Wanted};
 use grapevine_deploy::deploy::target::Target;
-use grapevine_deploy::deploy::{Deployment, Program};
 use grapevine_deploy::hook::Step;
 use grapevine_tree::unpack::inventory::Drift;
 use parking_lot::Mutex;
 use shared::ids::{ContentHash, Version};
 use shared::rng::Rng;
-use shared::wire::deployment::{Attributes, Release};
+use shared::wire::deployment::Release;
+
+use super::definition::{BROKEN_MODE, CODE, TIMEOUT_MS, has_wrong_check, index_of};
+use super::disk::Disk;
 
 pub(crate) static IS_TRACED: LazyLock<bool> = LazyLock::new(|| std::env::var_os("GRAPEVINE_TRACE").is_some());
 
-const TIMEOUT_MS: u64 = 20_000;
 pub(crate) const OVERDUE_MS: u64 = 5000;
 /// How long a release that crashes works after its reload. Shorter than a soak.
 const CRASH_AFTER_MS: u64 = 1500;
@@ -59,35 +60,22 @@ impl Flaw {
     }
 }
 
-/// The entry at the one shared path, in a release or in the shared directory.
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Entry {
-    Absent,
-    Link,
-    Published,
-    /// Published by this release, whose rejection removes it.
-    Seed(String),
-    Written(u64),
+/// A deployment that has not ended.
+#[derive(Debug)]
+pub(crate) struct Slot {
+    pub(crate) target: Arc<Target>,
+    pub(crate) report: Option<Report>,
 }
 
 #[derive(Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "independent facts, not states")]
 pub(crate) struct Machine {
     pub(crate) number: u8,
     pub(crate) now_ms: u64,
-    pub(crate) wanted: Wanted,
-    pub(crate) report: Report,
-    /// Whether the running peer has read its state, and made a report.
-    pub(crate) has_reported: bool,
-    /// Whether the deployment lists the path in `shared`.
-    pub(crate) shares: bool,
-    /// Counts the changes of the deployment's commands.
-    pub(crate) definition: u32,
-    pub(crate) has_new_settings: bool,
-    /// The settings that the sequence runs with.
-    pub(crate) adopted: Option<Arc<Target>>,
-    /// Until when a name in `after` is not live.
-    pub(crate) awaits_until_ms: u64,
+    /// For each name.
+    pub(crate) wanted: [Wanted; 3],
+    pub(crate) slots: Vec<Slot>,
+    /// Whether `wanted` or `slots` has changed since the peer last read its status.
+    pub(crate) has_changed: bool,
     /// The number of steps after which the peer dies.
     pub(crate) dies_in: Option<u64>,
     /// Until when the service fails whatever it runs, and whether its health check hangs meanwhile.
@@ -95,106 +83,109 @@ pub(crate) struct Machine {
     passed_ms: u64,
     /// How long that health check took. The next one is overdue only after twice this time.
     check_took_ms: u64,
-    /// A candidate that has failed here, and has not been pushed since.
-    pub(crate) rejected: Option<ContentHash>,
+    /// For each name, a candidate that has failed here, and has not been pushed since.
+    pub(crate) rejected: [Option<ContentHash>; 3],
     pub(crate) pushed_ms: u64,
+    /// The names whose latest push, rollback or abort had `--now`, or had it a moment ago.
+    pub(crate) is_urgent: [bool; 3],
     pub(crate) steps_in_tick: u32,
     pub(crate) reloads: u32,
     /// Whether the load balancer sends it no requests.
     pub(crate) is_drained: bool,
     /// Since when a change that had to wait for its turn has kept a healthy service from its users.
     pub(crate) disturbed_ms: Option<u64>,
-    /// Whether a health check or a trial has failed since the last change that ended well.
+    /// The latest reload, start of the peer or end of a hold.
+    pub(crate) interrupted_ms: u64,
+    /// Whether a proven health check or a trial has failed since the last pass.
     has_failed: bool,
     last_claim: u64,
     asked_ms: u64,
     rng: Rng,
-    state: State,
-    releases: BTreeMap<String, (ContentHash, Entry)>,
-    link: Option<String>,
-    /// The release whose workers may still be finishing.
-    former: Option<String>,
-    shared: Entry,
-    /// The service's latest write to the shared path.
-    written: Option<u64>,
-    /// The content that the service has loaded, and the time of that reload.
-    service: Option<(ContentHash, u64)>,
+    pub(crate) disk: Disk,
+    /// Where the service looks for each name.
+    paths: [Option<PathBuf>; 3],
+    /// The releases that the service has loaded, and the time of that reload.
+    service: Option<([Option<Release>; 3], u64)>,
 }
 
 impl Machine {
-    pub(crate) fn new(number: u8, mut rng: Rng) -> Self {
+    pub(crate) fn new(number: u8, rng: Rng) -> Self {
         Self {
             number,
             now_ms: 0,
-            wanted: Wanted::default(),
-            report: Report::default(),
-            has_reported: false,
-            shares: rng.chance(3, 4),
-            definition: 0,
-            has_new_settings: false,
-            adopted: None,
-            awaits_until_ms: 0,
+            wanted: Default::default(),
+            slots: Vec::new(),
+            has_changed: false,
             dies_in: None,
             illness: (0, false),
             passed_ms: 0,
             check_took_ms: 0,
-            rejected: None,
+            rejected: [None; 3],
             pushed_ms: 0,
+            is_urgent: [false; 3],
             steps_in_tick: 0,
             reloads: 0,
             is_drained: false,
             disturbed_ms: None,
+            interrupted_ms: 0,
             has_failed: false,
             last_claim: 0,
             asked_ms: 0,
             rng,
-            state: State::default(),
-            releases: BTreeMap::new(),
-            link: None,
-            former: None,
-            shared: Entry::Absent,
-            written: None,
+            disk: Disk::default(),
+            paths: Default::default(),
             service: None,
         }
     }
 
-    pub(crate) fn target(&self) -> Arc<Target> {
-        let program = || Some(Program { path: "/command".into(), args: vec![self.definition.to_string()] });
-        let deployment = Deployment {
-            name: "ci/site".parse().unwrap(),
-            path: "/live".into(),
-            check: program(),
-            reload: program(),
-            timeout: Duration::from_millis(TIMEOUT_MS),
-            attributes: Attributes::default(),
-        };
-        let shared = self.shares.then(|| ".env".parse().unwrap()).into_iter().collect();
-        Arc::new(Target { shared, health: program(), drain: program(), undrain: program(), ..deployment.into() })
+    /// Returns the report of the deployment that a name has in the machine's definition.
+    pub(crate) fn report(&self, name: usize) -> Option<&Report> {
+        self.slots.iter().find(|slot| index_of(&slot.target) == name && slot.target.removal.is_none())?.report.as_ref()
+    }
+
+    fn reports(&self) -> impl Iterator<Item = &Report> {
+        self.slots.iter().filter_map(|slot| slot.report.as_ref())
     }
 
     /// Returns the content that is both linked and loaded by the service.
-    pub(crate) fn runs(&self) -> Option<ContentHash> {
-        let linked = self.releases.get(self.link.as_ref()?)?.0;
-        self.service.map(|(content, _)| content).filter(|content| *content == linked)
+    pub(crate) fn runs(&self, name: usize) -> Option<ContentHash> {
+        let linked = self.disk.linked(self.paths[name].as_ref()?)?;
+        let loaded = self.service.as_ref()?.0[name].as_ref()?;
+        (loaded.content == linked.content).then_some(linked.content)
+    }
+
+    /// Returns the content at the path that a name has in the machine's definition.
+    pub(crate) fn linked(&self, name: usize) -> Option<ContentHash> {
+        let slot = self.slots.iter().find(|slot| index_of(&slot.target) == name && slot.target.removal.is_none())?;
+        self.disk.linked(&slot.target.deployment.path).map(|release| release.content)
     }
 
     /// Returns the version that the symlink leads to, unless that is a candidate.
-    pub(crate) fn version(&self) -> Option<Version> {
-        self.state.releases.live.as_ref().filter(|live| Some(&live.dir) == self.link.as_ref()).map(|live| live.version)
+    pub(crate) fn version(&self, name: usize) -> Option<Version> {
+        let place = self.disk.places.get(self.paths[name].as_ref()?)?;
+        place
+            .state
+            .releases
+            .live
+            .as_ref()
+            .filter(|live| Some(&live.dir) == place.link.as_ref())
+            .map(|live| live.version)
     }
 
     /// Returns whether the service works, or `None` if it hangs.
     pub(crate) fn health(&self) -> Option<bool> {
-        let Some((content, since_ms)) = self.service else { return Some(false) };
+        let Some((releases, since_ms)) = &self.service else { return Some(false) };
         let is_young = self.now_ms < since_ms + CRASH_AFTER_MS;
-        match Flaw::of(content) {
+        let works = |release: &Release| match Flaw::of(release.content) {
             _ if self.now_ms < self.illness.0 => (!self.illness.1).then_some(false),
+            _ if release.attributes.mode == Some(BROKEN_MODE) => Some(false),
             Flaw::Hangs => None,
             Flaw::NeverStarts => Some(false),
             Flaw::Crashes => Some(is_young),
             Flaw::CrashesOnFirstMachine => Some(is_young || self.number > 0),
             Flaw::None | Flaw::FailsCheck | Flaw::FailsReload | Flaw::TooLarge => Some(true),
-        }
+        };
+        releases.iter().flatten().map(works).min().unwrap_or(Some(false))
     }
 
     /// Returns the age of the latest pass, without the time that the next check may take beyond the usual.
@@ -202,69 +193,79 @@ impl Machine {
         (self.now_ms - self.passed_ms).saturating_sub((2 * self.check_took_ms).saturating_sub(OVERDUE_MS))
     }
 
-    /// Lets the service write to the shared path, in place or by replacing the link.
     pub(crate) fn write(&mut self, value: u64, is_in_place: bool) {
-        let Some((_, entry)) = self.link.as_ref().and_then(|link| self.releases.get_mut(link)) else { return };
-        if self.shares && (*entry == Entry::Link || matches!(entry, Entry::Written(_))) {
-            *if is_in_place && *entry == Entry::Link { &mut self.shared } else { entry } = Entry::Written(value);
-            self.written = Some(value);
+        if let Some(path) = &self.paths[CODE] {
+            self.disk.write(path, value, is_in_place);
+        }
+    }
+
+    /// Tells each name which other one it waits for.
+    pub(crate) fn order(&mut self) {
+        self.has_changed = true;
+        let mut views = Vec::new();
+        for Slot { target, report } in &self.slots {
+            views.push(View { target, report: report.as_ref(), wanted: &self.wanted[index_of(target)] });
+        }
+        let code = views.iter().find(|view| index_of(view.target) == CODE && view.target.removal.is_none());
+        let awaited = code.and_then(|code| code.awaited(&views));
+        let wanted = &mut self.wanted[CODE];
+        if std::mem::replace(&mut wanted.awaited, awaited) != wanted.awaited {
+            wanted.revision += 1;
         }
     }
 
     /// Fails now and then, but only for a service that is ill.
     fn drain(&mut self) -> bool {
-        let is_cut_off = self.report.claim.need == Need::Taken && self.now_ms >= self.asked_ms + PATIENCE_MS;
-        let is_cut_off = is_cut_off && self.now_ms >= self.wanted.orders.heard_ms + PATIENCE_MS;
-        let is_healthy = !(self.is_drained || self.has_failed) && self.report.health <= Health::Unknown;
-        let has_release = self.state.releases.live.is_some() || self.state.trial.is_some();
-        if self.state.turn_delay_ms.is_some() && has_release && is_healthy && !is_cut_off {
+        let is_changing = |report: &Report| report.activity != Activity::Idle || report.claim.need == Need::Taken;
+        let is_exempt = |slot: &Slot| {
+            let name = index_of(&slot.target);
+            let wanted = &self.wanted[name];
+            let is_cut_off = self.now_ms >= self.asked_ms.max(wanted.orders.heard_ms) + PATIENCE_MS;
+            let runs = slot.report.as_ref().and_then(|report| report.runs.as_ref());
+            let is_behind = runs.is_some_and(|runs| runs.rollout.is_some())
+                || self.version(name) != wanted.latest.as_ref().map(|latest| latest.version);
+            slot.report.as_ref().is_some_and(is_changing) && (is_cut_off || (self.is_urgent[name] && is_behind))
+        };
+        let knows_policy = |slot: &Slot| {
+            let state = self.disk.places.get(&slot.target.deployment.path).map(|place| &place.state);
+            slot.target.service.is_some() || state.is_some_and(|state| state.turn_delay_ms.is_some())
+        };
+        let is_healthy = !(self.is_drained || self.has_failed) && self.service.is_some();
+        let has_started = self.reports().any(|report| report.has_started);
+        if is_healthy && has_started && self.slots.iter().any(knows_policy) && !self.slots.iter().any(is_exempt) {
             self.disturbed_ms = Some(self.now_ms);
         }
         self.is_drained = true;
         self.now_ms >= self.illness.0 || self.rng.chance(1, 2)
     }
 
-    fn reload(&mut self, release: &Release) -> bool {
-        assert_eq!(self.link.as_ref(), Some(&release.dir), "reloaded a release that is not linked");
-        assert!(self.is_drained || self.service.is_none() || self.former.is_none(), "reloaded without a drain");
+    fn reload(&mut self, target: &Target, release: &Release) -> bool {
+        let path = &target.deployment.path;
+        assert_eq!(self.disk.place(path).link.as_ref(), Some(&release.dir), "reloaded a release that is not linked");
+        assert!(self.is_drained || self.health() != Some(true), "reloaded without a drain");
         self.reloads += 1;
-        let (content, entry) = &self.releases[&release.dir];
-        let found = if *entry == Entry::Link { &self.shared } else { entry };
-        assert!(self.written.is_none_or(|value| *found == Entry::Written(value)), "the service's data is hidden");
-        assert!(!matches!(found, Entry::Seed(dir) if *dir != release.dir), "the service reads a rejected file");
-        self.service = Some((*content, self.now_ms)).filter(|_| Flaw::of(*content) != Flaw::FailsReload);
-        self.service.is_some()
-    }
-
-    /// With `is_live`, what the release has at the path is the service's.
-    fn share(&mut self, dir: &str, is_live: bool, may_seed: bool) {
-        let Some((_, entry)) = self.releases.get_mut(dir).filter(|_| self.shares) else { return };
-        match entry {
-            Entry::Written(_) if is_live => self.shared = entry.clone(),
-            Entry::Published if self.shared == Entry::Absent && is_live => self.shared = Entry::Published,
-            Entry::Published if self.shared == Entry::Absent && may_seed => self.shared = Entry::Seed(dir.to_owned()),
-            Entry::Published if self.shared == Entry::Absent => return,
-            _ => {}
+        self.interrupted_ms = self.now_ms;
+        // The service prefers a name's new path to its former one.
+        let mut linked: Vec<_> = self.slots.iter().map(|slot| &slot.target).collect();
+        linked.retain(|target| {
+            let is_in_use = |State { releases, trial, .. }: &State| {
+                releases.live.is_some() || releases.pending.is_some() || trial.is_some()
+            };
+            let path = &target.deployment.path;
+            self.disk.linked(path).is_some() && is_in_use(&self.disk.places[path].state)
+        });
+        linked.sort_by_key(|target| target.removal.is_none());
+        for target in linked {
+            self.paths[index_of(target)] = Some(target.deployment.path.clone());
         }
-        *entry = Entry::Link;
-    }
-
-    fn unseed(&mut self, dir: &str) {
-        if self.shared == Entry::Seed(dir.to_owned()) {
-            self.shared = Entry::Absent;
+        self.paths[index_of(target)] = Some(path.clone());
+        let loaded = self.paths.each_ref().map(|path| self.disk.linked(path.as_ref()?).cloned());
+        if loaded[CODE].is_some() {
+            self.disk.assert_visible(self.paths[CODE].as_ref().unwrap());
         }
-    }
-
-    fn prune(&mut self, prepared: Option<&Release>) {
-        let State { releases, trial, replaced, .. } = &self.state;
-        let kept = [&releases.live, &releases.previous, &releases.pending, replaced].into_iter().flatten();
-        let kept = kept.chain(trial.iter().map(|trial| &trial.release)).chain(prepared).map(|release| &release.dir);
-        let kept: Vec<_> = kept.chain(&self.link).cloned().collect();
-        for dir in self.releases.keys().filter(|dir| !kept.contains(dir)).cloned().collect::<Vec<_>>() {
-            assert_ne!(self.former.as_ref(), Some(&dir), "deleted a release under its workers");
-            self.unseed(&dir);
-            self.releases.remove(&dir);
-        }
+        let has_failed = loaded.iter().flatten().any(|release| Flaw::of(release.content) == Flaw::FailsReload);
+        self.service = (!has_failed).then_some((loaded, self.now_ms));
+        !has_failed
     }
 
     pub(crate) fn trace(&self, event: impl FnOnce() -> String) {
@@ -273,38 +274,34 @@ impl Machine {
         }
     }
 
-    fn perform(&mut self, task: Task<String>) {
-        self.trace(|| format!("{task:?}"));
-        match task {
-            Task::Save(state) => self.state = *state,
-            Task::Secure(release) => self.share(&release.dir, true, false),
-            Task::Share(release) => self.share(&release.dir, false, false),
-            Task::Seal(dir) => {
-                self.former = None;
-                self.share(&dir, false, true);
-            }
-            Task::Unseed(release) => self.unseed(&release.dir),
-            Task::KeepSeeds if matches!(self.shared, Entry::Seed(_)) => self.shared = Entry::Published,
-            Task::KeepSeeds | Task::AwaitOrphan | Task::Protect(_) | Task::LockService | Task::UnlockService => {}
-            Task::MakeRoom(_) => unreachable!("simulated disks never fill"),
+    fn perform(&mut self, target: &Target, task: Task<String>) {
+        self.trace(|| format!("{:?} {task:?}", target.deployment.path));
+        let before = &self.disk.place(&target.deployment.path).state.clone();
+        match &task {
             Task::Swap(release) => {
-                assert!(!self.state.hold.is_held, "changed a held machine");
-                assert!(
-                    release.as_ref().is_none_or(|it| self.rejected != Some(it.content)),
-                    "linked a rejected release"
-                );
-                let dir = release.map(|release| release.dir);
-                if dir != self.link {
-                    self.former = std::mem::replace(&mut self.link, dir);
-                }
+                assert!(!before.hold.is_held, "changed a held machine");
+                let rejected = self.rejected[index_of(target)];
+                assert!(release.as_ref().is_none_or(|it| rejected != Some(it.content)), "linked a rejected release");
             }
-            Task::Prune(prepared) => self.prune(prepared.as_ref()),
+            Task::Save(state) if state.hold != before.hold => self.interrupted_ms = self.now_ms,
+            Task::Save(state) if before.trial.as_ref().is_some_and(|it| it.step == TrialStep::Trying) => {
+                let soaked = state.trial.as_ref().filter(|it| it.step != TrialStep::Trying).and_then(|it| it.soak);
+                let end_ms = soaked.map_or(0, |soak| self.interrupted_ms + soak.duration_ms);
+                assert!(self.now_ms >= end_ms, "the soak was cut short");
+            }
+            _ => {}
+        }
+        self.disk.perform(target, task);
+        // Only the path that the service reads has workers.
+        if self.paths[index_of(target)].as_ref() != Some(&target.deployment.path) {
+            self.disk.place(&target.deployment.path).former = None;
         }
     }
 }
 
+/// One deployment's access to the machine.
 #[derive(Debug, Clone)]
-pub(crate) struct Handle(pub(crate) Arc<Mutex<Machine>>);
+pub(crate) struct Handle(pub(crate) Arc<Mutex<Machine>>, pub(crate) Arc<Target>);
 
 impl Handle {
     /// Takes up to `longest_ms`, and never completes if the peer dies here.
@@ -312,7 +309,7 @@ impl Handle {
         let until_ms = {
             let mut machine = self.0.lock();
             machine.steps_in_tick += 1;
-            assert!(machine.steps_in_tick < 1000, "the sequence is spinning");
+            assert!(machine.steps_in_tick < 3000, "the sequence is spinning");
             machine.dies_in = machine.dies_in.map(|steps| steps.saturating_sub(1));
             let pause_ms = if machine.rng.chance(1, 2) { 0 } else { machine.rng.below(longest_ms + 1) };
             (machine.dies_in != Some(0)).then_some(machine.now_ms + pause_ms)
@@ -326,12 +323,17 @@ impl Handle {
         let deadline_ms = started_ms + TIMEOUT_MS;
         let poll = |_: &mut std::task::Context<'_>| {
             let mut machine = self.0.lock();
-            let result = machine.health().or((machine.now_ms >= deadline_ms).then_some(false));
+            let is_wrong = has_wrong_check(&self.1);
+            let result = if is_wrong { Some(false) } else { machine.health() };
+            let result = result.or((machine.now_ms >= deadline_ms).then_some(false));
             if result == Some(true) {
                 machine.passed_ms = machine.now_ms;
                 machine.check_took_ms = machine.now_ms - started_ms;
             }
-            machine.has_failed = result.map_or(machine.has_failed, |has_passed| !has_passed);
+            // A peer cannot tell that its first check is wrong.
+            let is_proven = !machine.reports().any(|report| report.is_check_unproven);
+            machine.has_failed =
+                result.map_or(machine.has_failed, |has_passed| !has_passed && (is_proven || machine.has_failed));
             result.map_or(Poll::Pending, Poll::Ready)
         };
         poll_fn(poll).await
@@ -346,18 +348,16 @@ impl Host for Handle {
     }
 
     fn wanted(&self) -> Wanted {
-        self.0.lock().wanted.clone()
-    }
-
-    fn adopt(&mut self, target: Arc<Target>) {
-        let mut machine = self.0.lock();
-        assert_eq!(machine.report.activity, Activity::Idle, "adopted other settings during a change");
-        machine.adopted = Some(target);
+        self.0.lock().wanted[index_of(&self.1)].clone()
     }
 
     async fn changed(&self, revision: u64, until_ms: u64) {
-        let is_over = |machine: &Machine| machine.wanted.revision != revision || machine.now_ms >= until_ms;
+        let name = index_of(&self.1);
+        let is_over = |machine: &Machine| machine.wanted[name].revision != revision || machine.now_ms >= until_ms;
         poll_fn(|_| if is_over(&self.0.lock()) { Poll::Ready(()) } else { Poll::Pending }).await;
+        let mut machine = self.0.lock();
+        machine.steps_in_tick += 1;
+        assert!(machine.steps_in_tick < 3000, "the sequence is spinning");
     }
 
     fn next_claim(&self) -> u64 {
@@ -367,47 +367,40 @@ impl Host for Handle {
         machine.last_claim
     }
 
-    fn service(&self) -> Service {
-        Service { deployments: 1, restarted_ms: None }
-    }
-
     fn report(&self, report: Report) {
-        let mut machine = self.0.lock();
-        let trial = report.trial.as_ref().filter(|_| report.trial != machine.report.trial);
-        if let Some(Progress::Failed(Failure { expired: None, is_reverted: false, .. })) = trial.map(|it| &it.progress)
-            && machine.report.runs.as_ref().is_some_and(|runs| runs.rollout >= Some(machine.pushed_ms))
-        {
-            machine.rejected = machine.state.releases.previous.as_ref().map(|failed| failed.content);
+        let machine = &mut *self.0.lock();
+        let position = machine.slots.iter().position(|slot| slot.target == self.1).unwrap();
+        if machine.slots[position].report.as_ref() == Some(&report) {
+            return;
         }
-        machine.has_failed |=
-            trial.is_some_and(|it| matches!(it.progress, Progress::Failed(Failure { is_reverted: false, .. })));
-        // A machine without a release to return to needs no turn for its further attempts.
-        if report.health > Health::Unknown || report.runs.is_none() || (machine.has_failed && report.live.is_none()) {
+        machine.trace(|| format!("{:?} {report:?}", self.1.deployment.path));
+        let before = machine.slots[position].report.replace(report.clone()).unwrap_or_default();
+        let trial = report.trial.as_ref().filter(|_| report.trial != before.trial).map(|trial| &trial.progress);
+        if let Some(Progress::Failed(Failure { expired: None, is_reverted: false, .. })) = trial
+            && before.runs.as_ref().is_some_and(|runs| runs.rollout >= Some(machine.pushed_ms))
+        {
+            machine.rejected[index_of(&self.1)] = machine.disk.linked(&self.1.deployment.path).map(|it| it.content);
+        }
+        // The turn is over, and the machine stays out of its load balancer because it is unhealthy.
+        if report.health > Health::Unknown || !machine.reports().any(|report| report.has_started) {
             machine.disturbed_ms = None;
         }
-        if report != machine.report {
-            machine.trace(|| format!("{report:?}"));
-        }
-        machine.report = report;
-        machine.has_reported = true;
+        machine.order();
     }
 
     async fn observe(&self) -> Link {
         self.step(0).await;
-        self.0.lock().link.clone().map_or(Link::Missing, Link::To)
+        self.0.lock().disk.place(&self.1.deployment.path).link.clone().map_or(Link::Missing, Link::To)
     }
 
     async fn load(&self) -> Result<State, String> {
-        Ok(self.0.lock().state.clone())
+        Ok(self.0.lock().disk.place(&self.1.deployment.path).state.clone())
     }
 
     async fn unpack(&self, goal: &Goal, _base: Option<&Release>) -> Result<(Release, String), String> {
         self.step(1500).await;
         let mut machine = self.0.lock();
-        machine.prune(None);
         let dir = format!("v{}-{:x}", goal.update.version, machine.rng.any());
-        let entry = if goal.content.0[1].is_multiple_of(3) { Entry::Published } else { Entry::Absent };
-        machine.releases.insert(dir.clone(), (goal.content, entry));
         let release = Release {
             dir: dir.clone(),
             is_directory: true,
@@ -415,8 +408,9 @@ impl Host for Handle {
             version: goal.update.version,
             content: goal.content,
             publisher: None,
-            attributes: Attributes::default(),
+            attributes: self.1.deployment.attributes,
         };
+        machine.disk.unpack(&self.1.deployment.path, release.clone());
         Ok((release, dir))
     }
 
@@ -431,7 +425,7 @@ impl Host for Handle {
 
     async fn perform(&self, task: Task<String>) -> Result<(), String> {
         self.step(if matches!(task, Task::Save(_) | Task::Prune(_)) { 200 } else { 0 }).await;
-        self.0.lock().perform(task);
+        self.0.lock().perform(&self.1, task);
         Ok(())
     }
 
@@ -447,7 +441,8 @@ impl Host for Handle {
                     machine.disturbed_ms = None;
                     true
                 }
-                Step::Reload => self.0.lock().reload(release),
+                Step::Reload => self.0.lock().reload(&self.1, release),
+                Step::Stop => unreachable!("no service is stopped"),
                 Step::Health => self.check_health().await,
             };
             self.step(if step == Step::Reload { 600 } else { 0 }).await;

@@ -1,23 +1,31 @@
 //! A simulated peer process: it runs the sequence, receives versions, and has a status connection to each host.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Waker};
+use std::task::{Context, Poll, Waker};
 
+use grapevine_control::rollout::participant::Orders;
+use grapevine_control::wire::deploy_report::DeploymentReport;
+use grapevine_control::wire::deploy_status::LiveRelease;
 use grapevine_control::wire::status_message::ToMachine;
-use grapevine_control::wire::turn::HoldMark;
-use grapevine_deploy::deploy::sequence::Sequence;
+use grapevine_control::wire::trial::{RolloutEnd, TrialReport};
+use grapevine_control::wire::turn::{HoldMark, TurnOrder};
+use grapevine_deploy::deploy::plan::plan;
+use grapevine_deploy::deploy::record::least_advanced;
 use grapevine_deploy::deploy::sequence::host::{Goal, Report, Wanted};
+use grapevine_deploy::deploy::sequence::{Member, Sequence};
+use grapevine_deploy::deploy::target::Target;
 use parking_lot::{Mutex, MutexGuard};
-use shared::ids::{PeerId, Version};
+use shared::ids::{FileId, PeerId, Version};
 use shared::rng::Rng;
 use shared::wire::labels::Labels;
 use shared::wire::update::FileUpdate;
 use tokio::sync::mpsc;
 
-use super::machine::{Flaw, Handle, Machine};
+use super::definition::{CODE, Definition, NAMES, index_of};
+use super::machine::{Flaw, Handle, Machine, Slot};
 use crate::roster::reports::Ticket;
 
 pub(crate) const MAX_DELAY_MS: u64 = 1500;
@@ -25,10 +33,15 @@ pub(crate) const MAX_DELAY_MS: u64 = 1500;
 pub(crate) const LABELS: [&str; 4] = ["a=1", "b=1", "c=1", "d=1"];
 const SHUTDOWN_GRACE_MS: u64 = 5000;
 
-/// All that a peer has told a host.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Status {
-    pub(crate) report: Report,
+/// All that a peer has told a host, for each name that it deploys.
+pub(crate) type Status = BTreeMap<usize, NameStatus>;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct NameStatus {
+    /// `None` until each deployment of the name has reported.
+    pub(crate) record: Option<DeploymentReport>,
+    pub(crate) live: Vec<LiveRelease>,
+    pub(crate) trial: Option<TrialReport>,
     /// The newest version that the peer knows, and whether its deployment has succeeded.
     pub(crate) result: Option<(Version, Option<bool>)>,
     /// Counts the requests to retry, each of which the peer answers with its result.
@@ -47,27 +60,40 @@ pub(crate) struct Connection {
     pub(crate) reports: VecDeque<(u64, Status)>,
     pub(crate) received: Option<Status>,
     sent: Option<Status>,
+    checked: Option<u64>,
 }
 
 impl Connection {
+    /// Returns whether the host has all that the peer has to say.
+    pub(crate) fn is_current(&self) -> bool {
+        self.received.is_some() && self.reports.is_empty()
+    }
+
     pub(crate) fn cut(&mut self, until_ms: u64) {
         let ended = self.ended.take().or(self.session.take().map(|(ticket, _)| (ticket, None)));
         *self = Self { down_until_ms: self.down_until_ms.max(until_ms), ended, ..Self::default() };
     }
 }
 
+type Process = Pin<Box<dyn Future<Output = Vec<Arc<Target>>>>>;
+
 pub(crate) struct Peer {
     pub(crate) id: PeerId,
     pub(crate) connections: [Connection; 2],
     pub(crate) labels: Labels,
+    /// Only the code is ever confidential.
     pub(crate) is_reader: bool,
     pub(crate) hold: HoldMark,
     pub(crate) status: Status,
+    /// Grows whenever `status` may have changed, which saves comparing it.
+    status_number: u64,
     /// When the process starts again after it has ended.
     pub(crate) restart_ms: u64,
-    handle: Handle,
-    offered: Option<Arc<FileUpdate>>,
-    process: Option<Pin<Box<dyn Future<Output = ()>>>>,
+    pub(crate) definition: Definition,
+    machine: Arc<Mutex<Machine>>,
+    offered: [Option<Arc<FileUpdate>>; 3],
+    retries: [u64; 3],
+    process: Option<Process>,
     stop_ms: u64,
 }
 
@@ -81,37 +107,36 @@ impl Peer {
             is_reader: true,
             hold: HoldMark::default(),
             status: Status::default(),
+            status_number: 0,
             restart_ms: 0,
-            handle: Handle(Arc::new(Mutex::new(Machine::new(number, Rng::from_seed(rng.any()))))),
-            offered: None,
+            definition: Definition::default(),
+            machine: Arc::new(Mutex::new(Machine::new(number, Rng::from_seed(rng.any())))),
+            offered: Default::default(),
+            retries: [0; 3],
             process: None,
             stop_ms: u64::MAX,
         }
     }
 
     pub(crate) fn machine(&self) -> MutexGuard<'_, Machine> {
-        self.handle.0.lock()
+        self.machine.lock()
     }
 
     pub(crate) fn is_running(&self) -> bool {
         self.process.is_some()
     }
 
-    pub(crate) fn stop(&mut self) {
-        let mut machine = self.handle.0.lock();
-        machine.wanted.is_stopping = true;
-        machine.wanted.revision += 1;
-        self.stop_ms = self.stop_ms.min(machine.now_ms + SHUTDOWN_GRACE_MS);
+    fn tell_all(&self, change: impl Fn(&mut Wanted)) {
+        for wanted in &mut self.machine().wanted {
+            change(wanted);
+            wanted.revision += 1;
+        }
     }
 
-    /// Gives the running peer other commands.
-    pub(crate) fn redefine(&mut self) {
-        let mut machine = self.handle.0.lock();
-        machine.definition += 1;
-        machine.wanted.target = Some(machine.target());
-        machine.wanted.revision += 1;
-        // A peer that restarts with other settings tries a rejected release again.
-        machine.has_new_settings = true;
+    pub(crate) fn stop(&mut self) {
+        self.tell_all(|wanted| wanted.is_stopping = true);
+        let now_ms = self.machine().now_ms;
+        self.stop_ms = self.stop_ms.min(now_ms + SHUTDOWN_GRACE_MS);
     }
 
     pub(crate) fn kill(&mut self) {
@@ -121,27 +146,65 @@ impl Peer {
     }
 
     fn start(&mut self, rng: &mut Rng) {
-        let mut machine = self.handle.0.lock();
-        let Wanted { latest, is_stalled, version, .. } = machine.wanted.clone();
-        machine.wanted = Wanted { latest, is_stalled, version, ..Wanted::default() };
-        machine.report = Report::default();
-        machine.dies_in = None;
+        self.tell_all(|wanted| {
+            let Wanted { latest, is_stalled, version, .. } = wanted.clone();
+            *wanted = Wanted { latest, is_stalled, version, ..Wanted::default() };
+        });
+        self.machine().slots.iter_mut().for_each(|slot| slot.report = None);
+        self.machine().dies_in = None;
         self.status = Status::default();
         self.stop_ms = u64::MAX;
-        machine.has_reported = false;
-        if std::mem::take(&mut machine.has_new_settings) {
-            machine.rejected = None;
-        }
-        let target = machine.target();
-        machine.wanted.target = Some(Arc::clone(&target));
-        machine.adopted = Some(Arc::clone(&target));
-        self.process =
-            Some(Box::pin(Sequence::new(self.handle.clone(), target, false, Rng::from_seed(rng.any())).run()));
+        self.start_sequence(rng);
     }
 
-    pub(crate) fn step(&mut self, latest: &Arc<FileUpdate>, now_ms: u64, rng: &mut Rng) {
+    /// Continues with the deployments that have not ended, as the deployer does.
+    fn start_sequence(&mut self, rng: &mut Rng) {
+        self.tell_all(|wanted| wanted.is_outdated = false);
+        let mut machine = self.machine.lock();
+        let known: Vec<_> = machine.slots.iter().map(|slot| Arc::clone(&slot.target)).collect();
+        let [service] = <[_; 1]>::try_from(plan(&known, &self.definition.targets())).unwrap();
+        machine.trace(|| format!("runs {:?}", self.definition));
+        machine.interrupted_ms = machine.now_ms;
+        let former = std::mem::take(&mut machine.slots);
+        let mut members = Vec::new();
+        for target in service {
+            let report = former.iter().find(|slot| slot.target.deployment.path == target.deployment.path);
+            let report = report.and_then(|slot| slot.report.clone()).map(|it| Report { outcome: None, ..it });
+            // Other settings are a reason to try a release again.
+            if !known.contains(&target) {
+                machine.rejected[index_of(&target)] = None;
+            }
+            let pushes = report.as_ref().map_or(0, |report| report.pushes);
+            members.push(Member::new(
+                Handle(Arc::clone(&self.machine), Arc::clone(&target)),
+                Arc::clone(&target),
+                pushes,
+            ));
+            machine.slots.push(Slot { target, report });
+        }
+        for name in (0..NAMES.len()).filter(|name| known.iter().all(|target| index_of(target) != *name)) {
+            let Wanted { revision, is_stopping, .. } = machine.wanted[name];
+            let orders = Orders { hold: machine.wanted[CODE].orders.hold, ..Orders::default() };
+            machine.wanted[name] = Wanted { revision, orders, is_stopping, ..Wanted::default() };
+        }
+        machine.order();
+        self.process = Some(Box::pin(Sequence::new(members, false, Rng::from_seed(rng.any())).run()));
+    }
+
+    /// `latest` has each name's latest version.
+    pub(crate) fn step(
+        &mut self,
+        latest: &[Option<Arc<FileUpdate>>],
+        definition: &Definition,
+        now_ms: u64,
+        rng: &mut Rng,
+    ) {
         self.machine().now_ms = now_ms;
         self.machine().steps_in_tick = 0;
+        if self.definition != *definition && (!self.is_running() || rng.chance(1, 4)) {
+            self.definition = definition.clone();
+            self.tell_all(|wanted| wanted.is_outdated = true);
+        }
         if !self.is_running() && now_ms >= self.restart_ms {
             self.start(rng);
         }
@@ -149,9 +212,16 @@ impl Peer {
             self.receive(latest, now_ms, rng);
         }
         let Some(process) = &mut self.process else { return };
-        let has_ended = process.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready();
+        let mut has_ended = false;
+        if let Poll::Ready(ended) = process.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            self.machine().slots.retain(|slot| !ended.contains(&slot.target));
+            has_ended = self.stop_ms < u64::MAX;
+            if !has_ended {
+                self.start_sequence(rng);
+            }
+        }
+        self.update_status();
         if has_ended || now_ms >= self.stop_ms || self.machine().dies_in == Some(0) {
-            self.update_status();
             for connection in self.connections.iter_mut().filter(|_| has_ended) {
                 if let Some((ticket, _)) = connection.session.take() {
                     connection.ended = Some((ticket, Some(self.status.clone())));
@@ -159,11 +229,9 @@ impl Peer {
             }
             return self.kill();
         }
-        self.update_status();
-        let has_reported = self.machine().has_reported;
-        for connection in self.connections.iter_mut().filter(|connection| has_reported && connection.session.is_some())
-        {
-            if connection.sent.as_ref() != Some(&self.status) {
+        for connection in self.connections.iter_mut().filter(|connection| connection.session.is_some()) {
+            let is_news = connection.checked.replace(self.status_number) != Some(self.status_number);
+            if is_news && connection.sent.as_ref() != Some(&self.status) {
                 connection.sent = Some(self.status.clone());
                 connection.reports.push_back((now_ms + rng.below(MAX_DELAY_MS), self.status.clone()));
             }
@@ -171,66 +239,107 @@ impl Peer {
     }
 
     fn update_status(&mut self) {
-        let machine = self.handle.0.lock();
-        self.status.report = machine.report.clone();
-        let Some(latest) = &machine.wanted.latest else { return };
-        let outcome = machine.report.outcome.as_ref().filter(|outcome| outcome.update == *latest);
-        let known = self.status.result.filter(|(version, _)| *version == latest.version).and_then(|(_, it)| it);
-        let result = outcome.map_or(known, |outcome| outcome.result.as_ref().map(Result::is_ok));
-        let result = if machine.wanted.is_stalled { Some(false) } else { result };
-        self.status.result = Some((latest.version, result));
+        let mut machine = self.machine.lock();
+        if !std::mem::take(&mut machine.has_changed) {
+            return;
+        }
+        self.status_number += 1;
+        let group = machine.slots.iter().map(|slot| slot.target.name().key()).min().unwrap();
+        let mut status = Status::new();
+        for name in machine.slots.iter().map(|slot| index_of(&slot.target)) {
+            let slots = || machine.slots.iter().filter(|slot| index_of(&slot.target) == name);
+            let records = slots().map(|slot| Some(slot.report.as_ref()?.record(&slot.target, group, &[])));
+            let records: Option<Vec<_>> = records.collect();
+            let reports = || slots().filter_map(|slot| slot.report.as_ref());
+            let wanted = &machine.wanted[name];
+            let result = wanted.latest.as_ref().map(|latest| {
+                let outcome = machine.report(name).and_then(|it| it.outcome.as_ref()).filter(|it| it.update == *latest);
+                let is_moving = slots().count() > 1;
+                let known =
+                    self.status.get(&name).and_then(|it| it.result).filter(|it| it.0 == latest.version && !is_moving);
+                let result = outcome.map_or(known.and_then(|it| it.1), |it| it.result.as_ref().map(Result::is_ok));
+                (latest.version, if wanted.is_stalled { Some(false) } else { result })
+            });
+            let named = NameStatus {
+                trial: if records.is_some() { least_advanced(&reports().collect::<Vec<_>>()) } else { None },
+                record: records.and_then(|records| records.into_iter().reduce(DeploymentReport::merge)),
+                live: reports().filter_map(|report| report.live.clone()).collect(),
+                result,
+                retries: self.retries[name],
+            };
+            status.insert(name, named);
+        }
+        self.status = status;
     }
 
-    fn receive(&mut self, latest: &Arc<FileUpdate>, now_ms: u64, rng: &mut Rng) {
-        let mut machine = self.handle.0.lock();
+    fn receive(&mut self, latest: &[Option<Arc<FileUpdate>>], now_ms: u64, rng: &mut Rng) {
+        let mut machine = self.machine.lock();
+        let revisions = machine.wanted.each_ref().map(|wanted| wanted.revision);
+        let of_file = |file: &FileId| NAMES.iter().position(|name| name.name.as_str() == file.as_str());
+        let of_key = |key| NAMES.iter().position(|name| name.key() == key);
         for connection in &mut self.connections {
             while let Some((_, request)) = connection.requests.pop_front_if(|(at_ms, _)| *at_ms <= now_ms) {
                 machine.trace(|| format!("receives {request:?}"));
-                let wanted = &mut machine.wanted;
-                match request {
-                    ToMachine::Offer(offer) => wanted.participant.receive_offer(*offer, now_ms),
-                    ToMachine::End(end) => wanted.participant.receive_end(&end),
-                    ToMachine::Turn(order) => wanted.orders.receive(order, now_ms),
-                    ToMachine::Hold(mark) => wanted.orders.hold = wanted.orders.hold.max(mark),
-                    _ => {
-                        wanted.pushes += 1;
-                        self.status.retries += 1;
+                let named = match &request {
+                    ToMachine::Offer(offer) => of_file(&offer.candidate.update.file),
+                    ToMachine::End(RolloutEnd { file, .. }) | ToMachine::Retry { file, .. } => of_file(file),
+                    ToMachine::Turn(TurnOrder { name, .. }) | ToMachine::Unsettled(name, _) => of_key(*name),
+                    _ => None,
+                };
+                for (name, wanted) in
+                    machine.wanted.iter_mut().enumerate().filter(|(name, _)| named.is_none_or(|it| it == *name))
+                {
+                    match request.clone() {
+                        ToMachine::Offer(offer) => wanted.participant.receive_offer(*offer, now_ms),
+                        ToMachine::End(end) => wanted.participant.receive_end(&end),
+                        ToMachine::Turn(order) => wanted.orders.receive(order, now_ms),
+                        ToMachine::Hold(mark) => wanted.orders.hold = wanted.orders.hold.max(mark),
+                        ToMachine::Unsettled(_, is_unsettled) => wanted.is_unsettled = is_unsettled,
+                        _ => {
+                            wanted.pushes += 1;
+                            self.retries[name] += 1;
+                        }
                     }
+                    wanted.revision += 1;
                 }
-                wanted.revision += 1;
             }
         }
-        let awaited = (now_ms < machine.awaits_until_ms).then(|| "ci/unit".parse().unwrap());
-        let wanted = &mut machine.wanted;
-        if std::mem::replace(&mut wanted.awaited, awaited) != wanted.awaited {
-            wanted.revision += 1;
+        let is_connected = self.connections.iter().any(|connection| connection.down_until_ms <= now_ms);
+        for (name, latest) in latest.iter().enumerate().filter_map(|(name, latest)| Some((name, latest.as_ref()?))) {
+            let wanted = &mut machine.wanted[name];
+            let offered = wanted.participant.candidate().map(|candidate| Arc::new(candidate.update.clone()));
+            if std::mem::replace(&mut self.offered[name], offered.clone()) != offered {
+                wanted.candidate = None;
+            }
+            // Announcements and downloads take their own time.
+            if is_connected && rng.chance(1, 4) && fetch(wanted, latest, offered, self.is_reader || name != CODE) {
+                wanted.revision += 1;
+                let Wanted { latest, version, candidate, .. } = &machine.wanted[name];
+                let has = (latest.as_ref().map(|it| it.version), version.is_some(), candidate.is_some());
+                machine.trace(|| format!("has {name} {has:?}"));
+            }
         }
-        let offered = wanted.participant.candidate().map(|candidate| Arc::new(candidate.update.clone()));
-        if std::mem::replace(&mut self.offered, offered.clone()) != offered {
-            wanted.candidate = None;
+        if machine.wanted.each_ref().map(|wanted| wanted.revision) != revisions {
+            machine.order();
         }
-        // Announcements and downloads take their own time.
-        if self.connections.iter().all(|connection| connection.down_until_ms > now_ms) || !rng.chance(1, 4) {
-            return;
-        }
-        if wanted.latest.as_ref().is_none_or(|known| known.version < latest.version) {
-            let content = latest.content.filter(|_| self.is_reader);
-            wanted.latest = Some(Arc::new(FileUpdate { content, ..FileUpdate::clone(latest) }));
-            wanted.is_stalled = content.is_none_or(|content| Flaw::of(content) == Flaw::TooLarge);
-            wanted.version = None;
-        } else if wanted.version.is_none() && !wanted.is_stalled {
-            wanted.version = wanted.latest.clone().and_then(|update| download(update).ok());
-        } else if let Some(offered) = offered.filter(|_| wanted.candidate.is_none()) {
-            wanted.candidate = Some(download(offered));
-        } else {
-            return;
-        }
-        wanted.revision += 1;
-        let Wanted { latest, version, candidate, .. } = &machine.wanted;
-        machine.trace(|| {
-            format!("has {:?}", (latest.as_ref().map(|it| it.version), version.is_some(), candidate.is_some()))
-        });
     }
+}
+
+/// Takes one step towards the latest version and the candidate. Returns whether there was any.
+fn fetch(wanted: &mut Wanted, latest: &FileUpdate, offered: Option<Arc<FileUpdate>>, is_reader: bool) -> bool {
+    if wanted.latest.as_ref().is_none_or(|known| known.version < latest.version) {
+        let content = latest.content.filter(|_| is_reader);
+        wanted.latest = Some(Arc::new(FileUpdate { content, ..latest.clone() }));
+        wanted.is_stalled = content.is_none_or(|content| Flaw::of(content) == Flaw::TooLarge);
+        wanted.version = None;
+    } else if wanted.version.is_none() && !wanted.is_stalled {
+        wanted.version = wanted.latest.clone().and_then(|update| download(update).ok());
+    } else if let Some(offered) = offered.filter(|_| wanted.candidate.is_none()) {
+        wanted.candidate = Some(download(offered));
+    } else {
+        return false;
+    }
+    true
 }
 
 fn download(update: Arc<FileUpdate>) -> Result<Goal, String> {

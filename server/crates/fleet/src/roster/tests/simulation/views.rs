@@ -3,16 +3,18 @@
 use std::collections::BTreeMap;
 
 use grapevine_client::wait::verdict::{Terms, Verdict};
-use grapevine_control::wire::delivery::DeliveryOut;
+use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
 use grapevine_control::wire::deploy_report::Health;
 use grapevine_control::wire::deploy_status::Outcome;
 use grapevine_control::wire::release_status::ReleaseState;
 use grapevine_control::wire::rollout::{Rollout, State};
+use grapevine_control::wire::service::Presence;
 use grapevine_storage::store::deployments::DeploymentChanges;
 use shared::ids::{PeerId, Version};
 use shared::wire::condition::Condition;
 use shared::wire::fleet::{MachineState, RolloutState};
 
+use super::definition::CODE;
 use super::machine::OVERDUE_MS;
 use super::peer::Peer;
 use super::world::World;
@@ -24,11 +26,11 @@ const LIVE_PASS_MS: u64 = 10_000 + OVERDUE_MS + 3000;
 
 #[derive(Default)]
 pub(crate) struct Views {
-    /// `None` while the host is down, or lacks the latest version.
-    delivery: Option<DeliveryOut>,
-    states: BTreeMap<PeerId, (RolloutState, ReleaseState)>,
-    /// The rollout that `states` were read with.
-    rollout: Option<Rollout>,
+    /// Of each published name. Empty while the host is down, or lacks a latest version.
+    deliveries: BTreeMap<usize, DeliveryOut>,
+    states: BTreeMap<(usize, PeerId), (RolloutState, ReleaseState)>,
+    /// The rollouts that `states` were read with.
+    rollouts: Vec<Option<Rollout>>,
     /// What the catalogue would have recorded.
     history: DeploymentChanges,
 }
@@ -36,102 +38,161 @@ pub(crate) struct Views {
 impl Views {
     pub(crate) fn check(&mut self, world: &mut World) {
         let host = &world.hosts[0];
-        if host.has_stopped || host.roster.index.latest(&world.latest.file) != world.versions.last() {
-            self.delivery = None;
-            return;
+        if host.has_stopped
+            || world.names.iter().any(|name| host.roster.index.latest(&name.file) != name.versions.last())
+        {
+            return self.deliveries.clear();
         }
         let is_shown = |it: &&Rollout| it.is_open() || matches!(it.state, State::Aborted(_));
-        let rollout = world.rollout.as_ref().filter(|it| it.candidate.base == world.latest.version).filter(is_shown);
-        if host.has_news || self.delivery.is_none() || self.rollout.as_ref() != rollout {
-            self.rollout = rollout.cloned();
+        let rollouts = world
+            .names
+            .each_ref()
+            .map(|name| name.rollout.as_ref().filter(|it| it.candidate.base == name.latest().version).filter(is_shown));
+        if host.has_news || self.deliveries.is_empty() || !self.rollouts.iter().map(Option::as_ref).eq(rollouts) {
+            self.rollouts = rollouts.map(Option::<&Rollout>::cloned).into();
             self.read(world);
         }
-        world.peers.iter().for_each(|peer| self.compare(world, peer));
+        for index in self.deliveries.keys() {
+            world.peers.iter().for_each(|peer| self.compare(world, *index, peer));
+        }
     }
 
     /// Returns a machine's states, once all its reports have arrived.
-    pub(crate) fn of(&self, peer: &Peer) -> Option<(RolloutState, ReleaseState)> {
-        let is_current = self.delivery.is_some() && peer.connections[0].received.as_ref() == Some(&peer.status);
-        self.states.get(&peer.id).copied().filter(|_| is_current)
-    }
-
-    /// Returns the verdict of `grapevine status` on the latest version.
-    pub(crate) fn verdict(&self) -> Result<(), Verdict> {
-        Terms::default().verdict(self.delivery.as_ref().unwrap())
+    pub(crate) fn of(&self, index: usize, peer: &Peer) -> Option<(RolloutState, ReleaseState)> {
+        let is_current = !self.deliveries.is_empty() && peer.connections[0].is_current();
+        let has_reported = peer.status.get(&index).is_some_and(|status| status.record.is_some());
+        self.states.get(&(index, peer.id)).copied().filter(|_| is_current && has_reported)
     }
 
     fn read(&mut self, world: &mut World) {
-        let record = world.record();
         world.hosts[0].has_news = false;
         let roster = &mut world.hosts[0].roster;
         roster.publish();
         roster.take_deployment_changes(&mut self.history);
-        let delivery = roster.delivery(&record, record.version, &LegacyProbes::default());
-        let counts = delivery.counts;
-        let summary = roster.summary();
-        assert_eq!(summary.incomplete, u64::from(counts.done < counts.expected), "the metric disagrees: {delivery:#?}");
-        // The metric and the condition are defined for online machines. Another fails only by not being a reader.
-        let failed = || delivery.machines.iter().filter(|row| row.state == RolloutState::Failed);
-        let has_failed = failed().any(|row| row.machine_state == MachineState::Online);
-        assert!(has_failed || failed().all(|row| row.detail.starts_with("not a reader")), "{delivery:#?}");
-        assert_eq!(summary.failed, u64::from(has_failed), "the metric disagrees: {delivery:#?}");
-        assert_eq!(roster.hub().is_active(Condition::RolloutFailed), has_failed, "{delivery:#?}");
-        assert_eq!(!roster.complete_positions().is_empty(), delivery.complete, "{delivery:#?}");
-        let streamed = roster.hub().read(|overview| overview.files.get(&record.id).and_then(|view| view.rollout));
-        assert!(streamed.is_none_or(|streamed| streamed == counts), "the stream has {streamed:?}: {delivery:#?}");
-        let release = roster.release(&record, self.rollout.as_ref(), Listed::All);
         self.states.clear();
-        for (row, machine) in delivery.machines.iter().zip(roster.list()) {
-            let is_behind = !matches!(row.state, RolloutState::Done | RolloutState::Skipped);
-            assert_eq!(machine.files_behind, Some(u32::from(is_behind)), "{row:#?}");
-            if machine.state == MachineState::Online {
-                assert_eq!(machine.files_failed, u32::from(row.state == RolloutState::Failed), "{row:#?}");
+        for (index, name) in world.names.iter().enumerate().filter(|(_, name)| name.latest.is_some()) {
+            let record = name.record();
+            let delivery = roster.delivery(&record, record.version, &LegacyProbes::default());
+            let streamed = roster.hub().read(|overview| overview.files.get(&record.id).and_then(|view| view.rollout));
+            assert!(streamed.is_none_or(|it| it == delivery.counts), "the stream has {streamed:?}: {delivery:#?}");
+            for machine in roster.release(&record, self.rollouts[index].as_ref(), Listed::All).machines {
+                let row = delivery.machines.iter().find(|row| row.id == machine.id).unwrap();
+                assert!(machine.state != ReleaseState::Live || row.state == RolloutState::Done, "live, but {row:#?}");
+                self.states.insert((index, row.id), (row.state, machine.state));
             }
-            let state = release.machines.iter().find(|it| it.id == row.id).unwrap().state;
-            assert!(state != ReleaseState::Live || row.state == RolloutState::Done, "live, but {row:#?}");
-            self.states.insert(row.id, (row.state, state));
+            self.deliveries.insert(index, delivery);
         }
-        self.delivery = Some(delivery);
+        let deliveries = &self.deliveries;
+        let count =
+            |matches: &dyn Fn(&DeliveryOut) -> bool| deliveries.values().filter(|it| matches(it)).count() as u64;
+        let summary = roster.summary();
+        assert_eq!(summary.incomplete, count(&|it| it.done < it.expected), "the metric disagrees: {deliveries:#?}");
+        // The metric and the condition are defined for online machines. Another fails only by not being a reader.
+        let has_failed = |row: &DeliveryMachine| row.state == RolloutState::Failed;
+        let is_online = |row: &DeliveryMachine| row.machine_state == MachineState::Online;
+        let mut failed_offline =
+            deliveries.values().flat_map(|it| &it.machines).filter(|it| has_failed(it) && !is_online(it));
+        assert!(failed_offline.all(|row| row.detail.starts_with("not a reader")), "{deliveries:#?}");
+        let failed = count(&|it| it.machines.iter().any(|row| has_failed(row) && is_online(row)));
+        assert_eq!(summary.failed, failed, "the metric disagrees: {deliveries:#?}");
+        assert_eq!(roster.hub().is_active(Condition::RolloutFailed), failed > 0, "{deliveries:#?}");
+        assert_eq!(roster.complete_positions().len(), count(&|it| it.complete), "{deliveries:#?}");
+        for (position, machine) in roster.list().into_iter().enumerate() {
+            let behind =
+                count(&|it| !matches!(it.machines[position].state, RolloutState::Done | RolloutState::Skipped));
+            assert_eq!(machine.files_behind.map(u64::from), Some(behind), "{machine:#?}");
+            if machine.state == MachineState::Online {
+                assert_eq!(
+                    u64::from(machine.files_failed),
+                    count(&|it| has_failed(&it.machines[position])),
+                    "{machine:#?}"
+                );
+            }
+        }
     }
 
-    fn compare(&self, world: &World, peer: &Peer) {
-        let Some((delivery, release)) = self.of(peer) else { return };
+    fn compare(&self, world: &World, index: usize, peer: &Peer) {
+        let Some((delivery, release)) = self.of(index, peer) else { return };
+        let name = &world.names[index];
+        let status = &peer.status[&index];
+        let record = status.record.as_ref().unwrap();
         let machine = peer.machine();
         let pass_age_ms = machine.pass_age_ms();
-        // A wait succeeds when every machine is done.
-        if delivery == RolloutState::Done {
-            assert_eq!(machine.runs(), world.latest.content, "done, but runs other content: {machine:#?}");
+        // A wait succeeds when every machine is done. Before a first start, that means linked.
+        if delivery == RolloutState::Done && !record.has(Presence::Incomplete) {
+            assert_eq!(
+                machine.runs(index),
+                name.latest().content,
+                "{index} is done, but runs other content: {machine:#?}"
+            );
             assert!(machine.health() == Some(true) || pass_age_ms <= LIVE_PASS_MS, "done, but unhealthy: {machine:#?}");
         }
         if delivery == RolloutState::Failed {
-            let has_failed = peer.status.result == Some((world.latest.version, Some(false)));
-            assert!(has_failed || !peer.is_reader || machine.report.health > Health::Unknown, "failed: {machine:#?}");
+            // Without a result, the failure is that of a table which was removed and has just returned.
+            let has_failed = status.result.is_none_or(|it| it == (name.latest().version, Some(false)));
+            assert!(
+                has_failed || !peer.is_reader || record.health > Health::Unknown,
+                "{index} has failed: {machine:#?}"
+            );
         }
-        if let Some(rollout) = world.rollout.as_ref().filter(|_| release == ReleaseState::Healthy) {
-            assert_eq!(machine.runs(), rollout.candidate.update.content, "healthy, but not on the candidate");
+        if let Some(rollout) = name.rollout.as_ref().filter(|_| release == ReleaseState::Healthy) {
+            assert_eq!(machine.runs(index), rollout.candidate.update.content, "healthy, but not on the candidate");
             assert!(pass_age_ms <= CANDIDATE_PASS_MS, "healthy without a recent pass: {machine:#?}");
         }
     }
 
     /// Compares the views of a fleet in which nothing changes any more.
-    pub(crate) fn check_settled(&self, world: &World) {
-        let latest = world.latest.version;
+    pub(crate) fn check_settled(&self, world: &World, index: usize) {
+        let name = &world.names[index];
+        let latest = name.latest().version;
+        let has_failed = |peer: &Peer| peer.status[&index].result == Some((latest, Some(false)));
+        let is_waiting = |peer: &&Peer| {
+            let is_unhealthy = peer.status[&index].record.as_ref().is_some_and(|it| it.health > Health::Unknown);
+            world.is_blocked(peer, index)
+                && !has_failed(peer)
+                && !(is_unhealthy && peer.status[&index].result == Some((latest, Some(true))))
+        };
         let works = |peer: &&Peer| {
             let machine = peer.machine();
-            peer.is_reader && machine.version() == Some(latest) && machine.health() == Some(true)
+            let is_reader = peer.is_reader || index != CODE;
+            let is_starting = machine.report(index).is_some_and(|it| !it.missing.is_empty());
+            let is_running = machine.version(index) == Some(latest) && machine.health() == Some(true);
+            is_reader && machine.linked(index) == name.latest().content && (is_starting || is_running)
         };
-        let working = world.peers.iter().filter(works).count();
-        let expected = if working == world.peers.len() { Ok(()) } else { Err(Verdict::Failed) };
-        assert_eq!(self.verdict(), expected, "{:#?}", self.delivery);
-        let failed = self.states.values().filter(|(_, release)| *release == ReleaseState::Failed).count();
-        assert_eq!(failed, world.peers.len() - working, "{:#?}", self.states);
+        let working = world.peers.iter().filter(|peer| !is_waiting(peer)).filter(works).count();
+        let failed = world.peers.len() - working - world.peers.iter().filter(is_waiting).count();
+        let delivery = &self.deliveries[&index];
+        assert_eq!(
+            [delivery.done, delivery.counts.failed].map(|count| count as usize),
+            [working, failed],
+            "{delivery:#?}"
+        );
+        let verdict = if failed > 0 { Verdict::Failed } else { Verdict::InProgress };
+        assert_eq!(Terms::default().verdict(delivery).err(), (working < world.peers.len()).then_some(verdict));
+        let states = self.states.iter().filter(|((of, _), _)| *of == index);
+        assert_eq!(
+            states.filter(|(_, (_, release))| *release == ReleaseState::Failed).count(),
+            failed,
+            "{:#?}",
+            self.states
+        );
 
-        let (Outcome { live, failed, offline }, _) = self.history.outcomes[&(world.latest.file.clone(), latest)];
-        assert_eq!([live, failed, offline].map(|count| count as usize), [working, world.peers.len() - working, 0]);
+        let outcome = self.history.outcomes.get(&(name.file.clone(), latest)).map(|(outcome, _)| *outcome);
+        let Outcome { live, failed: recorded, offline } = outcome.unwrap_or_default();
+        // The version has been live on a machine that waits with a change of its definition.
+        let redefined = world.peers.iter().filter(is_waiting).filter(|it| it.machine().version(index) == Some(latest));
+        assert!((working..=working + redefined.count()).contains(&(live as usize)), "the history of {index}");
+        assert_eq!([recorded as usize, offline as usize], [failed, 0], "the history of {index}");
         let mut running: BTreeMap<Version, u32> = BTreeMap::new();
-        for version in world.peers.iter().filter_map(|peer| peer.machine().version()) {
+        // Half of a fix stays linked without becoming the live release.
+        let runs = |peer: &Peer| {
+            let machine = peer.machine();
+            let live = peer.status[&index].live.first().filter(|_| has_failed(peer));
+            machine.version(index).or(live.map(|live| live.version))
+        };
+        for version in world.peers.iter().filter_map(runs) {
             *running.entry(version).or_default() += 1;
         }
-        assert_eq!(world.hosts[0].roster.running(&world.latest.file), running);
+        assert_eq!(world.hosts[0].roster.running(&name.file), running, "the running versions of {index}");
     }
 }

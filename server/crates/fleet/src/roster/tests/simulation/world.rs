@@ -1,21 +1,16 @@
 //! Two simulated hosts on one database, and the operations on them and their peers.
 
-use std::sync::Arc;
-
-use grapevine_control::rollout::turns::Coordination;
 use grapevine_control::wire::policy::{Limit, Policy, Stage};
 use grapevine_control::wire::rollout::{Pulse, Rollout, State};
 use grapevine_control::wire::trial::Candidate;
-use grapevine_control::wire::turn::{HoldMark, Turns};
-use grapevine_storage::store::metadata::FileRecord;
-use shared::hybrid_clock::Stamp;
-use shared::ids::{ContentHash, PeerId, Version};
+use grapevine_control::wire::turn::{HoldMark, Need};
+use shared::ids::ContentHash;
 use shared::rng::Rng;
-use shared::wire::labels::Labels;
-use shared::wire::update::FileUpdate;
 
-use super::host::{Host, name, send_requests};
+use super::definition::{CODE, Definition, KEY, NAMES, SETTINGS};
+use super::host::{Host, send_requests};
 use super::machine::{Flaw, IS_TRACED};
+use super::name::Name;
 use super::peer::{LABELS, Peer};
 
 pub(crate) const TICK_MS: u64 = 200;
@@ -26,58 +21,52 @@ const MAX_PEERS: u8 = 7;
 pub(crate) struct World {
     pub(crate) rng: Rng,
     pub(crate) now_ms: u64,
-    pub(crate) latest: Arc<FileUpdate>,
-    pub(crate) rollout: Option<Rollout>,
+    pub(crate) names: [Name; 3],
+    pub(crate) definition: Definition,
     pub(crate) peers: Vec<Peer>,
-    pub(crate) policy: Option<Policy>,
-    pub(crate) turns: Turns,
-    /// Until when the policy's limit need not hold, because of `--now`, a restore or another policy.
+    /// Until when the limit need not hold, because of a restore or another policy.
     pub(crate) unlimited_until_ms: u64,
-    /// Every content that has been pushed.
-    contents: Vec<ContentHash>,
     pulse: Pulse,
-    backup: (Option<Rollout>, Pulse),
+    saved_pulse: Pulse,
     pub(crate) hosts: [Host; 2],
-    /// Every version, as the overlay has it.
-    pub(crate) versions: Vec<Arc<FileUpdate>>,
-    readers: Option<Labels>,
-}
-
-fn update(version: Version, content: ContentHash) -> FileUpdate {
-    let bare = FileUpdate::injected("site".parse().unwrap(), version, Stamp(1), PeerId([0; 32]));
-    FileUpdate { owner: "ci".parse().ok(), name: "site".to_owned(), content: Some(content), ..bare }
 }
 
 impl World {
     pub(crate) fn new(seed: u64) -> Self {
         let mut rng = Rng::from_seed(seed);
-        let first = ContentHash([0; 32]);
-        Self {
+        let mut world = Self {
             peers: (0..5).map(|number| Peer::new(number, &mut rng)).collect(),
+            definition: Definition { shares: rng.chance(3, 4), has_after: rng.chance(1, 3), ..Definition::default() },
             rng,
             now_ms: 0,
-            latest: Arc::new(update(Version::FIRST, first)),
-            rollout: None,
-            policy: None,
-            turns: Turns::default(),
+            names: NAMES.each_ref().map(|name| Name::new(name.name.as_str())),
             unlimited_until_ms: 0,
-            contents: vec![first],
             pulse: Pulse::default(),
-            backup: (None, Pulse::default()),
+            saved_pulse: Pulse::default(),
             hosts: [Host::new(), Host::new()],
-            versions: vec![Arc::new(update(Version::FIRST, first))],
-            readers: None,
+        };
+        for index in [CODE, SETTINGS] {
+            let content = world.new_content(index, Flaw::None);
+            world.push(index, content, false, false);
         }
+        let policy = Some(world.new_policy());
+        if world.rng.chance(1, 2) {
+            world.definition.policy = policy;
+        } else {
+            world.names[CODE].policy = policy;
+        }
+        world
     }
 
-    pub(crate) fn new_content(&mut self, flaw: Flaw) -> ContentHash {
-        let mut content = ContentHash([u8::try_from(self.contents.len()).unwrap(); 32]);
+    pub(crate) fn new_content(&mut self, index: usize, flaw: Flaw) -> ContentHash {
+        let contents = &mut self.names[index].contents;
+        let mut content = ContentHash([u8::try_from(contents.len()).unwrap(); 32]);
         content.0[0] = flaw as u8;
-        self.contents.push(content);
+        contents.push(content);
         content
     }
 
-    pub(crate) fn set_policy(&mut self) {
+    fn new_policy(&mut self) -> Policy {
         let stages = [Stage::Machines(1), Stage::Pause, Stage::Percent(50), Stage::ALL];
         let policy = Policy {
             stages: stages.into_iter().filter(|stage| *stage != Stage::Pause || self.rng.chance(1, 3)).collect(),
@@ -86,14 +75,15 @@ impl World {
         };
         let parallel = self.rng.pick([Limit::Machines(1), Limit::Machines(1), Limit::Percent(40), Limit::Machines(4)]);
         let policy = policy.with_limits(parallel.unwrap(), Limit::Machines(self.rng.pick([0, 1, 2]).unwrap()));
-        self.policy = Some(Policy { one_zone_at_a_time: self.rng.chance(1, 3), ..policy });
+        Policy { one_zone_at_a_time: self.rng.chance(1, 3), ..policy }
     }
 
-    pub(crate) fn set_urgent(&mut self, is_now: bool) {
-        if self.turns.urgent_until_ms > 0 {
-            self.lift_limit();
+    pub(crate) fn set_urgent(&mut self, index: usize, is_now: bool) {
+        let name = &mut self.names[index];
+        if name.turns.urgent_until_ms > 0 {
+            name.aftermath_ms = self.now_ms + AFTERMATH_MS;
         }
-        self.turns.set_urgent(is_now, self.now_ms);
+        name.turns.set_urgent(is_now, self.now_ms);
     }
 
     fn lift_limit(&mut self) {
@@ -101,88 +91,115 @@ impl World {
     }
 
     /// Stages `content` or, for a rollback or with `is_now`, publishes it. A promotion from another name is a push too.
-    pub(crate) fn push(&mut self, content: ContentHash, is_rollback: bool, is_now: bool) {
-        self.note_push();
-        self.set_urgent(is_now);
-        let next = update(self.latest.version.next().unwrap(), content);
-        if self.latest.content == Some(content) {
-            if let Some(rollout) = self.rollout.as_mut().filter(|it| it.is_open() || it.is_undone()) {
+    pub(crate) fn push(&mut self, index: usize, content: ContentHash, is_rollback: bool, is_now: bool) {
+        if *IS_TRACED {
+            println!("{} operator: pushes {index} {content:?}, rollback {is_rollback}, now {is_now}", self.now_ms);
+        }
+        self.note_push(index);
+        self.hosts[0].is_woken = true;
+        self.set_urgent(index, is_now);
+        let name = &mut self.names[index];
+        let next = name.next(content);
+        let Some(latest) = name.latest.clone() else { return name.publish(next) };
+        let host = &mut self.hosts[0];
+        if latest.content == Some(content) {
+            if let Some(rollout) = name.rollout.as_mut().filter(|it| it.is_open() || it.is_undone()) {
                 rollout.state = State::Withdrawn;
             }
-            let record = self.record();
-            self.hosts[0].roster.request_retry(&record);
-            self.hosts[0].has_news = true;
+            host.roster.request_retry(&name.record());
+            host.has_news = true;
         } else if !is_now
             && !is_rollback
-            && let Some(policy) = self.policy.clone()
+            && let Some(policy) = name.policy.clone().or(host.roster.declared(NAMES[index].key()).policy)
         {
-            let candidate = Candidate { rollout: self.now_ms, base: self.latest.version, update: next };
-            self.rollout = Some(Rollout::new(candidate, policy, self.now_ms));
+            let candidate = Candidate { rollout: self.now_ms, base: latest.version, update: next };
+            name.rollout = Some(Rollout::new(candidate, policy, self.now_ms));
         } else {
-            self.publish(next);
+            name.publish(next);
         }
     }
 
-    fn note_push(&self) {
+    fn note_push(&self, index: usize) {
         for mut machine in self.peers.iter().map(Peer::machine) {
-            machine.rejected = None;
+            machine.rejected[index] = None;
             machine.pushed_ms = self.now_ms;
         }
     }
 
-    pub(crate) fn control(&mut self, action: impl FnOnce(&mut Rollout, u64)) {
-        if let Some(rollout) = &mut self.rollout {
-            action(rollout, self.now_ms);
-        }
+    pub(crate) fn resume_all(&mut self) {
+        self.names.iter_mut().filter_map(|name| name.rollout.as_mut()).for_each(|rollout| rollout.resume(self.now_ms));
+    }
+
+    pub(crate) fn abort(&mut self, index: usize, is_now: bool) {
+        self.names[index].rollout.iter_mut().for_each(|rollout| rollout.abort("an operator aborted it"));
+        self.set_urgent(index, is_now);
     }
 
     /// Does what an operator might.
     pub(crate) fn operate(&mut self) {
         let is_now = self.rng.chance(1, 10);
-        match self.rng.below(24) {
-            0..=8 => {
+        let index = self.rng.pick([CODE, CODE, SETTINGS, SETTINGS, KEY]).unwrap();
+        let latest = self.names[index].latest.as_ref().and_then(|latest| latest.content);
+        let choice = self.rng.below(32);
+        if *IS_TRACED {
+            println!("{} operator: chooses {choice} for {index}", self.now_ms);
+        }
+        match (choice, latest) {
+            (0..=9, _) | (10..=13, None) => {
                 let flaw = if self.rng.chance(1, 2) { Flaw::None } else { self.rng.pick(Flaw::ALL).unwrap() };
-                let content = self.new_content(flaw);
-                self.push(content, false, is_now);
+                let content = self.new_content(index, flaw);
+                self.push(index, content, false, is_now);
             }
-            9 => self.push(self.latest.content.unwrap(), false, is_now),
-            10 | 11 | 20 => {
-                let earlier = self.rng.pick(self.contents.iter().rev().take(3).copied()).unwrap();
-                self.push(earlier, true, is_now);
+            (10, Some(latest)) => self.push(index, latest, false, is_now),
+            (11..=13, _) => {
+                let earlier = self.rng.pick(self.names[index].contents.iter().rev().take(3).copied()).unwrap();
+                self.push(index, earlier, true, is_now);
             }
-            12 => self.control(|rollout, _| rollout.pause()),
-            13 | 21 => {
-                self.control(|rollout, _| rollout.abort("an operator aborted it"));
-                self.set_urgent(is_now);
-            }
-            14 => self.policy = None,
-            15 | 16 => {
-                self.set_policy();
+            (14, _) => self.names[index].rollout.iter_mut().for_each(Rollout::pause),
+            (15 | 16, _) => self.abort(index, is_now),
+            (17 | 18, _) => {
+                let policy = self.rng.chance(2, 3).then(|| self.new_policy());
+                if index == KEY {
+                    self.definition.policy = policy;
+                } else {
+                    self.names[index].policy = policy;
+                }
                 self.lift_limit();
             }
-            22 | 23 => {
-                let now_ms = self.now_ms;
+            (19..=21, _) => {
                 let hold = &mut self.rng.pick(&mut self.peers).unwrap().hold;
-                // A shorter hold could cut a soak short.
-                if now_ms > hold.at_ms + AFTERMATH_MS || !hold.is_held {
-                    *hold = HoldMark { at_ms: now_ms, is_held: !hold.is_held };
-                }
+                *hold = HoldMark { at_ms: self.now_ms, is_held: !hold.is_held };
             }
-            17 => {
-                self.note_push();
-                let readers = self.readers.insert(self.rng.pick(LABELS).unwrap().parse().unwrap());
+            (22, _) => {
+                self.note_push(CODE);
+                let code = &mut self.names[CODE];
+                let readers = code.readers.insert(self.rng.pick(LABELS).unwrap().parse().unwrap());
                 self.peers.iter_mut().for_each(|peer| peer.is_reader = peer.labels.has_all(readers));
-                self.publish(update(self.latest.version.next().unwrap(), self.latest.content.unwrap()));
+                code.publish(code.next(code.latest().content.unwrap()));
             }
-            18 => self.backup = (self.rollout.clone(), self.pulse.clone()),
-            _ => self.restore(),
+            (23, _) => {
+                self.names.iter_mut().for_each(|name| name.backup.clone_from(&name.rollout));
+                self.saved_pulse = self.pulse.clone();
+            }
+            (24, _) => self.restore(),
+            _ => self.definition.change(&mut self.rng),
         }
     }
 
-    /// Versions return from the peers, but the rollout is that of the backup.
+    /// Ends a hold at any time, also a moment after it has begun.
+    pub(crate) fn unhold(&mut self) {
+        for hold in self.peers.iter_mut().map(|peer| &mut peer.hold).filter(|hold| hold.is_held) {
+            *hold = HoldMark { at_ms: self.now_ms + 1, is_held: false };
+        }
+    }
+
+    /// Versions return from the peers, but the rollouts are those of the backup.
     fn restore(&mut self) {
-        (self.rollout, self.pulse) = self.backup.clone();
-        self.turns.holders.clear();
+        for name in &mut self.names {
+            name.rollout.clone_from(&name.backup);
+            name.turns.holders.clear();
+        }
+        self.pulse = self.saved_pulse.clone();
         self.lift_limit();
         self.stop_hosts(0..2, self.now_ms + 8000);
     }
@@ -209,28 +226,17 @@ impl World {
         if choice < 4 {
             peer.restart_ms = until_ms;
         }
-        match self.rng.below(12) {
-            0 | 1 => peer.redefine(),
-            2 => peer.machine().awaits_until_ms = until_ms,
-            _ => {}
-        }
         match choice {
             0 => peer.kill(),
             1 => peer.machine().dies_in = Some(1 + self.rng.below(40)),
-            2 => peer.stop(),
-            3 => {
-                peer.kill();
-                let mut machine = peer.machine();
-                // Other settings are a reason to try a release again.
-                machine.rejected = machine.rejected.filter(|_| machine.shares);
-                machine.shares = true;
-            }
+            // An upgrade is a clean stop.
+            2 | 3 => peer.stop(),
             4 | 5 => peer.connections[hosts].iter_mut().for_each(|connection| connection.cut(until_ms)),
             6 => peer.machine().illness = (until_ms, self.rng.chance(1, 2)),
             7 => self.stop_hosts(hosts, until_ms),
             8 if count < MAX_PEERS => {
                 let mut peer = Peer::new(count, &mut self.rng);
-                peer.is_reader = self.readers.as_ref().is_none_or(|readers| peer.labels.has_all(readers));
+                peer.is_reader = self.names[CODE].readers.as_ref().is_none_or(|readers| peer.labels.has_all(readers));
                 peer.connections.iter_mut().zip(&self.hosts).for_each(|(it, host)| it.cut(host.down_until_ms));
                 self.peers.push(peer);
             }
@@ -245,23 +251,27 @@ impl World {
                 self.step_host(host);
             }
         }
-        self.peers.iter_mut().for_each(|peer| peer.step(&self.latest, self.now_ms, &mut self.rng));
+        let latest = self.names.each_ref().map(|name| name.latest.clone());
+        let is_urgent =
+            self.names.each_ref().map(|name| self.now_ms < name.turns.urgent_until_ms.max(name.aftermath_ms));
+        for peer in &mut self.peers {
+            peer.machine().is_urgent = is_urgent;
+            peer.step(&latest, &self.definition, self.now_ms, &mut self.rng);
+        }
     }
 
-    /// Returns whether the first host knows that the latest version has failed in a machine's turn.
-    pub(crate) fn is_halted(&self) -> bool {
-        self.hosts[0].roster.halting(name(), &self.latest.file).is_some()
+    /// Returns whether the first host knows that a name's latest version has failed in a machine's turn.
+    pub(crate) fn is_halted(&self, index: usize) -> bool {
+        self.hosts[0].roster.halting(NAMES[index].key(), &self.names[index].file).is_some()
     }
 
-    pub(crate) fn record(&self) -> FileRecord {
-        FileRecord::told(&self.latest, 0).unwrap()
-    }
-
-    /// The overlay has no hash of a confidential version.
-    fn publish(&mut self, update: FileUpdate) {
-        let content = if self.readers.is_some() { None } else { update.content };
-        self.versions.push(Arc::new(FileUpdate { content, ..update.clone() }));
-        self.latest = Arc::new(update);
+    /// Returns whether a machine waits for something that only another push can bring.
+    pub(crate) fn is_blocked(&self, peer: &Peer, index: usize) -> bool {
+        let machine = peer.machine();
+        let Some(report) = machine.report(index) else { return false };
+        // `--now` does not cover a change of its definition.
+        let is_redefined = machine.version(index) == Some(self.names[index].latest().version);
+        report.awaited.is_some() || (report.claim.need == Need::Wanted && is_redefined && self.is_halted(index))
     }
 
     fn step_host(&mut self, number: usize) {
@@ -271,33 +281,21 @@ impl World {
             host.restart();
         }
         self.pulse.beat(now_ms - host.down_until_ms, now_ms);
-        host.learn(self.versions.last().unwrap(), self.readers.as_ref());
-        self.peers.iter_mut().for_each(|peer| host.hear(peer, number, &self.versions, now_ms));
-        if let Some(rollout) =
-            self.rollout.as_mut().filter(|it| it.is_open() && it.candidate.base != self.latest.version)
-        {
-            rollout.state = State::Superseded;
-        }
-        let turns = std::mem::take(&mut self.turns);
-        let mut stored = Coordination { rollout: self.rollout.take(), policy: self.policy.clone(), turns };
-        let before = IS_TRACED.then(|| stored.clone());
-        let mut promoted = None;
-        host.drive(&mut stored, (&self.latest, &self.pulse), now_ms, |rollout| {
-            if rollout.state != State::Passed {
-                return self.latest.version;
+        for name in &mut self.names {
+            let Some(latest) = name.versions.last() else { continue };
+            host.learn(latest, name.readers.as_ref());
+            if let Some(rollout) =
+                name.rollout.as_mut().filter(|it| it.is_open() && it.candidate.base != latest.version)
+            {
+                rollout.state = State::Superseded;
             }
-            let version = promoted.insert(rollout.candidate.update.clone()).version;
-            rollout.state = State::Promoted(version);
-            version
-        });
-        if before.is_some_and(|before| before != stored) {
-            let trials = stored.rollout.iter().flat_map(|it| &it.trials).map(|(id, trial)| (id, &trial.state));
-            let state = stored.rollout.as_ref().map(|rollout| &rollout.state);
-            println!("{now_ms} server {number}: {:?} {state:?} {:?}", stored.turns, trials.collect::<Vec<_>>());
         }
-        Coordination { rollout: self.rollout, turns: self.turns, .. } = stored;
-        if let Some(update) = promoted {
-            self.publish(update);
+        self.peers.iter_mut().for_each(|peer| host.hear(peer, number, &self.names, now_ms));
+        let is_busy =
+            |name: &Name| name.rollout.as_ref().is_some_and(Rollout::is_active) || !name.turns.holders.is_empty();
+        let interval_ms = if self.names.iter().any(is_busy) { 2 * TICK_MS } else { 10 * TICK_MS };
+        if std::mem::take(&mut host.is_woken) || now_ms.is_multiple_of(interval_ms) {
+            host.drive(&mut self.names, &self.pulse, now_ms);
         }
         self.peers.iter_mut().for_each(|peer| send_requests(peer, number, now_ms, &mut self.rng));
     }

@@ -1,0 +1,75 @@
+//! The format of a peer's `deployments.json`, which lists the deployments that it runs.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+use shared::wire::deployment::Attributes;
+
+use crate::wire::deploy_report::CONFIG_FROM;
+use crate::wire::policy::Policy;
+
+/// A program's absolute path, and its arguments.
+pub type Command = (PathBuf, Vec<String>);
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownDeployment {
+    pub name: String,
+    pub path: PathBuf,
+    pub check: Option<Command>,
+    pub reload: Option<Command>,
+    pub health: Option<Command>,
+    pub health_url: Option<String>,
+    pub drain: Option<Command>,
+    pub undrain: Option<Command>,
+    pub timeout_ms: u64,
+    pub attributes: Attributes,
+    /// Each path, and whether it is created as a directory.
+    pub shared: Vec<(PathBuf, bool)>,
+    pub is_canary: bool,
+    pub after: Vec<String>,
+    pub source: Source,
+    pub service: Option<KnownService>,
+    pub removal: Option<Removal>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownService {
+    pub name: String,
+    pub policy: Option<Policy>,
+    pub reload: Option<Command>,
+    pub stop: Option<Command>,
+}
+
+/// Why a deployment is ending.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Removal {
+    /// It is no longer defined. Its service keeps running.
+    Omitted,
+    /// Its name is deployed at another path instead.
+    Moved,
+    /// Another deployment waits for its path.
+    Replaced,
+    /// Its service has `removed = true`.
+    Stopped,
+}
+
+/// Where a deployment is defined.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Source {
+    Local,
+    /// It deploys the fleet configuration, with built-in steps.
+    ConfigFrom,
+    /// In this file of the fleet configuration.
+    Fleet(String),
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Local => "local configuration",
+            Self::ConfigFrom => CONFIG_FROM,
+            Self::Fleet(file) => file,
+        })
+    }
+}

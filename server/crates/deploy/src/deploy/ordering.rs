@@ -1,0 +1,159 @@
+//! Decides which other name a deployment waits for, and whether it has applied its definition. Does no I/O. Internal.
+
+use grapevine_base::names::QualifiedName;
+use grapevine_control::wire::deploy_report::Health;
+use grapevine_control::wire::trial::Progress;
+
+use crate::deploy::sequence::host::{Fit, Report, Wanted};
+use crate::deploy::target::{Removal, Source, Target};
+
+/// One deployment of the machine.
+#[derive(Debug, Clone, Copy)]
+pub struct View<'a> {
+    pub target: &'a Target,
+    /// `None` until its state has been read.
+    pub report: Option<&'a Report>,
+    pub wanted: &'a Wanted,
+}
+
+/// How far a deployment has got with its definition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Adoption {
+    /// This includes a deployment that can do nothing for now.
+    Applied,
+    Downloading,
+    Applying,
+    Failed(String),
+}
+
+impl View<'_> {
+    /// Returns whether a release is live, and no reload of it has failed since.
+    pub fn is_serving(&self) -> bool {
+        self.report.is_some_and(Report::is_serving)
+    }
+
+    /// Returns the result of the latest version. One that cannot arrive has failed.
+    pub fn result(&self) -> Option<Result<(), &str>> {
+        let outcome = self.report.and_then(|report| report.outcome.as_ref());
+        let result =
+            outcome.filter(|it| Some(&it.update) == self.wanted.latest.as_ref()).and_then(|it| it.result.as_ref());
+        let result = result.map(|result| result.as_ref().copied().map_err(String::as_str));
+        result.or(self.wanted.is_stalled.then_some(Err("the machine cannot download it")))
+    }
+
+    /// Returns the first name that must be live before the deployment changes to other content.
+    pub fn awaited(&self, all: &[Self]) -> Option<QualifiedName> {
+        let is_from_fleet = matches!(self.target.source, Source::Fleet(_));
+        if let Some(configuration) = all.iter().find(|it| is_from_fleet && it.is_lagging_configuration()) {
+            return Some(configuration.target.name().clone());
+        }
+        let has_started = self.report.is_none_or(|report| report.has_started);
+        let is_ready = |other: &Self| {
+            if has_started { other.has_latest_push() || other.is_half_a_fix() } else { other.is_linked() }
+        };
+        let is_live = |name: &QualifiedName| {
+            let mut named = all.iter().filter(|it| it.target.name() == name && it.target.removal.is_none()).peekable();
+            named.peek().is_some() && named.all(is_ready)
+        };
+        self.target.after.iter().find(|name| !is_live(name)).cloned()
+    }
+
+    /// Returns whether this is the fleet configuration, and has yet to apply the definitions of its latest version.
+    fn is_lagging_configuration(&self) -> bool {
+        let is_configuration = self.target.source == Source::ConfigFrom && self.target.removal.is_none();
+        is_configuration && self.wanted.latest.is_some() && self.result().is_none() && !self.links_latest()
+    }
+
+    fn links_latest(&self) -> bool {
+        let runs = self.report.and_then(|report| report.runs.as_ref()).zip(self.wanted.latest.as_ref());
+        self.is_linked()
+            && runs.is_some_and(|(runs, latest)| runs.file == latest.file && runs.version >= latest.version)
+    }
+
+    /// Returns whether the latest version stays linked in a service that is down, and may need the name that waits.
+    fn is_half_a_fix(&self) -> bool {
+        let is_down =
+            |it: &Report| it.health > Health::Unknown && it.runs.as_ref().is_some_and(|runs| runs.rollout.is_none());
+        self.links_latest() && self.report.is_some_and(is_down)
+    }
+
+    fn is_linked(&self) -> bool {
+        self.report.is_some_and(|report| report.runs.is_some() && !report.is_reloading)
+    }
+
+    /// Returns whether the machine runs the candidate of the name's rollout, or else its latest version.
+    fn has_latest_push(&self) -> bool {
+        let participant = &self.wanted.participant;
+        let trial = self.report.and_then(|report| report.trial.as_ref());
+        let has_passed = trial
+            .is_some_and(|it| it.rollout == participant.rollout() && matches!(it.progress, Progress::Healthy { .. }));
+        if has_passed && participant.candidate().is_some() {
+            return true;
+        }
+        let has_candidate =
+            self.report.and_then(|report| report.runs.as_ref()).is_some_and(|runs| runs.rollout.is_some());
+        let has_version = self.wanted.latest.is_none() || self.result() == Some(Ok(()));
+        self.is_serving() && has_version && !has_candidate && !self.wanted.is_unsettled
+    }
+
+    pub fn adoption(&self) -> Adoption {
+        let Some(report) = self.report.filter(|it| it.fit != Fit::Unknown && !self.wanted.is_outdated) else {
+            return Adoption::Applying;
+        };
+        let name = self.target.name();
+        match self.target.removal {
+            _ if report.hold.is_held => Adoption::Applied,
+            None => self.progress(report).unwrap_or_else(|problem| Adoption::Failed(format!("{name} {problem}"))),
+            Some(Removal::Stopped) if report.has_stop_failed => {
+                Adoption::Failed(format!("{name} was not removed: {}", report.health.reason().unwrap_or_default()))
+            }
+            // The deployment at the new path has the result.
+            Some(Removal::Moved) => Adoption::Applied,
+            // It is undrained once its service has recovered.
+            Some(Removal::Omitted) if report.health > Health::Unknown => Adoption::Applied,
+            Some(_) => Adoption::Applying,
+        }
+    }
+
+    fn progress(&self, report: &Report) -> Result<Adoption, String> {
+        let latest = self.wanted.latest.as_ref();
+        let is_failing = report.is_check_unproven && report.health > Health::Unknown;
+        let has_candidate = report.runs.as_ref().is_some_and(|runs| runs.rollout.is_some());
+        let runs_latest = report
+            .live
+            .as_ref()
+            .zip(latest)
+            .is_some_and(|(live, it)| (&live.file, live.version) == (&it.file, it.version));
+        match self.result() {
+            // A machine that is catching up may need the latest version for its new check.
+            None if latest.is_some() && self.wanted.awaited.is_none() && (report.fit != Fit::Current || is_failing) => {
+                Ok(if self.wanted.version.is_some() { Adoption::Applying } else { Adoption::Downloading })
+            }
+            None if latest.is_none() && report.fit == Fit::Inherited => {
+                Err("fails in place of another deployment: it has not been published".to_owned())
+            }
+            Some(Err(reason)) if report.fit == Fit::Inherited => {
+                Err(format!("fails in place of another deployment: {reason}"))
+            }
+            Some(Err(reason)) if report.fit == Fit::Absent && report.has_started && !self.wanted.is_stalled => {
+                Err(format!("fails in the running service: {reason}"))
+            }
+            _ if is_failing => Err(format!("has become unhealthy: {}", report.health.reason().unwrap_or_default())),
+            // The rejection of a newer version is no fault of the definition.
+            Some(Err(reason)) if runs_latest && !has_candidate && !self.wanted.is_stalled => {
+                Err(format!("fails now: {reason}"))
+            }
+            Some(Ok(())) if report.fit == Fit::OtherAttributes => Ok(Adoption::Applying),
+            _ if report.is_check_unproven && report.runs.is_some() && report.health == Health::Unknown => {
+                Ok(Adoption::Applying)
+            }
+            _ => Ok(Adoption::Applied),
+        }
+    }
+}
+
+impl Report {
+    pub(super) fn is_serving(&self) -> bool {
+        self.live.is_some() && self.runs.is_some() && !matches!(self.health, Health::ReloadFailed(_))
+    }
+}

@@ -1,0 +1,74 @@
+//! Tests how deployments are grouped into services and matched with the former ones.
+
+use std::time::Duration;
+
+use shared::wire::deployment::Attributes;
+
+use super::*;
+use crate::deploy::{Deployment, Program};
+
+fn program(text: &str) -> Option<Program> {
+    (!text.is_empty()).then(|| Program { path: text.into(), args: Vec::new() })
+}
+
+fn table(name: &str, path: &str, reload: &str, drain: &str) -> Target {
+    let deployment = Deployment {
+        name: format!("ci/{name}").parse().unwrap(),
+        path: path.into(),
+        check: None,
+        reload: program(reload),
+        timeout: Duration::from_mins(1),
+        attributes: Attributes::default(),
+    };
+    Target { drain: program(drain), undrain: program(drain), ..deployment.into() }
+}
+
+fn describe(services: &[Vec<Arc<Target>>]) -> Vec<String> {
+    let member = |it: &Arc<Target>| {
+        format!("{}{}", it.deployment.path.display(), it.removal.map(|why| format!(":{why:?}")).unwrap_or_default())
+    };
+    services.iter().map(|service| service.iter().map(member).collect::<Vec<_>>().join(" ")).collect()
+}
+
+#[test]
+fn tables_with_the_same_reload_or_drain_form_one_service() {
+    let defined = [
+        table("a", "/a", "restart", ""),
+        table("b", "/b", "other", "drain"),
+        table("c", "/c", "", ""),
+        table("d", "/d", "", ""),
+        table("e", "/e", "restart", "drain"),
+    ];
+    assert_eq!(describe(&plan(&[], &defined)), ["/c", "/d", "/a /b /e"]);
+}
+
+#[test]
+fn deployment_follows_the_names_in_its_after() {
+    let code = Target { after: vec!["ci/model".parse().unwrap()], ..table("code", "/code", "restart", "") };
+    assert_eq!(describe(&plan(&[], &[code, table("model", "/model", "restart", "")])), ["/model /code"]);
+}
+
+#[test]
+fn former_deployments_stay_until_they_have_ended_and_planning_again_changes_nothing() {
+    let known = plan(&[], &[table("a", "/a", "", ""), table("b", "/b", "", ""), table("c", "/c", "", "")]).concat();
+    let defined = [table("a", "/moved", "", ""), table("other", "/b", "", "")];
+    let planned = plan(&known, &defined);
+    assert_eq!(describe(&planned), ["/moved /a:Moved", "/b:Replaced", "/c:Omitted"]);
+    assert_eq!(plan(&planned.concat(), &defined), planned);
+    assert_eq!(describe(&plan(&planned[0], &[table("a", "/a", "", "")])), ["/a /moved:Moved"]);
+}
+
+#[test]
+fn undrain_outlives_its_removal_from_the_table() {
+    let known = plan(&[], &[table("a", "/a", "", "drain")]).concat();
+    let planned = plan(&known, &[table("a", "/a", "", "")]).concat();
+    assert_eq!((&planned[0].drain, &planned[0].undrain), (&None, &program("drain")));
+}
+
+/// With another fingerprint, an upgrade would retry the versions that a machine has rejected.
+#[test]
+fn fingerprint_is_that_of_grapevine_0_4_0() {
+    let settings =
+        serde_json::json!([[("restart", [""; 0]), ()], Duration::from_mins(1), Attributes::default(), []]).to_string();
+    assert_eq!(table("a", "/a", "restart", "").fingerprint(), blake3::hash(settings.as_bytes()).to_string());
+}

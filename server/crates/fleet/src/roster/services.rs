@@ -1,0 +1,133 @@
+//! Answers questions about the services that machines report.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use grapevine_control::rollout::services::{Services, declared_policy};
+use grapevine_control::rollout::turns::Coordination;
+use grapevine_control::wire::deploy_report::{Activity, DeploymentReport};
+use grapevine_control::wire::policy::Policy;
+use grapevine_control::wire::service::{Presence, ServiceOut};
+use grapevine_control::wire::status_message::ToMachine;
+use grapevine_control::wire::turn::Need;
+use shared::format::{listed, printable};
+use shared::ids::FileId;
+use shared::wire::status::NameKey;
+
+use crate::machine::Machine;
+use crate::roster::Roster;
+
+/// The declared services that a name belongs to.
+#[derive(Debug, Default)]
+pub struct Declared {
+    pub names: Vec<String>,
+    pub policy: Option<Policy>,
+}
+
+impl Machine {
+    pub(crate) fn services(&self) -> Vec<ServiceOut> {
+        let mut services: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+        for (definition, membership) in self.records.values().flat_map(|it| it.definitions.iter().zip(&it.memberships))
+        {
+            if let Some(service) = &membership.service {
+                services.entry(service.clone()).or_default().insert(definition.name.clone());
+            }
+        }
+        services.into_iter().map(|(name, names)| ServiceOut { name, deployments: Vec::from_iter(names) }).collect()
+    }
+
+    /// Returns whether the name's service cannot start yet, or the name is leaving it. The machine then has no trial.
+    pub(crate) fn is_out_of_service(&self, name: NameKey) -> bool {
+        self.records.get(&name).is_some_and(|it| it.has(Presence::Incomplete) || it.has(Presence::Leaving))
+    }
+
+    /// Returns whether `record` is of a fleet configuration whose changes wait for a turn.
+    pub(crate) fn is_held_up(&self, record: &DeploymentReport) -> bool {
+        record.activity == Activity::Activating
+            && record.is_configuration()
+            && self.records.values().any(|other| other.claim.need == Need::Wanted)
+    }
+
+    /// Returns whether the machine waits for a turn in order to apply a fleet configuration among `names`.
+    pub(super) fn applies_any(&self, names: &BTreeSet<NameKey>) -> bool {
+        names.iter().filter_map(|name| self.records.get(name)).any(|it| it.candidate().is_none() && self.is_held_up(it))
+    }
+
+    /// Returns whether another name of the service speaks for the health of `record`, so that an outage is announced once.
+    pub(crate) fn repeats_health(&self, record: &DeploymentReport) -> bool {
+        let mut earlier = self.records.range(..record.name).map(|(_, other)| other);
+        earlier.any(|other| other.health == record.health && other.is_grouped_with(record))
+    }
+}
+
+impl Roster {
+    /// `files` has the policies that operators have set.
+    pub(crate) fn services(&self, files: &BTreeMap<FileId, Coordination>) -> Services {
+        let policies = files.iter().filter_map(|(file, it)| Some((self.key_of_file(file)?, it.policy.clone()?)));
+        Services::new(self.machines.values().map(|machine| &machine.records), policies.collect())
+    }
+
+    pub(crate) fn declared(&self, name: NameKey) -> Declared {
+        let records: Vec<_> = self.machines.values().filter_map(|machine| machine.records.get(&name)).collect();
+        let names: BTreeSet<_> = records.iter().flat_map(|it| &it.memberships).flat_map(|it| &it.service).collect();
+        Declared { names: names.into_iter().cloned().collect(), policy: declared_policy(&records) }
+    }
+
+    /// Returns the file that a name refers to.
+    pub(crate) fn file_of(&self, name: NameKey) -> Option<&FileId> {
+        let named = self.index.named(name).filter_map(|position| self.index.latest_at(position));
+        named.filter(|update| !update.deleted).map(|update| &update.file).min()
+    }
+
+    /// Returns the files that store the turns of the other names of a name's services, also of deleted ones.
+    pub(crate) fn sibling_files(&self, name: NameKey, services: &Services) -> Vec<FileId> {
+        let running = |name| self.machines.values().find_map(|it| Some(&it.records.get(&name)?.runs.as_ref()?.file));
+        services.siblings(name).filter_map(|name| self.file_of(name).or_else(|| running(name))).cloned().collect()
+    }
+
+    /// Tells the machines whether the names in their `after` have a rollout that is open or aborted.
+    pub(crate) fn announce_unsettled(&mut self, files: &BTreeMap<FileId, bool>) {
+        let named: BTreeMap<_, _> =
+            files.iter().filter_map(|(file, it)| Some((self.key_of_file(file)?, *it))).collect();
+        for machine in self.machines.values_mut() {
+            let Some(open) = &mut machine.connection else { continue };
+            let awaited = machine.records.values().flat_map(|it| &it.memberships).flat_map(|it| &it.after);
+            for name in awaited {
+                // A restore or a deletion can make a rollout disappear.
+                let is_unsettled = named.get(name).unwrap_or(&false);
+                if open.trials.as_ref().is_some_and(|trials| trials.told_unsettled.get(name) != Some(is_unsettled))
+                    && open.request(ToMachine::Unsettled(*name, *is_unsettled))
+                    && let Some(trials) = &mut open.trials
+                {
+                    trials.told_unsettled.insert(*name, *is_unsettled);
+                }
+            }
+        }
+    }
+
+    /// Describes what the counts of a name's latest delivery hide.
+    pub(super) fn notes(&self, name: NameKey) -> Vec<String> {
+        let mut notes: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        let mut note = |text, machine: &Machine| notes.entry(text).or_default().push(machine.name.clone());
+        for (machine, record) in self.machines.values().filter_map(|it| Some((it, it.records.get(&name)?))) {
+            for omitted in record.memberships.iter().flat_map(|it| &it.omitted) {
+                note(format!("{omitted} is no longer deployed, but its service was not stopped"), machine);
+            }
+            if let Some(missing) = record.awaited.as_ref().filter(|_| record.has(Presence::Incomplete)) {
+                note(format!("the service has not started, because it lacks {missing}"), machine);
+            }
+        }
+        let has_missed = |record: &DeploymentReport| {
+            let latest = self.file_of(record.name).and_then(|file| self.index.latest(file));
+            record.is_configuration() && latest.map(|it| it.version) > record.runs.as_ref().map(|it| it.version)
+        };
+        for machine in self.machines.values().filter(|it| !it.is_online() && !it.info.deployments.contains(&name)) {
+            if machine.records.values().any(has_missed) {
+                note("offline since an earlier fleet configuration, so it may lack this name".to_owned(), machine);
+            }
+        }
+        for machines in notes.values_mut() {
+            machines.sort();
+        }
+        notes.into_iter().map(|(text, machines)| printable(&format!("{}: {text}", listed(&machines)))).collect()
+    }
+}

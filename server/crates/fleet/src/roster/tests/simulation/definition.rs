@@ -1,0 +1,99 @@
+//! The simulated configuration: one service of up to three names.
+
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use grapevine_base::names::QualifiedName;
+use grapevine_control::wire::policy::Policy;
+use grapevine_deploy::deploy::target::{HealthCheck, Service, Target};
+use grapevine_deploy::deploy::{Deployment, Program};
+use shared::rng::Rng;
+use shared::wire::deployment::Attributes;
+
+pub(crate) const TIMEOUT_MS: u64 = 20_000;
+/// Indices of [`NAMES`]. The code has the shared path, and the key is added and removed.
+pub(crate) const CODE: usize = 0;
+pub(crate) const SETTINGS: usize = 1;
+pub(crate) const KEY: usize = 2;
+pub(crate) static NAMES: LazyLock<[QualifiedName; 3]> =
+    LazyLock::new(|| ["ci/site", "ci/env", "ci/key"].map(|name| name.parse().unwrap()));
+/// The service does not work with a release that has this mode.
+pub(crate) const BROKEN_MODE: u32 = 0;
+const WRONG_CHECK: &str = "/wrong";
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent settings, not states")]
+pub(crate) struct Definition {
+    /// `None` for `[[peer.deploy]]` tables with the same commands.
+    pub(crate) policy: Option<Policy>,
+    pub(crate) has_key: bool,
+    /// Whether the code comes `after` the settings.
+    pub(crate) has_after: bool,
+    pub(crate) shares: bool,
+    pub(crate) is_check_wrong: bool,
+    /// Counts the changes of the commands that do not identify the service.
+    pub(crate) checks: u32,
+    pub(crate) paths: [u64; 3],
+    pub(crate) modes: [Option<u32>; 3],
+}
+
+pub(crate) fn index_of(target: &Target) -> usize {
+    NAMES.iter().position(|name| name == target.name()).unwrap()
+}
+
+pub(crate) fn has_wrong_check(target: &Target) -> bool {
+    matches!(&target.health, Some(HealthCheck::Command(program)) if program.path.as_os_str() == WRONG_CHECK)
+}
+
+impl Definition {
+    pub(crate) fn names(&self) -> std::ops::Range<usize> {
+        0..if self.has_key { KEY + 1 } else { KEY }
+    }
+
+    pub(crate) fn targets(&self) -> Vec<Target> {
+        let program = |path: &str, number: u32| Program { path: path.into(), args: vec![number.to_string()] };
+        let reload = Some(program("/reload", 0));
+        let service =
+            |policy| Service { name: "shop".to_owned(), policy: Some(policy), reload: reload.clone(), stop: None };
+        let target = |index: usize| {
+            let deployment = Deployment {
+                name: NAMES[index].clone(),
+                path: format!("/{index}/{}", self.paths[index]).into(),
+                check: Some(program("/check", self.checks)),
+                reload: reload.clone(),
+                timeout: Duration::from_millis(TIMEOUT_MS),
+                attributes: Attributes { mode: self.modes[index], ..Attributes::default() },
+            };
+            let health = program(if self.is_check_wrong { WRONG_CHECK } else { "/health" }, self.checks);
+            Target {
+                shared: Vec::from_iter((self.shares && index == CODE).then(|| ".env".parse().unwrap())),
+                health: Some(HealthCheck::Command(health)),
+                drain: Some(program("/drain", 0)),
+                undrain: Some(program("/undrain", self.checks)),
+                after: Vec::from_iter((self.has_after && index == CODE).then(|| NAMES[SETTINGS].clone())),
+                service: self.policy.clone().map(service),
+                ..deployment.into()
+            }
+        };
+        self.names().map(target).collect()
+    }
+
+    /// Makes any change but that of the policy.
+    pub(crate) fn change(&mut self, rng: &mut Rng) {
+        let index = rng.pick(self.names()).unwrap();
+        match rng.below(9) {
+            0 | 1 => self.has_key ^= true,
+            2 => self.has_after ^= true,
+            3 => self.shares = true,
+            4 => self.is_check_wrong ^= true,
+            5 => self.checks += 1,
+            6 | 7 => self.paths[index] = rng.below(3),
+            _ => self.modes[index] = rng.pick([None, Some(0o640), Some(BROKEN_MODE)]).unwrap(),
+        }
+    }
+
+    pub(crate) fn correct(&mut self) {
+        self.is_check_wrong = false;
+        self.modes = self.modes.map(|mode| mode.filter(|mode| *mode != BROKEN_MODE));
+    }
+}

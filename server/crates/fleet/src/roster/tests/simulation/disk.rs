@@ -1,0 +1,149 @@
+//! A simulated disk, which checks the promises about data itself.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use grapevine_control::wire::deploy_state::State;
+use grapevine_deploy::deploy::sequence::host::Task;
+use grapevine_deploy::deploy::target::Target;
+use shared::wire::deployment::Release;
+
+/// The entry at the one shared path, in a release or in the shared directory.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+enum Entry {
+    #[default]
+    Absent,
+    Link,
+    Published,
+    /// Published by this release, whose rejection removes it.
+    Seed(String),
+    Written(u64),
+}
+
+/// The files at one deployment's path.
+#[derive(Debug, Default)]
+pub(crate) struct Place {
+    pub(crate) state: State,
+    releases: BTreeMap<String, (Release, Entry)>,
+    pub(crate) link: Option<String>,
+    /// The release whose workers may still be finishing.
+    pub(crate) former: Option<String>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Disk {
+    pub(crate) places: BTreeMap<PathBuf, Place>,
+    shared: Entry,
+    /// The deployments beside which the shared directory is, or the symlink that a move has left.
+    shared_at: BTreeSet<PathBuf>,
+    /// The service's latest write to the shared path.
+    written: Option<u64>,
+}
+
+impl Disk {
+    pub(crate) fn place(&mut self, path: &Path) -> &mut Place {
+        self.places.entry(path.to_owned()).or_default()
+    }
+
+    pub(crate) fn linked(&self, path: &Path) -> Option<&Release> {
+        let place = self.places.get(path)?;
+        Some(&place.releases.get(place.link.as_ref()?)?.0)
+    }
+
+    pub(crate) fn unpack(&mut self, path: &Path, release: Release) {
+        self.prune(path, None);
+        let entry = if release.content.0[1].is_multiple_of(3) { Entry::Published } else { Entry::Absent };
+        self.place(path).releases.insert(release.dir.clone(), (release, entry));
+    }
+
+    /// Lets the service write to the shared path, in place or by replacing the link.
+    pub(crate) fn write(&mut self, path: &Path, value: u64, is_in_place: bool) {
+        let Some(place) = self.places.get_mut(path) else { return };
+        let Some((_, entry)) = place.link.as_ref().and_then(|link| place.releases.get_mut(link)) else { return };
+        if *entry == Entry::Link || matches!(entry, Entry::Written(_)) {
+            *if is_in_place && *entry == Entry::Link { &mut self.shared } else { entry } = Entry::Written(value);
+            self.written = Some(value);
+        }
+    }
+
+    /// Checks what a service finds at the shared path when it starts.
+    pub(crate) fn assert_visible(&self, path: &Path) {
+        let place = &self.places[path];
+        let link = place.link.as_ref().unwrap();
+        let entry = &place.releases[link].1;
+        let found = match entry {
+            Entry::Link if self.shared_at.contains(path) => &self.shared,
+            entry => entry,
+        };
+        assert!(self.written.is_none_or(|value| *found == Entry::Written(value)), "the service's data is hidden");
+        assert!(!matches!(found, Entry::Seed(dir) if dir != link), "the service reads a rejected file");
+    }
+
+    /// With `is_live`, what the release has at the path is the service's.
+    fn share(&mut self, target: &Target, dir: &str, is_live: bool, may_seed: bool) {
+        let path = &target.deployment.path;
+        let found = self.places.get_mut(path).and_then(|place| place.releases.get_mut(dir));
+        let Some((_, entry)) = found.filter(|_| !target.shared.is_empty()) else { return };
+        if self.shared == Entry::Absent {
+            self.shared_at.insert(path.clone());
+        }
+        match entry {
+            Entry::Written(_) if is_live => self.shared = entry.clone(),
+            Entry::Published if self.shared == Entry::Absent && is_live => self.shared = Entry::Published,
+            Entry::Published if self.shared == Entry::Absent && may_seed => self.shared = Entry::Seed(dir.to_owned()),
+            Entry::Published if self.shared == Entry::Absent => return,
+            _ => {}
+        }
+        *entry = Entry::Link;
+    }
+
+    fn unseed(&mut self, dir: &str) {
+        if self.shared == Entry::Seed(dir.to_owned()) {
+            self.shared = Entry::Absent;
+        }
+    }
+
+    fn prune(&mut self, path: &Path, prepared: Option<&Release>) {
+        let place = self.place(path);
+        let State { releases, trial, replaced, .. } = &place.state;
+        let kept = [&releases.live, &releases.previous, &releases.pending, replaced].into_iter().flatten();
+        let kept = kept.chain(trial.iter().map(|trial| &trial.release)).chain(prepared).map(|release| &release.dir);
+        let kept: Vec<_> = kept.chain(&place.link).cloned().collect();
+        for dir in place.releases.keys().filter(|dir| !kept.contains(dir)).cloned().collect::<Vec<_>>() {
+            assert_ne!(self.place(path).former.as_ref(), Some(&dir), "deleted a release under its workers");
+            self.unseed(&dir);
+            self.place(path).releases.remove(&dir);
+        }
+    }
+
+    pub(crate) fn perform(&mut self, target: &Target, task: Task<String>) {
+        let path = &target.deployment.path;
+        match task {
+            Task::Save(state) => self.place(path).state = *state,
+            Task::Secure(release) => self.share(target, &release.dir, true, false),
+            Task::Share(release) => self.share(target, &release.dir, false, false),
+            Task::Seal(dir) => {
+                let of_name = self.places.iter_mut().filter(|(other, _)| other.parent() == path.parent());
+                of_name.for_each(|(_, place)| place.former = None);
+                self.share(target, &dir, false, true);
+            }
+            Task::Unseed(release) => self.unseed(&release.dir),
+            Task::KeepSeeds if matches!(self.shared, Entry::Seed(_)) && !target.shared.is_empty() => {
+                self.shared = Entry::Published;
+            }
+            Task::Inherit(former) if self.shared_at.contains(&former) && !target.shared.is_empty() => {
+                self.shared_at.insert(path.clone());
+            }
+            Task::KeepSeeds | Task::AwaitOrphan | Task::Protect(_) | Task::Inherit(_) => {}
+            Task::MakeRoom(_) | Task::Delete => unreachable!("simulated disks never fill, and no service is stopped"),
+            Task::Swap(release) => {
+                let place = self.place(path);
+                let dir = release.map(|release| release.dir);
+                if dir != place.link {
+                    place.former = std::mem::replace(&mut place.link, dir);
+                }
+            }
+            Task::Prune(prepared) => self.prune(path, prepared.as_ref()),
+        }
+    }
+}

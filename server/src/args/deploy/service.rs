@@ -1,0 +1,134 @@
+//! The values of `peer --service`: TOML tables from `[[peer.service]]`.
+
+use grapevine_base::flag_values::duration;
+use grapevine_control::wire::policy::{Limit, Policy, Stage};
+use grapevine_deploy::deploy::target::{Removal, Service, Target};
+use shared::gossip::runtime::millis;
+use shared::wire::status::MAX_NAME_BYTES;
+use toml::Value;
+
+use super::{Commands, Fleet, Reader, boolean, field, flag_value, items, refuse_rest, string, table_of, text_of};
+
+const KEYS: &str = "name, labels, reload, health, drain, undrain, stop, policy, canary, timeout, removed and deploy";
+const DEPLOYMENT_KEYS: &str =
+    "name, path, after, check, reload, shared, owner, group and mode; the others belong to the service";
+const POLICY_KEYS: &str = "stages, max-parallel, max-failures, soak and one-zone-at-a-time";
+
+/// The deployments of one service.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServiceTable(pub Vec<Target>);
+
+pub(in crate::args) fn table(text: &str) -> Result<ServiceTable, String> {
+    parse(&flag_value(text)?, None).map(ServiceTable)
+}
+
+/// Returns no deployments for a table that is for other machines.
+pub(crate) fn parse(value: &Value, fleet: Option<Fleet<'_>>) -> Result<Vec<Target>, String> {
+    let mut table =
+        value.as_table().ok_or("expected a table; write it as [[peer.service]] in the configuration file")?.clone();
+    let reader = Reader::new(&mut table, fleet)?;
+    let name = field(&mut table, "name", name)?;
+    let commands = reader.commands(&mut table)?;
+    let stop = field(&mut table, "stop", |value| reader.command(value))?;
+    let policy = field(&mut table, "policy", policy)?.or_else(|| commands.health.is_some().then(Policy::of_service));
+    let is_removed = field(&mut table, "removed", boolean)?.unwrap_or(false);
+    let deployments = field(&mut table, "deploy", |value| Ok(items(value).to_vec()))?.unwrap_or_default();
+    refuse_rest(&table, KEYS)?;
+    let name = name.ok_or("a service needs a name")?;
+    if deployments.is_empty() {
+        return Err(format!("the service {name} needs a [[peer.service.deploy]] table for each of its names"));
+    }
+    if commands.drain.is_some() != commands.undrain.is_some() {
+        return Err("a service needs both drain and undrain, or neither".to_owned());
+    }
+    if is_removed && stop.is_none() && commands.reload.is_some() {
+        return Err(
+            "removed: the service needs a stop command, or it would keep running without its releases".to_owned()
+        );
+    }
+    let service = Service { name, policy, reload: commands.reload.clone(), stop };
+    let deployment = |value: &Value| {
+        let mut table = table_of(value)?;
+        let reload = field(&mut table, "reload", |value| reader.command(value))?.or(commands.reload.clone());
+        let target = reader.deployment(table, Commands { reload, ..commands.clone() }, DEPLOYMENT_KEYS)?;
+        Ok(Target { service: Some(service.clone()), removal: is_removed.then_some(Removal::Stopped), ..target })
+    };
+    let located = |(index, value)| deployment(value).map_err(|reason: String| format!("deploy.{index}: {reason}"));
+    let targets = deployments.iter().enumerate().map(located).collect::<Result<_, _>>()?;
+    Ok(if reader.applies { targets } else { Vec::new() })
+}
+
+fn name(value: &Value) -> Result<String, String> {
+    let name = string(value)?;
+    let is_valid = !name.is_empty() && name.len() <= MAX_NAME_BYTES && !name.contains(char::is_control);
+    if is_valid { Ok(name.to_owned()) } else { Err(format!("expected one line of 1 to {MAX_NAME_BYTES} bytes")) }
+}
+
+/// Changes the default by the keys that `grapevine policy` has as flags.
+fn policy(value: &Value) -> Result<Policy, String> {
+    let mut table = value.as_table().ok_or(r#"expected a table such as { max-parallel = 2, soak = "30s" }"#)?.clone();
+    let limit = |value: &Value| text_of(value)?.parse::<Limit>().map_err(|error| error.to_string());
+    let default = Policy::of_service();
+    let parallel = field(&mut table, "max-parallel", limit)?.unwrap_or(default.parallel_limit());
+    let failures = field(&mut table, "max-failures", limit)?.unwrap_or(default.failure_limit());
+    let mut policy = default.with_limits(parallel, failures);
+    policy.stages = field(&mut table, "stages", stages)?.unwrap_or(policy.stages);
+    policy.soak_ms = field(&mut table, "soak", |value| duration(&text_of(value)?))?.map_or(policy.soak_ms, millis);
+    policy.one_zone_at_a_time = field(&mut table, "one-zone-at-a-time", boolean)?.unwrap_or(false);
+    refuse_rest(&table, POLICY_KEYS)?;
+    policy.validated().map_err(|error| error.to_string())
+}
+
+fn stages(value: &Value) -> Result<Vec<Stage>, String> {
+    let texts: Vec<_> = items(value).iter().map(text_of).collect::<Result<_, _>>()?;
+    texts.join(",").split(',').map(|text| text.parse::<Stage>().map_err(|error| error.to_string())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn service(keys: &str, deployment_keys: &str) -> Result<Vec<Target>, String> {
+        let deployments = format!(r#"["ci/code=/code", {{ name = "ci/env", path = "/env"{deployment_keys} }}]"#);
+        table(&format!(r#"{{ name = "shop", deploy = {deployments}{keys} }}"#)).map(|table| table.0)
+    }
+
+    fn policy_of(keys: &str) -> Option<Policy> {
+        service(keys, "").unwrap().remove(0).service.unwrap().policy
+    }
+
+    #[test]
+    fn deployments_inherit_the_commands_and_may_have_their_own_reload() {
+        let targets = service(r#", reload = "true", health = " HTTP://Host:80 ""#, r#", reload = "false""#).unwrap();
+        let reloads: Vec<_> =
+            targets.iter().map(|it| it.deployment.reload.as_ref().unwrap().path.file_name().unwrap()).collect();
+        assert_eq!(reloads, ["true", "false"]);
+        let url = grapevine_deploy::deploy::target::HealthCheck::Url("http://host/".to_owned());
+        assert!(targets.iter().all(|target| target.health.as_ref() == Some(&url)));
+    }
+
+    #[test]
+    fn service_with_health_is_staged_by_default_and_its_policy_changes_single_settings() {
+        assert_eq!(policy_of(""), None);
+        assert_eq!(policy_of(r#", health = "true""#), Some(Policy::of_service()));
+        let policy = policy_of(r#", policy = { Stages = [2, "50%"], max_parallel = 3 }"#).unwrap();
+        assert_eq!(policy.stages, [Stage::Machines(2), Stage::Percent(50), Stage::ALL]);
+        assert_eq!((policy.parallel(100), policy.soak_ms), (3, 10_000));
+    }
+
+    #[test]
+    fn errors_name_the_key_and_the_remedy() {
+        for (keys, deployment_keys, expected) in [
+            (r#", path = "/a""#, "", r#"unknown key "path""#),
+            ("", r#", health = "true""#, r#"deploy.1: unknown key "health""#),
+            (r#", drain = "true""#, "", "a service needs both drain and undrain"),
+            (r#", reload = "true", removed = true"#, "", "removed: the service needs a stop command"),
+            (r#", policy = { stages = "2,1" }"#, "", "policy: stages are cumulative"),
+            (", policy = { parallel = 1 }", "", r#"policy: unknown key "parallel""#),
+        ] {
+            let error = service(keys, deployment_keys).unwrap_err();
+            assert!(error.starts_with(expected), "{error}");
+        }
+        assert!(table("shop").is_err() && table(r#"{ name = "shop" }"#).is_err());
+    }
+}
