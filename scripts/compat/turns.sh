@@ -57,6 +57,7 @@ fleet_configuration() {
     eventually responds /machines 'any(.[].deployments[]; .name == "alice/site" and .defined_in == "site.toml")'
     push_site "$other" 1
     expect_live first site "$hooks"
+    if [ "$1" = new ]; then expect_service_to_need_an_upgrade "$2"; fi
 
     stop first
     start_peer "$2" first "$ENTRY" --config-from alice/fleet
@@ -64,5 +65,32 @@ fleet_configuration() {
     eventually responds /machines 'map(.state) == ["online", "online"]'
     push_site "$other" 2
     expect_live first site "$hooks,check 2,reload 2"
+    stop first bridge server
+}
+
+# expect_service_to_need_an_upgrade CLIENT
+expect_service_to_need_an_upgrade() {
+    printf '[[peer.service]]\nname = "shop"\ndeploy = "alice/shop=%s"\n' "$PWD/shop-live" >fleet/shop.toml
+    if client "$1" push fleet --wait "$TIMEOUT_SECONDS" >report.log; then die "a peer of $RELEASE has accepted a service"; fi
+    logged report 'upgrade this machine' || die "the report does not say to upgrade: $(cat report.log)"
+    rm fleet/shop.toml
+    reports '.wait.complete' "$1" push fleet --wait "$TIMEOUT_SECONDS"
+}
+
+# The old server does not know the service's policy. A peer that waited for a turn would take at least a minute.
+service_under_an_old_server() {
+    local version
+    say "$RELEASE: a service under the old server"
+    begin service
+    start_cluster "$OLD" "$OLD"
+    enrol "$NEW" first peer
+    start_peer "$NEW" first "$ENTRY" --service '{ name = "shop", health = "true", deploy = "alice/site=first-live" }'
+    eventually responds /machines 'map(.state) == ["online", "online"]'
+    mkdir site
+    for version in 1 2; do
+        echo "version $version" >site/index.html
+        reports '.wait.complete' "$OLD" push site --wait 50
+    done
+    diff -r site first-live/ || die "first does not have the second version live"
     stop first bridge server
 }

@@ -1,15 +1,20 @@
 //! Services of several names, on peers that are separate processes in a cluster. `manual::shop` has the usual changes.
 
 use std::fs;
+use std::process::Command;
 
 use grapevine_control::wire::machine::MachineOut;
+use grapevine_control::wire::notification::NotifyEvent::{Recovered, Unhealthy};
 use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::hooks::{Hooks, Run};
 use grapevine_testbed::node::Node;
-use grapevine_testbed::process::timers_divided_by;
+use grapevine_testbed::process::{binary, timers_divided_by};
 use grapevine_testbed::wait::eventually;
+use serde_json::json;
+
+use crate::support::receiver::Receiver;
 
 /// Machines whose fleet configuration has `[[peer.deploy]]` tables with the same commands, or a declared service.
 struct Site {
@@ -40,6 +45,21 @@ impl Site {
         let machines = (1..=self.machines.len()).map(|number| format!("web-{number}"));
         let text: String = machines.flat_map(|machine| tables.iter().map(move |it| table(&machine, it))).collect();
         self.workspace.write("fleet/site.toml", text);
+    }
+
+    /// Returns a service for each machine, with the hooks of `steps`.
+    fn service(&self, name: &str, names: &[&str], steps: &[&str], keys: &str) -> String {
+        let table = |machine: String| {
+            let command = |step: &&str| format!("{step} = {}\n", json!(self.hooks.command(step, &machine)));
+            let commands: String = steps.iter().map(command).collect();
+            let deployment =
+                |name: &&str| format!("alice/{name}={}", self.workspace.path(&machine).join(name).display());
+            let deployments = json!(names.iter().map(deployment).collect::<Vec<_>>());
+            format!(
+                "[[peer.service]]\nname = '{name}'\nlabels = 'host={machine}'\ndeploy = {deployments}\n{commands}{keys}\n"
+            )
+        };
+        (1..=self.machines.len()).map(|number| table(format!("web-{number}"))).collect()
     }
 
     #[track_caller]
@@ -125,6 +145,101 @@ async fn shared_data_follows_a_move_that_takes_turns_although_the_last_push_had_
         assert_eq!(site.workspace.read(&format!("web-1/{link}/uploads/photo")), "a customer's");
         assert!(!site.workspace.path(&format!("web-1/.{link}.shared")).is_symlink());
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shared_data_follows_a_table_that_was_omitted_or_shares_it_only_at_the_new_path() {
+    let fleet = Fleet::cluster(0, &[]);
+    let mut site = serve(&fleet, 2, &[CODE]).await;
+    site.workspace.write("web-1/live/uploads/photo", "a customer's");
+    site.define(&[("code", "second", "shared = 'uploads'")], 0);
+    assert_eq!(site.workspace.read("web-1/second/uploads/photo"), "a customer's");
+
+    site.define(&[], 0);
+    site.machines[0].stop();
+    site.machines[0].restart();
+    site.hooks.take_runs();
+    site.define(&[("code", "third", "shared = 'uploads'")], 0);
+    assert_eq!(site.take_reloads(), ["code one"; 2]);
+    assert_eq!(site.workspace.read("web-1/third/uploads/photo"), "a customer's");
+
+    let report = site.define(&[("code", "third/live", "shared = 'uploads'")], 1);
+    assert!(report.contains("third, which overlaps "), "{report}");
+    let report = site.define(&[("code", "live/inner", "shared = 'uploads'")], 1);
+    assert!(report.contains("the path is inside the release at "), "{report}");
+    assert_eq!(site.workspace.read("web-1/third/uploads/photo"), "a customer's");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn move_to_a_path_with_an_old_release_reloads_the_service() {
+    let fleet = Fleet::cluster(0, &[]);
+    let site = serve(&fleet, 1, &[CODE, ("code", "second", "")]).await;
+    site.define(&[("code", "second", "")], 0);
+    site.hooks.take_runs();
+    site.define(&[CODE], 0);
+    assert_eq!(site.take_reloads(), ["code one"]);
+    site.push("code", "two", " --wait 1m", 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn removal_of_a_service_undrains_another_in_turns_and_fails_if_it_cannot_stop() {
+    let fleet = Fleet::cluster(0, &[]);
+    let site = Site::start(&fleet, 2).await;
+    let define = |keys: &str, status| {
+        site.workspace.write("fleet/site.toml", site.service("site", &["env"], &["drain", "undrain"], ""));
+        site.workspace.write("fleet/shop.toml", site.service("shop", &["code"], &["drain", "undrain", "health"], keys));
+        site.workspace.expect(status, "push fleet --wait 1m").stdout
+    };
+    define("", 0);
+    site.push("env", "red", " --wait 1m", 0);
+    site.push("code", "one", " --wait 1m", 0);
+    let report = define("removed = true\nstop = 'false'", 1);
+    assert!(report.contains("alice/code was not removed: stop: "), "{report}");
+    site.workspace.run("status code --wait 1m");
+
+    site.hooks.take_runs();
+    define("removed = true\nstop = 'true'", 0);
+    let undrains = || site.hooks.runs().iter().filter(|run| run.step == "undrain").count();
+    eventually("both machines are undrained", async || undrains() == 2).await;
+    assert_eq!(site.take_reloads(), [""; 0]);
+    assert!(!site.workspace.path("web-1/code").is_symlink());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_of_a_service_run_in_its_first_release_and_an_outage_is_announced_once() {
+    let receiver = Receiver::start().await;
+    let fleet = Fleet::cluster(0, &["--notify", &receiver.url]);
+    let site = Site::start(&fleet, 1).await;
+    let steps = ["reload", "health", "drain", "undrain"];
+    site.workspace.write("fleet/shop.toml", site.service("shop", &["code", "env"], &steps, ""));
+    site.workspace.run("push fleet --wait 1m");
+    site.push("code", "one", " --wait 1m", 0);
+    site.push("env", "red", " --wait 1m", 0);
+    site.hooks.take_runs();
+    site.push("env", "blue", " --now --wait 1m", 0);
+    assert!(site.hooks.runs().iter().all(|run| run.name == "code"), "{:#?}", site.hooks.runs());
+
+    site.workspace.write("sick-web-1", "");
+    let outage = receiver.expect(&[Unhealthy]).await;
+    assert!(outage.text.contains("Service shop: "), "{outage:?}");
+    fs::remove_file(site.workspace.path("sick-web-1")).unwrap();
+    receiver.expect(&[Unhealthy, Recovered]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn service_of_single_runs_has_no_default_policy() {
+    let fleet = Fleet::cluster(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    let service =
+        format!("{{ name = 'shop', health = 'true', deploy = 'alice/code={}' }}", workspace.path("live").display());
+    workspace.write("code/page", "one");
+    workspace.run("push code");
+    let mut machine = fleet.new_machine("web-1").flags(&["--service", &service]).start().await;
+    workspace.run("status code --wait 1m");
+    machine.stop();
+    assert!(Command::new(binary()).args(&machine.args).arg("--once").output().unwrap().status.success());
+    workspace.write("code/page", "two");
+    workspace.run("push code");
 }
 
 #[tokio::test(flavor = "multi_thread")]

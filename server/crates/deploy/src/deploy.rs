@@ -133,7 +133,7 @@ pub struct Deployer {
     last_claim: AtomicU64,
     /// Announces every change of `statuses`.
     changed: watch::Sender<()>,
-    /// The targets of all slots.
+    /// The deployments to remember for the next run.
     known: watch::Sender<Vec<Arc<Target>>>,
     results: ExportResults,
     tasks: Tasks,
@@ -143,8 +143,8 @@ impl Deployer {
     /// Starts the deployments, which run until `tasks` is cancelled. The caller registers the result as an observer.
     #[doc(hidden)] // internal
     pub fn spawn(local: Vec<Target>, options: Options, tasks: &Tasks) -> Arc<Self> {
-        let (sources, definitions) = Sources::read_at_start(local, options.reader.as_deref());
         let known = options.data_dir.as_deref().map(known::load).unwrap_or_default();
+        let (sources, definitions) = Sources::read_at_start(local, options.reader.as_deref(), &known);
         let deployer = Arc::new(Self {
             options,
             sources: sources.into(),

@@ -113,7 +113,7 @@ impl Delivery<'_> {
             is_unselected: phase.is_none() && !machine.selects(self.owner, self.name),
             is_excluded: exclusion.is_some(),
             deploys,
-            is_retrying: phase.is_some() && other.is_none() && machine.is_retrying(self.file),
+            is_retrying: deploys && phase.is_some() && other.is_none() && machine.is_retrying(self.file),
             record: if other.is_none() { self.record(machine) } else { None },
             is_unrecovered: self.key.and_then(|key| machine.unrecovered.get(&key)) == Some(&self.revision.version),
             is_held: deploys && machine.is_held(),
@@ -150,7 +150,12 @@ impl Delivery<'_> {
     }
 
     /// Returns `None` if the name refers to another file on the machine.
-    pub(crate) fn finding(&self, id: &PeerId, machine: &Machine) -> Option<Finding> {
+    pub(crate) fn finding(
+        &self,
+        id: &PeerId,
+        machine: &Machine,
+        is_published: impl Fn(NameKey) -> bool,
+    ) -> Option<Finding> {
         let assessment = self.assess(id, machine);
         let record = assessment.facts.record;
         let Standing { delivery, skipped, .. } = assessment.standing;
@@ -164,7 +169,9 @@ impl Delivery<'_> {
             Some((record, _)) if record.activity != Activity::Idle || record.candidate().is_some() => Service::Unknown,
             // A first release stays linked if it fails, which is no second piece of news.
             Some((_, version)) if failure.is_some() && version == self.revision.version => Service::Unknown,
-            Some((record, _)) if record.health > Health::Unknown && machine.repeats_health(record) => Service::Unknown,
+            Some((record, _)) if record.health > Health::Unknown && machine.repeats_health(record, is_published) => {
+                Service::Unknown
+            }
             Some((record, version)) if machine.is_online() && record.health != Health::Unknown => {
                 record.health.reason().map_or(Service::Healthy(version), |reason| Service::Unhealthy(version, reason))
             }

@@ -288,14 +288,18 @@ impl Machine {
         }
     }
 
-    pub(crate) fn progress(&self, file: &FileId, rollout: RolloutId) -> Option<&Progress> {
-        let (reported, progress) = self.trials()?.reports.get(file)?;
-        progress_in(rollout, *reported, progress)
+    /// Returns the latest report about a rollout of the name. A pass ends with the removal of its deployment.
+    pub(crate) fn trial_report(&self, name: NameKey, file: &FileId) -> Option<&(RolloutId, Progress)> {
+        let runs_candidate = self.is_old() || self.records.get(&name).is_some_and(|it| it.candidate().is_some());
+        let report = self.trials()?.reports.get(file);
+        report.filter(|(_, progress)| runs_candidate || !matches!(progress, Progress::Healthy { .. }))
     }
 
     pub(crate) fn part<'a>(&'a self, id: &PeerId, rollout: &'a Rollout) -> Option<Part<'a>> {
-        let progress = self.progress(&rollout.candidate.update.file, rollout.candidate.rollout);
-        let record = key_of(&rollout.candidate.update).and_then(|key| self.records.get(&key));
+        let key = key_of(&rollout.candidate.update);
+        let report = key.and_then(|key| self.trial_report(key, &rollout.candidate.update.file));
+        let progress = report.and_then(|(known, progress)| progress_in(rollout.candidate.rollout, *known, progress));
+        let record = key.and_then(|key| self.records.get(&key));
         let runs_candidate = record.and_then(DeploymentReport::candidate).is_some();
         Some(Part { rollout, trial: rollout.trials.get(id)?, progress, runs_candidate })
     }

@@ -5,7 +5,7 @@ use grapevine_control::wire::policy::{Limit, Policy, Stage};
 use grapevine_deploy::deploy::target::{Removal, Service, Target};
 use shared::gossip::runtime::millis;
 use shared::wire::status::MAX_NAME_BYTES;
-use toml::Value;
+use toml::{Table, Value};
 
 use super::{Commands, Fleet, Reader, boolean, field, flag_value, items, refuse_rest, string, table_of, text_of};
 
@@ -27,6 +27,17 @@ pub(crate) fn parse(value: &Value, fleet: Option<Fleet<'_>>) -> Result<Vec<Targe
     let mut table =
         value.as_table().ok_or("expected a table; write it as [[peer.service]] in the configuration file")?.clone();
     let reader = Reader::new(&mut table, fleet)?;
+    let written = read(table.clone(), Reader { applies: false, ..reader })?;
+    // The programs and users of a service that has been removed need not exist any more.
+    let is_gone = written.iter().all(|target| target.removal.is_some() && !target.has_releases());
+    match (reader.applies, is_gone) {
+        (false, _) => Ok(Vec::new()),
+        (true, true) => Ok(written),
+        (true, false) => read(table, reader),
+    }
+}
+
+fn read(mut table: Table, reader: Reader<'_>) -> Result<Vec<Target>, String> {
     let name = field(&mut table, "name", name)?;
     let commands = reader.commands(&mut table)?;
     let stop = field(&mut table, "stop", |value| reader.command(value))?;
@@ -41,11 +52,6 @@ pub(crate) fn parse(value: &Value, fleet: Option<Fleet<'_>>) -> Result<Vec<Targe
     if commands.drain.is_some() != commands.undrain.is_some() {
         return Err("a service needs both drain and undrain, or neither".to_owned());
     }
-    if is_removed && stop.is_none() && commands.reload.is_some() {
-        return Err(
-            "removed: the service needs a stop command, or it would keep running without its releases".to_owned()
-        );
-    }
     let service = Service { name, policy, reload: commands.reload.clone(), stop };
     let deployment = |value: &Value| {
         let mut table = table_of(value)?;
@@ -54,8 +60,13 @@ pub(crate) fn parse(value: &Value, fleet: Option<Fleet<'_>>) -> Result<Vec<Targe
         Ok(Target { service: Some(service.clone()), removal: is_removed.then_some(Removal::Stopped), ..target })
     };
     let located = |(index, value)| deployment(value).map_err(|reason: String| format!("deploy.{index}: {reason}"));
-    let targets = deployments.iter().enumerate().map(located).collect::<Result<_, _>>()?;
-    Ok(if reader.applies { targets } else { Vec::new() })
+    let targets: Vec<_> = deployments.iter().enumerate().map(located).collect::<Result<_, _>>()?;
+    if is_removed && service.stop.is_none() && targets.iter().any(|target| target.deployment.reload.is_some()) {
+        return Err(
+            "removed: the service needs a stop command, or it would keep running without its releases".to_owned()
+        );
+    }
+    Ok(targets)
 }
 
 fn name(value: &Value) -> Result<String, String> {
@@ -117,12 +128,21 @@ mod tests {
     }
 
     #[test]
+    fn removed_service_without_releases_needs_no_programs_or_users() {
+        let keys = r#", stop = "/uninstalled""#;
+        let owner = r#", owner = "deleted-user""#;
+        assert!(service(keys, owner).is_err());
+        assert!(service(&format!("{keys}, removed = true"), owner).is_ok());
+    }
+
+    #[test]
     fn errors_name_the_key_and_the_remedy() {
         for (keys, deployment_keys, expected) in [
             (r#", path = "/a""#, "", r#"unknown key "path""#),
             ("", r#", health = "true""#, r#"deploy.1: unknown key "health""#),
             (r#", drain = "true""#, "", "a service needs both drain and undrain"),
             (r#", reload = "true", removed = true"#, "", "removed: the service needs a stop command"),
+            (", removed = true", r#", reload = "true""#, "removed: the service needs a stop command"),
             (r#", policy = { stages = "2,1" }"#, "", "policy: stages are cumulative"),
             (", policy = { parallel = 1 }", "", r#"policy: unknown key "parallel""#),
         ] {

@@ -87,6 +87,9 @@ impl Shop {
         let name = format!("web-{number}");
         let variables = [
             ("PATH", format!("{}:{}", self.workspace.path("bin").display(), std::env::var("PATH").unwrap())),
+            // The health check must ignore it.
+            ("http_proxy", "http://127.0.0.1:1".to_owned()),
+            ("no_proxy", String::new()),
             ("SHOP_DIR", self.dir(number).display().to_string()),
             ("SHOP_PORT", self.ports[number][0].to_string()),
         ];

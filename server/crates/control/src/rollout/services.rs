@@ -32,6 +32,8 @@ pub struct Services {
     /// The other names that share a turn with a name on any machine.
     siblings: BTreeMap<NameKey, BTreeSet<NameKey>>,
     policies: BTreeMap<NameKey, Policy>,
+    /// The names that have a policy, and their siblings.
+    paced: BTreeSet<NameKey>,
 }
 
 impl Services {
@@ -58,7 +60,9 @@ impl Services {
         }
         records.retain(|name, _| !policies.contains_key(name));
         policies.extend(records.into_iter().filter_map(|(name, records)| Some((name, declared_policy(&records)?))));
-        Self { siblings, policies }
+        let paced_groups = groups.iter().filter(|group| group.iter().any(|name| policies.contains_key(name)));
+        let paced = paced_groups.flatten().chain(policies.keys()).copied().collect();
+        Self { siblings, policies, paced }
     }
 
     pub fn siblings(&self, name: NameKey) -> impl Iterator<Item = NameKey> {
@@ -71,7 +75,7 @@ impl Services {
 
     /// Returns whether changes of the name need a turn.
     pub fn is_paced(&self, name: NameKey) -> bool {
-        self.siblings(name).chain([name]).any(|name| self.policies.contains_key(&name))
+        self.paced.contains(&name)
     }
 }
 

@@ -51,10 +51,15 @@ impl Coordination {
     }
 
     fn step_turns(&mut self, observations: &Observations, now_ms: u64) {
-        let Some(pace) = self.pace(observations) else { return self.turns = Turns::default() };
+        let pace = self.pace(observations);
         let rollout = self.rollout.as_ref();
-        self.turns.follow_trials(rollout.filter(|rollout| rollout.is_active()), observations, now_ms);
-        self.turns.follow_claims(rollout, observations, now_ms);
+        self.turns.follow_trials(rollout.filter(|rollout| rollout.is_active() && pace.is_some()), observations, now_ms);
+        if pace.is_some() {
+            self.turns.record_seized(rollout, observations, now_ms);
+        }
+        // Even without a policy, turns end only with their claims: another host may know more about the services.
+        self.turns.release(rollout, observations, now_ms);
+        let Some(pace) = pace else { return self.turns.set_urgent(false, now_ms) };
         let busy = self.busy(None, now_ms);
         self.turns.grant(pace, &busy, rollout, observations, now_ms);
     }
@@ -115,13 +120,16 @@ impl Turns {
         }
     }
 
-    fn follow_claims(&mut self, rollout: Option<&Rollout>, observations: &Observations, now_ms: u64) {
+    fn record_seized(&mut self, rollout: Option<&Rollout>, observations: &Observations, now_ms: u64) {
         for (id, observation) in &observations.online {
             let claim = observation.claim(rollout);
             if claim.need == Need::Taken && self.granted(id) < claim.number {
                 self.give(*id, observation, claim, now_ms);
             }
         }
+    }
+
+    fn release(&mut self, rollout: Option<&Rollout>, observations: &Observations, now_ms: u64) {
         self.holders.retain(|id, turn| {
             let is_late = now_ms >= turn.deadline_ms;
             let claim = observations.online.get(id).map(|observation| observation.claim(rollout));

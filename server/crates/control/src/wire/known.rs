@@ -52,6 +52,8 @@ pub enum Removal {
     Replaced,
     /// Its service has `removed = true`.
     Stopped,
+    /// It was omitted, and has nothing left to do. Its service may still be running.
+    Ended,
 }
 
 /// Where a deployment is defined.

@@ -14,7 +14,7 @@ use tracing::{info, warn};
 
 use crate::deploy::Deployer;
 use crate::deploy::ordering::Adoption;
-use crate::deploy::releases::has_releases;
+use crate::deploy::plan::obstacle;
 use crate::deploy::sequence::host::Report;
 use crate::deploy::target::{Source, Target};
 use crate::hook::Step;
@@ -44,14 +44,24 @@ pub(super) struct Sources {
 
 impl Sources {
     /// An invalid table must not keep the others from starting. The health check reports it. Blocks briefly.
-    pub(super) fn read_at_start(local: Vec<Target>, reader: Option<&dyn Reader>) -> (Self, Definitions) {
-        let definitions = read(reader, None, local.clone());
+    pub(super) fn read_at_start(
+        local: Vec<Target>,
+        reader: Option<&dyn Reader>,
+        known: &[Arc<Target>],
+    ) -> (Self, Definitions) {
+        let definitions = read(reader, None, local.clone(), known);
         (Self { local }, definitions)
     }
 }
 
-/// Reads `release`, or else the linked fleet configuration, if there is one. Blocking.
-fn read(reader: Option<&dyn Reader>, release: Option<PathBuf>, local: Vec<Target>) -> Definitions {
+/// Reads `release`, or else the linked fleet configuration, if there is one. Keeps the `known` deployments if they cannot be
+/// changed in that way. Blocking.
+fn read(
+    reader: Option<&dyn Reader>,
+    release: Option<PathBuf>,
+    local: Vec<Target>,
+    known: &[Arc<Target>],
+) -> Definitions {
     let configuration = local.iter().find(|target| target.source == Source::ConfigFrom);
     // The symlink may move while the files are being read.
     let dir = release.or_else(|| configuration?.deployment.path.canonicalize().ok());
@@ -59,7 +69,12 @@ fn read(reader: Option<&dyn Reader>, release: Option<PathBuf>, local: Vec<Target
         Some((reader, dir)) => reader.read(&dir, local),
         None => Definitions { targets: local, problems: Vec::new() },
     };
-    definitions.targets.retain(|target| target.removal.is_none() || has_releases(&target.deployment.path));
+    definitions.targets.retain(|target| target.removal.is_none() || target.has_releases());
+    let deployed: Vec<_> = known.iter().filter(|target| target.has_releases()).cloned().collect();
+    if let Some(problem) = obstacle(&deployed, &definitions.targets) {
+        definitions.problems.insert(0, problem);
+        definitions.targets = known.iter().filter(|it| it.removal.is_none()).map(|it| Target::clone(it)).collect();
+    }
     definitions
 }
 
@@ -110,7 +125,8 @@ impl Deployer {
 
     async fn read(&self, release: Option<PathBuf>, local: Vec<Target>) -> Result<Definitions, String> {
         let reader = self.options.reader.clone();
-        self.blocking(move || Ok(read(reader.as_deref(), release, local))).await
+        let known = self.statuses.lock().known();
+        self.blocking(move || Ok(read(reader.as_deref(), release, local, &known))).await
     }
 
     /// Runs a step of the deployment `index`, which is the fleet configuration, on the content at `release`.

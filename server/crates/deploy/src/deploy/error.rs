@@ -12,6 +12,8 @@ use crate::hook::failure::HookFailure;
 pub(super) enum DeployError {
     #[error("{} is {kind} that Grapevine did not create; move it away to let the deployment proceed", path.display())]
     Unmanaged { path: PathBuf, kind: &'static str },
+    #[error("the path is inside the release at {}; choose another path, or delete that symlink", path.display())]
+    Nested { path: PathBuf },
     #[error(transparent)]
     Tree(#[from] TreeError),
     #[error(transparent)]

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use shared::wire::status::MAX_DEPLOYMENTS;
 
-use crate::deploy::target::{Removal, Target, leads_to};
+use crate::deploy::target::{Removal, Target};
 
 /// Returns the services that should run. `known` has the deployments that have run so far: one that is no longer
-/// `defined` stays until it has ended, and keeps out a new one that needs its path.
+/// `defined` stays until it has ended, and keeps out a new one that needs its path. One that has ended returns if its name
+/// gets another path.
 pub fn plan(known: &[Arc<Target>], defined: &[Target]) -> Vec<Vec<Arc<Target>>> {
     let former = |target: &Target| known.iter().find(|known| known.is_same(target));
     let is_new = |target: &Target| former(target).is_none_or(|known| known.removal.is_some());
@@ -26,8 +27,17 @@ pub fn plan(known: &[Arc<Target>], defined: &[Target]) -> Vec<Vec<Arc<Target>>> 
         }
     };
     let undefined = known.iter().filter(|known| !defined.iter().any(|target| target.is_same(known)));
-    let leaving: Vec<_> = undefined.map(|it| Target { removal: Some(removal(it)), ..Target::clone(it) }).collect();
-    let mut names: BTreeSet<_> = known.iter().map(|known| known.name()).collect();
+    let unended = undefined.filter(|it| it.removal != Some(Removal::Ended) || removal(it) == Removal::Moved);
+    let leave = |target: &Target| {
+        let removal = removal(target);
+        // What becomes shared with a move is still in the release at the former path.
+        let successor =
+            defined.iter().find(|it| removal == Removal::Moved && it.name() == target.name() && !it.shared.is_empty());
+        Target { removal: Some(removal), shared: successor.unwrap_or(target).shared.clone(), ..target.clone() }
+    };
+    let leaving: Vec<_> = unended.map(|it| leave(it)).collect();
+    let mut names: BTreeSet<_> =
+        known.iter().filter(|it| it.removal != Some(Removal::Ended)).map(|known| known.name()).collect();
     let mut all = Vec::new();
     for target in defined.iter().filter(|target| !leaving.iter().any(|other| other.overlaps(target))) {
         if names.len() < MAX_DEPLOYMENTS || names.contains(target.name()) {
@@ -52,16 +62,36 @@ fn group(targets: Vec<Target>) -> Vec<Vec<Target>> {
     groups
 }
 
-/// Sorts a service's deployments into the order of their reloads at a first start. A deployment with its own `reload`,
-/// such as a unit file, precedes those with the service's.
+/// Keeps the order of the definition, and puts the deployments that are ending last.
 fn order(mut targets: Vec<Target>) -> Vec<Arc<Target>> {
-    let all = targets.clone();
-    targets.sort_by_cached_key(|target| {
-        let is_inherited = target.service.as_ref().is_some_and(|service| service.reload == target.deployment.reload);
-        let is_awaited = |other: &&Target| target.after.iter().any(|name| leads_to(name, other.name(), &all));
-        (target.removal.is_some(), is_inherited, all.iter().filter(is_awaited).count())
-    });
+    targets.sort_by_key(|target| target.removal.is_some());
     targets.into_iter().map(Arc::new).collect()
+}
+
+/// Explains why the machine cannot get from the `known` deployments to the `defined` ones without hiding a service's files.
+pub(super) fn obstacle(known: &[Arc<Target>], defined: &[Target]) -> Option<String> {
+    let is_undefined = |it: &&Arc<Target>| it.removal.is_none() && !defined.iter().any(|target| target.is_same(it));
+    let leaving: Vec<_> = known.iter().filter(is_undefined).collect();
+    let added: Vec<_> = defined.iter().filter(|it| !known.iter().any(|known| known.is_same(it))).collect();
+    leaving.iter().find_map(|former| {
+        let name = former.name();
+        let path = &former.deployment.path;
+        let is_moving = !former.shared.is_empty() && added.iter().any(|target| target.name() == name);
+        let problem = match defined.iter().find(|target| target.overlaps(former)) {
+            Some(other) if other.deployment.path != *path => {
+                let other = other.deployment.path.display();
+                format!("which overlaps {other}; choose another path, or first remove that deployment and its symlink")
+            }
+            Some(other) if is_moving => {
+                format!("which {} takes; move its shared data in an earlier change", other.name())
+            }
+            None if is_moving && leaving.iter().filter(|other| other.name() == name).count() > 1 => {
+                "and another path that it leaves too; move one at a time, so that the shared data can follow".to_owned()
+            }
+            Some(_) | None => return None,
+        };
+        Some(format!("{name} is deployed at {}, {problem}", path.display()))
+    })
 }
 
 #[cfg(test)]

@@ -35,10 +35,11 @@ impl Report {
     fn membership(&self, target: &Target, group: NameKey, omitted: &[String]) -> Membership {
         let Target { service, after, source, removal, .. } = target;
         let is_incomplete = !self.missing.is_empty() || (service.is_some() && !self.has_started && self.runs.is_none());
+        let policy = service.as_ref().and_then(|service| service.policy.as_ref());
         Membership {
             group,
             service: service.as_ref().map(|service| service.name.clone()),
-            policy: service.as_ref().and_then(|service| serde_json::to_string(service.policy.as_ref()?).ok()),
+            policy: if self.is_one_run { None } else { policy.and_then(|policy| serde_json::to_string(policy).ok()) },
             presence: match removal {
                 Some(_) => Presence::Leaving,
                 None if is_incomplete => Presence::Incomplete,

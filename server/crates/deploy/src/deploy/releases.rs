@@ -112,6 +112,12 @@ pub(super) fn load_inventory(release: &Path) -> Option<Inventory> {
 impl Releases {
     pub(super) fn open(link: &Path) -> Result<Self, DeployError> {
         let path = releases_path(link);
+        let is_release = |dir: &&Path| dir.is_symlink() && has_releases(dir);
+        if !path.exists()
+            && let Some(outer) = link.ancestors().skip(1).find(is_release)
+        {
+            return Err(DeployError::Nested { path: outer.to_owned() });
+        }
         let created: Vec<_> = path.ancestors().take_while(|dir| !dir.exists() && dir.file_name().is_some()).collect();
         let root = Root::open(&path).map_err(TreeError::io("open", &path))?;
         for dir in created {

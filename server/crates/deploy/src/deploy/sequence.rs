@@ -102,6 +102,7 @@ impl<H: Host> Sequence<H> {
             Box::pin(self.round()).await;
             let ended: Vec<_> = self.ids().filter(|id| self.has_ended(*id)).collect();
             if !ended.is_empty() {
+                self.hand_over_drain(&ended).await;
                 return ended.into_iter().map(|id| Arc::clone(&self[id].target)).collect();
             }
             let revisions: Vec<_> = self.members.iter().map(|member| member.seen.revision).collect();
@@ -311,6 +312,7 @@ impl<H: Host> Sequence<H> {
             missing,
             has_started: self.has_started(id),
             is_reloading: member.is_reloading,
+            is_one_run: self.is_one_run,
             fit: self.fit(id),
             has_stop_failed: member.stop_failure.is_some(),
             is_check_unproven: member.is_check_unproven(),

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use grapevine_base::names::QualifiedName;
-use tracing::info;
+use shared::wire::status::MAX_DEPLOYMENTS;
+use tracing::{info, warn};
 
 use crate::deploy::candidates::Candidates;
 use crate::deploy::definitions::Definitions;
@@ -13,7 +14,7 @@ use crate::deploy::plan::plan;
 use crate::deploy::releases::shared_path;
 use crate::deploy::sequence::host::Fit;
 use crate::deploy::status::Statuses;
-use crate::deploy::target::{Removal, Target};
+use crate::deploy::target::{Removal, Source, Target};
 use crate::deploy::{Deployer, worker};
 
 impl Deployer {
@@ -22,6 +23,12 @@ impl Deployer {
     pub(super) fn start_first(self: &Arc<Self>, Definitions { targets, problems }: Definitions, known: &[Arc<Target>]) {
         let mut candidates = self.candidates.lock();
         let mut statuses = self.statuses.lock();
+        statuses.ended = known.iter().filter(|it| it.removal == Some(Removal::Ended)).cloned().collect();
+        // A fleet configuration reports its problems itself.
+        if targets.iter().all(|target| target.source != Source::ConfigFrom) {
+            statuses.config_problem =
+                problems.first().inspect(|it| warn!("[Deploy] no deployment has changed: {it}")).cloned();
+        }
         for service in plan(known, &targets) {
             self.start_service(service, &mut candidates, &mut statuses);
         }
@@ -48,9 +55,16 @@ impl Deployer {
         let mut statuses = self.statuses.lock();
         let before = candidates.deployed_names();
         statuses.sequences.retain(|sequence| sequence != indices);
+        let mut omitted = Vec::new();
         for (index, slot) in statuses.slots.extract_if(.., |_, slot| ended.contains(&slot.target)) {
             candidates.remove(index);
             log_end(&slot.target);
+            omitted.extend(Some(slot.target).filter(|target| target.removal == Some(Removal::Omitted)));
+        }
+        for target in omitted {
+            statuses.ended.retain(|other| other.name() != target.name());
+            statuses.ended.insert(0, Arc::new(Target { removal: Some(Removal::Ended), ..Target::clone(&target) }));
+            statuses.ended.truncate(MAX_DEPLOYMENTS);
         }
         statuses.defined.retain(|it| it.removal.is_none() || !ended.iter().any(|ended| ended.is_same(it)));
         self.follow_plan(&before, &mut candidates, &mut statuses);
@@ -58,7 +72,7 @@ impl Deployer {
 
     /// Ends the sequences that differ from the plan, and starts those whose deployments are free.
     fn follow_plan(self: &Arc<Self>, before: &[QualifiedName], candidates: &mut Candidates, statuses: &mut Statuses) {
-        let known: Vec<_> = statuses.slots.values().map(|slot| Arc::clone(&slot.target)).collect();
+        let known = statuses.known();
         let planned = plan(&known, &statuses.defined);
         let mut running = Vec::new();
         for sequence in statuses.sequences.clone() {
@@ -131,8 +145,9 @@ impl Deployer {
 
     fn publish_slots(&self, candidates: &mut Candidates, statuses: &mut Statuses) {
         self.results.set_directories(statuses.slots.values().map(|slot| slot.target.releases_path()).collect());
-        let known: Vec<_> = statuses.slots.values().map(|slot| Arc::clone(&slot.target)).collect();
-        self.known.send_if_modified(|former| std::mem::replace(former, known) != *former);
+        let Statuses { slots, ended, .. } = statuses;
+        ended.retain(|it| !slots.values().any(|slot| slot.target.name() == it.name() || slot.target.overlaps(it)));
+        self.known.send_if_modified(|former| std::mem::replace(former, statuses.known()) != *former);
         self.review(candidates, statuses);
         self.publish(statuses);
     }

@@ -29,6 +29,8 @@ pub(super) struct Statuses {
     pub(super) defined: Vec<Target>,
     /// The deployments that have not ended. An index is never reused.
     pub(super) slots: BTreeMap<usize, Slot>,
+    /// The latest deployment of each name that was omitted, and has ended.
+    pub(super) ended: Vec<Arc<Target>>,
     /// The slots of each running sequence.
     pub(super) sequences: Vec<Vec<usize>>,
     /// The names that the latest reload of the fleet configuration has taken off the machine.
@@ -81,6 +83,11 @@ impl Statuses {
         };
         self.slots.insert(self.next_index, slot);
         self.next_index
+    }
+
+    /// Returns the deployments whose releases a service may be using.
+    pub(super) fn known(&self) -> Vec<Arc<Target>> {
+        self.slots.values().map(|slot| &slot.target).chain(&self.ended).cloned().collect()
     }
 
     /// Returns all inputs of a deployment, except whether the peer is stopping.

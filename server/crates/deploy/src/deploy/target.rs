@@ -12,7 +12,7 @@ use shared::gossip::runtime::millis;
 use shared::wire::deployment::Attributes;
 use shared::wire::status::MAX_DEPLOYMENTS;
 
-use crate::deploy::releases::releases_path;
+use crate::deploy::releases::{has_releases, releases_path};
 use crate::deploy::shared_paths::SharedPath;
 use crate::deploy::{Deployment, Program};
 use crate::hook::Step;
@@ -153,6 +153,22 @@ impl Target {
         }
     }
 
+    pub(super) fn inherits_reload(&self) -> bool {
+        self.service.as_ref().is_some_and(|service| service.reload == self.deployment.reload)
+    }
+
+    /// Orders the reloads of `all` at a first start. A deployment with its own `reload`, such as a unit file, precedes those
+    /// with the service's.
+    pub(super) fn reload_rank(&self, all: &[Self]) -> (bool, usize) {
+        let is_awaited = |other: &&Self| self.after.iter().any(|name| leads_to(name, other.name(), all));
+        (self.inherits_reload(), all.iter().filter(is_awaited).count())
+    }
+
+    /// Returns whether anything has been deployed at its path, and not been deleted. Blocking.
+    pub fn has_releases(&self) -> bool {
+        has_releases(&self.deployment.path)
+    }
+
     pub(super) fn has_health(&self) -> bool {
         self.health.is_some() || self.source == Source::ConfigFrom
     }
@@ -199,7 +215,7 @@ fn words(program: Option<&Program>) -> Value {
 }
 
 /// Returns whether `from` is `to`, or waits for it through any of `targets`.
-pub(super) fn leads_to(from: &QualifiedName, to: &QualifiedName, targets: &[Target]) -> bool {
+fn leads_to(from: &QualifiedName, to: &QualifiedName, targets: &[Target]) -> bool {
     let mut seen = BTreeSet::from([from]);
     let mut unvisited = vec![from];
     while let Some(name) = unvisited.pop() {

@@ -30,3 +30,29 @@ pub(super) async fn run(client: &Client, url: &str, timeout: Duration) -> Result
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead as _, BufReader, Write as _};
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn redirect_is_a_failure_whose_message_has_no_secret() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        std::thread::spawn(move || {
+            for status in ["302 Found", "204 No Content"] {
+                let (mut stream, _) = listener.accept().unwrap();
+                BufReader::new(&stream).lines().take_while(|line| line.as_ref().is_ok_and(|it| !it.is_empty())).count();
+                write!(stream, "HTTP/1.1 {status}\r\nLocation: /login\r\nContent-Length: 0\r\n\r\n").unwrap();
+            }
+        });
+        let url = format!("http://user:password@{address}/healthz?token=secret");
+        let client = client(&url).unwrap();
+        let check = || run(&client, &url, Duration::from_mins(1));
+        assert_eq!(check().await, Err(format!("http://{address}/healthz responded with 302 Found")));
+        assert_eq!(check().await, Ok(()));
+    }
+}

@@ -21,6 +21,8 @@ impl Roster {
         let delivery = self.delivery_of(latest, latest.version, &legacy);
         let key = name_key(&latest.owner, &latest.name);
         let deploying = self.machines.iter().filter(|(_, it)| it.info.deployments.contains(&key) && !it.is_held());
-        deploying.filter_map(|(id, machine)| delivery.finding(id, machine)).collect()
+        deploying
+            .filter_map(|(id, machine)| delivery.finding(id, machine, |name| self.file_of(name).is_some()))
+            .collect()
     }
 }

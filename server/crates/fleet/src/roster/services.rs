@@ -53,9 +53,9 @@ impl Machine {
     }
 
     /// Returns whether another name of the service speaks for the health of `record`, so that an outage is announced once.
-    pub(crate) fn repeats_health(&self, record: &DeploymentReport) -> bool {
+    pub(crate) fn repeats_health(&self, record: &DeploymentReport, is_published: impl Fn(NameKey) -> bool) -> bool {
         let mut earlier = self.records.range(..record.name).map(|(_, other)| other);
-        earlier.any(|other| other.health == record.health && other.is_grouped_with(record))
+        earlier.any(|other| other.health == record.health && other.is_grouped_with(record) && is_published(other.name))
     }
 }
 

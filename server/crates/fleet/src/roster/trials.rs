@@ -88,7 +88,7 @@ impl Roster {
                     name: machine.name.clone(),
                     is_canary: trials.canary_for.contains(&key),
                     zone: machine.zone.clone(),
-                    trial: trials.reports.get(file).cloned(),
+                    trial: machine.trial_report(key, file).cloned(),
                     claim: (!machine.is_old()).then_some(claim),
                     passes: passing.and_then(|record| record.candidate()?.rollout),
                     is_behind: claim.need != Need::Wanted || self.is_behind(machine, key, file),

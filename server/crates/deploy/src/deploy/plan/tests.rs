@@ -43,9 +43,43 @@ fn tables_with_the_same_reload_or_drain_form_one_service() {
 }
 
 #[test]
-fn deployment_follows_the_names_in_its_after() {
+fn deployment_is_reloaded_after_the_names_in_its_after() {
     let code = Target { after: vec!["ci/model".parse().unwrap()], ..table("code", "/code", "restart", "") };
-    assert_eq!(describe(&plan(&[], &[code, table("model", "/model", "restart", "")])), ["/model /code"]);
+    let defined = [code, table("model", "/model", "restart", "")];
+    assert_eq!(describe(&plan(&[], &defined)), ["/code /model"]);
+    assert!(defined[1].reload_rank(&defined) < defined[0].reload_rank(&defined));
+}
+
+#[test]
+fn ended_deployment_returns_only_to_move() {
+    let known = [Arc::new(Target { removal: Some(Removal::Ended), ..table("a", "/a", "", "") })];
+    assert_eq!(describe(&plan(&known, &[])), [""; 0]);
+    assert_eq!(describe(&plan(&known, &[table("a", "/a", "", "")])), ["/a"]);
+    assert_eq!(describe(&plan(&known, &[table("other", "/a", "", "")])), ["/a"]);
+    assert_eq!(describe(&plan(&known, &[table("a", "/moved", "", "")])), ["/moved /a:Moved"]);
+}
+
+#[test]
+fn change_that_would_hide_files_has_an_obstacle() {
+    let sharing = |name, path| Target { shared: vec!["uploads".parse().unwrap()], ..table(name, path, "", "") };
+    let known = plan(&[], &[sharing("a", "/x/a"), sharing("a", "/b")]).concat();
+    for (defined, expected) in [
+        ([sharing("a", "/x/a/live"), sharing("a", "/b")], Some("which overlaps /x/a/live")),
+        ([sharing("a", "/x"), sharing("a", "/b")], Some("which overlaps /x")),
+        ([sharing("a", "/moved"), sharing("other", "/b")], Some("another path that it leaves too")),
+        ([sharing("a", "/moved"), sharing("other", "/x/a")], Some("which ci/other takes")),
+        ([sharing("a", "/moved"), sharing("a", "/b")], None),
+        ([sharing("other", "/x/a"), sharing("a", "/b")], None),
+    ] {
+        let problem = obstacle(&known, &defined);
+        assert!(
+            problem
+                .as_ref()
+                .zip(expected)
+                .map_or(problem.is_none() == expected.is_none(), |(it, text)| it.contains(text)),
+            "{problem:?}"
+        );
+    }
 }
 
 #[test]

@@ -13,6 +13,7 @@ use tracing::info;
 use crate::deploy::sequence::guard::{Change, Purpose, Stop};
 use crate::deploy::sequence::host::{Host, Task};
 use crate::deploy::sequence::{Id, Member, Sequence};
+use crate::deploy::target::Target;
 use crate::hook::Step;
 
 /// Number of restarts in a row after which a reload is taken to be their cause.
@@ -56,8 +57,6 @@ impl<H: Host> Sequence<H> {
         self[id].save_intent(purpose, release).await?;
         self.swap(id, Some(release), unpacked.is_none()).await?;
         self[id].on_probation = unpacked.cloned();
-        // Again, because the service has kept running at the other path.
-        drop(self.inherit(id).await);
         if !can_start {
             return Ok(());
         }
@@ -72,7 +71,7 @@ impl<H: Host> Sequence<H> {
     }
 
     /// Brings the shared data over from the name's other path.
-    pub(super) async fn inherit(&self, id: Id) -> Result<(), String> {
+    async fn inherit(&self, id: Id) -> Result<(), String> {
         for twin in self.twins(id).into_iter().map(|twin| &self[twin]) {
             if let Some(linked) = twin.linked() {
                 twin.host.perform(Task::Secure(linked.clone())).await?;
@@ -148,9 +147,16 @@ impl<H: Host> Sequence<H> {
         // At a first start, the other names have only been linked.
         let is_due = |other: &Id| {
             let is_first = !self[*other].has_run() && self[*other].state.releases.pending.is_some();
-            *other == id || (is_first && self[*other].linked().is_some() && !self[*other].is_active())
+            let is_linked = self[*other].linked().is_some() && !self.is_superseded(*other);
+            *other == id || (is_first && is_linked && !self[*other].is_active())
         };
-        let due: Vec<_> = self.family(id).filter(is_due).collect();
+        let mut due: Vec<_> = self.family(id).filter(is_due).collect();
+        let targets: Vec<_> = due.iter().map(|other| Target::clone(&self[*other].target)).collect();
+        due.sort_by_cached_key(|other| self[*other].target.reload_rank(&targets));
+        for other in &due {
+            // Again, because the service has kept running at the other path.
+            drop(self.inherit(*other).await);
+        }
         let reloaded = self.run_reloads(id, &due).await;
         self.begin_start(id);
         reloaded?;
@@ -182,6 +188,9 @@ impl<H: Host> Sequence<H> {
         // A fleet configuration has a built-in reload.
         let runners = if due == [id] { vec![id] } else { self.distinct(Step::Reload, due.iter().copied()) };
         for runner in runners {
+            let reload = &self[runner].target.deployment.reload;
+            let lead = self.lead(runner, |target| target.deployment.reload == *reload);
+            let runner = lead.filter(|_| self[runner].target.inherits_reload()).unwrap_or(runner);
             let Some(release) = self[runner].linked() else { continue };
             if let Err(fault) = self[runner].host.run(Step::Reload, release, pending()).await {
                 if is_revert {
@@ -265,7 +274,6 @@ impl<H: Host> Sequence<H> {
         let change = Change { id, release, purpose: Purpose::Revert };
         self[id].activity = Activity::Reverting;
         self[id].participation.interrupt_soak();
-        drop(self.inherit(id).await);
         if self.reload(&change).await.is_ok() {
             drop(self.await_health(&change).await);
         } else {

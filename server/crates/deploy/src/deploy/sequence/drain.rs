@@ -25,7 +25,7 @@ impl<H: Host> Sequence<H> {
     /// Returns the deployments whose command of `step` runs. Commands need a release to run in, so one without a symlink
     /// counts only if no other has the command.
     fn runners(&self, step: Step, first: Id) -> Vec<Id> {
-        let ids = std::iter::once(first).chain(self.ids());
+        let ids = std::iter::once(self.judge(first)).chain(self.ids());
         let linked = self.distinct(step, ids.clone().filter(|id| self[*id].linked().is_some()));
         if linked.is_empty() { self.distinct(step, ids.filter(|id| self[*id].state.must_undrain)) } else { linked }
     }
@@ -57,6 +57,24 @@ impl<H: Host> Sequence<H> {
         }
         self.is_drained = true;
         Ok(())
+    }
+
+    /// Leaves the undraining, and the turn that lasts until then, to the deployments that stay when `leaving` have ended.
+    pub(super) async fn hand_over_drain(&mut self, leaving: &[Id]) {
+        let can_undrain =
+            |id: &Id| !leaving.contains(id) && self[*id].linked().is_some() && self[*id].target.undrain.is_some();
+        let heirs: Vec<_> = self.ids().filter(can_undrain).collect();
+        if heirs.is_empty() || !leaving.iter().any(|id| self[*id].state.must_undrain) {
+            return;
+        }
+        for id in heirs {
+            self[id].amend(|state| state.must_undrain = true).await;
+            self.seize_turn(id);
+        }
+        for id in leaving {
+            self[*id].amend(|state| state.must_undrain = false).await;
+        }
+        self.publish();
     }
 
     /// Returns whether a failure of `drain` ends a change. One that needs the service must not keep a failed release in

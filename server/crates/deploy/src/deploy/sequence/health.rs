@@ -11,6 +11,7 @@ use shared::gossip::runtime::millis;
 use crate::deploy::sequence::guard::{Change, Purpose, Stop};
 use crate::deploy::sequence::host::{Fault, Host};
 use crate::deploy::sequence::{Id, Sequence};
+use crate::deploy::target::Target;
 use crate::hook::Step;
 
 /// The pause between the checks of a service that is starting is a tenth of the time so far, within these limits.
@@ -44,8 +45,18 @@ impl<H: Host> Sequence<H> {
     }
 
     /// Returns the deployment in whose release the check of `id` runs.
-    fn judge(&self, id: Id) -> Id {
-        self.family(id).find(|other| self[*other].linked().is_some() && !self.is_superseded(*other)).unwrap_or(id)
+    pub(super) fn judge(&self, id: Id) -> Id {
+        let first = self.family(id).next().unwrap_or(id);
+        let present = self.family(id).find(|other| self[*other].linked().is_some() && !self.is_superseded(*other));
+        self.lead(id, |target| target.health == self[first].target.health).or(present).unwrap_or(id)
+    }
+
+    /// Returns the service's first name at the path that the service uses, if it `has_command`. The service's commands run
+    /// in that release, whichever name changes.
+    pub(super) fn lead(&self, id: Id, has_command: impl Fn(&Target) -> bool) -> Option<Id> {
+        let name = self[self.family(id).next()?].target.name();
+        let mut paths = self.family(id).filter(|other| self[*other].target.name() == name);
+        paths.find(|it| self[*it].linked().is_some() && !self.is_superseded(*it) && has_command(&self[*it].target))
     }
 
     /// Returns whether the check of `id` has never passed. A former path is judged by its service's new check.
@@ -154,7 +165,7 @@ impl<H: Host> Sequence<H> {
         let member = &mut self[id];
         member.health = Health::Passed;
         if member.target.health.is_some() {
-            let fingerprint = member.target.health_fingerprint();
+            let fingerprint = member.health_fingerprint.clone();
             member.amend(|state| state.passed_check = Some(fingerprint)).await;
         }
         // A release that has stayed linked works once its service does, whichever name has completed that.

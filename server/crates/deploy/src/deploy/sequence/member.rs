@@ -19,6 +19,7 @@ use crate::deploy::target::Target;
 pub struct Member<H: Host> {
     pub(super) host: H,
     pub(super) target: Arc<Target>,
+    pub(super) health_fingerprint: String,
     /// The inputs that the current round began with.
     pub(super) seen: Wanted,
     pub(super) state: State,
@@ -55,6 +56,7 @@ impl<H: Host> Member<H> {
         Self {
             host,
             health: if target.has_health() { Health::Unknown } else { Health::Passed },
+            health_fingerprint: target.health_fingerprint(),
             target,
             seen: Wanted::default(),
             state: State::default(),
@@ -227,7 +229,7 @@ impl<H: Host> Member<H> {
     }
 
     pub(super) fn is_check_unproven(&self) -> bool {
-        self.state.passed_check.as_ref().is_some_and(|passed| *passed != self.target.health_fingerprint())
+        self.state.passed_check.as_ref().is_some_and(|passed| *passed != self.health_fingerprint)
     }
 
     /// Begins the message of a failed version with the state of the live release, if that does not work either.

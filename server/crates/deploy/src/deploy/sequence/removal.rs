@@ -54,6 +54,7 @@ impl<H: Host> Sequence<H> {
     }
 
     async fn stop_family(&mut self, family: &[Id]) -> Result<(), String> {
+        family.iter().try_for_each(|id| self[*id].loaded.clone())?;
         if let Some((id, release)) = family.iter().find_map(|id| Some((*id, self[*id].linked()?.clone()))) {
             if let Err(message) = self.drain(id, &release).await
                 && self[id].health == Health::Passed
@@ -62,6 +63,7 @@ impl<H: Host> Sequence<H> {
             }
             self[id].host.run(Step::Stop, &release, pending()).await.map_err(|fault| fault.message)?;
         }
+        self.hand_over_drain(family).await;
         for id in family {
             let member = &mut self[*id];
             if let Some(linked) = member.linked() {
@@ -95,11 +97,16 @@ impl<H: Host> Sequence<H> {
         let has_retired = member.has_retired || (self.is_held() && is_idle && removal != Removal::Stopped);
         let is_drained = member.state.must_undrain && member.linked().is_some();
         let has_users = match removal {
-            Removal::Stopped | Removal::Replaced => false,
+            Removal::Stopped | Removal::Replaced | Removal::Ended => false,
             Removal::Omitted => is_drained,
-            // The shared data moves with the first release at the new path.
-            Removal::Moved => is_drained || member.has_run() || !self.is_superseded(id),
+            // Until the service has been reloaded at the new path, it may write to its shared data at this one.
+            Removal::Moved => {
+                let has_left = self.twins(id).into_iter().any(|twin| self[twin].is_active());
+                let may_write = member.linked().is_some() && !member.target.shared.is_empty() && !has_left;
+                is_drained || member.has_run() || may_write || !self.is_superseded(id)
+            }
         };
-        member.loaded.is_err() || (has_retired && !has_users && member.turn.claim.need != Need::Taken)
+        let is_unreadable = member.loaded.is_err() && removal != Removal::Stopped;
+        is_unreadable || (has_retired && !has_users && member.turn.claim.need != Need::Taken)
     }
 }

@@ -268,7 +268,9 @@ impl<H: Host> Sequence<H> {
 
     /// Prepares the candidate, and changes to it if it has a grant.
     async fn try_candidate(&mut self, id: Id, candidate: &Candidate, goal: &Goal) -> Result<(), Stop> {
-        self.publish_one(id);
+        if self[id].prepared.as_ref().is_none_or(|prepared| prepared.goal != *goal) {
+            self.publish_one(id);
+        }
         let budget_ms = self.budget_ms();
         let missing = self.missing(id).pop();
         // The server withdraws the grant of a name that is moving to another path.

@@ -222,8 +222,12 @@ impl<H: Host> Sequence<H> {
             if matches!(result, Err(Failure::Waiting)) || (is_wanted && (result.is_err() || !self[id].has_run())) {
                 return result;
             }
+            // The turn may have been granted for `--now`, which covers no further change.
+            self.review_turn(id).await;
         }
         let Some(goal) = goal else { return Ok(()) };
+        // A release from an earlier use of this path is not the one that the service runs.
+        let is_moving = self.twins(id).into_iter().any(|twin| self[twin].has_run());
         let member = &mut self[id];
         if member.state.trial.is_none()
             && let Some(live) = member.state.releases.live.clone()
@@ -232,7 +236,7 @@ impl<H: Host> Sequence<H> {
             member.host.perform(Task::Secure(live.clone())).await?;
             if !member.has_content(&live, goal) && member.pursuit.failures > 0 {
                 member.drift = member.host.drift(&live, None).await?;
-            } else if member.has_content(&live, goal) && member.keep(live, goal, wanted.pushes).await? {
+            } else if member.has_content(&live, goal) && !is_moving && member.keep(live, goal, wanted.pushes).await? {
                 return Ok(());
             }
         }
@@ -289,7 +293,7 @@ impl<H: Host> Sequence<H> {
         // A service that is down may need the fixes of two names, each of which fails by itself.
         let has_fix = |other: Id| {
             let State { rejected, failed_trial, .. } = &self[other].state;
-            other != id && (rejected.is_some() || failed_trial.is_some() || self[other].pursuit.awaited.is_some())
+            other != id && (rejected.is_some() || failed_trial.is_some() || self[other].pursuit.is_waiting)
         };
         let may_be_half_a_fix = !self.is_up() && self.ids().any(has_fix);
         let change = self.change_to(id, release.clone());
@@ -299,7 +303,11 @@ impl<H: Host> Sequence<H> {
         let can_revert = has_base && !member.is_live(&release) && member.link.leads_to(&release);
         match stop {
             Stop::Failed(message) if may_be_half_a_fix && member.is_reloaded => {
-                self[id].health = Health::Unhealthy(headline(&message).to_owned());
+                for other in self.ids() {
+                    if other == id || (self.is_checked(other) && self[other].health == Health::Unknown) {
+                        self[other].health = Health::Unhealthy(headline(&message).to_owned());
+                    }
+                }
                 Err(Failure::Transient(message))
             }
             Stop::Failed(message) if can_revert => {

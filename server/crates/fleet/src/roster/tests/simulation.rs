@@ -110,11 +110,18 @@ impl Checker<'_> {
                 let is_final = |index: &usize| {
                     let Some((_, release)) = self.views.of(*index, peer) else { return false };
                     let is_blocked = world.is_blocked(peer, *index);
-                    peer.machine().report(*index).is_some_and(|report| {
+                    let machine = peer.machine();
+                    machine.report(*index).is_some_and(|report| {
                         let is_on_version = report.runs.as_ref().is_none_or(|runs| runs.rollout.is_none());
-                        // A retry of a failed version is still shown as the failure.
-                        let is_retrying = report.live.is_some() && report.activity != Activity::Idle;
-                        let is_decided = is_on_version && matches!(release, ReleaseState::Live | ReleaseState::Failed);
+                        // A retry of a failed version is still shown as the failure. That of a failed reload never ends.
+                        let is_retrying =
+                            report.live.is_some() && report.activity != Activity::Idle && machine.is_loaded();
+                        let has_result = report.outcome.is_some() || machine.wanted[*index].is_stalled;
+                        let is_pushed = report.pushes < machine.wanted[*index].pushes;
+                        let is_decided = is_on_version
+                            && has_result
+                            && !is_pushed
+                            && matches!(release, ReleaseState::Live | ReleaseState::Failed);
                         !is_retrying && (is_blocked || is_decided)
                     })
                 };

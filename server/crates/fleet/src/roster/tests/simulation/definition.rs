@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::policy::Policy;
-use grapevine_deploy::deploy::target::{HealthCheck, Service, Target};
+use grapevine_deploy::deploy::target::{HealthCheck, Removal, Service, Target};
 use grapevine_deploy::deploy::{Deployment, Program};
 use shared::rng::Rng;
 use shared::wire::deployment::Attributes;
@@ -31,6 +31,8 @@ pub(crate) struct Definition {
     pub(crate) has_after: bool,
     pub(crate) shares: bool,
     pub(crate) is_check_wrong: bool,
+    /// Has an effect only on a declared service.
+    pub(crate) is_removed: bool,
     /// Counts the changes of the commands that do not identify the service.
     pub(crate) checks: u32,
     pub(crate) paths: [u64; 3],
@@ -53,8 +55,13 @@ impl Definition {
     pub(crate) fn targets(&self) -> Vec<Target> {
         let program = |path: &str, number: u32| Program { path: path.into(), args: vec![number.to_string()] };
         let reload = Some(program("/reload", 0));
-        let service =
-            |policy| Service { name: "shop".to_owned(), policy: Some(policy), reload: reload.clone(), stop: None };
+        let stop = Some(program("/stop", 0));
+        let service = |policy| Service {
+            name: "shop".to_owned(),
+            policy: Some(policy),
+            reload: reload.clone(),
+            stop: stop.clone(),
+        };
         let target = |index: usize| {
             let deployment = Deployment {
                 name: NAMES[index].clone(),
@@ -72,6 +79,7 @@ impl Definition {
                 undrain: Some(program("/undrain", self.checks)),
                 after: Vec::from_iter((self.has_after && index == CODE).then(|| NAMES[SETTINGS].clone())),
                 service: self.policy.clone().map(service),
+                removal: (self.is_removed && self.policy.is_some()).then_some(Removal::Stopped),
                 ..deployment.into()
             }
         };
@@ -81,7 +89,9 @@ impl Definition {
     /// Makes any change but that of the policy.
     pub(crate) fn change(&mut self, rng: &mut Rng) {
         let index = rng.pick(self.names()).unwrap();
-        match rng.below(9) {
+        match rng.below(10) {
+            _ if self.is_removed && rng.chance(1, 2) => self.is_removed = false,
+            9 => self.is_removed = rng.chance(1, 2),
             0 | 1 => self.has_key ^= true,
             2 => self.has_after ^= true,
             3 => self.shares = true,
@@ -94,6 +104,7 @@ impl Definition {
 
     pub(crate) fn correct(&mut self) {
         self.is_check_wrong = false;
+        self.is_removed = false;
         self.modes = self.modes.map(|mode| mode.filter(|mode| *mode != BROKEN_MODE));
     }
 }

@@ -24,6 +24,7 @@ enum Entry {
 #[derive(Debug, Default)]
 pub(crate) struct Place {
     pub(crate) state: State,
+    is_saved: bool,
     releases: BTreeMap<String, (Release, Entry)>,
     pub(crate) link: Option<String>,
     /// The release whose workers may still be finishing.
@@ -38,6 +39,8 @@ pub(crate) struct Disk {
     shared_at: BTreeSet<PathBuf>,
     /// The service's latest write to the shared path.
     written: Option<u64>,
+    /// Whether the service has been removed. One that is added at another path has data of its own.
+    is_abandoned: bool,
 }
 
 impl Disk {
@@ -48,6 +51,10 @@ impl Disk {
     pub(crate) fn linked(&self, path: &Path) -> Option<&Release> {
         let place = self.places.get(path)?;
         Some(&place.releases.get(place.link.as_ref()?)?.0)
+    }
+
+    pub(crate) fn has_releases(&self, path: &Path) -> bool {
+        self.places.get(path).is_some_and(|place| place.is_saved)
     }
 
     pub(crate) fn unpack(&mut self, path: &Path, release: Release) {
@@ -84,6 +91,11 @@ impl Disk {
         let path = &target.deployment.path;
         let found = self.places.get_mut(path).and_then(|place| place.releases.get_mut(dir));
         let Some((_, entry)) = found.filter(|_| !target.shared.is_empty()) else { return };
+        if !is_live && std::mem::take(&mut self.is_abandoned) && !self.shared_at.contains(path) {
+            self.shared = Entry::Absent;
+            self.shared_at.clear();
+            self.written = None;
+        }
         if self.shared == Entry::Absent {
             self.shared_at.insert(path.clone());
         }
@@ -119,7 +131,10 @@ impl Disk {
     pub(crate) fn perform(&mut self, target: &Target, task: Task<String>) {
         let path = &target.deployment.path;
         match task {
-            Task::Save(state) => self.place(path).state = *state,
+            Task::Save(state) => {
+                self.place(path).state = *state;
+                self.place(path).is_saved = true;
+            }
             Task::Secure(release) => self.share(target, &release.dir, true, false),
             Task::Share(release) => self.share(target, &release.dir, false, false),
             Task::Seal(dir) => {
@@ -135,7 +150,15 @@ impl Disk {
                 self.shared_at.insert(path.clone());
             }
             Task::KeepSeeds | Task::AwaitOrphan | Task::Protect(_) | Task::Inherit(_) => {}
-            Task::MakeRoom(_) | Task::Delete => unreachable!("simulated disks never fill, and no service is stopped"),
+            Task::MakeRoom(_) => unreachable!("simulated disks never fill"),
+            Task::Delete => {
+                let place = self.places.remove(path).unwrap_or_default();
+                let live = place.link.and_then(|link| place.releases.get(&link));
+                let is_lost = |(_, entry): &(_, Entry)| matches!(entry, Entry::Written(_)) && *entry != self.shared;
+                assert!(!live.is_some_and(is_lost), "deleted the service's data");
+                place.releases.keys().for_each(|dir| self.unseed(dir));
+                self.is_abandoned |= !target.shared.is_empty();
+            }
             Task::Swap(release) => {
                 let place = self.place(path);
                 let dir = release.map(|release| release.dir);

@@ -13,7 +13,7 @@ use grapevine_control::wire::trial::{Failure, Progress};
 use grapevine_control::wire::turn::Need;
 use grapevine_deploy::deploy::ordering::View;
 use grapevine_deploy::deploy::sequence::host::{Fault, Goal, Host, Link, Report, Task, Wanted};
-use grapevine_deploy::deploy::target::Target;
+use grapevine_deploy::deploy::target::{Removal, Target};
 use grapevine_deploy::hook::Step;
 use grapevine_tree::unpack::inventory::Drift;
 use parking_lot::Mutex;
@@ -74,6 +74,8 @@ pub(crate) struct Machine {
     /// For each name.
     pub(crate) wanted: [Wanted; 3],
     pub(crate) slots: Vec<Slot>,
+    /// The deployments that were omitted, and have ended.
+    pub(crate) ended: Vec<Arc<Target>>,
     /// Whether `wanted` or `slots` has changed since the peer last read its status.
     pub(crate) has_changed: bool,
     /// The number of steps after which the peer dies.
@@ -115,6 +117,7 @@ impl Machine {
             now_ms: 0,
             wanted: Default::default(),
             slots: Vec::new(),
+            ended: Vec::new(),
             has_changed: false,
             dies_in: None,
             illness: (0, false),
@@ -147,6 +150,16 @@ impl Machine {
         self.slots.iter().filter_map(|slot| slot.report.as_ref())
     }
 
+    /// Returns whether the service has all its names, or has had them.
+    pub(crate) fn has_started(&self) -> bool {
+        self.reports().all(|report| report.missing.is_empty())
+    }
+
+    /// Returns whether the latest reload has succeeded.
+    pub(crate) fn is_loaded(&self) -> bool {
+        self.service.is_some()
+    }
+
     /// Returns the content that is both linked and loaded by the service.
     pub(crate) fn runs(&self, name: usize) -> Option<ContentHash> {
         let linked = self.disk.linked(self.paths[name].as_ref()?)?;
@@ -154,10 +167,11 @@ impl Machine {
         (loaded.content == linked.content).then_some(linked.content)
     }
 
-    /// Returns the content at the path that a name has in the machine's definition.
+    /// Returns the content at the path that a name has in the machine's definition, if it also has the defined mode.
     pub(crate) fn linked(&self, name: usize) -> Option<ContentHash> {
         let slot = self.slots.iter().find(|slot| index_of(&slot.target) == name && slot.target.removal.is_none())?;
-        self.disk.linked(&slot.target.deployment.path).map(|release| release.content)
+        let release = self.disk.linked(&slot.target.deployment.path)?;
+        (release.attributes == slot.target.deployment.attributes).then_some(release.content)
     }
 
     /// Returns the version that the symlink leads to, unless that is a candidate.
@@ -232,11 +246,29 @@ impl Machine {
         };
         let is_healthy = !(self.is_drained || self.has_failed) && self.service.is_some();
         let has_started = self.reports().any(|report| report.has_started);
-        if is_healthy && has_started && self.slots.iter().any(knows_policy) && !self.slots.iter().any(is_exempt) {
+        let is_removed = self.slots.iter().any(|slot| slot.target.removal == Some(Removal::Stopped));
+        if is_healthy
+            && has_started
+            && !is_removed
+            && self.slots.iter().any(knows_policy)
+            && !self.slots.iter().any(is_exempt)
+        {
             self.disturbed_ms = Some(self.now_ms);
         }
         self.is_drained = true;
         self.now_ms >= self.illness.0 || self.rng.chance(1, 2)
+    }
+
+    /// Fails now and then, but only for a service that is ill.
+    fn stop(&mut self) -> bool {
+        assert!(self.is_drained || self.health() != Some(true), "stopped without a drain");
+        if self.now_ms < self.illness.0 && self.rng.chance(1, 2) {
+            return false;
+        }
+        self.service = None;
+        self.paths = Default::default();
+        self.disk.places.values_mut().for_each(|place| place.former = None);
+        true
     }
 
     fn reload(&mut self, target: &Target, release: &Release) -> bool {
@@ -282,6 +314,10 @@ impl Machine {
                 assert!(!before.hold.is_held, "changed a held machine");
                 let rejected = self.rejected[index_of(target)];
                 assert!(release.as_ref().is_none_or(|it| rejected != Some(it.content)), "linked a rejected release");
+            }
+            Task::Delete => {
+                let is_read = self.paths.contains(&Some(target.deployment.path.clone()));
+                assert!(!is_read || self.service.is_none(), "deleted the releases of a running service");
             }
             Task::Save(state) if state.hold != before.hold => self.interrupted_ms = self.now_ms,
             Task::Save(state) if before.trial.as_ref().is_some_and(|it| it.step == TrialStep::Trying) => {
@@ -331,7 +367,7 @@ impl Handle {
                 machine.check_took_ms = machine.now_ms - started_ms;
             }
             // A peer cannot tell that its first check is wrong.
-            let is_proven = !machine.reports().any(|report| report.is_check_unproven);
+            let is_proven = machine.health() != Some(true) || !machine.reports().any(|report| report.is_check_unproven);
             machine.has_failed =
                 result.map_or(machine.has_failed, |has_passed| !has_passed && (is_proven || machine.has_failed));
             result.map_or(Poll::Pending, Poll::Ready)
@@ -442,7 +478,7 @@ impl Host for Handle {
                     true
                 }
                 Step::Reload => self.0.lock().reload(&self.1, release),
-                Step::Stop => unreachable!("no service is stopped"),
+                Step::Stop => self.0.lock().stop(),
                 Step::Health => self.check_health().await,
             };
             self.step(if step == Step::Reload { 600 } else { 0 }).await;

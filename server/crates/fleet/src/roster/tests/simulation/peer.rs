@@ -1,6 +1,7 @@
 //! A simulated peer process: it runs the sequence, receives versions, and has a status connection to each host.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::future::poll_fn;
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use grapevine_deploy::deploy::plan::plan;
 use grapevine_deploy::deploy::record::least_advanced;
 use grapevine_deploy::deploy::sequence::host::{Goal, Report, Wanted};
 use grapevine_deploy::deploy::sequence::{Member, Sequence};
-use grapevine_deploy::deploy::target::Target;
+use grapevine_deploy::deploy::target::{Removal, Target};
 use parking_lot::{Mutex, MutexGuard};
 use shared::ids::{FileId, PeerId, Version};
 use shared::rng::Rng;
@@ -162,7 +163,12 @@ impl Peer {
         self.tell_all(|wanted| wanted.is_outdated = false);
         let mut machine = self.machine.lock();
         let known: Vec<_> = machine.slots.iter().map(|slot| Arc::clone(&slot.target)).collect();
-        let [service] = <[_; 1]>::try_from(plan(&known, &self.definition.targets())).unwrap();
+        let mut defined = self.definition.targets();
+        defined.retain(|target| target.removal.is_none() || machine.disk.has_releases(&target.deployment.path));
+        let mut services = plan(&[&known[..], &machine.ended].concat(), &defined);
+        let service = services.pop().unwrap_or_default();
+        assert!(services.is_empty());
+        machine.ended.retain(|ended| service.iter().all(|target| target.name() != ended.name()));
         machine.trace(|| format!("runs {:?}", self.definition));
         machine.interrupted_ms = machine.now_ms;
         let former = std::mem::take(&mut machine.slots);
@@ -188,7 +194,15 @@ impl Peer {
             machine.wanted[name] = Wanted { revision, orders, is_stopping, ..Wanted::default() };
         }
         machine.order();
-        self.process = Some(Box::pin(Sequence::new(members, false, Rng::from_seed(rng.any())).run()));
+        self.process = Some(if members.is_empty() {
+            let machine = Arc::clone(&self.machine);
+            let is_over = |wanted: &Wanted| wanted.is_outdated || wanted.is_stopping;
+            Box::pin(poll_fn(move |_| {
+                if is_over(&machine.lock().wanted[CODE]) { Poll::Ready(Vec::new()) } else { Poll::Pending }
+            }))
+        } else {
+            Box::pin(Sequence::new(members, false, Rng::from_seed(rng.any())).run())
+        });
     }
 
     /// `latest` has each name's latest version.
@@ -215,6 +229,11 @@ impl Peer {
         let mut has_ended = false;
         if let Poll::Ready(ended) = process.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             self.machine().slots.retain(|slot| !ended.contains(&slot.target));
+            for target in ended.iter().filter(|target| target.removal == Some(Removal::Omitted)) {
+                let mut machine = self.machine();
+                machine.ended.retain(|other| other.name() != target.name());
+                machine.ended.push(Arc::new(Target { removal: Some(Removal::Ended), ..Target::clone(target) }));
+            }
             has_ended = self.stop_ms < u64::MAX;
             if !has_ended {
                 self.start_sequence(rng);
@@ -244,11 +263,11 @@ impl Peer {
             return;
         }
         self.status_number += 1;
-        let group = machine.slots.iter().map(|slot| slot.target.name().key()).min().unwrap();
+        let group = machine.slots.iter().map(|slot| slot.target.name().key()).min();
         let mut status = Status::new();
         for name in machine.slots.iter().map(|slot| index_of(&slot.target)) {
             let slots = || machine.slots.iter().filter(|slot| index_of(&slot.target) == name);
-            let records = slots().map(|slot| Some(slot.report.as_ref()?.record(&slot.target, group, &[])));
+            let records = slots().map(|slot| Some(slot.report.as_ref()?.record(&slot.target, group?, &[])));
             let records: Option<Vec<_>> = records.collect();
             let reports = || slots().filter_map(|slot| slot.report.as_ref());
             let wanted = &machine.wanted[name];

@@ -8,7 +8,6 @@ use grapevine_control::wire::deploy_report::Health;
 use grapevine_control::wire::deploy_status::Outcome;
 use grapevine_control::wire::release_status::ReleaseState;
 use grapevine_control::wire::rollout::{Rollout, State};
-use grapevine_control::wire::service::Presence;
 use grapevine_storage::store::deployments::DeploymentChanges;
 use shared::ids::{PeerId, Version};
 use shared::wire::condition::Condition;
@@ -119,7 +118,7 @@ impl Views {
         let machine = peer.machine();
         let pass_age_ms = machine.pass_age_ms();
         // A wait succeeds when every machine is done. Before a first start, that means linked.
-        if delivery == RolloutState::Done && !record.has(Presence::Incomplete) {
+        if delivery == RolloutState::Done && machine.has_started() {
             assert_eq!(
                 machine.runs(index),
                 name.latest().content,
