@@ -173,10 +173,11 @@ async fn warn_if_failed_everywhere(session: &Session, delivery: &DeliveryOut) {
     }
     let name = printable(filename);
     let prevention = match session.client.policy(id).await {
-        Ok(None) => {
+        // Machines that are still pending wait for turns, so the name's service has a policy.
+        Ok(None) if counts.pending == 0 => {
             format!(". With `grapevine policy {name} --stages 1`, a push whose deployment fails is not published")
         }
-        Ok(Some(_)) | Err(_) => String::new(),
+        Ok(_) | Err(_) => String::new(),
     };
     warn!(
         "v{version} is still the latest version, so new machines will get it: run `grapevine rollback {name}`{prevention}"

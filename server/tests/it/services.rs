@@ -195,6 +195,7 @@ async fn removal_of_a_service_undrains_another_in_turns_and_fails_if_it_cannot_s
     site.push("code", "one", " --wait 1m", 0);
     let report = define("removed = true\nstop = 'false'", 1);
     assert!(report.contains("alice/code was not removed: stop: "), "{report}");
+    site.workspace.run("rollback fleet --wait 1m");
     site.workspace.run("status code --wait 1m");
 
     site.hooks.take_runs();
@@ -256,6 +257,43 @@ async fn configuration_that_breaks_the_service_fails_at_one_machine() {
     site.workspace.run("rollback fleet --wait 1m");
     site.workspace.run("status code --wait 1m");
     assert_eq!(site.take_reloads(), [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_configuration_reaches_no_further_service_through_a_rollout_or_its_rollback() {
+    let fleet = Fleet::cluster(0, &[]);
+    let site = serve(&fleet, 3, &[CODE]).await;
+    site.push("env", "bad", "", 0);
+    site.define(&[CODE, ENV], 1);
+    site.hooks.take_runs();
+    site.push("code", "two", "", 0);
+    site.wait_for_status("code", "1 of 3 machines healthy").await;
+    site.workspace.run("rollback fleet --wait 1m");
+    site.workspace.run("status code --wait 1m");
+    assert_eq!(site.take_reloads(), ["code two"; 3]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn peer_that_stops_during_a_drain_undrains_its_machine() {
+    let fleet = Fleet::cluster(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    let drained = workspace.path("drained");
+    let service = json!({
+        "name": "shop",
+        "health": "true",
+        "drain": ["sh", "-c", "touch $0 && sleep 1", drained],
+        "undrain": ["rm", "-f", drained],
+        "deploy": format!("alice/code={}", workspace.path("live").display()),
+    });
+    let service = toml::Value::try_from(service).unwrap().to_string();
+    let mut machine = fleet.new_machine("web-1").flags(&["--service", &service]).start().await;
+    workspace.write("code/page", "one");
+    workspace.run("push code --wait 1m");
+    workspace.write("code/page", "two");
+    workspace.run("push code");
+    eventually("the machine is drained", async || drained.exists()).await;
+    machine.stop();
+    assert!(!drained.exists());
 }
 
 #[tokio::test(flavor = "multi_thread")]

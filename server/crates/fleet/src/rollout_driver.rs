@@ -62,7 +62,7 @@ struct Driver {
     announced: BTreeMap<FileId, Rollout>,
 }
 
-/// What the steps of all files have in common.
+/// The inputs that the steps of all files share.
 struct Round {
     services: Services,
     /// The name of each file that has a claim.

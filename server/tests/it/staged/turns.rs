@@ -110,7 +110,7 @@ async fn reverting_stops_if_the_restored_release_is_unhealthy() {
     web.workspace.write("migrated", "");
     web.workspace.run("rollout abort site");
     let report = web.workspace.expect(1, "status site --wait 1m").stdout;
-    assert!(report.contains("`grapevine rollback site --to 1 --now`"), "{report}");
+    assert!(report.contains("push a fix, or if only that machine is at fault"), "{report}");
     linger().await;
     fleet.server.kill();
     // Longer than any machine would wait without the halt.
@@ -130,7 +130,7 @@ async fn rollback_stops_if_its_version_fails_and_a_staged_fix_still_rolls_out() 
     web.take_reloads();
     web.workspace.write("migrated", "");
     let report = web.workspace.expect(1, "rollback site --wait 1m").stdout;
-    assert!(report.contains("1 failed, 2 pending") && report.contains("--to 3 --now"), "{report}");
+    assert!(report.contains("1 failed, 2 pending") && report.contains("run `grapevine rollback site`"), "{report}");
     assert_eq!(web.take_reloads().len(), 2, "one machine tries the version, and reverts");
 
     fleet.server.kill();

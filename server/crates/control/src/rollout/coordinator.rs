@@ -32,6 +32,9 @@ pub struct Observations {
     pub online: BTreeMap<PeerId, Observation>,
     /// Those that take no part for now. An excused one can also be in `online`.
     pub away: BTreeMap<PeerId, Absence>,
+    /// The latest claim of each machine that has stopped between two changes, or no longer deploys the name. It has no use for
+    /// a turn up to that number. A later one was granted by a host with newer reports.
+    pub last_claims: BTreeMap<PeerId, u64>,
     /// Whether the latest version may have failed in a machine's turn. No further turn is then granted.
     pub is_halted: bool,
     pub pulse: Pulse,
@@ -56,7 +59,7 @@ pub struct Observation {
     pub passes: Option<RolloutId>,
     /// Whether it has yet to follow the latest push, rollback or abort, which is all that `--now` covers.
     pub is_behind: bool,
-    /// Whether it is applying a fleet configuration that has failed on another machine.
+    /// Whether it is applying a fleet configuration that has failed on another machine, or has been replaced.
     pub is_halted: bool,
 }
 
@@ -291,6 +294,7 @@ impl Rollout {
             trial.state == TrialState::Ready
                 && matches!(progress, Some(Progress::Ready { .. } | Progress::Failed(_)))
                 && !busy.siblings.contains_key(id)
+                && observations.online.get(id).is_some_and(|observation| !observation.is_halted)
         };
         // The rest of one zone must not overtake another zone's canary.
         let is_canary_late = waiting.iter().any(|(id, trial)| trial.is_canary && (is_by_zone || !is_ready(id, trial)));

@@ -140,7 +140,7 @@ impl Turns {
                 // A host with an old report can restore a turn that has ended, which the next claim must not inherit.
                 Some(Claim { need: Need::Wanted, number: next, .. }) => is_late || next > *number,
                 Some(_) => true,
-                None => is_late || observations.away.get(id) == Some(&Absence::Stopped),
+                None => is_late || observations.last_claims.get(id).is_some_and(|last| last >= number),
             });
             (turn.claim.is_some() || turn.trial.is_some()) && observations.away.get(id) != Some(&Absence::Forgotten)
         });

@@ -57,7 +57,7 @@ pub struct TrialRelease {
     pub soak: Option<Soak>,
 }
 
-/// What a peer needs in order to begin a soak again.
+/// The terms of a soak, with which a restarted peer begins it again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Soak {
     pub attempt: u32,

@@ -69,8 +69,9 @@ fn read(
         Some((reader, dir)) => reader.read(&dir, local),
         None => Definitions { targets: local, problems: Vec::new() },
     };
-    definitions.targets.retain(|target| target.removal.is_none() || target.has_releases());
     let deployed: Vec<_> = known.iter().filter(|target| target.has_releases()).cloned().collect();
+    let is_moved = |target: &Target| deployed.iter().any(|it| it.is_ended_by(target));
+    definitions.targets.retain(|target| target.removal.is_none() || target.has_releases() || is_moved(target));
     if let Some(problem) = obstacle(&deployed, &definitions.targets) {
         definitions.problems.insert(0, problem);
         definitions.targets = known.iter().filter(|it| it.removal.is_none()).map(|it| Target::clone(it)).collect();
@@ -138,9 +139,8 @@ impl Deployer {
     ) -> Result<(), String> {
         match step {
             Step::Check => self.check_configuration(release).await,
-            Step::Reload => self.reload_configuration().await,
             Step::Health => self.judge_configuration(index).await,
-            Step::Drain | Step::Undrain | Step::Stop => Ok(()),
+            Step::Drain | Step::Reload | Step::Undrain | Step::Stop => Ok(()),
         }
     }
 
@@ -155,7 +155,8 @@ impl Deployer {
         Ok(())
     }
 
-    async fn reload_configuration(self: &Arc<Self>) -> Result<(), String> {
+    /// Applies the fleet configuration that has just been linked.
+    pub(super) async fn apply_configuration(self: &Arc<Self>) -> Result<(), String> {
         let sources = self.sources.lock().await;
         let definitions = self.read(None, sources.local.clone()).await?;
         {
@@ -190,7 +191,7 @@ impl Deployer {
         drop(timeout(MAX_DOWNLOAD_WAIT, downloads).await);
         self.wait_until(|this| is_without(this, &[Adoption::Applying])).await;
         let failure = |adoption| if let Adoption::Failed(reason) = adoption { Some(reason) } else { None };
-        let Some(reason) = self.adoptions().into_iter().find_map(failure).filter(|_| is_on_probation) else {
+        let (true, Some(reason)) = (is_on_probation, self.adoptions().into_iter().find_map(failure)) else {
             return Ok(());
         };
         // A first configuration stays, and is judged again.

@@ -22,18 +22,24 @@ pub fn plan(known: &[Arc<Target>], defined: &[Target]) -> Vec<Vec<Arc<Target>>> 
             Removal::Replaced
         } else if defined.iter().any(is_successor) {
             Removal::Moved
+        } else if defined.iter().any(|other| target.is_ended_by(other)) {
+            Removal::Stopped
         } else {
             Removal::Omitted
         }
     };
     let undefined = known.iter().filter(|known| !defined.iter().any(|target| target.is_same(known)));
-    let unended = undefined.filter(|it| it.removal != Some(Removal::Ended) || removal(it) == Removal::Moved);
+    let unended = undefined
+        .filter(|it| it.removal != Some(Removal::Ended) || matches!(removal(it), Removal::Moved | Removal::Stopped));
     let leave = |target: &Target| {
-        let removal = removal(target);
-        // What becomes shared with a move is still in the release at the former path.
-        let successor =
-            defined.iter().find(|it| removal == Removal::Moved && it.name() == target.name() && !it.shared.is_empty());
-        Target { removal: Some(removal), shared: successor.unwrap_or(target).shared.clone(), ..target.clone() }
+        let left = Target { removal: Some(removal(target)), ..target.clone() };
+        let successor = defined.iter().find(|it| it.name() == target.name() && !it.shared.is_empty());
+        match (left.removal, successor, defined.iter().find(|it| target.is_ended_by(it))) {
+            // What becomes shared with a move is still in the release at the former path.
+            (Some(Removal::Moved), Some(successor), _) => Target { shared: successor.shared.clone(), ..left },
+            (Some(Removal::Stopped), _, Some(removed)) => Target { service: removed.service.clone(), ..left },
+            _ => left,
+        }
     };
     let leaving: Vec<_> = unended.map(|it| leave(it)).collect();
     let mut names: BTreeSet<_> =

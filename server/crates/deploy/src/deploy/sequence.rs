@@ -15,7 +15,6 @@ use grapevine_control::wire::deploy_state::{State, TrialStep};
 use grapevine_control::wire::trial::Progress;
 use grapevine_control::wire::turn::Need;
 use shared::rng::Rng;
-use tracing::warn;
 
 use crate::deploy::sequence::host::{Fit, Host, Outcome, Report};
 pub use crate::deploy::sequence::member::Member;
@@ -108,9 +107,7 @@ impl<H: Host> Sequence<H> {
             let revisions: Vec<_> = self.members.iter().map(|member| member.seen.revision).collect();
             self.changed(&revisions, self.due_ms()).await;
         }
-        if let Some(drained) = self.members.iter().find(|it| it.state.must_undrain && it.host.wanted().is_stopping) {
-            warn!("[Deploy] {} stays drained, because its health check has not passed", drained.target.name());
-        }
+        Box::pin(self.undrain_before_stop()).await;
         Vec::new()
     }
 
@@ -172,8 +169,8 @@ impl<H: Host> Sequence<H> {
         }
         // The turn may be on record under any of the names.
         let has_turn = first.iter().any(|id| self[*id].turn.claim.need == Need::Taken);
-        for id in first.iter().filter(|_| has_turn) {
-            if self[*id].turn.claim.need == Need::None {
+        for id in &first {
+            if has_turn && self[*id].turn.claim.need == Need::None {
                 self.seize_turn(*id);
             }
         }
@@ -245,6 +242,12 @@ impl<H: Host> Sequence<H> {
         self.ids().filter(|other| self[*other].target.is_twin_of(&self[id].target)).collect()
     }
 
+    /// Returns whether the service has worked with the name at its other path. A release from an earlier use of this path is
+    /// then not the one that it runs.
+    fn is_moving(&self, id: Id) -> bool {
+        self.twins(id).into_iter().any(|twin| self[twin].has_run())
+    }
+
     fn has_started(&self, id: Id) -> bool {
         // Services that only share a command start by themselves, but a converted table may continue as a service.
         let is_related = |other: &Member<H>| {
@@ -282,7 +285,7 @@ impl<H: Host> Sequence<H> {
             Some(message) => Health::Unhealthy(trial::headline(message).to_owned()),
             None if runs.is_none() => Health::Unknown,
             // Being linked is all that it can do for now.
-            None if !missing.is_empty() => Health::Passed,
+            None if !missing.is_empty() || (self.is_superseded(id) && !member.has_run()) => Health::Passed,
             None => health.clone(),
         };
         let mut trial = member.participation.report.clone();
@@ -325,7 +328,7 @@ impl<H: Host> Sequence<H> {
         let working = member.state.trial.as_ref().map(|trial| &trial.release).or(member.state.releases.live.as_ref());
         match working {
             _ if !self.has_looked => Fit::Unknown,
-            Some(_) if member.has_other_name() => Fit::Inherited,
+            Some(_) if member.has_other_name() || self.is_moving(id) => Fit::Inherited,
             Some(release) if release.attributes == member.target.deployment.attributes => Fit::Current,
             Some(_) => Fit::OtherAttributes,
             None if self.twins(id).is_empty() => Fit::Absent,

@@ -125,6 +125,13 @@ impl Target {
         self.service.is_some() && self.service_name() == other.service_name()
     }
 
+    /// Returns whether `defined` removes the service that this former deployment belongs to.
+    pub fn is_ended_by(&self, defined: &Self) -> bool {
+        let is_converted =
+            self.service.is_none() && self.name() == defined.name() && self.removal != Some(Removal::Ended);
+        defined.removal == Some(Removal::Stopped) && (self.is_declared_with(defined) || is_converted)
+    }
+
     /// Returns whether one is the other's name at its former path.
     pub(super) fn is_twin_of(&self, other: &Self) -> bool {
         let removals = [self.removal, other.removal];

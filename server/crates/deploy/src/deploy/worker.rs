@@ -195,9 +195,10 @@ impl Host for Worker {
             Task::AwaitOrphan => {
                 orphan::finish(&self.releases()?.command_marker(), self.target.deployment.timeout).await;
             }
-            Task::Swap(None) if self.target.source == Source::ConfigFrom => {
-                self.on_disk(|releases, _| releases.unlink()).await?;
-                self.deployer.refresh().await?;
+            // Before the swap is reported, because a server may then grant a turn to the former definitions.
+            task @ Task::Swap(_) if self.target.source == Source::ConfigFrom => {
+                self.on_disk(move |releases, target| perform(task, releases, target)).await?;
+                self.deployer.apply_configuration().await?;
             }
             Task::Protect(unpacked) => {
                 let goal = unpacked.goal.clone();

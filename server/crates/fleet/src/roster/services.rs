@@ -47,11 +47,6 @@ impl Machine {
             && self.records.values().any(|other| other.claim.need == Need::Wanted)
     }
 
-    /// Returns whether the machine waits for a turn in order to apply a fleet configuration among `names`.
-    pub(super) fn applies_any(&self, names: &BTreeSet<NameKey>) -> bool {
-        names.iter().filter_map(|name| self.records.get(name)).any(|it| it.candidate().is_none() && self.is_held_up(it))
-    }
-
     /// Returns whether another name of the service speaks for the health of `record`, so that an outage is announced once.
     pub(crate) fn repeats_health(&self, record: &DeploymentReport, is_published: impl Fn(NameKey) -> bool) -> bool {
         let mut earlier = self.records.range(..record.name).map(|(_, other)| other);
@@ -64,6 +59,21 @@ impl Roster {
     pub(crate) fn services(&self, files: &BTreeMap<FileId, Coordination>) -> Services {
         let policies = files.iter().filter_map(|(file, it)| Some((self.key_of_file(file)?, it.policy.clone()?)));
         Services::new(self.machines.values().map(|machine| &machine.records), policies.collect())
+    }
+
+    /// Returns whether a machine has the definitions of a fleet configuration that is not live there, and is among the `halted`
+    /// names or has been replaced. They must not reach its services.
+    pub(super) fn applies_doomed_configuration(&self, machine: &Machine, halted: &BTreeSet<NameKey>) -> bool {
+        let is_doomed = |record: &DeploymentReport| {
+            let Some(runs) = record.runs.as_ref().filter(|runs| runs.rollout.is_none()) else { return false };
+            let is_live = machine.live.get(&runs.file).is_some_and(|live| live.contains(&runs.version));
+            let is_replaced = self.index.latest(&runs.file).is_some_and(|latest| latest.version > runs.version);
+            (is_replaced && !is_live) || (halted.contains(&record.name) && machine.is_held_up(record))
+        };
+        machine
+            .records
+            .values()
+            .any(|record| record.activity != Activity::Idle && record.is_configuration() && is_doomed(record))
     }
 
     pub(crate) fn declared(&self, name: NameKey) -> Declared {
@@ -112,7 +122,9 @@ impl Roster {
             for omitted in record.memberships.iter().flat_map(|it| &it.omitted) {
                 note(format!("{omitted} is no longer deployed, but its service was not stopped"), machine);
             }
-            if let Some(missing) = record.awaited.as_ref().filter(|_| record.has(Presence::Incomplete)) {
+            if record.has(Presence::Incomplete)
+                && let Some(missing) = &record.awaited
+            {
                 note(format!("the service has not started, because it lacks {missing}"), machine);
             }
         }

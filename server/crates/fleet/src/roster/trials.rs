@@ -60,12 +60,16 @@ impl Roster {
         let halted = self.halted_names();
         let mut seen = self.observe_siblings(key, services, &halted);
         seen.is_halted = self.halting(key, file).is_some();
-        seen.away.extend(known.filter_map(|id| match self.machines.get(id) {
-            Some(machine) => {
-                (machine.is_online() && !machine.info.deployments.contains(&key)).then_some((*id, Absence::Excused))
+        for id in known {
+            match self.machines.get(id) {
+                Some(machine) if machine.is_online() && !machine.info.deployments.contains(&key) => {
+                    seen.away.insert(*id, Absence::Excused);
+                    seen.last_claims.extend(machine.records.values().map(|it| (*id, it.claim.number)).max());
+                }
+                None if self.forgotten.contains_key(id) => seen.away.extend([(*id, Absence::Forgotten)]),
+                Some(_) | None => {}
             }
-            None => self.forgotten.contains_key(id).then_some((*id, Absence::Forgotten)),
-        }));
+        }
         let readers = self.index.readers(file);
         for (id, machine) in self.machines.iter().filter(|(_, machine)| machine.info.deployments.contains(&key)) {
             let is_out = machine.is_out_of_service(key);
@@ -78,6 +82,7 @@ impl Roster {
                 seen.away.insert(*id, Absence::Excused);
             } else if machine.state == MachineState::Stopped && claim.need != Need::Taken {
                 seen.away.insert(*id, Absence::Stopped);
+                seen.last_claims.insert(*id, claim.number);
             }
             seen.deploying += usize::from(!is_excused);
             // After a restart, the server does not know yet whether this machine has failed in its turn.
@@ -92,7 +97,7 @@ impl Roster {
                     claim: (!machine.is_old()).then_some(claim),
                     passes: passing.and_then(|record| record.candidate()?.rollout),
                     is_behind: claim.need != Need::Wanted || self.is_behind(machine, key, file),
-                    is_halted: machine.applies_any(&halted),
+                    is_halted: self.applies_doomed_configuration(machine, &halted),
                 };
                 (*id, observation)
             }));
@@ -110,7 +115,9 @@ impl Roster {
         let is_granted = |name: &NameKey| !halted.contains(name) && self.file_of(*name).is_some();
         let asked: Vec<_> = services.siblings(key).filter(is_granted).collect();
         let is_waiting = |(_, machine): &(_, &Machine)| {
-            asked.iter().any(|name| machine.is_waiting(name)) && machine.is_online() && !machine.applies_any(halted)
+            asked.iter().any(|name| machine.is_waiting(name))
+                && machine.is_online()
+                && !self.applies_doomed_configuration(machine, halted)
         };
         Observations {
             default_policy: services.policy(key).cloned(),

@@ -153,8 +153,12 @@ impl Roster {
             format!("push a correction, or run `grapevine rollback {name}`")
         } else if waiting.has_only(latest) && waiting.records.get(&key)?.candidate().is_none() {
             format!("correct its deployment, or run `grapevine machines hold {failed}`")
+        } else if waiting.records.get(&key)?.candidate().is_none() {
+            format!(
+                "run `grapevine rollback {name}`, or if only that machine is at fault, `grapevine machines hold {failed}`"
+            )
         } else {
-            format!("to change them all at once, run `grapevine rollback {name} --to {version} --now`")
+            format!("push a fix, or if only that machine is at fault, run `grapevine machines hold {failed}`")
         };
         Some(printable(&format!("v{version} does not work on {failed}, so no further machine changes to it; {remedy}")))
     }

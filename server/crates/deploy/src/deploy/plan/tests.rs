@@ -5,6 +5,7 @@ use std::time::Duration;
 use shared::wire::deployment::Attributes;
 
 use super::*;
+use crate::deploy::target::Service;
 use crate::deploy::{Deployment, Program};
 
 fn program(text: &str) -> Option<Program> {
@@ -57,6 +58,16 @@ fn ended_deployment_returns_only_to_move() {
     assert_eq!(describe(&plan(&known, &[table("a", "/a", "", "")])), ["/a"]);
     assert_eq!(describe(&plan(&known, &[table("other", "/a", "", "")])), ["/a"]);
     assert_eq!(describe(&plan(&known, &[table("a", "/moved", "", "")])), ["/moved /a:Moved"]);
+}
+
+#[test]
+fn removed_service_includes_its_former_deployments() {
+    let service = Some(Service { name: "shop".to_owned(), policy: None, reload: None, stop: program("stop") });
+    let member = |name, path, removal| Target { service: service.clone(), removal, ..table(name, path, "", "") };
+    let known =
+        [member("a", "/a", None), member("b", "/b", Some(Removal::Ended)), table("c", "/c", "", "")].map(Arc::new);
+    let defined = [member("a", "/moved", Some(Removal::Stopped))];
+    assert_eq!(describe(&plan(&known, &defined)), ["/moved:Stopped /a:Stopped /b:Stopped", "/c:Omitted"]);
 }
 
 #[test]

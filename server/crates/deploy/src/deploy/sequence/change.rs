@@ -157,9 +157,8 @@ impl<H: Host> Sequence<H> {
             // Again, because the service has kept running at the other path.
             drop(self.inherit(*other).await);
         }
-        let reloaded = self.run_reloads(id, &due).await;
+        self.run_reloads(id, &due).await?;
         self.begin_start(id);
-        reloaded?;
         for other in due {
             self[other].is_reloaded = true;
         }
@@ -185,12 +184,10 @@ impl<H: Host> Sequence<H> {
             let message = format!("reload: the peer restarted {MAX_RESTARTS} times before it finished");
             return if has_failed { Err(message) } else { Ok(()) };
         }
-        // A fleet configuration has a built-in reload.
-        let runners = if due == [id] { vec![id] } else { self.distinct(Step::Reload, due.iter().copied()) };
-        for runner in runners {
-            let reload = &self[runner].target.deployment.reload;
-            let lead = self.lead(runner, |target| target.deployment.reload == *reload);
-            let runner = lead.filter(|_| self[runner].target.inherits_reload()).unwrap_or(runner);
+        for own in self.distinct(Step::Reload, due.iter().copied()) {
+            let Target { deployment, .. } = &*self[own].target;
+            let is_shared = |other: &Target| other.inherits_reload() && other.deployment.reload == deployment.reload;
+            let runner = self.lead(own, is_shared).unwrap_or(own);
             let Some(release) = self[runner].linked() else { continue };
             if let Err(fault) = self[runner].host.run(Step::Reload, release, pending()).await {
                 if is_revert {

@@ -4,6 +4,7 @@ use std::future::pending;
 
 use grapevine_control::wire::deploy_report::Health;
 use shared::wire::deployment::Release;
+use tracing::warn;
 
 use crate::deploy::sequence::host::{Fault, Host};
 use crate::deploy::sequence::{Id, Sequence};
@@ -59,11 +60,13 @@ impl<H: Host> Sequence<H> {
         Ok(())
     }
 
+    pub(super) fn can_undrain(&self, id: Id) -> bool {
+        self[id].linked().is_some() && self[id].target.undrain.is_some()
+    }
+
     /// Leaves the undraining, and the turn that lasts until then, to the deployments that stay when `leaving` have ended.
     pub(super) async fn hand_over_drain(&mut self, leaving: &[Id]) {
-        let can_undrain =
-            |id: &Id| !leaving.contains(id) && self[*id].linked().is_some() && self[*id].target.undrain.is_some();
-        let heirs: Vec<_> = self.ids().filter(can_undrain).collect();
+        let heirs: Vec<_> = self.ids().filter(|id| !leaving.contains(id) && self.can_undrain(*id)).collect();
         if heirs.is_empty() || !leaving.iter().any(|id| self[*id].state.must_undrain) {
             return;
         }
@@ -91,7 +94,9 @@ impl<H: Host> Sequence<H> {
         for runner in self.runners(Step::Undrain, id) {
             let member = &self[runner];
             let release = member.linked().or(spare).or(member.state.releases.previous.as_ref());
-            if let Some(release) = release.filter(|_| member.target.drain.is_some() || !has_drain) {
+            if (member.target.drain.is_some() || !has_drain)
+                && let Some(release) = release
+            {
                 let undrained = member.host.run(Step::Undrain, release, pending()).await;
                 undrained.map_err(|fault| Fault { headline: format!("undrain: {}", fault.headline), ..fault })?;
             }
@@ -102,11 +107,28 @@ impl<H: Host> Sequence<H> {
         Ok(())
     }
 
+    /// Gives a drained machine one more health check if the peer is stopping, as when that has cancelled a change.
+    pub(super) async fn undrain_before_stop(&mut self) {
+        if !self.members.iter().any(|it| it.state.must_undrain && it.host.wanted().is_stopping) {
+            return;
+        }
+        drop(self.probe(None).await);
+        for id in self.ids() {
+            self.review_turn(id).await;
+        }
+        if let Some(drained) = self.members.iter().find(|member| member.state.must_undrain) {
+            warn!("[Deploy] {} stays drained, because its health check has not passed", drained.target.name());
+        }
+    }
+
     /// Undrains after a change that has left `id` without a symlink, if no health check will do that.
     pub(super) async fn undrain_unlinked(&mut self, id: Id, release: &Release) {
-        let can_undrain = |other: Id| self[other].linked().is_some() && self[other].target.undrain.is_some();
         let is_untouched = self.members.iter().all(|it| it.linked().is_none() || it.health == Health::Passed);
-        if self[id].state.must_undrain && self[id].linked().is_none() && is_untouched && !self.ids().any(can_undrain) {
+        if self[id].state.must_undrain
+            && self[id].linked().is_none()
+            && is_untouched
+            && !self.ids().any(|other| self.can_undrain(other))
+        {
             drop(self.undrain(id, Some(release)).await);
         }
     }

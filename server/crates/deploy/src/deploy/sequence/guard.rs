@@ -91,12 +91,14 @@ impl<H: Host> Sequence<H> {
     fn allowance(&self, change: Option<&Change>) -> Result<u64, Stop> {
         let Some(Change { id, release, purpose }) = change else {
             let until_ms = self.members.iter().map(Member::lease_end_ms).fold(u64::MAX, u64::min);
-            let is_cancelled = self.now_ms() >= until_ms || self.members.iter().any(Member::has_news);
+            let is_last_chance = self.members.iter().any(|it| it.state.must_undrain && it.host.wanted().is_stopping);
+            let is_cancelled =
+                self.now_ms() >= until_ms || (!is_last_chance && self.members.iter().any(Member::has_news));
             return if is_cancelled { Err(Stop::Cancelled) } else { Ok(until_ms) };
         };
         let member = &self[*id];
         let wanted = member.host.wanted();
-        let goal = wanted.version.as_ref().filter(|_| member.target.removal.is_none());
+        let goal = if member.target.removal.is_none() { wanted.version.as_ref() } else { None };
         let is_cancelled = match purpose {
             Purpose::Trial(trial, soak) => return member.trial_allowance(trial, soak.attempt, &wanted),
             Purpose::Version if member.link.leads_to(release) => {

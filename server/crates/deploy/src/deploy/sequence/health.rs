@@ -28,7 +28,7 @@ const OVERDUE_MS: u64 = 5000;
 const OVERLAP_MS: u64 = 2000;
 
 /// The deployments whose check has failed.
-type Failures = Vec<(Id, Fault)>;
+pub(super) type Failures = Vec<(Id, Fault)>;
 
 impl<H: Host> Sequence<H> {
     /// Returns whether the service runs the deployment's linked release, as far as that is known.
@@ -36,18 +36,15 @@ impl<H: Host> Sequence<H> {
         self[id].is_active() && !self.is_superseded(id)
     }
 
-    /// Returns whether the name is linked at its new path. A symlink from an earlier use of that path does not count.
+    /// Returns whether the name is linked at its new path.
     pub(super) fn is_superseded(&self, id: Id) -> bool {
-        let is_linked = |twin: Id| {
-            self[twin].linked().is_some() && (self[twin].has_run() || self[twin].state.releases.pending.is_some())
-        };
-        self[id].target.removal.is_some() && self.twins(id).into_iter().any(is_linked)
+        self[id].target.removal.is_some() && self.twins(id).into_iter().any(|twin| self[twin].is_in_use())
     }
 
     /// Returns the deployment in whose release the check of `id` runs.
     pub(super) fn judge(&self, id: Id) -> Id {
         let first = self.family(id).next().unwrap_or(id);
-        let present = self.family(id).find(|other| self[*other].linked().is_some() && !self.is_superseded(*other));
+        let present = self.family(id).find(|other| self[*other].is_in_use() && !self.is_superseded(*other));
         self.lead(id, |target| target.health == self[first].target.health).or(present).unwrap_or(id)
     }
 
@@ -56,7 +53,7 @@ impl<H: Host> Sequence<H> {
     pub(super) fn lead(&self, id: Id, has_command: impl Fn(&Target) -> bool) -> Option<Id> {
         let name = self[self.family(id).next()?].target.name();
         let mut paths = self.family(id).filter(|other| self[*other].target.name() == name);
-        paths.find(|it| self[*it].linked().is_some() && !self.is_superseded(*it) && has_command(&self[*it].target))
+        paths.find(|it| self[*it].is_in_use() && !self.is_superseded(*it) && has_command(&self[*it].target))
     }
 
     /// Returns whether the check of `id` has never passed. A former path is judged by its service's new check.
@@ -102,8 +99,8 @@ impl<H: Host> Sequence<H> {
                 }
             }
         }
-        for id in subjects.iter().filter(|_| is_overdue) {
-            self[*id].health = self[*id].health.clone().max(Health::Unknown);
+        if is_overdue {
+            self.void_passes(subjects.iter().copied());
         }
         if failures.is_empty() {
             self.health_took_ms = self.now_ms() - started_ms;
@@ -115,7 +112,7 @@ impl<H: Host> Sequence<H> {
     }
 
     /// Checks the service once, undrains it if it has passed, and records each pass.
-    async fn probe(&mut self, change: Option<&Change>) -> Result<Failures, Stop> {
+    pub(super) async fn probe(&mut self, change: Option<&Change>) -> Result<Failures, Stop> {
         let started_ms = self.now_ms();
         // A service may still work after a failed swap or reload. Its users get it back, but the failure stays on record.
         let is_drained = |id: Id| self[id].state.must_undrain && self[id].linked().is_some() && !self.is_superseded(id);
@@ -178,10 +175,10 @@ impl<H: Host> Sequence<H> {
         }
     }
 
-    /// A failure of a service that is starting decides nothing, but an earlier pass no longer counts.
-    fn void_passes(&mut self, failures: &Failures) {
-        for (id, _) in failures {
-            self[*id].health = self[*id].health.clone().max(Health::Unknown);
+    /// An overdue check, or a failure of a service that is starting, decides nothing. But an earlier pass no longer counts.
+    fn void_passes(&mut self, ids: impl Iterator<Item = Id>) {
+        for id in ids {
+            self[id].health = self[id].health.clone().max(Health::Unknown);
         }
     }
 
@@ -216,7 +213,7 @@ impl<H: Host> Sequence<H> {
         let started_ms = self.now_ms();
         loop {
             let mut failures = self.probe(Some(change)).await?;
-            self.void_passes(&failures);
+            self.void_passes(failures.iter().map(|(id, _)| *id));
             self.publish();
             failures.retain(|(id, _)| self.must_pass(change.id, *id));
             failures.sort_by_key(|(id, _)| *id != change.id);
@@ -256,7 +253,7 @@ impl<H: Host> Sequence<H> {
             return true;
         }
         if self.now_ms() < self.starting_until_ms {
-            self.void_passes(&failures);
+            self.void_passes(failures.iter().map(|(id, _)| *id));
             self.health_due_ms = self.now_ms() + MIN_SOAK_INTERVAL_MS;
             return false;
         }

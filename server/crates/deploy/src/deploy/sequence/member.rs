@@ -124,7 +124,7 @@ impl<H: Host> Member<H> {
     }
 
     pub(super) async fn make_room(&mut self) {
-        let Some(room) = self.seen.room.filter(|_| self.loaded.is_ok()) else { return };
+        let (Some(room), Ok(())) = (self.seen.room, &self.loaded) else { return };
         // Until a revert has been reloaded, the service still runs the previous release.
         let may_delete = self.state.releases.pending.is_none();
         if self.handled_room.replace(room) != Some(room) && room.is_current(self.host.now_ms()) && may_delete {
@@ -220,6 +220,11 @@ impl<H: Host> Member<H> {
             .flatten()
             .chain(candidate)
             .find(|release| self.link.leads_to(release))
+    }
+
+    /// Returns whether it has a symlink that is not left over from an earlier use of the path.
+    pub(super) fn is_in_use(&self) -> bool {
+        self.linked().is_some() && (self.has_run() || self.state.releases.pending.is_some())
     }
 
     /// Returns whether the service has been reloaded with the linked release.

@@ -30,7 +30,7 @@ impl<H: Host> Sequence<H> {
         }
         let state = self[id].state.clone();
         if let Some(pending) = state.releases.pending.clone()
-            && (state.releases.live.is_some() || self.twins(id).into_iter().any(|twin| self[twin].has_run()))
+            && (state.releases.live.is_some() || self.is_moving(id))
         {
             self.revert(id, pending, state).await;
         }
@@ -95,7 +95,12 @@ impl<H: Host> Sequence<H> {
         let Some(removal) = member.target.removal else { return false };
         let is_idle = member.state.trial.is_none() && member.state.releases.pending.is_none();
         let has_retired = member.has_retired || (self.is_held() && is_idle && removal != Removal::Stopped);
-        let is_drained = member.state.must_undrain && member.linked().is_some();
+        // The check of a removed table must not keep the others out of their load balancer.
+        let is_heir = |other: Id| {
+            self.can_undrain(other) && self[other].target.removal.is_none() && self[other].target.has_health()
+        };
+        let has_heir = member.state.must_undrain && self.ids().any(is_heir);
+        let is_drained = member.state.must_undrain && member.linked().is_some() && !has_heir;
         let has_users = match removal {
             Removal::Stopped | Removal::Replaced | Removal::Ended => false,
             Removal::Omitted => is_drained,
@@ -107,6 +112,6 @@ impl<H: Host> Sequence<H> {
             }
         };
         let is_unreadable = member.loaded.is_err() && removal != Removal::Stopped;
-        is_unreadable || (has_retired && !has_users && member.turn.claim.need != Need::Taken)
+        is_unreadable || (has_retired && !has_users && (has_heir || member.turn.claim.need != Need::Taken))
     }
 }

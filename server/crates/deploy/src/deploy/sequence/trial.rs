@@ -165,7 +165,7 @@ impl<H: Host> Member<H> {
 impl<H: Host> Sequence<H> {
     /// Promotes or reverts the running candidate, if its time has come. Other content replaces it directly.
     pub(super) async fn settle_trial(&mut self, id: Id) {
-        let Some(trial) = self[id].state.trial.clone().filter(|_| self[id].loaded.is_ok()) else { return };
+        let (Some(trial), Ok(())) = (self[id].state.trial.clone(), &self[id].loaded) else { return };
         if trial.step == TrialStep::Trying && trial.soak.is_none() {
             return self.leave_candidate(id, &Stop::Failed("the peer restarted during its trial".to_owned())).await;
         }
@@ -280,6 +280,7 @@ impl<H: Host> Sequence<H> {
         if member.state.failed_trial.is_some() {
             member.save(State { failed_trial: None, ..member.state.clone() }).await?;
         }
+        member.remember_orders().await;
         let Wanted { participant, awaited, .. } = member.host.wanted();
         let last_attempt = member.participation.last_attempt;
         // A machine that has a grant must use it, or the trial would fail.

@@ -226,8 +226,7 @@ impl<H: Host> Sequence<H> {
             self.review_turn(id).await;
         }
         let Some(goal) = goal else { return Ok(()) };
-        // A release from an earlier use of this path is not the one that the service runs.
-        let is_moving = self.twins(id).into_iter().any(|twin| self[twin].has_run());
+        let is_moving = self.is_moving(id);
         let member = &mut self[id];
         if member.state.trial.is_none()
             && let Some(live) = member.state.releases.live.clone()
@@ -289,7 +288,7 @@ impl<H: Host> Sequence<H> {
     /// without it, because the service may need it in order to start.
     async fn deploy(&mut self, id: Id, release: Release, unpacked: Option<&H::Unpacked>) -> Result<(), Failure> {
         let is_optional = self.has_started(id) && self.is_up() && !self[id].is_reloaded && !self[id].has_run();
-        let is_optional = is_optional || self.twins(id).into_iter().any(|twin| self[twin].has_run());
+        let is_optional = is_optional || self.is_moving(id);
         // A service that is down may need the fixes of two names, each of which fails by itself.
         let has_fix = |other: Id| {
             let State { rejected, failed_trial, .. } = &self[other].state;

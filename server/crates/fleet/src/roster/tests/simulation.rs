@@ -58,13 +58,13 @@ impl Checker<'_> {
 
     /// Under a policy, no more healthy machines are out of the load balancer than the strictest limit allows.
     fn check_turns(&mut self, world: &World) {
-        let Some(Pace { parallel, is_by_zone }) =
-            loosest_pace(world).filter(|_| world.now_ms >= world.unlimited_until_ms)
-        else {
-            return;
-        };
+        let Some(Pace { parallel, is_by_zone }) = loosest_pace(world) else { return };
         let is_disturbed =
             |peer: &&Peer| peer.machine().disturbed_ms.is_some_and(|since_ms| world.now_ms < since_ms + TURN_MS);
+        // A change that began under another limit may outlast it, but no further one may begin meanwhile.
+        if world.peers.iter().all(|peer| peer.machine().disturbed_ms < Some(world.unlimited_until_ms)) {
+            return;
+        }
         let disturbed: Vec<_> = world.peers.iter().filter(is_disturbed).map(|peer| peer.id).collect();
         assert!(disturbed.len() <= parallel, "disturbed at {}: {disturbed:?}", world.now_ms);
         let zones: BTreeSet<_> = disturbed.iter().copied().map(zone).collect();
@@ -209,7 +209,10 @@ fn repair(world: &mut World, checker: &mut Checker<'_>) {
     let has_arrived = |world: &World, peer: &Peer| {
         let machine = peer.machine();
         let is_current = |(index, content): &(usize, _)| {
-            machine.runs(*index) == Some(*content) && world.names[*index].latest().content == Some(*content)
+            let outcome = machine.report(*index).and_then(|report| report.outcome.as_ref());
+            outcome.is_some_and(|it| it.result == Some(Ok(())))
+                && machine.runs(*index) == Some(*content)
+                && world.names[*index].latest().content == Some(*content)
         };
         !peer.is_reader || (machine.health() == Some(true) && contents.iter().all(is_current))
     };

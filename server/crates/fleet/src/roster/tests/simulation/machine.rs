@@ -10,7 +10,7 @@ use grapevine_control::rollout::turns::PATIENCE_MS;
 use grapevine_control::wire::deploy_report::{Activity, Health};
 use grapevine_control::wire::deploy_state::{State, TrialStep};
 use grapevine_control::wire::trial::{Failure, Progress};
-use grapevine_control::wire::turn::Need;
+use grapevine_control::wire::turn::{HoldMark, Need};
 use grapevine_deploy::deploy::ordering::View;
 use grapevine_deploy::deploy::sequence::host::{Fault, Goal, Host, Link, Report, Task, Wanted};
 use grapevine_deploy::deploy::target::{Removal, Target};
@@ -144,6 +144,12 @@ impl Machine {
     /// Returns the report of the deployment that a name has in the machine's definition.
     pub(crate) fn report(&self, name: usize) -> Option<&Report> {
         self.slots.iter().find(|slot| index_of(&slot.target) == name && slot.target.removal.is_none())?.report.as_ref()
+    }
+
+    /// Returns the latest hold that any deployment has saved.
+    fn hold(&self) -> HoldMark {
+        let places = self.slots.iter().filter_map(|slot| self.disk.places.get(&slot.target.deployment.path));
+        places.map(|place| place.state.hold).max().unwrap_or_default()
     }
 
     fn reports(&self) -> impl Iterator<Item = &Report> {
@@ -311,7 +317,7 @@ impl Machine {
         let before = &self.disk.place(&target.deployment.path).state.clone();
         match &task {
             Task::Swap(release) => {
-                assert!(!before.hold.is_held, "changed a held machine");
+                assert!(!self.hold().is_held, "changed a held machine");
                 let rejected = self.rejected[index_of(target)];
                 assert!(release.as_ref().is_none_or(|it| rejected != Some(it.content)), "linked a rejected release");
             }
@@ -319,7 +325,7 @@ impl Machine {
                 let is_read = self.paths.contains(&Some(target.deployment.path.clone()));
                 assert!(!is_read || self.service.is_none(), "deleted the releases of a running service");
             }
-            Task::Save(state) if state.hold != before.hold => self.interrupted_ms = self.now_ms,
+            Task::Save(state) if state.hold > self.hold() => self.interrupted_ms = self.now_ms,
             Task::Save(state) if before.trial.as_ref().is_some_and(|it| it.step == TrialStep::Trying) => {
                 let soaked = state.trial.as_ref().filter(|it| it.step != TrialStep::Trying).and_then(|it| it.soak);
                 let end_ms = soaked.map_or(0, |soak| self.interrupted_ms + soak.duration_ms);

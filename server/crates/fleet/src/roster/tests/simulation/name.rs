@@ -1,4 +1,4 @@
-//! What the simulated catalogue stores about one name.
+//! The simulated catalogue's state of one name.
 
 use std::sync::Arc;
 

@@ -164,7 +164,10 @@ impl Peer {
         let mut machine = self.machine.lock();
         let known: Vec<_> = machine.slots.iter().map(|slot| Arc::clone(&slot.target)).collect();
         let mut defined = self.definition.targets();
-        defined.retain(|target| target.removal.is_none() || machine.disk.has_releases(&target.deployment.path));
+        let has_releases = |target: &Target| machine.disk.has_releases(&target.deployment.path);
+        let is_moved =
+            |target: &Target| known.iter().chain(&machine.ended).any(|it| has_releases(it) && it.is_ended_by(target));
+        defined.retain(|target| target.removal.is_none() || has_releases(target) || is_moved(target));
         let mut services = plan(&[&known[..], &machine.ended].concat(), &defined);
         let service = services.pop().unwrap_or_default();
         assert!(services.is_empty());
