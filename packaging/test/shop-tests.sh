@@ -121,7 +121,7 @@ broken_release_and_broken_unit_stop_at_one_machine() {
     prints 1 grep -cP '^  till\d  failed ' "$WORK/report"
     exits_with 1 as_admin office "sed -i s/shop.py/shpo.py/ shop.service && grapevine push shop.service --wait 2m" | tee "$WORK/report"
     prints 1 grep -cP '^  till\d  failed ' "$WORK/report"
-    as_admin office "grapevine rollout discard shop && grapevine rollout discard shop.service && grapevine status --wait 1m"
+    as_admin office "grapevine rollback shop && grapevine rollback shop.service && grapevine status --wait 1m"
 }
 
 no_request_to_the_shop_has_failed() {

@@ -175,6 +175,11 @@ impl Rollout {
             self.trials.entry(*id).or_insert_with(|| Trial::new(&observation.name, observation.is_canary, now_ms));
         }
         for (id, trial) in &mut self.trials {
+            if observations.away.get(id) == Some(&Absence::OutOfService)
+                && trial.is_newly_granted(self.policy.soak_ms, now_ms)
+            {
+                continue;
+            }
             if let Some(absence) =
                 observations.away.get(id).filter(|it| **it != Absence::Halting || !trial.holds_slot())
             {

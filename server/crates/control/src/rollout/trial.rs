@@ -12,8 +12,10 @@ pub(super) const TRANSIT_MS: u64 = 10_000;
 pub enum Absence {
     /// Its peer has shut down cleanly, between two changes.
     Stopped,
-    /// It is held, may not read the name, or does not run its service.
+    /// It is held, or may not read the name.
     Excused,
+    /// It does not run the name's service, according to reports that may be older than another host's.
+    OutOfService,
     /// It is excused, but has not confirmed that, and may be finishing a change.
     Halting,
     Forgotten,
@@ -89,6 +91,12 @@ impl Trial {
         let deadline_ms = now_ms.saturating_add(self.budget_ms).saturating_add(soak_ms + TRANSIT_MS);
         let end_ms = deadline_ms.saturating_add(self.budget_ms).saturating_add(TRANSIT_MS);
         self.state = TrialState::Trying(Lease { deadline_ms, end_ms });
+    }
+
+    /// Returns whether a host's reports of the machine can still be from before its grant.
+    pub(super) fn is_newly_granted(&self, soak_ms: u64, now_ms: u64) -> bool {
+        self.lease()
+            .is_some_and(|lease| now_ms.saturating_add(self.budget_ms).saturating_add(soak_ms) < lease.deadline_ms)
     }
 
     /// Extends the lease of a machine that is healthy on the candidate at its deadline, because its soak has begun again.

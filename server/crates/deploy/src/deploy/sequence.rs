@@ -189,7 +189,7 @@ impl<H: Host> Sequence<H> {
         self[id].recall_trial();
         self.claim(id, self[id].state.failed_turn.map_or(Need::None, Need::Failed));
         let state = self[id].state.clone();
-        let is_pending = state.releases.pending.is_some() && self.missing(id).is_empty();
+        let is_pending = state.releases.pending.is_some() && state.trial.is_none() && self.missing(id).is_empty();
         let is_starting = state.trial.as_ref().is_some_and(|it| it.step == TrialStep::Trying && it.soak.is_none());
         // A first release that needs no undraining may already be serving, and has had no turn.
         if is_starting || state.must_undrain || (is_pending && self[id].has_run()) {

@@ -63,7 +63,7 @@ impl Roster {
         for id in known {
             match self.machines.get(id) {
                 Some(machine) if machine.is_online() && !machine.info.deployments.contains(&key) => {
-                    seen.away.insert(*id, Absence::Excused);
+                    seen.away.insert(*id, Absence::OutOfService);
                     seen.last_claims.extend(machine.records.values().map(|it| (*id, it.claim.number)).max());
                 }
                 None if self.forgotten.contains_key(id) => seen.away.extend([(*id, Absence::Forgotten)]),
@@ -78,6 +78,8 @@ impl Roster {
             // Another host may have newer reports of an offline machine.
             if (machine.is_held() && !machine.knows_hold()) || (is_out && !machine.is_online()) {
                 seen.away.insert(*id, Absence::Halting);
+            } else if is_out {
+                seen.away.insert(*id, Absence::OutOfService);
             } else if is_excused {
                 seen.away.insert(*id, Absence::Excused);
             } else if machine.state == MachineState::Stopped && claim.need != Need::Taken {

@@ -299,9 +299,12 @@ impl<H: Host> Sequence<H> {
         let Err(stop) = self.change(&change, unpacked).await else { return Ok(()) };
         let member = &self[id];
         let has_base = member.state.releases.live.is_some() || is_optional;
-        let can_revert = has_base && !member.is_live(&release) && member.link.leads_to(&release);
+        let is_linked = !member.is_live(&release) && member.link.leads_to(&release);
+        let can_revert = has_base && is_linked;
+        // With nothing to return to, a service that has worked is down too.
+        let stays_down = is_linked && (may_be_half_a_fix || (!has_base && member.has_run()));
         match stop {
-            Stop::Failed(message) if may_be_half_a_fix && member.is_reloaded => {
+            Stop::Failed(message) if stays_down => {
                 for other in self.ids() {
                     if other == id || (self.is_checked(other) && self[other].health == Health::Unknown) {
                         self[other].health = Health::Unhealthy(headline(&message).to_owned());
