@@ -176,7 +176,7 @@ impl Rollout {
         }
         for (id, trial) in &mut self.trials {
             if observations.away.get(id) == Some(&Absence::OutOfService)
-                && trial.is_newly_granted(self.policy.soak_ms, now_ms)
+                && Some(now_ms) < trial.reported_ms(self.policy.soak_ms)
             {
                 continue;
             }

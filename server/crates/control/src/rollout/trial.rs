@@ -93,10 +93,9 @@ impl Trial {
         self.state = TrialState::Trying(Lease { deadline_ms, end_ms });
     }
 
-    /// Returns whether a host's reports of the machine can still be from before its grant.
-    pub(super) fn is_newly_granted(&self, soak_ms: u64, now_ms: u64) -> bool {
-        self.lease()
-            .is_some_and(|lease| now_ms.saturating_add(self.budget_ms).saturating_add(soak_ms) < lease.deadline_ms)
+    /// Returns from when every host's reports of the machine are newer than its grant, if it has one.
+    pub(super) fn reported_ms(&self, soak_ms: u64) -> Option<u64> {
+        Some(self.lease()?.deadline_ms.saturating_sub(self.budget_ms).saturating_sub(soak_ms))
     }
 
     /// Extends the lease of a machine that is healthy on the candidate at its deadline, because its soak has begun again.

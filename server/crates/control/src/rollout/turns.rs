@@ -106,7 +106,8 @@ impl Turns {
     fn follow_trials(&mut self, active: Option<&Rollout>, observations: &Observations, now_ms: u64) {
         let active_id = active.map(|rollout| rollout.candidate.rollout);
         for (id, turn) in &mut self.holders {
-            let has_left = |rollout| observations.online.get(id).is_some_and(|it| it.has_left(rollout));
+            let is_current = turn.reported_ms <= Some(now_ms);
+            let has_left = |rollout| observations.online.get(id).is_some_and(|it| it.has_left(rollout, is_current));
             turn.trial
                 .take_if(|rollout| Some(*rollout) == active_id || now_ms >= turn.deadline_ms || has_left(*rollout));
         }
@@ -116,6 +117,7 @@ impl Turns {
                 turn.zone.clone_from(&trial.zone);
                 turn.deadline_ms = turn.deadline_ms.max(lease.end_ms);
                 turn.trial = active_id;
+                turn.reported_ms = active.and_then(|rollout| trial.reported_ms(rollout.policy.soak_ms));
             }
         }
     }
@@ -177,9 +179,10 @@ impl Turns {
 }
 
 impl Observation {
-    /// Returns whether the machine can no longer begin or fail a trial in `rollout`.
-    fn has_left(&self, rollout: RolloutId) -> bool {
-        self.trial.as_ref().is_none_or(|(known, progress)| (*known, progress.has_left()) > (rollout, false))
+    /// Returns whether the machine can no longer begin or fail a trial in `rollout`. The lack of a report counts only if the
+    /// observation `is_current`.
+    fn has_left(&self, rollout: RolloutId, is_current: bool) -> bool {
+        self.trial.as_ref().map_or(is_current, |(known, progress)| (*known, progress.has_left()) > (rollout, false))
     }
 
     /// A peer of release 0.3.0 does not ask. It needs a turn before it hears that its candidate is no longer wanted.

@@ -70,6 +70,9 @@ pub struct Turn {
     pub claim: Option<u64>,
     /// Outlives the rollout's own record, which the next push replaces.
     pub trial: Option<RolloutId>,
+    /// From when every host's reports of the machine are newer than the grant of that trial.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reported_ms: Option<u64>,
 }
 
 /// The beginning or the end of a hold. Servers and the machine each keep the later of two.

@@ -129,12 +129,7 @@ impl<H: Host> Sequence<H> {
                 Box::pin(self.follow_version(id)).await;
                 Box::pin(self.follow_offer(id)).await;
             }
-            // A turn that another name has seized must not outlast the change either.
-            for other in self.ids() {
-                if other == id || self[other].turn.claim.need == Need::Taken {
-                    self.review_turn(other).await;
-                }
-            }
+            self.review_turns(id).await;
         }
         if Box::pin(self.watch_health()).await {
             self.has_looked = true;

@@ -106,6 +106,7 @@ impl<H: Host> Sequence<H> {
             warn!("[Deploy] no server responds, so {} changes without a turn", self[id].target.name());
         }
         self[id].turn.claim.need = Need::Taken;
+        self.withdraw_twins(id);
         true
     }
 
@@ -121,6 +122,19 @@ impl<H: Host> Sequence<H> {
 
     pub(super) fn claim(&mut self, id: Id, need: Need) {
         self[id].turn.claim = Claim { number: self[id].host.next_claim(), need, budget_ms: self.budget_ms() };
+        if need == Need::Taken {
+            self.withdraw_twins(id);
+        }
+    }
+
+    /// Servers see one claim for each name, and would take the request of its other path for the end of its turn.
+    fn withdraw_twins(&mut self, id: Id) {
+        for twin in self.twins(id) {
+            if self[twin].turn.claim.need == Need::Wanted {
+                self[twin].turn.claim.need = Need::None;
+                self.publish_one(twin);
+            }
+        }
     }
 
     /// Returns the longest time that a change may take, including a running one of another name.
@@ -150,6 +164,15 @@ impl<H: Host> Sequence<H> {
         let drained = || self.members.iter().filter(|member| member.state.must_undrain);
         let awaits_undrain = drained().count() > 0 && drained().all(|member| member.health <= Health::Unknown);
         awaits_undrain || (!self.is_held() && self.ids().any(is_open))
+    }
+
+    /// Reviews the claim of `id` after its change. A turn that another name has seized must not outlast that either.
+    pub(super) async fn review_turns(&mut self, id: Id) {
+        for other in self.ids() {
+            if other == id || self[other].turn.claim.need == Need::Taken {
+                self.review_turn(other).await;
+            }
+        }
     }
 
     /// Ends a turn once its result is known, and withdraws a claim that is no longer needed.

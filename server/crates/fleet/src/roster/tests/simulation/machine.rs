@@ -98,8 +98,8 @@ pub(crate) struct Machine {
     pub(crate) disturbed_ms: Option<u64>,
     /// The latest reload, start of the peer or end of a hold.
     pub(crate) interrupted_ms: u64,
-    /// Whether a proven health check or a trial has failed since the last pass.
-    has_failed: bool,
+    /// When a proven health check failed, unless a later round of checks has passed.
+    failed_ms: Option<u64>,
     last_claim: u64,
     asked_ms: u64,
     rng: Rng,
@@ -131,7 +131,7 @@ impl Machine {
             is_drained: false,
             disturbed_ms: None,
             interrupted_ms: 0,
-            has_failed: false,
+            failed_ms: None,
             last_claim: 0,
             asked_ms: 0,
             rng,
@@ -250,7 +250,7 @@ impl Machine {
             let state = self.disk.places.get(&slot.target.deployment.path).map(|place| &place.state);
             slot.target.service.is_some() || state.is_some_and(|state| state.turn_delay_ms.is_some())
         };
-        let is_healthy = !(self.is_drained || self.has_failed) && self.service.is_some();
+        let is_healthy = !self.is_drained && self.failed_ms.is_none() && self.service.is_some();
         let has_started = self.reports().any(|report| report.has_started);
         let is_removed = self.slots.iter().any(|slot| slot.target.removal == Some(Removal::Stopped));
         if is_healthy
@@ -374,8 +374,11 @@ impl Handle {
             }
             // A peer cannot tell that its first check is wrong.
             let is_proven = machine.health() != Some(true) || !machine.reports().any(|report| report.is_check_unproven);
-            machine.has_failed =
-                result.map_or(machine.has_failed, |has_passed| !has_passed && (is_proven || machine.has_failed));
+            match result {
+                Some(true) if machine.failed_ms < Some(started_ms) => machine.failed_ms = None,
+                Some(false) if is_proven => machine.failed_ms = Some(machine.now_ms),
+                Some(_) | None => {}
+            }
             result.map_or(Poll::Pending, Poll::Ready)
         };
         poll_fn(poll).await
