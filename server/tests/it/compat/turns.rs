@@ -49,7 +49,7 @@ async fn resume(installation: &Installation, server: &Server) {
     let policy = server.json("alice", &format!("/files/{}/policy", pushed["id"].as_str().unwrap())).await;
     assert_contains(&policy, &installation.expected["responses"]["alice /policies/web/next"], "the policy");
 
-    let _held = installation.start(&format!("peer --peer {} --config held.toml", server.contact()));
+    let held = installation.start(&format!("peer --peer {} --config held.toml", server.contact()));
     server.wait_until_online("web-2").await;
     assert_eq!(installation.read("held.log"), "");
     installation.run("machines unhold web-2");
@@ -67,6 +67,8 @@ async fn resume(installation: &Installation, server: &Server) {
     eventually("web-1 has reverted", async || installation.hooks().len() >= REVERT.len()).await;
     assert_eq!(installation.hooks(), REVERT);
     assert_eq!(installation.read("srv/site/index.html"), "version 1\n");
+    // If it were killed before it had reported the end of its turn, that would last until its deadline.
+    assert!(held.terminate().success());
 }
 
 #[tokio::test(flavor = "multi_thread")]
