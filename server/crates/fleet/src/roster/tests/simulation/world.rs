@@ -146,7 +146,7 @@ impl World {
         }
         match (choice, latest) {
             (0..=9, _) | (10..=13, None) => {
-                let flaw = if self.rng.chance(1, 2) { Flaw::None } else { self.rng.pick(Flaw::ALL).unwrap() };
+                let flaw = if self.rng.chance(1, 3) { Flaw::None } else { self.rng.pick(Flaw::ALL).unwrap() };
                 let content = self.new_content(index, flaw);
                 self.push(index, content, false, is_now);
             }
