@@ -217,7 +217,9 @@ impl Rollout {
             }
             if matches!(trial.state, TrialState::Trying(_)) && observation.passes == Some(self.candidate.rollout) {
                 trial.soaking_ms.get_or_insert(now_ms);
-                trial.renew(self.policy.soak_ms, now_ms);
+                if is_open {
+                    trial.renew(self.policy.soak_ms, now_ms);
+                }
             }
         }
     }

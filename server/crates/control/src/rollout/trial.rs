@@ -133,7 +133,8 @@ impl Trial {
                 self.budget_ms = *budget_ms;
                 self.state = TrialState::Ready;
             }
-            (Progress::Healthy { attempt }, TrialState::Trying(_)) if *attempt == self.attempt && is_open => {
+            // Also after an abort: trials beyond a stricter limit would each wait for the other's slot in order to revert.
+            (Progress::Healthy { attempt }, TrialState::Trying(_)) if *attempt == self.attempt => {
                 self.state = TrialState::Confirmed;
             }
             (Progress::Ended, TrialState::Failed { is_reverted, lease, .. }) => {

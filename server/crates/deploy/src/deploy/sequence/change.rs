@@ -136,7 +136,7 @@ impl<H: Host> Sequence<H> {
         let id = change.id;
         let is_revert = matches!(change.purpose, Purpose::Revert);
         for other in self.ids() {
-            if self.is_checked(other) && (self[other].health == Health::Passed || self.must_pass(id, other)) {
+            if self.is_checked(other) && self[other].health == Health::Passed {
                 self[other].health = Health::Unknown;
             }
             if other != id {
@@ -158,6 +158,12 @@ impl<H: Host> Sequence<H> {
             drop(self.inherit(*other).await);
         }
         self.run_reloads(id, &due).await?;
+        // A failure belongs to the process that has now been replaced.
+        for other in self.ids() {
+            if self.is_checked(other) && self.must_pass(id, other) {
+                self[other].health = Health::Unknown;
+            }
+        }
         self.begin_start(id);
         for other in due {
             self[other].is_reloaded = true;

@@ -78,7 +78,11 @@ impl<H: Host> Sequence<H> {
         if need == Need::Taken {
             return true;
         }
-        if self.members.iter().any(|member| member.turn.claim.need == Need::Taken) {
+        // A turn whose change has worked covers no other, because it may have been granted for `--now`.
+        let is_drained = self.members.iter().any(|member| member.state.must_undrain);
+        let is_open =
+            |member: &Member<H>| member.turn.claim.need == Need::Taken && (is_drained || member.health != Health::Passed);
+        if self.members.iter().any(is_open) {
             self.claim(id, Need::Taken);
             return true;
         }
