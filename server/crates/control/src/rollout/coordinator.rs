@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shared::format::{printable, truncated};
 use shared::ids::PeerId;
 use shared::wire::release_event::ReleaseEvent;
+use shared::wire::status::NameKey;
 use shared::wire::zone::Zone;
 
 use crate::rollout::services::Pace;
@@ -40,7 +41,9 @@ pub struct Observations {
     pub pulse: Pulse,
     /// The policy that applies if the file has none: that of the name's services.
     pub default_policy: Option<Policy>,
-    /// The strictest limit among the other names of those services.
+    /// The other names of those services.
+    pub siblings: BTreeSet<NameKey>,
+    /// The strictest limit among them.
     pub sibling_pace: Option<Pace>,
     /// The machines that wait for a turn to change one of those names. They go before further trials.
     pub sibling_claims: BTreeSet<PeerId>,

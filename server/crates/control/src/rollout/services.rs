@@ -65,6 +65,13 @@ impl Services {
         Self { siblings, policies, paced }
     }
 
+    /// Makes the `others` heed the turns of `name`, which another host has granted for all of them.
+    pub fn share_turns(&mut self, name: NameKey, others: &BTreeSet<NameKey>) {
+        for other in others {
+            self.siblings.entry(*other).or_default().insert(name);
+        }
+    }
+
     pub fn siblings(&self, name: NameKey) -> impl Iterator<Item = NameKey> {
         self.siblings.get(&name).into_iter().flatten().copied()
     }

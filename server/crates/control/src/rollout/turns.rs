@@ -48,6 +48,11 @@ impl Coordination {
         if self.rollout.as_mut().is_some_and(|rollout| rollout.step(observations, &busy, now_ms)) {
             self.step_turns(observations, now_ms);
         }
+        if self.turns.holders.is_empty() {
+            self.turns.siblings.clear();
+        } else {
+            self.turns.siblings.extend(&observations.siblings);
+        }
     }
 
     fn step_turns(&mut self, observations: &Observations, now_ms: u64) {

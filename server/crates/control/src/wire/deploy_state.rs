@@ -24,12 +24,15 @@ pub struct State {
     /// The version that has failed in the machine's latest turn, which keeps other machines from changing to it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failed_turn: Option<Version>,
-    /// How often the peer has started with the pending release unfinished.
+    /// How often the peer has started with the pending release unfinished, and has come to its reload.
     #[serde(default)]
     pub restarts: u32,
     /// Whether `drain` may have run, and `undrain` has to wait for this deployment's health check.
     #[serde(default)]
     pub must_undrain: bool,
+    /// Whether the pending release has passed its health check, so that `undrain` may have run.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_undraining: bool,
     /// Set while the name has a policy: how much longer to wait for a turn once no server responds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub turn_delay_ms: Option<u64>,

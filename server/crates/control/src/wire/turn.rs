@@ -1,6 +1,6 @@
 //! Turns and holds: when a machine may disturb its service. [`crate::rollout::turns`] has the rules.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use shared::ids::{FileId, PeerId, Version};
@@ -60,6 +60,9 @@ pub struct Turns {
     pub holders: BTreeMap<PeerId, Turn>,
     /// Until when the claims for the latest push, rollback or abort are granted at once, because an operator said `--now`.
     pub urgent_until_ms: u64,
+    /// The other names of the holders' services. A host with older reports may not know that they share these turns.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub siblings: BTreeSet<NameKey>,
 }
 
 /// It lasts while it has a claim or a trial, but counts only until its deadline.

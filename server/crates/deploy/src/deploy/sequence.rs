@@ -11,7 +11,7 @@ use std::sync::Arc;
 use futures_util::future::select_all;
 use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::deploy_report::{Content, Health};
-use grapevine_control::wire::deploy_state::{State, TrialStep};
+use grapevine_control::wire::deploy_state::TrialStep;
 use grapevine_control::wire::trial::Progress;
 use grapevine_control::wire::turn::Need;
 use shared::rng::Rng;
@@ -126,6 +126,10 @@ impl<H: Host> Sequence<H> {
             } else {
                 self[id].make_room().await;
                 Box::pin(self.settle_trial(id)).await;
+                // The turn of a revert covers no further change.
+                if self[id].turn.claim.need == Need::Taken {
+                    self.review_turn(id).await;
+                }
                 Box::pin(self.follow_version(id)).await;
                 Box::pin(self.follow_offer(id)).await;
             }
@@ -188,14 +192,24 @@ impl<H: Host> Sequence<H> {
         let is_starting = state.trial.as_ref().is_some_and(|it| it.step == TrialStep::Trying && it.soak.is_none());
         // A first release that needs no undraining may already be serving, and has had no turn.
         if is_starting || state.must_undrain || (is_pending && self[id].has_run()) {
+            // The revert of a failed version belongs to its turn, which is reported as failed again when that ends.
+            if state.trial.is_none() && state.passed_check.is_some() && self.is_paced() {
+                self[id].turn.claim.need = Need::None;
+            }
             self.seize_turn(id);
         }
         if state.trial.is_some() {
             // The machine may have been rebooted.
             self.begin_start(id);
         } else if is_pending {
-            self[id].health = Health::Unknown;
-            self[id].insist(State { restarts: state.restarts + 1, ..state }).await;
+            let member = &mut self[id];
+            member.health = Health::Unknown;
+            member.is_resumed = true;
+            // The load balancer may have taken the machine back, so another drain would need another turn.
+            if state.is_undraining && state.releases.pending.is_some_and(|it| member.link.leads_to(&it)) {
+                member.is_reloaded = true;
+                self.begin_start(id);
+            }
         }
     }
 

@@ -55,10 +55,16 @@ impl Machine {
 }
 
 impl Roster {
-    /// `files` has the policies that operators have set.
+    /// `files` has the stored turns, and the policies that operators have set.
     pub(crate) fn services(&self, files: &BTreeMap<FileId, Coordination>) -> Services {
         let policies = files.iter().filter_map(|(file, it)| Some((self.key_of_file(file)?, it.policy.clone()?)));
-        Services::new(self.machines.values().map(|machine| &machine.records), policies.collect())
+        let mut services = Services::new(self.machines.values().map(|machine| &machine.records), policies.collect());
+        for (file, Coordination { turns, .. }) in files {
+            if let Some(name) = self.key_of_file(file) {
+                services.share_turns(name, &turns.siblings);
+            }
+        }
+        services
     }
 
     /// Returns whether a machine has the definitions of a fleet configuration that is not live there, and is among the `halted`

@@ -123,6 +123,7 @@ impl Roster {
         };
         Observations {
             default_policy: services.policy(key).cloned(),
+            siblings: services.siblings(key).collect(),
             sibling_pace: services.siblings(key).filter_map(pace).reduce(Pace::strictest),
             sibling_claims: self.machines.iter().filter(is_waiting).map(|(id, _)| *id).collect(),
             ..Observations::default()

@@ -32,7 +32,8 @@ impl<H: Host> Sequence<H> {
         member.activity = Activity::Idle;
         member.is_reloading = false;
         member.must_prune = true;
-        member.amend(|state| state.restarts = 0).await;
+        member.is_resumed = false;
+        member.amend(|state| (state.restarts, state.is_undraining) = (0, false)).await;
         result
     }
 
@@ -185,6 +186,9 @@ impl<H: Host> Sequence<H> {
 
     async fn run_reloads(&mut self, id: Id, due: &[Id]) -> Result<(), String> {
         let is_revert = self[id].activity == Activity::Reverting;
+        if std::mem::take(&mut self[id].is_resumed) {
+            self[id].amend(|state| state.restarts += 1).await;
+        }
         if self[id].state.restarts >= MAX_RESTARTS {
             let has_failed = !is_revert && self[id].state.releases.live.is_some();
             let message = format!("reload: the peer restarted {MAX_RESTARTS} times before it finished");
@@ -226,6 +230,7 @@ impl<H: Host> Sequence<H> {
         let releases = DeploymentState { live: Some(release.clone()), previous, pending: None };
         let name = Some(member.target.name().to_string());
         let mut state = State { releases, rejected: None, trial: None, restarts: 0, name, ..member.state.clone() };
+        state.is_undraining = false;
         // A candidate that has failed here may yet be promoted.
         state.failed_trial.take_if(|it| it.rejection.version <= release.version);
         member.insist(state).await;
@@ -253,7 +258,7 @@ impl<H: Host> Sequence<H> {
                 self[*other].amend(|state| state.releases.pending = Some(release.clone())).await;
             }
         }
-        self[id].insist(State { releases, trial: None, restarts: 0, ..state }).await;
+        self[id].insist(State { releases, trial: None, restarts: 0, is_undraining: false, ..state }).await;
         // A failure leaves the base pending, so the next attempt repeats and reports it.
         if let Some(base) = base {
             return drop(self.change(&self.change_to(id, base), None).await);
@@ -301,7 +306,7 @@ impl<H: Host> Member<H> {
     }
 
     async fn save_intent(&mut self, purpose: &Purpose, release: &Release) -> Result<(), String> {
-        let mut state = self.state.clone();
+        let mut state = State { is_undraining: false, ..self.state.clone() };
         if let Some(replaced) = state.trial.take() {
             self.participation.has_left |= replaced.rollout == self.participation.rollout();
             self.participation.must_revert = false;

@@ -63,8 +63,7 @@ impl<H: Host> Sequence<H> {
 
     /// Returns whether a change of `id` needs the check of `other` to pass. A table that was failing before does not count.
     pub(super) fn must_pass(&self, id: Id, other: Id) -> bool {
-        let was_passing = self[other].state.passed_check.is_some() && !self[other].is_check_unproven();
-        id == other || self[id].target.is_declared_with(&self[other].target) || was_passing
+        id == other || self[id].target.is_declared_with(&self[other].target) || self[other].was_passing()
     }
 
     /// Tolerates failed checks for the timeout of `id`.
@@ -132,10 +131,14 @@ impl<H: Host> Sequence<H> {
         if let Some(first) = first
             && self.members.iter().any(|member| member.state.must_undrain)
             && drained.iter().all(is_well)
-            && let Err(fault) = self.undrain(first, None).await
         {
-            self.proceed(change)?;
-            failures.extend(drained.into_iter().map(|id| (id, fault.clone())));
+            if let Some(Change { id, purpose: Purpose::Version, .. }) = change {
+                self[*id].amend(|state| state.is_undraining = true).await;
+            }
+            if let Err(fault) = self.undrain(first, None).await {
+                self.proceed(change)?;
+                failures.extend(drained.into_iter().map(|id| (id, fault.clone())));
+            }
         }
         failures.retain(|(id, _)| self.is_checked(*id));
         for id in subjects {

@@ -35,6 +35,8 @@ pub struct Member<H: Host> {
     pub(super) is_reloading: bool,
     /// Whether this sequence has reloaded the service with the linked release.
     pub(super) is_reloaded: bool,
+    /// Whether an earlier sequence has left a change unfinished, whose reload has yet to be repeated.
+    pub(super) is_resumed: bool,
     pub(super) drift: Option<Drift>,
     pub(super) turn: Turn,
     pub(super) prepared: Option<Prepared<H::Unpacked>>,
@@ -67,6 +69,7 @@ impl<H: Host> Member<H> {
             activity: Activity::Idle,
             is_reloading: false,
             is_reloaded: false,
+            is_resumed: false,
             drift: None,
             turn: Turn::default(),
             prepared: None,
@@ -235,6 +238,11 @@ impl<H: Host> Member<H> {
 
     pub(super) fn is_check_unproven(&self) -> bool {
         self.state.passed_check.as_ref().is_some_and(|passed| *passed != self.health_fingerprint)
+    }
+
+    /// Returns whether the present health check has passed, and has not failed since.
+    pub(super) fn was_passing(&self) -> bool {
+        self.state.passed_check.is_some() && !self.is_check_unproven()
     }
 
     /// Begins the message of a failed version with the state of the live release, if that does not work either.

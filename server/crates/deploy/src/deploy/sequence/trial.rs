@@ -154,6 +154,8 @@ impl<H: Host> Member<H> {
         let is_astray = self.state.releases.previous.as_ref().is_some_and(|failed| self.link.leads_to(failed));
         let progress = match self.participation.progress() {
             _ if is_astray || self.is_on_own_candidate() => return,
+            // The server ignores an expiry once it has granted another attempt.
+            Some(Progress::Failed(Failure { expired: Some(_), .. })) if self.participation.has_left => Progress::Ended,
             Some(Progress::Failed(failure)) => Progress::Failed(Failure { is_reverted: true, ..failure.clone() }),
             Some(_) if self.participation.has_left => Progress::Ended,
             Some(_) | None => return,

@@ -80,8 +80,9 @@ impl<H: Host> Sequence<H> {
         }
         // A turn whose change has worked covers no other, because it may have been granted for `--now`.
         let is_drained = self.members.iter().any(|member| member.state.must_undrain);
-        let is_open =
-            |member: &Member<H>| member.turn.claim.need == Need::Taken && (is_drained || member.health != Health::Passed);
+        let is_open = |member: &Member<H>| {
+            member.turn.claim.need == Need::Taken && (is_drained || member.health != Health::Passed)
+        };
         if self.members.iter().any(is_open) {
             self.claim(id, Need::Taken);
             return true;
@@ -160,9 +161,12 @@ impl<H: Host> Sequence<H> {
 
     /// Returns whether the service has yet to show the result of a change.
     fn is_undecided(&self) -> bool {
+        let has_passed = self.ids().any(|id| self.is_checked(id) && self[id].health == Health::Passed);
         let is_open = |id: Id| {
             let member = &self[id];
-            let is_starting = self.is_checked(id) || (member.has_run() && member.state.releases.pending.is_some());
+            // Once one table has passed, a check that was failing before must not prolong the turn.
+            let counts = self.is_checked(id) && (!has_passed || member.was_passing());
+            let is_starting = counts || (member.has_run() && member.state.releases.pending.is_some());
             member.linked().is_some() && is_starting && member.health == Health::Unknown
         };
         let drained = || self.members.iter().filter(|member| member.state.must_undrain);

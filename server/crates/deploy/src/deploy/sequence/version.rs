@@ -243,7 +243,8 @@ impl<H: Host> Sequence<H> {
             member.amend(|state| state.rejected = Some(rejection.clone())).await;
             return Err(Failure::Rejected(rejection.message));
         }
-        self.publish_one(id);
+        // All names, because `awaited` follows from their reports.
+        self.publish();
         // Another path, owner or mode brings no new content.
         let is_live = |it: Id| self[it].state.releases.live.as_ref().is_some_and(|live| live.content == goal.content);
         let is_running = is_live(id) || self.twins(id).into_iter().any(is_live);

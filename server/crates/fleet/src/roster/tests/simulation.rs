@@ -93,7 +93,7 @@ impl Checker<'_> {
         let end_ms = world.now_ms + SETTLING_MS;
         let mut quiet_since_ms = world.now_ms;
         let names: Vec<_> = world.definition.names().filter(|index| world.names[*index].latest.is_some()).collect();
-        while world.now_ms < quiet_since_ms + 15_000 {
+        loop {
             world.resume_all();
             for index in 0..world.names.len() {
                 let is_stuck =
@@ -130,16 +130,25 @@ impl Checker<'_> {
             };
             let unsettled: Vec<_> = world.peers.iter().filter(|peer| !is_settled(peer)).collect();
             let rollouts: Vec<_> = world.names.iter().filter_map(|name| name.rollout.as_ref()).collect();
-            if rollouts.iter().any(|rollout| rollout.is_active()) || !unsettled.is_empty() {
+            // Each retry of a failed reload is a report, which the host has yet to receive for a moment.
+            let is_down = |peer: &&Peer| !peer.machine().is_loaded() && names.iter().any(|it| has_failed(peer, *it));
+            if rollouts.iter().any(|rollout| rollout.is_active()) || !unsettled.iter().all(is_down) {
                 quiet_since_ms = world.now_ms;
-                let numbers: Vec<_> = unsettled.iter().map(|peer| peer.id).collect();
-                assert!(world.now_ms < end_ms, "the fleet does not settle: {numbers:?} {rollouts:?}");
             }
+            if unsettled.is_empty() && world.now_ms >= quiet_since_ms + 15_000 {
+                break;
+            }
+            let numbers: Vec<_> = unsettled.iter().map(|peer| peer.id).collect();
+            assert!(world.now_ms < end_ms, "the fleet does not settle: {numbers:?} {rollouts:?}");
         }
         for index in names {
             self.views.check_settled(world, index);
         }
     }
+}
+
+fn has_failed(peer: &Peer, name: usize) -> bool {
+    peer.status.get(&name).and_then(|status| status.result).is_some_and(|(_, result)| result == Some(false))
 }
 
 /// Returns the limit on the service. A rollout keeps the policy with which it began, but obeys those of the other names.

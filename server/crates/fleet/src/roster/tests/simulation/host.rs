@@ -132,9 +132,12 @@ impl Host {
     /// Steps the published names and tells the machines the result, in the order of the driver.
     pub(crate) fn drive(&mut self, names: &mut [Name], pulse: &Pulse, now_ms: u64) {
         let unended = self.roster.unended_trials();
-        let files = names
-            .iter()
-            .map(|name| (name.file.clone(), Coordination { policy: name.policy.clone(), ..Coordination::default() }));
+        let stored = |name: &Name| Coordination {
+            policy: name.policy.clone(),
+            turns: name.turns.clone(),
+            ..Coordination::default()
+        };
+        let files = names.iter().map(|name| (name.file.clone(), stored(name)));
         let services = self.roster.services(&files.collect());
         self.roster.announce_policies(&services);
         let unsettled =

@@ -422,6 +422,8 @@ impl Host for Handle {
         let before = machine.slots[position].report.replace(report.clone()).unwrap_or_default();
         let trial = report.trial.as_ref().filter(|_| report.trial != before.trial).map(|trial| &trial.progress);
         if let Some(Progress::Failed(Failure { expired: None, is_reverted: false, .. })) = trial
+            // A rejection belongs to the content and the definition together, and a former path has another definition.
+            && self.1.removal.is_none()
             && before.runs.as_ref().is_some_and(|runs| runs.rollout >= Some(machine.pushed_ms))
         {
             machine.rejected[index_of(&self.1)] = machine.disk.linked(&self.1.deployment.path).map(|it| it.content);
