@@ -159,8 +159,12 @@ impl<H: Host> Sequence<H> {
             drop(self.inherit(*other).await);
         }
         self.run_reloads(id, &due).await?;
-        // A failure belongs to the process that has now been replaced.
         for other in self.ids() {
+            // The same command has also completed the revert of another name, which must not disturb the service again.
+            if other != id && self[other].target.deployment.reload == self[id].target.deployment.reload {
+                self[other].complete_revert().await;
+            }
+            // A failure belongs to the process that has now been replaced.
             if self.is_checked(other) && self.must_pass(id, other) {
                 self[other].health = Health::Unknown;
             }
@@ -303,6 +307,14 @@ impl<H: Host> Member<H> {
             self.attempt_task(Task::Unseed(trial.release.clone())).await;
         }
         self.host.perform(Task::Seal(unpacked.clone())).await
+    }
+
+    async fn complete_revert(&mut self) {
+        if self.state.releases.pending.as_ref().is_some_and(|it| self.is_live(it) && self.link.leads_to(it)) {
+            self.amend(|state| (state.releases.pending, state.restarts) = (None, 0)).await;
+            self.health = Health::Unknown;
+            self.pursuit.restart();
+        }
     }
 
     async fn save_intent(&mut self, purpose: &Purpose, release: &Release) -> Result<(), String> {

@@ -116,7 +116,7 @@ impl<H: Host> Sequence<H> {
         if is_cancelled { Err(Stop::Cancelled) } else { Ok(u64::MAX) }
     }
 
-    fn others(&self, id: Id) -> impl Iterator<Item = &Member<H>> {
+    pub(super) fn others(&self, id: Id) -> impl Iterator<Item = &Member<H>> {
         self.ids().filter(move |other| *other != id).map(|other| &self[other])
     }
 

@@ -7,6 +7,7 @@ use grapevine_control::rollout::participant::Verdict;
 use grapevine_control::wire::deploy_report::Health;
 use grapevine_control::wire::deploy_state::{FailedTrial, Soak, State, TrialRelease, TrialStep};
 use grapevine_control::wire::trial::{Candidate, Failure, Progress, RolloutId, TrialReport};
+use grapevine_control::wire::turn::Need;
 use shared::format::truncated;
 use shared::ids::FileId;
 use shared::wire::status::MAX_TEXT_BYTES;
@@ -152,8 +153,12 @@ impl<H: Host> Member<H> {
     /// Notes that the deployment no longer runs a candidate that it has failed or left, once that is so.
     fn note_return(&mut self) {
         let is_astray = self.state.releases.previous.as_ref().is_some_and(|failed| self.link.leads_to(failed));
+        // A machine whose turn has failed cannot take another, so its trial lasts until it is undrained.
+        let is_out = self.state.must_undrain
+            && self.health <= Health::Unknown
+            && matches!(self.turn.claim.need, Need::Failed(_));
         let progress = match self.participation.progress() {
-            _ if is_astray || self.is_on_own_candidate() => return,
+            _ if is_astray || is_out || self.is_on_own_candidate() => return,
             // The server ignores an expiry once it has granted another attempt.
             Some(Progress::Failed(Failure { expired: Some(_), .. })) if self.participation.has_left => Progress::Ended,
             Some(Progress::Failed(failure)) => Progress::Failed(Failure { is_reverted: true, ..failure.clone() }),

@@ -104,7 +104,9 @@ impl From<String> for Failure {
 impl<H: Host> Sequence<H> {
     /// Makes an attempt if its inputs are new or one is due.
     pub(super) async fn follow_version(&mut self, id: Id) {
-        if self.is_ending() {
+        // A name that has waited for another goes next, because it may be the second half of a fix.
+        let is_next = |member: &Member<H>| member.pursuit.awaited.is_some() && member.host.wanted().awaited.is_none();
+        if self.is_ending() || self.members.iter().take(id.0).any(is_next) {
             return;
         }
         let member = &self[id];
@@ -285,17 +287,28 @@ impl<H: Host> Sequence<H> {
         self.deploy(id, release, None).await
     }
 
+    /// Returns whether the service is down, and may need the fix of another name too, each of which fails by itself.
+    fn may_need_two_fixes(&self, id: Id) -> bool {
+        let member = &self[id];
+        let goal = member.host.wanted().version;
+        let is_undone =
+            member.state.releases.live.as_ref().zip(goal).is_some_and(|(it, goal)| member.has_content(it, &goal));
+        let has_fix = |other: &Member<H>| {
+            let State { rejected, failed_trial, .. } = &other.state;
+            // A check that has never passed proves nothing, but a fix that waits for this name would never be tried.
+            let is_failing = other.health > Health::Unknown && other.is_check_unproven();
+            let is_stuck = is_failing && other.pursuit.awaited.as_ref() == Some(member.target.name());
+            is_stuck || (!self.is_up() && (rejected.is_some() || failed_trial.is_some() || other.pursuit.is_waiting))
+        };
+        !is_undone && self.others(id).any(has_fix)
+    }
+
     /// Changes to `release`, and reverts if that fails. A first release stays linked unless the service has worked
     /// without it, because the service may need it in order to start.
     async fn deploy(&mut self, id: Id, release: Release, unpacked: Option<&H::Unpacked>) -> Result<(), Failure> {
         let is_optional = self.has_started(id) && self.is_up() && !self[id].is_reloaded && !self[id].has_run();
         let is_optional = is_optional || self.is_moving(id);
-        // A service that is down may need the fixes of two names, each of which fails by itself.
-        let has_fix = |other: Id| {
-            let State { rejected, failed_trial, .. } = &self[other].state;
-            other != id && (rejected.is_some() || failed_trial.is_some() || self[other].pursuit.is_waiting)
-        };
-        let may_be_half_a_fix = !self.is_up() && self.ids().any(has_fix);
+        let may_be_half_a_fix = self.may_need_two_fixes(id);
         let change = self.change_to(id, release.clone());
         let Err(stop) = self.change(&change, unpacked).await else { return Ok(()) };
         let member = &self[id];

@@ -20,6 +20,7 @@ use grapevine_control::rollout::services::Pace;
 use grapevine_control::wire::deploy_report::Activity;
 use grapevine_control::wire::release_status::ReleaseState;
 use grapevine_control::wire::rollout::{Rollout, State, TrialState};
+use grapevine_control::wire::turn::Need;
 use tokio::runtime::{Builder, Runtime};
 
 use self::definition::{CODE, KEY};
@@ -122,7 +123,7 @@ impl Checker<'_> {
                             && has_result
                             && !is_pushed
                             && matches!(release, ReleaseState::Live | ReleaseState::Failed);
-                        !is_retrying && (is_blocked || is_decided)
+                        !is_retrying && report.claim.need != Need::Taken && (is_blocked || is_decided)
                     })
                 };
                 let is_well = peer.machine().illness.0 < world.now_ms;
@@ -135,7 +136,8 @@ impl Checker<'_> {
             if rollouts.iter().any(|rollout| rollout.is_active()) || !unsettled.iter().all(is_down) {
                 quiet_since_ms = world.now_ms;
             }
-            if unsettled.is_empty() && world.now_ms >= quiet_since_ms + 15_000 {
+            if unsettled.is_empty() && world.now_ms >= quiet_since_ms + 15_000 && !world.peers.iter().any(is_restarting)
+            {
                 break;
             }
             let numbers: Vec<_> = unsettled.iter().map(|peer| peer.id).collect();
@@ -145,6 +147,13 @@ impl Checker<'_> {
             self.views.check_settled(world, index);
         }
     }
+}
+
+/// Returns whether a service that has worked is in the middle of a retry, which makes its health unknown for a moment.
+fn is_restarting(peer: &Peer) -> bool {
+    let machine = peer.machine();
+    let reports = || (0..=KEY).filter_map(|name| machine.report(name));
+    reports().any(|report| report.activity != Activity::Idle) && reports().any(|report| report.live.is_some())
 }
 
 fn has_failed(peer: &Peer, name: usize) -> bool {

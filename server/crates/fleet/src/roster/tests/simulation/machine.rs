@@ -369,8 +369,10 @@ impl Handle {
             let result = if is_wrong { Some(false) } else { machine.health() };
             let result = result.or((machine.now_ms >= deadline_ms).then_some(false));
             if result == Some(true) {
+                // The checks of converted tables run one after another, and are timed together.
+                let earlier_ms = if machine.passed_ms == started_ms { machine.check_took_ms } else { 0 };
                 machine.passed_ms = machine.now_ms;
-                machine.check_took_ms = machine.now_ms - started_ms;
+                machine.check_took_ms = earlier_ms + machine.now_ms - started_ms;
             }
             // A peer cannot tell that its first check is wrong.
             let is_proven = machine.health() != Some(true) || !machine.reports().any(|report| report.is_check_unproven);
