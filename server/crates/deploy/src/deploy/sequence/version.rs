@@ -224,8 +224,11 @@ impl<H: Host> Sequence<H> {
             if matches!(result, Err(Failure::Waiting)) || (is_wanted && (result.is_err() || !self[id].has_run())) {
                 return result;
             }
-            // The turn may have been seized, or granted for `--now`, and then covers no further change.
-            self.review_turns(id).await;
+            // The turn may have been seized, or granted for `--now`, and then covers no further change. A first release
+            // that was left as it is has not used it.
+            if result.is_err() || self[id].state.releases.pending.is_none() {
+                self.review_turns(id).await;
+            }
         }
         let Some(goal) = goal else { return Ok(()) };
         let is_moving = self.is_moving(id);
