@@ -164,7 +164,7 @@ impl<H: Host> Sequence<H> {
             }
         }
         for id in &first {
-            self.resume(*id).await;
+            self.resume(*id);
         }
         // The turn may be on record under any of the names.
         let has_turn = first.iter().any(|id| self[*id].turn.claim.need == Need::Taken);
@@ -184,7 +184,7 @@ impl<H: Host> Sequence<H> {
     }
 
     /// Takes up what an earlier sequence has left unfinished.
-    async fn resume(&mut self, id: Id) {
+    fn resume(&mut self, id: Id) {
         self[id].recall_trial();
         self.claim(id, self[id].state.failed_turn.map_or(Need::None, Need::Failed));
         let state = self[id].state.clone();
