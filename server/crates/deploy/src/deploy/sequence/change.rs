@@ -160,9 +160,8 @@ impl<H: Host> Sequence<H> {
         }
         self.run_reloads(id, &due).await?;
         for other in self.ids() {
-            // The same command has also completed the revert of another name, which must not disturb the service again.
             if other != id && self[other].target.deployment.reload == self[id].target.deployment.reload {
-                self[other].complete_revert().await;
+                self.complete_revert(other).await;
             }
             // A failure belongs to the process that has now been replaced.
             if self.is_checked(other) && self.must_pass(id, other) {
@@ -211,6 +210,19 @@ impl<H: Host> Sequence<H> {
             }
         }
         Ok(())
+    }
+
+    /// Repeats the reload of an unfinished revert within another name's change, so that it needs no drain of its own.
+    async fn complete_revert(&mut self, id: Id) {
+        let member = &self[id];
+        let is_open =
+            member.state.releases.pending.as_ref().is_some_and(|it| member.is_live(it) && member.link.leads_to(it));
+        if is_open && self.run_reloads(id, &[id]).await.is_ok() {
+            let member = &mut self[id];
+            member.amend(|state| (state.releases.pending, state.restarts) = (None, 0)).await;
+            member.health = Health::Unknown;
+            member.pursuit.restart();
+        }
     }
 
     /// Makes the linked release, which works, the live one.
@@ -307,14 +319,6 @@ impl<H: Host> Member<H> {
             self.attempt_task(Task::Unseed(trial.release.clone())).await;
         }
         self.host.perform(Task::Seal(unpacked.clone())).await
-    }
-
-    async fn complete_revert(&mut self) {
-        if self.state.releases.pending.as_ref().is_some_and(|it| self.is_live(it) && self.link.leads_to(it)) {
-            self.amend(|state| (state.releases.pending, state.restarts) = (None, 0)).await;
-            self.health = Health::Unknown;
-            self.pursuit.restart();
-        }
     }
 
     async fn save_intent(&mut self, purpose: &Purpose, release: &Release) -> Result<(), String> {

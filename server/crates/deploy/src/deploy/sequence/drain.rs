@@ -60,6 +60,24 @@ impl<H: Host> Sequence<H> {
         Ok(())
     }
 
+    /// Returns whether the machine is drained, and no check has found the service unhealthy.
+    pub(super) fn awaits_undrain(&self) -> bool {
+        let drained = || self.members.iter().filter(|member| member.state.must_undrain);
+        drained().count() > 0 && drained().all(|member| member.health <= Health::Unknown)
+    }
+
+    /// Returns the deployments whose checks must pass before the machine is undrained.
+    pub(super) fn drained(&self) -> Vec<Id> {
+        let is_drained =
+            |id: &Id| self[*id].state.must_undrain && self[*id].linked().is_some() && !self.is_superseded(*id);
+        let mut drained: Vec<_> = self.ids().filter(is_drained).collect();
+        // Nothing will start a removed deployment that has never worked, so its check may fail for ever.
+        if drained.iter().any(|id| self[*id].has_run()) {
+            drained.retain(|id| self[*id].has_run() || self[*id].target.removal.is_none());
+        }
+        drained
+    }
+
     pub(super) fn can_undrain(&self, id: Id) -> bool {
         self[id].linked().is_some() && self[id].target.undrain.is_some()
     }

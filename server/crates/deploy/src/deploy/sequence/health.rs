@@ -114,12 +114,11 @@ impl<H: Host> Sequence<H> {
     pub(super) async fn probe(&mut self, change: Option<&Change>) -> Result<Failures, Stop> {
         let started_ms = self.now_ms();
         // A service may still work after a failed swap or reload. Its users get it back, but the failure stays on record.
-        let is_drained = |id: Id| self[id].state.must_undrain && self[id].linked().is_some() && !self.is_superseded(id);
+        let drained = self.drained();
         let is_relevant =
             |id: Id| self[id].health <= Health::Unknown || change.is_none_or(|it| self.must_pass(it.id, id));
         let subjects: Vec<_> =
-            self.ids().filter(|id| is_drained(*id) || (self.is_checked(*id) && is_relevant(*id))).collect();
-        let drained: Vec<_> = self.ids().filter(|id| is_drained(*id)).collect();
+            self.ids().filter(|id| drained.contains(id) || (self.is_checked(*id) && is_relevant(*id))).collect();
         let mut failures = self.run_checks(change, &subjects).await?;
         let has_passed = |id: &Id, failures: &Failures| failures.iter().all(|(failed, _)| failed != id);
         let is_well = |id: &Id| {

@@ -149,24 +149,6 @@ impl<H: Host> Member<H> {
             self.participation.set_progress(failure(reason, expired));
         }
     }
-
-    /// Notes that the deployment no longer runs a candidate that it has failed or left, once that is so.
-    fn note_return(&mut self) {
-        let is_astray = self.state.releases.previous.as_ref().is_some_and(|failed| self.link.leads_to(failed));
-        // A machine whose turn has failed cannot take another, so its trial lasts until it is undrained.
-        let is_out = self.state.must_undrain
-            && self.health <= Health::Unknown
-            && matches!(self.turn.claim.need, Need::Failed(_));
-        let progress = match self.participation.progress() {
-            _ if is_astray || is_out || self.is_on_own_candidate() => return,
-            // The server ignores an expiry once it has granted another attempt.
-            Some(Progress::Failed(Failure { expired: Some(_), .. })) if self.participation.has_left => Progress::Ended,
-            Some(Progress::Failed(failure)) => Progress::Failed(Failure { is_reverted: true, ..failure.clone() }),
-            Some(_) if self.participation.has_left => Progress::Ended,
-            Some(_) | None => return,
-        };
-        self.participation.set_progress(progress);
-    }
 }
 
 impl<H: Host> Sequence<H> {
@@ -196,7 +178,7 @@ impl<H: Host> Sequence<H> {
             member.participation.must_revert = false;
             self.accept(id, goal.label(trial.release)).await;
             self[id].pursuit.restart();
-            return self[id].note_return();
+            return self.note_return(id);
         }
         let is_stranded =
             is_stalled && latest.is_some_and(|it| it.version > trial.base && it.content != Some(trial.release.content));
@@ -240,7 +222,8 @@ impl<H: Host> Sequence<H> {
         }
         let is_current = rollout == member.participation.rollout() && !member.is_on_own_candidate();
         member.participation.has_left |= is_current && !participant.is_open(rollout);
-        member.note_return();
+        self.note_return(id);
+        let member = &mut self[id];
         let Some(candidate) = participant.candidate().filter(|_| is_current && !member.participation.has_left) else {
             if member.prepared.is_some() && !member.pursuit.is_waiting {
                 member.discard_prepared();
@@ -255,8 +238,9 @@ impl<H: Host> Sequence<H> {
             // For example, the server was restored from a backup. It may grant another attempt.
             member.participation.last_attempt = attempt;
             member.participation.set_progress(failure("it no longer runs the candidate", Some(attempt)));
-            member.note_return();
+            self.note_return(id);
         }
+        let member = &self[id];
         let result = match (member.loaded.clone(), &wanted.candidate) {
             (Err(message), _) => Err(Stop::Failed(message)),
             (_, Some(Err(message))) => Err(Stop::Failed(message.clone())),
@@ -268,7 +252,7 @@ impl<H: Host> Sequence<H> {
             Err(stop) if self[id].is_on_own_candidate() => self.leave_candidate(id, &stop).await,
             Err(stop) => {
                 self[id].end_participation(&stop);
-                self[id].note_return();
+                self.note_return(id);
             }
         }
     }
@@ -317,6 +301,27 @@ impl<H: Host> Sequence<H> {
         self.change(&Change { id, release, purpose }, Some(&unpacked)).await
     }
 
+    /// Notes that the deployment no longer runs a candidate that it has failed or left, once that is so.
+    fn note_return(&mut self, id: Id) {
+        // A machine whose turn has failed cannot take another, so its trial lasts until it is undrained, or down.
+        let is_out = self[id].state.must_undrain
+            && matches!(self[id].turn.claim.need, Need::Failed(_))
+            && self.awaits_undrain()
+            && self.is_up();
+        let member = &mut self[id];
+        let is_astray = member.state.releases.previous.as_ref().is_some_and(|failed| member.link.leads_to(failed));
+        let has_left = member.participation.has_left;
+        let progress = match member.participation.progress() {
+            _ if is_astray || is_out || member.is_on_own_candidate() => return,
+            // The server ignores an expiry once it has granted another attempt.
+            Some(Progress::Failed(Failure { expired: Some(_), .. })) if has_left => Progress::Ended,
+            Some(Progress::Failed(failure)) => Progress::Failed(Failure { is_reverted: true, ..failure.clone() }),
+            Some(_) if has_left => Progress::Ended,
+            Some(_) | None => return,
+        };
+        member.participation.set_progress(progress);
+    }
+
     /// Returns from the running candidate to the live release, at once.
     pub(super) async fn leave_candidate(&mut self, id: Id, stop: &Stop) {
         let member = &mut self[id];
@@ -330,7 +335,7 @@ impl<H: Host> Sequence<H> {
         let state = State { failed_trial, ..member.state.clone() };
         self.revert(id, release, state).await;
         self[id].pursuit.restart();
-        self[id].note_return();
+        self.note_return(id);
     }
 }
 

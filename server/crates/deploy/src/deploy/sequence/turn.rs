@@ -169,9 +169,7 @@ impl<H: Host> Sequence<H> {
             let is_starting = counts || (member.has_run() && member.state.releases.pending.is_some());
             member.linked().is_some() && is_starting && member.health == Health::Unknown
         };
-        let drained = || self.members.iter().filter(|member| member.state.must_undrain);
-        let awaits_undrain = drained().count() > 0 && drained().all(|member| member.health <= Health::Unknown);
-        awaits_undrain || (!self.is_held() && self.ids().any(is_open))
+        self.awaits_undrain() || (!self.is_held() && self.ids().any(is_open))
     }
 
     /// Reviews the claim of `id` after its change. A turn that another name has seized must not outlast that either.
