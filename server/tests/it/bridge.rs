@@ -1,7 +1,6 @@
 //! The bridge, running between a real broker and mock entry peers.
 
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -327,23 +326,22 @@ async fn all_changes_survive_a_rabbitmq_crash() {
     while seen.len() < COUNT / 4 {
         seen.insert(link.accept_submission().await);
     }
-    {
-        let mut restarting = pin!(async {
-            rabbit.kill().await;
-            rabbit.restart().await;
-        });
-        // The bridge keeps forwarding prefetched messages during the restart.
-        loop {
-            tokio::select! {
-                () = &mut restarting => break,
-                // Silence is no failure here, however long the restart takes.
-                id = timeout(TIMEOUT / 2, link.accept_submission()) => seen.extend(id),
+    // The bridge keeps forwarding prefetched messages during the restart. It reconnects if this process responds too slowly.
+    let collecting = tokio::spawn(async move {
+        while seen.len() < COUNT {
+            match link.try_receive().await {
+                Some(PeerMessage::Submit { request, update, .. }) => {
+                    seen.insert(update.file.to_string());
+                    drop(link.stream.write_all(&frame::encode(&PeerMessage::Accepted { request }).unwrap()).await);
+                }
+                Some(other) => panic!("not a submission: {other:?}"),
+                None => link = entry.accept_whenever().await,
             }
         }
-    }
-    while seen.len() < COUNT {
-        seen.insert(link.accept_submission().await);
-    }
+    });
+    rabbit.kill().await;
+    rabbit.restart().await;
+    timeout(2 * TIMEOUT, collecting).await.expect("changes were lost").unwrap();
     tasks.shut_down(TIMEOUT).await;
 }
 
@@ -417,7 +415,11 @@ impl MockEntryPeer {
 
     /// Accepts the bridge's connection and exchanges `Hello` messages.
     pub(crate) async fn accept(&self) -> Link {
-        let (stream, _) = timeout(TIMEOUT, self.listener.accept()).await.expect("the bridge did not connect").unwrap();
+        timeout(TIMEOUT, self.accept_whenever()).await.expect("the bridge did not connect")
+    }
+
+    async fn accept_whenever(&self) -> Link {
+        let (stream, _) = self.listener.accept().await.unwrap();
         let mut link = Link { stream, decoder: Decoder::default() };
         let PeerMessage::Hello(hello) = link.receive().await else { panic!("expected Hello from the bridge") };
         assert_eq!((hello.listen, hello.cluster.as_str()), (None, CLUSTER));
@@ -438,14 +440,17 @@ impl Link {
     }
 
     async fn receive(&mut self) -> PeerMessage {
+        timeout(TIMEOUT, self.try_receive()).await.expect("no message from the bridge").expect("the bridge hung up")
+    }
+
+    /// Returns `None` once the bridge has hung up.
+    async fn try_receive(&mut self) -> Option<PeerMessage> {
         let mut chunk = [0; 1024];
         loop {
             if let Some(message) = self.decoder.next_message().unwrap() {
-                return message;
+                return Some(message);
             }
-            let read =
-                timeout(TIMEOUT, self.stream.read(&mut chunk)).await.expect("no message from the bridge").unwrap();
-            assert!(read > 0, "the bridge hung up");
+            let read = self.stream.read(&mut chunk).await.ok().filter(|read| *read > 0)?;
             self.decoder.push(&chunk[..read]);
         }
     }

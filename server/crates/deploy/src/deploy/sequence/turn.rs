@@ -61,8 +61,11 @@ impl<H: Host> Sequence<H> {
     pub(super) fn is_up(&self) -> bool {
         let running = || self.ids().filter(|id| self[*id].has_run() && self[*id].linked().is_some());
         let has_checks = running().any(|id| self[id].target.has_health());
-        let mut witnesses = running().filter(|id| self[*id].target.has_health() || !has_checks);
-        witnesses.any(|id| match self[id].health {
+        let witnesses = || running().filter(|id| self[*id].target.has_health() || !has_checks);
+        // A former path is no longer checked, so it must not outvote the others for as long as the machine is drained.
+        let is_silent = |id: &Id| self.is_superseded(*id) && self[*id].state.must_undrain;
+        let has_others = witnesses().any(|id| !is_silent(&id));
+        witnesses().filter(|id| !(has_others && is_silent(id))).any(|id| match self[id].health {
             Health::Unhealthy(_) => self.is_unproven(id),
             ref health => *health <= Health::Unknown,
         })
