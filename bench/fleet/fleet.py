@@ -14,7 +14,17 @@ import tempfile
 from pathlib import Path
 
 from driver import Driver, Setup
-from grapevine_drivers import Cluster, ConfidentialPush, Export, LinkedExport, Newcomers, Push
+from grapevine_drivers import (
+    Cluster,
+    ConfidentialPush,
+    Export,
+    LinkedExport,
+    LinkedPush,
+    LinkedRollback,
+    Newcomers,
+    Push,
+    Rollback,
+)
 from hosts import MAX_HOSTS, BenchmarkError, Hosts, isolate
 from measure import Fields, measure
 from other_drivers import CompressedRsync, Libtorrent, Rsync, Syncthing
@@ -24,6 +34,9 @@ DRIVERS: dict[str, type[Driver]] = {
     "grapevine": Export,
     "grapevine_links": LinkedExport,
     "push": Push,
+    "push_links": LinkedPush,
+    "rollback": Rollback,
+    "rollback_links": LinkedRollback,
     "push_readers": ConfidentialPush,
     "newcomers": Newcomers,
     "rsync": Rsync,

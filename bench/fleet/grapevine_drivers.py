@@ -3,6 +3,7 @@
 import json
 import random
 import re
+import threading
 import time
 from abc import abstractmethod
 from collections.abc import Sequence
@@ -146,6 +147,59 @@ class Push(Cluster):
         """A single file at the top of the payload is published as a file, without its directory."""
         files = self.setup.payload.files
         return files[0] if len(files) == 1 and files[0].parent == self.source else self.source
+
+
+class LinkedPush(Push):
+    """The deployments have `hard-links = true`."""
+
+    def peer_flags(self, host: int) -> list[Argument]:
+        name, _, path = str(super().peer_flags(host)[-1]).partition("=")
+        return ["--deploy", f"{{ name = {json.dumps(name)}, path = {json.dumps(path)}, hard-links = true }}"]
+
+
+class Rollback(Push):
+    """The payload is the previous release, and the receivers may download only 10 Mbit/s."""
+
+    delivers_revisions = False
+    POLL_S = 0.005
+
+    def start(self) -> None:
+        super().start()
+        super().deliver()
+        other = self.setup.root / "other"
+        other.write_text("the release to undo")
+        push: list[Argument] = [self.setup.binary, "push", other, "--name", NAME, *self.client_flags, "--wait", "5m"]
+        self.hosts.run(self.hosts.source, *push)
+        for host in self.hosts.receivers:
+            peer = self.daemons.pop(host).process
+            peer.terminate()
+            peer.wait()
+            self._start_peer(host, "--download-limit", "1250000")
+        self.wait_until(self._all_online)
+        time.sleep(SETTLE_S)
+
+    def deliver(self) -> list[float]:
+        """Returns when each symlink moved. The command also waits until the peers can serve the version."""
+        links = [self.target(host) / self._published().relative_to(self.source) for host in self.hosts.receivers]
+        undone = {link: link.readlink() for link in links}
+        finished: list[float] = []
+
+        def watch() -> None:
+            for link, release in undone.items():
+                while link.readlink() == release:
+                    time.sleep(self.POLL_S)
+                finished.append(time.monotonic())
+
+        watcher = threading.Thread(target=watch, daemon=True)
+        watcher.start()
+        rollback: list[Argument] = [self.setup.binary, "rollback", NAME, *self.client_flags, "--wait", "5m"]
+        self.run_commands("client", {self.hosts.source: rollback})
+        watcher.join()
+        return finished
+
+
+class LinkedRollback(Rollback, LinkedPush):
+    """The same with `hard-links = true`."""
 
 
 class ConfidentialPush(Push):

@@ -22,8 +22,8 @@ pub(crate) mod service;
 
 use crate::args::system_users::{group_id, user_id};
 
-const KEYS: &str =
-    "name, path, labels, after, check, reload, health, drain, undrain, canary, timeout, shared, owner, group and mode";
+const KEYS: &str = "name, path, labels, after, check, reload, health, drain, undrain, canary, timeout, shared, \
+                    hard-links, owner, group and mode";
 const DEFAULT_TIMEOUT: Duration = Duration::from_mins(1);
 const AS_LIST: &str = r#"write the command as a list, such as ["nginx", "-t"]"#;
 const ONLY_IN_FLEET: &str = "a selector works only in the fleet configuration; see `config-from`";
@@ -143,6 +143,7 @@ impl<'a> Reader<'a> {
         let after = field(&mut table, "after", |value| items(value).iter().map(qualified_name).collect())?;
         let check = field(&mut table, "check", |value| self.command(value))?;
         let shared = field(&mut table, "shared", shared_paths)?.unwrap_or_default();
+        let has_hard_links = field(&mut table, "hard-links", boolean)?.unwrap_or(false);
         let attributes = Attributes {
             uid: field(&mut table, "owner", |value| id_of(value, user_id as fn(&str) -> _))?,
             gid: field(&mut table, "group", |value| id_of(value, group_id))?,
@@ -155,6 +156,7 @@ impl<'a> Reader<'a> {
         let source = self.fleet.map_or(Source::Local, |fleet| Source::Fleet(fleet.file.to_owned()));
         Ok(Target {
             shared,
+            has_hard_links,
             health,
             drain,
             undrain,

@@ -1,7 +1,10 @@
 //! A small change to a large tree costs little on the client, the server and the peers, which are separate processes.
 
+mod isolation;
+mod kept_releases;
 pub(crate) mod model;
 mod one_copy;
+mod own_files;
 pub(crate) mod repair;
 mod serving;
 mod skeleton;
@@ -75,6 +78,26 @@ pub(crate) async fn deploying_peer(fleet: &Fleet, workspace: &Workspace, flags: 
     fleet.new_machine("web").deploy(&site_deployment(workspace)).flags(flags).start().await
 }
 
+fn linked_deployment(workspace: &Workspace) -> Deployment {
+    site_deployment(workspace).with("hard-links", true)
+}
+
+async fn linking_peer(fleet: &Fleet, workspace: &Workspace, flags: &[&str]) -> Node {
+    fleet.new_machine("web").deploy(&linked_deployment(workspace)).flags(flags).start().await
+}
+
+/// Waits until only the live release has a spare, which has the file `last`.
+async fn wait_for_spare(workspace: &Workspace) -> PathBuf {
+    let expected = workspace.path("live").canonicalize().unwrap().with_extension("next");
+    let spares = || {
+        let paths = fs::read_dir(workspace.path(".live.releases")).unwrap().map(|entry| entry.unwrap().path());
+        paths.filter(|path| path.extension().is_some_and(|it| it == "next")).collect::<Vec<_>>()
+    };
+    let is_ready = async || spares() == [expected.clone()] && expected.join("last").exists();
+    eventually("the spare is complete", is_ready).await;
+    expected
+}
+
 /// Overwrites bytes of a file, and keeps its size and modification time.
 fn edit_in_place(path: &Path, bytes: &[u8], offset: u64) {
     let file = File::options().write(true).open(path).unwrap();
@@ -109,7 +132,7 @@ fn bytes_read_by_push(workspace: &Workspace, flags: &str) -> u64 {
 async fn each_side_reads_and_stores_in_proportion_to_the_change() {
     let fleet = Fleet::cluster(0, &[]);
     let workspace = Workspace::new(&fleet);
-    let peer = deploying_peer(&fleet, &workspace, &[]).await;
+    let peer = linking_peer(&fleet, &workspace, &[]).await;
     write_site(&workspace, 16 << 20);
     assert!(bytes_read_by_push(&workspace, "") > 32 * MIB);
     let inode = |path: &str| workspace.path(path).metadata().unwrap().ino();

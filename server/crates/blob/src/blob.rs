@@ -194,6 +194,12 @@ impl Blob {
         self.placed.iter().filter(|placed| placed.has_changed())
     }
 
+    /// Verifies the data in those files. One that was only touched passes.
+    pub fn verify_changed(&self) -> io::Result<()> {
+        let mut changed = self.layout.extents().iter().filter(|it| self.has_changed(it.start..it.end()));
+        changed.try_for_each(|extent| self.verify(extent.start..extent.end()))
+    }
+
     /// Returns the number by which extents refer to the file.
     pub fn add_placed(&mut self, placed: Arc<Placed>) -> usize {
         Arc::make_mut(&mut self.placed).push(placed);

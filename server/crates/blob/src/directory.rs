@@ -12,6 +12,7 @@ use shared::ids::{ContentHash, ManifestHash};
 use shared::wire::layout::Layout;
 
 use crate::blob::Blob;
+use crate::digest;
 use crate::placed::{self, Placed};
 use crate::sharing::copy_whole;
 
@@ -222,7 +223,10 @@ pub fn flatten_into(blob: &Blob, dir: &Path, hash: ContentHash) -> io::Result<()
     copy.as_file().set_permissions(blob.metadata()?.permissions())?;
     copy_whole(blob, copy.as_file())?;
     copy.as_file().sync_all()?;
-    if let Some(changed) = blob.changed_files().next() {
+    // A file that was only touched still has its data.
+    if let Some(changed) = blob.changed_files().next()
+        && digest::hash(&Blob::plain(copy.reopen()?)?, &[])? != Some(hash)
+    {
         return Err(io::Error::other(format!("{} has been modified", changed.path().display())));
     }
     // A blob that was deleted during the copy must not return.

@@ -40,6 +40,15 @@ impl Placed {
         Self { dir, record, is_writable: false, is_dirty: AtomicBool::new(false) }
     }
 
+    /// Treats a file of a release as placed, in its present state. Its data is unverified.
+    pub fn in_release(path: &Path, entry: u64) -> Option<Self> {
+        let found = path.symlink_metadata().ok().filter(Metadata::is_file)?;
+        let name = path.file_name()?.to_str()?.to_owned();
+        let record =
+            PlacedFile { name, size_bytes: found.len(), entry, inode: found.ino(), modified: modified(&found) };
+        Some(Self::stored(path.parent()?.into(), record))
+    }
+
     /// Returns the name of a new file for the `entry` whose data is at `start` in the blob.
     pub fn name_for(start: u64, entry: u64) -> String {
         format!("{start}-{entry}")

@@ -16,6 +16,8 @@ use grapevine_base::error_chain::explain;
 use grapevine_base::names::QualifiedName;
 use grapevine_base::shutdown::Tasks;
 use grapevine_base::transfer_policy::Follow;
+use grapevine_blob::directory;
+use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::deploy_report::Health;
 use grapevine_control::wire::status_message::{ToMachine, ToServer};
 use grapevine_control::wire::turn::Need;
@@ -32,7 +34,9 @@ use tokio::time::Instant;
 
 use crate::deploy::candidates::Candidates;
 use crate::deploy::definitions::{Reader, Sources};
+use crate::deploy::destination::Destination;
 use crate::deploy::error::DeployError;
+use crate::deploy::room::Room;
 use crate::deploy::sequence::host::{Outcome, Report, RoomRequest};
 use crate::deploy::status::Statuses;
 use crate::deploy::target::Target;
@@ -41,6 +45,8 @@ use crate::results::{ExportResults, Requests};
 mod candidates;
 #[doc(hidden)] // internal
 pub mod definitions;
+#[doc(hidden)] // internal
+pub mod destination;
 mod error;
 mod known;
 #[doc(hidden)] // internal
@@ -51,6 +57,8 @@ mod prune;
 #[doc(hidden)] // internal
 pub mod record;
 mod releases;
+mod repair;
+mod room;
 mod seeds;
 #[doc(hidden)] // internal
 pub mod sequence;
@@ -58,6 +66,7 @@ pub mod sequence;
 pub mod shared_paths;
 mod shared_review;
 mod slots;
+mod spare;
 mod status;
 mod symlinks;
 #[doc(hidden)] // internal
@@ -129,6 +138,7 @@ pub struct Deployer {
     /// Whether the catalogue is complete enough to tell that a name does not exist.
     has_caught_up: AtomicBool,
     disk_threads: Semaphore,
+    room: Arc<Room>,
     started: Instant,
     last_claim: AtomicU64,
     /// Announces every change of `statuses`.
@@ -146,6 +156,7 @@ impl Deployer {
         let known = options.data_dir.as_deref().map(known::load).unwrap_or_default();
         let (sources, definitions) = Sources::read_at_start(local, options.reader.as_deref(), &known);
         let deployer = Arc::new(Self {
+            room: Arc::new(Room::new(options.keep_free_bytes)),
             options,
             sources: sources.into(),
             candidates: Mutex::default(),
@@ -279,9 +290,22 @@ impl Deployer {
         }
     }
 
-    fn report_shared_problem(&self, index: usize, problem: Option<String>) {
+    /// Notes the blobs of a deployment that have been set aside. It is not done until they are back.
+    fn review_blobs(&self, index: usize) {
+        // Under the lock, so that the report of the next download comes later.
+        self.change(|candidates| {
+            let version = candidates.wanted(index).version;
+            let has_lost = candidates.review_blobs(index, |dir, content| !directory::path(dir, content).exists());
+            if let Some(lost) = version.filter(|_| has_lost && candidates.wanted(index).version.is_none()) {
+                self.results.publish_retry(&lost.update, true);
+            }
+            has_lost
+        });
+    }
+
+    fn report_problem(&self, index: usize, code: ConditionCode, problem: Option<String>) {
         let mut statuses = self.statuses.lock();
-        if statuses.set_shared_problem(index, problem) {
+        if statuses.set_problem(index, code, problem) {
             self.results.set_summary(statuses.summary());
         }
     }
@@ -305,21 +329,28 @@ impl Deployer {
         self.candidates.lock().downloaded(candidate, blob_dir);
     }
 
-    /// Makes the deployments of `update` delete their previous release if `bytes` fit only without it.
+    /// Deletes the spares, and makes the deployments of `update` delete their previous release if `bytes` fit only without
+    /// it.
     #[doc(hidden)] // internal
     pub fn request_room(&self, update: &FileUpdate, bytes: u64) {
+        self.room.request();
         self.candidates
             .lock()
             .request_room(update, RoomRequest { content: update.content, bytes, at_ms: self.now_ms() });
     }
 
-    /// Returns the directory for the large files of `update`, which is a version or a candidate, if it is deployed.
+    /// Returns where `update`, which is a version or a candidate, is deployed.
     #[doc(hidden)] // internal
-    pub fn placement(&self, update: &FileUpdate) -> Option<PathBuf> {
-        let deployments = self.candidates.lock().deployments_named(update);
+    pub fn destination(&self, update: &FileUpdate) -> Option<Destination> {
+        let candidates = self.candidates.lock();
+        let deployments = candidates.deployments_named(update);
+        let reserve_bytes = candidates.largest_bytes().max(update.size_bytes);
         let statuses = self.statuses.lock();
-        let mut slots = deployments.iter().filter_map(|index| statuses.slots.get(index));
-        slots.find(|slot| slot.target.removal.is_none()).map(|slot| releases::placed_root(&slot.target.deployment.path))
+        let targets = deployments.iter().filter_map(|index| statuses.slots.get(index)).map(|slot| &*slot.target);
+        targets
+            .filter(|it| it.removal.is_none())
+            .min_by_key(|it| !it.has_hard_links)
+            .map(|it| Destination::of(it, reserve_bytes))
     }
 
     async fn blocking<T: Send + 'static>(

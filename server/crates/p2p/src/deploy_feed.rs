@@ -1,10 +1,11 @@
 //! Feeds peers' catalogues and blobs to an [`Exporter`] or a [`Deployer`].
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use grapevine_base::transfer_policy::Follow;
 use grapevine_deploy::deploy::Deployer;
+use grapevine_deploy::deploy::destination::Destination;
 use grapevine_deploy::export::Exporter;
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::NodeEvent;
@@ -117,8 +118,8 @@ impl Observer for Deployer {
         self.merge_selected(follow.deployed_names(), entries);
     }
 
-    fn placement(&self, update: &FileUpdate) -> Option<PathBuf> {
-        Self::placement(self, update)
+    fn destination(&self, update: &FileUpdate) -> Option<Destination> {
+        Self::destination(self, update)
     }
 
     fn request_room(&self, update: &FileUpdate, bytes: u64) {

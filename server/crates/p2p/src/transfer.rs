@@ -48,6 +48,7 @@ mod delta;
 pub mod events;
 mod file_io;
 mod inventory;
+mod kept_releases;
 mod liveness;
 mod local_blob;
 pub(crate) mod mailbox;

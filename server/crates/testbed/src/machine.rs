@@ -1,6 +1,7 @@
 //! Starts a named peer with its labels and deployments, and waits until the server lists it as online.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use shared::wire::fleet::MachineState;
 
@@ -17,12 +18,13 @@ pub struct NewMachine<'a> {
     invite_flags: Vec<String>,
     flags: Vec<String>,
     variables: Variables,
+    disk: Option<PathBuf>,
 }
 
 impl Fleet {
     pub fn new_machine(&self, name: &str) -> NewMachine<'_> {
         let name = name.to_owned();
-        NewMachine { fleet: self, name, invite_flags: Vec::new(), flags: Vec::new(), variables: Vec::new() }
+        NewMachine { fleet: self, name, invite_flags: Vec::new(), flags: Vec::new(), variables: Vec::new(), disk: None }
     }
 }
 
@@ -34,6 +36,11 @@ impl NewMachine<'_> {
     /// Makes the peer read a configuration file, which the test can change later.
     pub fn config(self, path: &Path) -> Self {
         self.flags(&["--config", path.to_str().unwrap()])
+    }
+
+    /// Puts the data directory on the disk of the directory `disk`.
+    pub fn inside(self, disk: &Path) -> Self {
+        Self { disk: Some(disk.to_owned()), ..self }
     }
 
     /// Adds flags of `grapevine peer`.
@@ -61,9 +68,13 @@ impl NewMachine<'_> {
     }
 
     pub async fn start(self) -> Node {
-        let Self { fleet, name, invite_flags, flags, variables } = self;
+        let Self { fleet, name, invite_flags, flags, variables, disk } = self;
         let invite_flags: Vec<&str> = invite_flags.iter().map(String::as_str).collect();
-        let dir = if invite_flags.is_empty() { fleet.peer_dir() } else { fleet.enrol(&invite_flags) };
+        let mut dir = if invite_flags.is_empty() { fleet.peer_dir() } else { fleet.enrol(&invite_flags) };
+        if let Some(disk) = disk {
+            let enrolled = std::mem::replace(&mut dir, tempfile::tempdir_in(disk).unwrap());
+            assert!(Command::new("cp").arg("-aT").args([enrolled.path(), dir.path()]).status().unwrap().success());
+        }
         let mut args = vec!["--machine-name", &name];
         args.extend(fleet.contact_flags());
         args.extend(flags.iter().map(String::as_str));

@@ -210,6 +210,11 @@ impl Process {
         self.log.buffer.lock().lines.iter().filter(|line| line.contains(&text)).count()
     }
 
+    /// Returns the log so far.
+    pub fn lines(&self) -> Vec<String> {
+        self.log.buffer.lock().lines.clone()
+    }
+
     /// Suspends the process with SIGSTOP. Its connections stay open.
     pub fn freeze(&self) {
         kill_process(Pid::from_child(&self.child), Signal::STOP).unwrap();

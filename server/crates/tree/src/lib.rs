@@ -3,9 +3,12 @@
 #[doc(hidden)] // internal
 pub mod attributes;
 pub mod bulk_sync;
+#[doc(hidden)] // internal
+pub mod clones;
 pub mod direct;
 mod error;
 pub mod exclude;
+mod open_files;
 pub mod pack;
 mod released;
 pub mod remove;

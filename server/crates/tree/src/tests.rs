@@ -14,14 +14,20 @@ use std::time::UNIX_EPOCH;
 use grapevine_blob::Blob;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
+use shared::content::manifest::Manifest;
+use shared::content::scanner::Scanner;
+use shared::content::tree_index::TreeIndex;
+use shared::ids::ContentHash;
 use shared::wire::deployment::Attributes;
 use tempfile::{TempDir, tempdir};
 
 use crate::TreeError;
 use crate::pack::Source;
 use crate::remove::remove_tree;
-use crate::unpack::content::Content;
+use crate::unpack::content::{Content, Reuse};
 use crate::unpack::inventory::Inventory;
+use crate::unpack::kept::{Kept, is_intact};
+use crate::unpack::links::{self, Harm, Repaired, Sharer};
 use crate::unpack::{Plan, skeleton};
 
 fn write(root: &Path, path: impl AsRef<Path>, content: &[u8], mode: u32) {
@@ -277,13 +283,15 @@ proptest! {
     fn result_is_independent_of_the_skeleton(
         trees in proptest::array::uniform3(proptest::collection::vec(("[ab]-?(/[ab]){0,2}", 0..4_u8), 0..8)),
         is_stale: bool,
+        is_linked: bool,
     ) {
+        let reuse = if is_linked { Reuse::Link } else { Reuse::Copy };
         let [stale, published, source] = trees.map(|entries| tree_of(&entries));
         let [other, base, new] = [(); 3].map(|()| tempdir().unwrap());
         let unpack_into = |tree: &TempDir, base: Option<&Path>, destination: &TempDir| {
             let blob = blob_of(tree.path());
             let plan = Plan::new(&blob, "".as_ref(), base, Attributes::default()).unwrap();
-            plan.unpack_cloning(destination.path()).unwrap().0.listing().unwrap().clone()
+            plan.unpack_release(destination.path(), reuse).unwrap()
         };
         let listings = [unpack_into(&published, None, &base), unpack_into(&stale, None, &other)];
         let linked = if is_stale { &other } else { &base };
@@ -301,39 +309,68 @@ fn blob_of(root: &Path) -> File {
     blob
 }
 
+fn content_of(root: &Path) -> Content {
+    Content::new(Blob::plain(blob_of(root)).unwrap(), "".as_ref(), Attributes::default()).unwrap()
+}
+
+/// Unpacks `source` into `dir` as a release.
+fn release(source: &Path, base: Option<&Path>, dir: &TempDir, reuse: Reuse) -> Kept {
+    let listing = Plan::with_index(content_of(source), base, None).unwrap().unpack_release(dir.path(), reuse).unwrap();
+    let mut scanner = Scanner::default();
+    scanner.push(&pack(source)).unwrap();
+    let scanned = scanner.finish(ContentHash([0; 32])).unwrap();
+    let manifest = Manifest::from_bytes(scanned.name, &scanned.bytes).unwrap();
+    Kept { dir: dir.path().to_owned(), index: TreeIndex { manifest, listing } }
+}
+
 #[test]
-fn writes_to_a_new_tree_do_not_last_in_the_earlier_one() {
+fn writes_through_hard_links_are_undone_by_replacement() {
     let source = varied_tree();
-    let blob = blob_of(source.path());
-    let earlier = unpack(&pack(source.path()), None);
-    let new = tempdir().unwrap();
-    let plan = Plan::new(&blob, "".as_ref(), Some(earlier.path()), Attributes::default()).unwrap();
-    let (content, links) = plan.unpack_cloning(new.path()).unwrap();
-    assert_eq!(snapshot(new.path()), snapshot(source.path()));
+    let [earlier, new, scratch] = [(); 3].map(|()| tempdir().unwrap());
+    let victim = release(source.path(), None, &earlier, Reuse::Link);
+    let culprit = release(source.path(), Some(earlier.path()), &new, Reuse::Link);
     write(new.path(), "bin/run.sh", b"edited", 0o755);
+    fs::remove_file(new.path().join("bin/run.sh")).unwrap();
     fs::set_permissions(new.path().join("bin.txt"), Permissions::from_mode(0o666)).unwrap();
     write(new.path(), ".hidden", b"was empty", 0o644);
     fs::remove_file(new.path().join("x".repeat(100))).unwrap();
-    let inode = || earlier.path().join("bin/run.sh").metadata().unwrap().ino();
-    let before = inode();
-    let displaced = tempdir().unwrap();
-    for path in links.restore(&content, [earlier.path(), new.path(), displaced.path()]).unwrap() {
-        assert_eq!(fs::read(displaced.path().join(&path)).unwrap(), fs::read(new.path().join(path)).unwrap());
-    }
-    assert_eq!(inode(), before, "an open file must stay in use");
+    let opened = File::open(earlier.path().join("bin/run.sh")).unwrap();
+    let damage = links::find_damage(&victim, &culprit);
+    let mut repaired = Repaired::new();
+    let dirs = [earlier.path(), scratch.path()];
+    links::repair(dirs, &damage, &content_of(source.path()), Sharer::Stays, |_| Ok(()), &mut repaired).unwrap();
+    let harms: Vec<_> = repaired.iter().map(|(path, (harm, _))| (path.as_slice(), *harm)).collect();
+    assert_eq!(harms, [(&b"bin.txt"[..], Harm::Metadata), (b"bin/run.sh", Harm::Data)]);
     assert_eq!(snapshot(earlier.path()), snapshot(source.path()));
-    assert_eq!(fs::read(new.path().join("bin/run.sh")).unwrap(), b"edited");
+    assert!(is_intact(&links::restamp(&victim.index.listing, &repaired), earlier.path(), &[""; 0]));
+    assert_eq!(std::io::read_to_string(opened).unwrap(), "edited");
+}
+
+#[test]
+fn kept_tree_yields_its_archive_in_pieces_of_any_size() {
+    let source = varied_tree();
+    let archive = pack(source.path());
+    let dir = tempdir().unwrap();
+    let kept = release(source.path(), None, &dir, Reuse::Copy);
+    for (len, step) in [(1, 1), (511, 1), (512, 2), (700, 3), (archive.len(), 1)] {
+        let mut reader = kept.reader();
+        for (number, piece) in archive.chunks(len).enumerate().step_by(step) {
+            let mut buffer = vec![1; piece.len()];
+            reader.read_at(&mut buffer, (number * len) as u64);
+            assert!(buffer == piece, "piece {number} of {len} bytes");
+        }
+    }
 }
 
 #[test]
 fn inventory_finds_changes_to_published_entries_only() {
     let source = varied_tree();
-    let blob = blob_of(source.path());
-    let content = Content::new(Blob::plain(blob).unwrap(), "".as_ref(), Attributes::default()).unwrap();
-    let tree = unpack(&pack(source.path()), None);
+    let content = content_of(source.path());
+    let tree = tempdir().unwrap();
+    let listing = release(source.path(), None, &tree, Reuse::Copy).index.listing;
     let root = tree.path();
     write(root, ".hidden", b"written by a check", 0o644);
-    let mut inventory = Inventory::from_bytes(Inventory::take(&content, root).unwrap().as_bytes());
+    let mut inventory = Inventory::from_bytes(Inventory::take(&listing, root).as_bytes());
     write(root, "added", b"", 0o644);
     write(root, "bin.txt", &[7; 512], 0o600);
     assert_eq!(inventory.compare(&content, root, &[""; 0]).unwrap(), None);

@@ -8,18 +8,16 @@ use std::fs::File;
 use std::ops::Range;
 use std::path::Path;
 
-use grapevine_blob::Blob;
-use rustix::fs::{Stat, fstat};
-use rustix::process::{getegid, geteuid};
+use grapevine_blob::{Blob, placed};
+use rustix::fs::{Stat, fstat, ioctl_ficlone};
 use shared::content::sharing::{Match, Matches};
 use shared::content::tree_index::{Listed, Listing, Stamp, TreeIndex};
 use shared::wire::deployment::Attributes;
-use shared::wire::directory::{DirectoryError, Kind};
+use shared::wire::directory::{DirectoryError, Entry, Kind};
 
 use crate::error::TreeError;
 use crate::unpack::base::{Base, has_metadata};
-use crate::unpack::content::Content;
-use crate::unpack::links::Links;
+use crate::unpack::content::{Content, Reuse};
 use crate::unpack::writer::Writer;
 
 mod base;
@@ -28,9 +26,13 @@ pub mod content;
 #[doc(hidden)]
 pub mod inventory;
 #[doc(hidden)]
+pub mod kept;
+#[doc(hidden)]
 pub mod links;
 #[doc(hidden)]
 pub mod skeleton;
+#[doc(hidden)]
+pub mod spare;
 mod stamp;
 mod writer;
 
@@ -46,9 +48,19 @@ pub struct Plan<'a> {
     listing: Listing,
     /// Number of entries without such a file.
     changed: usize,
-    unchanged: usize,
     pub(crate) is_in_base: bool,
-    needed_bytes: u64,
+    cost: Cost,
+}
+
+/// The disk space of a new tree. Internal.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Cost {
+    /// Of the entries that must be written.
+    pub written_bytes: u64,
+    /// Of the files that exist already, if they are copied.
+    pub reused_bytes: u64,
+    pub has_large_file: bool,
 }
 
 /// Fills a new tree.
@@ -56,9 +68,10 @@ struct Unpacking<'a> {
     writer: Writer<'a>,
     earlier: Base,
     owner: Attributes,
-    is_isolated: bool,
+    reuse: Reuse,
+    /// Whether other programs may write to the tree.
+    is_release: bool,
     may_clone: bool,
-    links: Links,
 }
 
 impl<'a> Plan<'a> {
@@ -86,17 +99,16 @@ impl<'a> Plan<'a> {
         let known = index.zip(content.blob.manifest());
         let known = known.map(|(index, manifest)| (Matches::between(manifest, &index.manifest), index.listing));
         let (matches, before) = known.unwrap_or_default();
-        let owner = owner_of_new_files(content.attributes);
+        let owner = content.owner();
         let mut earlier = Base::open(base);
         let mut listing = Listing::default();
         let mut changed = 0;
-        let mut unchanged = 0;
         let mut is_in_base = true;
-        let mut needed_bytes = 0;
+        let mut cost = Cost::default();
         content.visit_beside(&before, &matches, |mut listed, before| {
-            let entry = &listed.entry;
+            let entry = &content.masked(&listed.entry);
             earlier.advance(entry);
-            let before = before.filter(|before| before.entry == *entry);
+            let before = before.filter(|before| before.entry == listed.entry);
             let is_repeated = |part: Range<u64>| {
                 let moved = |before: &Listed| Match {
                     to: listed.offset + part.start,
@@ -107,9 +119,11 @@ impl<'a> Plan<'a> {
             };
             let recorded = before.as_ref().and_then(|before| before.stamp);
             let is_proven = |stamp, part| recorded == Some(stamp) && is_repeated(part);
+            let is_large = entry.size_bytes() >= placed::MIN_BYTES;
+            // The stamp is compared with the file when that is reused. A large one is worth reading if it was touched.
+            let may_hold = |stamp| !is_large || earlier.stat(entry).is_some_and(|found| stamp::of(&found) == stamp);
             let stamp = match entry.kind {
-                // The stamp is compared with the file when that is reused.
-                Kind::File { size_bytes } if recorded.is_some() && is_repeated(0..size_bytes) => recorded,
+                Kind::File { size_bytes } if recorded.is_some_and(may_hold) && is_repeated(0..size_bytes) => recorded,
                 Kind::File { .. } => earlier.same_file(entry, owner, &content.blob, listed.offset, is_proven),
                 Kind::Directory | Kind::Symlink { .. } => None,
             };
@@ -117,18 +131,18 @@ impl<'a> Plan<'a> {
                 Kind::File { .. } => stamp.is_some(),
                 Kind::Directory | Kind::Symlink { .. } => entry.depth() == 0 || earlier.modified(entry).is_some(),
             };
-            if stamp.is_none() {
-                changed += 1;
-                let placed = content.available_file(&listed, || earlier.modified(entry));
-                let size_bytes = if placed.is_some() { 0 } else { entry.size_bytes() };
-                needed_bytes += size_bytes.max(1).next_multiple_of(BLOCK_BYTES);
-            }
-            unchanged += usize::from(stamp.is_some());
+            changed += usize::from(stamp.is_none());
+            let is_placed = || content.available_file(&listed, || earlier.modified(entry)).is_some();
+            let exists = (stamp.is_some() && !content.is_copied(entry)) || is_placed();
+            let size_bytes = entry.size_bytes().max(1).next_multiple_of(BLOCK_BYTES);
+            cost.reused_bytes += if exists { size_bytes } else { 0 };
+            cost.written_bytes += if exists { 0 } else { size_bytes };
+            cost.has_large_file |= is_large;
             listed.stamp = stamp;
             listing.push(&listed);
             Ok(())
         })?;
-        Ok(Self { content, base, listing, changed, unchanged, is_in_base, needed_bytes })
+        Ok(Self { content, base, listing, changed, is_in_base, cost })
     }
 
     pub fn is_directory(&self) -> bool {
@@ -137,7 +151,13 @@ impl<'a> Plan<'a> {
 
     /// Estimates the disk space that [`Self::unpack`] uses.
     pub fn needed_bytes(&self) -> u64 {
-        self.needed_bytes
+        self.cost.written_bytes
+    }
+
+    /// Internal.
+    #[doc(hidden)]
+    pub fn cost(&self) -> Cost {
+        self.cost
     }
 
     /// Fills the empty directory `destination` and syncs it. Unchanged files become hard links, which keep their
@@ -146,43 +166,42 @@ impl<'a> Plan<'a> {
     /// # Errors
     /// Fails on an I/O error. The caller must then remove `destination`.
     pub fn unpack(&self, destination: &Path) -> Result<(), TreeError> {
-        self.write(destination, false).map(drop)
+        self.write(destination, Reuse::Link, false).map(drop)
     }
 
-    /// Like [`Self::unpack`], for a tree that other programs may write to. Unchanged files are clones where the file
-    /// system supports them. `destination` may be a [`skeleton`], whose other entries are deleted. Returns the content with
-    /// the new tree's listing, and the files that are hard links. Internal.
+    /// Like [`Self::unpack`], for a tree that other programs may write to. `destination` may be a [`skeleton`] or a
+    /// [`spare`] of the earlier tree, whose other entries are deleted. Returns the new tree's listing. Internal.
     ///
     /// # Errors
     /// Fails like [`Self::unpack`].
     #[doc(hidden)]
-    pub fn unpack_cloning(self, destination: &Path) -> Result<(Content, Links), TreeError> {
-        let (listing, links) = self.write(destination, true)?;
-        Ok((Content { listing: Some(listing), ..self.content }, links))
+    pub fn unpack_release(self, destination: &Path, reuse: Reuse) -> Result<Listing, TreeError> {
+        self.write(destination, reuse, true)
     }
 
-    fn write(&self, destination: &Path, is_isolated: bool) -> Result<(Listing, Links), TreeError> {
+    fn write(&self, destination: &Path, reuse: Reuse, is_release: bool) -> Result<Listing, TreeError> {
         let writer = Writer::open(destination, self.content.attributes, self.changed)?;
         let mut unpacking = Unpacking {
-            writer: if is_isolated { writer.over_skeleton()? } else { writer },
+            writer: if is_release { writer.over_skeleton()? } else { writer },
             earlier: Base::open(self.base),
-            owner: owner_of_new_files(self.content.attributes),
-            is_isolated,
-            may_clone: is_isolated,
-            links: Links::with_capacity(self.unchanged),
+            owner: self.content.owner(),
+            reuse,
+            is_release,
+            may_clone: reuse == Reuse::Copy,
         };
         let mut listing = Listing::default();
-        for (position, mut listed) in self.listing.entries().enumerate() {
-            listed.stamp = Some(unpacking.add(position, &listed, &self.content)?);
+        for mut listed in self.listing.entries() {
+            let masked = Listed { entry: self.content.masked(&listed.entry).into_owned(), ..listed };
+            listed.stamp = Some(unpacking.add(&masked, &self.content)?);
             listing.push(&listed);
         }
-        unpacking.writer.finish().map(|()| (listing, unpacking.links))
+        unpacking.writer.finish().map(|()| listing)
     }
 }
 
 impl Unpacking<'_> {
     /// Creates an entry and returns its stamp.
-    fn add(&mut self, position: usize, listed: &Listed, content: &Content) -> Result<Stamp, TreeError> {
+    fn add(&mut self, listed: &Listed, content: &Content) -> Result<Stamp, TreeError> {
         let entry = &listed.entry;
         self.earlier.advance(entry);
         self.writer.leave_until(entry.depth())?;
@@ -190,85 +209,66 @@ impl Unpacking<'_> {
             return self.writer.directory(entry).map(|()| stamp::of_directory());
         }
         if self.writer.take_leftover(entry)
-            && let Some(stamp) = self.confirm_link(position, listed, content)?
+            && let Some(stamp) = self.confirm(listed, content)?
         {
             return Ok(stamp);
         }
-        if let Some(stamp) = self.reuse(position, listed, content)? {
+        if let Some(stamp) = self.reuse(listed, content)? {
             return Ok(stamp);
         }
         match &entry.kind {
             Kind::Symlink { target } => self.writer.symlink(entry, target)?,
-            Kind::File { .. } | Kind::Directory => self.write_file(listed, content)?,
+            Kind::File { .. } | Kind::Directory => {
+                self.writer.new_file(listed, content, self.earlier.modified(entry), self.reuse)?;
+            }
         }
         Ok(stamp::of(&self.writer.stat(entry)?))
     }
 
-    fn write_file(&self, listed: &Listed, content: &Content) -> Result<(), TreeError> {
-        let entry = &listed.entry;
-        let replaced = self.earlier.modified(entry);
-        if let Some(placed) = content.available_file(listed, || replaced) {
-            if !placed.is_recent() {
-                content.blob.verify(listed.offset..listed.offset + entry.size_bytes()).map_err(DirectoryError::Io)?;
-            }
-            if self.writer.adopt(entry, placed, replaced)? {
-                return Ok(());
-            }
-        }
-        let file = self.writer.copy_file(entry, &content.blob, listed.offset)?;
-        self.writer.complete_new(entry, &file, replaced)
+    fn may_link(&self, entry: &Entry, content: &Content) -> bool {
+        // An empty file is often a log or a database, and sharing it saves nothing.
+        self.reuse == Reuse::Link && !(self.is_release && (entry.size_bytes() == 0 || content.is_copied(entry)))
     }
 
-    /// Clones or links the earlier tree's file if it still has the planned stamp. Returns the stamp of the new entry.
-    fn reuse(&mut self, position: usize, listed: &Listed, content: &Content) -> Result<Option<Stamp>, TreeError> {
+    /// Links, clones or copies an unchanged file, if the earlier tree's still has the planned stamp. The new entry has the
+    /// same modification time. Returns its stamp.
+    fn reuse(&mut self, listed: &Listed, content: &Content) -> Result<Option<Stamp>, TreeError> {
         let entry = &listed.entry;
         let Some(planned) = listed.stamp else { return Ok(None) };
-        let owner = self.owner;
-        let is_intact = |found: &Stat| stamp::of(found) == planned && has_metadata(found, entry, owner);
-        // An empty file is often a log or a database, and sharing it saves nothing.
-        let is_separate = self.is_isolated && entry.size_bytes() == 0;
-        if self.may_clone || is_separate {
-            let original =
-                self.earlier.open_file(entry).filter(|file| fstat(file).is_ok_and(|found| is_intact(&found)));
-            let Some(original) = original else { return Ok(None) };
-            self.may_clone = self.may_clone && self.writer.clone_file(entry, &original)?;
-            if is_separate && !self.may_clone {
-                self.writer.empty_file(entry, &original)?;
-            }
-            if self.may_clone || is_separate {
-                return Ok(Some(stamp::of(&self.writer.stat(entry)?)));
-            }
+        if self.may_link(entry, content) {
+            let is_linked = self.earlier.parent(entry).is_some_and(|dir| self.writer.hard_link(entry, dir));
+            return if is_linked { self.confirm(listed, content) } else { Ok(None) };
         }
-        if !self.earlier.parent(entry).is_some_and(|dir| self.writer.hard_link(entry, dir)) {
-            return Ok(None);
+        let is_intact = |found: &Stat| stamp::of(found) == planned && has_metadata(found, entry, self.owner);
+        let Some(found) = self.earlier.stat(entry).filter(is_intact) else { return Ok(None) };
+        let original = self.may_clone.then(|| self.earlier.open_file(entry)).flatten();
+        let original = original.filter(|file| fstat(file).is_ok_and(|found| is_intact(&found)));
+        let file = self.writer.create(entry)?;
+        let is_cloned = original.as_ref().is_some_and(|original| ioctl_ficlone(&file, original).is_ok());
+        self.may_clone &= is_cloned || original.is_none();
+        if !is_cloned {
+            self.writer.copy(entry, &content.blob, listed.offset, &file)?;
         }
-        self.confirm_link(position, listed, content)
+        self.writer.complete_like(entry, &file, &found)?;
+        Ok(Some(stamp::of(&self.writer.stat(entry)?)))
     }
 
-    /// Keeps the new tree's entry if it is the planned file of the earlier tree, and deletes it otherwise.
-    fn confirm_link(
-        &mut self,
-        position: usize,
-        listed: &Listed,
-        content: &Content,
-    ) -> Result<Option<Stamp>, TreeError> {
+    /// Keeps the new tree's entry if it is the planned file of the earlier tree, or the spare's copy of that file. Deletes
+    /// it otherwise.
+    fn confirm(&self, listed: &Listed, content: &Content) -> Result<Option<Stamp>, TreeError> {
         let entry = &listed.entry;
-        let linked = self.writer.stat(entry)?;
-        let is_planned = listed.stamp == Some(stamp::of(&linked)) && has_metadata(&linked, entry, self.owner);
-        // After a repair, the blob has a copy of its own. Taking that leaves one copy once the earlier tree is deleted.
-        if !is_planned || content.available_file(listed, || self.earlier.modified(entry)).is_some() {
-            return self.writer.remove(entry).map(|()| None);
+        let found = self.writer.stat(entry)?;
+        let is_planned = |file: &Stat| listed.stamp == Some(stamp::of(file));
+        let is_right = if self.may_link(entry, content) {
+            // After a repair, the blob has a copy of its own. Taking that leaves one copy once the earlier tree is deleted.
+            is_planned(&found) && content.available_file(listed, || self.earlier.modified(entry)).is_none()
+        } else {
+            let is_original = |file: Stat| is_planned(&file) && stamp::modified(&file) == stamp::modified(&found);
+            found.st_nlink == 1 && self.earlier.stat(entry).is_some_and(is_original)
+        };
+        if is_right && has_metadata(&found, entry, self.owner) {
+            return Ok(Some(stamp::of(&found)));
         }
-        self.links.record(position, &linked);
-        Ok(listed.stamp)
-    }
-}
-
-/// A reused file must have the owner that a new one would get.
-fn owner_of_new_files(attributes: Attributes) -> Attributes {
-    Attributes {
-        uid: attributes.uid.or(Some(geteuid().as_raw())),
-        gid: attributes.gid.or(Some(getegid().as_raw())),
-        mode: None,
+        self.writer.remove(entry).map(|()| None)
     }
 }

@@ -11,7 +11,7 @@ use super::{Commands, Fleet, Reader, boolean, field, flag_value, items, refuse_r
 
 const KEYS: &str = "name, labels, reload, health, drain, undrain, stop, policy, canary, timeout, removed and deploy";
 const DEPLOYMENT_KEYS: &str =
-    "name, path, after, check, reload, shared, owner, group and mode; the others belong to the service";
+    "name, path, after, check, reload, shared, hard-links, owner, group and mode; the others belong to the service";
 const POLICY_KEYS: &str = "stages, max-parallel, max-failures, soak and one-zone-at-a-time";
 
 /// The deployments of one service.

@@ -20,7 +20,7 @@ use shared::wire::rest::FileOut;
 
 use crate::content::random_bytes;
 use crate::small_changes::serving::serves;
-use crate::small_changes::{archive, assert_live, deploying_peer, edit_in_place, files_in, stored_bytes, write_site};
+use crate::small_changes::{archive, assert_live, edit_in_place, files_in, linking_peer, stored_bytes, write_site};
 
 /// The value of `--keep-versions`.
 pub(crate) const KEPT: &str = "3";
@@ -56,7 +56,7 @@ impl Kinds {
 pub(crate) async fn run(fleet: &mut Fleet, other: Option<&Fleet>, wait_for_space: impl AsyncFn(u64)) {
     let mut rng = Rng::from_seed(std::env::var("GRAPEVINE_SEED").map_or(1, |seed| seed.parse().unwrap()));
     let workspace = Workspace::new(fleet);
-    let mut peer = deploying_peer(fleet, &workspace, &[]).await;
+    let mut peer = linking_peer(fleet, &workspace, &[]).await;
     write_site(&workspace, 3 << 20);
     workspace.write(&format!("site/{PLACED}"), random_bytes(0, usize::try_from(PLACED_BYTES).unwrap()));
     let mut hashes = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! A peer stores a large file once, in its release, and survives what services do to it.
+//! With `hard-links`, a peer stores a large file once, in its release, and survives what services do to it.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
@@ -13,13 +13,11 @@ use grapevine_testbed::wait::eventually;
 use shared::ids::ContentHash;
 use shared::wire::fleet::MachineState;
 use shared::wire::layout::Layout;
-use shared::wire::receipts::ReceiptsOut;
-use shared::wire::rest::FileOut;
 
 use crate::content::random_bytes;
 use crate::small_changes::serving::serves;
 use crate::small_changes::{
-    MIB, archive, assert_live, deploying_peer, edit_in_place, files_in, site_deployment, stored_bytes, write_site,
+    MIB, archive, assert_live, edit_in_place, files_in, linked_deployment, linking_peer, stored_bytes, write_site,
 };
 use crate::support::disk::small_disk;
 
@@ -55,7 +53,7 @@ fn is_edited(file: &File) -> bool {
 async fn large_files_are_stored_once_through_versions_candidates_and_rollbacks() {
     let fleet = Fleet::cluster(0, &[]);
     let workspace = Workspace::new(&fleet);
-    let mut peer = deploying_peer(&fleet, &workspace, &["--disk-quota", "40MiB"]).await;
+    let mut peer = linking_peer(&fleet, &workspace, &["--disk-quota", "40MiB"]).await;
     write_site(&workspace, LARGE);
     workspace.run("push site --wait 1m");
     wait_for_one_copy(&peer, &workspace).await;
@@ -84,10 +82,10 @@ async fn large_files_are_stored_once_through_versions_candidates_and_rollbacks()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn edit_is_drift_and_outlives_the_scrub_and_a_repair() {
+async fn edit_is_drift_and_outlives_the_repair_of_the_blob() {
     let fleet = Fleet::cluster(0, &[]);
     let workspace = Workspace::new(&fleet);
-    let mut peer = deploying_peer(&fleet, &workspace, &["--scrub-interval", "1s", "--scrub-limit", "1GiB"]).await;
+    let mut peer = linking_peer(&fleet, &workspace, &["--scrub-interval", "1s", "--scrub-limit", "1GiB"]).await;
     write_site(&workspace, LARGE);
     workspace.run("push site --wait 1m");
     let content = archive(&workspace.path("site"));
@@ -101,17 +99,8 @@ async fn edit_is_drift_and_outlives_the_scrub_and_a_repair() {
     peer.restart();
     let drift = "alice/site has 1 file modified or deleted locally (large/a)";
     eventually("drift is reported", async || workspace.run("machines").contains(drift)).await;
-    peer.process().wait_for_log("finished scrubbing the stored blobs corrupt=0");
-    assert!(!serves(&fleet, &peer, &content).await);
-
-    let file = fleet.get::<Vec<FileOut>>("/names?name=site").await.remove(0);
-    let has_receipt = async || {
-        let issued: ReceiptsOut = fleet.get(&format!("/files/{}/receipts", file.id)).await;
-        issued.receipts.len() == 2
-    };
-    eventually("a request for a receipt has caused a repair", has_receipt).await;
-    assert!(serves(&fleet, &peer, &content).await && is_edited(&edited));
-    peer.process().wait_for_log("was modified through its release");
+    eventually("the blob has a file of its own", async || serves(&fleet, &peer, &content).await).await;
+    assert!(is_edited(&File::open(workspace.path("live/large/a")).unwrap()));
 
     workspace.run("push site --wait 1m");
     assert_live(&workspace);
@@ -122,7 +111,7 @@ async fn edit_is_drift_and_outlives_the_scrub_and_a_repair() {
 async fn silent_damage_is_not_served_and_is_repaired() {
     let fleet = Fleet::cluster(0, &[]);
     let workspace = Workspace::new(&fleet);
-    let mut peer = deploying_peer(&fleet, &workspace, &[]).await;
+    let mut peer = linking_peer(&fleet, &workspace, &[]).await;
     write_site(&workspace, LARGE);
     workspace.run("push site --wait 1m");
     let content = archive(&workspace.path("site"));
@@ -139,7 +128,12 @@ async fn confidential_single_file_on_another_mount_is_repaired_by_a_push() {
     let workspace = Workspace::new(&fleet);
     let disk = tempfile::tempdir_in("/dev/shm").unwrap();
     let live = disk.path().join("live");
-    let peer = fleet.new_machine("web").labels("role=gpu").deploy(&Deployment::new("alice/model", &live)).start().await;
+    let peer = fleet
+        .new_machine("web")
+        .labels("role=gpu")
+        .deploy(&Deployment::new("alice/model", &live).with("hard-links", true))
+        .start()
+        .await;
     let model = random_bytes(1, LARGE);
     workspace.write("model", &model);
     workspace.run("push model --readers role=gpu --wait 1m");
@@ -159,7 +153,7 @@ async fn failing_check_cannot_change_a_large_file_of_the_live_release() {
     let fleet = Fleet::cluster(0, &[]);
     let workspace = Workspace::new(&fleet);
     let check = "test ! -e bad || { echo x >large/a; chmod 600 large/b; false; }";
-    let peer = fleet.new_machine("web").deploy(&site_deployment(&workspace).shell("check", check)).start().await;
+    let peer = fleet.new_machine("web").deploy(&linked_deployment(&workspace).shell("check", check)).start().await;
     write_site(&workspace, LARGE);
     workspace.run("push site --wait 1m");
     workspace.run("policy site --soak 0");
@@ -167,6 +161,7 @@ async fn failing_check_cannot_change_a_large_file_of_the_live_release() {
     let report = workspace.expect(1, "push site --wait 1m").stdout;
     assert!(report.contains("check"), "{report}");
     fs::remove_file(workspace.path("site/bad")).unwrap();
+    peer.process().wait_for_log("restored 2 files");
     assert_live(&workspace);
 
     workspace.write("site/good", "");
@@ -181,7 +176,7 @@ async fn killed_download_resumes_in_its_placed_files_and_a_lost_data_directory_l
     let workspace = Workspace::new(&fleet);
     workspace.write("site/large", random_bytes(1, LARGE));
     workspace.run("push site");
-    let mut peer = deploying_peer(&fleet, &workspace, &["--download-limit=3MiB"]).await;
+    let mut peer = linking_peer(&fleet, &workspace, &["--download-limit=3MiB"]).await;
     let placed = || files_in(&workspace.path(".live.blobs"));
     eventually("half has arrived", async || placed().values().any(|(_, bytes)| *bytes > 5 * MIB)).await;
     assert!(stored_bytes(peer.dir()) < MIB);
@@ -217,7 +212,8 @@ async fn fill_disk_for_two_copies(policy: Option<&str>) {
     let fleet = Fleet::open(0, &[]);
     let workspace = Workspace::new(&fleet);
     let live = disk.join("live");
-    let flags = ["--peer", &fleet.server.addr, "--deploy", &format!("alice/model={}", live.display())];
+    let deployment = Deployment::new("alice/model", &live).with("hard-links", true);
+    let flags = ["--peer", &fleet.server.addr, &deployment.flag()];
     let peer = Node::peer(tempfile::tempdir_in(&disk).unwrap(), "web", &flags);
     fleet.wait_for_machine("web", MachineState::Online).await;
     workspace.write("model", random_bytes(0, LARGE));
@@ -240,7 +236,7 @@ async fn fill_disk_for_two_copies(policy: Option<&str>) {
 async fn appending_keeps_a_local_edit_of_the_previous_version_out_of_the_copy() {
     let fleet = Fleet::cluster(0, &[]);
     let workspace = Workspace::new(&fleet);
-    let peer = deploying_peer(&fleet, &workspace, &[]).await;
+    let peer = linking_peer(&fleet, &workspace, &[]).await;
     // Large enough for direct I/O.
     let mut content = random_bytes(1, 33 << 20);
     workspace.write("site/large", &content);
@@ -258,7 +254,7 @@ async fn appending_keeps_a_local_edit_of_the_previous_version_out_of_the_copy() 
 async fn old_placed_file_is_verified_before_a_release_takes_it() {
     let fleet = Fleet::cluster(0, &[]);
     let workspace = Workspace::new(&fleet);
-    let mut peer = deploying_peer(&fleet, &workspace, &[]).await;
+    let mut peer = linking_peer(&fleet, &workspace, &[]).await;
     workspace.run("machines hold web");
     workspace.write("site/large", random_bytes(1, LARGE));
     workspace.run("push site");
@@ -283,11 +279,73 @@ async fn old_placed_file_is_verified_before_a_release_takes_it() {
 async fn writing_to_a_large_shared_file_leaves_the_blob_intact() {
     let fleet = Fleet::cluster(0, &[]);
     let workspace = Workspace::new(&fleet);
-    let peer = fleet.new_machine("web").deploy(&site_deployment(&workspace).with("shared", ["data"])).start().await;
+    let peer = fleet.new_machine("web").deploy(&linked_deployment(&workspace).with("shared", ["data"])).start().await;
     workspace.write("site/data/app.db", random_bytes(1, LARGE));
     workspace.run("push site --wait 1m");
     edit(&workspace, "live/data/app.db");
     assert!(serves(&fleet, &peer, &archive(&workspace.path("site"))).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn touched_file_is_still_stored_once() {
+    let fleet = Fleet::cluster(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    let peer = linking_peer(&fleet, &workspace, &[]).await;
+    write_site(&workspace, LARGE);
+    workspace.run("push site --wait 1m");
+    let touched = File::open(workspace.path("live/large/a")).unwrap();
+    touched.set_modified(UNIX_EPOCH).unwrap();
+    workspace.write("site/new", "new");
+    workspace.run("push site --wait 1m");
+    assert_eq!(workspace.path("live/large/a").metadata().unwrap().ino(), touched.metadata().unwrap().ino());
+    wait_for_one_copy(&peer, &workspace).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_files_need_no_room_in_the_data_directory() {
+    let Some(disk) = small_disk(16) else { return };
+    let fleet = Fleet::open(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    let flags = ["--peer", &fleet.server.addr, &linked_deployment(&workspace).flag()];
+    let _peer = Node::peer(tempfile::tempdir_in(&disk).unwrap(), "web", &flags);
+    fleet.wait_for_machine("web", MachineState::Online).await;
+    for seed in [1, 3] {
+        workspace.write("site/a", random_bytes(seed, 2 * LARGE));
+        workspace.write("site/b", random_bytes(seed + 1, LARGE));
+        workspace.run("push site --wait 1m");
+        assert_live(&workspace);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damage_is_repaired_by_replacement_however_long_that_takes() {
+    let mut fleet = Fleet::cluster(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    let log = workspace.path("loaded");
+    let reload = format!("if test -e bad; then echo converted >large/a; fi; wc -c <large/a >>{}", log.display());
+    let deployment = linked_deployment(&workspace).shell("reload", &reload).with("timeout", "1s");
+    let mut peer = fleet.new_machine("web").deploy(&deployment).flags(&["--download-limit=4MiB"]).start().await;
+    workspace.write("site/large/a", random_bytes(1, LARGE));
+    workspace.run("push site --wait 1m");
+    let first = workspace.path("live").canonicalize().unwrap();
+    let opened = File::open(workspace.path("live/large/a")).unwrap();
+    workspace.run("policy site --soak 1h");
+    workspace.write("site/bad", "");
+    workspace.run("push site");
+    eventually("the candidate has written", async || workspace.read("loaded").ends_with("\n10\n")).await;
+    workspace.run("rollout abort site");
+    eventually("the machine has reverted", async || workspace.read("loaded").ends_with("\n10\n10\n")).await;
+    fleet.server.kill();
+    peer.kill();
+    peer.restart();
+    fleet.server.restart();
+    fleet.wait_for_machine("web", MachineState::Online).await;
+    let is_reloaded = async || workspace.read("loaded").ends_with(&format!("\n10\n{LARGE}\n"));
+    eventually("the service has the published file", is_reloaded).await;
+    fs::remove_file(workspace.path("site/bad")).unwrap();
+    assert_live(&workspace);
+    assert_eq!(opened.metadata().unwrap().len(), 10, "the file was rewritten in place");
+    assert_eq!(fs::read(first.with_extension("displaced").join("large/a")).unwrap(), b"converted\n");
 }
 
 fn hash_of(workspace: &Workspace) -> ContentHash {

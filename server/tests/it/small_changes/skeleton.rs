@@ -1,40 +1,26 @@
-//! A peer links the files of a large release for its successor in advance.
+//! With `hard-links`, a peer links the files of a large release for its successor in advance.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
 
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::Fleet;
-use grapevine_testbed::wait::eventually;
 use shared::wire::fleet::MachineState;
 
-use crate::small_changes::{assert_live, site_deployment};
-
-/// Waits until only the live release has a skeleton, which has its last file.
-async fn wait_for_skeleton(workspace: &Workspace) -> PathBuf {
-    let expected = workspace.path("live").canonicalize().unwrap().with_extension("next");
-    let skeletons = || {
-        let paths = fs::read_dir(workspace.path(".live.releases")).unwrap().map(|entry| entry.unwrap().path());
-        paths.filter(|path| path.extension().is_some_and(|it| it == "next")).collect::<Vec<_>>()
-    };
-    let is_ready = async || skeletons() == [expected.clone()] && expected.join("last").exists();
-    eventually("the skeleton is complete", is_ready).await;
-    expected
-}
+use crate::small_changes::{assert_live, linked_deployment, wait_for_spare};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn skeleton_follows_the_live_release_and_carries_nothing_over() {
     let fleet = Fleet::cluster(0, &[]);
     let workspace = Workspace::new(&fleet);
-    let deployment = site_deployment(&workspace).shell("check", "test ! -e bad || { echo written >d5/f5; false; }");
+    let deployment = linked_deployment(&workspace).shell("check", "test ! -e bad || { echo written >d5/f5; false; }");
     let mut peer = fleet.new_machine("web").deploy(&deployment).start().await;
     for number in 0..1200 {
         workspace.write(&format!("site/d{}/f{number}", number % 10), number.to_string());
     }
     workspace.write("site/last", "last");
     workspace.run("push site --wait 1m");
-    let skeleton = wait_for_skeleton(&workspace).await.metadata().unwrap();
+    let skeleton = wait_for_spare(&workspace).await.metadata().unwrap();
     assert_eq!(skeleton.mode() & 0o777, 0o700);
 
     workspace.write("live/d1/f1", "a local edit");
@@ -47,14 +33,14 @@ async fn skeleton_follows_the_live_release_and_carries_nothing_over() {
     assert_eq!(workspace.path("live").metadata().unwrap().ino(), skeleton.ino());
 
     workspace.run("policy site --soak 0");
-    wait_for_skeleton(&workspace).await;
+    wait_for_spare(&workspace).await;
     workspace.write("site/bad", "");
     workspace.expect(1, "push site --wait 1m");
     fs::remove_file(workspace.path("site/bad")).unwrap();
     assert_live(&workspace);
 
     // A crash can lose any part of it.
-    let skeleton = wait_for_skeleton(&workspace).await;
+    let skeleton = wait_for_spare(&workspace).await;
     peer.kill();
     fs::remove_dir_all(skeleton.join("d6")).unwrap();
     peer.restart();
@@ -62,6 +48,6 @@ async fn skeleton_follows_the_live_release_and_carries_nothing_over() {
     workspace.write("site/d7/new", "new");
     workspace.run("push site --wait 1m");
     assert_live(&workspace);
-    wait_for_skeleton(&workspace).await;
+    wait_for_spare(&workspace).await;
     peer.process().wait_for_log("1 file that the machine had added or modified: d1/f1");
 }

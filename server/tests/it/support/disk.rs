@@ -100,11 +100,10 @@ impl Drop for DiskFiller {
     }
 }
 
-/// Asserts that a file in a new release is a clone of `original` or, where the file system has none, a hard link to it.
+/// Asserts that an unchanged file in a new release is separate from `original`, and has its modification time.
 #[track_caller]
 pub(crate) fn assert_reused(path: &Path, original: &Metadata) {
-    let probe = tempfile::tempfile_in(path.parent().unwrap()).unwrap();
-    let has_clones = rustix::fs::ioctl_ficlone(probe, File::open(path).unwrap()).is_ok();
     let found = path.metadata().unwrap();
-    assert_eq!((found.ino() != original.ino(), found.modified().unwrap()), (has_clones, original.modified().unwrap()));
+    assert_ne!(found.ino(), original.ino());
+    assert_eq!((found.nlink(), found.modified().unwrap()), (1, original.modified().unwrap()));
 }

@@ -14,6 +14,8 @@ pub enum ConditionCode {
     Unhealthy,
     /// A path in `shared` keeps no data, or hides a published directory.
     SharedPath,
+    /// A release shares its files through hard links, because copies did not fit.
+    Linked,
     /// The peer has refused to read its deployments again.
     ConfigInvalid,
     /// The latest request to a receiver of notifications has failed.
@@ -27,6 +29,7 @@ impl ConditionCode {
             Self::Drift,
             Self::Unhealthy,
             Self::SharedPath,
+            Self::Linked,
             Self::ConfigInvalid,
             Self::NotificationsFailing,
         ];
@@ -41,6 +44,7 @@ impl ConditionCode {
             Self::Drift => "deployment_drift",
             Self::Unhealthy => "deployment_unhealthy",
             Self::SharedPath => "deployment_shared_path",
+            Self::Linked => "deployment_linked",
             Self::ConfigInvalid => "deployment_config_invalid",
             Self::NotificationsFailing => "notifications_failing",
         }

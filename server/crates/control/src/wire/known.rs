@@ -26,6 +26,8 @@ pub struct KnownDeployment {
     pub attributes: Attributes,
     /// Each path, and whether it is created as a directory.
     pub shared: Vec<(PathBuf, bool)>,
+    #[serde(default)]
+    pub has_hard_links: bool,
     pub is_canary: bool,
     pub after: Vec<String>,
     pub source: Source,

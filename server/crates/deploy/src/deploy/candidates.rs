@@ -9,7 +9,7 @@ use grapevine_control::rollout::participant::{Orders, Participant};
 use grapevine_control::wire::trial::{self, Offer, RolloutEnd};
 use grapevine_control::wire::turn::{HoldMark, PolicyRecord, TurnOrder};
 use shared::gossip::trust::{Publisher, Trust};
-use shared::ids::{FileId, PeerId};
+use shared::ids::{ContentHash, FileId, PeerId};
 use shared::wire::signed::{Signature, SignedUpdate};
 use shared::wire::status::{MAX_ITEMS, NameKey, Revision};
 use shared::wire::update::FileUpdate;
@@ -183,6 +183,23 @@ impl Candidates {
         self.modify(update, |candidate| candidate.blob_dir = Some(Arc::clone(blob_dir)))
     }
 
+    /// Waits for the peer to download a version or candidate again, if `is_gone` says that its blob has been set aside.
+    pub(super) fn review_blobs(&mut self, index: usize, is_gone: impl Fn(&Path, ContentHash) -> bool) -> bool {
+        let Some(named) = self.deployments.get(&index).and_then(|name| self.names.get_mut(name)) else { return false };
+        let is_lost = |dir: &Path, update: &FileUpdate| update.content.is_some_and(|content| is_gone(dir, content));
+        let is_offer_lost = |download: &mut Result<Arc<Path>, String>| {
+            download.as_ref().ok().zip(named.offered.as_ref()).is_some_and(|(dir, update)| is_lost(dir, update))
+        };
+        let mut has_lost = named.download.take_if(is_offer_lost).is_some();
+        for Candidate { update, blob_dir, .. } in named.files.values_mut() {
+            has_lost |= blob_dir.take_if(|dir| is_lost(dir, update)).is_some();
+        }
+        if has_lost {
+            named.wake();
+        }
+        has_lost
+    }
+
     pub(super) fn stalled(&mut self, update: &FileUpdate) -> bool {
         self.modify(update, |candidate| candidate.is_stalled = true)
     }
@@ -319,13 +336,14 @@ impl Candidates {
         let is_pushed = version.as_ref().map(identify) == named.pushed;
         let is_excluded = |it: &Candidate| self.confidential.get(&it.update.file) == Some(&false);
         let offered = named.offered.as_ref().zip(named.download.clone());
-        let candidate =
-            offered.and_then(|(update, download)| download.map(|dir| self.goal_of(update, None, dir)).transpose());
+        let candidate = offered
+            .and_then(|(update, download)| download.map(|dir| self.goal_of(update, None, Some(dir))).transpose());
         Wanted {
             revision: *named.changed.borrow(),
             latest: latest.map(|latest| Arc::clone(&latest.update)),
             is_stalled: latest.is_some_and(|it| it.blob_dir.is_none() && (it.is_stalled || is_excluded(it))),
             room: named.room,
+            unstored: self.trusted(index).filter(|goal| goal.blob_dir.is_none()),
             version,
             pushes: if is_pushed { named.pushes } else { 0 },
             participant: named.participant.clone(),
@@ -340,11 +358,15 @@ impl Candidates {
 
     /// Returns `None` if the deployment must stay as it is.
     fn goal(&self, index: usize) -> Option<Goal> {
-        let Candidate { update, publisher, blob_dir, .. } = self.counting(self.named(index)?).next()?;
-        self.goal_of(update, publisher.clone(), blob_dir.clone()?).filter(|_| self.trust.accepts(publisher))
+        self.trusted(index).filter(|goal| goal.blob_dir.is_some())
     }
 
-    fn goal_of(&self, update: &Arc<FileUpdate>, publisher: Publisher, blob_dir: Arc<Path>) -> Option<Goal> {
+    fn trusted(&self, index: usize) -> Option<Goal> {
+        let Candidate { update, publisher, blob_dir, .. } = self.counting(self.named(index)?).next()?;
+        self.goal_of(update, publisher.clone(), blob_dir.clone()).filter(|_| self.trust.accepts(publisher))
+    }
+
+    fn goal_of(&self, update: &Arc<FileUpdate>, publisher: Publisher, blob_dir: Option<Arc<Path>>) -> Option<Goal> {
         let is_confidential = self.confidential.contains_key(&update.file);
         Some(Goal { update: Arc::clone(update), content: update.content?, publisher, blob_dir, is_confidential })
     }
@@ -365,6 +387,16 @@ impl Candidates {
     pub(super) fn deployments_named(&self, update: &FileUpdate) -> Vec<usize> {
         let named = name_of(update).and_then(|name| self.names.get(&name));
         named.into_iter().flat_map(|named| named.outcomes.keys().copied()).collect()
+    }
+
+    /// Returns the size of the largest deployed version.
+    pub(super) fn largest_bytes(&self) -> u64 {
+        self.names
+            .values()
+            .flat_map(|named| named.files.values())
+            .map(|it| it.update.size_bytes)
+            .max()
+            .unwrap_or_default()
     }
 
     pub(super) fn unknown_names(&self) -> impl Iterator<Item = QualifiedName> {

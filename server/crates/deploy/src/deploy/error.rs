@@ -14,6 +14,8 @@ pub(super) enum DeployError {
     Unmanaged { path: PathBuf, kind: &'static str },
     #[error("the path is inside the release at {}; choose another path, or delete that symlink", path.display())]
     Nested { path: PathBuf },
+    #[error("another release has changed {path} through a hard link, and it has yet to be restored")]
+    Damaged { path: String, source: Option<Box<Self>> },
     #[error(transparent)]
     Tree(#[from] TreeError),
     #[error(transparent)]

@@ -44,8 +44,19 @@ pub(super) async fn keep(data_dir: PathBuf, mut known: watch::Receiver<Vec<Arc<T
 }
 
 fn store(target: &Target) -> KnownDeployment {
-    let Target { deployment, shared, health, drain, undrain, is_canary, after, source, service, removal } =
-        target.clone();
+    let Target {
+        deployment,
+        shared,
+        has_hard_links,
+        health,
+        drain,
+        undrain,
+        is_canary,
+        after,
+        source,
+        service,
+        removal,
+    } = target.clone();
     let Deployment { name, path, check, reload, timeout, attributes } = deployment;
     let command = |program: Option<Program>| program.map(|Program { path, args }| (path, args));
     let (health, health_url) = match health {
@@ -65,6 +76,7 @@ fn store(target: &Target) -> KnownDeployment {
         timeout_ms: millis(timeout),
         attributes,
         shared: shared.into_iter().map(|it| (it.path, it.is_directory)).collect(),
+        has_hard_links,
         is_canary,
         after: after.iter().map(ToString::to_string).collect(),
         source,
@@ -100,6 +112,7 @@ fn restore(known: KnownDeployment) -> Option<Target> {
         health: program(known.health).map(HealthCheck::Command).or(known.health_url.map(HealthCheck::Url)),
         drain: program(known.drain),
         undrain: program(known.undrain),
+        has_hard_links: known.has_hard_links,
         is_canary: known.is_canary,
         after: known.after.iter().filter_map(|name| name.parse().ok()).collect(),
         source: known.source,

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::fs::{self, Metadata};
-use std::os::unix::fs::{DirEntryExt as _, MetadataExt as _};
+use std::fs;
+use std::os::unix::fs::DirEntryExt as _;
 use std::path::{Path, PathBuf};
 
 use grapevine_base::error_chain::explain;
@@ -16,7 +16,8 @@ use tracing::warn;
 
 use crate::deploy::error::DeployError;
 use crate::deploy::releases::{
-    Releases, displaced_path, index_path, inventory_path, linked_release, load_inventory, placed_root, skeleton_path,
+    Releases, damage_path, displaced_path, exposed_path, index_path, inventory_path, is_release_name, linked_path,
+    linked_release, load_inventory, placed_root, releases_in, scratch_path, spare_path,
 };
 use crate::deploy::seeds::unseed;
 use crate::deploy::shared_review::omitted_path;
@@ -25,34 +26,39 @@ use crate::deploy::shared_review::omitted_path;
 const MAX_LISTED: usize = 100;
 
 impl Releases {
-    /// Deletes the releases that neither the state nor the symlink refers to, except `prepared`, and the skeletons of all
-    /// but the live one.
+    /// Deletes the releases that neither the state nor the symlink refers to, except `prepared`, and the spares of all but
+    /// the live one.
     pub(super) fn prune(&self, prepared: Option<&Release>) -> Result<(), DeployError> {
+        let _spare = self.lock_spare();
+        for release in self.find_unused(prepared)? {
+            self.delete_release(&release);
+        }
+        Ok(())
+    }
+
+    /// Deletes the spares that [`Self::prune`] does, and returns the releases that it deletes. The caller has locked the spare.
+    pub(super) fn find_unused(&self, prepared: Option<&Release>) -> Result<Vec<PathBuf>, DeployError> {
         let State { releases: state, trial, replaced, .. } = self.load()?;
         let linked = linked_release(self.link()).ok().flatten();
         let kept = [&state.live, &state.previous, &state.pending, &replaced].into_iter().flatten();
         let kept = kept.chain(trial.iter().map(|trial| &trial.release)).chain(prepared);
         let kept: Vec<&OsStr> = kept.map(|release| release.dir.as_ref()).chain(linked.as_deref()).collect();
         let live = state.live.as_ref().map(|live| self.dir(live));
+        // If that fails, the exposed release stays until the next call.
+        drop(self.note_damage());
         for entry in fs::read_dir(self.path()).into_iter().flatten().flatten() {
-            let name = entry.file_name();
             let release = entry.path().with_extension("");
-            if is_release_name(&name) && !kept.contains(&&*name) {
-                self.delete_release(&release);
-            } else if entry.path() == skeleton_path(&release)
-                && release.file_name().is_some_and(is_release_name)
-                && Some(&release) != live.as_ref()
+            let is_stale = entry.path() == spare_path(&release) && Some(&release) != live.as_ref();
+            if (is_stale || entry.path() == scratch_path(&release)) && release.file_name().is_some_and(is_release_name)
             {
-                // The next call tries again.
                 drop(remove_tree(&entry.path()));
             }
         }
-        Ok(())
+        let is_unused = |release: &PathBuf| release.file_name().is_some_and(|name| !kept.contains(&name));
+        Ok(releases_in(self.path()).filter(|it| is_unused(it) && !exposed_path(it).exists()).collect())
     }
 
     pub(super) fn delete_release(&self, release: &Path) {
-        // The skeleton's links would make an edited file seem preserved.
-        drop(remove_tree(&skeleton_path(release)));
         delete(release, &placed_inodes(&placed_root(self.link())));
     }
 }
@@ -67,8 +73,12 @@ fn delete(release: &Path, placed: &[u64]) {
     if let Err(error) = unseed(release) {
         warn!("[Deploy] {}", explain(&error));
     }
-    drop(fs::remove_file(index_path(release)));
-    drop(fs::remove_file(omitted_path(release)));
+    let indexes = [index_path(release, false), index_path(release, true)];
+    for record in
+        indexes.into_iter().chain([omitted_path, linked_path, exposed_path, damage_path].map(|it| it(release)))
+    {
+        drop(fs::remove_file(record));
+    }
     // Only a release that passed its check has an inventory.
     let published = load_inventory(release).map(Inventory::into_lookup);
     let mut local: BTreeMap<PathBuf, u64> = BTreeMap::new();
@@ -103,35 +113,4 @@ fn delete(release: &Path, placed: &[u64]) {
         Ok(()) => drop(fs::remove_file(inventory_path(release))),
         Err(error) => warn!("[Deploy] failed to delete all of the old release {}: {error}", release.display()),
     }
-}
-
-/// Estimates the space that deleting `release` frees: that of its files without other links or a clone in `live`.
-pub(super) fn exclusive_bytes(release: &Path, live: Option<&Path>) -> u64 {
-    // Only a reused file has the same modification time in two releases.
-    let is_cloned = |path: &Path, found: &Metadata| {
-        let twin = live.and_then(|live| live.join(path.strip_prefix(release).ok()?).symlink_metadata().ok());
-        twin.is_some_and(|twin| (twin.len(), twin.modified().ok()) == (found.len(), found.modified().ok()))
-    };
-    let Ok(root) = release.symlink_metadata() else { return 0 };
-    let mut pending = vec![release.to_owned()];
-    let mut bytes = 0;
-    while let Some(dir) = pending.pop() {
-        for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-            let Some(found) = entry.metadata().ok().filter(|found| found.dev() == root.dev()) else { continue };
-            if found.is_dir() {
-                pending.push(entry.path());
-            }
-            if found.is_dir() || (found.nlink() == 1 && !is_cloned(&entry.path(), &found)) {
-                bytes += found.blocks() * 512;
-            }
-        }
-    }
-    bytes
-}
-
-fn is_release_name(name: &OsStr) -> bool {
-    let parts = name.to_str().and_then(|name| name.strip_prefix('v')?.split_once('-'));
-    parts.is_some_and(|(version, id)| {
-        version.parse::<u64>().is_ok() && id.len() == 8 && u32::from_str_radix(id, 16).is_ok()
-    })
 }

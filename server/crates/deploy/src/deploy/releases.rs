@@ -13,16 +13,20 @@
 //! ```
 
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, File};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::{MetadataExt as _, symlink};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 use grapevine_blob::placed;
 use grapevine_control::wire::deploy_state::State;
 use grapevine_tree::TreeError;
 use grapevine_tree::unpack::inventory::Inventory;
+use grapevine_tree::unpack::kept::Kept;
 use rustix::process::{Gid, geteuid, getgroups};
+use shared::content::tree_index::TreeIndex;
 use shared::wire::deployment::{DeploymentState, Release};
 use tracing::warn;
 
@@ -40,6 +44,10 @@ const COMMAND_FILE: &str = "command";
 pub(super) struct Releases {
     link: PathBuf,
     root: Root,
+    /// Held while the spare is being filled, used or deleted.
+    pub(super) spare_lock: Arc<tokio::sync::Mutex<()>>,
+    /// Number of threads that wait for that lock.
+    pub(super) spare_waiters: AtomicUsize,
 }
 
 /// Returns the name of the release directory that the symlink at `link` leads to, or `None` if nothing is there.
@@ -81,17 +89,64 @@ pub(super) fn placed_root(link: &Path) -> PathBuf {
     link.with_file_name(sibling_name(link, placed::ROOT_SUFFIX))
 }
 
-/// Returns the file that relates a release, as it was unpacked, to its blob.
-pub(super) fn index_path(release: &Path) -> PathBuf {
-    release.with_extension("index")
+/// Returns the file that relates a release, as it was unpacked, to its blob. Grapevine 0.4.0 must not read that of a
+/// private release, because it would take the published modes for those on disk.
+pub(super) fn index_path(release: &Path, is_private: bool) -> PathBuf {
+    release.with_extension(if is_private { "private-index" } else { "index" })
+}
+
+pub(super) fn load_index(release: &Path, is_private: bool) -> Option<TreeIndex> {
+    TreeIndex::decode(&fs::read(index_path(release, is_private)).ok()?)
+}
+
+pub(super) fn load_kept(release: &Path) -> Option<Kept> {
+    Some(Kept { dir: release.to_owned(), index: load_index(release, false).or_else(|| load_index(release, true))? })
+}
+
+/// Returns the marker of a release that has hard links. Unless the deployment asked for them, it says how much space copies
+/// would have needed.
+pub(super) fn linked_path(release: &Path) -> PathBuf {
+    release.with_extension("linked")
+}
+
+/// Returns the marker of a release with hard links in which commands may have run.
+pub(super) fn exposed_path(release: &Path) -> PathBuf {
+    release.with_extension("exposed")
+}
+
+/// Returns the list of the files that other releases have changed in a release.
+pub(super) fn damage_path(release: &Path) -> PathBuf {
+    release.with_extension("damage")
+}
+
+/// Returns the directory in which a file or spare for a release is written, until it is durable.
+pub(super) fn scratch_path(release: &Path) -> PathBuf {
+    release.with_extension("scratch")
+}
+
+/// Lists the releases in their directory `dir`.
+pub(super) fn releases_in(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let paths = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    paths.filter(|path| path.file_name().is_some_and(is_release_name))
+}
+
+pub(super) fn is_release_name(name: &OsStr) -> bool {
+    let parts = name.to_str().and_then(|name| name.strip_prefix('v')?.split_once('-'));
+    parts.is_some_and(|(version, id)| {
+        version.parse::<u64>().is_ok() && id.len() == 8 && u32::from_str_radix(id, 16).is_ok()
+    })
+}
+
+pub(super) fn create_private(dir: &Path) -> Result<(), TreeError> {
+    DirBuilder::new().mode(0o700).create(dir).map_err(TreeError::io("create", dir))
 }
 
 pub(super) fn inventory_path(release: &Path) -> PathBuf {
     release.with_extension("inventory")
 }
 
-/// Returns the skeleton that becomes the successor of a release.
-pub(super) fn skeleton_path(release: &Path) -> PathBuf {
+/// Returns the copies or hard links that become the successor of a release.
+pub(super) fn spare_path(release: &Path) -> PathBuf {
     release.with_extension("next")
 }
 
@@ -123,7 +178,7 @@ impl Releases {
         for dir in created {
             make_reachable(dir).map_err(TreeError::io("set the mode of", dir))?;
         }
-        Ok(Self { link: link.to_owned(), root })
+        Ok(Self { link: link.to_owned(), root, spare_lock: Arc::default(), spare_waiters: AtomicUsize::default() })
     }
 
     pub(super) fn is_current(&self) -> bool {
@@ -151,11 +206,15 @@ impl Releases {
 
     pub(super) fn save(&self, state: &State) -> Result<(), DeployError> {
         let path = self.root.path.join(STATE_FILE);
-        let write = |temp: &Path| {
+        let write = || self.write_atomically(&path, &serde_json::to_vec_pretty(state)?);
+        Ok(write().map_err(TreeError::io("write", &path))?)
+    }
+
+    pub(super) fn write_atomically(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        self.replace(path, |temp| {
             let mut file = File::create_new(temp)?;
-            file.write_all(&serde_json::to_vec_pretty(state)?).and_then(|()| file.sync_all())
-        };
-        Ok(self.replace(&path, write).map_err(TreeError::io("write", &path))?)
+            file.write_all(bytes).and_then(|()| file.sync_all())
+        })
     }
 
     /// Points the symlink at `release`, atomically and durably.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use grapevine_base::names::QualifiedName;
+use grapevine_control::wire::condition_code::ConditionCode;
 use shared::wire::status::MAX_DEPLOYMENTS;
 use tracing::{info, warn};
 
@@ -137,7 +138,7 @@ impl Deployer {
                 report.outcome = None;
             }
             members.push((index, target, slot.report.as_ref().map_or(0, |report| report.pushes)));
-            statuses.set_shared_problem(index, None);
+            statuses.set_problem(index, ConditionCode::SharedPath, None);
         }
         statuses.sequences.push(members.iter().map(|(index, ..)| *index).collect());
         self.tasks.spawn(worker::run(Arc::clone(self), members));

@@ -58,7 +58,8 @@ pub(super) struct Slot {
     pub(super) report: Option<Report>,
     /// The latest reason, if the deployment has been unhealthy since its last pass.
     unhealthy: Option<String>,
-    shared_problem: Option<String>,
+    /// What the deployment has found on its disk.
+    problems: BTreeMap<ConditionCode, String>,
 }
 
 impl Slot {
@@ -79,7 +80,7 @@ impl Statuses {
             awaited: None,
             report: None,
             unhealthy: None,
-            shared_problem: None,
+            problems: BTreeMap::new(),
         };
         self.slots.insert(self.next_index, slot);
         self.next_index
@@ -141,11 +142,12 @@ impl Statuses {
     }
 
     /// Returns whether the summary has changed.
-    pub(super) fn set_shared_problem(&mut self, index: usize, problem: Option<String>) -> bool {
+    pub(super) fn set_problem(&mut self, index: usize, code: ConditionCode, problem: Option<String>) -> bool {
         let Some(slot) = self.slots.get_mut(&index) else { return false };
-        let detail = problem.map(|problem| printable(&format!("{}: {problem}", slot.target.name())));
-        let is_new = std::mem::replace(&mut slot.shared_problem, detail) != slot.shared_problem;
-        if is_new && let Some(detail) = &slot.shared_problem {
+        let Some(problem) = problem else { return slot.problems.remove(&code).is_some() };
+        let detail = printable(&format!("{}: {problem}", slot.target.name()));
+        let is_new = slot.problems.insert(code, detail.clone()).as_ref() != Some(&detail);
+        if is_new {
             warn!("[Deploy] {detail}");
         }
         is_new
@@ -214,11 +216,13 @@ impl Statuses {
         let mut records: Vec<_> = self.by_name().filter_map(record).collect();
         // A server must know the whole service before it answers a claim.
         records.sort_by_key(|record| record.claim.need == Need::Wanted);
+        let found = |code| (code, join(self.slots.values().filter_map(|slot| slot.problems.get(&code).cloned())));
         let conditions = [
             (ConditionCode::UnknownName, join(unknown)),
             (ConditionCode::Drift, join(drifted)),
             (ConditionCode::Unhealthy, join(self.slots.values().filter_map(unhealthy))),
-            (ConditionCode::SharedPath, join(self.slots.values().filter_map(|slot| slot.shared_problem.clone()))),
+            found(ConditionCode::SharedPath),
+            found(ConditionCode::Linked),
             (ConditionCode::ConfigInvalid, self.config_problem.clone().unwrap_or_default()),
         ];
         let conditions = conditions.into_iter().filter(|(_, detail)| !detail.is_empty()).collect();

@@ -26,6 +26,8 @@ pub struct Target {
     pub deployment: Deployment,
     /// Paths whose content outlives the releases.
     pub shared: Vec<SharedPath>,
+    /// Whether nothing writes to the releases, which may then share their files.
+    pub has_hard_links: bool,
     /// Succeeds while the service works.
     pub health: Option<HealthCheck>,
     /// Takes the machine out of its load balancer before each swap.
@@ -64,6 +66,7 @@ impl From<Deployment> for Target {
         Self {
             deployment,
             shared: Vec::new(),
+            has_hard_links: false,
             health: None,
             drain: None,
             undrain: None,

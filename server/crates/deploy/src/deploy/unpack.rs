@@ -1,57 +1,58 @@
 //! Unpacks a version into a new release, and compares releases with their content. All functions block.
 
-use std::borrow::Cow;
-use std::fs::{self, DirBuilder};
+use std::fs;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::sync::Arc;
 
-use grapevine_base::free_space::{check_free_space, release_deleted};
 use grapevine_blob::{Blob, directory};
-use grapevine_control::wire::deploy_state::State;
-use grapevine_tree::TreeError;
-use grapevine_tree::remove::remove_tree;
-use grapevine_tree::unpack::content::Content;
+use grapevine_tree::unpack::content::{Content, Reuse};
 use grapevine_tree::unpack::inventory::{Drift, Inventory};
-use grapevine_tree::unpack::links::Links;
-use grapevine_tree::unpack::{Plan, skeleton};
-use shared::content::tree_index::TreeIndex;
-use shared::format::{counted, printable};
-use shared::wire::deployment::{Attributes, DeploymentState, Release};
-use shared::wire::directory::Kind;
-use tracing::{info, warn};
+use grapevine_tree::unpack::kept::is_intact;
+use grapevine_tree::unpack::{Cost, Plan};
+use grapevine_tree::{TreeError, clones};
+use shared::content::tree_index::{Listing, TreeIndex};
+use shared::format::bytes;
+use shared::wire::deployment::{Attributes, Release};
+use tracing::warn;
 
 use crate::deploy::error::DeployError;
-use crate::deploy::prune::exclusive_bytes;
 use crate::deploy::releases::{
-    Releases, displaced_path, index_path, inventory_path, linked_release, load_inventory, placed_root, skeleton_path,
+    Releases, create_private, index_path, inventory_path, linked_path, linked_release, load_index, load_inventory,
+    load_kept, placed_root, spare_path,
 };
+use crate::deploy::repair::written_by;
+use crate::deploy::room::{Room, unlinked_bytes};
 use crate::deploy::sequence::host::Goal;
 use crate::deploy::target::Target;
 use crate::stored_blob;
 
-/// A smaller release takes only milliseconds to link.
-const MIN_SKELETON_ENTRIES: usize = 1000;
-/// The space that a directory is assumed to take.
-const DIRECTORY_BYTES: u64 = 4096;
-
-/// A release that has been unpacked, and is not live yet.
+/// A release that is complete, and not live yet.
 #[derive(Debug)]
 pub(super) struct Unpacked {
     pub(super) release: Release,
-    pub(super) goal: Goal,
-    /// Stays readable if a newer version replaces it, except for its placed files.
-    content: Content,
-    /// The release that supplied the unchanged files, and those of them that are hard links.
-    base: Option<(PathBuf, Links)>,
+    listing: Listing,
+    /// Whether a process can reach its files: through hard links, or because the service has run it before.
+    is_reachable: bool,
 }
 
-impl Unpacked {
-    pub(super) fn has_base_changed(&self) -> Result<bool, DeployError> {
-        let Some((base, links)) = &self.base else { return Ok(false) };
-        Ok(links.have_changed(&self.content, base)?)
-    }
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Copies {
+    Fit,
+    /// With the space that they need, unless the deployment asks for hard links.
+    Omitted {
+        needed_bytes: Option<u64>,
+    },
+}
+
+/// What decides between copies and hard links, beside the deployment.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Terms {
+    /// The space that copies of large files must leave for the next download.
+    pub(super) reserve_bytes: u64,
+    /// Whether the latest version could repair what the release writes to its base. An aborted candidate cannot.
+    pub(super) is_repairable: bool,
 }
 
 impl Releases {
@@ -61,12 +62,10 @@ impl Releases {
         goal: &Goal,
         base: Option<&Release>,
         target: &Target,
-        keep_free_bytes: Option<u64>,
+        room: &Room,
+        terms: Terms,
     ) -> Result<Unpacked, DeployError> {
-        let blob = stored_blob::open_verifying(&goal.blob_dir, goal.content, goal.update.manifest)?;
-        let unpacked = self.unpack_blob(&blob, goal, base, target, keep_free_bytes);
-        stored_blob::check_reads(&blob, &goal.blob_dir, goal.content)?;
-        unpacked
+        goal.read(|blob| self.unpack_blob(&blob, goal, base, target, room, terms))
     }
 
     fn unpack_blob(
@@ -75,14 +74,18 @@ impl Releases {
         goal: &Goal,
         base: Option<&Release>,
         target: &Target,
-        keep_free_bytes: Option<u64>,
+        room: &Room,
+        terms: Terms,
     ) -> Result<Unpacked, DeployError> {
         let attributes = target.deployment.attributes;
-        let index = base.filter(|base| base.attributes == attributes).and_then(|base| self.load_index(base));
+        let is_private = goal.is_private(target);
+        let index = base.filter(|it| it.attributes == attributes).and_then(|it| load_index(&self.dir(it), is_private));
         let base = base.map(|base| self.dir(base));
-        let effective = Attributes { gid: attributes.gid.or_else(|| self.inherited_group()), ..attributes };
-        let plan = Plan::with_index(self.content(blob.clone(), goal, effective, target)?, base.as_deref(), index)?;
-        self.make_room(plan.needed_bytes(), keep_free_bytes)?;
+        let written = base.iter().flat_map(|base| written_by(base, goal.content));
+        let plan =
+            Plan::with_index(self.content(blob.clone(), goal, target)?.copying(written), base.as_deref(), index)?;
+        let copies = self.make_room(plan.cost(), base.as_deref(), target, room, terms)?;
+        let reuse = if copies == Copies::Fit { Reuse::Copy } else { Reuse::Link };
         let version = goal.update.version;
         let release = Release {
             dir: format!("v{version}-{:08x}", getrandom::u32().unwrap_or_default()),
@@ -94,133 +97,129 @@ impl Releases {
             attributes,
         };
         let path = self.dir(&release);
-        if base.as_ref().is_none_or(|base| fs::rename(skeleton_path(base), &path).is_err()) {
+        let spare = self.lock_spare();
+        if base.as_ref().is_none_or(|base| fs::rename(spare_path(base), &path).is_err()) {
             create_private(&path)?;
         }
-        let (content, links) = plan.unpack_cloning(&path)?;
-        if let Some(index) =
-            blob.manifest().zip(content.listing()).and_then(|(it, listing)| TreeIndex::encode(it, listing))
-        {
-            // Without it, the next version only reads more.
-            drop(fs::write(index_path(&path), index));
+        drop(spare);
+        if let Copies::Omitted { needed_bytes } = copies {
+            fs::write(linked_path(&path), needed_bytes.map(bytes).unwrap_or_default())?;
         }
-        warn_about_access(&self.content_path(&release), effective, target);
-        Ok(Unpacked { release: goal.label(release), goal: goal.clone(), content, base: base.map(|base| (base, links)) })
+        let listing = plan.unpack_release(&path, reuse)?;
+        if let Some(index) = blob.manifest().and_then(|manifest| TreeIndex::encode(manifest, &listing)) {
+            match reuse {
+                // Without it, the next version only reads more.
+                Reuse::Copy => drop(fs::write(index_path(&path, is_private), index)),
+                // A repair depends on it.
+                Reuse::Link => self.write_atomically(&index_path(&path, is_private), &index)?,
+            }
+        }
+        warn_about_access(&self.content_path(&release), self.effective(attributes), target);
+        Ok(Unpacked { release: goal.label(release), listing, is_reachable: reuse == Reuse::Link })
     }
 
-    /// Links the files of the live release for its successor, unless a change is under way.
-    pub(super) fn prepare_skeleton(&self, keep_free_bytes: Option<u64>) -> Result<(), DeployError> {
-        let State { releases: DeploymentState { live: Some(live), pending: None, .. }, trial: None, .. } =
-            self.load()?
-        else {
-            return Ok(());
-        };
-        let path = skeleton_path(&self.dir(&live));
-        if path.exists() {
-            return Ok(());
+    /// Makes room for copies, or else for hard links.
+    fn make_room(
+        &self,
+        Cost { written_bytes, reused_bytes, has_large_file }: Cost,
+        base: Option<&Path>,
+        target: &Target,
+        room: &Room,
+        terms: Terms,
+    ) -> Result<Copies, DeployError> {
+        if clones::are_supported(self.path()) {
+            return room.make(self, written_bytes, None).map(|()| Copies::Fit);
         }
-        let Some(TreeIndex { listing, .. }) = self.load_index(&live) else { return Ok(()) };
-        if listing.entries().nth(MIN_SKELETON_ENTRIES).is_none() {
-            return Ok(());
+        let reserve_bytes = if has_large_file { terms.reserve_bytes } else { 0 };
+        let mut needed_bytes = written_bytes + reused_bytes + reserve_bytes;
+        if !(target.has_hard_links && terms.is_repairable) {
+            if reserve_bytes > 0 && room.check(self.path(), needed_bytes).is_err() {
+                // The base can make way for that download.
+                needed_bytes -= base.map_or(0, unlinked_bytes).min(reserve_bytes);
+            }
+            if room.make(self, needed_bytes, None).is_ok() {
+                return Ok(Copies::Fit);
+            }
         }
-        let dirs = listing.entries().filter(|listed| listed.entry.kind == Kind::Directory).count() as u64;
-        check_free_space(self.path(), dirs * DIRECTORY_BYTES, keep_free_bytes)?;
-        create_private(&path)?;
-        Ok(skeleton::fill(&path, &self.dir(&live), &listing)?)
+        room.make(self, written_bytes, None)?;
+        Ok(Copies::Omitted { needed_bytes: Some(needed_bytes).filter(|_| !target.has_hard_links) })
     }
 
-    /// Other users cannot read a confidential release, unless the configured `mode` allows it.
-    fn content(&self, blob: Blob, goal: &Goal, attributes: Attributes, target: &Target) -> Result<Content, TreeError> {
+    /// Says why the linked release has hard links, unless the deployment asks for them.
+    pub(super) fn link_problem(&self, target: &Target) -> Option<String> {
+        let linked = linked_release(self.link()).ok()?.filter(|_| !target.has_hard_links)?;
+        let needed = fs::read_to_string(linked_path(&self.path().join(linked))).ok().filter(|it| !it.is_empty())?;
+        Some(format!(
+            "the release shares files through hard links, because copies need {needed} of free space; free it before the \
+             next push, or set `hard-links = true` if nothing writes to its releases"
+        ))
+    }
+
+    /// Takes up a retained release for `goal`, which has its content, unless a published entry has changed.
+    pub(super) fn revive(&self, release: &Release, goal: &Goal, target: &Target) -> Option<Unpacked> {
+        drop(self.lock_spare());
+        let dir = self.dir(release);
+        let TreeIndex { listing, .. } = load_index(&dir, goal.is_private(target))?;
+        let unpacked = Unpacked { release: goal.label(release.clone()), listing, is_reachable: true };
+        // A path may have become shared since, and have data of its own.
+        let is_linked = |path| dir.join(path).symlink_metadata().ok().is_none_or(|found| found.is_symlink());
+        (target.shared.iter().all(is_linked) && !self.is_stale(&unpacked, target)).then_some(unpacked)
+    }
+
+    pub(super) fn is_stale(&self, unpacked: &Unpacked, target: &Target) -> bool {
+        unpacked.is_reachable && !is_intact(&unpacked.listing, &self.dir(&unpacked.release), &target.shared)
+    }
+
+    fn effective(&self, attributes: Attributes) -> Attributes {
+        Attributes { gid: attributes.gid.or_else(|| self.inherited_group()), ..attributes }
+    }
+
+    pub(super) fn content(&self, blob: Blob, goal: &Goal, target: &Target) -> Result<Content, TreeError> {
+        self.content_with(blob, goal, self.effective(target.deployment.attributes), target)
+    }
+
+    fn content_with(
+        &self,
+        blob: Blob,
+        goal: &Goal,
+        attributes: Attributes,
+        target: &Target,
+    ) -> Result<Content, TreeError> {
         // The service is expected to write to these, which would leave no machine with a complete blob.
-        let shared = target.shared.iter().map(|shared| shared.as_ref().to_owned()).collect();
-        let content =
-            Content::new(blob, self.file_name(), attributes)?.taking_files_from(placed_root(self.link()), shared);
-        let is_private = goal.is_confidential && attributes.mode.is_none_or(|mode| mode & 0o004 == 0);
-        Ok(if is_private { content.closed_to_others() } else { content })
-    }
-
-    fn load_index(&self, release: &Release) -> Option<TreeIndex> {
-        let index = TreeIndex::decode(&fs::read(index_path(&self.dir(release))).ok()?)?;
-        Some(index).filter(|index| index.manifest.content() == release.content)
-    }
-
-    /// Deletes the previous release if the new one fits only without it.
-    pub(super) fn make_room(&self, needed_bytes: u64, keep_free_bytes: Option<u64>) -> Result<(), DeployError> {
-        let check = |bytes| check_free_space(self.path(), bytes, keep_free_bytes);
-        let fits =
-            |bytes| check(bytes).or_else(|full| if release_deleted(self.path()) { check(bytes) } else { Err(full) });
-        if fits(needed_bytes).is_err() {
-            let mut state = self.load()?;
-            let live = state.releases.live.as_ref().map(|live| self.dir(live));
-            if let Some(live) = &live {
-                remove_tree(&skeleton_path(live))?;
-            }
-            let linked = linked_release(self.link())?;
-            let is_used =
-                |old: &Release| linked.as_deref() == Some(old.dir.as_ref()) || state.replaced.as_ref() == Some(old);
-            let frees_enough = |old: &mut Release| {
-                let freed_bytes = exclusive_bytes(&self.dir(old), live.as_deref());
-                !is_used(old) && check(needed_bytes).is_err() && fits(needed_bytes.saturating_sub(freed_bytes)).is_ok()
-            };
-            if let Some(old) = state.releases.previous.take_if(frees_enough) {
-                info!("[Deploy] deleting {} to make room for a new release", self.dir(&old).display());
-                self.save(&state)?;
-                self.delete_release(&self.dir(&old));
-            }
-        }
-        Ok(fits(needed_bytes).map_err(TreeError::io("unpack into", self.path()))?)
-    }
-
-    /// Undoes what a command of the new release has written to its base through hard links.
-    pub(super) fn protect_base(&self, unpacked: &Unpacked) -> Result<(), DeployError> {
-        let Some((base, links)) = &unpacked.base else { return Ok(()) };
-        let displaced = displaced_path(base);
-        let Goal { blob_dir, content: hash, update, .. } = &unpacked.goal;
-        let mut content = Cow::Borrowed(&unpacked.content);
-        // A write to a placed file has reached the blob too, which may have been repaired since.
-        if content.blob().changed_files().next().is_some()
-            && let Ok(blob) = stored_blob::open_verifying(blob_dir, *hash, update.manifest)
-        {
-            content = Cow::Owned(unpacked.content.clone().with_blob(blob));
-        }
-        let restored = links.restore(&content, [base, &self.dir(&unpacked.release), &displaced]);
-        if restored.is_err() {
-            stored_blob::check_reads(content.blob(), blob_dir, *hash)?;
-        }
-        let restored = restored?;
-        if let Some(first) = restored.first() {
-            warn!(
-                "[Deploy] restored {} in {} that changed through a hard link from v{}, such as {}; the first change to each is in {}",
-                counted(restored.len() as u64, "file"),
-                base.display(),
-                unpacked.release.version,
-                printable(&first.to_string_lossy()),
-                displaced.display()
-            );
-        }
-        Ok(())
+        let shared = target.shared.iter().map(|shared| shared.as_ref().to_owned());
+        let content = Content::new(blob, self.file_name(), attributes)?.copying(shared);
+        let content = content.taking_files_from(placed_root(self.link()));
+        Ok(if goal.is_private(target) { content.closed_to_others() } else { content })
     }
 
     /// Accepts a release as its check has left it. Later changes are drift.
     pub(super) fn seal(
         &self,
-        Unpacked { release, content, .. }: &Unpacked,
+        Unpacked { release, listing, .. }: &Unpacked,
         target: &Target,
     ) -> Result<(), DeployError> {
+        let dir = self.dir(release);
         let is_untouched = target.deployment.check.is_none() && target.shared.is_empty();
-        let inventory = match content.listing().filter(|_| is_untouched) {
-            Some(listing) => Inventory::of(listing),
-            None => Inventory::take(content, &self.dir(release))?,
-        };
-        let path = inventory_path(&self.dir(release));
+        let inventory = if is_untouched { Inventory::of(listing) } else { Inventory::take(listing, &dir) };
+        let path = inventory_path(&dir);
         Ok(fs::write(&path, inventory.as_bytes()).map_err(TreeError::io("write", &path))?)
     }
 
     /// Finds local changes to the published entries of `release`, which has the content of `goal`.
-    pub(super) fn drift(&self, release: &Release, goal: &Goal, target: &Target) -> Result<Option<Drift>, DeployError> {
-        let blob = directory::open(&goal.blob_dir, goal.content).map_err(io::Error::from)?;
-        let mut content = self.content(blob.clone(), goal, release.attributes, target)?;
-        match self.load_index(release) {
+    pub(super) fn drift(
+        &self,
+        release: &Release,
+        goal: &Goal,
+        target: &Target,
+        room: &Room,
+    ) -> Result<Option<Drift>, DeployError> {
+        if !target.has_hard_links && room.check(self.path(), goal.update.size_bytes / 2).is_err() {
+            self.delete_spare();
+        }
+        let blob = directory::open(goal.blob_dir()?, goal.content).map_err(io::Error::from)?;
+        let mut content = self.content_with(blob.clone(), goal, release.attributes, target)?;
+        let dir = self.dir(release);
+        match load_kept(&dir).map(|kept| kept.index) {
             Some(TreeIndex { manifest, listing }) => {
                 content.set_listing(listing);
                 // An edited file may be the blob's own, and then only its hashes show the edit.
@@ -231,13 +230,17 @@ impl Releases {
             None if blob.changed_files().next().is_some() => return Ok(self.drift_by_metadata(release)),
             None => {}
         }
-        let dir = self.dir(release);
         let before = load_inventory(&dir).unwrap_or_default();
         let mut inventory = before.clone();
         let drift = inventory.compare(&content, &dir, &target.shared)?;
         if inventory != before {
             // Without it, the next comparison only reads more.
             drop(fs::write(inventory_path(&dir), inventory.as_bytes()));
+        }
+        // The blob gets a file of its own while a source still has the data.
+        let edited_bytes = blob.changed_files().map(|placed| placed.record().size_bytes).sum();
+        if drift.is_some() && edited_bytes > 0 && room.check(self.path(), edited_bytes).is_ok() {
+            drop(goal.read(|blob| Ok(blob.verify_changed()?)));
         }
         Ok(drift)
     }
@@ -249,8 +252,27 @@ impl Releases {
     }
 }
 
-fn create_private(dir: &Path) -> Result<(), TreeError> {
-    DirBuilder::new().mode(0o700).create(dir).map_err(TreeError::io("create", dir))
+impl Goal {
+    /// Returns whether other users cannot read its releases: it is confidential, and the configured `mode` does not allow it.
+    pub(super) fn is_private(&self, target: &Target) -> bool {
+        self.is_confidential && target.deployment.attributes.mode.is_none_or(|mode| mode & 0o004 == 0)
+    }
+
+    fn blob_dir(&self) -> io::Result<&Path> {
+        self.blob_dir.as_deref().ok_or_else(|| io::Error::other("the content has yet to be downloaded"))
+    }
+
+    pub(super) fn open(&self) -> io::Result<Blob> {
+        stored_blob::open_verifying(self.blob_dir()?, self.content, self.update.manifest)
+    }
+
+    /// Passes the blob to `work`, and has it downloaded again if that finds it corrupt.
+    pub(super) fn read<T>(&self, work: impl FnOnce(Blob) -> Result<T, DeployError>) -> Result<T, DeployError> {
+        let blob = self.open()?;
+        let result = work(blob.clone());
+        stored_blob::check_reads(&blob, self.blob_dir()?, self.content)?;
+        result
+    }
 }
 
 /// Warns if a release has a group, presumably that of its service, which cannot read it.

@@ -5,12 +5,14 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use grapevine_blob::directory;
+use grapevine_base::blocking::spawn_blocking;
+use grapevine_base::error_chain::explain;
+use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::deploy_state::State;
 use grapevine_tree::unpack::inventory::Drift;
+use grapevine_tree::unpack::links::Sharer;
 use parking_lot::Mutex;
 use shared::format::truncated;
-use shared::gossip::runtime::millis;
 use shared::rng::Rng;
 use shared::wire::deployment::Release;
 use shared::wire::status::MAX_TEXT_BYTES;
@@ -18,11 +20,12 @@ use tokio::time::{sleep, timeout};
 
 use crate::deploy::error::{DeployError, command_message};
 use crate::deploy::releases::{Releases, linked_release, shared_path};
-use crate::deploy::sequence::host::{Fault, Goal, Host, Link, Report, Task, Wanted};
+use crate::deploy::room::Room;
+use crate::deploy::sequence::host::{Fault, Goal, Host, Link, Repair, Report, RoomRequest, Task, Wanted};
 use crate::deploy::sequence::{Member, Sequence};
 use crate::deploy::shared_paths::relocation::inherit;
 use crate::deploy::target::{HealthCheck, Source, Target};
-use crate::deploy::unpack::Unpacked;
+use crate::deploy::unpack::{Terms, Unpacked};
 use crate::deploy::{Deployer, Program, seeds, symlinks, url_check};
 use crate::hook::{Hook, HookArgs, Step, orphan};
 
@@ -86,30 +89,47 @@ impl Worker {
         self.deployer.blocking(move || work(&releases, &target)).await
     }
 
-    /// Runs `work`, which reads the blob of `goal`. If that needs a repair, waits up to the timeout and runs it again.
-    async fn on_blob<T: Send + 'static>(
+    /// Like [`Self::on_disk`], for work that reads blobs. One that it has set aside is no longer wanted until it is back.
+    async fn on_blobs<T: Send + 'static>(
         &self,
-        goal: &Goal,
-        work: impl FnOnce(&Releases, &Target) -> Result<T, DeployError> + Clone + Send + Sync + 'static,
+        work: impl FnOnce(&Releases, &Target, &Room) -> Result<T, DeployError> + Send + 'static,
     ) -> Result<T, String> {
-        let message = match self.on_disk(work.clone()).await {
-            Err(message) => message,
-            done => return done,
+        let deployer = Arc::clone(&self.deployer);
+        let index = self.index;
+        self.on_disk(move |releases, target| {
+            let result = work(releases, target, &deployer.room);
+            deployer.review_blobs(index);
+            result
+        })
+        .await
+    }
+
+    /// Deletes the unused releases, and leaves the spare to a task of its own.
+    async fn tidy(&self) -> Result<(), String> {
+        let goal = self.wanted().version;
+        let room = Arc::clone(&self.deployer.room);
+        let Some(filling) = self.on_disk(move |releases, target| releases.tidy(goal, target, &room)).await? else {
+            return Ok(());
         };
-        let damaged = goal.update.manifest.map(|name| directory::damaged_path(&goal.blob_dir, name));
-        let Some(damaged) = damaged.filter(|path| path.exists()) else { return Err(message) };
-        // A download ends when its version or candidate is replaced.
-        let downloads = |wanted: &Wanted| (wanted.latest.clone(), wanted.participant.candidate().cloned());
-        let begun = downloads(&self.wanted());
-        let deadline_ms = self.now_ms().saturating_add(millis(self.target.deployment.timeout));
-        loop {
-            let wanted = self.wanted();
-            if !damaged.exists() || wanted.is_stopping || downloads(&wanted) != begun || self.now_ms() >= deadline_ms {
-                break;
-            }
-            self.changed(wanted.revision, deadline_ms).await;
-        }
-        if damaged.exists() { Err(message) } else { self.on_disk(work).await }
+        let releases = self.releases()?;
+        let target = Arc::clone(&self.target);
+        let shutdown = self.deployer.tasks.token().clone();
+        let fill = move || releases.fill_spare(&filling, &target, || shutdown.is_cancelled());
+        self.deployer.tasks.spawn(spawn_blocking(fill).map(drop));
+        Ok(())
+    }
+
+    /// Performs a task that may change the conditions of the deployment.
+    async fn perform_and_review(&self, task: Task<Arc<Unpacked>>) -> Result<(), String> {
+        let review = move |releases: &Releases, target: &Target| {
+            perform(task, releases, target)?;
+            let shared = (!target.shared.is_empty()).then(|| releases.shared_problem(target));
+            Ok((shared.flatten(), releases.link_problem(target)))
+        };
+        let (shared, linked) = self.on_disk(review).await?;
+        self.deployer.report_problem(self.index, ConditionCode::SharedPath, shared);
+        self.deployer.report_problem(self.index, ConditionCode::Linked, linked);
+        Ok(())
     }
 }
 
@@ -148,49 +168,70 @@ impl Host for Worker {
     }
 
     async fn load(&self) -> Result<State, String> {
-        let link = self.target.deployment.path.clone();
+        let target = Arc::clone(&self.target);
+        let room = Arc::clone(&self.deployer.room);
         let known = self.releases.lock().take();
         let open = move || {
-            linked_release(&link)?;
-            let known = known.filter(|releases| releases.is_current());
-            let releases = known.map_or_else(|| Releases::open(&link).map(Arc::new), Ok)?;
-            Ok((releases.load()?, releases))
+            linked_release(&target.deployment.path)?;
+            let _held = known.filter(|releases| releases.is_current());
+            let releases = room.open(&target.deployment.path)?;
+            Ok((releases.load()?, releases.link_problem(&target), releases))
         };
-        let (state, releases) = self.deployer.blocking(open).await?;
+        let (state, problem, releases) = self.deployer.blocking(open).await?;
         *self.releases.lock() = Some(releases);
+        self.deployer.report_problem(self.index, ConditionCode::Linked, problem);
         Ok(state)
     }
 
     async fn unpack(&self, goal: &Goal, base: Option<&Release>) -> Result<(Release, Arc<Unpacked>), String> {
-        let wanted = goal.clone();
+        let goal = goal.clone();
         let base = base.cloned();
-        let keep_free_bytes = self.deployer.options.keep_free_bytes;
-        let unpack = move |releases: &Releases, target: &Target| {
+        let reserve_bytes = self.deployer.candidates.lock().largest_bytes().max(goal.update.size_bytes);
+        let latest = self.wanted().latest.and_then(|latest| latest.content);
+        let is_repairable = base.as_ref().is_none_or(|base| [base.content, goal.content].map(Some).contains(&latest));
+        let terms = Terms { reserve_bytes, is_repairable };
+        let unpack = move |releases: &Releases, target: &Target, room: &Room| {
             // A crash may have left a partial release.
             releases.prune(None)?;
-            releases.unpack(&wanted, base.as_ref(), target, keep_free_bytes)
+            releases.unpack(&goal, base.as_ref(), target, room, terms)
         };
-        let unpacked = self.on_blob(goal, unpack).await?;
+        let unpacked = self.on_blobs(unpack).await?;
         Ok((unpacked.release.clone(), Arc::new(unpacked)))
+    }
+
+    async fn revive(&self, goal: &Goal, release: &Release) -> Option<Arc<Unpacked>> {
+        let goal = goal.clone();
+        let release = release.clone();
+        self.on_disk(move |releases, target| Ok(releases.revive(&release, &goal, target))).await.ok()?.map(Arc::new)
     }
 
     async fn is_stale(&self, unpacked: &Arc<Unpacked>) -> bool {
         let unpacked = Arc::clone(unpacked);
-        self.on_disk(move |_, _| unpacked.has_base_changed()).await.unwrap_or(true)
+        self.on_disk(move |releases, target| Ok(releases.is_stale(&unpacked, target))).await.unwrap_or(true)
     }
 
     async fn drift(&self, live: &Release, goal: Option<&Goal>) -> Result<Option<Drift>, String> {
         let live = live.clone();
         let goal = goal.cloned();
-        let compare = move |releases: &Releases, target: &Target| match goal {
-            Some(goal) => releases.drift(&live, &goal, target),
+        let compare = move |releases: &Releases, target: &Target, room: &Room| match goal {
+            Some(goal) => releases.drift(&live, &goal, target, room),
             None => Ok(releases.drift_by_metadata(&live)),
         };
-        self.on_disk(compare).await
+        self.on_blobs(compare).await
+    }
+
+    async fn repair(&self, sharer: Sharer) -> Repair {
+        let Wanted { version, candidate, .. } = self.wanted();
+        let sources: Vec<_> = version.into_iter().chain(candidate.and_then(Result::ok)).collect();
+        let repair = move |releases: &Releases, target: &Target, _: &Room| {
+            let mut has_new_data = false;
+            let result = releases.repair(&sources, target, sharer, &mut has_new_data).map_err(|error| explain(&error));
+            Ok(Repair { has_new_data, result })
+        };
+        self.on_blobs(repair).await.unwrap_or_else(|message| Repair { has_new_data: false, result: Err(message) })
     }
 
     async fn perform(&self, task: Task<Arc<Unpacked>>) -> Result<(), String> {
-        let keep_free_bytes = self.deployer.options.keep_free_bytes;
         match task {
             Task::AwaitOrphan => {
                 orphan::finish(&self.releases()?.command_marker(), self.target.deployment.timeout).await;
@@ -200,25 +241,13 @@ impl Host for Worker {
                 self.on_disk(move |releases, target| perform(task, releases, target)).await?;
                 self.deployer.apply_configuration().await?;
             }
-            Task::Protect(unpacked) => {
-                let goal = unpacked.goal.clone();
-                self.on_blob(&goal, move |releases, _| releases.protect_base(&unpacked)).await?;
+            Task::MakeRoom(RoomRequest { content, bytes, .. }) => {
+                let room = Arc::clone(&self.deployer.room);
+                self.on_disk(move |releases, _| room.make(releases, bytes, content)).await?;
             }
-            Task::MakeRoom(bytes) => {
-                self.on_disk(move |releases, _| releases.make_room(bytes, keep_free_bytes)).await?;
-            }
-            Task::Prune(None) => {
-                self.on_disk(|releases, _| releases.prune(None)).await?;
-                self.on_disk(move |releases, _| releases.prepare_skeleton(keep_free_bytes)).await?;
-            }
+            Task::Prune(None) => self.tidy().await?,
             Task::Secure(_) | Task::Share(_) | Task::Inherit(_) if self.target.shared.is_empty() => {}
-            task @ (Task::Secure(_) | Task::Swap(_)) if !self.target.shared.is_empty() => {
-                let review = move |releases: &Releases, target: &Target| {
-                    perform(task, releases, target).map(|()| releases.shared_problem(target))
-                };
-                let problem = self.on_disk(review).await?;
-                self.deployer.report_shared_problem(self.index, problem);
-            }
+            task @ (Task::Secure(_) | Task::Swap(_)) => self.perform_and_review(task).await?,
             task => return self.on_disk(move |releases, target| perform(task, releases, target)).await,
         }
         Ok(())
@@ -269,7 +298,8 @@ impl Host for Worker {
 
 fn perform(task: Task<Arc<Unpacked>>, releases: &Releases, target: &Target) -> Result<(), DeployError> {
     match task {
-        Task::AwaitOrphan | Task::Protect(_) | Task::MakeRoom(_) => Ok(()),
+        Task::AwaitOrphan | Task::MakeRoom(_) => Ok(()),
+        Task::Expose(release) => releases.expose(&release),
         Task::Inherit(former) => Ok(inherit(&shared_path(&former), &releases.shared_dir())?),
         Task::Delete => releases.delete_all(),
         Task::Save(state) => releases.save(&state),
@@ -281,7 +311,11 @@ fn perform(task: Task<Arc<Unpacked>>, releases: &Releases, target: &Target) -> R
         }
         Task::Unseed(release) => seeds::withdraw(&releases.dir(&release)),
         Task::KeepSeeds => releases.keep_seeds(),
-        Task::Swap(Some(release)) => releases.swap(&release),
+        Task::Swap(Some(release)) => {
+            // A full disk must not prevent a revert.
+            drop(releases.expose(&release));
+            releases.swap(&release)
+        }
         Task::Swap(None) => releases.unlink(),
         Task::Prune(prepared) => releases.prune(prepared.as_ref()),
     }

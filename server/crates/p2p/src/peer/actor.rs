@@ -220,14 +220,15 @@ impl Actor {
         let observers = self.observers.clone();
         let candidate_reporter = Reporter(Arc::new(move |event| observers.candidate_content(&event)));
         let observers = self.observers.clone();
-        let placement = Box::new(move |update: &FileUpdate| observers.placement(update));
+        let destination = Box::new(move |update: &FileUpdate| observers.destination(update));
         let observers = self.observers.clone();
         let request_room = Box::new(move |update: &FileUpdate, bytes| observers.request_room(update, bytes));
         let observers = self.observers.clone();
         let stalled = Box::new(move |update: &_, stalled: &_| observers.stalled(endpoint, update, stalled));
         let observers = self.observers.clone();
         let candidate_stalled = Box::new(move |update: &_, stalled: &_| observers.candidate_stalled(update, stalled));
-        let listeners = Listeners { reporter, candidate_reporter, stalled, candidate_stalled, placement, request_room };
+        let listeners =
+            Listeners { reporter, candidate_reporter, stalled, candidate_stalled, destination, request_room };
         let me = self.context.me.clone();
         let cluster = self.config.cluster.name();
         let known = self.node.catalogue().iter().map(|update| self.confidential.for_transfer(update));

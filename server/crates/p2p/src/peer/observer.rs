@@ -2,10 +2,11 @@
 
 use std::fmt::Debug;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use grapevine_base::transfer_policy::Follow;
+use grapevine_deploy::deploy::destination::Destination;
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::NodeEvent;
 use shared::gossip::signatures::Verifier;
@@ -61,9 +62,9 @@ pub trait Observer: Debug + Send + Sync {
     /// Like [`Self::content`], for the candidates of staged rollouts. Internal.
     #[doc(hidden)]
     fn candidate_content(&self, _event: &ContentEvent) {}
-    /// Returns the directory for the large files of a version or candidate that is about to be downloaded. Internal.
+    /// Returns where a version or candidate that is about to be downloaded is deployed. Internal.
     #[doc(hidden)]
-    fn placement(&self, _update: &FileUpdate) -> Option<PathBuf> {
+    fn destination(&self, _update: &FileUpdate) -> Option<Destination> {
         None
     }
     /// Called when the download of a version or candidate needs `bytes` that do not fit. Internal.
@@ -132,8 +133,8 @@ impl Observer for Observers {
         self.0.iter().for_each(|observer| observer.candidate_content(event));
     }
 
-    fn placement(&self, update: &FileUpdate) -> Option<PathBuf> {
-        self.0.iter().find_map(|observer| observer.placement(update))
+    fn destination(&self, update: &FileUpdate) -> Option<Destination> {
+        self.0.iter().find_map(|observer| observer.destination(update))
     }
 
     fn request_room(&self, update: &FileUpdate, bytes: u64) {

@@ -37,7 +37,7 @@ impl Transfer {
             }),
             candidate_stalled: Box::new(|_update, _stalled| {}),
             candidate_reporter: Reporter(Arc::new(drop)),
-            placement: Box::new(|_| None),
+            destination: Box::new(|_| None),
             request_room: Box::new(|_update, _bytes| {}),
         };
         Self::spawn((me, cluster, faults), config, known, listeners, tasks)

@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 use grapevine_blob::directory::{self, PARTIAL_DIR, remove};
 use grapevine_blob::{Blob, placed, sharing};
+use grapevine_deploy::deploy::destination::Destination;
 use grapevine_storage::blobs::damage::Inode;
 use grapevine_storage::blobs::error::BlobError;
 use grapevine_storage::blobs::{Inspected, free_name, hashes_in, inspect, manifests};
@@ -35,9 +36,9 @@ use shared::wire::content::Run;
 use crate::transfer::blob_file::BlobFile;
 use crate::transfer::delta::{reuse_chunks, share_packs, with_inherited, zero_chunks};
 use crate::transfer::local_blob::LocalBlob;
-use crate::transfer::placed_dir;
 use crate::transfer::placer::{Placement, Placer};
 use crate::transfer::shared_blobs::SharedBlobs;
+use crate::transfer::{kept_releases, placed_dir};
 
 /// Extension of the file that lists the previous versions retained for a download.
 const PREVIOUS_EXTENSION: &str = "former";
@@ -122,13 +123,14 @@ impl BlobDir {
         manifests::create(&self.dir, content).map(drop)
     }
 
-    /// Starts or resumes a download, reusing chunks from an earlier run and from the versions in `previous`. With
-    /// `adopts_local_copy`, a complete copy in this process counts as downloaded.
+    /// Starts or resumes a download, reusing chunks from an earlier run, from the versions in `previous` and from the releases
+    /// at `destination`. With `adopts_local_copy`, a complete copy in this process counts as downloaded.
     pub(super) fn prepare(
         &self,
         manifest: Manifest,
         previous: &[Arc<LocalBlob>],
         adopts_local_copy: bool,
+        destination: Option<&Destination>,
         placement: Option<Placement>,
     ) -> io::Result<LocalBlob> {
         let (name, path) = (manifest.name(), self.partial_path(manifest.name()));
@@ -147,7 +149,7 @@ impl BlobDir {
         let is_shared = has_all && !placed_dir::link_path(&self.dir, name).exists();
         let placement = if is_shared { None } else { placement };
         let open =
-            |file, chunks| self.open_download(file, chunks, &manifest, previous, damaged.as_ref(), placement.is_some());
+            |file, chunks| self.open_download(file, chunks, &manifest, previous, damaged.as_ref(), placement.as_ref());
         let blob_file = self.shared_blobs.get_or_create(name, || match (near, &resumed) {
             (Some(complete), _) => Ok(BlobFile::complete(complete)),
             (None, Some((file, chunks))) => open(file.try_clone()?, chunks.clone()),
@@ -196,6 +198,9 @@ impl BlobDir {
             have.insert(chunk);
         }
         let near = reuse_chunks(&manifest, previous, &blob_file, &mut have)?;
+        if let Some(destination) = destination.filter(|_| !blob_file.is_complete()) {
+            kept_releases::refill(&manifest, destination, &blob_file, &mut have)?;
+        }
         let linked = link_at(&blob_file, &path);
         let earlier: Vec<_> = previous.iter().map(|it| it.file.blob()).chain(damaged).collect();
         let placement = if blob_file.is_complete() { None } else { placement };
@@ -213,21 +218,23 @@ impl BlobDir {
         manifest: &Manifest,
         previous: &[Arc<LocalBlob>],
         damaged: Option<&Blob>,
-        is_placing: bool,
+        placement: Option<&Placement>,
     ) -> io::Result<BlobFile> {
-        let mut blob = share_packs(file, &chunks, manifest, previous, is_placing)?;
+        let mut blob = share_packs(file, &chunks, manifest, previous, placement.is_some())?;
+        let mut is_repair = damaged.is_some();
         let link = placed_dir::link_path(&self.dir, manifest.name());
-        if is_placing {
+        if let Some(placement) = placement {
             if let Some(damaged) = damaged {
                 let mut whole = Matches::default();
                 whole.push(Match { to: 0, from: 0, len: manifest.size_bytes() });
                 sharing::borrow(&mut blob, damaged, &whole);
             }
+            is_repair |= kept_releases::borrow(&mut blob, manifest, &placement.destination);
             placed_dir::resume(&link, &mut blob);
         } else {
             remove(&link)?;
         }
-        Ok(with_inherited(blob, chunks, manifest).repairing(damaged.is_some()))
+        Ok(with_inherited(blob, chunks, manifest).repairing(is_repair))
     }
 
     /// Copies a partial blob to a new, unshared file, omitting the chunks in `corrupt`.

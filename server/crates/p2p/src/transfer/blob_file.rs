@@ -28,7 +28,7 @@ const MOVE_BYTES: usize = 2 << 20;
 pub(super) struct BlobFile {
     /// Locked for each read and write, because a download moves data to its placed files.
     blob: RwLock<Blob>,
-    /// Whether the inherited chunks come from a blob that has failed verification.
+    /// Whether the inherited chunks come from a release, or from a blob that has failed verification.
     is_repair: bool,
     written: Mutex<Written>,
     /// The chunks that were verified when they were written.

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use grapevine_deploy::deploy::destination::Destination;
 use grapevine_storage::blobs::damage::Inode;
 use shared::content::io::SourceFault;
 use shared::ids::{ManifestHash, PeerId};
@@ -88,7 +89,7 @@ impl fmt::Debug for Reporter {
     }
 }
 
-type FindPlacement = dyn Fn(&FileUpdate) -> Option<PathBuf> + Send + Sync;
+type FindDestination = dyn Fn(&FileUpdate) -> Option<Destination> + Send + Sync;
 type ReportStall = dyn Fn(&Arc<FileUpdate>, &Stalled) + Send + Sync;
 type RequestRoom = dyn Fn(&FileUpdate, u64) + Send + Sync;
 
@@ -99,8 +100,8 @@ pub(crate) struct Listeners {
     pub(crate) candidate_reporter: Reporter,
     pub(crate) stalled: Box<ReportStall>,
     pub(crate) candidate_stalled: Box<ReportStall>,
-    /// Returns the directory for a download's large files, if they are to be deployed.
-    pub(crate) placement: Box<FindPlacement>,
+    /// Returns where a download is to be deployed.
+    pub(crate) destination: Box<FindDestination>,
     /// Receives the number of bytes that a download needs, if they do not fit.
     pub(crate) request_room: Box<RequestRoom>,
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+use grapevine_deploy::deploy::destination::Destination;
 use parking_lot::Mutex;
 use shared::content::bitset::BitSet;
 use shared::content::delta;
@@ -11,6 +12,7 @@ use shared::content::manifest::Manifest;
 use shared::wire::content::{Blob, Near, Run};
 
 use crate::transfer::blob_file::BlobFile;
+use crate::transfer::kept_releases;
 use crate::transfer::placer::{Awaited, Finish, Placer};
 
 /// A complete or partially downloaded blob at one peer.
@@ -70,6 +72,30 @@ impl LocalBlob {
 
     pub(super) fn is_placing(&self) -> bool {
         self.placer.is_some()
+    }
+
+    /// See [`Placer::placed_bytes`]. A placer that is busy counts on placing everything.
+    pub(super) fn placed_bytes(&self, is_hopeful: bool) -> Option<u64> {
+        let size_bytes = self.manifest.size_bytes();
+        Some(self.placer.as_ref()?.try_lock().map_or(size_bytes, |placer| placer.placed_bytes(size_bytes, is_hopeful)))
+    }
+
+    /// Takes the missing chunks that a release has, and returns the others. Blocking.
+    pub(super) fn refill(&self, destination: &Destination) -> io::Result<Vec<Run>> {
+        let mut have = BitSet::default();
+        for run in self.runs() {
+            have.insert_run(run);
+        }
+        kept_releases::refill(&self.manifest, destination, &self.file, &mut have)?;
+        let mut missing = BitSet::default();
+        for chunk in (0..self.manifest.chunks()).filter(|chunk| !self.has(*chunk)) {
+            if have.contains(chunk) {
+                self.add(chunk);
+            } else {
+                missing.insert(chunk);
+            }
+        }
+        Ok(missing.runs().collect())
     }
 
     /// Places the large files whose headers have arrived. Blocking.

@@ -7,13 +7,14 @@ use std::collections::BTreeSet;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use grapevine_base::free_space::{FreeSpace, check_free_space};
 use grapevine_blob::Blob;
 use grapevine_blob::placed::{self, Placed};
+use grapevine_deploy::deploy::destination::Destination;
 use shared::content::manifest::Manifest;
 use shared::content::tree_index::Listed;
 use shared::wire::directory::{Entry, is_directory, read_entry};
@@ -32,13 +33,15 @@ const MAX_LEAD: Duration = Duration::from_mins(1);
 /// Where the large files of a download belong.
 #[derive(Debug, Clone)]
 pub(super) struct Placement {
-    pub(super) root: PathBuf,
+    pub(super) destination: Destination,
+    /// Whether that is on another disk than the blob directory.
+    pub(super) is_elsewhere: bool,
     pub(super) keep_free_bytes: Option<u64>,
 }
 
 impl Placement {
-    fn room_bytes(&self) -> u64 {
-        let space = self.root.parent().and_then(|dir| FreeSpace::of(dir, self.keep_free_bytes));
+    pub(super) fn room_bytes(&self) -> u64 {
+        let space = FreeSpace::of(self.destination.dir(), self.keep_free_bytes);
         space.map_or(u64::MAX, |space| space.free_bytes.saturating_sub(space.keep_free_bytes))
     }
 }
@@ -105,6 +108,13 @@ impl Placer {
         })
     }
 
+    /// Returns how many bytes of a blob of `size_bytes` go to placed files. With `is_hopeful`, all that it has yet to parse do.
+    pub(super) fn placed_bytes(&self, size_bytes: u64, is_hopeful: bool) -> u64 {
+        let unparsed_bytes = self.next_header.filter(|_| is_hopeful).map_or(0, |at| size_bytes.saturating_sub(at));
+        let large_bytes: u64 = self.files.iter().map(|large| large.range.end - large.range.start).sum();
+        large_bytes.saturating_sub(self.unplaced_bytes) + unparsed_bytes
+    }
+
     /// Places the files whose headers have arrived. Stops at an invalid header, which a repair may yet replace.
     pub(super) fn advance(&mut self, file: &BlobFile, manifest: &Manifest) -> io::Result<Option<Awaited>> {
         while let Some(start) = self.next_header {
@@ -169,7 +179,8 @@ impl Placer {
             return Ok(());
         }
         let Some(dir) = self.dir(manifest) else { return Ok(()) };
-        if let Some(linked) = twin(&blob, large).and_then(|twin| link_if_equal(&blob, large, twin, &dir)) {
+        let is_intact = || chunks_in(manifest, start..end).all(|it| file.verify_chunk(manifest, it).unwrap_or(false));
+        if let Some(linked) = twin(&blob, large).and_then(|twin| link_if_equal(&blob, large, twin, &dir, is_intact)) {
             file.distrust(manifest, start..end);
             file.modify(|blob| {
                 let pack = blob.add_placed(Arc::new(linked));
@@ -203,7 +214,7 @@ impl Placer {
 
     /// If the directory cannot be created, the deployment reports why, or copies the files.
     fn dir(&self, manifest: &Manifest) -> Option<Arc<Path>> {
-        let root = &self.placement.root;
+        let root = &self.placement.destination.placed_root();
         let created = || placed_dir::create(&self.contents, root, manifest);
         let dir = self.existing_dir(manifest).map_or_else(created, Ok);
         dir.inspect_err(|error| debug!(%error, "failed to create a directory in {}", root.display())).ok()
@@ -219,12 +230,13 @@ fn parse(reader: &mut Arrived<'_>, start: u64) -> Option<(Option<LargeFile>, Opt
         return file.verify_chunk(manifest, 0).ok()?.then_some((Some(whole), None));
     }
     let Some((entry, offset)) = read_entry(reader, start).ok()? else { return Some((None, None)) };
-    let large = (start > 0).then(|| LargeFile { range: offset..offset + entry.size_bytes(), entry: digest(&entry) });
+    let large =
+        (start > 0).then(|| LargeFile { range: offset..offset + entry.size_bytes(), entry: entry_digest(&entry) });
     Some((large, Some(Listed { entry, start, offset, stamp: None }.end())))
 }
 
 /// Only a file with the same path and mode can be shared with the previous release.
-fn digest(entry: &Entry) -> u64 {
+pub(super) fn entry_digest(entry: &Entry) -> u64 {
     let hash = blake3::Hasher::new().update(&entry.mode.to_le_bytes()).update(&entry.path).finalize();
     hash.as_bytes().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
@@ -239,7 +251,7 @@ fn packed_bytes(blob: &Blob, range: Range<u64>) -> u64 {
     blob.inherited(range).filter(|extent| blob.placed_at(extent.pack).is_none()).map(|extent| extent.len).sum()
 }
 
-/// Returns the number of an unedited file of the previous version that has most of `large` at the same positions.
+/// Returns the number of a file of the previous version that has most of `large` at the same positions.
 fn twin(blob: &Blob, large: &LargeFile) -> Option<usize> {
     let len = large.range.end - large.range.start;
     let is_same_entry =
@@ -252,12 +264,23 @@ fn twin(blob: &Blob, large: &LargeFile) -> Option<usize> {
     };
     let pack = aligned().next()?.pack;
     let is_most = aligned().map(|extent| extent.len).sum::<u64>() > len / 2;
-    (is_most && !blob.placed_at(pack)?.has_changed()).then_some(pack)
+    is_most.then_some(pack)
 }
 
-/// Links the file `twin` into `dir` if it also has the rest of `large`.
-fn link_if_equal(blob: &Blob, large: &LargeFile, twin: usize, dir: &Arc<Path>) -> Option<Placed> {
-    let placed = blob.placed_at(twin)?;
+/// Links the file `twin` into `dir` if it also has the rest of `large`. If it has been touched, all of `large` must be
+/// intact.
+fn link_if_equal(
+    blob: &Blob,
+    large: &LargeFile,
+    twin: usize,
+    dir: &Arc<Path>,
+    is_intact: impl FnOnce() -> bool,
+) -> Option<Placed> {
+    let recorded = blob.placed_at(twin)?;
+    let placed = Placed::in_release(&recorded.path(), large.entry)?;
+    if placed.record().size_bytes != recorded.record().size_bytes || (recorded.has_changed() && !is_intact()) {
+        return None;
+    }
     let file = placed.open().ok()?;
     let start = large.range.start;
     let mut ours = Vec::new();

@@ -1,11 +1,14 @@
 //! The entries of a blob, whether it is a directory archive or a single file.
 
+use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use grapevine_blob::Blob;
 use grapevine_blob::placed::Placed;
+use rustix::process::{getegid, geteuid};
 use shared::content::sharing::{Match, Matches};
 use shared::content::tree_index::{Listed, Listing, seek};
 use shared::wire::deployment::Attributes;
@@ -15,20 +18,28 @@ use crate::error::TreeError;
 
 const DEFAULT_FILE_MODE: u32 = 0o644;
 
+/// How a tree gets the files that exist already, in the earlier tree or as placed files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reuse {
+    /// As clones where the file system has them, and otherwise as copies.
+    Copy,
+    Link,
+}
+
 #[derive(Debug, Clone)]
 pub struct Content {
     pub(super) blob: Blob,
     pub(super) attributes: Attributes,
     /// The only entry, unless the blob is a directory archive.
     pub(super) single: Option<Entry>,
-    /// The entries, if they have been read.
+    /// The entries with their published modes, if they have been read.
     pub(super) listing: Option<Listing>,
     /// The permissions that files and directories lose.
     pub(super) umask: u32,
     /// The directory whose placed files the tree may take.
     pub(super) placed_root: Option<PathBuf>,
-    /// The paths under which it copies them instead.
-    pub(super) copied: Vec<PathBuf>,
+    /// The paths under which it links to no file.
+    copied: BTreeSet<PathBuf>,
 }
 
 impl Content {
@@ -43,26 +54,46 @@ impl Content {
         let kind = Kind::File { size_bytes: blob.size_bytes() };
         let mode = attributes.mode.unwrap_or(DEFAULT_FILE_MODE);
         let single = (!is_directory).then(|| Entry { path: file_name.as_bytes().to_vec(), mode, kind });
-        Ok(Self { blob, attributes, single, listing: None, umask: 0, placed_root: None, copied: Vec::new() })
+        Ok(Self { blob, attributes, single, listing: None, umask: 0, placed_root: None, copied: BTreeSet::new() })
     }
 
     /// Removes the permissions of other users from every entry.
     #[must_use]
     pub fn closed_to_others(self) -> Self {
-        let closed = Self { umask: 0o007, ..self };
-        Self { single: closed.single.as_ref().map(|entry| closed.masked(entry.clone())), ..closed }
+        Self { umask: 0o007, ..self }
     }
 
-    /// Lets the tree link to the blob's placed files in `root`, except those under the paths `copied`.
+    /// Lets the tree link to the blob's placed files in `root`, except those that it copies.
     #[must_use]
-    pub fn taking_files_from(self, root: PathBuf, copied: Vec<PathBuf>) -> Self {
-        Self { placed_root: Some(root), copied, ..self }
+    pub fn taking_files_from(self, root: PathBuf) -> Self {
+        Self { placed_root: Some(root), ..self }
+    }
+
+    /// Makes the files under `paths` copies, even in a tree of hard links.
+    #[must_use]
+    pub fn copying(mut self, paths: impl IntoIterator<Item = PathBuf>) -> Self {
+        self.copied.extend(paths);
+        self
+    }
+
+    pub(super) fn is_copied(&self, entry: &Entry) -> bool {
+        let mut paths = Path::new(OsStr::from_bytes(&entry.path)).ancestors();
+        !self.copied.is_empty() && paths.any(|path| self.copied.contains(path))
     }
 
     /// Reads from another copy of the same blob.
     #[must_use]
     pub fn with_blob(self, blob: Blob) -> Self {
         Self { blob, ..self }
+    }
+
+    /// Returns the owner of a new file, which a reused one must have too.
+    pub(super) fn owner(&self) -> Attributes {
+        Attributes {
+            uid: self.attributes.uid.or(Some(geteuid().as_raw())),
+            gid: self.attributes.gid.or(Some(getegid().as_raw())),
+            mode: None,
+        }
     }
 
     pub fn blob(&self) -> &Blob {
@@ -73,21 +104,19 @@ impl Content {
     /// predecessor's, which `replaced` returns in Unix seconds.
     pub(super) fn available_file(&self, listed: &Listed, replaced: impl FnOnce() -> Option<u64>) -> Option<&Placed> {
         let placed = self.blob.placed_file(listed.offset..listed.offset + listed.entry.size_bytes())?;
-        if self.copied.iter().any(|outer| Path::new(OsStr::from_bytes(&listed.entry.path)).starts_with(outer)) {
+        if self.is_copied(&listed.entry) {
             return None;
         }
         let is_later = Some(placed.record().modified.as_secs()) > replaced();
         (is_later && placed.dir().parent() == self.placed_root.as_deref() && placed.is_available()).then_some(placed)
     }
 
-    fn masked(&self, entry: Entry) -> Entry {
-        let umask = if matches!(entry.kind, Kind::Symlink { .. }) { 0 } else { self.umask };
-        Entry { mode: entry.mode & !umask, ..entry }
-    }
-
-    /// Returns the entries and their stamps, if the content was unpacked.
-    pub fn listing(&self) -> Option<&Listing> {
-        self.listing.as_ref()
+    /// Returns a published entry with the mode that it has in the tree.
+    pub(super) fn masked<'a>(&self, entry: &'a Entry) -> Cow<'a, Entry> {
+        if self.umask == 0 || matches!(entry.kind, Kind::Symlink { .. }) {
+            return Cow::Borrowed(entry);
+        }
+        Cow::Owned(Entry { mode: entry.mode & !self.umask, ..entry.clone() })
     }
 
     /// Supplies the entries, which saves reading them.
@@ -97,17 +126,15 @@ impl Content {
 
     /// Passes each entry, with the offset of its data, to `visit`.
     pub(super) fn visit(&self, mut visit: impl FnMut(&Entry, u64) -> Result<(), TreeError>) -> Result<(), TreeError> {
+        let mut visit = |entry: &Entry, offset| visit(&self.masked(entry), offset);
         match (&self.listing, &self.single) {
             (Some(listing), _) => listing.entries().try_for_each(|listed| visit(&listed.entry, listed.offset)),
             (None, Some(entry)) => visit(entry, 0),
-            (None, None) => {
-                directory::read(self.blob.reader(), |entry, offset| visit(&self.masked(entry.clone()), offset))
-                    .map(drop)
-            }
+            (None, None) => directory::read(self.blob.reader(), visit).map(drop),
         }
     }
 
-    /// Passes each entry to `visit`, with the entry of the same path in an `earlier` blob. Headers that `matches`
+    /// Passes each published entry to `visit`, with the entry of the same path in an `earlier` blob. Headers that `matches`
     /// cover are not read.
     pub(super) fn visit_beside(
         &self,
@@ -122,12 +149,7 @@ impl Content {
         }
         let read = |start| {
             let found = directory::read_entry(self.blob.reader(), start)?;
-            Ok::<_, DirectoryError>(found.map(|(entry, offset)| Listed {
-                entry: self.masked(entry),
-                start,
-                offset,
-                stamp: None,
-            }))
+            Ok::<_, DirectoryError>(found.map(|(entry, offset)| Listed { entry, start, offset, stamp: None }))
         };
         let mut rules = Rules::default();
         let mut start = read(0)?.ok_or(DirectoryError::NotMarked)?.end();

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{FileType, Stat, lstat};
 
-use shared::content::tree_index::Listing;
+use shared::content::tree_index::{Listed, Listing, Stamp};
 
 use crate::error::TreeError;
 use crate::unpack::base::Base;
@@ -42,18 +42,21 @@ impl Inventory {
     }
 
     /// Accepts the present state of `tree` as correct.
-    ///
-    /// # Errors
-    /// Fails if the archive is unreadable.
-    pub fn take(content: &Content, tree: &Path) -> Result<Self, TreeError> {
+    pub fn take(listing: &Listing, tree: &Path) -> Self {
         let mut base = Base::open(Some(tree));
-        let mut records = Vec::new();
-        content.visit(|entry, _offset| {
-            base.advance(entry);
-            records.push([digest(&entry.path), stamp(base.stat(entry).as_ref())]);
-            Ok(())
-        })?;
-        Ok(Self(records))
+        let record = |Listed { entry, .. }| {
+            base.advance(&entry);
+            [digest(&entry.path), stamp(base.stat(&entry).as_ref())]
+        };
+        Self(listing.entries().map(record).collect())
+    }
+
+    /// Accepts new stamps for these paths.
+    pub fn accept<'a>(&mut self, stamps: impl Iterator<Item = (&'a [u8], Stamp)>) {
+        let stamps: HashMap<_, _> = stamps.map(|(path, stamp)| (digest(path), stamp)).collect();
+        for [path, stamp] in &mut self.0 {
+            *stamp = stamps.get(path).copied().unwrap_or(*stamp);
+        }
     }
 
     /// Compares `tree` with its content, apart from the paths under `ignored`. An entry whose metadata has changed is

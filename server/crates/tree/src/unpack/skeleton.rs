@@ -5,14 +5,12 @@ use std::path::Path;
 
 use shared::content::tree_index::{Listed, Listing};
 use shared::wire::deployment::Attributes;
-use shared::wire::directory::{Entry, Kind};
+use shared::wire::directory::Kind;
 
 use crate::error::TreeError;
 use crate::unpack::base::Base;
 use crate::unpack::stamp;
 use crate::unpack::writer::Writer;
-
-const PRIVATE_MODE: u32 = 0o700;
 
 /// Fills the empty directory `skeleton` from the tree `base`, which has the entries of `listing`. Syncs nothing, because
 /// an incomplete skeleton is valid too.
@@ -20,25 +18,17 @@ const PRIVATE_MODE: u32 = 0o700;
 /// # Errors
 /// Fails on an I/O error.
 pub fn fill(skeleton: &Path, base: &Path, listing: &Listing) -> Result<(), TreeError> {
-    let mut writer = Writer::open(skeleton, Attributes::default(), 0)?.without_syncs();
+    let mut writer = Writer::open(skeleton, Attributes::default(), 0)?;
     let mut earlier = Base::open(Some(base));
-    let mut may_clone = true;
     for Listed { entry, stamp, .. } in listing.entries() {
         earlier.advance(&entry);
-        writer.leave_until(entry.depth())?;
+        writer.leave_unfinished(&entry);
         if entry.kind == Kind::Directory {
-            writer.directory(&Entry { mode: PRIVATE_MODE, ..entry })?;
+            writer.directory(&entry)?;
         } else if let Some(dir) = earlier.parent(&entry)
             && entry.size_bytes() > 0
             && earlier.stat(&entry).map(|found| stamp::of(&found)) == stamp
         {
-            // Trees on this file system get clones instead of links.
-            if may_clone && let Some(original) = earlier.open_file(&entry) {
-                if writer.clone_file(&entry, &original)? {
-                    return Ok(());
-                }
-                may_clone = false;
-            }
             writer.hard_link(&entry, dir);
         }
     }

@@ -1,5 +1,7 @@
 //! Summarises the `stat` fields of an unpacked entry that show a local change.
 
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
 use rustix::fs::{FileType, Stat};
 use shared::content::tree_index::Stamp;
 
@@ -26,4 +28,16 @@ pub(super) fn of(stat: &Stat) -> Stamp {
         stat.st_gid.into(),
     ];
     digest(fields.map(i128::to_le_bytes).as_flattened())
+}
+
+pub(super) fn modified(stat: &Stat) -> Option<SystemTime> {
+    time(stat.st_mtime.into(), stat.st_mtime_nsec.into())
+}
+
+pub(super) fn changed(stat: &Stat) -> Option<SystemTime> {
+    time(stat.st_ctime.into(), stat.st_ctime_nsec.into())
+}
+
+fn time(seconds: i128, nanos: i128) -> Option<SystemTime> {
+    UNIX_EPOCH.checked_add(Duration::new(seconds.try_into().ok()?, nanos.try_into().ok()?))
 }

@@ -11,16 +11,19 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use grapevine_blob::Blob;
-use grapevine_blob::placed::Placed;
 use rustix::fs::{
-    AtFlags, CWD, Gid, Mode, OFlags, Stat, Uid, chownat, ioctl_ficlone, linkat, mkdirat, openat, statat, symlinkat,
+    AtFlags, CWD, Gid, Mode, OFlags, Stat, Uid, chownat, ioctl_ficlone, linkat, mkdirat, openat, renameat, statat,
+    symlinkat,
 };
 use rustix::io::Errno;
+use shared::content::tree_index::Listed;
 use shared::wire::deployment::Attributes;
-use shared::wire::directory::Entry;
+use shared::wire::directory::{DirectoryError, Entry};
 
 use crate::error::TreeError;
 use crate::remove::{names_in, remove_at};
+use crate::unpack::content::{Content, Reuse};
+use crate::unpack::stamp;
 use crate::{bulk_sync, direct};
 
 /// Up to this many entries are synced one by one. Beyond that, one `syncfs` is faster, although it also waits for other
@@ -79,9 +82,9 @@ impl<'a> Writer<'a> {
         self.root.list().map(|()| self)
     }
 
-    /// For a tree that is never finished.
-    pub(super) fn without_syncs(self) -> Self {
-        Self { syncs_singly: false, ..self }
+    /// Like [`Self::leave_until`], for a tree that a later writer finishes. Its directories stay private.
+    pub(super) fn leave_unfinished(&mut self, entry: &Entry) {
+        self.open.truncate(entry.depth().saturating_sub(1));
     }
 
     /// Returns whether the skeleton has something at the path of `entry`, which the caller must then keep or remove.
@@ -146,25 +149,16 @@ impl<'a> Writer<'a> {
         self.open.last().unwrap_or(&self.root).remove(OsStr::from_bytes(entry.name()))
     }
 
-    /// Shares the blocks of `original` and keeps its modification time. Returns `false` if the file system cannot.
-    pub(super) fn clone_file(&mut self, entry: &Entry, original: &File) -> Result<bool, TreeError> {
-        let location = self.locate(entry);
-        let file = self.create(entry, &location)?;
-        if ioctl_ficlone(&file, original).is_err() {
-            return self.remove(entry).map(|()| false);
-        }
-        self.complete_like(entry, &file, original).map(|()| true)
+    /// Moves the entry here from another directory. Returns whether that has worked.
+    pub(super) fn take(&self, entry: &Entry, former_dir: &File) -> bool {
+        renameat(former_dir, entry.name(), self.parent(), entry.name()).is_ok()
     }
 
-    pub(super) fn empty_file(&mut self, entry: &Entry, original: &File) -> Result<(), TreeError> {
-        let file = self.create(entry, &self.locate(entry))?;
-        self.complete_like(entry, &file, original)
-    }
-
-    fn complete_like(&mut self, entry: &Entry, file: &File, original: &File) -> Result<(), TreeError> {
+    /// Completes a file that has the content of `original`, whose modification time it gets.
+    pub(super) fn complete_like(&mut self, entry: &Entry, file: &File, original: &Stat) -> Result<(), TreeError> {
         let location = self.locate(entry);
-        let modified = original.metadata().and_then(|found| found.modified());
-        modified.and_then(|time| file.set_modified(time)).map_err(TreeError::io("set the time of", &location))?;
+        let modified = stamp::modified(original).unwrap_or(UNIX_EPOCH);
+        file.set_modified(modified).map_err(TreeError::io("set the time of", &location))?;
         self.written += 1;
         if self.written == MAX_SINGLE_SYNCS + 1 {
             self.syncs_singly = !bulk_sync::is_supported(&self.root.handle);
@@ -172,30 +166,46 @@ impl<'a> Writer<'a> {
         self.complete(file, entry.mode, &location)
     }
 
-    pub(super) fn copy_file(&self, entry: &Entry, blob: &Blob, offset: u64) -> Result<File, TreeError> {
-        let location = self.locate(entry);
-        let file = self.create(entry, &location)?;
-        copy(blob, offset, entry.size_bytes(), &file).map_err(TreeError::io("write", &location))?;
-        Ok(file)
+    /// Fills the empty `file` of `entry`. File systems with reflinks share the blocks of a whole blob.
+    pub(super) fn copy(&self, entry: &Entry, blob: &Blob, offset: u64, file: &File) -> Result<(), TreeError> {
+        let size_bytes = entry.size_bytes();
+        let whole = blob.as_plain().filter(|_| size_bytes == blob.size_bytes());
+        let copied = if whole.is_some_and(|whole| ioctl_ficlone(file, whole).is_ok()) {
+            blob.verify(0..size_bytes)
+        } else {
+            direct::write(size_bytes, file, |buffer, at| blob.read_exact_at(buffer, offset + at))
+        };
+        copied.map_err(TreeError::io("write", &self.locate(entry)))
     }
 
-    /// Makes the entry a clone of `placed`, or else a hard link to it. Returns `false` if it must be copied instead.
-    pub(super) fn adopt(&self, entry: &Entry, placed: &Placed, replaced: Option<u64>) -> Result<bool, TreeError> {
-        let location = self.locate(entry);
-        let Ok(original) = placed.open() else { return Ok(false) };
-        let clone = self.create(entry, &location)?;
-        if ioctl_ficlone(&clone, &original).is_ok() {
-            return self.complete_new(entry, &clone, replaced).map(|()| true);
+    /// Creates a file from the blob, or from its placed file. `replaced` is as for [`Self::complete_new`].
+    pub(super) fn new_file(
+        &self,
+        listed: &Listed,
+        content: &Content,
+        replaced: Option<u64>,
+        reuse: Reuse,
+    ) -> Result<(), TreeError> {
+        let entry = &listed.entry;
+        let placed = content.available_file(listed, || replaced).and_then(|it| Some((it, it.open().ok()?)));
+        if let Some((placed, original)) = &placed {
+            if !placed.is_recent() {
+                content.blob.verify(listed.offset..listed.offset + entry.size_bytes()).map_err(DirectoryError::Io)?;
+            }
+            if reuse == Reuse::Link && linkat(CWD, placed.path(), self.parent(), entry.name(), AtFlags::empty()).is_ok()
+            {
+                return self.complete(original, entry.mode, &self.locate(entry));
+            }
         }
-        self.remove(entry)?;
-        if linkat(CWD, placed.path(), self.parent(), entry.name(), AtFlags::empty()).is_err() {
-            return Ok(false);
+        let file = self.create(entry)?;
+        if placed.is_none_or(|(_, original)| ioctl_ficlone(&file, original).is_err()) {
+            self.copy(entry, &content.blob, listed.offset, &file)?;
         }
-        self.complete(&original, entry.mode, &location).map(|()| true)
+        self.complete_new(entry, &file, replaced)
     }
 
     /// `replaced` is the modification time of the file's predecessor, in Unix seconds.
-    pub(super) fn complete_new(&self, entry: &Entry, file: &File, replaced: Option<u64>) -> Result<(), TreeError> {
+    fn complete_new(&self, entry: &Entry, file: &File, replaced: Option<u64>) -> Result<(), TreeError> {
         let location = self.locate(entry);
         // Web servers and interpreters compare whole seconds to detect a change.
         let earliest = replaced.and_then(|seconds| UNIX_EPOCH.checked_add(Duration::from_secs(seconds + 1)));
@@ -209,6 +219,11 @@ impl<'a> Writer<'a> {
     pub(super) fn finish(mut self) -> Result<(), TreeError> {
         self.leave_until(0)?;
         self.complete_dir(&self.root)?;
+        self.sync_rest()
+    }
+
+    /// Syncs the files that were too many to sync one by one.
+    pub(super) fn sync_rest(&self) -> Result<(), TreeError> {
         if !self.syncs_singly {
             match bulk_sync::sync_file_system(&self.root.handle) {
                 // A sandbox may lack or forbid the call.
@@ -221,10 +236,10 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    fn create(&self, entry: &Entry, location: &Path) -> Result<File, TreeError> {
+    pub(super) fn create(&self, entry: &Entry) -> Result<File, TreeError> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let created = openat(self.parent(), entry.name(), flags, Mode::RUSR | Mode::WUSR);
-        Ok(created.map_err(TreeError::io("create", location))?.into())
+        Ok(created.map_err(|error| TreeError::io("create", &self.locate(entry))(error))?.into())
     }
 
     fn complete_dir(&self, dir: &OpenDir) -> Result<(), TreeError> {
@@ -254,12 +269,4 @@ impl<'a> Writer<'a> {
     fn locate(&self, entry: &Entry) -> PathBuf {
         self.destination.join(OsStr::from_bytes(&entry.path))
     }
-}
-
-/// Copies a range of `blob` into the empty `file`. File systems with reflinks share the blocks of a whole blob.
-pub(super) fn copy(blob: &Blob, offset: u64, size_bytes: u64, file: &File) -> io::Result<()> {
-    if size_bytes == blob.size_bytes() && blob.as_plain().is_some_and(|whole| ioctl_ficlone(file, whole).is_ok()) {
-        return blob.verify(0..size_bytes);
-    }
-    direct::write(size_bytes, file, |buffer, at| blob.read_exact_at(buffer, offset + at))
 }

@@ -7,6 +7,7 @@ use std::future::pending;
 
 use grapevine_control::wire::deploy_report::{Activity, Health};
 use grapevine_control::wire::deploy_state::State;
+use grapevine_tree::unpack::links::Sharer;
 use shared::wire::deployment::{DeploymentState, Release};
 use tracing::info;
 
@@ -40,9 +41,9 @@ impl<H: Host> Sequence<H> {
     async fn take_steps(&mut self, change: &Change, unpacked: Option<&H::Unpacked>) -> Result<(), Stop> {
         let Change { id, ref release, ref purpose } = *change;
         let inherited = self.inherit(id).await;
-        if let Some(unpacked) = unpacked {
+        if unpacked.is_some() {
             inherited?;
-            self.check(change, unpacked).await?;
+            self.check(change).await?;
         }
         let can_start = self.missing(id).is_empty();
         if can_start
@@ -57,11 +58,21 @@ impl<H: Host> Sequence<H> {
         }
         self[id].save_intent(purpose, release).await?;
         self.swap(id, Some(release), unpacked.is_none()).await?;
-        self[id].on_probation = unpacked.cloned();
+        if matches!(purpose, Purpose::Revert) {
+            // The next attempt reports damage that remains.
+            drop(self[id].repair(Sharer::Failed).await);
+        }
         if !can_start {
             return Ok(());
         }
         self.reload(change).await?;
+        // The release that it has left may have written while it stopped.
+        if matches!(purpose, Purpose::Revert)
+            && self[id].repair(Sharer::Failed).await.is_ok()
+            && self[id].state.must_reload
+        {
+            self.reload(change).await?;
+        }
         self.await_health(change).await?;
         match purpose {
             Purpose::Version => self.accept(id, release.clone()).await,
@@ -82,27 +93,27 @@ impl<H: Host> Sequence<H> {
         Ok(())
     }
 
-    async fn check(&self, change: &Change, unpacked: &H::Unpacked) -> Result<(), Stop> {
+    async fn check(&mut self, change: &Change) -> Result<(), Stop> {
         let member = &self[change.id];
         if let Some(linked) = member.linked() {
             member.host.perform(Task::Secure(linked.clone())).await?;
         }
         member.host.perform(Task::Share(change.release.clone())).await?;
+        member.host.perform(Task::Expose(change.release.clone())).await?;
         let cancel = async { drop(self.wait(Some(change), u64::MAX).await) };
         let checked = member.host.run(Step::Check, &change.release, cancel).await;
-        if member.target.deployment.check.is_some() {
-            member.host.perform(Task::Protect(unpacked.clone())).await?;
-        }
         self.proceed(Some(change))?;
+        let member = &mut self[change.id];
+        let sharer = if checked.is_ok() { Sharer::Stays } else { Sharer::Failed };
+        if member.repair(sharer).await.is_err() || member.state.must_reload {
+            member.pursuit.restart();
+        }
         Ok(checked.map_err(|fault| fault.message)?)
     }
 
     /// Points the symlink at `release`, and brings the shared directory up to date before the service reads it.
     async fn swap(&mut self, id: Id, release: Option<&Release>, is_retained: bool) -> Result<(), String> {
         let member = &mut self[id];
-        if let Some(unpacked) = member.on_probation.take() {
-            member.attempt_task(Task::Protect(unpacked)).await;
-        }
         let former = member.linked().cloned();
         // Again afterwards, because the service keeps running meanwhile.
         if let Some(former) = former.clone() {
@@ -178,6 +189,7 @@ impl<H: Host> Sequence<H> {
             let finish = |state: &mut State| {
                 state.releases.pending.take_if(|pending| Some(&*pending) == state.releases.live.as_ref());
                 state.restarts = 0;
+                state.must_reload = false;
             };
             self[id].amend(finish).await;
         } else if let Purpose::Trial(_, soak) = change.purpose {
@@ -247,10 +259,10 @@ impl<H: Host> Sequence<H> {
         let name = Some(member.target.name().to_string());
         let mut state = State { releases, rejected: None, trial: None, restarts: 0, name, ..member.state.clone() };
         state.is_undraining = false;
+        state.must_reload = false;
         // A candidate that has failed here may yet be promoted.
         state.failed_trial.take_if(|it| it.rejection.version <= release.version);
         member.insist(state).await;
-        member.on_probation = None;
         member.drift = None;
         member.must_prune = true;
         member.log_live(&release);
@@ -345,7 +357,7 @@ impl<H: Host> Member<H> {
             let replaced = state.releases.pending.replace(release.clone());
             // A first release that has failed is still linked, and may have workers.
             let failed = replaced.filter(|it| it.dir != release.dir && self.link.leads_to(it) && !self.is_live(it));
-            state.releases.previous = failed.or(state.releases.previous);
+            state.releases.previous = failed.or(state.releases.previous).filter(|it| it.dir != release.dir);
         }
         match purpose {
             _ if state == self.state => {}

@@ -49,6 +49,7 @@ impl<H: Host> Member<H> {
         now.is_stopping
             || now.is_outdated
             || (&then.version, then.pushes, &then.awaited) != (&now.version, now.pushes, &now.awaited)
+            || (then.unstored != now.unstored && self.wanted().version.is_some())
             || (&then.participant, &then.candidate) != (&now.participant, &now.candidate)
             || (then.orders.granted, then.orders.hold) != (now.orders.granted, now.orders.hold)
     }
@@ -97,7 +98,7 @@ impl<H: Host> Sequence<H> {
             return if is_cancelled { Err(Stop::Cancelled) } else { Ok(until_ms) };
         };
         let member = &self[*id];
-        let wanted = member.host.wanted();
+        let wanted = member.wanted();
         let goal = if member.target.removal.is_none() { wanted.version.as_ref() } else { None };
         let is_cancelled = match purpose {
             Purpose::Trial(trial, soak) => return member.trial_allowance(trial, soak.attempt, &wanted),

@@ -14,6 +14,7 @@ use grapevine_control::wire::deploy_status::LiveRelease;
 use grapevine_control::wire::trial::TrialReport;
 use grapevine_control::wire::turn::{Claim, HoldMark, PolicyRecord};
 use grapevine_tree::unpack::inventory::Drift;
+use grapevine_tree::unpack::links::Sharer;
 use shared::gossip::trust::{Publisher, Trust};
 use shared::ids::ContentHash;
 use shared::wire::deployment::Release;
@@ -43,7 +44,11 @@ pub trait Host: Send + Sync {
         goal: &Goal,
         base: Option<&Release>,
     ) -> impl Future<Output = Result<(Release, Self::Unpacked), String>> + Send;
-    /// Returns whether the service has since written to a file that the release shares with its base.
+    /// Takes up a retained release that has the content of `goal`, unless it has been modified.
+    fn revive(&self, goal: &Goal, release: &Release) -> impl Future<Output = Option<Self::Unpacked>> + Send;
+    /// Undoes what releases other than the linked one have written to the live release through hard links.
+    fn repair(&self, sharer: Sharer) -> impl Future<Output = Repair> + Send;
+    /// Returns whether the service has since written to a file of the release.
     fn is_stale(&self, unpacked: &Self::Unpacked) -> impl Future<Output = bool> + Send;
     /// Compares a release with its content, or without `goal`, with its recorded metadata.
     fn drift(&self, live: &Release, goal: Option<&Goal>) -> impl Future<Output = Result<Option<Drift>, String>> + Send;
@@ -70,6 +75,8 @@ pub struct Wanted {
     pub room: Option<RoomRequest>,
     /// That version, once it can be deployed.
     pub version: Option<Goal>,
+    /// That version while its content is not stored, which a return to a retained release does not need.
+    pub unstored: Option<Goal>,
     /// Grows when `version` is pushed again.
     pub pushes: u64,
     pub participant: Participant,
@@ -108,13 +115,22 @@ impl RoomRequest {
     }
 }
 
-/// A trusted version or a candidate whose content is stored.
+#[derive(Debug)]
+pub struct Repair {
+    /// Whether a file was replaced whose other data the service may have read.
+    pub has_new_data: bool,
+    /// Fails while damage remains.
+    pub result: Result<(), String>,
+}
+
+/// A trusted version or a candidate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Goal {
     pub update: Arc<FileUpdate>,
     pub content: ContentHash,
     pub publisher: Publisher,
-    pub blob_dir: Arc<Path>,
+    /// Set once the content is stored.
+    pub blob_dir: Option<Arc<Path>>,
     pub is_confidential: bool,
 }
 
@@ -153,8 +169,8 @@ pub enum Task<U> {
     Secure(Release),
     /// Link the shared paths of a new release, except those whose published files would become shared.
     Share(Release),
-    /// Undo what a command of the new release has written to its base through hard links.
-    Protect(U),
+    /// Note that a command is about to run in a release, which may have hard links.
+    Expose(Release),
     /// Link the remaining shared paths, and record the release's files. Later changes are drift.
     Seal(U),
     /// Hide what a release has put in the shared directory, unless the service has changed it.
@@ -164,10 +180,10 @@ pub enum Task<U> {
     /// Point the symlink at a release, or remove it.
     Swap(Option<Release>),
     /// Unseed and delete the releases that neither the saved state nor the symlink refers to, except a prepared one.
-    /// Without one, also link the live release's files for its successor.
+    /// Without one, also prepare the live release's spare.
     Prune(Option<Release>),
-    /// Delete the previous release, and remove it from the saved state, if this many bytes fit only without it.
-    MakeRoom(u64),
+    /// Delete the previous release if the download fits only without it.
+    MakeRoom(RoomRequest),
     /// Take over the shared data of the deployment at this path.
     Inherit(PathBuf),
     /// Delete the symlink, the releases and the state.

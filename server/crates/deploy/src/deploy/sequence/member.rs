@@ -5,10 +5,11 @@ use std::sync::Arc;
 use grapevine_control::wire::deploy_report::{Activity, Health};
 use grapevine_control::wire::deploy_state::{State, TrialStep};
 use grapevine_tree::unpack::inventory::Drift;
+use grapevine_tree::unpack::links::Sharer;
 use shared::wire::deployment::{DeploymentState, Release};
 use tracing::warn;
 
-use crate::deploy::sequence::host::{Goal, Host, Link, Prepared, RoomRequest, Task, Wanted};
+use crate::deploy::sequence::host::{Goal, Host, Link, Prepared, Repair, RoomRequest, Task, Wanted};
 use crate::deploy::sequence::trial::Participation;
 use crate::deploy::sequence::turn::Turn;
 use crate::deploy::sequence::version::Pursuit;
@@ -42,8 +43,8 @@ pub struct Member<H: Host> {
     pub(super) prepared: Option<Prepared<H::Unpacked>>,
     pub(super) pursuit: Pursuit,
     pub(super) participation: Participation,
-    /// The linked release until it is live, because it can write to the live one through hard links.
-    pub(super) on_probation: Option<H::Unpacked>,
+    /// The directory of a retained release that cannot be used again.
+    pub(super) spoiled: Option<String>,
     pub(super) must_prune: bool,
     handled_room: Option<RoomRequest>,
     /// Whether a removed deployment has done what it must, apart from undraining.
@@ -75,7 +76,7 @@ impl<H: Host> Member<H> {
             prepared: None,
             pursuit: Pursuit::new(pushes),
             participation: Participation::default(),
-            on_probation: None,
+            spoiled: None,
             must_prune: false,
             handled_room: None,
             has_retired: false,
@@ -132,7 +133,7 @@ impl<H: Host> Member<H> {
         let may_delete = self.state.releases.pending.is_none();
         if self.handled_room.replace(room) != Some(room) && room.is_current(self.host.now_ms()) && may_delete {
             // The download reports a lack of space that remains.
-            drop(self.host.perform(Task::MakeRoom(room.bytes)).await);
+            drop(self.host.perform(Task::MakeRoom(room)).await);
             drop(self.load().await);
         }
     }
@@ -175,12 +176,44 @@ impl<H: Host> Member<H> {
         }
     }
 
+    /// Returns the inputs, with a version that is not stored if a retained release has its content.
+    pub(super) fn wanted(&self) -> Wanted {
+        let mut wanted = self.host.wanted();
+        let unstored = wanted.unstored.take().filter(|goal| self.retained(goal).is_some());
+        Wanted { version: wanted.version.take().or(unstored), ..wanted }
+    }
+
+    /// Returns the release that was live before, if it has the content of the version `goal`.
+    pub(super) fn retained(&self, goal: &Goal) -> Option<&Release> {
+        let DeploymentState { live, previous, .. } = &self.state.releases;
+        // One with a higher number has failed.
+        let was_live =
+            |it: &&Release| live.as_ref().is_some_and(|live| live.file == it.file && live.version > it.version);
+        let is_idle = |it: &&Release| !self.link.leads_to(it) && self.spoiled.as_ref() != Some(&it.dir);
+        let previous = previous.as_ref().filter(was_live).filter(is_idle).filter(|it| self.has_content(it, goal));
+        previous.filter(|_| self.host.wanted().latest.as_ref() == Some(&goal.update))
+    }
+
+    /// Undoes writes through hard links, and notes if the service must read the live release again.
+    pub(super) async fn repair(&mut self, sharer: Sharer) -> Result<(), String> {
+        let Repair { has_new_data, result } = self.host.repair(sharer).await;
+        self.amend(|state| state.must_reload |= has_new_data).await;
+        result
+    }
+
     /// Returns the release of `goal`, and unpacks it unless that has been done.
     pub(super) async fn prepare(&mut self, goal: &Goal) -> Result<Prepared<H::Unpacked>, String> {
         if let Some(prepared) = self.prepared.clone().filter(|prepared| prepared.goal == *goal) {
             return Ok(prepared);
         }
         self.discard_prepared();
+        if let Some(retained) = self.retained(goal).cloned() {
+            if let Some(unpacked) = self.host.revive(goal, &retained).await {
+                let release = goal.label(retained);
+                return Ok(self.prepared.insert(Prepared { goal: goal.clone(), release, unpacked }).clone());
+            }
+            self.spoiled = Some(retained.dir);
+        }
         let DeploymentState { live, pending, .. } = &self.state.releases;
         let (release, unpacked) = self.host.unpack(goal, live.as_ref().or(pending.as_ref())).await?;
         Ok(self.prepared.insert(Prepared { goal: goal.clone(), release, unpacked }).clone())

@@ -267,7 +267,10 @@ impl<H: Host> Sequence<H> {
         // The server withdraws the grant of a name that is moving to another path.
         let is_moving = !self.twins(id).is_empty();
         let member = &mut self[id];
-        member.prepare(goal).await?;
+        if let Err(message) = member.prepare(goal).await {
+            // Its blob may have been set aside, to be downloaded again.
+            return if member.is_offered(goal) { Err(message.into()) } else { Ok(()) };
+        }
         if member.state.failed_trial.is_some() {
             member.save(State { failed_trial: None, ..member.state.clone() }).await?;
         }

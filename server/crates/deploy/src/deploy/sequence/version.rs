@@ -9,10 +9,11 @@ use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::deploy_report::Health;
 use grapevine_control::wire::deploy_state::{Rejection, State};
 use grapevine_control::wire::turn::Need;
+use grapevine_tree::unpack::links::Sharer;
 use shared::backoff::Backoff;
 use shared::gossip::runtime::millis;
 use shared::wire::deployment::{DeploymentState, Release};
-use tracing::warn;
+use tracing::{info, warn};
 
 use crate::deploy::sequence::guard::Stop;
 use crate::deploy::sequence::host::{Goal, Host, Link, Outcome, Prepared, Task, Wanted};
@@ -110,7 +111,7 @@ impl<H: Host> Sequence<H> {
             return;
         }
         let member = &self[id];
-        let wanted = member.host.wanted();
+        let wanted = member.wanted();
         let started_ms = self.now_ms();
         let is_pushed = wanted.pushes > member.pursuit.pushes;
         let is_new = is_pushed || member.pursuit.handled != Some((wanted.version.clone(), member.link.clone()));
@@ -137,6 +138,14 @@ impl<H: Host> Sequence<H> {
         let result = match member.loaded.clone() {
             Ok(()) => self.attempt(id, &wanted).await,
             Err(message) => Err(Failure::Transient(message)),
+        };
+        let result = match result {
+            // The blob has been set aside, and is being downloaded again.
+            Err(Failure::Transient(message)) if wanted.version.is_some() && self[id].wanted().version.is_none() => {
+                info!("[Deploy] {} waits for its content: {}", self[id].target.name(), headline(&message));
+                Err(Failure::Superseded)
+            }
+            result => result,
         };
         let now_ms = self.now_ms();
         let is_check_due = now_ms >= self.health_due_ms;
@@ -211,6 +220,8 @@ impl<H: Host> Sequence<H> {
         if std::mem::take(&mut member.pursuit.is_pushed) {
             member.amend(|state| (state.rejected, state.failed_trial) = (None, None)).await;
         }
+        let repaired = if member.state.trial.is_none() { member.repair(Sharer::Failed).await } else { Ok(()) };
+        let must_reload = member.state.must_reload && repaired.is_ok();
         let DeploymentState { live, pending, .. } = member.state.releases.clone();
         if let Some(trial) = &member.state.trial {
             match goal.filter(|goal| live.as_ref().is_none_or(|live| live.content != goal.content)) {
@@ -218,7 +229,7 @@ impl<H: Host> Sequence<H> {
                 Some(_) => return Err(Failure::Rejected("a candidate runs instead".to_owned())),
                 None => return Ok(()),
             }
-        } else if let Some(release) = pending.or(live.filter(|it| !member.link.leads_to(it))) {
+        } else if let Some(release) = pending.or(live.filter(|it| must_reload || !member.link.leads_to(it))) {
             let is_wanted = goal.is_none_or(|goal| member.has_content(&release, goal));
             let result = self.finish(id, release, is_wanted).await;
             if matches!(result, Err(Failure::Waiting)) || (is_wanted && (result.is_err() || !self[id].has_run())) {
@@ -238,6 +249,10 @@ impl<H: Host> Sequence<H> {
         {
             refuse_downgrade(&live, goal, wanted)?;
             member.host.perform(Task::Secure(live.clone())).await?;
+            // A push replaces the whole release.
+            if member.has_content(&live, goal) && !member.pursuit.must_repair {
+                repaired.clone()?;
+            }
             if !member.has_content(&live, goal) && member.pursuit.failures > 0 {
                 member.drift = member.host.drift(&live, None).await?;
             } else if member.has_content(&live, goal) && !is_moving && member.keep(live, goal, wanted.pushes).await? {
@@ -246,7 +261,8 @@ impl<H: Host> Sequence<H> {
         }
         if let Some(rejection) = member.rejection(goal).cloned() {
             member.amend(|state| state.rejected = Some(rejection.clone())).await;
-            return Err(Failure::Rejected(rejection.message));
+            let damage = repaired.err().map(|message| format!("\n{message}")).unwrap_or_default();
+            return Err(Failure::Rejected(rejection.message + &damage));
         }
         // All names, because `awaited` follows from their reports.
         self.publish();
@@ -312,6 +328,7 @@ impl<H: Host> Sequence<H> {
         let is_optional = self.has_started(id) && self.is_up() && !self[id].is_reloaded && !self[id].has_run();
         let is_optional = is_optional || self.is_moving(id);
         let may_be_half_a_fix = self.may_need_two_fixes(id);
+        let is_revived = self[id].state.releases.previous.as_ref().is_some_and(|it| it.dir == release.dir);
         let change = self.change_to(id, release.clone());
         let Err(stop) = self.change(&change, unpacked).await else { return Ok(()) };
         let member = &self[id];
@@ -321,6 +338,11 @@ impl<H: Host> Sequence<H> {
         // With nothing to return to, a service that has worked is down too.
         let stays_down = is_linked && (may_be_half_a_fix || (!has_base && member.has_run()));
         match stop {
+            // What its first check has left may be in the way of the second, so the version gets a new release.
+            Stop::Failed(_) if is_revived && !is_linked => {
+                self[id].spoiled = Some(release.dir);
+                Err(Failure::Superseded)
+            }
             Stop::Failed(message) if stays_down => {
                 for other in self.ids() {
                     if other == id || (self.is_checked(other) && self[other].health == Health::Unknown) {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::transfer_policy::Follow;
+use grapevine_deploy::deploy::destination::Destination;
 use shared::content::io::Input;
 use shared::content::sharing::MIN_SHARED_BYTES;
 use shared::ids::ManifestHash;
@@ -230,7 +231,7 @@ impl Actor {
             self.update_space_budget(now);
         }
         self.feed(Input::Want { manifest: name, content, size_bytes, is_near });
-        if has_previous && size_bytes >= MIN_SHARED_BYTES && self.blobs.activity(name).stall == Some(Stall::NoSpace) {
+        if size_bytes >= MIN_SHARED_BYTES && self.blobs.activity(name).stall == Some(Stall::NoSpace) {
             self.update_space_budget(now);
         }
     }
@@ -263,12 +264,14 @@ impl Actor {
         let mut sources = self.contacts.neighbours().chain(self.links.values().map(|link| link.peer));
         let adopts_local_copy = !sources.all(|peer| inventory.blob_dir.shared_blobs.uplink.is_local(peer));
         drop(sources);
-        let placement = self.placement(&manifest);
-        // Previous versions may be large.
-        let bytes = if previous.is_empty() { manifest.size_bytes() } else { u64::MAX };
+        let destination = self.destination(name);
+        let placement = self.placement(name);
+        // Previous versions and releases may be large.
+        let bytes = if previous.is_empty() && destination.is_none() { manifest.size_bytes() } else { u64::MAX };
         self.jobs.run(bytes, move |blob_dir| {
             let previous: Vec<_> = previous.into_iter().filter_map(|previous| inventory.find(previous)).collect();
-            JobResult::Prepared(name, blob_dir.prepare(manifest, &previous, adopts_local_copy, placement))
+            let prepared = blob_dir.prepare(manifest, &previous, adopts_local_copy, destination.as_ref(), placement);
+            JobResult::Prepared(name, prepared)
         });
     }
 
@@ -287,8 +290,10 @@ impl Actor {
             return self.blobs.update(name, |activity| activity.is_verification_deferred = true);
         }
         let Some(blob) = self.inventory.partial(name) else { return };
-        self.jobs
-            .run(blob.manifest.size_bytes(), move |blob_dir| JobResult::Verified(name, verify_blob(blob_dir, &blob)));
+        let destination = self.destination(name);
+        self.jobs.run(blob.manifest.size_bytes(), move |blob_dir| {
+            JobResult::Verified(name, verify_blob(blob_dir, &blob, destination.as_ref()))
+        });
     }
 
     /// Announces a complete, verified blob and queues it to be committed.
@@ -380,6 +385,10 @@ impl Actor {
                 self.feed(Input::Forget { manifest: name });
                 self.blobs.update(name, |activity| activity.retry_at = Some(Instant::now() + ROOM_DELAY));
             }
+            Verdict::Damaged(blob, runs) if runs.is_empty() => {
+                self.inventory.insert_partial(blob);
+                self.verify(name);
+            }
             Verdict::Damaged(blob, runs) => {
                 warn!(manifest = %name, "a blob has corrupt chunks on disk; downloading them again");
                 self.inventory.insert_partial(blob);
@@ -449,12 +458,21 @@ impl Actor {
             self.inventory.remove(name);
             self.delete_files(name, None);
         }
+        // The disk has filled since it was measured. The next attempt waits for room instead of failing.
+        let believed_bytes = self.space.budget.available_bytes();
+        if error.kind() == io::ErrorKind::StorageFull {
+            self.update_space_budget(Instant::now());
+        }
+        if self.space.budget.available_bytes() < believed_bytes {
+            self.request_room(name, 0);
+            return self.blobs.update(name, |activity| activity.retry_at = Some(Instant::now() + ROOM_DELAY));
+        }
         self.report_stalled(self.blobs.purposes(name), &Stalled { cause: Cause::Disk, reason });
         self.blobs.update(name, |activity| activity.retry_at = Some(Instant::now() + DISK_RETRY_DELAY));
     }
 }
 
-fn verify_blob(blob_dir: &BlobDir, blob: &LocalBlob) -> io::Result<Verdict> {
+fn verify_blob(blob_dir: &BlobDir, blob: &LocalBlob, destination: Option<&Destination>) -> io::Result<Verdict> {
     if let Finish::NeedsRoom(bytes) = blob.place_all()? {
         return Ok(Verdict::NeedsRoom(bytes));
     }
@@ -478,5 +496,6 @@ fn verify_blob(blob_dir: &BlobDir, blob: &LocalBlob) -> io::Result<Verdict> {
     // Repairing in place needs no free space, but bad sectors call for a new file.
     let in_place = if is_readable { blob.without(&corrupt) } else { None };
     let intact = in_place.map_or_else(|| blob_dir.salvage(blob, &corrupt), Ok)?;
-    Ok(Verdict::Damaged(Arc::new(intact), corrupt))
+    let missing = destination.map_or(Ok(corrupt), |destination| intact.refill(destination))?;
+    Ok(Verdict::Damaged(Arc::new(intact), missing))
 }

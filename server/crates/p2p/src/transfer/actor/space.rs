@@ -1,7 +1,10 @@
 //! Gives the fetcher its space budget, and frees space for downloads that do not fit.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
+use std::sync::Arc;
 
+use grapevine_blob::placed::Placed;
 use shared::content::io::Input;
 use shared::content::manifest::Manifest;
 use shared::content::sharing::MIN_SHARED_BYTES;
@@ -13,6 +16,7 @@ use crate::transfer::actor::Actor;
 use crate::transfer::blob_record::{Inherited, List, Purpose, Stall};
 use crate::transfer::delta::inherited_bytes;
 use crate::transfer::events::{Cause, NO_SPACE, Stalled};
+use crate::transfer::kept_releases::borrowable_bytes;
 use crate::transfer::space_budget::SpaceBudget;
 
 /// The disk space that each partial file occupies.
@@ -21,7 +25,7 @@ type PartialSizes = BTreeMap<ManifestHash, u64>;
 /// The latest measurement of the space that downloads may use.
 #[derive(Debug, Default)]
 pub(super) struct Space {
-    budget: SpaceBudget,
+    pub(super) budget: SpaceBudget,
     pub(super) checked_at: Option<Instant>,
 }
 
@@ -55,17 +59,58 @@ impl Actor {
         for (name, bytes) in &partials {
             *allocated.entry(*name).or_default() += bytes;
         }
+        for name in self.blobs.list(List::Downloading) {
+            if let Some(bytes) = self.bytes_elsewhere(name, used_bytes) {
+                let allocated = allocated.entry(name).or_default();
+                *allocated = bytes.max(*allocated);
+            }
+        }
         for (name, bytes) in allocated {
             self.fetcher.set_allocated(name, bytes);
         }
         self.feed(Input::Room { bytes: self.space.budget.available_bytes() });
         for name in self.blobs.list(List::NoSpace) {
-            self.request_room(name, self.fetcher.space_needed(name).unwrap_or_default());
+            // A kept release is worth more than the blob of the previous version.
+            let freed_bytes: u64 = self.unused_previous(name).filter_map(|old| self.freed_bytes(old)).sum();
+            let gained_bytes = freed_bytes.saturating_sub(self.blobs.activity(name).inherited.map_or(0, |it| it.bytes));
+            let is_elsewhere = self.placement(name).is_some_and(|placement| placement.is_elsewhere);
+            let needed_bytes = self.fetcher.space_needed(name).unwrap_or_default();
+            self.request_room(name, needed_bytes.saturating_sub(if is_elsewhere { 0 } else { gained_bytes }));
         }
         partials
     }
 
-    /// Lets a download that does not fit as a whole fetch its manifest, if it has a previous version to build on.
+    /// Returns the bytes of a download that go to placed files on another disk. Until its headers are known, that is all of
+    /// it, for as long as the blob directory has any room. A quota counts them all the same.
+    fn bytes_elsewhere(&self, name: ManifestHash, used_bytes: u64) -> Option<u64> {
+        let placement = self.placement(name).filter(|placement| placement.is_elsewhere)?;
+        let size_bytes = self.size_bytes(name)?;
+        let is_hopeful = self.space.budget.balance() > 0;
+        match self.inventory.partial(name) {
+            _ if self.policy.quota_bytes.is_some_and(|quota| used_bytes.saturating_add(size_bytes) > quota) => None,
+            Some(blob) => blob.placed_bytes(is_hopeful),
+            None => Some(if is_hopeful && placement.room_bytes() >= size_bytes { size_bytes } else { 0 }),
+        }
+    }
+
+    fn unused_previous(&self, name: ManifestHash) -> impl Iterator<Item = ManifestHash> + Clone {
+        self.blobs.activity(name).previous.iter().flatten().copied().filter(|old| !self.blobs.is_needed(*old))
+    }
+
+    /// Returns the space that deleting a complete blob frees. A release keeps the placed files that it links to.
+    fn freed_bytes(&self, name: ManifestHash) -> Option<u64> {
+        let size_bytes = self.inventory.complete(name)?.size_bytes;
+        let Some(blob) = self.inventory.find(name).filter(|_| matches!(self.space.budget, SpaceBudget::Disk(_))) else {
+            return Some(size_bytes);
+        };
+        let blob = blob.file.blob();
+        let device = blob.metadata().ok()?.dev();
+        let stays = |it: &&Arc<Placed>| it.path().metadata().is_ok_and(|it| it.nlink() > 1 || it.dev() != device);
+        Some(size_bytes.saturating_sub(blob.placed().iter().filter(stays).map(|it| it.record().size_bytes).sum()))
+    }
+
+    /// Lets a download that does not fit as a whole fetch its manifest, if it has a previous version or a release to build
+    /// on.
     fn expect_inheritance(&mut self, name: ManifestHash) -> Option<u64> {
         let activity = self.blobs.activity(name);
         if let Some(inherited) = activity.inherited {
@@ -75,7 +120,9 @@ impl Actor {
             return None;
         }
         let base = activity.previous.iter().flatten().rev().find_map(|old| self.inventory.complete(*old));
-        let bytes = base.map(|base| base.size_bytes).filter(|bytes| *bytes >= MIN_SHARED_BYTES)?;
+        let has_release = self.placement(name).is_some_and(|it| it.destination.has_linkable());
+        let bytes = if has_release { self.size_bytes(name) } else { base.map(|base| base.size_bytes) };
+        let bytes = bytes.filter(|bytes| *bytes >= MIN_SHARED_BYTES)?;
         self.blobs.update(name, |activity| activity.inherited = Some(Inherited { bytes, is_exact: false }));
         Some(bytes)
     }
@@ -88,7 +135,9 @@ impl Actor {
             return true;
         }
         let previous: Vec<_> = previous.iter().filter_map(|old| self.inventory.find(*old)).collect();
-        let bytes = inherited_bytes(manifest, &previous, self.placement(manifest).is_some());
+        let placement = self.placement(name);
+        let borrowed_bytes = placement.as_ref().map_or(0, |it| borrowable_bytes(manifest, &it.destination));
+        let bytes = inherited_bytes(manifest, &previous, placement.is_some()).max(borrowed_bytes);
         self.blobs.update(name, |activity| activity.inherited = Some(Inherited { bytes, is_exact: true }));
         self.update_space_budget(Instant::now());
         self.fetcher.active().any(|active| active == name)
@@ -161,8 +210,8 @@ impl Actor {
         true
     }
 
-    /// Deletes previous versions early if they and the new version do not both fit, starting with incomplete ones.
-    /// Queries all connected peers first, and deletes only once one offers part of the new version.
+    /// Deletes previous versions early if they and the new version do not both fit. Incomplete ones go at once. For the
+    /// others, queries all connected peers first, and deletes only once one offers part of the new version.
     fn evict_previous(&mut self, partials: &PartialSizes) {
         let mut balance = self.space.budget.balance();
         let mut to_query = Vec::new();
@@ -178,13 +227,16 @@ impl Actor {
             if self.inventory.partial(name).is_some() && activity.stall.is_none() {
                 continue;
             }
-            let unused = activity.previous.iter().flatten().filter(|old| !self.blobs.is_needed(**old));
-            let incomplete = unused.clone().filter_map(|old| Some((*old, *partials.get(old)?)));
-            let complete = unused.filter_map(|old| Some((*old, self.inventory.complete(*old)?.size_bytes)));
+            let unused = self.unused_previous(name);
+            let is_partial = |old: &ManifestHash| partials.contains_key(old) && self.inventory.complete(*old).is_none();
+            if unused.clone().any(|old| is_partial(&old)) {
+                to_evict.extend(unused.filter(is_partial).map(|old| (name, old)));
+                continue;
+            }
             // Without its previous version, the download inherits nothing.
             let mut rest = balance - needed - activity.inherited.map_or(0, |inherited| i128::from(inherited.bytes));
             let mut evicted = Vec::new();
-            for (old, bytes) in incomplete.chain(complete) {
+            for (old, bytes) in unused.filter_map(|old| Some((old, self.freed_bytes(old)?))) {
                 if rest < 0 {
                     rest += i128::from(bytes);
                     evicted.push((name, old));
@@ -206,8 +258,9 @@ impl Actor {
             }
             self.blobs.update(name, |activity| {
                 activity.previous.get_or_insert_default().retain(|other| *other != old);
-                activity.inherited = activity.inherited.map(|_| Inherited { bytes: 0, is_exact: false });
+                activity.inherited = None;
             });
+            self.fetcher.set_allocated(name, 0);
             self.release_blob(old);
         }
     }

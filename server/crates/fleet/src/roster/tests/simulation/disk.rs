@@ -63,6 +63,12 @@ impl Disk {
         self.place(path).releases.insert(release.dir.clone(), (release, entry));
     }
 
+    /// Returns whether a release exists, and has nothing of its own at the shared path.
+    pub(crate) fn is_revivable(&mut self, target: &Target, dir: &str) -> bool {
+        let found = self.place(&target.deployment.path).releases.get(dir);
+        found.is_some_and(|(_, entry)| target.shared.is_empty() || matches!(entry, Entry::Link | Entry::Absent))
+    }
+
     /// Lets the service write to the shared path, in place or by replacing the link.
     pub(crate) fn write(&mut self, path: &Path, value: u64, is_in_place: bool) {
         let Some(place) = self.places.get_mut(path) else { return };
@@ -149,7 +155,7 @@ impl Disk {
             Task::Inherit(former) if self.shared_at.contains(&former) && !target.shared.is_empty() => {
                 self.shared_at.insert(path.clone());
             }
-            Task::KeepSeeds | Task::AwaitOrphan | Task::Protect(_) | Task::Inherit(_) => {}
+            Task::KeepSeeds | Task::AwaitOrphan | Task::Expose(_) | Task::Inherit(_) => {}
             Task::MakeRoom(_) => unreachable!("simulated disks never fill"),
             Task::Delete => {
                 let place = self.places.remove(path).unwrap_or_default();

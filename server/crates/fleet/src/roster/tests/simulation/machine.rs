@@ -12,10 +12,11 @@ use grapevine_control::wire::deploy_state::{State, TrialStep};
 use grapevine_control::wire::trial::{Failure, Progress};
 use grapevine_control::wire::turn::{HoldMark, Need};
 use grapevine_deploy::deploy::ordering::View;
-use grapevine_deploy::deploy::sequence::host::{Fault, Goal, Host, Link, Report, Task, Wanted};
+use grapevine_deploy::deploy::sequence::host::{Fault, Goal, Host, Link, Repair, Report, Task, Wanted};
 use grapevine_deploy::deploy::target::{Removal, Target};
 use grapevine_deploy::hook::Step;
 use grapevine_tree::unpack::inventory::Drift;
+use grapevine_tree::unpack::links::Sharer;
 use parking_lot::Mutex;
 use shared::ids::{ContentHash, Version};
 use shared::rng::Rng;
@@ -461,6 +462,17 @@ impl Host for Handle {
         };
         machine.disk.unpack(&self.1.deployment.path, release.clone());
         Ok((release, dir))
+    }
+
+    async fn revive(&self, _goal: &Goal, release: &Release) -> Option<String> {
+        self.step(200).await;
+        let mut machine = self.0.lock();
+        let is_intact = machine.disk.is_revivable(&self.1, &release.dir) && machine.rng.chance(4, 5);
+        is_intact.then(|| release.dir.clone())
+    }
+
+    async fn repair(&self, _sharer: Sharer) -> Repair {
+        Repair { has_new_data: false, result: Ok(()) }
     }
 
     async fn is_stale(&self, _unpacked: &String) -> bool {

@@ -354,8 +354,11 @@ fn fetch(wanted: &mut Wanted, latest: &FileUpdate, offered: Option<Arc<FileUpdat
         wanted.latest = Some(Arc::new(FileUpdate { content, ..latest.clone() }));
         wanted.is_stalled = content.is_none_or(|content| Flaw::of(content) == Flaw::TooLarge);
         wanted.version = None;
+        let goal = wanted.latest.clone().and_then(|update| download(update).ok());
+        wanted.unstored = goal.map(|goal| Goal { blob_dir: None, ..goal });
     } else if wanted.version.is_none() && !wanted.is_stalled {
         wanted.version = wanted.latest.clone().and_then(|update| download(update).ok());
+        wanted.unstored = None;
     } else if let Some(offered) = offered.filter(|_| wanted.candidate.is_none()) {
         wanted.candidate = Some(download(offered));
     } else {
@@ -366,5 +369,5 @@ fn fetch(wanted: &mut Wanted, latest: &FileUpdate, offered: Option<Arc<FileUpdat
 
 fn download(update: Arc<FileUpdate>) -> Result<Goal, String> {
     let content = update.content.filter(|content| Flaw::of(*content) != Flaw::TooLarge).ok_or("the disk is full")?;
-    Ok(Goal { update, content, publisher: None, blob_dir: Path::new("").into(), is_confidential: false })
+    Ok(Goal { update, content, publisher: None, blob_dir: Some(Path::new("").into()), is_confidential: false })
 }

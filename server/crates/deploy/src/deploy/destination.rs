@@ -1,0 +1,49 @@
+//! What a download may know about the deployment of its content. All functions block.
+
+use std::path::{Path, PathBuf};
+
+use grapevine_tree::unpack::kept::Kept;
+
+use crate::deploy::releases::{linked_path, load_kept, placed_root, releases_in, releases_path};
+use crate::deploy::target::Target;
+
+#[derive(Debug, Clone)]
+pub struct Destination {
+    link: PathBuf,
+    pub has_hard_links: bool,
+    /// The space that a copy of its large files must leave for the next download.
+    pub reserve_bytes: u64,
+}
+
+impl Destination {
+    pub(super) fn of(target: &Target, reserve_bytes: u64) -> Self {
+        Self { link: target.deployment.path.clone(), has_hard_links: target.has_hard_links, reserve_bytes }
+    }
+
+    /// Returns a directory on the disk of the releases.
+    pub fn dir(&self) -> &Path {
+        self.link.parent().unwrap_or(&self.link)
+    }
+
+    pub fn placed_root(&self) -> PathBuf {
+        placed_root(&self.link)
+    }
+
+    /// Loads the releases on disk, one at a time.
+    pub fn kept(&self) -> impl Iterator<Item = Kept> {
+        releases_in(&releases_path(&self.link)).filter_map(|release| load_kept(&release))
+    }
+
+    /// Like [`Self::kept`], for the releases whose files a blob may link to.
+    pub fn linkable(&self) -> impl Iterator<Item = Kept> {
+        self.linkable_dirs().filter_map(|release| load_kept(&release))
+    }
+
+    pub fn has_linkable(&self) -> bool {
+        self.linkable_dirs().next().is_some()
+    }
+
+    fn linkable_dirs(&self) -> impl Iterator<Item = PathBuf> {
+        releases_in(&releases_path(&self.link)).filter(|release| self.has_hard_links || linked_path(release).exists())
+    }
+}

@@ -1,0 +1,144 @@
+//! Frees disk space for a release or a download: first the spares of all deployments, then what one no longer runs.
+
+use std::collections::BTreeMap;
+use std::fs::{self, Metadata};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+
+use grapevine_base::blocking::spawn_blocking;
+use grapevine_base::free_space::{check_free_space, release_deleted};
+use grapevine_tree::remove::remove_tree;
+use grapevine_tree::{TreeError, clones};
+use parking_lot::Mutex;
+use shared::ids::ContentHash;
+use shared::wire::deployment::Release;
+use tracing::{info, warn};
+
+use crate::deploy::error::DeployError;
+use crate::deploy::releases::{Releases, displaced_path, exposed_path, linked_release};
+
+/// The disk space of all deployments.
+#[derive(Debug)]
+pub(super) struct Room {
+    keep_free_bytes: Option<u64>,
+    /// By the path of the symlink. Filling a spare keeps the directory open, and locked, beyond its sequence.
+    open: Mutex<BTreeMap<PathBuf, Weak<Releases>>>,
+    is_requested: AtomicBool,
+}
+
+/// All functions block, except [`Self::request`].
+impl Room {
+    pub(super) fn new(keep_free_bytes: Option<u64>) -> Self {
+        Self { keep_free_bytes, open: Mutex::default(), is_requested: AtomicBool::default() }
+    }
+
+    pub(super) fn open(&self, link: &Path) -> Result<Arc<Releases>, DeployError> {
+        let known = self.open.lock().get(link).and_then(Weak::upgrade).filter(|releases| releases.is_current());
+        let releases = known.map_or_else(|| Releases::open(link).map(Arc::new), Ok)?;
+        self.open.lock().insert(link.to_owned(), Arc::downgrade(&releases));
+        Ok(releases)
+    }
+
+    /// Deletes the spares in the background.
+    pub(super) fn request(self: &Arc<Self>) {
+        if !self.is_requested.swap(true, Ordering::AcqRel) {
+            let room = Arc::clone(self);
+            tokio::spawn(spawn_blocking(move || {
+                room.delete_spares();
+                room.is_requested.store(false, Ordering::Release);
+            }));
+        }
+    }
+
+    fn delete_spares(&self) {
+        let mut open = self.open.lock();
+        open.retain(|_, releases| releases.strong_count() > 0);
+        let all: Vec<_> = open.values().filter_map(Weak::upgrade).collect();
+        drop(open);
+        all.iter().for_each(|releases| releases.delete_spare());
+    }
+
+    /// Fails unless `bytes` fit on the disk of `dir`.
+    pub(super) fn check(&self, dir: &Path, bytes: u64) -> io::Result<()> {
+        let check = || check_free_space(dir, bytes, self.keep_free_bytes);
+        check().or_else(|full| if release_deleted(dir) { check() } else { Err(full) })
+    }
+
+    /// Makes `needed_bytes` fit beside the releases, and writes nothing. Deletes the previous release only if that helps, and
+    /// unless it has the content `wanted`.
+    pub(super) fn make(
+        &self,
+        releases: &Releases,
+        needed_bytes: u64,
+        wanted: Option<ContentHash>,
+    ) -> Result<(), DeployError> {
+        let fits = |bytes| self.check(releases.path(), bytes).map_err(TreeError::io("unpack into", releases.path()));
+        if fits(needed_bytes).is_ok() {
+            return Ok(());
+        }
+        self.delete_spares();
+        let state = releases.load()?;
+        let linked = linked_release(releases.link())?;
+        let live = state.releases.live.as_ref().map(|live| releases.dir(live));
+        let helps = |dir: &Path| {
+            let freed_bytes = exclusive_bytes(dir, live.as_deref());
+            freed_bytes > 0 && fits(needed_bytes).is_err() && fits(needed_bytes.saturating_sub(freed_bytes)).is_ok()
+        };
+        let is_needed = |old: &Release| {
+            linked.as_deref() == Some(old.dir.as_ref())
+                || state.replaced.as_ref() == Some(old)
+                || Some(old.content) == wanted
+                || exposed_path(&releases.dir(old)).exists()
+        };
+        let previous = state.releases.previous.as_ref().filter(|old| !is_needed(old)).map(|old| releases.dir(old));
+        // Loading the state omits a release that is gone.
+        if let Some(previous) = previous.filter(|dir| helps(dir)) {
+            info!("[Deploy] deleting {} to make room for a new release", previous.display());
+            releases.delete_release(&previous);
+        }
+        if let Some(displaced) = live.as_deref().map(displaced_path).filter(|dir| helps(dir)) {
+            warn!("[Deploy] deleting the modified files in {} to make room for a new release", displaced.display());
+            remove_tree(&displaced)?;
+        }
+        Ok(fits(needed_bytes)?)
+    }
+}
+
+/// Estimates the space that deleting `tree` frees: that of the files which it does not share with `live`. A blob or a
+/// displaced file that has another link to them can go next.
+fn exclusive_bytes(tree: &Path, live: Option<&Path>) -> u64 {
+    let has_clones = clones::are_supported(tree.parent().unwrap_or(tree));
+    let is_shared = |path: &Path, found: &Metadata| {
+        let twin = live.and_then(|live| live.join(path.strip_prefix(tree).ok()?).symlink_metadata().ok());
+        // Only a reused file has the same modification time in two releases.
+        let is_reused = |twin: &Metadata| (twin.len(), twin.modified().ok()) == (found.len(), found.modified().ok());
+        twin.is_some_and(|twin| twin.ino() == found.ino() || (has_clones && is_reused(&twin)))
+    };
+    unshared_bytes(tree, is_shared)
+}
+
+/// Returns the space of the files in `tree` that have no other link.
+pub(super) fn unlinked_bytes(tree: &Path) -> u64 {
+    unshared_bytes(tree, |_, found| found.nlink() > 1)
+}
+
+fn unshared_bytes(tree: &Path, is_shared: impl Fn(&Path, &Metadata) -> bool) -> u64 {
+    let Ok(root) = tree.symlink_metadata() else { return 0 };
+    let mut pending = vec![tree.to_owned()];
+    let mut bytes = 0;
+    while let Some(dir) = pending.pop() {
+        for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+            let Some(found) = entry.metadata().ok().filter(|found| found.dev() == root.dev()) else { continue };
+            if found.is_dir() {
+                pending.push(entry.path());
+            }
+            if found.is_dir() || !is_shared(&entry.path(), &found) {
+                bytes += found.blocks() * 512;
+            }
+        }
+    }
+    bytes
+}
