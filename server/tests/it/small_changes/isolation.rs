@@ -140,7 +140,7 @@ impl Run {
         eventually("the machine has a result", has_ended).await;
         if status == 0 {
             let version = self.fleet.get::<Vec<FileOut>>("/names?name=site").await.remove(0).version.to_string();
-            shell(&self.workspace.path(""), &format!("mkdir -p good && cp -a site good/{version}"));
+            shell(&self.workspace.path(""), &format!("mkdir -p good && cp -aT site good/{version}"));
             self.good.push(version);
             self.edited.clear();
         }
