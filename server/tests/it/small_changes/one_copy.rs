@@ -335,6 +335,7 @@ async fn damage_is_repaired_by_replacement_however_long_that_takes() {
     eventually("the candidate has written", async || workspace.read("loaded").ends_with("\n10\n")).await;
     workspace.run("rollout abort site");
     eventually("the machine has reverted", async || workspace.read("loaded").ends_with("\n10\n10\n")).await;
+    peer.process().wait_for_log("another release has changed large/a through a hard link");
     fleet.server.kill();
     peer.kill();
     peer.restart();

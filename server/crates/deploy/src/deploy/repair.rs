@@ -147,7 +147,13 @@ impl Releases {
             fs::hard_link(location(release, path), saved)
         };
         let result = goal.read(|blob| {
-            Ok(links::repair([release, &scratch], damage, &self.content(blob, goal, target)?, sharer, save, repaired)?)
+            let mut content = self.content(blob, goal, target)?;
+            // A header may share its chunk with a damaged file.
+            let mut kept = releases_in(self.path()).filter_map(|release| load_kept(&release));
+            if let Some(same) = kept.find(|kept| kept.index.manifest.content() == goal.content) {
+                content.set_listing(same.index.listing);
+            }
+            Ok(links::repair([release, &scratch], damage, &content, sharer, save, repaired)?)
         });
         drop(remove_tree(&scratch));
         if !repaired.is_empty() {

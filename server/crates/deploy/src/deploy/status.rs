@@ -216,13 +216,13 @@ impl Statuses {
         let mut records: Vec<_> = self.by_name().filter_map(record).collect();
         // A server must know the whole service before it answers a claim.
         records.sort_by_key(|record| record.claim.need == Need::Wanted);
-        let found = |code| (code, join(self.slots.values().filter_map(|slot| slot.problems.get(&code).cloned())));
+        let found = |code| self.slots.values().filter_map(move |slot| slot.problems.get(&code).cloned());
         let conditions = [
             (ConditionCode::UnknownName, join(unknown)),
-            (ConditionCode::Drift, join(drifted)),
+            (ConditionCode::Drift, join(found(ConditionCode::Drift).chain(drifted))),
             (ConditionCode::Unhealthy, join(self.slots.values().filter_map(unhealthy))),
-            found(ConditionCode::SharedPath),
-            found(ConditionCode::Linked),
+            (ConditionCode::SharedPath, join(found(ConditionCode::SharedPath))),
+            (ConditionCode::Linked, join(found(ConditionCode::Linked))),
             (ConditionCode::ConfigInvalid, self.config_problem.clone().unwrap_or_default()),
         ];
         let conditions = conditions.into_iter().filter(|(_, detail)| !detail.is_empty()).collect();

@@ -228,7 +228,10 @@ impl Host for Worker {
             let result = releases.repair(&sources, target, sharer, &mut has_new_data).map_err(|error| explain(&error));
             Ok(Repair { has_new_data, result })
         };
-        self.on_blobs(repair).await.unwrap_or_else(|message| Repair { has_new_data: false, result: Err(message) })
+        let failed = |message| Repair { has_new_data: false, result: Err(message) };
+        let repair = self.on_blobs(repair).await.unwrap_or_else(failed);
+        self.deployer.report_problem(self.index, ConditionCode::Drift, repair.result.clone().err());
+        repair
     }
 
     async fn perform(&self, task: Task<Arc<Unpacked>>) -> Result<(), String> {

@@ -88,7 +88,7 @@ pub fn unshare(tree: &Kept, other: &Kept) {
 /// other data is replaced.
 ///
 /// # Errors
-/// Fails at the first file that cannot be read or written.
+/// Fails if a file cannot be read or written, after repairing the others.
 pub fn repair(
     [tree, scratch]: [&Path; 2],
     damage: &Damage,
@@ -100,7 +100,7 @@ pub fn repair(
     let writer = Writer::open(scratch, content.attributes, 0)?;
     let scratch = File::open(scratch).map_err(TreeError::io("open", scratch))?;
     let mut base = Base::open(Some(tree));
-    content.visit(|entry, offset| {
+    let mut repair_one = |entry: &Entry, offset| {
         base.advance(entry);
         let found = damage.get(&entry.path).and_then(|inode| base.stat(entry).filter(|it| it.st_ino == *inode));
         let Some((found, dir)) = found.zip(base.parent(entry)) else { return Ok(()) };
@@ -129,7 +129,17 @@ pub fn repair(
         }
         repaired.extend(base.stat(entry).map(|now| (entry.path.clone(), (harm, stamp::of(&now)))));
         Ok(())
-    })
+    };
+    let mut failure = None;
+    content.visit(|entry, offset| {
+        if let Err(error) = repair_one(entry, offset) {
+            // A later file may have the same name.
+            drop(writer.remove(entry));
+            failure.get_or_insert(error);
+        }
+        Ok(())
+    })?;
+    failure.map_or(Ok(()), Err)
 }
 
 /// Returns `listing` with the stamps of the repaired files.

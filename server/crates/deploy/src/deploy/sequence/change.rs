@@ -169,10 +169,16 @@ impl<H: Host> Sequence<H> {
             // Again, because the service has kept running at the other path.
             drop(self.inherit(*other).await);
         }
+        // The service may be leaving a former path whose successor has no release yet.
+        for former in self.members.iter().filter(|member| member.target.removal.is_some() && member.is_in_use()) {
+            if let Some(linked) = former.linked() {
+                former.attempt_task(Task::Secure(linked.clone())).await;
+            }
+        }
         self.run_reloads(id, &due).await?;
         for other in self.ids() {
             if other != id && self[other].target.deployment.reload == self[id].target.deployment.reload {
-                self.complete_revert(other).await;
+                self.complete_change(other).await;
             }
             // A failure belongs to the process that has now been replaced.
             if self.is_checked(other) && self.must_pass(id, other) {
@@ -224,14 +230,21 @@ impl<H: Host> Sequence<H> {
         Ok(())
     }
 
-    /// Repeats the reload of an unfinished revert within another name's change, so that it needs no drain of its own.
-    async fn complete_revert(&mut self, id: Id) {
+    /// Repeats the reload of an unfinished revert or an interrupted change within another name's change, so that it needs no
+    /// drain of its own.
+    async fn complete_change(&mut self, id: Id) {
         let member = &self[id];
-        let is_open =
-            member.state.releases.pending.as_ref().is_some_and(|it| member.is_live(it) && member.link.leads_to(it));
-        if is_open && self.run_reloads(id, &[id]).await.is_ok() {
+        let Some(pending) = member.state.releases.pending.as_ref().filter(|it| member.link.leads_to(it)) else {
+            return;
+        };
+        let is_revert = member.is_live(pending);
+        let is_interrupted = member.is_resumed && member.has_run() && !member.is_reloaded;
+        if (is_revert || is_interrupted) && self.run_reloads(id, &[id]).await.is_ok() {
             let member = &mut self[id];
-            member.amend(|state| (state.releases.pending, state.restarts) = (None, 0)).await;
+            if is_revert {
+                member.amend(|state| (state.releases.pending, state.restarts) = (None, 0)).await;
+            }
+            member.is_reloaded = true;
             member.health = Health::Unknown;
             member.pursuit.restart();
         }

@@ -111,7 +111,7 @@ impl<H: Host> Sequence<H> {
             Purpose::Version => wanted.is_stopping || goal.is_none_or(|goal| goal.label(release.clone()) != *release),
             Purpose::Revert => {
                 let is_untried = |goal: &Goal| goal.content != release.content && !member.has_failed(goal);
-                goal.is_some_and(is_untried) || member.has_new_candidate(&wanted)
+                goal.is_some_and(is_untried) || member.has_new_candidate(&wanted) || member.can_repair()
             }
         };
         if is_cancelled { Err(Stop::Cancelled) } else { Ok(u64::MAX) }

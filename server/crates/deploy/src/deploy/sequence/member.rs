@@ -45,6 +45,8 @@ pub struct Member<H: Host> {
     pub(super) participation: Participation,
     /// The directory of a retained release that cannot be used again.
     pub(super) spoiled: Option<String>,
+    /// Whether the repair of the live release waits for the latest version to be downloaded again.
+    awaits_source: bool,
     pub(super) must_prune: bool,
     handled_room: Option<RoomRequest>,
     /// Whether a removed deployment has done what it must, apart from undraining.
@@ -77,6 +79,7 @@ impl<H: Host> Member<H> {
             pursuit: Pursuit::new(pushes),
             participation: Participation::default(),
             spoiled: None,
+            awaits_source: false,
             must_prune: false,
             handled_room: None,
             has_retired: false,
@@ -197,8 +200,14 @@ impl<H: Host> Member<H> {
     /// Undoes writes through hard links, and notes if the service must read the live release again.
     pub(super) async fn repair(&mut self, sharer: Sharer) -> Result<(), String> {
         let Repair { has_new_data, result } = self.host.repair(sharer).await;
+        self.awaits_source = result.is_err() && self.host.wanted().version.is_none();
         self.amend(|state| state.must_reload |= has_new_data).await;
         result
+    }
+
+    /// Returns whether that version has arrived since.
+    pub(super) fn can_repair(&self) -> bool {
+        self.awaits_source && self.state.trial.is_none() && self.host.wanted().version.is_some()
     }
 
     /// Returns the release of `goal`, and unpacks it unless that has been done.

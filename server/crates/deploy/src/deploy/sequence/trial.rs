@@ -185,7 +185,10 @@ impl<H: Host> Sequence<H> {
         member.participation.must_revert |= participant.withdraws(trial.rollout, trial.base);
         let must_revert = match newer {
             Some(goal) if member.target.removal.is_none() => {
+                // The name that the version waits for may be failing only because of this candidate.
+                let is_in_the_way = member.pursuit.awaited.is_some() && member.health > Health::Unknown;
                 member.has_failed(&goal)
+                    || is_in_the_way
                     || member.state.releases.live.as_ref().is_some_and(|it| it.content == goal.content)
             }
             _ => is_stranded || member.participation.must_revert,

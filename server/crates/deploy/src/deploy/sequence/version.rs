@@ -117,7 +117,7 @@ impl<H: Host> Sequence<H> {
         let is_new = is_pushed || member.pursuit.handled != Some((wanted.version.clone(), member.link.clone()));
         let was_waiting = member.pursuit.is_waiting;
         let is_due = match &member.pursuit.awaited {
-            _ if is_new => true,
+            _ if is_new || member.can_repair() => true,
             Some(awaited) => wanted.awaited.as_ref() != Some(awaited),
             None if was_waiting => self.take_turn(id).await,
             None => started_ms >= member.pursuit.due_ms,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
 use grapevine_base::transfer_policy::Follow;
+use grapevine_blob::directory;
 use grapevine_storage::blobs::damage::BlobFault;
 use grapevine_storage::blobs::error::BlobError;
 use shared::ids::ManifestHash;
@@ -102,7 +103,10 @@ impl Actor {
         self.maintenance.scan_cursor = batch.last().map_or(ManifestHash([0; 32]), |(name, _)| *name);
         for (name, complete) in batch {
             if self.inventory.blob_dir.find(complete.content, complete.size_bytes).is_none() {
-                self.download_again(name, "is missing or has the wrong size");
+                let is_set_aside = directory::damaged_path(&self.inventory.blob_dir.dir(), name).exists();
+                let problem =
+                    if is_set_aside { "has a locally modified file" } else { "is missing or has the wrong size" };
+                self.download_again(name, problem);
             } else if self.maintenance.rebuild_at.is_some_and(|at| at <= now)
                 && self.inventory.blob_dir.lacks_manifest(name, complete)
             {
