@@ -333,7 +333,7 @@ impl Deployer {
     /// it.
     #[doc(hidden)] // internal
     pub fn request_room(&self, update: &FileUpdate, bytes: u64) {
-        self.room.request();
+        self.room.request(&self.tasks);
         self.candidates
             .lock()
             .request_room(update, RoomRequest { content: update.content, bytes, at_ms: self.now_ms() });

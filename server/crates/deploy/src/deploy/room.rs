@@ -8,8 +8,10 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
+use futures_util::FutureExt as _;
 use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::free_space::{check_free_space, release_deleted};
+use grapevine_base::shutdown::Tasks;
 use grapevine_tree::remove::remove_tree;
 use grapevine_tree::{TreeError, clones};
 use parking_lot::Mutex;
@@ -43,13 +45,14 @@ impl Room {
     }
 
     /// Deletes the spares in the background.
-    pub(super) fn request(self: &Arc<Self>) {
+    pub(super) fn request(self: &Arc<Self>, tasks: &Tasks) {
         if !self.is_requested.swap(true, Ordering::AcqRel) {
             let room = Arc::clone(self);
-            tokio::spawn(spawn_blocking(move || {
+            let delete = move || {
                 room.delete_spares();
                 room.is_requested.store(false, Ordering::Release);
-            }));
+            };
+            tasks.spawn(spawn_blocking(delete).map(drop));
         }
     }
 

@@ -299,6 +299,11 @@ impl<H: Host> Sequence<H> {
                 self[*other].amend(|state| state.releases.pending = Some(release.clone())).await;
             }
         }
+        // Before the state, in which a restart would find nothing left to undo.
+        if base.is_none() {
+            self[id].attempt_task(Task::Secure(former.clone())).await;
+            self[id].attempt_task(Task::Swap(None)).await;
+        }
         self[id].insist(State { releases, trial: None, restarts: 0, is_undraining: false, ..state }).await;
         // A failure leaves the base pending, so the next attempt repeats and reports it.
         if let Some(base) = base {

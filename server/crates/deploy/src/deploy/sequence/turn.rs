@@ -62,8 +62,8 @@ impl<H: Host> Sequence<H> {
         let running = || self.ids().filter(|id| self[*id].has_run() && self[*id].linked().is_some());
         let has_checks = running().any(|id| self[id].target.has_health());
         let witnesses = || running().filter(|id| self[*id].target.has_health() || !has_checks);
-        // A former path is no longer checked, so it must not outvote the others for as long as the machine is drained.
-        let is_silent = |id: &Id| self.is_superseded(*id) && self[*id].state.must_undrain;
+        // A former path is no longer checked, so it must not outvote the others.
+        let is_silent = |id: &Id| self.is_superseded(*id) && self[*id].health == Health::Unknown;
         let has_others = witnesses().any(|id| !is_silent(&id));
         witnesses().filter(|id| !(has_others && is_silent(id))).any(|id| match self[id].health {
             Health::Unhealthy(_) => self.is_unproven(id),

@@ -131,8 +131,9 @@ impl Checker<'_> {
             };
             let unsettled: Vec<_> = world.peers.iter().filter(|peer| !is_settled(peer)).collect();
             let rollouts: Vec<_> = world.names.iter().filter_map(|name| name.rollout.as_ref()).collect();
-            // Each retry of a failed reload is a report, which the host has yet to receive for a moment.
-            let is_down = |peer: &&Peer| !peer.machine().is_loaded() && names.iter().any(|it| has_failed(peer, *it));
+            // Each retry by a service that is down is a report, which the host has yet to receive for a moment.
+            let is_down =
+                |peer: &&Peer| peer.machine().health() != Some(true) && names.iter().any(|it| has_failed(peer, *it));
             if rollouts.iter().any(|rollout| rollout.is_active()) || !unsettled.iter().all(is_down) {
                 quiet_since_ms = world.now_ms;
             }
