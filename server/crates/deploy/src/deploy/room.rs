@@ -61,7 +61,9 @@ impl Room {
         open.retain(|_, releases| releases.strong_count() > 0);
         let all: Vec<_> = open.values().filter_map(Weak::upgrade).collect();
         drop(open);
-        all.iter().for_each(|releases| releases.delete_spare());
+        for releases in all {
+            releases.delete_spare();
+        }
     }
 
     /// Fails unless `bytes` fit on the disk of `dir`.

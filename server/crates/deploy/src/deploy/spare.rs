@@ -95,7 +95,9 @@ impl Releases {
         let donor = goal.as_ref().and_then(|_| unused.pop());
         // The rest of the deletion touches nothing that the sequence does.
         drop(donor.as_deref().map(unseed));
-        unused.iter().for_each(|release| self.delete_release(release));
+        for release in &unused {
+            self.delete_release(release);
+        }
         match (live, goal) {
             (Some(live), Some(goal)) => Ok(Some(Filling { _lock: lock, live, goal, donor })),
             (Some(live), None) if target.has_hard_links => self.link_spare(&live, room).map(|()| None),
@@ -134,7 +136,9 @@ impl Releases {
             debug!("[Deploy] the next release of {} will be copied in full: {}", target.name(), explain(&error));
             drop(remove_tree(&scratch));
         }
-        donor.iter().for_each(|donor| self.delete_release(donor));
+        if let Some(donor) = donor {
+            self.delete_release(donor);
+        }
     }
 }
 

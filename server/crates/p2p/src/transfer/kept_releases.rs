@@ -67,7 +67,9 @@ pub(super) fn borrow(blob: &mut Blob, manifest: &Manifest, destination: &Destina
             let inherited_bytes: u64 = inherited.map(|extent| extent.len).sum();
             if is_same || inherited_bytes <= loan.bytes() / 2 {
                 let pack = blob.add_placed(Arc::new(loan.file));
-                loan.extents.into_iter().for_each(|extent| blob.remap(Extent { pack, ..extent }));
+                for extent in loan.extents {
+                    blob.remap(Extent { pack, ..extent });
+                }
                 has_borrowed = true;
             }
         }

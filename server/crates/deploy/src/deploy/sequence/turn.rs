@@ -57,16 +57,18 @@ impl<H: Host> Sequence<H> {
         !self.is_one_run && self.members.iter().any(has_policy) && !self[Id(0)].seen.orders.are_servers_old
     }
 
-    /// Returns whether the service may have users. A check that has never passed is no evidence to the contrary.
+    /// Returns whether the service may have users. A check that has never passed is no evidence to the contrary,
+    /// unless a reload has failed too.
     pub(super) fn is_up(&self) -> bool {
         let running = || self.ids().filter(|id| self[*id].has_run() && self[*id].linked().is_some());
         let has_checks = running().any(|id| self[id].target.has_health());
         let witnesses = || running().filter(|id| self[*id].target.has_health() || !has_checks);
         // A former path is no longer checked, so it must not outvote the others.
         let is_silent = |id: &Id| self.is_superseded(*id) && self[*id].health == Health::Unknown;
+        let has_failed_reload = running().any(|id| matches!(self[id].health, Health::ReloadFailed(_)));
         let has_others = witnesses().any(|id| !is_silent(&id));
         witnesses().filter(|id| !(has_others && is_silent(id))).any(|id| match self[id].health {
-            Health::Unhealthy(_) => self.is_unproven(id),
+            Health::Unhealthy(_) => self.is_unproven(id) && !has_failed_reload,
             ref health => *health <= Health::Unknown,
         })
     }

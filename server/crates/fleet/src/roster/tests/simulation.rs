@@ -131,9 +131,15 @@ impl Checker<'_> {
             };
             let unsettled: Vec<_> = world.peers.iter().filter(|peer| !is_settled(peer)).collect();
             let rollouts: Vec<_> = world.names.iter().filter_map(|name| name.rollout.as_ref()).collect();
-            // Each retry by a service that is down is a report, which the host has yet to receive for a moment.
-            let is_down =
-                |peer: &&Peer| peer.machine().health() != Some(true) && names.iter().any(|it| has_failed(peer, *it));
+            // Each retry is a report, which the host has yet to receive for a moment. Those of a failed reload are frequent,
+            // and those of several checks that hang may never leave a gap.
+            let is_late = world.now_ms > end_ms - SETTLING_MS / 3;
+            let is_down = |peer: &&Peer| {
+                let machine = peer.machine();
+                let retries = !machine.is_loaded() || (is_late && machine.health().is_none());
+                drop(machine);
+                retries && names.iter().any(|it| has_failed(peer, *it))
+            };
             if rollouts.iter().any(|rollout| rollout.is_active()) || !unsettled.iter().all(is_down) {
                 quiet_since_ms = world.now_ms;
             }
