@@ -23,6 +23,7 @@ use shared::wire::peer::{Fingerprint, Hello, MAJOR, MINOR, Partner, PeerMessage}
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::{advance, timeout};
 use uuid::Uuid;
 
@@ -327,7 +328,8 @@ async fn all_changes_survive_a_rabbitmq_crash() {
         seen.insert(link.accept_submission().await);
     }
     // The bridge keeps forwarding prefetched messages during the restart. It reconnects if this process responds too slowly.
-    let collecting = tokio::spawn(async move {
+    let mut collecting = JoinSet::new();
+    collecting.spawn(async move {
         while seen.len() < COUNT {
             match link.try_receive().await {
                 Some(PeerMessage::Submit { request, update, .. }) => {
@@ -341,7 +343,7 @@ async fn all_changes_survive_a_rabbitmq_crash() {
     });
     rabbit.kill().await;
     rabbit.restart().await;
-    timeout(2 * TIMEOUT, collecting).await.expect("changes were lost").unwrap();
+    timeout(2 * TIMEOUT, collecting.join_all()).await.expect("changes were lost");
     tasks.shut_down(TIMEOUT).await;
 }
 

@@ -318,8 +318,8 @@ fn release(source: &Path, base: Option<&Path>, dir: &TempDir, reuse: Reuse) -> K
     let listing = Plan::with_index(content_of(source), base, None).unwrap().unpack_release(dir.path(), reuse).unwrap();
     let mut scanner = Scanner::default();
     scanner.push(&pack(source)).unwrap();
-    let scanned = scanner.finish(ContentHash([0; 32])).unwrap();
-    let manifest = Manifest::from_bytes(scanned.name, &scanned.bytes).unwrap();
+    let built = scanner.finish(ContentHash([0; 32])).unwrap();
+    let manifest = Manifest::from_bytes(built.name, &built.bytes).unwrap();
     Kept { dir: dir.path().to_owned(), index: TreeIndex { manifest, listing } }
 }
 
