@@ -17,7 +17,7 @@ use shared::wire::directory::{DirectoryError, Entry, Kind};
 
 use crate::error::TreeError;
 use crate::unpack::base::{Base, has_metadata};
-use crate::unpack::content::{Content, Reuse};
+use crate::unpack::content::{Content, Cost, Reuse};
 use crate::unpack::writer::Writer;
 
 mod base;
@@ -50,17 +50,6 @@ pub struct Plan<'a> {
     changed: usize,
     pub(crate) is_in_base: bool,
     cost: Cost,
-}
-
-/// The disk space of a new tree. Internal.
-#[doc(hidden)]
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Cost {
-    /// Of the entries that must be written.
-    pub written_bytes: u64,
-    /// Of the files that exist already, if they are copied.
-    pub reused_bytes: u64,
-    pub has_large_file: bool,
 }
 
 /// Fills a new tree.

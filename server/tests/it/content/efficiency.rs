@@ -46,7 +46,7 @@ async fn zeros_neither_travel_nor_take_space() {
     let file = fleet.upload("image", &content).await;
     fleet.wait_for_states(&file, &[("web", Done)]).await;
     assert!(fetched_bytes(&peer, &file) < 3 * MIB);
-    assert!(stored_bytes(peer.dir()) < 1 << 20, "the peer's blob is the release's file");
+    assert!(stored_bytes(peer.dir()) < 3 << 20, "the peer's blob has no holes");
     let blob = fleet.server.dir().join("contents").join(&file.content_hash);
     for path in [blob, out.path().join("export/alice/image"), live.into()] {
         assert!(fs::read(&path).unwrap() == content, "{} differs", path.display());

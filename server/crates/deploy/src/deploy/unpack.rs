@@ -7,10 +7,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use grapevine_blob::{Blob, directory};
-use grapevine_tree::unpack::content::{Content, Reuse};
+use grapevine_tree::unpack::Plan;
+use grapevine_tree::unpack::content::{Content, Cost, Reuse};
 use grapevine_tree::unpack::inventory::{Drift, Inventory};
 use grapevine_tree::unpack::kept::is_intact;
-use grapevine_tree::unpack::{Cost, Plan};
 use grapevine_tree::{TreeError, clones};
 use shared::content::tree_index::{Listing, TreeIndex};
 use shared::format::bytes;

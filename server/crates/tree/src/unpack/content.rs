@@ -18,6 +18,16 @@ use crate::error::TreeError;
 
 const DEFAULT_FILE_MODE: u32 = 0o644;
 
+/// The disk space of a new tree.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Cost {
+    /// Of the entries that must be written.
+    pub written_bytes: u64,
+    /// Of the files that exist already, if they are copied.
+    pub reused_bytes: u64,
+    pub has_large_file: bool,
+}
+
 /// How a tree gets the files that exist already, in the earlier tree or as placed files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reuse {
