@@ -17,7 +17,7 @@ use shared::wire::directory::{DirectoryError, Entry, Kind};
 
 use crate::error::TreeError;
 use crate::unpack::base::{Base, has_metadata};
-use crate::unpack::content::{Content, Cost, Reuse};
+use crate::unpack::content::{Content, DiskCost, Reuse};
 use crate::unpack::writer::Writer;
 
 mod base;
@@ -49,7 +49,7 @@ pub struct Plan<'a> {
     /// Number of entries without such a file.
     changed: usize,
     pub(crate) is_in_base: bool,
-    cost: Cost,
+    cost: DiskCost,
 }
 
 /// Fills a new tree.
@@ -93,7 +93,7 @@ impl<'a> Plan<'a> {
         let mut listing = Listing::default();
         let mut changed = 0;
         let mut is_in_base = true;
-        let mut cost = Cost::default();
+        let mut cost = DiskCost::default();
         content.visit_beside(&before, &matches, |mut listed, before| {
             let entry = &content.masked(&listed.entry);
             earlier.advance(entry);
@@ -145,7 +145,7 @@ impl<'a> Plan<'a> {
 
     /// Internal.
     #[doc(hidden)]
-    pub fn cost(&self) -> Cost {
+    pub fn cost(&self) -> DiskCost {
         self.cost
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use grapevine_blob::{Blob, directory};
 use grapevine_tree::unpack::Plan;
-use grapevine_tree::unpack::content::{Content, Cost, Reuse};
+use grapevine_tree::unpack::content::{Content, DiskCost, Reuse};
 use grapevine_tree::unpack::inventory::{Drift, Inventory};
 use grapevine_tree::unpack::kept::is_intact;
 use grapevine_tree::{TreeError, clones};
@@ -121,7 +121,7 @@ impl Releases {
     /// Makes room for copies, or else for hard links.
     fn make_room(
         &self,
-        Cost { written_bytes, reused_bytes, has_large_file }: Cost,
+        DiskCost { written_bytes, reused_bytes, has_large_file }: DiskCost,
         base: Option<&Path>,
         target: &Target,
         room: &Room,

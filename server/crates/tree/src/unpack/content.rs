@@ -20,7 +20,7 @@ const DEFAULT_FILE_MODE: u32 = 0o644;
 
 /// The disk space of a new tree.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Cost {
+pub struct DiskCost {
     /// Of the entries that must be written.
     pub written_bytes: u64,
     /// Of the files that exist already, if they are copied.
