@@ -301,6 +301,7 @@ impl<H: Host> Sequence<H> {
         }
         // Before the state, in which a restart would find nothing left to undo.
         if base.is_none() {
+            self.publish_one(id);
             self[id].attempt_task(Task::Secure(former.clone())).await;
             self[id].attempt_task(Task::Swap(None)).await;
         }
