@@ -1,4 +1,4 @@
-//! What a download may know about the deployment of its content. All functions block.
+//! Gives a download the disk and the kept releases of its deployment. All functions block.
 
 use std::path::{Path, PathBuf};
 

@@ -58,7 +58,7 @@ pub(super) struct Slot {
     pub(super) report: Option<Report>,
     /// The latest reason, if the deployment has been unhealthy since its last pass.
     unhealthy: Option<String>,
-    /// What the deployment has found on its disk.
+    /// The detail of each condition that concerns its files.
     problems: BTreeMap<ConditionCode, String>,
 }
 

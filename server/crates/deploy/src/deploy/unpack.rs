@@ -46,7 +46,7 @@ enum Copies {
     },
 }
 
-/// What decides between copies and hard links, beside the deployment.
+/// The inputs, besides `hard-links`, of the choice between copies and hard links.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Terms {
     /// The space that copies of large files must leave for the next download.

@@ -26,7 +26,7 @@ use crate::writable::with_writable;
 /// The inode of each damaged file, by its path in the archive.
 pub type Damage = BTreeMap<Vec<u8>, u64>;
 
-/// What was wrong with a file.
+/// The kind of damage that a file had.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Harm {
     /// It was only touched, and stays.
