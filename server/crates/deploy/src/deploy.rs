@@ -296,7 +296,10 @@ impl Deployer {
         self.change(|candidates| {
             let version = candidates.wanted(index).version;
             let has_lost = candidates.review_blobs(index, |dir, content| !directory::path(dir, content).exists());
-            if let Some(lost) = version.filter(|_| has_lost && candidates.wanted(index).version.is_none()) {
+            if let Some(lost) = version
+                && has_lost
+                && candidates.wanted(index).version.is_none()
+            {
                 self.results.publish_retry(&lost.update, true);
             }
             has_lost

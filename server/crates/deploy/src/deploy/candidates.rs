@@ -363,7 +363,7 @@ impl Candidates {
 
     fn trusted(&self, index: usize) -> Option<Goal> {
         let Candidate { update, publisher, blob_dir, .. } = self.counting(self.named(index)?).next()?;
-        self.goal_of(update, publisher.clone(), blob_dir.clone()).filter(|_| self.trust.accepts(publisher))
+        if self.trust.accepts(publisher) { self.goal_of(update, publisher.clone(), blob_dir.clone()) } else { None }
     }
 
     fn goal_of(&self, update: &Arc<FileUpdate>, publisher: Publisher, blob_dir: Option<Arc<Path>>) -> Option<Goal> {

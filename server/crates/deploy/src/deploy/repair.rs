@@ -114,7 +114,9 @@ impl Releases {
             result = self.replace_files(&dir, &damage, goal, target, sharer, &mut repaired);
             *has_new_data |= repaired.values().any(|(harm, _)| *harm == Harm::Data);
             for (path, (harm, _)) in repaired {
-                if let Some((culprit, _)) = record.remove(&path).filter(|_| harm != Harm::None) {
+                if let Some((culprit, _)) = record.remove(&path)
+                    && harm != Harm::None
+                {
                     record.insert(path, (culprit, None));
                 }
             }

@@ -142,12 +142,15 @@ impl Releases {
             }
         }
         room.make(self, written_bytes, None)?;
-        Ok(Copies::Omitted { needed_bytes: Some(needed_bytes).filter(|_| !target.has_hard_links) })
+        Ok(Copies::Omitted { needed_bytes: (!target.has_hard_links).then_some(needed_bytes) })
     }
 
     /// Says why the linked release has hard links, unless the deployment asks for them.
     pub(super) fn link_problem(&self, target: &Target) -> Option<String> {
-        let linked = linked_release(self.link()).ok()?.filter(|_| !target.has_hard_links)?;
+        if target.has_hard_links {
+            return None;
+        }
+        let linked = linked_release(self.link()).ok()??;
         let needed = fs::read_to_string(linked_path(&self.path().join(linked))).ok().filter(|it| !it.is_empty())?;
         Some(format!(
             "the release shares files through hard links, because copies need {needed} of free space; free it before the \

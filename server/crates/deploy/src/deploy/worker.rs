@@ -249,6 +249,8 @@ impl Host for Worker {
                 self.on_disk(move |releases, _| room.make(releases, bytes, content)).await?;
             }
             Task::Prune(None) => self.tidy().await?,
+            // It would cost a search for damage that no command can have done.
+            Task::Expose(_) if self.target.deployment.check.is_none() => {}
             Task::Secure(_) | Task::Share(_) | Task::Inherit(_) if self.target.shared.is_empty() => {}
             task @ (Task::Secure(_) | Task::Swap(_)) => self.perform_and_review(task).await?,
             task => return self.on_disk(move |releases, target| perform(task, releases, target)).await,

@@ -198,7 +198,9 @@ impl BlobDir {
             have.insert(chunk);
         }
         let near = reuse_chunks(&manifest, previous, &blob_file, &mut have)?;
-        if let Some(destination) = destination.filter(|_| !blob_file.is_complete()) {
+        if let Some(destination) = destination
+            && !blob_file.is_complete()
+        {
             kept_releases::refill(&manifest, destination, &blob_file, &mut have)?;
         }
         let linked = link_at(&blob_file, &path);

@@ -77,8 +77,7 @@ pub(super) fn zero_chunks(manifest: &Manifest) -> impl Iterator<Item = u32> {
 }
 
 /// Adds the chunks that also occur in previous versions to `have`, and copies those that `file` does not inherit.
-/// Returns delta bases for the
-/// remaining chunks.
+/// Returns delta bases for the remaining chunks.
 pub(super) fn reuse_chunks(
     manifest: &Manifest,
     previous: &[Arc<LocalBlob>],

@@ -110,7 +110,10 @@ impl Placer {
 
     /// Returns how many bytes of a blob of `size_bytes` go to placed files. With `is_hopeful`, all that it has yet to parse do.
     pub(super) fn placed_bytes(&self, size_bytes: u64, is_hopeful: bool) -> u64 {
-        let unparsed_bytes = self.next_header.filter(|_| is_hopeful).map_or(0, |at| size_bytes.saturating_sub(at));
+        let unparsed_bytes = match self.next_header {
+            Some(at) if is_hopeful => size_bytes.saturating_sub(at),
+            Some(_) | None => 0,
+        };
         let large_bytes: u64 = self.files.iter().map(|large| large.range.end - large.range.start).sum();
         large_bytes.saturating_sub(self.unplaced_bytes) + unparsed_bytes
     }

@@ -57,7 +57,10 @@ pub fn find_damage(tree: &Kept, other: &Kept) -> Damage {
         own.advance(&entry);
         sharer.advance(&entry);
         let has_changed = |found: &Stat| Some(stamp::of(found)) != stamp;
-        let before = seek(&mut recorded, &entry.path).filter(|_| matches!(entry.kind, Kind::File { .. }));
+        if !matches!(entry.kind, Kind::File { .. }) {
+            continue;
+        }
+        let before = seek(&mut recorded, &entry.path);
         let Some((before, found)) = before.zip(own.stat(&entry).filter(has_changed)) else { continue };
         let there = sharer.stat(&entry);
         // A command may have deleted or replaced its link after the write.

@@ -169,7 +169,7 @@ impl<'a> Writer<'a> {
     /// Fills the empty `file` of `entry`. File systems with reflinks share the blocks of a whole blob.
     pub(super) fn copy(&self, entry: &Entry, blob: &Blob, offset: u64, file: &File) -> Result<(), TreeError> {
         let size_bytes = entry.size_bytes();
-        let whole = blob.as_plain().filter(|_| size_bytes == blob.size_bytes());
+        let whole = if size_bytes == blob.size_bytes() { blob.as_plain() } else { None };
         let copied = if whole.is_some_and(|whole| ioctl_ficlone(file, whole).is_ok()) {
             blob.verify(0..size_bytes)
         } else {

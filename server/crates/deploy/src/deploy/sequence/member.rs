@@ -194,7 +194,7 @@ impl<H: Host> Member<H> {
             |it: &&Release| live.as_ref().is_some_and(|live| live.file == it.file && live.version > it.version);
         let is_idle = |it: &&Release| !self.link.leads_to(it) && self.spoiled.as_ref() != Some(&it.dir);
         let previous = previous.as_ref().filter(was_live).filter(is_idle).filter(|it| self.has_content(it, goal));
-        previous.filter(|_| self.host.wanted().latest.as_ref() == Some(&goal.update))
+        if self.host.wanted().latest.as_ref() == Some(&goal.update) { previous } else { None }
     }
 
     /// Undoes writes through hard links, and notes if the service must read the live release again.

@@ -100,7 +100,7 @@ impl Actor {
     /// Returns the space that deleting a complete blob frees. A release keeps the placed files that it links to.
     fn freed_bytes(&self, name: ManifestHash) -> Option<u64> {
         let size_bytes = self.inventory.complete(name)?.size_bytes;
-        let Some(blob) = self.inventory.find(name).filter(|_| matches!(self.space.budget, SpaceBudget::Disk(_))) else {
+        let (Some(blob), SpaceBudget::Disk(_)) = (self.inventory.find(name), &self.space.budget) else {
             return Some(size_bytes);
         };
         let blob = blob.file.blob();
