@@ -33,7 +33,7 @@ pub struct State {
     /// Whether the pending release has passed its health check, so that `undrain` may have run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_undraining: bool,
-    /// Whether a damaged file of the live release has been replaced since its reload.
+    /// Whether a damaged file of the live release has been replaced, or its service stopped, since its reload.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub must_reload: bool,
     /// Set while the name has a policy: how much longer to wait for a turn once no server responds.

@@ -61,6 +61,10 @@ impl<H: Host> Sequence<H> {
             {
                 return Err(message);
             }
+            // The service may be defined again before its releases are gone, and must then be started.
+            for other in family {
+                self[*other].amend(|state| state.must_reload |= state.releases.live.is_some()).await;
+            }
             self[id].host.run(Step::Stop, &release, pending()).await.map_err(|fault| fault.message)?;
         }
         self.hand_over_drain(family).await;

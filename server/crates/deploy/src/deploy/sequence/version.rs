@@ -268,7 +268,9 @@ impl<H: Host> Sequence<H> {
         self.publish();
         // Another path, owner or mode brings no new content.
         let is_live = |it: Id| self[it].state.releases.live.as_ref().is_some_and(|live| live.content == goal.content);
-        let is_running = is_live(id) || self.twins(id).into_iter().any(is_live);
+        let is_first = !self[id].has_run() && self[id].is_in_use();
+        let is_linked = is_first && self[id].linked().is_some_and(|linked| linked.content == goal.content);
+        let is_running = is_live(id) || is_linked || self.twins(id).into_iter().any(is_live);
         let member = &mut self[id];
         member.prepare(goal).await?;
         // A rollback must not wait for the name that may have caused it.
@@ -287,7 +289,10 @@ impl<H: Host> Sequence<H> {
     async fn finish(&mut self, id: Id, release: Release, is_wanted: bool) -> Result<(), Failure> {
         let member = &self[id];
         if !member.is_live(&release) && member.link.leads_to(&release) {
-            if !self.missing(id).is_empty() || (member.is_reloaded && !is_wanted && !member.has_run()) {
+            // Without a release to return to, another reload of one that has failed would only delay its successor.
+            let is_hopeless = member.state.releases.live.is_none() && member.health > Health::Unknown;
+            let is_over = member.is_reloaded && !is_wanted && (is_hopeless || !member.has_run());
+            if !self.missing(id).is_empty() || is_over {
                 return Ok(());
             }
             // Another name's change has interrupted the wait for a first start.
@@ -313,9 +318,10 @@ impl<H: Host> Sequence<H> {
         let is_undone =
             member.state.releases.live.as_ref().zip(goal).is_some_and(|(it, goal)| member.has_content(it, &goal));
         let has_fix = |other: &Member<H>| {
-            let State { rejected, failed_trial, .. } = &other.state;
+            let State { rejected, failed_trial, failed_turn, .. } = &other.state;
             // A check that has never passed proves nothing, but a fix that waits for this name would never be tried.
-            let is_failing = other.health > Health::Unknown && other.is_check_unproven();
+            let has_failed_last = other.health == Health::Unknown && failed_turn.is_some();
+            let is_failing = (other.health > Health::Unknown || has_failed_last) && other.is_check_unproven();
             let is_stuck = is_failing && other.pursuit.awaited.as_ref() == Some(member.target.name());
             is_stuck || (!self.is_up() && (rejected.is_some() || failed_trial.is_some() || other.pursuit.is_waiting))
         };
