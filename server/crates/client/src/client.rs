@@ -100,7 +100,7 @@ impl Client {
             request = request.header(AUTHORIZATION, credentials);
         }
         if let Some(user) = &self.user {
-            request = request.header(USER_HEADER, user.as_str());
+            request = request.header(USER_HEADER, user.as_str().as_bytes());
         }
         request
     }

@@ -130,7 +130,7 @@ impl Route {
 /// Returns whether a `NO_PROXY` list covers `server`.
 fn is_listed(server: &HostPort, list: &str) -> bool {
     // The matcher needs some proxy to return, and applies `*` only to host names.
-    let matcher = Matcher::builder().all("proxy.invalid").no(list).build();
+    let matcher = Matcher::builder().all("proxy.invalid").no(list).build_lossy();
     list.split(',').any(|entry| entry.trim() == "*") || uri(server).is_ok_and(|uri| matcher.intercept(&uri).is_none())
 }
 

@@ -91,7 +91,7 @@ mod tests {
     fn request_parts(from: &str, forwarded: &[&str], user: Option<&str>) -> Parts {
         let mut request = Request::builder();
         for line in forwarded {
-            request = request.header(FORWARDED_FOR, *line);
+            request = request.header(FORWARDED_FOR, line.as_bytes());
         }
         if let Some(user) = user {
             request = request.header("remote-user", user);

@@ -44,6 +44,6 @@ pub fn paginate<T>(entries: &mut Vec<T>, limit: u32, next: impl FnOnce(&T) -> St
     let has_more = entries.len() > length;
     entries.truncate(length);
     let link = entries.last().filter(|_| has_more).map(|last| format!("<{}>; rel=\"next\"", next(last)));
-    let value = link.and_then(|link| HeaderValue::try_from(link).ok());
+    let value = link.and_then(|link| HeaderValue::try_from(link.into_bytes()).ok());
     value.map(|value| (header::LINK, value)).into_iter().collect()
 }

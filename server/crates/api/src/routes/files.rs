@@ -283,7 +283,7 @@ pub(crate) async fn run_to_completion<T: Send + 'static>(
 
 /// Inserts a header, or logs an error if the value is invalid.
 pub(crate) fn insert_header(headers: &mut HeaderMap, name: HeaderName, value: String) {
-    match HeaderValue::try_from(value) {
+    match HeaderValue::try_from(value.into_bytes()) {
         Ok(value) => drop(headers.insert(name, value)),
         Err(error) => tracing::error!(%name, %error, "omitted a response header with an invalid value"),
     }

@@ -122,7 +122,7 @@ fn fallback(uri: &Uri) -> Response {
 
 /// Redirects to a relative URL, which works under any proxy prefix.
 fn redirect(to: &str) -> Response {
-    let location = HeaderValue::from_str(to).unwrap_or(HeaderValue::from_static("/ui/"));
+    let location = HeaderValue::from_bytes(to.as_bytes()).unwrap_or(HeaderValue::from_static("/ui/"));
     (
         StatusCode::TEMPORARY_REDIRECT,
         [(LOCATION, location), (CACHE_CONTROL, HeaderValue::from_static(CACHE_REVALIDATE))],
