@@ -45,13 +45,16 @@ pub enum Cluster {
     /// List the machines enrolled in the cluster. Run this on a machine with the CA key.
     #[command(after_help = "Examples:\n  grapevine cluster members --json")]
     Members(Members),
-    /// Add labels to a member. Removing one takes `cluster revoke` and a new invitation.
+    /// Add labels to a member. Removing one takes `cluster retire` and a new invitation.
     #[command(after_help = "Examples:\n  grapevine cluster label db-3 role=db,env=prod")]
     Label(Label),
     /// Leave the cluster, so that this machine can join another. Stop its server or peer first.
     #[command(after_help = "Examples:\n  grapevine cluster leave")]
     Leave(DataDirFlag),
-    /// Revoke a machine's membership. Members disconnect from it as soon as they receive the revocation.
+    /// Revoke and forget a machine that is no longer needed. Its invitation stays valid.
+    #[command(after_help = "Examples:\n  grapevine cluster retire web-1")]
+    Retire(Revoke),
+    /// Revoke a compromised machine, and cancel its invitation.
     #[command(after_help = "Examples:\n  grapevine cluster revoke web-1\n  grapevine cluster revoke 3f9a1c07")]
     Revoke(Revoke),
     /// Write an encrypted backup of the cluster's CA and print its recovery key.
@@ -88,7 +91,7 @@ impl Cluster {
             Self::Status(flags) => &flags.directory,
             Self::Members(flags) => &flags.directory,
             Self::Label(flags) => &flags.directory,
-            Self::Revoke(flags) => &flags.directory,
+            Self::Retire(flags) | Self::Revoke(flags) => &flags.directory,
             Self::Backup(flags) => &flags.directory,
             Self::Restore(flags) => &flags.directory,
             Self::Renew(flags) => &flags.directory,
@@ -201,7 +204,7 @@ pub struct Join {
     pub directory: DataDirFlag,
 }
 
-/// Arguments of `grapevine cluster revoke`.
+/// Arguments of `grapevine cluster revoke` and `retire`.
 #[derive(Debug, Clone, Args)]
 pub struct Revoke {
     /// Name from `cluster members` or `machines`, machine ID, or a unique ID prefix of at least 6 characters.

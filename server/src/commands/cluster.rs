@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{BufRead as _, IsTerminal as _, Read as _, Write as _};
+use std::io::{self, BufRead as _, ErrorKind, IsTerminal as _, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,25 +13,24 @@ use grapevine_base::error_chain::explain;
 use grapevine_base::run_as::as_invoker;
 use grapevine_base::{clock, text};
 use grapevine_net::dial::HostPort;
-use grapevine_net::pki::admin::{self, Revoked};
+use grapevine_net::pki::admin;
 use grapevine_net::pki::backup::{self, RecoveryKey};
 use grapevine_net::pki::invitation::EncodedInvitation;
 use grapevine_net::pki::open_invitations::{self, Terms};
 use grapevine_net::pki::receipts::{ReceiptVerifier, VerifiedReceipt, hash_of};
 use grapevine_net::pki::rotation::{self, Rotated};
 use grapevine_net::pki::{self, renewal};
-use shared::ids::PeerId;
 use shared::wire::enrolment::{InvitationOut, Role, Status};
 use shared::wire::labels::{Labelled, Labels};
 use shared::wire::receipts::ReceiptsOut;
 
 use crate::args::cluster::{
-    Backup, Cancel, Cluster as Command, DataDirFlag, Init, Invitations, Invite, Join, Renew, Restore, Revoke,
+    Backup, Cancel, Cluster as Command, DataDirFlag, Init, Invitations, Invite, Join, Renew, Restore,
     Status as StatusFlags, Verify,
 };
-use crate::commands::cluster::members::format_member;
+use crate::commands::cluster::members::{format_member, note_if_stopped};
 use crate::commands::data_dir::lock;
-use crate::commands::membership::classify_join_error;
+use crate::commands::membership::{classify_join_error, enrol};
 use crate::commands::{BadInput, bad_flag};
 use crate::config::packaged;
 use crate::output::Output;
@@ -43,6 +42,8 @@ mod require_signatures;
 const RENEWAL_OVERDUE: Duration = Duration::from_hours(48);
 /// Timeout for checking that a peer listens at the invitation's address.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// With their pauses, these take up to a minute.
+const MAX_JOIN_RETRIES: u32 = 8;
 /// Limit for a recovery key on standard input.
 const MAX_KEY_INPUT_BYTES: u64 = 4096;
 /// Default port of a server's first local peer.
@@ -60,7 +61,8 @@ pub(super) async fn run(command: Command) -> anyhow::Result<()> {
         Command::Status(flags) => status(&flags),
         Command::Members(flags) => members::list(&flags),
         Command::Label(flags) => members::label(&flags),
-        Command::Revoke(flags) => revoke(&flags),
+        Command::Retire(flags) => members::retire(&flags),
+        Command::Revoke(flags) => members::revoke(&flags),
         Command::Backup(flags) => back_up(&flags),
         Command::Restore(flags) => restore(flags),
         Command::Renew(flags) => renew_through(flags).await,
@@ -69,18 +71,6 @@ pub(super) async fn run(command: Command) -> anyhow::Result<()> {
         Command::Verify(flags) => verify(&flags),
         Command::Leave(DataDirFlag { data_dir }) => leave(&data_dir),
     }
-}
-
-/// Says that a change has yet to be broadcast, if no server or peer holds the lock on `dir`.
-fn note_if_stopped(dir: &Path) -> anyhow::Result<()> {
-    if lock(dir).is_ok() {
-        let dir = dir.display();
-        writeln!(
-            Output::default(),
-            "Other members have not been notified yet: start the server or peer that uses {dir}."
-        )?;
-    }
-    Ok(())
 }
 
 fn init(Init { name, allow_unsigned, directory }: &Init) -> anyhow::Result<()> {
@@ -114,7 +104,7 @@ fn invite(flags: &Invite) -> anyhow::Result<()> {
     let is_listening = address.addr().is_none_or(|addr| TcpStream::connect_timeout(&addr, CONNECT_TIMEOUT).is_ok());
     let missing = if is_listening { "" } else { ", which does not respond from this machine" };
     // Use stderr so that stdout contains only the runnable command.
-    let mut stderr = std::io::stderr();
+    let mut stderr = io::stderr();
     writeln!(
         stderr,
         "The new machine will connect to {address}{missing}. To use another address, create the invitation \
@@ -138,7 +128,7 @@ fn invitations(Invitations { json, directory }: &Invitations) -> anyhow::Result<
         return Ok(writeln!(out, "{}", serde_json::to_string(&open)?)?);
     }
     if open.is_empty() {
-        writeln!(std::io::stderr(), "No open invitations.")?;
+        writeln!(io::stderr(), "No open invitations.")?;
     }
     for Labelled { record: InvitationOut { id, role, expires, used, remaining, ephemeral }, labels } in open {
         let remaining = remaining.map_or_else(|| "unlimited".to_owned(), |count| format!("{count} left"));
@@ -169,9 +159,15 @@ async fn join(Join { invitation: EncodedInvitation(invitation), machine_name, di
         return Ok(writeln!(out, "This machine is already a member of the cluster {cluster}, with role {role}.")?);
     }
     let _lock = lock(dir)?;
-    let admission = pki::join_as(dir, &invitation, machine_name.as_deref()).await.map_err(classify_join_error)?;
+    let admission = enrol(dir, &invitation, machine_name.as_deref(), is_busy).await?;
     writeln!(out, "This machine is now a member of the cluster {}.", admission.cluster)?;
     Ok(writeln!(out, "Start it: {}", start_command(admission.role, dir))?)
+}
+
+/// A CA that many machines join at once closes some of their connections.
+fn is_busy(error: &io::Error, failures: u32) -> bool {
+    failures < MAX_JOIN_RETRIES
+        && [ErrorKind::UnexpectedEof, ErrorKind::ConnectionReset, ErrorKind::BrokenPipe].contains(&error.kind())
 }
 
 fn start_command(role: Role, dir: &Path) -> String {
@@ -187,40 +183,12 @@ fn start_command(role: Role, dir: &Path) -> String {
     }
 }
 
-fn revoke(Revoke { machine, directory }: &Revoke) -> anyhow::Result<()> {
-    let dir = &directory.data_dir;
-    let open_before = admin::invitations(dir).map_err(BadInput::from)?;
-    let id = members::find(dir, machine)?.to_string();
-    let Revoked { machine: revoked, is_known, companions } = admin::revoke(dir, &id).map_err(BadInput::from)?;
-    let mut out = Output::default();
-    if !is_known {
-        writeln!(
-            out,
-            "This ID is not in the local member registry. If {} is a peer ID from the dashboard, revoking it \
-             has no effect: run `grapevine cluster status` on the machine to get its machine ID.",
-            revoked.short()
-        )?;
-    }
-    writeln!(out, "Revoked machine {}.", revoked.short())?;
-    let still_open = admin::invitations(dir)?;
-    for InvitationOut { id, .. } in open_before {
-        if still_open.iter().all(|open| open.id != id) {
-            writeln!(out, "Invitation {id:.8} is no longer valid. Create a new one to enrol more machines.")?;
-        }
-    }
-    if !companions.is_empty() {
-        let companions: Vec<_> = companions.iter().map(PeerId::short).collect();
-        writeln!(out, "These machines used the same invitation and are still members: {}", companions.join(", "))?;
-    }
-    note_if_stopped(dir)
-}
-
 fn back_up(Backup { backup: file, directory }: &Backup) -> anyhow::Result<()> {
     let key = backup::save(&directory.data_dir, file).map_err(BadInput::from)?;
     writeln!(Output::default(), "{key}")?;
     let hint = "The backup cannot be restored without this recovery key. Store the key separately from the file: anyone \
      with both can enrol machines.";
-    Ok(writeln!(std::io::stderr(), "{hint}")?)
+    Ok(writeln!(io::stderr(), "{hint}")?)
 }
 
 fn restore(Restore { backup: file, recovery_key, directory }: Restore) -> anyhow::Result<()> {
@@ -251,8 +219,8 @@ fn restore(Restore { backup: file, recovery_key, directory }: Restore) -> anyhow
 }
 
 fn prompt_recovery_key() -> anyhow::Result<RecoveryKey> {
-    writeln!(std::io::stderr(), "Enter the recovery key printed by `grapevine cluster backup`:")?;
-    let stdin = std::io::stdin();
+    writeln!(io::stderr(), "Enter the recovery key printed by `grapevine cluster backup`:")?;
+    let stdin = io::stdin();
     let (mut input, mut bytes) = (stdin.lock().take(MAX_KEY_INPUT_BYTES), Vec::new());
     // A key in a file may be wrapped over several lines.
     loop {
@@ -340,7 +308,7 @@ fn verify(Verify { receipts, file, directory }: &Verify) -> anyhow::Result<()> {
     // Not a failure: a peer need not select the file, and the number of queried peers is unsigned.
     if signers.len() < response.asked {
         writeln!(
-            std::io::stderr(),
+            io::stderr(),
             "Only {} of {} queried peers signed a receipt ({} did not respond). Use `grapevine status` to check that \
              every machine has the file.",
             signers.len(),
@@ -413,7 +381,7 @@ fn status(StatusFlags { json, directory }: &StatusFlags) -> anyhow::Result<()> {
 }
 
 /// Guesses the peer address at which other machines can reach this one.
-fn guess_own_address() -> std::io::Result<HostPort> {
+fn guess_own_address() -> io::Result<HostPort> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     // Connecting a UDP socket selects the source address without sending a packet.
     let reached = socket.connect(ROUTE_LOOKUP_ADDR).and_then(|()| socket.local_addr());

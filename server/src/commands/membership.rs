@@ -24,7 +24,7 @@ use shared::backoff::Backoff;
 use shared::ids::ClusterName;
 use shared::rng::Rng;
 use shared::wire::condition::Condition;
-use shared::wire::enrolment::Role;
+use shared::wire::enrolment::{Admission, Invitation, Role};
 use shared::wire::event::PeerState;
 use shared::wire::overview::Overview;
 use tokio::time::{Instant, sleep};
@@ -64,19 +64,32 @@ pub(super) async fn join_if_invited(
         return Ok(());
     }
     let _lock = lock(dir)?;
-    let (mut outage, mut jitter, mut failures) = (LogThrottle::default(), Rng::from_seed(clock::now_ms()), 0);
+    let admission = enrol(dir, invitation, name, |_error, _failures| true).await?;
+    info!("[Cluster] joined the cluster {}", admission.cluster);
+    Ok(())
+}
+
+/// Tries again while the CA is unreachable and `may_retry` holds for the error and the number of earlier failures.
+pub(super) async fn enrol(
+    dir: &Path,
+    invitation: &Invitation,
+    name: Option<&str>,
+    may_retry: fn(&io::Error, u32) -> bool,
+) -> anyhow::Result<Admission> {
+    let mut outage = LogThrottle::default();
+    // Machines that start together have the same time.
+    let mut jitter = Rng::from_seed(getrandom::u64().unwrap_or_default());
+    let mut failures = 0;
     loop {
-        match pki::join_as(dir, invitation, name).await {
-            Ok(admission) => {
-                info!("[Cluster] joined the cluster {}", admission.cluster);
-                return Ok(());
-            }
-            Err(ClusterError::Join(error @ JoinError::Unreachable { .. })) => {
-                if let Some(reason) = outage.failed(&explain(&error), Instant::now()) {
-                    warn!("[Cluster] waiting to join the cluster {}: {reason}", invitation.cluster);
-                }
-            }
-            Err(error) => return Err(classify_join_error(error)),
+        let error = match pki::join_as(dir, invitation, name).await {
+            Ok(admission) => return Ok(admission),
+            Err(error) => error,
+        };
+        if !matches!(&error, ClusterError::Join(JoinError::Unreachable { source, .. }) if may_retry(source, failures)) {
+            return Err(classify_join_error(error));
+        }
+        if let Some(reason) = outage.failed(&explain(&error), Instant::now()) {
+            warn!("[Cluster] waiting to join the cluster {}: {reason}", invitation.cluster);
         }
         sleep(JOIN_BACKOFF.delay(failures, &mut jitter)).await;
         failures += 1;

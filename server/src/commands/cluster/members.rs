@@ -1,4 +1,4 @@
-//! `grapevine cluster members` and `cluster label`.
+//! `grapevine cluster members`, `label`, `retire` and `revoke`.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -6,12 +6,13 @@ use std::path::Path;
 use anyhow::Context as _;
 use grapevine_fleet::store::member_names;
 use grapevine_net::pki;
-use grapevine_net::pki::admin::{self, LabellingError};
+use grapevine_net::pki::admin::{self, LabellingError, Revoked};
 use shared::ids::PeerId;
-use shared::wire::enrolment::MemberOut;
+use shared::wire::enrolment::{InvitationOut, MemberOut};
 use shared::wire::labels::{Labelled, Labels};
 
-use crate::args::cluster::{Label, Members};
+use crate::args::cluster::{Label, Members, Revoke};
+use crate::commands::data_dir::lock;
 use crate::commands::{BadInput, bad_flag};
 use crate::output::Output;
 
@@ -43,7 +44,7 @@ pub(super) fn label(Label { machine, labels, directory }: &Label) -> anyhow::Res
 }
 
 /// Finds a member by its ID, a prefix of that, or its name in the registry or the roster.
-pub(super) fn find(dir: &Path, machine: &str) -> anyhow::Result<PeerId> {
+fn find(dir: &Path, machine: &str) -> anyhow::Result<PeerId> {
     // A damaged roster must not prevent a revocation.
     let aliases = match machine.parse::<PeerId>() {
         Ok(_) => Vec::new(),
@@ -59,4 +60,54 @@ pub(super) fn format_member(MemberOut { machine, role, since, host, revoked, .. 
 /// Formats labels for the end of a line.
 pub(super) fn column(labels: &Labels) -> String {
     if labels.is_empty() { String::new() } else { format!("  {labels}") }
+}
+
+pub(super) fn retire(Revoke { machine, directory }: &Revoke) -> anyhow::Result<()> {
+    let dir = &directory.data_dir;
+    print_revocation(&admin::retire(dir, find(dir, machine)?).map_err(BadInput::from)?)?;
+    note_if_stopped(dir)
+}
+
+pub(super) fn revoke(Revoke { machine, directory }: &Revoke) -> anyhow::Result<()> {
+    let dir = &directory.data_dir;
+    let open_before = admin::invitations(dir).map_err(BadInput::from)?;
+    let revoked = admin::revoke(dir, &find(dir, machine)?.to_string()).map_err(BadInput::from)?;
+    print_revocation(&revoked)?;
+    let mut out = Output::default();
+    let still_open = admin::invitations(dir)?;
+    for InvitationOut { id, .. } in open_before {
+        if still_open.iter().all(|open| open.id != id) {
+            writeln!(out, "Invitation {id:.8} is no longer valid. Create a new one to enrol more machines.")?;
+        }
+    }
+    if !revoked.companions.is_empty() {
+        let companions: Vec<_> = revoked.companions.iter().map(PeerId::short).collect();
+        writeln!(out, "These machines used the same invitation and are still members: {}", companions.join(", "))?;
+    }
+    note_if_stopped(dir)
+}
+
+fn print_revocation(Revoked { machine, is_known, .. }: &Revoked) -> anyhow::Result<()> {
+    let mut out = Output::default();
+    if !is_known {
+        writeln!(
+            out,
+            "This ID is not in the local member registry. If {} is a peer ID from the dashboard, revoking it \
+             has no effect: run `grapevine cluster status` on the machine to get its machine ID.",
+            machine.short()
+        )?;
+    }
+    Ok(writeln!(out, "Revoked machine {}.", machine.short())?)
+}
+
+/// Says that a change has yet to be broadcast, if no server or peer holds the lock on `dir`.
+pub(super) fn note_if_stopped(dir: &Path) -> anyhow::Result<()> {
+    if lock(dir).is_ok() {
+        let dir = dir.display();
+        writeln!(
+            Output::default(),
+            "Other members have not been notified yet: start the server or peer that uses {dir}."
+        )?;
+    }
+    Ok(())
 }

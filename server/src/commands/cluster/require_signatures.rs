@@ -12,7 +12,7 @@ use shared::wire::enrolment::MemberOut;
 
 use crate::args::cluster::RequireSignatures;
 use crate::commands::BadInput;
-use crate::commands::cluster::note_if_stopped;
+use crate::commands::cluster::members::note_if_stopped;
 use crate::output::Output;
 
 /// Software versions with this prefix do not support signatures.

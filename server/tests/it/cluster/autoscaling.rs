@@ -1,17 +1,20 @@
 //! Unattended enrolment: repeated joins, peers that enrol themselves, invitation management and revocation by name.
 
+use std::fs::File;
 use std::process::Command;
 use std::time::Duration;
 
 use grapevine_base::log_lines::Line;
+use grapevine_net::pki::invitation::EncodedInvitation;
 use grapevine_net::pki::{self, Cluster, renewal};
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::ports::free_ports;
 use grapevine_testbed::process::Process;
-use grapevine_testbed::wait::TIMEOUT;
+use grapevine_testbed::wait::{TIMEOUT, eventually};
 use shared::ids::{PeerId, Version};
 use shared::wire::enrolment::InvitationOut;
 use tempfile::{TempDir, tempdir};
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::{CLUSTER, first_member, path, path_of, run};
@@ -185,4 +188,63 @@ async fn unenrolled_peer_logs_why_it_is_refused() {
     let fleet = first_member();
     let contact = format!("127.0.0.1:{}", fleet.origin_port().await);
     Process::start(&["peer", "--port", "0", "--peer", &contact]).wait_for_log("only cluster members may connect");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retired_machine_is_forgotten_and_its_invitation_stays_valid() {
+    let fleet = first_member();
+    let ca = path_of(fleet.server.dir());
+    let invitation = invite(&fleet, &["--uses", "unlimited"]).await;
+    let (dir, machine) = join(&invitation, "web-1");
+    let peer = invited_peer(&invitation, &["--data-dir", path(&dir)]);
+    wait_until_online(&fleet, "web-1").await;
+    peer.kill();
+    expect(ca, &["retire", "web-1"], 0, &format!("Revoked machine {}", machine.short()));
+    fleet.wait_for_machines(|machines| machines.iter().all(|it| it.name != "web-1")).await;
+    assert!(renewal::renew(dir.path()).await.unwrap_err().to_string().contains("was revoked"));
+    for name in ["web-2", "web-3"] {
+        join(&invitation, name);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_enrolments_block_no_request_and_abandoned_ones_are_dropped() {
+    // More than the server has blocking threads or handshake slots.
+    const WAITING: usize = 70;
+    let fleet = first_member();
+    let EncodedInvitation(invitation) = invite(&fleet, &["--uses", "unlimited"]).await.parse().unwrap();
+    let lock = File::create(fleet.server.dir().join("cluster/authority.lock")).unwrap();
+    lock.lock().unwrap();
+    let server = fleet.server.process();
+    let idle = server.sockets();
+    let mut joins = JoinSet::new();
+    let mut handles = Vec::new();
+    for count in 1..=WAITING {
+        let invitation = invitation.clone();
+        handles.push(joins.spawn(async move { pki::join_as(tempdir().unwrap().path(), &invitation, None).await }));
+        eventually("the request waits", async || server.sockets() >= idle + count).await;
+    }
+    fleet.upload("meanwhile", b"stored").await;
+    handles[10..].iter().for_each(AbortHandle::abort);
+    eventually("the abandoned requests are gone", async || server.sockets() < idle + 20).await;
+    drop(lock);
+    let mut joined = 0;
+    while let Some(result) = joins.join_next().await {
+        joined += u32::from(result.is_ok_and(|admission| admission.is_ok()));
+    }
+    assert_eq!(joined, 10);
+    assert!(invitations(&fleet)[0].used < 20);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn renewal_does_not_make_the_server_read_the_registry() {
+    let fleet = first_member();
+    let invitation = invite(&fleet, &["--uses", "2"]).await;
+    let (dir, _) = join(&invitation, "web-1");
+    let ca = Cluster::of(fleet.server.dir()).unwrap().unwrap();
+    let before = ca.registry_modified().unwrap();
+    renewal::renew(dir.path()).await.unwrap();
+    assert_eq!(ca.registry_modified(), Some(before));
+    join(&invitation, "web-2");
+    assert!(ca.registry_modified() > Some(before));
 }

@@ -203,6 +203,18 @@ pub fn revoke(dir: &Path, id: &str) -> Result<Revoked, ClusterError> {
     Ok(Revoked { machine, is_known: !found.is_empty(), companions })
 }
 
+/// Like [`revoke`], for a machine that is not suspect: its invitation stays valid. Blocking.
+///
+/// # Errors
+/// Fails like [`revoke`].
+#[doc(hidden)] // internal
+pub fn retire(dir: &Path, machine: PeerId) -> Result<Revoked, ClusterError> {
+    let (authority, cluster_dir, lock) = lock_current_ca(dir)?;
+    authority.invitations().forget_use(machine).map_err(|error| ClusterError::File(cluster_dir, error))?;
+    drop(lock);
+    revoke(dir, &machine.to_string())
+}
+
 /// Makes all members reject unsigned updates. Idempotent and irreversible. Blocking.
 ///
 /// # Errors

@@ -222,8 +222,8 @@ impl Authority {
             self.0.invitations.redeem(request, binding).map_err(internal_error)?.ok_or(AdmissionError::Uninvited)?;
         let list = self.revocation_list().map_err(internal_error)?;
         // Another CA machine may have revoked a user of this invitation, who could be returning with a new key.
-        for machine in self.0.invitations.users_of(request.invitation).map_err(internal_error)? {
-            if self.has_revoked(machine, &list).map_err(internal_error)? {
+        for machine in list.machines {
+            if self.0.invitations.was_used_by(request.invitation, machine).map_err(internal_error)? {
                 self.0.invitations.cancel_used_by(machine).map_err(internal_error)?;
                 return Err(AdmissionError::Uninvited);
             }

@@ -30,6 +30,7 @@ use shared::wire::enrolment::{
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::sync::{Mutex, Semaphore};
 use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::{TlsConnector, client};
@@ -43,10 +44,18 @@ use crate::pki::key_chain;
 use crate::pki::open_invitations::join_request;
 use crate::tls::validity;
 
-/// Timeout for the whole exchange, on either side.
+/// Timeout for each step of the exchange, on either side.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for the response, which waits for those to earlier requests.
+const QUEUE_TIMEOUT: Duration = Duration::from_mins(1);
+/// Number of requests that may wait. The connections of further ones are closed, and their machines try again.
+const MAX_WAITING: usize = 256;
 /// TLS exporter label for the channel binding (RFC 8446, section 7.5).
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-grapevine-join";
+
+static WAITING: Semaphore = Semaphore::const_new(MAX_WAITING);
+/// Requests get it in the order of their arrival. Only its holder uses a blocking thread, which the catalogue needs too.
+static TURN: Mutex<()> = Mutex::const_new(());
 
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
@@ -165,10 +174,13 @@ async fn request_certificate(
         let request = request(&binding)?;
         let mut stream = framed(stream);
         send_message(&mut stream, &request).await?;
-        Ok((receive_message(&mut stream).await?, binding, newest))
+        Ok((stream, binding, newest))
     };
-    let response = timeout(TIMEOUT, exchange).await.map_err(io::Error::from).flatten();
-    let (response, binding, newest) = response.map_err(|source| JoinError::Unreachable { place: addr, source })?;
+    let unreachable = |source| JoinError::Unreachable { place: addr.clone(), source };
+    let sent = timeout(TIMEOUT, exchange).await.map_err(io::Error::from).flatten();
+    let (mut stream, binding, newest) = sent.map_err(unreachable)?;
+    let response = timeout(QUEUE_TIMEOUT, receive_message(&mut stream)).await.map_err(io::Error::from).flatten();
+    let response = response.map_err(unreachable)?;
     let admission = verify_response(response, newest, &binding)?;
     let is_mine = certificates::public_key(&machine_certificate(&admission)?).is_ok_and(|of| of == key.public());
     let matches_request = is_mine && admission.cluster == *cluster && ca_public_key(&admission)? == newest;
@@ -212,31 +224,65 @@ impl Applicant {
     /// # Errors
     /// Fails if the request is malformed, or the connection breaks or times out.
     pub async fn admit(self) -> io::Result<(PeerId, Result<bool, AdmissionError>)> {
+        self.receive().await?.answer().await
+    }
+
+    /// The first half of [`Self::admit`].
+    #[doc(hidden)] // internal
+    pub async fn receive(self) -> io::Result<Application> {
         let Self { stream, authority } = self;
         let binding = binding(stream.get_ref().1)?;
         let mut stream = framed(stream);
-        let exchange = async {
-            let request: Request = receive_message(&mut stream).await?;
-            let (Request::Join(JoinRequest { key, .. }) | Request::Renew(Renewal { key, .. })) = &request;
-            let (machine, joins) = (peer_id_of(key), matches!(request, Request::Join(_)));
-            let admitted = spawn_blocking(move || {
-                let admission = match request {
-                    Request::Join(join) => authority.admit(&join, &binding),
-                    Request::Renew(renewal) => authority.renew(&renewal, &binding),
-                }?;
-                authority.signed_response(&admission, &binding)
-            });
-            let admitted = admitted.await?;
-            let (response, done) = match admitted {
-                Ok(response) => (response, Ok(joins)),
-                Err(error) => (EnrolmentResponse::Refused(error.to_string()), Err(error)),
-            };
+        let request = timeout(TIMEOUT, receive_message(&mut stream)).await??;
+        Ok(Application { stream, authority, binding, request })
+    }
+}
+
+/// A request for enrolment or renewal that has yet to be answered.
+#[doc(hidden)] // internal
+#[derive(Debug)]
+pub struct Application {
+    stream: Framed<Box<TlsStream<TcpStream>>, LengthDelimitedCodec>,
+    authority: Authority,
+    binding: [u8; 32],
+    request: Request,
+}
+
+impl Application {
+    /// The second half of [`Applicant::admit`]. Drops a request whose machine gives up while it waits.
+    ///
+    /// # Errors
+    /// Fails if the queue is full, the wait times out or the connection ends.
+    pub async fn answer(self) -> io::Result<(PeerId, Result<bool, AdmissionError>)> {
+        let Self { mut stream, authority, binding, request } = self;
+        let (Request::Join(JoinRequest { key, .. }) | Request::Renew(Renewal { key, .. })) = &request;
+        let machine = peer_id_of(key);
+        let joins = matches!(request, Request::Join(_));
+        let _place = WAITING.try_acquire().map_err(|_full| io::Error::other("too many requests wait for the CA"))?;
+        let turn = tokio::select! {
+            biased;
+            _closed = stream.next() => return Err(io::ErrorKind::ConnectionAborted.into()),
+            turn = timeout(QUEUE_TIMEOUT, TURN.lock()) => turn?,
+        };
+        let admitted = spawn_blocking(move || {
+            let _turn = turn;
+            let admission = match request {
+                Request::Join(join) => authority.admit(&join, &binding),
+                Request::Renew(renewal) => authority.renew(&renewal, &binding),
+            }?;
+            authority.signed_response(&admission, &binding)
+        });
+        let (response, done) = match admitted.await? {
+            Ok(response) => (response, Ok(joins)),
+            Err(error) => (EnrolmentResponse::Refused(error.to_string()), Err(error)),
+        };
+        let respond = async {
             send_message(&mut stream, &response).await?;
             // Flush the response before dropping the connection.
-            SinkExt::<Bytes>::close(&mut stream).await?;
-            Ok((machine, done))
+            SinkExt::<Bytes>::close(&mut stream).await
         };
-        timeout(TIMEOUT, exchange).await?
+        timeout(TIMEOUT, respond).await??;
+        Ok((machine, done))
     }
 }
 

@@ -14,7 +14,7 @@ use crate::pki::signature_policy::RESERVED_ID;
 
 /// Registry directory, with one file per machine ID.
 pub(super) const DIR: &str = "members";
-/// Lock file held while writing a record.
+/// Lock file held while writing a record. Its modification time is that of the latest change other than a renewal.
 const LOCK: &str = "lock";
 /// Field value that marks a record as revoked.
 const REVOKED: &str = "revoked";
@@ -116,16 +116,20 @@ impl MemberRegistry {
         labels: Option<&Labels>,
     ) -> io::Result<()> {
         fs::create_dir_all(&self.0)?;
-        let _lock = private_file::lock(&self.0.join(LOCK))?;
-        let revoked = record.revoked || self.find(machine)?.is_some_and(|before| before.revoked);
+        let lock = private_file::lock(&self.0.join(LOCK))?;
+        let before = self.find(machine)?;
+        let revoked = record.revoked || before.as_ref().is_some_and(|before| before.revoked);
         let record = MemberRecord { revoked, ..record.clone() };
         let labels = labels.cloned().map_or_else(|| self.labels(machine), Ok)?;
-        private_file::write(&self.0.join(machine.to_string()), encode(&record, &labels).as_bytes())
+        private_file::write(&self.0.join(machine.to_string()), encode(&record, &labels).as_bytes())?;
+        let is_renewal =
+            before.is_some_and(|before| MemberRecord { renewed: record.renewed.clone(), ..before } == record);
+        if is_renewal { Ok(()) } else { lock.set_modified(SystemTime::now()) }
     }
 
-    /// Returns when a record was last written. Each write renames a file, which updates the directory.
+    /// Returns when a record last changed. Renewals do not count, because each would make the server read all records.
     pub(super) fn modified(&self) -> io::Result<SystemTime> {
-        fs::metadata(&self.0)?.modified()
+        fs::metadata(self.0.join(LOCK)).or_else(|_missing| fs::metadata(&self.0))?.modified()
     }
 
     pub(super) fn find(&self, machine: PeerId) -> io::Result<Option<MemberRecord>> {

@@ -142,10 +142,9 @@ impl Invitations {
         Ok(None)
     }
 
-    /// Returns the machines that have used an invitation. Blocking.
-    pub(super) fn users_of(&self, invitation: [u8; 16]) -> io::Result<Vec<PeerId>> {
-        let suffixes = self.files()?.remove(&format_id(invitation)).unwrap_or_default();
-        Ok(suffixes.iter().filter_map(|suffix| suffix.parse().ok()).collect())
+    /// Returns whether `machine` has used an invitation. Blocking.
+    pub(super) fn was_used_by(&self, invitation: [u8; 16], machine: PeerId) -> io::Result<bool> {
+        self.0.join(file_name(invitation, &machine.to_string())).try_exists()
     }
 
     /// Lists the invitations that are neither expired nor used up, soonest expiry first. Blocking.
@@ -180,6 +179,16 @@ impl Invitations {
         self.files()?.iter().filter(|(_, suffixes)| suffixes.contains(&claim)).try_for_each(|(id, _)| self.cancel(id))
     }
 
+    /// Durably forgets which invitation `machine` used, so that its revocation does not cancel that. Blocking.
+    pub(super) fn forget_use(&self, machine: PeerId) -> io::Result<()> {
+        let claim = machine.to_string();
+        for (id, _) in self.files()?.iter().filter(|(_, suffixes)| suffixes.contains(&claim)) {
+            fs::remove_file(self.0.join(format!("{id}-{claim}")))?;
+            fs::File::open(&self.0)?.sync_all()?;
+        }
+        Ok(())
+    }
+
     /// Returns the file name suffixes of each invitation, by ID.
     fn files(&self) -> io::Result<BTreeMap<String, Vec<String>>> {
         let mut files = BTreeMap::<_, Vec<_>>::new();
@@ -196,11 +205,11 @@ impl Invitations {
     }
 
     /// Returns the uses available to `machine`: its earlier claim, if any, then the unclaimed ones.
-    fn uses(&self, invitation: [u8; 16], machine: &str) -> Vec<(PathBuf, Use)> {
+    fn uses(&self, invitation: [u8; 16], machine: &str) -> impl Iterator<Item = (PathBuf, Use)> {
         let numbered = (0..MAX_USES).map(|number| number.to_string());
         let suffixes = [machine, UNLIMITED].map(str::to_owned).into_iter().chain(numbered);
-        let paths = suffixes.map(|suffix| self.0.join(file_name(invitation, &suffix)));
-        paths.filter_map(|path| read(&path).map(|stored| (path, stored))).collect()
+        let paths = suffixes.map(move |suffix| self.0.join(file_name(invitation, &suffix)));
+        paths.filter_map(|path| read(&path).map(|stored| (path, stored)))
     }
 }
 

@@ -13,7 +13,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ use grapevine_net::connection::codec::{Codec, Decoded};
 use grapevine_net::connection::{Arrival, Connection, HELLO_TIMEOUT, TLS_HANDSHAKE_BYTE};
 use grapevine_net::dial::network;
 use grapevine_net::pki::credentials::Credentials;
-use grapevine_net::pki::enrolment::Applicant;
+use grapevine_net::pki::enrolment::Application;
 use grapevine_net::rate_limit::RateLimiter;
 use parking_lot::Mutex;
 use shared::wire::content::FIRST_BYTE;
@@ -218,7 +218,7 @@ async fn detect_protocol(pending: PendingConnection, detection_context: Detectio
     let PendingConnection { connection, slot } = pending;
     let DetectionContext { me, allow_legacy, transfer, fleet, events, saturated, history } = detection_context;
     let remote = connection.remote();
-    let mut deadline = pin!(handshake_timeout(saturated, &slot));
+    let mut deadline = Box::pin(handshake_timeout(saturated, &slot));
     let identified = tokio::select! {
         biased;
         identified = identify(connection, &me, &history) => identified,
@@ -231,11 +231,13 @@ async fn detect_protocol(pending: PendingConnection, detection_context: Detectio
         Ok(None) => return,
         Ok(Some((Arrival::Member(connection), first))) => (connection, first),
         Ok(Some((Arrival::Applicant(applicant), _))) => {
-            let is_enrolled = tokio::select! {
-                is_enrolled = admit(remote, applicant) => is_enrolled,
-                () = deadline => false,
+            let application = tokio::select! {
+                application = applicant.receive() => application,
+                () = deadline => Err(io::ErrorKind::TimedOut.into()),
             };
-            if !is_enrolled {
+            // The CA has a queue of its own, which must not keep members out.
+            drop(slot);
+            if !admit(remote, application).await {
                 history.failures.count(remote.ip());
             }
             return;
@@ -302,8 +304,8 @@ async fn identify(
 }
 
 /// Handles an enrolment or certificate renewal request. Returns whether it succeeded.
-async fn admit(remote: SocketAddr, applicant: Applicant) -> bool {
-    match applicant.admit().await {
+async fn admit(remote: SocketAddr, application: io::Result<Application>) -> bool {
+    match async { application?.answer().await }.await {
         Ok((machine, Ok(true))) => info!("[Cluster] enrolled machine {} at {remote}", machine.short()),
         Ok((machine, Ok(false))) => {
             debug!("[Cluster] renewed the certificate of machine {} at {remote}", machine.short());
