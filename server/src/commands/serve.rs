@@ -20,7 +20,7 @@ use grapevine_base::shutdown::{StopSignals, Tasks};
 use grapevine_fleet::{Fleet, FleetConfig};
 use grapevine_lab::concurrency::Lab;
 use grapevine_net::pki::{Cluster, host_name};
-use grapevine_net::tls::{ServerCertificate, self_signed};
+use grapevine_net::tls::{ServerCertificate, Trust, self_signed};
 use grapevine_p2p::supervisor::{LocalBlobConfig, Supervisor, SupervisorConfig};
 use grapevine_p2p::{repair, resigning};
 use grapevine_pipeline::bridge::BridgeConfig;
@@ -120,8 +120,8 @@ pub(super) async fn run(
         swarm: supervisor.clone(),
         tasks: tasks.clone(),
     };
-    notifier.start(&state, rollout_changes, bound, &monitor);
-    let router = grapevine_api::monitored_router(state, DASHBOARD, &monitor);
+    let announcer = notifier.start(&state, rollout_changes, bound, &monitor);
+    let router = announcer.serve(grapevine_api::monitored_router(state, DASHBOARD, &monitor));
     log_ready(certificate.is_some(), bound, requires_auth);
     listener::start(listener, router, limits, certificate, &tasks);
     service::report_started();
@@ -142,9 +142,20 @@ async fn stop_activity(hub: &Hub, bridge_tasks: &Tasks, lab: Lab) {
 }
 
 fn notifier(flags: &Serve) -> anyhow::Result<Notifier> {
-    let trust = load_trust_roots(flags.notify.iter().any(ReceiverUrl::is_encrypted), &flags.authorities)?;
-    Notifier::new(&flags.notify, trust.as_ref(), flags.allowed_host.first().cloned())
-        .context("failed to set up --notify")
+    // The file may be meant only for a private broker.
+    let trust = flags
+        .notify
+        .iter()
+        .any(ReceiverUrl::is_encrypted)
+        .then(|| Trust::with_system(flags.authorities.ca_file.as_deref()));
+    // It is invalid input even if nothing needs it.
+    load_trust_roots(false, &flags.authorities)?;
+    Notifier::new(
+        &flags.notify,
+        trust.transpose().map_err(BadInput::from)?.as_ref(),
+        flags.allowed_host.first().cloned(),
+    )
+    .context("failed to set up --notify")
 }
 
 fn host(flags: &Serve, https: Option<ServerCertificate>) -> Host {

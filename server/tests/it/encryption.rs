@@ -30,6 +30,7 @@ use tokio_rustls::TlsAcceptor;
 use uuid::Uuid;
 
 use crate::support::app::App;
+use crate::support::receiver::{PATH, Receiver};
 
 /// Hang timeout for one step, generous enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -203,6 +204,21 @@ async fn publish_secret(broker: &Amqp) {
     publisher.send(vec![message]).await.unwrap();
     let outcomes = timeout(TIMEOUT, publisher.settled()).await.expect("no publisher confirm").unwrap();
     assert!(matches!(&outcomes[..], [(_, Outcome::Taken)]), "{outcomes:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn notifications_trust_the_system_and_the_ca_file() {
+    let tasks = Tasks::default();
+    let [system, private] = [TestCa::new(), TestCa::new()];
+    let receiver = Receiver::start().await;
+    let plain = reqwest::Url::parse(&receiver.url).unwrap().socket_addrs(|| None).unwrap()[0];
+    let url = async |ca: &TestCa| format!("https://localhost:{}{PATH}", ca.start_tls_proxy(plain, &tasks).await);
+    let [system_file, private_file] = [&system, &private].map(|ca| ca.dir.path().join("ca.pem").display().to_string());
+    let flags = ["--ca-file", &private_file, "--notify", &url(&system).await, "--notify", &url(&private).await];
+    let variables = vec![("SSL_CERT_FILE".to_owned(), system_file)];
+    let fleet = grapevine_testbed::fleet::Fleet::start_with(tempfile::tempdir().unwrap(), false, 0, &flags, variables);
+    assert_eq!(fleet.post("/notifications/test").await.text().await.unwrap(), "");
+    assert_eq!(receiver.attempts().len(), 2);
 }
 
 /// A test CA and a `localhost` certificate signed by it.

@@ -162,7 +162,7 @@ async fn fleet_examples_check_and_forget_a_machine() {
 #[test]
 fn monitoring_examples_run() {
     let (machine, [ops]) = (Machine::new(), free_ports());
-    let [serve, probes] = examples("docs/MONITORING.md", &[(9750, ops)]);
+    let [serve, probes, _tested_with_notifications] = examples("docs/MONITORING.md", &[(9750, ops)]);
     let _server = machine.start(&format!("{} --port 0 --peer-port 0", serve.trim()), READY);
     assert!(machine.run(&probes).contains("grapevine_ready 1"));
 }

@@ -93,3 +93,18 @@ async fn long_link_targets_shorten_diffs_and_pages() {
     assert_eq!(page.json::<Vec<EntryOut>>().await.unwrap().len(), 131);
     assert_peak_is_bounded(&fleet);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn release_files_take_only_a_part_of_the_budget() {
+    let dist = tempfile::tempdir().unwrap();
+    let name = format!("grapevine-{}-linux-x86_64.tar.gz", env!("CARGO_PKG_VERSION"));
+    std::fs::File::create(dist.path().join(&name)).unwrap().set_len(64 << 20).unwrap();
+    let flags = ["--downloads", dist.path().to_str().unwrap(), "--max-connections-per-address", "200"];
+    let fleet = Fleet::start_with(tempfile::tempdir().unwrap(), false, 0, &flags, vec![short_timers()]);
+    let responses = join_all((0..100).map(|_| fleet.get_response("/install/grapevine-linux-x86_64.tar.gz"))).await;
+    let (open, refused): (Vec<_>, Vec<_>) = responses.iter().partition(|response| response.status() == 200);
+    assert_eq!((open.len(), refused[0].status().as_u16()), (85, 503));
+    assert!(open[0].headers()["content-disposition"].to_str().unwrap().contains(&name));
+    let content = random_bytes(1, 1 << 20);
+    assert!(fleet.download(&fleet.upload("large", &content).await.id).await == content);
+}

@@ -36,7 +36,7 @@ use crate::fleet_configuration::published::configuration_is_pushed_staged_and_ro
 use crate::releases::history_tells_who_published_what_and_how_it_went;
 use crate::services::names_of_a_service_share_one_limit;
 use crate::staged::faults::{machines_return_a_newer_policy, other_host_finishes_the_rollout};
-use crate::staged::notifications::each_event_is_announced_once;
+use crate::staged::notifications::{each_event_is_announced_once, outages_outlast_a_restart};
 use crate::staged::schedule::random_operations_break_no_promise;
 use crate::staged::targets::broken_machine_counts_until_it_is_held_or_forgotten;
 use crate::staged::turns::other_host_keeps_the_turns;
@@ -291,6 +291,13 @@ async fn only_one_host_announces_each_event() {
     let storage = Storage::new();
     let receiver = Receiver::start().await;
     each_event_is_announced_once(&mut storage.two_hosts(&["--notify", &receiver.url]), &receiver).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn outage_is_announced_once_after_every_host_has_restarted() {
+    let storage = Storage::new();
+    let receiver = Receiver::start().await;
+    outages_outlast_a_restart(&mut storage.two_hosts(&["--notify", &receiver.url]), &receiver).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

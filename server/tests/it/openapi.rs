@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use grapevine_testbed::fleet::Fleet;
 use reqwest::Method;
 use serde_json::Value;
 
@@ -74,5 +75,20 @@ async fn html_pages_are_self_contained() {
         assert!(reply.headers()["content-type"].to_str().unwrap().starts_with("text/html"), "{page}");
         let text = reply.text().await.unwrap();
         assert!(!text.contains("src=\"http") && !text.contains("href=\"http"), "{page} loads an external resource");
+    }
+}
+
+#[tokio::test]
+async fn stages_downloads_and_release_files_are_described_as_they_are() {
+    let api: Value = Fleet::open(0, &["--downloads", "."]).get("/openapi.json").await;
+    let schemas = &api["components"]["schemas"];
+    let stage = schemas["Policy"]["properties"]["stages"]["items"]["oneOf"].as_array().unwrap();
+    assert_eq!(stage.iter().map(|it| &it["type"]).collect::<Vec<_>>(), ["integer", "string"]);
+    assert_eq!([&schemas["Binary"]["type"], &schemas["Binary"]["format"]], ["string", "binary"]);
+    for (path, media_type) in
+        [("/files/{id}", "*/*"), ("/names/{name}", "*/*"), ("/install/{name}", "application/octet-stream")]
+    {
+        let content = &api["paths"][path]["get"]["responses"]["200"]["content"];
+        assert_eq!(content[media_type]["schema"]["$ref"], "#/components/schemas/Binary", "{path}");
     }
 }

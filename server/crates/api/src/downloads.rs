@@ -5,9 +5,8 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use axum::Router;
-use axum::body::Body;
 use axum::extract;
-use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use axum::http::header::{CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_TYPE};
 use axum::response::IntoResponse;
 use axum::routing::get;
 use grapevine_base::private_file;
@@ -15,15 +14,25 @@ use grapevine_net::dial::HostPort;
 use sha2::{Digest as _, Sha256};
 use shared::wire::downloads::OfferRecord;
 use tokio_util::io::ReaderStream;
+use utoipa::OpenApi;
 
 use crate::HttpConfig;
 use crate::error::ApiError;
+use crate::headers::disposition::attachment;
+use crate::memory::reserve_install;
+use crate::schemas::Binary;
 
 pub const INSTALLER: &str = "install.sh";
 const PATH: &str = "/install";
 /// The [`OfferRecord`], in the data directory.
 const OFFER_FILE: &str = "downloads.json";
 const BUFFER_BYTES: usize = 64 << 10;
+/// The buffers of the file, the stream and the connection.
+const STREAM_BYTES: u64 = 6 * BUFFER_BYTES as u64;
+
+#[derive(OpenApi)]
+#[openapi(paths(send))]
+pub(crate) struct Description;
 
 #[derive(Debug)]
 pub struct Offer(OfferRecord);
@@ -120,16 +129,32 @@ fn is_release_file(name: &str) -> bool {
     (is_package && is_plain) || [INSTALLER, "SHA256SUMS"].contains(&name)
 }
 
+/// Download a release file
+///
+/// Needs no token. `grapevine-linux-CPU.tar.gz` is the tarball of the server's own release.
+#[utoipa::path(get, path = "/install/{name}", tag = "install",
+    params(("name" = String, Path, description = "`install.sh`, `SHA256SUMS`, or a package or tarball")),
+    responses(
+        (status = 200, description = "The file", body = Binary, content_type = "application/octet-stream"),
+        (status = 404, description = "The server does not offer this file"),
+        (status = 503, description = "Too many downloads are running; retry later"),
+    ))]
 async fn send(directory: PathBuf, name: String) -> Result<impl IntoResponse, ApiError> {
+    let own_release = |cpu| format!("grapevine-{}-linux-{cpu}", env!("CARGO_PKG_VERSION"));
+    let name = name.strip_prefix("grapevine-linux-").map_or_else(|| name.clone(), own_release);
     let path = directory.join(&name);
-    if !is_release_file(&name) || !tokio::fs::metadata(&path).await.is_ok_and(|found| found.is_file()) {
-        return Err(ApiError::NoSuchPage);
-    }
+    let found = tokio::fs::metadata(&path).await.ok().filter(|found| found.is_file() && is_release_file(&name));
+    let memory = reserve_install(found.ok_or(ApiError::NoSuchPage)?.len().min(STREAM_BYTES)).await?;
     let internal = |error: io::Error| ApiError::Internal(error.into());
     let file = tokio::fs::File::open(path).await.map_err(internal)?;
     let length = file.metadata().await.map_err(internal)?.len();
-    let headers = [(CONTENT_TYPE, "application/octet-stream".to_owned()), (CONTENT_LENGTH, length.to_string())];
-    Ok((headers, Body::from_stream(ReaderStream::with_capacity(file, BUFFER_BYTES))))
+    let headers = [
+        (CONTENT_TYPE, "application/octet-stream".to_owned()),
+        (CONTENT_LENGTH, length.to_string()),
+        (CONTENT_DISPOSITION, attachment(&name)),
+    ];
+    let capacity = usize::try_from(length).unwrap_or(usize::MAX).clamp(1, BUFFER_BYTES);
+    Ok((headers, memory.attach(ReaderStream::with_capacity(file, capacity))))
 }
 
 #[cfg(test)]

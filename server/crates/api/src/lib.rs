@@ -26,6 +26,7 @@ mod readiness;
 mod released;
 mod rollout_view;
 pub mod routes;
+mod schemas;
 mod visibility;
 
 use std::net::IpAddr;
@@ -69,14 +70,14 @@ use crate::public_url::{AllowedHost, BasePath};
 use crate::routes::ui::{self, Asset};
 use crate::routes::{
     accounts, commits, deliveries, diffs, download, entries, events, faults, files, health, history, lab, machines,
-    names, openapi, peers, policies, promote, recover, releases, replicas, republish, shares, signin, stream,
-    troubleshooting,
+    names, notifications, openapi, peers, policies, promote, recover, releases, replicas, republish, shares, signin,
+    stream, troubleshooting,
 };
 
 /// Minimum size at which JSON is compressed. Smaller bodies fit in one packet anyway.
 pub(crate) const MIN_COMPRESS_BYTES: u64 = 1024;
 /// Routes whose names release 0.1.0 accepted as a base path. Under such a base path, they require the prefix.
-const UNRESERVED_ROUTES: [&str; 12] = [
+const UNRESERVED_ROUTES: [&str; 13] = [
     "/checks/{*name}",
     "/chunks/{*name}",
     "/commits/{key}",
@@ -87,6 +88,7 @@ const UNRESERVED_ROUTES: [&str; 12] = [
     "/metrics",
     "/names",
     "/names/{*name}",
+    "/notifications/test",
     "/releases",
     "/rollouts",
 ];
@@ -202,8 +204,11 @@ impl FromRef<AppState> for MonitorState {
 pub fn monitored_router(state: AppState, assets: &'static [Asset], monitor: &Monitor) -> Router {
     monitor.attach(Components::Server(Box::new(state.clone())));
     monitor.set_waiting(None);
-    let (routes, description) = api().split_for_parts();
+    let (routes, mut description) = api().split_for_parts();
     let config = state.config.clone();
+    if config.downloads.is_some() {
+        description.merge(<downloads::Description as utoipa::OpenApi>::openapi());
+    }
     let authenticator = Authenticator::new(state.accounts.clone(), config.uses_tls, config.proxies.clone());
     let switches = Switches { hub: state.hub.clone(), no_experiments: config.no_experiments };
     let routes = routes
@@ -306,6 +311,7 @@ fn api() -> OpenApiRouter<AppState> {
         .routes(routes!(accounts::remove))
         .routes(routes!(accounts::tokens, accounts::create))
         .routes(routes!(accounts::revoke))
+        .routes(routes!(notifications::test))
         .routes(routes!(health::health))
         .routes(routes!(health::ready))
         .routes(routes!(health::metrics))

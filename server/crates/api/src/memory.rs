@@ -21,6 +21,7 @@ use crate::error::ApiError;
 /// Leaves room for the rest of a server within 256 MiB.
 const BUDGET_BYTES: u32 = 96 << 20;
 const DOWNLOAD_BYTES: u32 = 64 << 20;
+const INSTALL_BYTES: u32 = 32 << 20;
 /// Smaller needs never wait, because the limit on connections bounds their sum.
 const UNCOUNTED_BYTES: u64 = 64 << 10;
 /// Well below the minute after which the CLI and nginx give up on a response.
@@ -35,6 +36,8 @@ pub(crate) const UPLOAD_BYTES: u64 = 1 << 20;
 static BUDGET: Semaphore = Semaphore::const_new(BUDGET_BYTES as usize);
 /// The part of the budget that downloads can take. They last as long as their clients like, and must not block pushes.
 static DOWNLOADS: Semaphore = Semaphore::const_new(DOWNLOAD_BYTES as usize);
+/// The part of [`DOWNLOADS`] for release files, which anyone can request.
+static INSTALLS: Semaphore = Semaphore::const_new(INSTALL_BYTES as usize);
 
 /// A share of the budget, which dropping returns.
 #[derive(Debug, Default)]
@@ -56,6 +59,12 @@ pub(crate) async fn reserve(bytes: u64) -> Result<Reservation, ApiError> {
 pub(crate) async fn reserve_download(blob_bytes: u64) -> Result<Reservation, ApiError> {
     let pools = [(&DOWNLOADS, DOWNLOAD_BYTES), (&BUDGET, BUDGET_BYTES)];
     reserve_within(download_bytes(blob_bytes), scaled(MAX_WAIT), &pools).await
+}
+
+/// Like [`reserve`], for the `bytes` that streaming a release file takes.
+pub(crate) async fn reserve_install(bytes: u64) -> Result<Reservation, ApiError> {
+    let pools = [(&INSTALLS, INSTALL_BYTES), (&DOWNLOADS, DOWNLOAD_BYTES), (&BUDGET, BUDGET_BYTES)];
+    reserve_within(bytes, scaled(MAX_WAIT), &pools).await
 }
 
 /// For a request that has a reservation already. If it waited, such requests could block each other.

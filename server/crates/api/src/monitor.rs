@@ -82,8 +82,7 @@ impl Monitor {
     pub(crate) fn set_receiver_failure(&self, number: usize, reason: Option<String>) {
         let mut failing = self.0.failing_receivers.lock();
         let earlier = failing.remove(&number);
-        let Some(reason) = reason else { return };
-        let detail = format!("receiver {number} {reason}");
+        let Some(detail) = reason else { return };
         if earlier.as_ref().is_none_or(|earlier| earlier.detail != detail) {
             warn!("[Notify] {detail}");
         }

@@ -1,26 +1,35 @@
 //! Tells the receivers of `serve --notify` about rollouts and deployments. Internal.
 //!
-//! The host that commits a change announces it, so hosts that share a database send each message once.
+//! The host that commits a change stores its message. Any host then sends it, and deletes it once it has been delivered.
 
+mod chat;
 mod receiver;
+mod sender;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
+use axum::{Extension, Router};
+use futures_util::future::join_all;
 use grapevine_base::clock;
 use grapevine_base::error_chain::explain;
 use grapevine_base::names::QualifiedName;
+use grapevine_base::timers::scaled;
 use grapevine_control::notify::News;
-use grapevine_control::wire::notification::{Notification, NotifyEvent};
+use grapevine_control::notify::absence::{Absences, GRACE_MS};
+use grapevine_control::wire::notification::{Backlogs, Notification, NotifyEvent};
 use grapevine_control::wire::release_status::page_of;
 use grapevine_control::wire::releases::Note;
 use grapevine_control::wire::rollout::{Rollout, State, Trial, TrialState};
 use grapevine_net::tls::Trust;
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::status::FileScope;
-use shared::ids::FileId;
+use shared::gossip::runtime::millis;
+use shared::ids::{FileId, Version};
 use tokio::sync::broadcast::{self, error::RecvError};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, warn};
 
@@ -28,10 +37,9 @@ use crate::AppState;
 use crate::monitor::Monitor;
 use crate::notify::receiver::Receiver;
 pub use crate::notify::receiver::ReceiverUrl;
+use crate::notify::sender::Sender;
 use crate::public_url::AllowedHost;
 
-/// Messages that wait for one receiver. Beyond this, it misses the oldest.
-const QUEUE_LENGTH: usize = 256;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time for the other machines to report, after the first.
 const GATHER_TIME: Duration = Duration::from_secs(2);
@@ -45,12 +53,15 @@ pub struct Notifier {
     public_host: Option<AllowedHost>,
 }
 
-#[derive(Clone)]
-struct Announcer {
+/// The receivers of a running server.
+#[derive(Debug, Clone)]
+pub struct Announcer {
     state: AppState,
     /// The URL of the dashboard.
     dashboard: String,
-    queue: broadcast::Sender<(Instant, Notification)>,
+    senders: Arc<[Sender]>,
+    /// Announces that this host has stored a message.
+    stored: watch::Sender<()>,
 }
 
 impl Notifier {
@@ -70,20 +81,16 @@ impl Notifier {
         changes: broadcast::Receiver<(Rollout, Note)>,
         bound: SocketAddr,
         monitor: &Monitor,
-    ) {
-        if self.receivers.is_empty() {
-            return;
-        }
-        let tasks = &state.tasks;
+    ) -> Announcer {
         let dashboard = self.origin(state, bound) + &state.config.base_path.join("/ui/");
-        let announcer = Announcer { state: state.clone(), dashboard, queue: broadcast::Sender::new(QUEUE_LENGTH) };
-        for receiver in self.receivers {
-            let deliver = receiver.run(announcer.queue.subscribe(), monitor.clone());
-            tasks.spawn(tasks.token().clone().run_until_cancelled_owned(deliver));
+        let sender = |receiver| Sender { receiver, store: state.store.clone(), monitor: monitor.clone() };
+        let senders = self.receivers.into_iter().map(sender).collect();
+        let announcer = Announcer { state: state.clone(), dashboard, senders, stored: watch::Sender::new(()) };
+        if !announcer.senders.is_empty() {
+            let work = announcer.clone().run(changes);
+            state.tasks.spawn(state.tasks.token().clone().run_until_cancelled_owned(Box::pin(work)));
         }
-        let follow = announcer.clone().follow_rollouts(changes);
-        tasks.spawn(tasks.token().clone().run_until_cancelled_owned(follow));
-        tasks.spawn(tasks.token().clone().run_until_cancelled_owned(announcer.follow_deployments()));
+        announcer
     }
 
     fn origin(&self, state: &AppState, bound: SocketAddr) -> String {
@@ -101,14 +108,40 @@ impl Notifier {
 }
 
 impl Announcer {
-    async fn follow_rollouts(self, mut changes: broadcast::Receiver<(Rollout, Note)>) {
+    async fn run(self, changes: broadcast::Receiver<(Rollout, Note)>) {
+        let senders = join_all(self.senders.iter().map(|sender| sender.run(self.stored.subscribe())));
+        tokio::join!(senders, self.follow_rollouts(changes), self.follow_deployments(), self.follow_absences());
+    }
+
+    /// Lets the server's `router` send test messages.
+    pub fn serve(self, router: Router) -> Router {
+        router.layer(Extension(self))
+    }
+
+    /// Sends a test message to each receiver at once. Returns why they have not accepted it, or `None` without receivers.
+    pub(crate) async fn test(&self) -> Option<Vec<String>> {
+        let news = News { event: NotifyEvent::Test, version: Version(0), machines: Vec::new(), reason: None };
+        let message = self.describe(news, Vec::new(), None);
+        let results = join_all(self.senders.iter().map(|sender| sender.receiver.post(&message))).await;
+        (!results.is_empty()).then(|| results.into_iter().filter_map(|it| Some(it.err()?.reason)).collect())
+    }
+
+    async fn follow_rollouts(&self, mut changes: broadcast::Receiver<(Rollout, Note)>) {
         loop {
             match changes.recv().await {
                 Ok((rollout, note)) => {
                     let update = &rollout.candidate.update;
-                    if let Some((news, owner)) = rollout_news(&rollout).zip(update.owner.as_ref()) {
-                        self.send(news, format!("{owner}/{}", update.name), note);
+                    let Some((news, owner)) = rollout_news(&rollout).zip(update.owner.as_ref()) else { continue };
+                    let message = self.describe(news, vec![format!("{owner}/{}", update.name)], note.publisher);
+                    let store = || {
+                        let queue = self.queue(vec![message.clone()]);
+                        self.state.store.change_backlogs(|backlogs, _now_ms| queue(backlogs))
+                    };
+                    // The store reports outages and full disks.
+                    while store().await.is_err() {
+                        sleep(GATHER_TIME).await;
                     }
+                    self.stored.send_replace(());
                 }
                 Err(RecvError::Lagged(count)) => warn!("[Notify] missed {count} changes of rollouts"),
                 Err(RecvError::Closed) => return,
@@ -116,7 +149,7 @@ impl Announcer {
         }
     }
 
-    async fn follow_deployments(self) {
+    async fn follow_deployments(&self) {
         let mut due = BTreeMap::new();
         loop {
             sleep(POLL_INTERVAL).await;
@@ -149,26 +182,66 @@ impl Announcer {
         let mut after = before.clone();
         let mut messages = Vec::new();
         for news in after.update(latest.version, &self.state.swarm.fleet().findings(&latest), clock::now_ms()) {
-            messages.push((store.note_of(file.clone(), news.version).await?, news));
+            let Note { publisher, .. } = store.note_of(file.clone(), news.version).await?;
+            messages.push(self.describe(news, vec![format!("{}/{}", latest.owner, latest.name)], publisher));
         }
         let interval = if after.passing_since_ms.is_some() { GATHER_TIME } else { OUTAGE_INTERVAL };
         let pause = (!after.unhealthy.is_empty()).then_some(interval);
-        if after != before && !store.announce(file.clone(), before, after).await? {
-            return Ok(Some(GATHER_TIME));
-        }
-        for (note, news) in messages {
-            self.send(news, format!("{}/{}", latest.owner, latest.name), note);
+        if after != before {
+            let has_messages = !messages.is_empty();
+            if !store.announce(file.clone(), [before, after], self.queue(messages)).await? {
+                return Ok(Some(GATHER_TIME));
+            }
+            self.stored.send_if_modified(|()| has_messages);
         }
         Ok(pause)
     }
 
-    fn send(&self, news: News, name: String, note: Note) {
-        let url = format!("{}{}", self.dashboard, page_of(&name));
-        let declared = name.parse().map(|name: QualifiedName| self.state.swarm.fleet().declared(name.key()));
-        let services = declared.unwrap_or_default().names;
-        let message = news.describe(name, services, note.publisher, url, clock::rfc3339(clock::now_ms()));
-        // The receivers are gone only at shutdown.
-        drop(self.queue.send((Instant::now(), message)));
+    async fn follow_absences(&self) {
+        let mut absences = Absences::default();
+        let started = Instant::now();
+        loop {
+            sleep(scaled(GATHER_TIME)).await;
+            if let Err(error) = self.review_absences(&mut absences, millis(started.elapsed())).await {
+                // The store reports outages and full disks.
+                debug!("[Notify] failed to review the offline machines: {}", explain(&error));
+            }
+        }
+    }
+
+    async fn review_absences(&self, absences: &mut Absences, now_ms: u64) -> Result<(), StoreError> {
+        let before = self.state.store.backlogs().await?.offline;
+        let found = self.state.swarm.fleet().attendance(&before);
+        let mut after = before.clone();
+        let news = absences.review(&mut after, &found, now_ms, millis(scaled(Duration::from_millis(GRACE_MS))));
+        if after == before {
+            return Ok(());
+        }
+        let queue = self.queue(news.into_iter().map(|(names, news)| self.describe(news, names, None)).collect());
+        let replace = move |backlogs: &mut Backlogs, _now_ms| {
+            // Otherwise, another host has announced it.
+            if backlogs.offline == before {
+                backlogs.offline = after;
+                queue(backlogs);
+            }
+        };
+        self.state.store.change_backlogs(replace).await?;
+        self.stored.send_replace(());
+        Ok(())
+    }
+
+    /// Returns the change that stores `messages` for every receiver.
+    fn queue(&self, messages: Vec<Notification>) -> impl FnOnce(&mut Backlogs) + use<> {
+        let receivers = self.senders.len();
+        move |backlogs| messages.iter().for_each(|message| backlogs.push(receivers, message))
+    }
+
+    fn describe(&self, news: News, names: Vec<String>, publisher: Option<String>) -> Notification {
+        let page = if let [name] = names.as_slice() { page_of(name) } else { String::new() };
+        let keys = names.iter().filter_map(|name| Some(name.parse::<QualifiedName>().ok()?.key()));
+        let services: BTreeSet<_> = keys.flat_map(|key| self.state.swarm.fleet().declared(key).names).collect();
+        let url = format!("{}{page}", self.dashboard);
+        news.describe(names, services.into_iter().collect(), publisher, url, clock::rfc3339(clock::now_ms()))
     }
 }
 

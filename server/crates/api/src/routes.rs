@@ -14,6 +14,7 @@ pub mod history;
 pub mod lab;
 pub(crate) mod machines;
 pub(crate) mod names;
+pub(crate) mod notifications;
 pub mod openapi;
 pub mod peers;
 pub(crate) mod policies;

@@ -2,10 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use shared::format::{counted, printable, truncated};
 use shared::ids::{PeerId, Version};
 
-use crate::wire::notification::{Announced, Notification, NotifyEvent};
+use crate::wire::notification::{Announced, NotifyEvent};
+
+pub mod absence;
+pub mod backlog;
+mod wording;
 
 /// How long a service must stay healthy before its recovery is announced, by the number of its relapses.
 const RECOVERY_MS: [u64; 4] = [5_000, 60_000, 300_000, 1_800_000];
@@ -13,9 +16,6 @@ const RECOVERY_MS: [u64; 4] = [5_000, 60_000, 300_000, 1_800_000];
 const RELAPSE_MS: u64 = 2 * 3_600_000;
 /// The pause before further machines of an ongoing outage are announced.
 const FOLLOW_UP_MS: u64 = 300_000;
-const MAX_LISTED: usize = 100;
-const MAX_NAMED_IN_TEXT: usize = 3;
-const MAX_TEXT_REASON_BYTES: usize = 300;
 
 /// The state of a machine that deploys a name, and is not held.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -115,77 +115,6 @@ fn gather(
     let (version, reason) = findings.iter().find_map(&select)?;
     let machines = findings.iter().filter(|it| select(it).is_some()).map(|it| it.name.clone()).collect();
     Some(News { event, version, machines, reason: reason.cloned() })
-}
-
-impl News {
-    pub fn describe(
-        self,
-        name: String,
-        services: Vec<String>,
-        publisher: Option<String>,
-        url: String,
-        time: String,
-    ) -> Notification {
-        let Self { event, version, mut machines, reason } = self;
-        machines.sort_unstable();
-        let machine_count = machines.len();
-        let place = if machine_count <= MAX_NAMED_IN_TEXT {
-            machines.join(", ")
-        } else {
-            counted(machine_count as u64, "machine")
-        };
-        let by = publisher.as_ref().map(|user| format!(" by {user}")).unwrap_or_default();
-        let sentence = match event {
-            NotifyEvent::Promoted => format!("{name} v{version}{by} was promoted"),
-            NotifyEvent::Aborted => format!("The rollout of {name} v{version}{by} was aborted"),
-            NotifyEvent::Paused => format!("The rollout of {name} v{version}{by} is paused"),
-            NotifyEvent::Failed => format!("{name} v{version}{by} failed on {place}"),
-            NotifyEvent::Unhealthy => format!("{name} v{version} is unhealthy on {place}"),
-            NotifyEvent::Recovered => format!("{name} v{version} is healthy again on {place}"),
-        };
-        let cause = reason.as_deref().and_then(|reason| reason.lines().next());
-        let cause = cause.map(|line| format!(": {}", truncated(line, MAX_TEXT_REASON_BYTES))).unwrap_or_default();
-        let service = if services.is_empty() { String::new() } else { format!("Service {}: ", services.join(", ")) };
-        let text = format!("{} {url}", inert(&format!("{service}{sentence}{cause}")));
-        machines.truncate(MAX_LISTED);
-        Notification {
-            event,
-            time,
-            name,
-            services,
-            version: version.0,
-            publisher,
-            machines,
-            machine_count,
-            reason,
-            url,
-            text,
-        }
-    }
-}
-
-/// Returns one line in which Slack and Mattermost find no mention, link or image.
-fn inert(text: &str) -> String {
-    let mut inert = String::new();
-    let line = printable(text);
-    let mut characters = line.chars().peekable();
-    while let Some(character) = characters.next() {
-        inert.push(match character {
-            '<' => '‹',
-            '>' => '›',
-            '[' => '［',
-            ']' => '］',
-            '@' => '＠',
-            '&' => '＆',
-            '`' => '\'',
-            other => other,
-        });
-        // An invisible word joiner splits host names, URL schemes, channels and hashtags.
-        if matches!(character, '.' | ':' | '~' | '#') && characters.peek().is_some_and(|next| *next != ' ') {
-            inert.push('\u{2060}');
-        }
-    }
-    inert
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
 use grapevine_control::notify::Finding;
+use grapevine_control::notify::absence::Attendance;
 use grapevine_control::wire::release_status::ReleaseState;
 use grapevine_control::wire::rollout::Rollout;
 use grapevine_storage::store::Store;
@@ -92,6 +93,11 @@ impl Fleet {
     #[doc(hidden)] // internal
     pub fn findings(&self, latest: &FileRecord) -> Vec<Finding> {
         self.0.roster.lock().findings(latest)
+    }
+
+    #[doc(hidden)] // internal
+    pub fn attendance(&self, announced: &BTreeSet<String>) -> BTreeMap<String, Attendance> {
+        self.0.roster.lock().attendance(announced)
     }
 
     /// Counts the machines that run each version of a file.

@@ -77,13 +77,32 @@ impl Trust {
         verifies_name: bool,
         identity: Option<[&Path; 2]>,
     ) -> Result<Self, TrustError> {
+        Self::build(ca_file, ca_file.is_none(), verifies_name, identity)
+    }
+
+    /// Trusts the system's CAs, and those in `ca_file`.
+    ///
+    /// # Errors
+    /// Fails if the file is unusable, or there is no CA certificate at all.
+    #[doc(hidden)]
+    pub fn with_system(ca_file: Option<&Path>) -> Result<Self, TrustError> {
+        Self::build(ca_file, true, true, None)
+    }
+
+    fn build(
+        ca_file: Option<&Path>,
+        trusts_system: bool,
+        verifies_name: bool,
+        identity: Option<[&Path; 2]>,
+    ) -> Result<Self, TrustError> {
         let mut roots = RootCertStore::empty();
         if let Some(path) = ca_file {
             match load(path, pem::certificates) {
                 Err(TrustError::Pem(path, PemError::NoCertificate)) => return Err(TrustError::Empty(path)),
                 certificates => roots.add_parsable_certificates(certificates?),
             };
-        } else {
+        }
+        if trusts_system {
             roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         }
         if roots.is_empty() {

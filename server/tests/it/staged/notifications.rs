@@ -3,15 +3,22 @@
 use std::fs;
 use std::time::Duration;
 
-use grapevine_control::wire::notification::NotifyEvent::{Aborted, Failed, Paused, Promoted, Recovered, Unhealthy};
+use grapevine_control::wire::notification::NotifyEvent::{
+    Aborted, Failed, Offline, Online, Paused, Promoted, Recovered, Test, Unhealthy,
+};
 use grapevine_control::wire::readiness::ReadyOut;
+use grapevine_testbed::client::Workspace;
+use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::Fleet;
-use grapevine_testbed::process::short_timers;
+use grapevine_testbed::node::Node;
+use grapevine_testbed::process::{short_timers, timers_divided_by};
 use grapevine_testbed::wait::eventually;
 use reqwest::StatusCode;
 use serde_json::json;
+use shared::wire::accounts::UserRole;
 use shared::wire::fleet::MachineState;
 
+use crate::access::add_user_with_token;
 use crate::browser::directories::check_appearance;
 use crate::staged::Web;
 use crate::support::browser::Browser;
@@ -62,6 +69,69 @@ async fn each_event_is_announced_once_even_across_a_restart() {
     each_event_is_announced_once(&mut [Fleet::cluster(0, &["--notify", &receiver.url])], &receiver).await;
 }
 
+/// Every host has `receiver`.
+pub(crate) async fn outages_outlast_a_restart(hosts: &mut [Fleet], receiver: &Receiver) {
+    for host in &mut *hosts {
+        host.server.variables.push(timers_divided_by(3));
+        host.server.restart();
+    }
+    let workspace = Workspace::new(&hosts[0]);
+    workspace.write("page", "one");
+    let start = async |name: &str| {
+        let table = |app: &str| Deployment::new(&format!("alice/{app}"), workspace.path(name).join(app));
+        hosts[0].new_machine(name).deploy(&table("shop")).deploy(&table("shop.env")).start().await
+    };
+    let mut machines = [start("web-1").await, start("web-2").await];
+    workspace.run("push page --name shop --wait 1m");
+    workspace.run("push page --name shop.env --wait 1m");
+
+    (0..100).for_each(|_| receiver.refuse(StatusCode::SERVICE_UNAVAILABLE));
+    machines.iter_mut().for_each(Node::kill);
+    eventually("a host has tried to send", async || !receiver.attempts().is_empty()).await;
+    for host in &mut *hosts {
+        host.server.kill();
+    }
+    receiver.recover();
+    for host in hosts {
+        host.server.restart();
+    }
+    let offline = receiver.expect(&[Offline]).await;
+    assert_eq!([offline.names, offline.machines], [["alice/shop", "alice/shop.env"], ["web-1", "web-2"]]);
+    workspace.run(&format!("history {}", offline.text.split('`').nth(1).unwrap()));
+
+    machines[1].restart();
+    assert_eq!(receiver.expect(&[Offline, Online]).await.machines, ["web-2"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn loss_of_every_machine_is_announced_once_even_if_the_server_restarts_before_the_receiver_is_back() {
+    let receiver = Receiver::start().await;
+    outages_outlast_a_restart(&mut [Fleet::cluster(0, &["--notify", &receiver.url])], &receiver).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn admin_sends_a_test_message() {
+    assert_eq!(Fleet::open(0, &[]).post("/notifications/test").await.status(), StatusCode::CONFLICT);
+    let receiver = Receiver::start().await;
+    let fleet = Fleet::open(0, &["--notify", &receiver.url]);
+    receiver.refuse(StatusCode::FORBIDDEN);
+    let refused = fleet.post("/notifications/test").await.text().await.unwrap();
+    assert!(refused.contains("receiver 1 returned 403 Forbidden: no channel"), "{refused}");
+    let [user, admin] = [("ann", UserRole::User), ("ops", UserRole::Admin)]
+        .map(|(name, role)| add_user_with_token(fleet.server.dir(), name, role));
+    let send = async |token: &str| {
+        let script = include_str!("../../../../docs/MONITORING.md")
+            .lines()
+            .find(|it| it.contains("/notifications/test"))
+            .unwrap();
+        let mut shell = tokio::process::Command::new("sh");
+        shell.args(["-c", script]).env("GRAPEVINE_URL", &fleet.url).env("GRAPEVINE_TOKEN", token);
+        shell.output().await.unwrap().status.success()
+    };
+    assert_eq!([send(&user).await, send(&admin).await], [false, true]);
+    receiver.expect(&[Test]).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn failing_receiver_raises_a_condition_and_delays_nothing() {
     let receiver = Receiver::start().await;
@@ -80,10 +150,14 @@ async fn failing_receiver_raises_a_condition_and_delays_nothing() {
     let attempts = receiver.attempts();
     assert!(attempts[1] - attempts[0] >= Duration::from_secs(3), "Retry-After was ignored");
 
+    // The second refusal is for the last attempt, which the next message causes.
+    receiver.refuse(StatusCode::NOT_FOUND);
     receiver.refuse(StatusCode::NOT_FOUND);
     web.push("bad", " --wait 1m", 1);
-    let has_both =
-        |ready: &str| ready.contains("receiver 1 did not respond") && ready.contains("receiver 2 returned 404");
+    let has_both = |ready: &str| {
+        ready.contains("receiver 1 did not respond")
+            && ready.contains("receiver 2 returned 404 Not Found: no channel at /hooks/…")
+    };
     eventually("both receivers are reported", async || has_both(&text("/ready").await)).await;
     assert!(fleet.get::<ReadyOut>("/ready").await.ready, "the released type still parses the response");
     assert!(text("/metrics").await.contains(r#"{condition="notifications_failing",severity="warning"} 1"#));

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use axum::routing::post;
 use axum::{Json, Router};
 use grapevine_control::wire::notification::{Notification, NotifyEvent};
@@ -33,12 +33,13 @@ impl Receiver {
     pub(crate) async fn start() -> Self {
         let log = Arc::new(Mutex::new(Log::default()));
         let shared = Arc::clone(&log);
-        let handle = async move |Json(message): Json<Notification>| {
+        let handle = async move |headers: HeaderMap, Json(message): Json<Notification>| {
+            assert!(headers["user-agent"].as_bytes().starts_with(b"Grapevine/"));
             let mut log = shared.lock().unwrap();
             log.attempts.push(Instant::now());
             let refusal = log.refusals.pop_front();
             log.accepted.extend(refusal.is_none().then_some(message));
-            (refusal.unwrap_or(StatusCode::OK), [("retry-after", "3")])
+            (refusal.unwrap_or(StatusCode::OK), [("retry-after", "3")], format!("no channel\nat {PATH}"))
         };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}{PATH}", listener.local_addr().unwrap());
@@ -49,6 +50,10 @@ impl Receiver {
 
     pub(crate) fn refuse(&self, status: StatusCode) {
         self.log.lock().unwrap().refusals.push_back(status);
+    }
+
+    pub(crate) fn recover(&self) {
+        self.log.lock().unwrap().refusals.clear();
     }
 
     pub(crate) fn attempts(&self) -> Vec<Instant> {

@@ -3,6 +3,9 @@
 use std::borrow::Cow;
 
 use axum::http::{HeaderMap, HeaderValue, header};
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use encoding_rs::Encoding;
 
 /// Media types that could run scripts on this origin if a browser rendered them.
 const SCRIPTABLE_TYPES: [&str; 8] = [
@@ -58,7 +61,7 @@ impl FormField {
         while let Some((key, value)) = parameter(&mut rest) {
             match key.to_ascii_lowercase().as_slice() {
                 b"name" => field.name = Some(text(&value)),
-                b"filename" => field.filename = Some(text(&value)),
+                b"filename" => field.filename = Some(encoded_words(&text(&value)).unwrap_or_else(|| text(&value))),
                 b"filename*" => exact = extended(&value),
                 _ => {}
             }
@@ -131,7 +134,7 @@ fn latin1(bytes: &[u8]) -> String {
 fn extended(value: &[u8]) -> Option<String> {
     let mut parts = value.splitn(3, |byte| *byte == b'\'');
     let (charset, _language, encoded) = (parts.next()?, parts.next()?, parts.next()?);
-    let bytes = percent_decoded(encoded)?;
+    let bytes = unescaped(encoded, b'%')?;
     match charset.to_ascii_lowercase().as_slice() {
         b"utf-8" => String::from_utf8(bytes).ok(),
         b"iso-8859-1" => Some(latin1(&bytes)),
@@ -139,16 +142,35 @@ fn extended(value: &[u8]) -> Option<String> {
     }
 }
 
-fn percent_decoded(mut rest: &[u8]) -> Option<Vec<u8>> {
+/// Decodes a sequence of `=?charset?encoding?text?=` (RFC 2047), which .NET and PowerShell send.
+fn encoded_words(value: &str) -> Option<String> {
+    let decode = |word: &str| {
+        let (charset, rest) = word.strip_prefix("=?")?.strip_suffix("?=")?.split_once('?')?;
+        let bytes = match rest.split_once('?')? {
+            ("B" | "b", encoded) => BASE64_STANDARD.decode(encoded).ok()?,
+            ("Q" | "q", encoded) => unescaped(encoded.replace('_', " ").as_bytes(), b'=')?,
+            _ => return None,
+        };
+        Some(
+            Encoding::for_label(charset.as_bytes())?
+                .decode_without_bom_handling_and_without_replacement(&bytes)?
+                .into_owned(),
+        )
+    };
+    value.split_whitespace().map(decode).collect::<Option<String>>().filter(|name| !name.is_empty())
+}
+
+/// Decodes the pairs of hexadecimal digits that follow `escape`.
+fn unescaped(mut rest: &[u8], escape: u8) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(rest.len());
     while let [first, more @ ..] = rest {
         (bytes, rest) = match (first, more) {
-            (b'%', [high, low, more @ ..]) => {
+            (_, [high, low, more @ ..]) if *first == escape => {
                 let digit = |byte: &u8| char::from(*byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
                 bytes.push(digit(high)? << 4 | digit(low)?);
                 (bytes, more)
             }
-            (b'%', _) => return None,
+            _ if *first == escape => return None,
             (byte, more) => {
                 bytes.push(*byte);
                 (bytes, more)
@@ -191,6 +213,9 @@ mod tests {
             (b"form-data; name=\"file\"; filename=\"b\"; filename*=UTF-8''%zz", file("b")),
             (b"form-data; name=\"file\"; filename=\"\"", file("")),
             (b"form-data; name=\"a;filename=x\"; filename=\"y", both("a;filename=x", "y")),
+            (b"form-data; name=file; filename=\"=?utf-8?B?csOpc3Vtw6kucGRm?=\"", file("résumé.pdf")),
+            (b"form-data; name=file; filename=\"=?ISO-8859-1?q?=E4_b?= =?UTF-8?b?LnR4dA==?=\"", file("ä b.txt")),
+            (b"form-data; name=file; filename=\"=?a?=\"", file("=?a?=")),
             (b"form-data; name=file", (Some("file".to_owned()), None)),
             (b"form-data", (None, None)),
             (b"", (None, None)),

@@ -50,7 +50,7 @@ enum Permission {
 }
 
 /// Each route with its read and write permissions. Unlisted routes require [`Permission::Admin`].
-const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 54] = [
+const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 55] = [
     ("/checks/{*name}", Permission::Read, Permission::WriteFiles),
     ("/chunks/{*name}", Permission::Read, Permission::WriteFiles),
     ("/commits/{key}", Permission::Read, Permission::WriteFiles),
@@ -85,6 +85,7 @@ const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 54] = [
     ("/metrics", Permission::Health, Permission::Health),
     ("/names", Permission::Read, Permission::WriteFiles),
     ("/names/{*name}", Permission::Read, Permission::WriteFiles),
+    ("/notifications/test", Permission::Admin, Permission::Admin),
     ("/peers", Permission::Read, Permission::Admin),
     ("/peers/{id}", Permission::Read, Permission::Admin),
     ("/peers/{id}/actions", Permission::Read, Permission::Admin),

@@ -1,32 +1,28 @@
-//! Posts notifications to one URL, in order, and retries them. The URL is a secret, so messages use its number.
+//! Posts a notification to one URL. The URL is a secret, so messages use its number.
 
 use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 
-use grapevine_base::clock;
 use grapevine_base::error_chain::root_cause;
 use grapevine_base::text::unquote;
 use grapevine_base::timers::scaled;
+use grapevine_control::notify::backlog::Attempt;
 use grapevine_control::wire::notification::Notification;
 use grapevine_net::tls::Trust;
 use reqwest::header::RETRY_AFTER;
 use reqwest::redirect::Policy;
 use reqwest::{Client, Response, StatusCode};
-use shared::backoff::Backoff;
-use shared::format::counted;
-use shared::rng::Rng;
-use tokio::sync::broadcast::{self, error::RecvError};
-use tokio::time::{Instant, sleep};
-use tracing::warn;
+use shared::format::{printable, truncated};
 use url::{Host, Url};
 
-use crate::monitor::Monitor;
+use crate::notify::chat;
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-const BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), longest: Duration::from_mins(1) };
-/// At this age, a message is dropped, so that one which the receiver cannot process does not block the others.
-const RETRY_TIME: Duration = Duration::from_hours(1);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const USER_AGENT: &str = concat!("Grapevine/", env!("CARGO_PKG_VERSION"));
+const MAX_REASON_BYTES: usize = 200;
+/// A shorter part of a URL is taken for an ordinary word.
+const MIN_SECRET_BYTES: usize = 8;
 
 #[derive(Clone, PartialEq, Eq)]
 pub struct ReceiverUrl(Url);
@@ -34,20 +30,27 @@ pub struct ReceiverUrl(Url);
 #[derive(Debug)]
 pub(super) struct Receiver {
     /// Its position among the values of `--notify`, from 1.
-    number: usize,
+    pub(super) number: usize,
     url: ReceiverUrl,
     client: Client,
 }
 
-struct Failure {
-    reason: String,
-    /// The least pause before another attempt, or `None` if that would fail too.
-    retry_after: Option<Duration>,
+pub(super) struct Failure {
+    pub(super) attempt: Attempt,
+    pub(super) reason: String,
+    /// The least pause before another attempt.
+    pub(super) retry_after: Duration,
 }
 
 impl ReceiverUrl {
     pub fn is_encrypted(&self) -> bool {
         self.0.scheme() == "https"
+    }
+
+    /// Removes the parts of the URL from a text, which may quote the request.
+    fn redact(&self, text: &str) -> String {
+        let parts = self.0.as_str().split(['/', '?', '&', '=', '@', ':']).filter(|part| part.len() >= MIN_SECRET_BYTES);
+        parts.chain(self.0.host_str()).fold(text.to_owned(), |text, part| text.replace(part, "…"))
     }
 
     fn is_loopback(&self) -> bool {
@@ -80,7 +83,8 @@ impl fmt::Debug for ReceiverUrl {
 
 impl Receiver {
     pub(super) fn new(number: usize, url: ReceiverUrl, trust: Option<&Trust>) -> reqwest::Result<Self> {
-        let builder = Client::builder().redirect(Policy::none()).timeout(scaled(REQUEST_TIMEOUT));
+        let builder =
+            Client::builder().user_agent(USER_AGENT).redirect(Policy::none()).timeout(scaled(REQUEST_TIMEOUT));
         let builder = if url.is_loopback() { builder.no_proxy() } else { builder };
         let builder = match trust {
             Some(trust) => builder.tls_backend_preconfigured((*trust.config()).clone()),
@@ -90,46 +94,16 @@ impl Receiver {
         Ok(Self { number, url, client: builder.build()? })
     }
 
-    /// Each message comes with the time of its creation.
-    pub(super) async fn run(self, mut queue: broadcast::Receiver<(Instant, Notification)>, monitor: Monitor) {
-        let mut rng = Rng::from_seed(clock::now_ms());
-        let mut dropped = 0;
-        loop {
-            match queue.recv().await {
-                Ok((created, mut message)) => {
-                    if dropped > 0 {
-                        message.text = format!("({} dropped) {}", counted(dropped, "earlier message"), message.text);
-                    }
-                    let is_delivered = self.deliver(&message, created + RETRY_TIME, &monitor, &mut rng).await;
-                    dropped = if is_delivered { 0 } else { dropped + 1 };
-                }
-                Err(RecvError::Lagged(count)) => {
-                    warn!("[Notify] dropped the oldest {count} messages for receiver {}", self.number);
-                    dropped += count;
-                }
-                Err(RecvError::Closed) => return,
-            }
-        }
-    }
-
-    async fn deliver(&self, message: &Notification, deadline: Instant, monitor: &Monitor, rng: &mut Rng) -> bool {
-        for attempt in (0..).take_while(|_| Instant::now() < deadline) {
-            let Err(Failure { reason, retry_after }) = self.post(message).await else {
-                monitor.set_receiver_failure(self.number, None);
-                return true;
-            };
-            monitor.set_receiver_failure(self.number, Some(reason));
-            let Some(pause) = retry_after else { break };
-            sleep(pause.min(RETRY_TIME).max(BACKOFF.delay(attempt, rng))).await;
-        }
-        warn!("[Notify] dropped a message for receiver {}: {}", self.number, message.text);
-        false
-    }
-
-    async fn post(&self, message: &Notification) -> Result<(), Failure> {
-        let response = self.client.post(self.url.0.clone()).json(message).send().await.map_err(|error| {
-            let cause = root_cause(&error.without_url()).replace(self.url.0.host_str().unwrap_or("…"), "…");
-            Failure { reason: format!("did not respond: {cause}"), retry_after: Some(Duration::ZERO) }
+    pub(super) async fn post(&self, message: &Notification) -> Result<(), Failure> {
+        let fail = |attempt, reason: String, retry_after| Failure {
+            attempt,
+            reason: format!("receiver {} {reason}", self.number),
+            retry_after,
+        };
+        let request = self.client.post(self.url.0.clone()).json(&chat::body(&self.url.0, message));
+        let mut response = request.send().await.map_err(|error| {
+            let cause = self.url.redact(&root_cause(&error.without_url()));
+            fail(Attempt::Unanswered, format!("did not respond: {cause}"), Duration::ZERO)
         })?;
         let status = response.status();
         if status.is_success() {
@@ -137,8 +111,11 @@ impl Receiver {
         }
         let is_temporary =
             status.is_server_error() || [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS].contains(&status);
-        let retry_after = is_temporary.then(|| retry_after(&response).unwrap_or_default());
-        Err(Failure { reason: format!("returned {status}"), retry_after })
+        let body = response.chunk().await.ok().flatten().unwrap_or_default();
+        let body = self.url.redact(&String::from_utf8_lossy(&body)).split_whitespace().collect::<Vec<_>>().join(" ");
+        let reason = format!("returned {status}: {}", printable(truncated(&body, MAX_REASON_BYTES)));
+        let attempt = if is_temporary { Attempt::Deferred } else { Attempt::Refused };
+        Err(fail(attempt, reason.trim_end_matches([':', ' ']).to_owned(), retry_after(&response).unwrap_or_default()))
     }
 }
 

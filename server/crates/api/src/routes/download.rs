@@ -26,6 +26,7 @@ use crate::extract::path::{Path, Query};
 use crate::headers::{csp, disposition, preconditions, range};
 use crate::middleware::auth::Caller;
 use crate::routes::files::insert_header;
+use crate::schemas::Binary;
 use crate::{AppState, etag, file_id, memory};
 
 /// How long the first download of a version may wait for its SHA-256. Well below the timeouts of common proxies.
@@ -57,11 +58,11 @@ pub struct VersionQuery {
         ("if-modified-since" = Option<String>, Header, description = "Return 304 unless modified after this date"),
         ("if-unmodified-since" = Option<String>, Header, description = "Return 412 if modified after this date")),
     responses(
-        (status = 200, description = "The file content", body = Vec<u8>, content_type = "application/octet-stream",
+        (status = 200, description = "The file content, with its media type", body = Binary, content_type = "*/*",
             headers(("etag" = String, description = "The version in quotes"),
                 ("last-modified" = String, description = "When this version was uploaded"),
                 ("repr-digest" = String, description = "SHA-256 of the whole content"))),
-        (status = 206, description = "The requested byte range"),
+        (status = 206, description = "The requested byte range", body = Binary, content_type = "*/*"),
         (status = 304, description = "Not modified (If-None-Match, If-Modified-Since)"),
         (status = 404, description = "The file or version does not exist, or you do not have access"),
         (status = 412, description = "Precondition failed (If-Match, If-Unmodified-Since)"),

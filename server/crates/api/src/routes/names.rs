@@ -38,6 +38,7 @@ use crate::middleware::scope::TokenScope;
 use crate::routes::diffs;
 use crate::routes::download::{VersionQuery, download_file};
 use crate::routes::files::{describe_latest, respond, run_to_completion};
+use crate::schemas::Binary;
 use crate::{AppState, memory, publishing};
 
 /// Query parameters for publishing.
@@ -101,7 +102,7 @@ enum PublishOrDiff {
         ("if-none-match" = Option<String>, Header, description = "`*` to fail if the name exists"),
         ("idempotency-key" = Option<String>, Header, description = "A unique string that makes the request safe to repeat; see `GET /commits/{key}`"),
         ("repr-digest" = Option<String>, Header, description = "Digest of the content to verify, as `sha-256=:BASE64:`")),
-    request_body(content((Vec<u8> = "application/octet-stream"), (Vec<u8> = "application/vnd.grapevine.delta")),
+    request_body(content((Binary = "*/*"), (Binary = "application/vnd.grapevine.delta")),
         description = "The content, or a delta: records that each have a tag byte and a big-endian field. They are 1 (the \
             8-byte size), 2 (an 8-byte length and that much content), 3 (the 32-byte hash of a chunk that \
             `GET /chunks/{name}` lists) and, last, 0 (the content's BLAKE3 hash). PROTOCOL.md has the optional types 4 to 6."),
@@ -276,7 +277,7 @@ async fn inspect(blob: StagedBlob) -> Result<(StagedBlob, Option<u64>), ApiError
 #[utoipa::path(get, path = "/chunks/{*name}", tag = "names", security(("user" = [])),
     params(("name" = String, Path, description = "The name, which may contain slashes")),
     responses(
-        (status = 200, description = "The hashes", body = Vec<u8>, content_type = "application/octet-stream",
+        (status = 200, description = "The hashes", body = Binary, content_type = "application/octet-stream",
             headers(("x-delta-extended" = String, description = "`1`: a delta may contain records of types 4 and 5"),
             ("x-delta-prefetch" = String, description = "`1`: machines would prefetch a delta with a record of type 6"))),
         (status = 422, description = "The name is invalid"),
@@ -301,9 +302,9 @@ pub(crate) async fn list_chunks(
 #[utoipa::path(get, path = "/names/{*name}", tag = "names", security(("user" = [])),
     params(("name" = String, Path, description = "The name, which may contain slashes"), VersionQuery),
     responses(
-        (status = 200, description = "The content", body = Vec<u8>, content_type = "application/octet-stream",
+        (status = 200, description = "The content, with its media type", body = Binary, content_type = "*/*",
             headers(("etag" = String, description = "The version in quotes"))),
-        (status = 206, description = "The requested byte range"),
+        (status = 206, description = "The requested byte range", body = Binary, content_type = "*/*"),
         (status = 304, description = "Not modified (If-None-Match, If-Modified-Since)"),
         (status = 404, description = "You have no file with this name, or the version does not exist"),
         (status = 412, description = "Precondition failed (If-Match, If-Unmodified-Since)"),

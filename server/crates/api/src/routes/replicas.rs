@@ -27,6 +27,7 @@ use crate::middleware::auth::{Caller, StatusScope};
 use crate::probe::{self, PeerResponses};
 use crate::routes::download::content_headers;
 use crate::routes::peers::peer_id;
+use crate::schemas::Binary;
 use crate::{AppState, file_id, memory};
 
 /// List the peers that hold a file
@@ -128,7 +129,7 @@ pub(crate) async fn receipts(
     params(("id" = String, Path, description = "Peer ID"), ("file_id" = String, Path, description = "File ID"),
         ("user" = Option<String>, Query, description = "Alternative to `X-User-Id`, for links")),
     responses(
-        (status = 200, description = "The file content", body = Vec<u8>, content_type = "application/octet-stream",
+        (status = 200, description = "The file content, with its media type", body = Binary, content_type = "*/*",
             headers(("etag" = String, description = "The version in quotes"))),
         (status = 404, description = "The peer or file does not exist, or you do not have access"),
         (status = 409, description = "The peer does not have a complete copy of this version"),

@@ -1,6 +1,11 @@
 //! Tests of the grouping and wording of notifications.
 
+use std::collections::BTreeMap;
+
+use super::absence::{Absences, Attendance, GRACE_MS};
+use super::backlog::Attempt;
 use super::*;
+use crate::wire::notification::{Backlogs, Notification};
 
 const START_MS: u64 = 1 << 40;
 
@@ -80,16 +85,102 @@ fn text_is_one_line_that_mentions_and_links_only_the_dashboard() {
     let machines = (0..1000).map(|number| format!("web-{number}")).collect();
     let news = News { event: NotifyEvent::Failed, version: Version(2), machines, reason: Some(reason.to_owned()) };
     let message = news.describe(
-        "ci/a\n@all".to_owned(),
+        vec!["ci/a\n@all".to_owned()],
         Vec::new(),
         Some("ann@d.example".to_owned()),
         "http://host/ui/".to_owned(),
         String::new(),
     );
     let text = message.text.strip_suffix(" http://host/ui/").unwrap();
-    for active in ["<", "@", "[", "&", "://", ".example", "~t", "#t", "\n", "\u{202e}", "more"] {
+    for active in ["<", "@here", "@U1", "[", "&", "://", "\n", "\u{202e}", "more"] {
         assert!(!text.contains(active), "{active:?} in {text}");
+    }
+    let outside_code: String = text.split('`').step_by(2).collect();
+    for active in ["@", ".example", "~t", "#t"] {
+        assert!(!outside_code.contains(active), "{active:?} in {text}");
     }
     assert!(text.contains("failed on 1000 machines: "), "{text}");
     assert_eq!((message.machines.len(), message.machine_count, message.reason.as_deref()), (100, 1000, Some(reason)));
+}
+
+fn message(name: &str) -> Notification {
+    let news = News {
+        event: NotifyEvent::Offline,
+        version: Version(1),
+        machines: vec!["web-1.example".to_owned()],
+        reason: None,
+    };
+    news.describe(vec![name.to_owned()], Vec::new(), None, "URL".to_owned(), String::new())
+}
+
+#[test]
+fn names_can_be_pasted_from_the_text() {
+    let expected = "Every machine that deploys `ann@a.example/shop.env` is offline (`web-1.example`) URL";
+    assert_eq!(message("ann@a.example/shop.env").text, expected);
+}
+
+#[test]
+fn message_is_dropped_only_for_a_later_one_and_never_for_lack_of_a_response() {
+    const DAY_MS: u64 = 86_400_000;
+    let mut backlogs = Backlogs::default();
+    let mut now_ms = START_MS;
+    let mut attempt = |backlogs: &mut Backlogs, result| {
+        now_ms += DAY_MS;
+        let backlog = &mut backlogs.receivers[0];
+        let sent = backlog.begin(now_ms, 1000).unwrap();
+        assert_eq!(backlog.begin(now_ms + 999, 1000), None, "another host sends it too");
+        backlog.end(&sent, result, 0, now_ms);
+        sent
+    };
+    backlogs.push(1, &message("a"));
+    for result in [Attempt::Refused, Attempt::Deferred, Attempt::Unanswered] {
+        assert_eq!(attempt(&mut backlogs, result), message("a"));
+    }
+    for name in ["b", "c"] {
+        backlogs.push(1, &message(name));
+    }
+    let names = [Attempt::Unanswered, Attempt::Deferred, Attempt::Deferred, Attempt::Refused]
+        .map(|it| attempt(&mut backlogs, it).name);
+    assert_eq!(names, ["a", "a", "a", "b"]);
+    assert!(attempt(&mut backlogs, Attempt::Delivered).text.starts_with("(2 earlier messages dropped) "));
+    assert_eq!((backlogs.receivers[0].messages.len(), backlogs.receivers[0].dropped), (0, 0));
+    (0..300).for_each(|number| backlogs.push(1, &message(&number.to_string())));
+    assert_eq!(attempt(&mut backlogs, Attempt::Delivered).name, "44");
+}
+
+#[test]
+fn names_that_lose_their_machines_cause_one_message_and_a_restart_none() {
+    let mut absences = Absences::default();
+    let mut announced = BTreeSet::new();
+    let mut messages = Vec::new();
+    for second in 0..200 {
+        let attendance = |(name, delay): (&str, u64)| {
+            let is_down = (10..25).contains(&second) || (50 + delay..100 + delay).contains(&second);
+            let machines = vec![format!("{name}-1")];
+            let (online, offline) = if is_down { (Vec::new(), machines) } else { (machines, Vec::new()) };
+            (name.to_owned(), Attendance { version: Version(1), online, offline })
+        };
+        let found = BTreeMap::from([("a", 0), ("b", 3)].map(attendance));
+        let news = absences.review(&mut announced, &found, second * 1000, GRACE_MS);
+        messages.extend(news.into_iter().map(|(names, it)| (second, it.event, names.len(), it.machines.len())));
+    }
+    assert_eq!(messages, [(70, NotifyEvent::Offline, 2, 2), (105, NotifyEvent::Online, 2, 2)]);
+}
+
+#[test]
+fn hosts_that_see_different_machines_do_not_take_turns_to_announce_them() {
+    let mut hosts = [Absences::default(), Absences::default()];
+    let mut announced = BTreeSet::new();
+    let mut events = Vec::new();
+    for second in 0..200 {
+        for (index, host) in hosts.iter_mut().enumerate() {
+            let mut machines = [vec!["web-1".to_owned()], Vec::new()];
+            machines.rotate_left(index);
+            let [online, offline] = machines;
+            let found = BTreeMap::from([("a".to_owned(), Attendance { version: Version(1), online, offline })]);
+            let news = host.review(&mut announced, &found, second * 1000, GRACE_MS);
+            events.extend(news.into_iter().map(|(_, it)| it.event));
+        }
+    }
+    assert_eq!(events, [NotifyEvent::Offline, NotifyEvent::Online]);
 }

@@ -1,6 +1,6 @@
 //! The messages of `serve --notify`, and what they have said so far. [`crate::notify`] has the rules.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 use shared::ids::{PeerId, Version};
@@ -13,6 +13,9 @@ pub struct Notification {
     pub time: String,
     /// `OWNER/NAME`.
     pub name: String,
+    /// The first of all names, if the event is about several.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub names: Vec<String>,
     /// The declared services that the name belongs to. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub services: Vec<String>,
@@ -39,6 +42,31 @@ pub enum NotifyEvent {
     Failed,
     Unhealthy,
     Recovered,
+    /// No machine of a name is online.
+    Offline,
+    /// One is online again.
+    Online,
+    Test,
+}
+
+/// The messages that have yet to be delivered, as they are stored. Times are Unix milliseconds.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Backlogs {
+    /// In the order of `--notify`.
+    pub receivers: Vec<Backlog>,
+    /// The names that were announced as offline, and not yet as online.
+    pub offline: BTreeSet<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Backlog {
+    pub messages: VecDeque<Notification>,
+    /// Since when the receiver has answered every attempt with a problem that may pass.
+    pub deferred_since_ms: Option<u64>,
+    /// Number of messages that were dropped since the latest delivery.
+    pub dropped: u64,
+    /// Until then, a host is making an attempt or pausing after one.
+    pub due_ms: u64,
 }
 
 /// What has been announced about one name's deployments, as it is stored. Times are Unix milliseconds.

@@ -13,7 +13,7 @@ pub const MAX_SOAK_MS: u64 = 24 * 3_600_000;
 #[serde(default, deny_unknown_fields)]
 pub struct Policy {
     /// Cumulative numbers or percentages of the machines that deploy the name, or `pause`. A final `100%` is implied.
-    #[schema(value_type = Vec<String>, example = json!(["1", "25%", "pause", "100%"]))]
+    #[schema(value_type = Vec<Written>, inline, example = json!(["1", "25%", "pause", "100%"]))]
     pub stages: Vec<Stage>,
     /// Number of machines that may change their release at once.
     pub max_parallel: u32,
@@ -47,7 +47,7 @@ pub enum Limit {
     Percent(u32),
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, ToSchema)]
 #[serde(untagged, expecting = "a number of machines, or text such as \"25%\" or \"pause\"")]
 enum Written {
     Number(u32),

@@ -1,8 +1,11 @@
-//! Stores what has been announced about each name, so that neither a restart nor another host repeats it. Internal.
+//! Stores what has been announced about each name, and the messages that have yet to be delivered, so that neither a restart
+//! nor another host repeats or loses one. Internal.
 
-use grapevine_control::wire::notification::Announced;
+use grapevine_control::wire::notification::{Announced, Backlogs};
 use grapevine_control::wire::releases::Note;
 use rusqlite::params;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use shared::ids::{FileId, Version};
 
 use crate::sql::{Sql, encoding_error};
@@ -10,24 +13,44 @@ use crate::sqlite::DbError;
 use crate::store::error::StoreError;
 use crate::store::{Store, metadata, notes};
 
+/// Key in `meta` for the [`Backlogs`].
+const BACKLOGS: &str = "notifications";
+
 #[doc(hidden)] // internal
 impl Store {
     pub async fn announced(&self, file: FileId) -> Result<Announced, StoreError> {
-        Ok(self.db.read(move |sql| load(sql, &file)).await?)
+        Ok(self.db.read(move |sql| load(sql, &key(&file))).await?)
     }
 
-    /// Replaces the record, unless another host has changed it since it was `before`. Returns whether it did.
-    pub async fn announce(&self, file: FileId, before: Announced, after: Announced) -> Result<bool, StoreError> {
+    /// Replaces the record and lets `queue` add its messages, unless another host has changed it since it was `before`.
+    /// Returns whether it did.
+    pub async fn announce(
+        &self,
+        file: FileId,
+        [before, after]: [Announced; 2],
+        queue: impl FnOnce(&mut Backlogs) + Send + 'static,
+    ) -> Result<bool, StoreError> {
         let replace = move |sql: &dyn Sql| {
             metadata::lock_file(sql, &file)?;
-            if load(sql, &file)? != before || metadata::latest(sql, &file)?.is_none() {
+            if load::<Announced>(sql, &key(&file))? != before || metadata::latest(sql, &file)?.is_none() {
                 return Ok(false);
             }
-            let upsert = "INSERT INTO meta (key, value) VALUES (?1, ?2) ON CONFLICT (key) DO UPDATE SET value = ?2";
-            let json = serde_json::to_string(&after).map_err(encoding_error)?;
-            sql.submit(upsert, params![key(&file), json]).map(|()| true)
+            save(sql, &key(&file), &after)?;
+            change_backlogs(sql, |backlogs, _now_ms| queue(backlogs)).map(|()| true)
         };
         Ok(self.db.write(replace).await?)
+    }
+
+    pub async fn backlogs(&self) -> Result<Backlogs, StoreError> {
+        Ok(self.db.read(|sql| load(sql, BACKLOGS)).await?)
+    }
+
+    /// `change` also gets the database's time.
+    pub async fn change_backlogs<T: Send + 'static>(
+        &self,
+        change: impl FnOnce(&mut Backlogs, u64) -> T + Send + 'static,
+    ) -> Result<T, StoreError> {
+        Ok(self.db.write(move |sql: &dyn Sql| change_backlogs(sql, change)).await?)
     }
 
     pub async fn note_of(&self, file: FileId, version: Version) -> Result<Note, StoreError> {
@@ -39,9 +62,24 @@ pub(super) fn remove(sql: &dyn Sql, file: &FileId) -> Result<(), DbError> {
     sql.submit("DELETE FROM meta WHERE key = ?1", params![key(file)])
 }
 
-fn load(sql: &dyn Sql, file: &FileId) -> Result<Announced, DbError> {
-    let select = "SELECT value FROM meta WHERE key = ?1";
-    Ok(sql.optional(select, params![key(file)], |row| row.json(0))?.unwrap_or_default())
+fn change_backlogs<T>(sql: &dyn Sql, change: impl FnOnce(&mut Backlogs, u64) -> T) -> Result<T, DbError> {
+    sql.lock(format_args!("{BACKLOGS}"))?;
+    let before: Backlogs = load(sql, BACKLOGS)?;
+    let mut after = before.clone();
+    let result = change(&mut after, sql.now_ms()?);
+    if after != before {
+        save(sql, BACKLOGS, &after)?;
+    }
+    Ok(result)
+}
+
+fn load<T: DeserializeOwned + Default>(sql: &dyn Sql, key: &str) -> Result<T, DbError> {
+    Ok(sql.optional("SELECT value FROM meta WHERE key = ?1", params![key], |row| row.json(0))?.unwrap_or_default())
+}
+
+fn save(sql: &dyn Sql, key: &str, value: &impl Serialize) -> Result<(), DbError> {
+    let upsert = "INSERT INTO meta (key, value) VALUES (?1, ?2) ON CONFLICT (key) DO UPDATE SET value = ?2";
+    sql.submit(upsert, params![key, serde_json::to_string(value).map_err(encoding_error)?])
 }
 
 fn key(file: &FileId) -> String {

@@ -1,0 +1,86 @@
+//! Turns an event into a message, whose text mentions nobody and links only the dashboard.
+
+use shared::format::{counted, printable, truncated};
+
+use crate::notify::News;
+use crate::wire::notification::{Notification, NotifyEvent};
+
+const MAX_LISTED: usize = 100;
+const MAX_NAMED_IN_TEXT: usize = 3;
+const MAX_TEXT_REASON_BYTES: usize = 300;
+
+impl News {
+    pub fn describe(
+        self,
+        mut names: Vec<String>,
+        services: Vec<String>,
+        publisher: Option<String>,
+        url: String,
+        time: String,
+    ) -> Notification {
+        let Self { event, version, mut machines, reason } = self;
+        machines.sort_unstable();
+        let machine_count = machines.len();
+        let place = listed(&machines, "machine");
+        let name = listed(&names, "name");
+        let by = publisher.as_ref().map(|user| format!(" by {user}")).unwrap_or_default();
+        let sentence = match event {
+            NotifyEvent::Promoted => format!("{name} v{version}{by} was promoted"),
+            NotifyEvent::Aborted => format!("The rollout of {name} v{version}{by} was aborted"),
+            NotifyEvent::Paused => format!("The rollout of {name} v{version}{by} is paused"),
+            NotifyEvent::Failed => format!("{name} v{version}{by} failed on {place}"),
+            NotifyEvent::Unhealthy => format!("{name} v{version} is unhealthy on {place}"),
+            NotifyEvent::Recovered => format!("{name} v{version} is healthy again on {place}"),
+            NotifyEvent::Offline => format!("Every machine that deploys {name} is offline ({place})"),
+            NotifyEvent::Online => format!("Machines that deploy {name} are online again ({place})"),
+            NotifyEvent::Test => "This is a test message from Grapevine".to_owned(),
+        };
+        let cause = reason.as_deref().and_then(|reason| reason.lines().next());
+        let cause = cause.map(|line| format!(": {}", truncated(line, MAX_TEXT_REASON_BYTES))).unwrap_or_default();
+        let service =
+            if services.is_empty() { String::new() } else { format!("Service {}: ", listed(&services, "service")) };
+        let line = printable(&format!("{service}{sentence}{cause}"));
+        let text = format!("{} {url}", line.split(' ').map(inert).collect::<Vec<_>>().join(" "));
+        machines.truncate(MAX_LISTED);
+        names.truncate(MAX_LISTED);
+        Notification {
+            event,
+            time,
+            name: names.first().cloned().unwrap_or_default(),
+            names: if names.len() > 1 { names } else { Vec::new() },
+            services,
+            version: version.0,
+            publisher,
+            machines,
+            machine_count,
+            reason,
+            url,
+            text,
+        }
+    }
+}
+
+fn listed(items: &[String], noun: &str) -> String {
+    if items.len() <= MAX_NAMED_IN_TEXT { items.join(", ") } else { counted(items.len() as u64, noun) }
+}
+
+/// Returns a word in which chats find no mention, link or image. An ordinary name stays as it is, so that it can be pasted.
+fn inert(word: &str) -> String {
+    let mut previous = ' ';
+    let replace = |character| match (std::mem::replace(&mut previous, character), character) {
+        (_, '<') => '‹',
+        (_, '>') => '›',
+        (_, '[') => '［',
+        (_, ']') => '］',
+        (_, '&') => '＆',
+        (_, '`') => '\'',
+        (before, '@') if !before.is_alphanumeric() => '＠',
+        _ => character,
+    };
+    // Slack links a URL even in code, unless an invisible word joiner splits it. No name has two slashes in a row.
+    let word = word.chars().map(replace).collect::<String>().replace("://", ":\u{2060}//");
+    let (core, end) = word.split_at(word.trim_end_matches(['.', ',', ':', ';', ')']).len());
+    let (start, core) = core.split_at(core.len() - core.trim_start_matches('(').len());
+    // Chats leave the host names, addresses, channels and hashtags in a code span alone.
+    if core.contains(['.', ':', '~', '#', '@']) { format!("{start}`{core}`{end}") } else { word }
+}
