@@ -57,7 +57,7 @@ pub mod simulate;
 pub mod status;
 mod system_users;
 pub mod trace;
-mod values;
+pub(crate) mod values;
 pub mod watch;
 
 const GLOBAL_OPTIONS: &str = "Global options";

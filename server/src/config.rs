@@ -18,8 +18,10 @@ use grapevine_client::endpoint::Endpoint;
 use grapevine_deploy::deploy::shared_paths::SharedPath;
 use grapevine_deploy::deploy::target::Target;
 
-use crate::args::deploy::service::ServiceTable;
+use crate::args::deploy::patient_target;
+use crate::args::deploy::service::{ServiceTable, patient_table};
 use crate::args::setup::Config;
+use crate::args::values::patient_program;
 use crate::args::{self, Cli, URL_FLAG, help};
 use crate::config::file::{ConfigFile, Setting};
 use crate::config::keys::{DATA_DIR, arg_name, dotted};
@@ -57,6 +59,8 @@ pub struct Invocation {
     pub notes: Vec<String>,
     /// The same for settings that are valid, but probably mistakes.
     pub warnings: Vec<String>,
+    /// Whether the command prints JSON.
+    pub is_json: bool,
 }
 
 /// An error loading the configuration. Every variant except [`ConfigError::Help`] displays as one line.
@@ -92,8 +96,16 @@ pub fn load(
     args: impl IntoIterator<Item = OsString>,
     variable: impl Fn(&str) -> Option<OsString>,
 ) -> Result<Invocation, ConfigError> {
-    parse(&args.into_iter().collect::<Vec<_>>(), &variable)?
-        .map_err(|review| ConfigError::Flags(review.missing.unwrap_or_default()))
+    parse(&args.into_iter().collect::<Vec<_>>(), &variable, false)?.map_err(Review::into_error)
+}
+
+/// Like [`load`], for the start of this process. A peer's deployments may wait for users and programs that are late.
+///
+/// # Errors
+/// Fails like [`load`].
+#[doc(hidden)] // internal
+pub fn load_at_start() -> Result<Invocation, ConfigError> {
+    parse(&std::env::args_os().collect::<Vec<_>>(), &|name| std::env::var_os(name), true)?.map_err(Review::into_error)
 }
 
 /// The findings about one command's table.
@@ -103,6 +115,12 @@ pub(crate) struct Review {
     pub(crate) missing: Option<String>,
 }
 
+impl Review {
+    fn into_error(self) -> ConfigError {
+        ConfigError::Flags(self.missing.unwrap_or_default())
+    }
+}
+
 /// Parses every command's table in the file at `path` as that command would.
 pub(crate) fn check_tables(
     path: &Path,
@@ -110,7 +128,7 @@ pub(crate) fn check_tables(
 ) -> Result<Vec<(String, Review)>, ConfigError> {
     let check_table = |table: &str| {
         let command = ["grapevine"].into_iter().chain(table.split('.')).chain(["--config"]).map(OsString::from);
-        match parse(&command.chain([path.into()]).collect::<Vec<_>>(), &variable) {
+        match parse(&command.chain([path.into()]).collect::<Vec<_>>(), &variable, false) {
             Ok(Ok(Invocation { warnings, .. })) => Ok((table.to_owned(), Review { warnings, missing: None })),
             Ok(Err(review)) => Ok((table.to_owned(), review)),
             Err(ConfigError::Flags(message)) if table != TOP_LEVEL_READER => {
@@ -129,6 +147,7 @@ pub(crate) fn check_tables(
 fn parse(
     args: &[OsString],
     variable: &dyn Fn(&str) -> Option<OsString>,
+    is_patient: bool,
 ) -> Result<Result<Invocation, Review>, ConfigError> {
     let mut layers = Layers {
         variable,
@@ -153,7 +172,11 @@ fn parse(
         }
     }
     let mut command = layers.with_environment(definition.clone());
-    let matches = match command.try_get_matches_from_mut(args) {
+    let mut parsed = command.try_get_matches_from_mut(args);
+    if is_patient && parsed.as_ref().is_err_and(|error| error.kind() == ErrorKind::ValueValidation) {
+        parsed = parse_patiently(layers.with_environment(definition.clone()), args).map_or(parsed, Ok);
+    }
+    let matches = match parsed {
         Ok(matches) => matches,
         Err(error) => {
             return match error.kind() {
@@ -180,7 +203,20 @@ fn parse(
         Some(format!("{} is empty, so {consequence}", layers.empty_source(&matches, flag)?))
     });
     let warnings = empty.chain(cli.command.warnings()).chain(shared_path_warnings(&matches)).collect();
-    Ok(Ok(Invocation { cli, notes: layers.notes(&definition, &matches), warnings }))
+    let is_json = matches!(innermost(&matches).try_get_one("json"), Ok(Some(true)));
+    Ok(Ok(Invocation { cli, notes: layers.notes(&definition, &matches), warnings, is_json }))
+}
+
+/// Parses the arguments of a peer that keeps running, whose programs, users and groups may appear later.
+fn parse_patiently(command: Command, args: &[OsString]) -> Option<ArgMatches> {
+    let relax = |arg: Arg| match arg.get_id().as_str() {
+        "deploy" => arg.value_parser(patient_target),
+        "service" => arg.value_parser(patient_table),
+        "on_held" => arg.value_parser(patient_program),
+        _ => arg,
+    };
+    let matches = command.mut_subcommand("peer", |peer| peer.mut_args(relax)).try_get_matches_from(args).ok()?;
+    (!matches.subcommand_matches("peer")?.get_flag("once")).then_some(matches)
 }
 
 /// Works on an incomplete command too, such as a peer whose port is not in the file.

@@ -1,11 +1,14 @@
 //! The `grapevine` binary: loads the configuration, runs a command and maps its result to an exit status.
 
+use std::error::Error;
 use std::io::Write;
 use std::process::ExitCode;
 
 use grapevine_base::error_chain::explain;
 use grapevine_base::secret;
+use grapevine_client::error::ClientError;
 use grapevine_client::wait::verdict::Verdict;
+use server::commands::BadInput;
 use server::commands::once::OnceError;
 use server::config::{self, ConfigError, Invocation};
 use server::{commands, init, logging, output};
@@ -28,14 +31,14 @@ fn main() -> ExitCode {
             }
         }
     }
-    let Invocation { cli, notes, warnings } = match config::load(std::env::args_os(), |name| std::env::var_os(name)) {
+    let Invocation { cli, notes, warnings, is_json } = match config::load_at_start() {
         Ok(invocation) => invocation,
         Err(ConfigError::Help(error)) => {
             // clap chooses stdout or stderr. Ignore write errors: the terminal may be closed.
             drop(error.print());
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(BAD_INPUT));
         }
-        Err(error) => return fail(&error.into(), BAD_INPUT),
+        Err(error) => return fail(&error.into(), BAD_INPUT, std::env::args_os().any(|arg| arg == "--json")),
     };
     logging::start(cli.log_format, std::env::var_os("NO_COLOR").as_deref(), cli.command.log_output());
     for note in notes {
@@ -47,14 +50,17 @@ fn main() -> ExitCode {
     match commands::execute(cli.command, cli.config) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if output::is_stdout_closed(&error) => ExitCode::SUCCESS,
-        // The address may appear later in the boot, and a service manager does not retry after bad input.
-        Err(error) if error.chain().filter_map(|cause| cause.downcast_ref()).any(is_address_missing) => fail(&error, 1),
-        Err(error) if error.is::<commands::BadInput>() => fail(&error, BAD_INPUT),
-        Err(error) => {
-            let of_wait = error.downcast_ref().copied().map(Verdict::exit_status);
-            fail(&error, of_wait.or(error.downcast_ref().map(OnceError::exit_status)).unwrap_or(1))
-        }
+        Err(error) => fail(&error, exit_status(&error), is_json),
     }
+}
+
+fn exit_status(error: &anyhow::Error) -> u8 {
+    // The address may appear later in the boot, and a service manager does not retry after bad input.
+    if error.is::<BadInput>() && !error.chain().filter_map(|cause| cause.downcast_ref()).any(is_address_missing) {
+        return BAD_INPUT;
+    }
+    let of_wait = error.downcast_ref().copied().map(Verdict::exit_status);
+    of_wait.or(error.downcast_ref().map(OnceError::exit_status)).unwrap_or(1)
 }
 
 fn is_address_missing(error: &std::io::Error) -> bool {
@@ -62,11 +68,19 @@ fn is_address_missing(error: &std::io::Error) -> bool {
 }
 
 /// Prints a one-line error to standard error, regardless of the log filter.
-fn fail(error: &anyhow::Error, code: u8) -> ExitCode {
+fn fail(error: &anyhow::Error, code: u8, is_json: bool) -> ExitCode {
     // Errors quote their input, and any argument may be a misplaced secret.
     let args: Vec<_> = std::env::args_os().map(|arg| arg.to_string_lossy().into_owned()).collect();
     let message = secret::redact_with_args(&explain(error.as_ref()), &args);
     // Standard error may already be closed.
     drop(writeln!(std::io::stderr(), "grapevine: error: {message}"));
+    if is_json {
+        let cause: &dyn Error = match (error.downcast_ref(), error.downcast_ref::<ClientError>()) {
+            (Some(BadInput::Publish(cause)), _) => cause,
+            (_, Some(cause)) => cause,
+            _ => error.as_ref(),
+        };
+        output::print_problem(cause, message, code == BAD_INPUT);
+    }
     ExitCode::from(code)
 }

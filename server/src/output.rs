@@ -1,6 +1,15 @@
 //! Standard output for commands. A closed pipe (as with `| head`) ends the command silently with status 0.
 
+use std::error::Error;
 use std::io::{self, Stdout, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use axum::http::StatusCode;
+use grapevine_client::error::ClientError;
+use grapevine_client::publish::error::PublishError;
+use shared::wire::rest::Problem;
+
+static HAS_PRINTED: AtomicBool = AtomicBool::new(false);
 
 /// Distinguishes a broken stdout pipe from other broken pipes.
 #[derive(Debug, thiserror::Error)]
@@ -19,6 +28,7 @@ impl Default for Output {
 
 impl Write for Output {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        HAS_PRINTED.store(true, Ordering::Relaxed);
         self.0.write(bytes).map_err(tag_broken_pipe)
     }
 
@@ -34,6 +44,27 @@ fn tag_broken_pipe(error: io::Error) -> io::Error {
 pub fn is_stdout_closed(error: &anyhow::Error) -> bool {
     let mut inner = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref());
     inner.any(|inner| inner.downcast_ref::<StdoutClosed>().is_some())
+}
+
+/// Prints the JSON of a command that has failed, unless it has printed its result. `cause` may be the server's refusal.
+#[doc(hidden)] // internal
+pub fn print_problem(cause: &(dyn Error + 'static), detail: String, is_bad_input: bool) {
+    let refusal = match cause.downcast_ref() {
+        Some(PublishError::Client(error)) => Some(error),
+        _ => cause.downcast_ref(),
+    };
+    let (status, kind) = match refusal {
+        Some(ClientError::Rejected { status, kind, .. }) => (*status, kind.as_deref().unwrap_or("rejected")),
+        Some(ClientError::Unauthenticated(_)) => (StatusCode::UNAUTHORIZED, "unauthenticated"),
+        _ if is_bad_input => (StatusCode::BAD_REQUEST, "bad-input"),
+        _ => (StatusCode::INTERNAL_SERVER_ERROR, "failed"),
+    };
+    let title = status.canonical_reason().unwrap_or_default().to_owned();
+    let problem = Problem { kind: format!("urn:grapevine:problem:{kind}"), title, status: status.as_u16(), detail };
+    if !HAS_PRINTED.load(Ordering::Relaxed) {
+        // Standard output may be closed.
+        drop(grapevine_client::publish::print::json(&problem, &mut io::stdout()));
+    }
 }
 
 #[doc(hidden)]

@@ -57,7 +57,7 @@ pub(crate) mod config {
         args: impl IntoIterator<Item = OsString>,
         variable: impl Fn(&str) -> Option<OsString>,
     ) -> Result<Settings, ConfigError> {
-        let Invocation { mut cli, mut notes, warnings } = load(args, variable)?;
+        let Invocation { mut cli, mut notes, warnings, .. } = load(args, variable)?;
         notes.extend(warnings);
         if let Command::Push(push) = &mut cli.command {
             notes.extend(push.empty_readers.take().map(|setting| format!("{setting} is empty")));

@@ -10,9 +10,10 @@ use clap::builder::TypedValueParser as _;
 use grapevine_base::flag_values::{path, seconds};
 use grapevine_base::names::QualifiedName;
 use grapevine_deploy::deploy::shared_paths::SharedPath;
-use grapevine_deploy::deploy::target::{HealthCheck, Source, Target};
+use grapevine_deploy::deploy::target::{HealthCheck, Lack, Source, Target};
 use grapevine_deploy::deploy::{Deployment, Program};
-use grapevine_deploy::hook::executable;
+use grapevine_deploy::hook::executable::{self, ProgramError};
+use shared::format::truncated;
 use shared::wire::deployment::Attributes;
 use shared::wire::labels::Labels;
 use toml::{Table, Value};
@@ -35,12 +36,27 @@ pub(crate) struct Fleet<'a> {
     pub(crate) file: &'a str,
 }
 
+/// Each deployment of a table gets a copy of the reason why it waits.
+const MAX_REASON_BYTES: usize = 1024;
+
+/// Whether the programs, users and groups of a table must exist.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Existence {
+    Required,
+    /// They may appear later. One that exists must be usable.
+    Optional,
+    /// The table is for other machines.
+    Ignored,
+}
+
+/// Returns the deployments of a table, or none if it is for other machines.
+pub(crate) type Parser = fn(&Value, Option<Fleet<'_>>, Existence) -> Result<Vec<Target>, String>;
+
 /// Reads the keys of one table.
 #[derive(Clone, Copy)]
 struct Reader<'a> {
     fleet: Option<Fleet<'a>>,
-    /// The programs and users of a table for other machines need not exist here.
-    applies: bool,
+    existence: Existence,
 }
 
 /// The keys that a service has for all its deployments.
@@ -55,28 +71,49 @@ struct Commands {
 }
 
 pub(super) fn target(text: &str) -> Result<Target, String> {
-    parse(&flag_value(text)?, None)?.ok_or_else(|| ONLY_IN_FLEET.to_owned())
+    parse(&flag_value(text)?, None, Existence::Required)?.pop().ok_or_else(|| ONLY_IN_FLEET.to_owned())
+}
+
+/// Like [`target`], but lets the deployment wait for what the machine lacks.
+pub(crate) fn patient_target(text: &str) -> Result<Target, String> {
+    tolerate(parse, &flag_value(text)?, None)?.pop().ok_or_else(|| ONLY_IN_FLEET.to_owned())
 }
 
 fn flag_value(text: &str) -> Result<Value, String> {
     if text.trim_start().starts_with('{') {
-        text.trim().parse::<Value>().map_err(|error| error.message().to_owned())
+        text.trim().replace("\r\n", "\n").parse::<Value>().map_err(|error| error.message().to_owned())
     } else {
         Ok(text.into())
     }
 }
 
-/// Returns `None` for a table that is for other machines.
-pub(crate) fn parse(value: &Value, fleet: Option<Fleet<'_>>) -> Result<Option<Target>, String> {
+/// Accepts a table whose only fault is that the machine lacks a program, user or group, and notes that in its deployments.
+pub(crate) fn tolerate(parse: Parser, value: &Value, fleet: Option<Fleet<'_>>) -> Result<Vec<Target>, String> {
+    parse(value, fleet, Existence::Required).or_else(|reason| {
+        let lack = Lack { reason: truncated(&reason, MAX_REASON_BYTES).to_owned(), table: value.to_string().into() };
+        let targets = parse(value, fleet, Existence::Optional)?;
+        Ok(targets.into_iter().map(|target| Target { lack: Some(lack.clone()), ..target }).collect())
+    })
+}
+
+/// Reads a local deployment again, if the machine now has what it lacked. Blocking.
+pub(crate) fn complete(target: &Target) -> Option<Target> {
+    let parse: Parser = if target.service.is_some() { service::parse } else { parse };
+    let table = parse(&target.lack.as_ref()?.table.parse().ok()?, None, Existence::Required).ok()?;
+    table.into_iter().find(|it| it.deployment.path == target.deployment.path)
+}
+
+/// The [`Parser`] of `[[peer.deploy]]`.
+pub(crate) fn parse(value: &Value, fleet: Option<Fleet<'_>>, existence: Existence) -> Result<Vec<Target>, String> {
     let mut table = table_of(value)?;
-    let reader = Reader::new(&mut table, fleet)?;
+    let reader = Reader::new(&mut table, fleet, existence)?;
     let commands = reader.commands(&mut table)?;
     let is_paired = commands.drain.is_some() == commands.undrain.is_some();
     let target = reader.deployment(table, commands, KEYS)?;
     if !is_paired {
         return Err("a deployment needs both drain and undrain, or neither".to_owned());
     }
-    Ok(reader.applies.then_some(target))
+    Ok(if reader.existence == Existence::Ignored { Vec::new() } else { vec![target] })
 }
 
 fn table_of(value: &Value) -> Result<Table, String> {
@@ -88,9 +125,10 @@ fn table_of(value: &Value) -> Result<Table, String> {
 }
 
 impl<'a> Reader<'a> {
-    fn new(table: &mut Table, fleet: Option<Fleet<'a>>) -> Result<Self, String> {
-        let reader = Self { fleet, applies: true };
-        Ok(Self { fleet, applies: field(table, "labels", |value| reader.matches(value))?.unwrap_or(true) })
+    fn new(table: &mut Table, fleet: Option<Fleet<'a>>, existence: Existence) -> Result<Self, String> {
+        let reader = Self { fleet, existence };
+        let applies = field(table, "labels", |value| reader.matches(value))?.unwrap_or(true);
+        Ok(if applies { reader } else { Self { fleet, existence: Existence::Ignored } })
     }
 
     fn matches(self, value: &Value) -> Result<bool, String> {
@@ -106,8 +144,17 @@ impl<'a> Reader<'a> {
     }
 
     fn command(self, value: &Value) -> Result<Program, String> {
-        let written = program(value, |text| self.resolve(text))?;
-        if self.applies { locate(written) } else { Ok(written) }
+        let Program { path, args } = program(value, |text| self.resolve(text))?;
+        if self.existence == Existence::Ignored {
+            return Ok(Program { path, args });
+        }
+        let located = match executable::check(&path) {
+            Ok(()) => std::path::absolute(executable::locate(&path).unwrap_or(path)).map_err(|it| it.to_string())?,
+            Err(ProgramError::NotFound | ProgramError::Interpreter(_)) if self.existence == Existence::Optional => path,
+            Err(ProgramError::HasArguments) => return Err(AS_LIST.to_owned()),
+            Err(error) => return Err(format!("{}: {error}", path.display())),
+        };
+        Ok(Program { path: located, args })
     }
 
     fn health(self, value: &Value) -> Result<HealthCheck, String> {
@@ -137,7 +184,9 @@ impl<'a> Reader<'a> {
 
     /// Reads all remaining keys. `keys` lists the valid ones.
     fn deployment(self, mut table: Table, commands: Commands, keys: &str) -> Result<Target, String> {
-        let id_of = |value: &Value, look_up| if self.applies { id(value, look_up) } else { text_of(value).map(|_| 0) };
+        let id_of = |value: &Value, look_up| {
+            if self.existence == Existence::Required { id(value, look_up) } else { text_of(value).map(|_| 0) }
+        };
         let name = field(&mut table, "name", qualified_name)?;
         let path = field(&mut table, "path", |value| self.resolve(link_path(string(value)?)?))?;
         let after = field(&mut table, "after", |value| items(value).iter().map(qualified_name).collect())?;
@@ -284,15 +333,6 @@ fn program(value: &Value, resolve: impl Fn(&str) -> Result<PathBuf, String>) -> 
     let explain = |error| if first.contains(' ') { AS_LIST.to_owned() } else { error };
     let path = if first.contains('/') { resolve(&first).map_err(explain)? } else { first.as_str().into() };
     Ok(Program { path, args: args.iter().map(argument).collect::<Result<_, _>>()? })
-}
-
-fn locate(Program { path, args }: Program) -> Result<Program, String> {
-    executable::check(&path).map_err(|error| match error {
-        executable::ProgramError::HasArguments => AS_LIST.to_owned(),
-        error => format!("{}: {error}", path.display()),
-    })?;
-    let path = std::path::absolute(executable::locate(&path).unwrap_or(path)).map_err(|error| error.to_string())?;
-    Ok(Program { path, args })
 }
 
 fn id(value: &Value, look_up: impl Fn(&str) -> Option<u32>) -> Result<u32, String> {

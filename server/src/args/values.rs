@@ -37,6 +37,13 @@ pub(super) fn program(text: &str) -> Result<PathBuf, String> {
     executable::check(Path::new(text)).map(|()| text.into()).map_err(|error| error.to_string())
 }
 
+/// Like [`program`], but accepts one in an empty or missing directory, whose file system may be mounted later.
+pub(crate) fn patient_program(text: &str) -> Result<PathBuf, String> {
+    let dir = Path::new(text).parent().filter(|dir| dir.is_absolute());
+    let is_late = dir.is_some_and(|dir| dir.read_dir().map_or(true, |mut entries| entries.next().is_none()));
+    if is_late { Ok(text.into()) } else { program(text) }
+}
+
 /// Parses one of `values` by its display name.
 pub(super) fn one_of<T, const COUNT: usize>(values: [T; COUNT]) -> impl TypedValueParser<Value = T>
 where

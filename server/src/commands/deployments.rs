@@ -1,8 +1,9 @@
-//! Starts a peer's deployments, and reads them again on SIGHUP and when the machine's labels change.
+//! Starts a peer's deployments, and reads them again on SIGHUP, when the machine's labels change, and while one waits.
 
 use std::future::pending;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use grapevine_base::blocking::spawn_blocking;
@@ -14,12 +15,16 @@ use grapevine_net::pki::Cluster;
 use shared::wire::labels::Labels;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
+use tokio::time::sleep;
 
-use crate::args::Command;
 use crate::args::peer::Peer;
+use crate::args::{Command, deploy};
 use crate::commands::{BadInput, transfer_policy};
 use crate::config::fleet::LabelledReader;
 use crate::config::{self, ConfigError};
+
+/// How often a deployment looks for the user, group or program that it waits for.
+const LACK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The requests to read the deployments again.
 pub(super) struct Reloads {
@@ -57,8 +62,8 @@ pub(super) fn start(
     };
     // Before the first reading, so that no change is missed.
     let labels = cluster.labels();
-    let deployer = Deployer::spawn(local, options, tasks);
-    let follow = follow(Arc::clone(&deployer), flags.clone(), cluster.clone(), reloads, labels);
+    let deployer = Deployer::spawn(local.clone(), options, tasks);
+    let follow = follow(Arc::clone(&deployer), local, flags.clone(), cluster.clone(), reloads, labels);
     tasks.spawn(tasks.token().clone().run_until_cancelled_owned(Box::pin(follow)));
     Ok(Some(deployer))
 }
@@ -75,26 +80,59 @@ fn permitted(flags: &Peer, cluster: &Cluster) -> Result<Vec<Target>, String> {
 
 async fn follow(
     deployer: Arc<Deployer>,
+    mut local: Vec<Target>,
     flags: Peer,
     cluster: Cluster,
     Reloads { mut hang_ups, has_file }: Reloads,
     mut labels: Option<watch::Receiver<Labels>>,
 ) {
+    let mut is_reload_due = false;
     loop {
         let relabelled = async {
             let Some(labels) = &mut labels else { return pending().await };
             labels.changed().await
         };
         tokio::select! {
-            Some(()) = hang_ups.recv() => {
-                let latest = if has_file { read_again(&flags).await } else { Ok(flags.clone()) };
-                deployer.reconfigure(latest.and_then(|flags| permitted(&flags, &cluster))).await;
+            Some(()) = hang_ups.recv() => is_reload_due = true,
+            Some(completed) = complete(local.clone()) => {
+                if deployer.reconfigure(Ok(completed.clone())).await {
+                    local = completed;
+                }
             }
-            // The runtime has already reported a panic.
-            Ok(()) = relabelled => drop(deployer.refresh().await),
+            Ok(()) = relabelled => {
+                // The runtime has already reported a panic.
+                drop(deployer.refresh().await);
+                continue;
+            }
             else => return,
         }
+        // It may have failed only for what the machine lacked.
+        if is_reload_due {
+            let latest = if has_file {
+                read_again(&flags).await.and_then(|flags| permitted(&flags, &cluster))
+            } else {
+                Ok(local.clone())
+            };
+            if deployer.reconfigure(latest.clone()).await {
+                local = latest.unwrap_or(local);
+                is_reload_due = false;
+            }
+        }
     }
+}
+
+/// Waits until the machine has what one of `targets` lacks. Returns `None` if none lacks anything.
+async fn complete(targets: Vec<Target>) -> Option<Vec<Target>> {
+    while targets.iter().any(|target| target.lack.is_some()) {
+        sleep(LACK_INTERVAL).await;
+        let known = targets.clone();
+        let retry = move || known.into_iter().map(|it| deploy::complete(&it).unwrap_or(it)).collect::<Vec<_>>();
+        let completed = spawn_blocking(retry).await.ok()?;
+        if completed != targets {
+            return Some(completed);
+        }
+    }
+    None
 }
 
 /// Parses the process's arguments again, with the present content of the configuration file.

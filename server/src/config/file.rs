@@ -7,10 +7,15 @@ use std::path::{Path, PathBuf};
 use clap::{Arg, ArgAction, Command};
 use grapevine_base::text;
 use toml::{Table, Value};
+use toml_parser::Source;
+use toml_parser::lexer::TokenKind;
 
 use crate::config::ConfigError;
 use crate::config::keys::{DATA_DIR, arg_name, dotted, find_arg, normalise};
 use crate::config::lines::Lines;
+
+/// Limit on the keys, values, arrays and tables of a file. Parsing takes up to 2 KiB of memory for each.
+const MAX_ITEMS: usize = 50_000;
 
 /// A configuration file whose keys are all known. Values are checked only for the command that runs.
 pub(super) struct ConfigFile<'a> {
@@ -99,9 +104,14 @@ impl<'a> ConfigFile<'a> {
 
 /// Fails with a line number and a reason. The error's `Display` would quote the line, which may contain a secret.
 pub(super) fn parse(text: &str) -> Result<Table, (usize, String)> {
+    let line_at = |offset: usize| text.get(..offset).map_or(1, |before| before.split('\n').count());
+    // One of these precedes each item.
+    let starts = [TokenKind::Dot, TokenKind::Equals, TokenKind::Comma, TokenKind::LeftSquareBracket];
+    if let Some(token) = Source::new(text).lex().filter(|token| starts.contains(&token.kind())).nth(MAX_ITEMS) {
+        return Err((line_at(token.span().start()), format!("the file has more than {MAX_ITEMS} keys and values")));
+    }
     text.parse().map_err(|error: toml::de::Error| {
-        let before = error.span().and_then(|span| text.get(..span.start));
-        (before.map_or(1, |before| before.split('\n').count()), error.message().replace('\n', "; "))
+        (error.span().map_or(1, |span| line_at(span.start)), error.message().replace('\n', "; "))
     })
 }
 

@@ -8,6 +8,7 @@ use grapevine_base::text;
 use grapevine_deploy::deploy::definitions::{Definitions, Reader};
 use grapevine_deploy::deploy::target::Target;
 use shared::wire::labels::Labels;
+use shared::wire::status::MAX_DEPLOYMENTS;
 use tokio::sync::watch;
 use toml::Value;
 
@@ -17,6 +18,11 @@ use crate::config::keys::{dotted, normalise};
 use crate::config::lines::Lines;
 
 const MAX_FILE_BYTES: u64 = 1 << 20;
+const MAX_TOTAL_BYTES: u64 = 4 << 20;
+/// Number of problems that are reported.
+const MAX_PROBLEMS: usize = 10;
+/// The extensions that say that a file's tables are not meant to apply.
+const INACTIVE: [&str; 5] = ["bak", "disabled", "example", "md", "orig"];
 
 /// Reads for the labels that the machine has at the time.
 #[derive(Debug)]
@@ -27,6 +33,10 @@ impl Reader for LabelledReader {
         let labels = self.0.borrow().clone();
         read(dir, &labels, local)
     }
+
+    fn find_misplaced(&self, dir: &Path) -> Option<String> {
+        find_misplaced(dir)
+    }
 }
 
 /// Adds the deployments of a machine with `labels` to `local`. Blocking.
@@ -35,27 +45,26 @@ pub(crate) fn read(dir: &Path, labels: &Labels, local: Vec<Target>) -> Definitio
     let mut places: Vec<_> = local.iter().map(|target| target.source.to_string()).collect();
     let mut definitions = Definitions { targets: local, problems: Vec::new() };
     let paths = list(dir).map_err(|problem| definitions.problems.push(problem)).unwrap_or_default();
-    for path in paths {
+    'files: for path in paths {
         let name = Path::new(path.file_name().unwrap_or_default());
-        let (tables, lines) = match read_tables(&path, name) {
-            Ok(found) => found,
-            Err(problem) => {
-                definitions.problems.push(problem);
-                continue;
-            }
-        };
+        let Definitions { targets, problems } = &mut definitions;
+        problems.truncate(MAX_PROBLEMS);
+        let Ok((tables, lines)) = read_tables(&path, name).map_err(|problem| problems.push(problem)) else { continue };
         for (key, table) in tables {
             let place = |reason: &str| lines.place(name, lines.blamed(&key, reason));
             let fleet = Some(Fleet { labels, file: &name.to_string_lossy() });
             let is_service = key.split('.').nth(1).is_some_and(|kind| normalise(kind) == "service");
-            let parsed = if is_service {
-                service::parse(&table, fleet)
-            } else {
-                deploy::parse(&table, fleet).map(Vec::from_iter)
-            };
-            match parsed.and_then(|targets| deploy::admit(targets, &mut definitions.targets)) {
-                Ok(()) => places.resize(definitions.targets.len(), place("after:")),
-                Err(reason) => definitions.problems.push(format!("{}: {reason}", place(&reason))),
+            let parse = if is_service { service::parse } else { deploy::parse };
+            let parsed = deploy::tolerate(parse, &table, fleet);
+            let lack = parsed.as_ref().ok().and_then(|table| Some(table.first()?.lack.as_ref()?.reason.clone()));
+            let problem = parsed.and_then(|table| deploy::admit(table, targets)).err().or(lack);
+            places.resize(targets.len(), place("after:"));
+            let Some(reason) = problem else { continue };
+            if problems.len() < MAX_PROBLEMS {
+                problems.push(format!("{}: {reason}", place(&reason)));
+            }
+            if targets.len() >= MAX_DEPLOYMENTS {
+                break 'files;
             }
         }
     }
@@ -75,17 +84,44 @@ fn list(dir: &Path) -> Result<Vec<PathBuf>, String> {
         return Err("the fleet configuration must be a directory of *.toml files".to_owned());
     }
     let mut paths = visible_entries(dir).map_err(|error| format!("failed to list {}: {error}", dir.display()))?;
-    // Moving a file into a subdirectory must not remove its deployments unnoticed.
-    if let Some(nested) = paths.iter().filter_map(|path| visible_entries(path).ok()).flatten().find(|it| is_toml(it)) {
-        let nested = nested.strip_prefix(dir).unwrap_or(&nested).display();
-        return Err(format!("{nested} is in a subdirectory; move it to the top, or rename it"));
-    }
     paths.retain(|path| is_toml(path));
     if paths.is_empty() {
         // Pushing the wrong directory must not remove every deployment.
         return Err("the directory has no *.toml file at its top; to deploy nothing, keep an empty one".to_owned());
     }
+    if paths.iter().filter_map(|path| path.metadata().ok()).map(|found| found.len()).sum::<u64>() > MAX_TOTAL_BYTES {
+        return Err("the *.toml files must have at most 4 MiB together".to_owned());
+    }
     Ok(paths)
+}
+
+/// Describes a file with deployments that is not read. Moving or misnaming one must not remove them unnoticed.
+pub(crate) fn find_misplaced(dir: &Path) -> Option<String> {
+    let mut unvisited = visible_entries(dir).ok()?;
+    unvisited.retain(|path| !is_toml(path));
+    while let Some(path) = unvisited.pop() {
+        let Ok(found) = path.symlink_metadata() else { continue };
+        if found.is_dir() {
+            unvisited.extend(visible_entries(&path).unwrap_or_default());
+        }
+        let is_inactive =
+            path.extension().is_some_and(|it| INACTIVE.iter().any(|known| it.eq_ignore_ascii_case(known)));
+        if found.is_file() && found.len() <= MAX_FILE_BYTES && !is_inactive && has_deployments(&path) {
+            let name = path.strip_prefix(dir).unwrap_or(&path);
+            let problem = if is_toml(name) { "is in a subdirectory" } else { "is not a *.toml file" };
+            let remedy = "make it a *.toml file at the top, or add .disabled to its name";
+            return Some(format!("{} {problem}, so its deployments would not apply; {remedy}", name.display()));
+        }
+    }
+    None
+}
+
+fn has_deployments(path: &Path) -> bool {
+    let is_header = |line: &str| {
+        let key = normalise(line.trim_start_matches(['[', ' ', '\t']));
+        ["peer.deploy", "peer.service", "peer]"].iter().any(|start| key.starts_with(start))
+    };
+    text::read(path).is_ok_and(|text| text.lines().any(is_header))
 }
 
 fn visible_entries(dir: &Path) -> io::Result<Vec<PathBuf>> {

@@ -8,6 +8,9 @@ use toml::de::{DeTable, DeValue};
 
 use crate::config::keys::{dotted, normalise};
 
+/// No valid key is longer. Each key repeats its parent, so the children of a long one could fill the memory.
+const MAX_KEY_BYTES: usize = 128;
+
 /// Line numbers by dotted key. An item of an array has its index as the key, as in `peer.deploy.0.path`.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Lines(BTreeMap<String, usize>);
@@ -33,7 +36,9 @@ impl Lines {
         let items = value.as_array().into_iter().flatten().enumerate();
         for (key, span, child) in keys.chain(items.map(|(index, item)| (index.to_string(), item.span(), item))) {
             let key = dotted(parent, &key);
-            self.add_children(&key, child.get_ref(), breaks);
+            if key.len() <= MAX_KEY_BYTES {
+                self.add_children(&key, child.get_ref(), breaks);
+            }
             self.0.insert(key, breaks.partition_point(|at| *at < span.start) + 1);
         }
     }
@@ -50,10 +55,10 @@ impl Lines {
             reason.split_once(':').is_some_and(|(blamed, _)| normalise(blamed) == normalise(key))
                 || reason.starts_with(&format!("unknown key {key:?}"))
         };
-        let mut keys = self.0.keys().map(String::as_str);
-        let key =
-            keys.find(|key| key.strip_prefix(table).and_then(|rest| rest.strip_prefix('.')).is_some_and(is_blamed));
+        let prefix = format!("{table}.");
+        let keys = self.0.range(prefix.clone()..).map(|(key, _)| key.as_str());
+        let key = keys.map_while(|key| Some((key, key.strip_prefix(&prefix)?))).find(|(_, inner)| is_blamed(inner));
         // The key may be a table itself.
-        key.map_or(table, |key| self.blamed(key, reason.split_once(": ").map_or("", |(_, inner)| inner)))
+        key.map_or(table, |(key, _)| self.blamed(key, reason.split_once(": ").map_or("", |(_, inner)| inner)))
     }
 }

@@ -26,12 +26,12 @@ pub fn decode(bytes: &[u8]) -> io::Result<Cow<'_, str>> {
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the text is not UTF-8 or UTF-16; save it as UTF-8"))
 }
 
-/// Reads and decodes a text file. Blocking.
+/// Reads and decodes a text file, and converts CRLF line endings to LF. Blocking.
 ///
 /// # Errors
 /// Fails if the file is unreadable or [`decode`] fails.
 pub fn read(path: &Path) -> io::Result<String> {
-    Ok(decode(&fs::read(path)?)?.into_owned())
+    Ok(decode(&fs::read(path)?)?.replace("\r\n", "\n"))
 }
 
 /// Decodes and parses a JSON document.

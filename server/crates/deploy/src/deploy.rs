@@ -274,7 +274,11 @@ impl Deployer {
         if before.as_ref() == Some(&report) {
             return;
         }
-        self.publish(&statuses);
+        if before.as_ref().is_some_and(|before| before.trial == report.trial) {
+            self.results.set_summary(statuses.summary());
+        } else {
+            self.publish(&statuses);
+        }
         self.review_dependencies(&candidates, &mut statuses);
         let before = before.and_then(|before| before.outcome);
         // After another push, another attempt follows at once.

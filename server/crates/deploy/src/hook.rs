@@ -8,7 +8,9 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use grapevine_base::blocking::spawn_blocking;
+use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 use shared::ids::{ContentHash, FileId, Version};
 use shared::wire::update::FileUpdate;
 use tokio::process::{Child, Command};
@@ -161,7 +163,8 @@ impl Hook {
             command.env_remove(name);
         }
         command.envs(details.variables()).process_group(0);
-        let error = match command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn() {
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let error = match spawn_with_huge_pages(&mut command) {
             Ok(child) => return Ok(child),
             Err(error) => error,
         };
@@ -229,6 +232,21 @@ impl Hook {
         let path = self.path.clone();
         spawn_blocking(move || executable::check(&path)).await.ok()?.err().map(|cause| cause.to_string())
     }
+}
+
+/// The allocator disables transparent huge pages for this process. A command would inherit that, and pass it on to its
+/// service.
+fn spawn_with_huge_pages(command: &mut Command) -> io::Result<Child> {
+    static SPAWNING: Mutex<()> = Mutex::new(());
+    let _lock = SPAWNING.lock();
+    let was_disabled =
+        transparent_huge_pages_are_disabled() == Ok(true) && disable_transparent_huge_pages(false).is_ok();
+    let child = command.spawn();
+    if was_disabled {
+        // The same call has just worked.
+        let _disabled = disable_transparent_huge_pages(true);
+    }
+    child
 }
 
 fn pid(child: &Child) -> Option<Pid> {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
 use serde::de::DeserializeOwned;
+use shared::wire::rest::Problem;
 use tempfile::TempDir;
 
 use crate::fleet::Fleet;
@@ -99,6 +100,12 @@ impl Workspace {
     #[track_caller]
     pub fn refuses(&self, args: &str, reason: &str) {
         let Outcome { stdout, stderr, .. } = self.expect(2, args);
-        assert!(stdout.is_empty() && stderr.lines().count() == 1 && stderr.contains(reason), "{args}: {stderr}");
+        assert!(stderr.lines().count() == 1 && stderr.contains(reason), "{args}: {stderr}");
+        if args.contains("--json") {
+            let problem: Problem = serde_json::from_str(&stdout).unwrap();
+            assert!(problem.detail.contains(reason), "{args}: {stdout}");
+        } else {
+            assert_eq!(stdout, "", "{args}");
+        }
     }
 }

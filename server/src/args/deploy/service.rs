@@ -4,46 +4,62 @@ use grapevine_base::flag_values::duration;
 use grapevine_control::wire::policy::{Limit, Policy, Stage};
 use grapevine_deploy::deploy::target::{Removal, Service, Target};
 use shared::gossip::runtime::millis;
-use shared::wire::status::MAX_NAME_BYTES;
+use shared::wire::status::{MAX_DEPLOYMENTS, MAX_NAME_BYTES};
 use toml::{Table, Value};
 
-use super::{Commands, Fleet, Reader, boolean, field, flag_value, items, refuse_rest, string, table_of, text_of};
+use super::{
+    Commands, Existence, Fleet, Reader, boolean, field, flag_value, items, refuse_rest, string, table_of, text_of,
+    tolerate,
+};
 
 const KEYS: &str = "name, labels, reload, health, drain, undrain, stop, policy, canary, timeout, removed and deploy";
 const DEPLOYMENT_KEYS: &str =
     "name, path, after, check, reload, shared, hard-links, owner, group and mode; the others belong to the service";
 const POLICY_KEYS: &str = "stages, max-parallel, max-failures, soak and one-zone-at-a-time";
+/// Each deployment gets a copy of the keys of its service.
+const MAX_COPIED_BYTES: usize = 256 << 10;
 
 /// The deployments of one service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServiceTable(pub Vec<Target>);
 
 pub(in crate::args) fn table(text: &str) -> Result<ServiceTable, String> {
-    parse(&flag_value(text)?, None).map(ServiceTable)
+    parse(&flag_value(text)?, None, Existence::Required).map(ServiceTable)
 }
 
-/// Returns no deployments for a table that is for other machines.
-pub(crate) fn parse(value: &Value, fleet: Option<Fleet<'_>>) -> Result<Vec<Target>, String> {
+/// Like [`table`], but lets the service wait for what the machine lacks.
+pub(crate) fn patient_table(text: &str) -> Result<ServiceTable, String> {
+    tolerate(parse, &flag_value(text)?, None).map(ServiceTable)
+}
+
+/// The [`super::Parser`] of `[[peer.service]]`.
+pub(crate) fn parse(value: &Value, fleet: Option<Fleet<'_>>, existence: Existence) -> Result<Vec<Target>, String> {
     let mut table =
         value.as_table().ok_or("expected a table; write it as [[peer.service]] in the configuration file")?.clone();
-    let reader = Reader::new(&mut table, fleet)?;
-    let written = read(table.clone(), Reader { applies: false, ..reader })?;
+    let reader = Reader::new(&mut table, fleet, existence)?;
+    let written = read(table.clone(), Reader { existence: Existence::Ignored, ..reader })?;
     // The programs and users of a service that has been removed need not exist any more.
     let is_gone = written.iter().all(|target| target.removal.is_some() && !target.has_releases());
-    match (reader.applies, is_gone) {
-        (false, _) => Ok(Vec::new()),
-        (true, true) => Ok(written),
-        (true, false) => read(table, reader),
+    match reader.existence {
+        Existence::Ignored => Ok(Vec::new()),
+        _ if is_gone => Ok(written),
+        _ => read(table, reader),
     }
 }
 
 fn read(mut table: Table, reader: Reader<'_>) -> Result<Vec<Target>, String> {
+    let deployments = field(&mut table, "deploy", |value| Ok(items(value).to_vec()))?.unwrap_or_default();
+    if deployments.len() > MAX_DEPLOYMENTS {
+        return Err(format!("a service can have at most {MAX_DEPLOYMENTS} deployments"));
+    }
+    if table.to_string().len() * deployments.len() > MAX_COPIED_BYTES {
+        return Err("the service has too many deployments for such long commands; move those to scripts".to_owned());
+    }
     let name = field(&mut table, "name", name)?;
     let commands = reader.commands(&mut table)?;
     let stop = field(&mut table, "stop", |value| reader.command(value))?;
     let policy = field(&mut table, "policy", policy)?.or_else(|| commands.health.is_some().then(Policy::of_service));
     let is_removed = field(&mut table, "removed", boolean)?.unwrap_or(false);
-    let deployments = field(&mut table, "deploy", |value| Ok(items(value).to_vec()))?.unwrap_or_default();
     refuse_rest(&table, KEYS)?;
     let name = name.ok_or("a service needs a name")?;
     if deployments.is_empty() {

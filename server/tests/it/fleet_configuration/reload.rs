@@ -1,9 +1,13 @@
-//! SIGHUP.
+//! The local configuration, and reading it again.
 
+use std::fs;
+
+use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
+use grapevine_testbed::process::write_script;
 use grapevine_testbed::wait::{TIMEOUT, eventually};
-use rustix::process::Signal;
+use rustix::process::{Signal, getegid};
 
 use super::Operator;
 use crate::content::random_bytes;
@@ -98,4 +102,72 @@ async fn removal_abandons_the_download() {
     operator.reload(&web, &shop);
     eventually("the partial blob is gone", async || !has_partial()).await;
     operator.push("shop", "one", " --wait 1m", 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_have_no_carriage_returns_and_keep_huge_pages() {
+    let fleet = Fleet::open(0, &[]);
+    let operator = Operator::new(&fleet);
+    let [live, status] = ["live", "status"].map(|name| operator.workspace.path(name).display().to_string());
+    let reload = format!("reload = ['sh', '-c', \"\"\"\ngrep THP_enabled /proc/self/status >{status}\n\"\"\"]");
+    let table = format!("[[peer.deploy]]\nname = 'alice/shop'\npath = '{live}'\n{reload}\n");
+    let _web = operator.local_machine(&fleet, &table.replace('\n', "\r\n"), &[]).await;
+    operator.push("shop", "one", " --wait 1m", 0);
+    assert_eq!(operator.workspace.read("status"), "THP_enabled:\t1\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deployment_waits_for_a_program_or_group_that_is_late_at_boot() {
+    let fleet = Fleet::cluster(0, &[]);
+    let operator = Operator::new(&fleet);
+    let workspace = &operator.workspace;
+    let program = workspace.path("mount/program");
+    let getent = format!("#!/bin/sh\ntest -e {} && echo \"$2:*:{}:\"", program.display(), getegid().as_raw());
+    workspace.write("mount/program", "");
+    workspace.write("bin/getent", "");
+    write_script(workspace.path("bin/getent"), getent);
+    write_script(&program, "#!/bin/sh\n");
+    let table = |app: &str| Deployment::new(&format!("alice/{app}"), workspace.path(app).with_extension("live"));
+    workspace.write("fleet/blog.toml", table("blog").with("check", &program).table());
+    workspace.write("peer.toml", [table("shop").with("group", "ldap-shop").table(), table("docs").table()].concat());
+    let path = format!("{}:{}", workspace.path("bin").display(), std::env::var("PATH").unwrap());
+    let machine =
+        fleet.new_machine("web-1").config(&workspace.path("peer.toml")).variables([("PATH".to_owned(), path)]);
+    let mut web = machine.flags(&["--config-from", "alice/fleet"]).start().await;
+    operator.push_configuration(0);
+    for app in ["blog", "docs", "shop"] {
+        operator.push(app, "one", " --wait 1m", 0);
+    }
+
+    web.stop();
+    fs::rename(workspace.path("mount"), workspace.path("unmounted")).unwrap();
+    web.restart();
+    for reason in ["alice/shop: group: \"ldap-shop\" does not exist", "program not found; its service waits"] {
+        operator.wait_for_output("machines", reason).await;
+    }
+    operator.push("docs", "two", " --wait 1m", 0);
+    for app in ["blog", "shop"] {
+        operator.push(app, "two", " --wait 300ms", 3);
+    }
+    fs::rename(workspace.path("unmounted"), workspace.path("mount")).unwrap();
+    for app in ["blog", "shop"] {
+        workspace.run(&format!("status {app} --wait 1m"));
+        assert_eq!(workspace.read(&format!("{app}.live/page")), "two");
+    }
+    assert!(!workspace.run("machines").contains("deployment_config_invalid"));
+    assert_eq!(web.process().count("removed the deployment"), 0);
+    workspace.refuses("peer --once --port 0 --data-dir once --config peer.toml", "does not exist");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hook_on_a_late_mount_runs_once_it_is_there() {
+    let fleet = Fleet::open(0, &[]);
+    let operator = Operator::new(&fleet);
+    let hook = operator.workspace.path("mount/hook");
+    let _web = fleet.new_machine("web-1").flags(&["--on-held", hook.to_str().unwrap()]).start().await;
+    operator.push("shop", "one", "", 0);
+    operator.wait_for_output("status shop", "program not found").await;
+    operator.workspace.write("mount/hook", "");
+    write_script(&hook, "#!/bin/sh\n");
+    operator.wait_for_output("status shop", "1 of 1 machine").await;
 }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use shared::wire::deployment::Attributes;
@@ -33,6 +34,17 @@ pub struct KnownDeployment {
     pub source: Source,
     pub service: Option<KnownService>,
     pub removal: Option<Removal>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lack: Option<Lack>,
+}
+
+/// A user, group or program of a table that the machine does not have yet, as when LDAP or a mount is late at boot.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lack {
+    pub reason: String,
+    /// The table, as a TOML value.
+    #[serde(skip)]
+    pub table: Arc<str>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

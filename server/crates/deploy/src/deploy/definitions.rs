@@ -26,6 +26,8 @@ const MAX_DOWNLOAD_WAIT: Duration = Duration::from_mins(5);
 pub trait Reader: Debug + Send + Sync {
     /// Adds the deployments that `dir` defines to `local`. Blocking.
     fn read(&self, dir: &Path, local: Vec<Target>) -> Definitions;
+    /// Describes a file in `dir` whose deployments are not read. Blocking.
+    fn find_misplaced(&self, dir: &Path) -> Option<String>;
 }
 
 #[derive(Debug, Default)]
@@ -81,9 +83,9 @@ fn read(
 
 impl Deployer {
     /// Replaces the local deployments. If they are invalid or conflict with the fleet configuration, changes nothing
-    /// and raises a condition.
+    /// and raises a condition. Returns whether it has replaced them.
     #[doc(hidden)] // internal
-    pub async fn reconfigure(self: &Arc<Self>, local: Result<Vec<Target>, String>) {
+    pub async fn reconfigure(self: &Arc<Self>, local: Result<Vec<Target>, String>) -> bool {
         let mut sources = self.sources.lock().await;
         let replace = async {
             let local = local?;
@@ -105,6 +107,7 @@ impl Deployer {
         let mut statuses = self.statuses.lock();
         statuses.config_problem = problem;
         self.results.set_summary(statuses.summary());
+        statuses.config_problem.is_none()
     }
 
     /// Applies the valid tables of the linked fleet configuration, for example after the machine's labels have changed.
@@ -146,7 +149,9 @@ impl Deployer {
 
     async fn check_configuration(&self, release: PathBuf) -> Result<(), String> {
         let sources = self.sources.lock().await;
-        let Definitions { problems, .. } = self.read(Some(release), sources.local.clone()).await?;
+        let Definitions { mut problems, .. } = self.read(Some(release.clone()), sources.local.clone()).await?;
+        let reader = self.options.reader.clone();
+        problems.extend(self.blocking(move || Ok(reader.and_then(|it| it.find_misplaced(&release)))).await?);
         if !problems.is_empty() {
             return Err(problems.join("\n"));
         }
@@ -184,14 +189,14 @@ impl Deployer {
         }
         let is_without = |this: &Self, open: &[Adoption]| {
             let is_listed = this.candidates.lock().is_listed();
-            is_listed && !this.adoptions().iter().any(|adoption| open.contains(adoption))
+            is_listed && this.find_adoption(|adoption| open.contains(&adoption).then_some(())).is_none()
         };
         // A long download must not outlast the trial.
         let downloads = self.wait_until(|this| is_without(this, &[Adoption::Applying, Adoption::Downloading]));
         drop(timeout(MAX_DOWNLOAD_WAIT, downloads).await);
         self.wait_until(|this| is_without(this, &[Adoption::Applying])).await;
         let failure = |adoption| if let Adoption::Failed(reason) = adoption { Some(reason) } else { None };
-        let (true, Some(reason)) = (is_on_probation, self.adoptions().into_iter().find_map(failure)) else {
+        let (true, Some(reason)) = (is_on_probation, self.find_adoption(failure)) else {
             return Ok(());
         };
         // A first configuration stays, and is judged again.
@@ -199,18 +204,16 @@ impl Deployer {
         Err(reason)
     }
 
-    /// Returns the progress of the deployments whose definition has changed, or is about to.
-    fn adoptions(&self) -> Vec<Adoption> {
+    /// Searches the progress of the deployments whose definition has changed, or is about to.
+    fn find_adoption<T>(&self, find: impl Fn(Adoption) -> Option<T>) -> Option<T> {
         let candidates = self.candidates.lock();
         let statuses = self.statuses.lock();
-        statuses.view(&candidates, |views| {
-            let others =
-                views.iter().zip(statuses.slots.values()).filter(|(it, _)| it.target.source != Source::ConfigFrom);
-            others.filter(|(_, slot)| slot.is_changed || slot.is_outdated).map(|(view, _)| view.adoption()).collect()
-        })
+        let views = statuses.views(&candidates);
+        let others = views.iter().zip(statuses.slots.values()).filter(|(it, _)| it.target.source != Source::ConfigFrom);
+        others.filter(|(_, slot)| slot.is_changed || slot.is_outdated).find_map(|(view, _)| find(view.adoption()))
     }
 
-    async fn wait_until(&self, condition: impl Fn(&Self) -> bool) {
+    pub(super) async fn wait_until(&self, condition: impl Fn(&Self) -> bool) {
         let mut changed = self.changed.subscribe();
         while !condition(self) {
             // The deployer owns the sender.

@@ -56,6 +56,7 @@ fn store(target: &Target) -> KnownDeployment {
         source,
         service,
         removal,
+        lack,
     } = target.clone();
     let Deployment { name, path, check, reload, timeout, attributes } = deployment;
     let command = |program: Option<Program>| program.map(|Program { path, args }| (path, args));
@@ -87,6 +88,7 @@ fn store(target: &Target) -> KnownDeployment {
             stop: command(it.stop),
         }),
         removal,
+        lack,
     }
 }
 
@@ -118,5 +120,6 @@ fn restore(known: KnownDeployment) -> Option<Target> {
         source: known.source,
         service: known.service.map(service),
         removal: known.removal,
+        lack: known.lack,
     })
 }

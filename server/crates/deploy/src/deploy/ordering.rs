@@ -1,5 +1,7 @@
 //! Decides which other name a deployment waits for, and whether it has applied its definition. Does no I/O. Internal.
 
+use std::ops::Deref;
+
 use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::deploy_report::Health;
 use grapevine_control::wire::trial::Progress;
@@ -8,12 +10,13 @@ use crate::deploy::sequence::host::{Fit, Report, Wanted};
 use crate::deploy::target::{Removal, Source, Target};
 
 /// One deployment of the machine.
-#[derive(Debug, Clone, Copy)]
-pub struct View<'a> {
+#[derive(Debug)]
+pub struct View<'a, W> {
     pub target: &'a Target,
     /// `None` until its state has been read.
     pub report: Option<&'a Report>,
-    pub wanted: &'a Wanted,
+    /// Its [`Wanted`], which may be computed at its first use.
+    pub wanted: W,
 }
 
 /// How far a deployment has got with its definition.
@@ -26,7 +29,7 @@ pub enum Adoption {
     Failed(String),
 }
 
-impl View<'_> {
+impl<W: Deref<Target = Wanted>> View<'_, W> {
     /// Returns whether a release is live, and no reload of it has failed since.
     pub fn is_serving(&self) -> bool {
         self.report.is_some_and(Report::is_serving)
@@ -41,12 +44,17 @@ impl View<'_> {
         result.or(self.wanted.is_stalled.then_some(Err("the machine cannot download it")))
     }
 
-    /// Returns the first name that must be live before the deployment changes to other content.
-    pub fn awaited(&self, all: &[Self]) -> Option<QualifiedName> {
-        let is_from_fleet = matches!(self.target.source, Source::Fleet(_));
-        if let Some(configuration) = all.iter().find(|it| is_from_fleet && it.is_lagging_configuration()) {
-            return Some(configuration.target.name().clone());
-        }
+    /// Returns for each deployment the first name that must be live before it changes to other content.
+    pub fn awaited(all: &[Self]) -> Vec<Option<QualifiedName>> {
+        let lagging = all.iter().find(|it| it.is_lagging_configuration());
+        let awaited = |view: &Self| match (&view.target.source, lagging) {
+            (Source::Fleet(_), Some(configuration)) => Some(configuration.target.name().clone()),
+            _ => view.awaited_after(all),
+        };
+        all.iter().map(awaited).collect()
+    }
+
+    fn awaited_after(&self, all: &[Self]) -> Option<QualifiedName> {
         let has_started = self.report.is_none_or(|report| report.has_started);
         let is_ready = |other: &Self| {
             if has_started { other.has_latest_push() || other.is_half_a_fix() } else { other.is_linked() }

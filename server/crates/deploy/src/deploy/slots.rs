@@ -1,5 +1,6 @@
 //! Starts and ends the sequences of services as their definitions change, and orders deployments by `after`.
 
+use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -14,6 +15,7 @@ use crate::deploy::ordering::View;
 use crate::deploy::plan::plan;
 use crate::deploy::releases::shared_path;
 use crate::deploy::sequence::host::Fit;
+use crate::deploy::sequence::host::Wanted;
 use crate::deploy::status::Statuses;
 use crate::deploy::target::{Removal, Source, Target};
 use crate::deploy::{Deployer, worker};
@@ -137,8 +139,10 @@ impl Deployer {
                 report.fit = Fit::Unknown;
                 report.outcome = None;
             }
+            let lack = target.lacks().map(|reason| format!("{reason}; its service waits for that"));
             members.push((index, target, slot.report.as_ref().map_or(0, |report| report.pushes)));
             statuses.set_problem(index, ConditionCode::SharedPath, None);
+            statuses.set_problem(index, ConditionCode::ConfigInvalid, lack);
         }
         statuses.sequences.push(members.iter().map(|(index, ..)| *index).collect());
         self.tasks.spawn(worker::run(Arc::clone(self), members));
@@ -155,7 +159,7 @@ impl Deployer {
 
     /// Tells each deployment which name it waits for.
     pub(super) fn review_dependencies(&self, candidates: &Candidates, statuses: &mut Statuses) {
-        let all: Vec<_> = statuses.view(candidates, |views| views.iter().map(|view| view.awaited(views)).collect());
+        let all = View::awaited(&statuses.views(candidates));
         for ((index, slot), awaited) in statuses.slots.iter_mut().zip(all) {
             if slot.awaited != awaited {
                 slot.awaited = awaited;
@@ -164,21 +168,25 @@ impl Deployer {
         }
         // A single run would otherwise wait until its time limit.
         if self.options.is_one_run {
-            statuses.view(candidates, |views| {
-                for View { wanted, .. } in views {
-                    if let Some(name) = wanted.awaited.as_ref().filter(|name| self.has_failed(name, candidates, views))
-                        && let Some(update) = &wanted.latest
-                    {
-                        self.results.publish_deployment(update, Err(&format!("after: {name} is not live")));
-                    }
+            let views = statuses.views(candidates);
+            for View { wanted, .. } in &views {
+                if let Some(name) = wanted.awaited.as_ref().filter(|name| self.has_failed(name, candidates, &views))
+                    && let Some(update) = &wanted.latest
+                {
+                    self.results.publish_deployment(update, Err(&format!("after: {name} is not live")));
                 }
-            });
+            }
         }
         self.changed.send_replace(());
     }
 
     /// Returns whether an awaited name is unpublished, has failed, or waits for such a name.
-    fn has_failed(&self, name: &QualifiedName, candidates: &Candidates, views: &[View<'_>]) -> bool {
+    fn has_failed(
+        &self,
+        name: &QualifiedName,
+        candidates: &Candidates,
+        views: &[View<'_, impl Deref<Target = Wanted>>],
+    ) -> bool {
         let is_missing = self.has_caught_up.load(Ordering::Relaxed) && candidates.missing_names().any(|it| it == *name);
         views.iter().filter(|view| view.target.name() == name).any(|view| {
             (is_missing && !view.is_serving())

@@ -1,6 +1,8 @@
 //! The state of all deployments, as the peer reports it: live releases, records, trials and conditions.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
 use std::sync::Arc;
 
 use grapevine_base::names::QualifiedName;
@@ -98,15 +100,13 @@ impl Statuses {
         Wanted { awaited, is_outdated: slot.is_none_or(|slot| slot.is_outdated), ..candidates.wanted(index) }
     }
 
-    /// Applies `read` to the views of all deployments, which are in the order of their slots.
-    pub(super) fn view<T>(&self, candidates: &Candidates, read: impl FnOnce(&[View<'_>]) -> T) -> T {
-        let wanted: Vec<_> = self.slots.keys().map(|index| self.wanted(*index, candidates)).collect();
-        let views = self.slots.values().zip(&wanted);
-        read(
-            &views
-                .map(|(slot, wanted)| View { target: &slot.target, report: slot.report.as_ref(), wanted })
-                .collect::<Vec<_>>(),
-        )
+    /// Returns the views of all deployments, in the order of their slots. Most uses need the inputs of only a few.
+    pub(super) fn views<'a>(&'a self, candidates: &'a Candidates) -> Vec<View<'a, impl Deref<Target = Wanted>>> {
+        let view = |(index, slot): (&'a usize, &'a Slot)| {
+            let wanted = LazyCell::new(|| self.wanted(*index, candidates));
+            View { target: &slot.target, report: slot.report.as_ref(), wanted }
+        };
+        self.slots.iter().map(view).collect()
     }
 
     /// Returns the previous report.
@@ -194,7 +194,10 @@ impl Statuses {
 
     pub(super) fn summary(&self) -> Summary {
         let known = || self.slots.values().filter_map(|slot| Some((slot.target.name(), slot.report.as_ref()?)));
-        let is_complete = known().count() == self.slots.len();
+        let is_waiting = |index: &usize| self.slots.get(index).is_some_and(|slot| slot.target.lacks().is_some());
+        let waiting = || self.sequences.iter().filter(|sequence| sequence.iter().any(is_waiting)).flatten();
+        let is_complete =
+            self.slots.iter().all(|(index, slot)| slot.report.is_some() || waiting().any(|it| it == index));
         let live =
             is_complete.then(|| known().filter_map(|(_, status)| status.live.clone()).take(MAX_DEPLOYMENTS).collect());
         let drifted =
@@ -223,7 +226,10 @@ impl Statuses {
             (ConditionCode::Unhealthy, join(self.slots.values().filter_map(unhealthy))),
             (ConditionCode::SharedPath, join(found(ConditionCode::SharedPath))),
             (ConditionCode::Linked, join(found(ConditionCode::Linked))),
-            (ConditionCode::ConfigInvalid, self.config_problem.clone().unwrap_or_default()),
+            (
+                ConditionCode::ConfigInvalid,
+                join(self.config_problem.iter().cloned().chain(found(ConditionCode::ConfigInvalid))),
+            ),
         ];
         let conditions = conditions.into_iter().filter(|(_, detail)| !detail.is_empty()).collect();
         Summary { live, conditions, records }

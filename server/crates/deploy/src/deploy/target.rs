@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use grapevine_base::names::QualifiedName;
-pub use grapevine_control::wire::known::{Removal, Source};
+pub use grapevine_control::wire::known::{Lack, Removal, Source};
 use grapevine_control::wire::policy::Policy;
 use serde_json::Value;
 use shared::gossip::runtime::millis;
@@ -42,6 +42,8 @@ pub struct Target {
     /// `None` for a `[[peer.deploy]]` table. Otherwise `health`, `drain` and `undrain` are those of the service.
     pub service: Option<Service>,
     pub removal: Option<Removal>,
+    /// While this is set, the programs and the attributes are incomplete, and the service waits.
+    pub lack: Option<Lack>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,6 +77,7 @@ impl From<Deployment> for Target {
             source: Source::Local,
             service: None,
             removal: None,
+            lack: None,
         }
     }
 }
@@ -177,6 +180,11 @@ impl Target {
     /// Returns whether anything has been deployed at its path, and not been deleted. Blocking.
     pub fn has_releases(&self) -> bool {
         has_releases(&self.deployment.path)
+    }
+
+    /// Returns what the deployment waits for. One that is ending waits for nothing.
+    pub(super) fn lacks(&self) -> Option<&str> {
+        if self.removal.is_none() { Some(&self.lack.as_ref()?.reason) } else { None }
     }
 
     pub(super) fn has_health(&self) -> bool {

@@ -47,6 +47,13 @@ struct Worker {
 pub(super) async fn run(deployer: Arc<Deployer>, slots: Vec<(usize, Arc<Target>, u64)>) {
     let shutdown = deployer.tasks.token().clone();
     let indices: Vec<_> = slots.iter().map(|(index, ..)| *index).collect();
+    if let Some((index, ..)) = slots.iter().find(|(_, target, _)| target.lacks().is_some()) {
+        let is_outdated = |this: &Deployer| this.statuses.lock().slots.get(index).is_none_or(|slot| slot.is_outdated);
+        if shutdown.run_until_cancelled(deployer.wait_until(is_outdated)).await.is_some() {
+            deployer.end(&indices, &[]);
+        }
+        return;
+    }
     let member = |(index, target, pushes): (usize, Arc<Target>, u64)| {
         let worker = Worker {
             deployer: Arc::clone(&deployer),

@@ -1,5 +1,6 @@
 //! Sends a peer's status to one server: first the difference from the server's state, then changes and heartbeats.
 
+use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -90,7 +91,11 @@ impl Channel {
         }
         let now = tracker.deployments();
         let known = std::mem::replace(&mut sent.summary, Arc::clone(&now));
-        for record in now.records.iter().filter(|it| !Arc::ptr_eq(&now, &known) && !known.records.contains(it)) {
+        if Arc::ptr_eq(&now, &known) {
+            return Ok(());
+        }
+        let known: BTreeMap<_, _> = known.records.iter().map(|record| (record.name, record)).collect();
+        for record in now.records.iter().filter(|it| known.get(&it.name) != Some(it)) {
             link.send(&ToServer::Deployment(record.clone())).await?;
         }
         Ok(())

@@ -227,8 +227,8 @@ impl Machine {
         for Slot { target, report } in &self.slots {
             views.push(View { target, report: report.as_ref(), wanted: &self.wanted[index_of(target)] });
         }
-        let code = views.iter().find(|view| index_of(view.target) == CODE && view.target.removal.is_none());
-        let awaited = code.and_then(|code| code.awaited(&views));
+        let code = views.iter().position(|view| index_of(view.target) == CODE && view.target.removal.is_none());
+        let awaited = code.and_then(|code| View::awaited(&views).swap_remove(code));
         let wanted = &mut self.wanted[CODE];
         if std::mem::replace(&mut wanted.awaited, awaited) != wanted.awaited {
             wanted.revision += 1;
