@@ -49,8 +49,7 @@ impl fmt::Debug for Postgres {
 }
 
 impl Postgres {
-    /// Configures a pool without connecting. Settings in `url` take precedence over `PGPASSWORD`, `PGSSLMODE`,
-    /// `PGSSLROOTCERT`, `PGSSLCERT` and `PGSSLKEY`.
+    /// Configures a pool without connecting. Settings in `url` take precedence over the variables of libpq.
     ///
     /// # Errors
     /// Fails if the URL is invalid or its certificate files are unusable.

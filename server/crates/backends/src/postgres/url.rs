@@ -1,15 +1,25 @@
 //! Parses a PostgreSQL URL, adding the parameters of libpq that `tokio-postgres` lacks.
 
+use std::iter;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use grapevine_base::error_chain::root_cause;
-use percent_encoding::percent_decode_str;
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use tokio_postgres::Config;
 use tokio_postgres::config::{Host, SslMode, TargetSessionAttrs};
 
 const FORM: &str = "expected postgres://USER:PASSWORD@HOST:PORT/DATABASE, with special characters percent-encoded";
+/// The parameters that select a database or its schema, each with its variable.
+const VARIABLES: [(&str, &str); 6] = [
+    ("host", "PGHOST"),
+    ("hostaddr", "PGHOSTADDR"),
+    ("port", "PGPORT"),
+    ("user", "PGUSER"),
+    ("dbname", "PGDATABASE"),
+    ("options", "PGOPTIONS"),
+];
 const DEFAULT_PORT: u16 = 5432;
 /// Default timeout for connecting to one of a host's addresses.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -51,9 +61,16 @@ pub(super) fn parse(url: &str, variable: impl Fn(&str) -> Option<String>) -> Res
     if is_ambiguous || !["postgres", "postgresql"].contains(&scheme.to_ascii_lowercase().as_str()) {
         return Err(FORM.to_owned());
     }
-    let parameters = Parameters::parse(query)?;
     let (user, location) = address.split_at(address.find('@').map_or(0, |at| at + 1));
     let (hosts, database) = location.split_at(location.find('/').unwrap_or(location.len()));
+    let has_port = hosts.rsplit(']').next().is_some_and(|end| end.contains(':'));
+    let in_address = [
+        ("host", !hosts.is_empty() && !hosts.starts_with(':')),
+        ("port", has_port || hosts.contains(',')),
+        ("user", !user.is_empty() && !user.starts_with([':', '@'])),
+        ("dbname", database.len() > 1),
+    ];
+    let parameters = Parameters::parse(&with_defaults(query, &in_address, &variable)?)?;
     let authority = config(hosts, &[])?;
     let addresses = config("", &parameters.addresses)?;
     // As in libpq, a parameter replaces that part of the authority.
@@ -77,6 +94,26 @@ pub(super) fn parse(url: &str, variable: impl Fn(&str) -> Option<String>) -> Res
     common.ssl_mode(if tls.is_some() { SslMode::Require } else { SslMode::Disable });
     common.target_session_attrs(TargetSessionAttrs::ReadWrite);
     Ok(Settings { servers: servers(&common, hosts, ips, ports)?, tls })
+}
+
+/// Adds the parameters to `query` that libpq would take from the environment. `in_address` says which the rest of the URL
+/// has.
+fn with_defaults(
+    query: &str,
+    in_address: &[(&str, bool)],
+    variable: impl Fn(&str) -> Option<String>,
+) -> Result<String, String> {
+    let is_given = |key: &str| {
+        in_address.contains(&(key, true)) || query.split('&').any(|parameter| parameter.split('=').next() == Some(key))
+    };
+    if variable("PGSERVICE").is_some() && !in_address.iter().all(|(key, _)| is_given(key)) {
+        return Err("PGSERVICE is not supported; unset it, or give the user, host, port and database".to_owned());
+    }
+    let default =
+        |(key, name): (&str, &str)| Some(format!("&{key}={}", utf8_percent_encode(&variable(name)?, NON_ALPHANUMERIC)));
+    Ok(iter::once(query.to_owned())
+        .chain(VARIABLES.into_iter().filter(|(key, _)| !is_given(key)).filter_map(default))
+        .collect())
 }
 
 impl Parameters {
@@ -201,6 +238,28 @@ mod tests {
     }
 
     #[test]
+    fn variables_supply_what_the_url_omits() {
+        let variables = [("PGHOST", "/run/my pg"), ("PGPORT", "6543"), ("PGUSER", "a&b"), ("PGDATABASE", "other")];
+        let variable = |name: &str| variables.iter().find(|(known, _)| *known == name).map(|(_, it)| (*it).to_owned());
+        for (url, expected) in [
+            ("postgres://", "a&b@/run/my pg:6543/other"),
+            ("postgres://:pw@db/", "a&b@db:6543/other"),
+            ("postgres://me@[::1]/g", "me@::1:6543/g"),
+            ("postgres://me@[::1]:1/g", "me@::1:1/g"),
+            ("postgres://me@:1/g", "me@/run/my pg:1/g"),
+            ("postgres://me@a,b/g", "me@a:5432/g"),
+            ("postgres://?host=db&port=1&user=me&dbname=g", "me@db:1/g"),
+        ] {
+            let server = super::parse(url, variable).unwrap().servers.remove(0);
+            let found = format!("{}@{}/{}", server.get_user().unwrap(), address(&server), server.get_dbname().unwrap());
+            assert_eq!(found, expected, "{url}");
+        }
+        let service = |name: &str| (name == "PGSERVICE").then(|| "shop".to_owned());
+        assert!(super::parse("postgres://me@db/g", service).unwrap_err().contains("PGSERVICE"));
+        assert!(super::parse("postgres://me@db:1/g", service).is_ok());
+    }
+
+    #[test]
     fn only_verify_ca_with_its_own_ca_omits_the_name_check() {
         for (query, verifies_name) in [
             ("sslmode=verify-ca&sslrootcert=ca.pem", false),
@@ -211,7 +270,8 @@ mod tests {
             let tls = parse(&format!("postgres://db.example/g?{query}")).unwrap().tls.unwrap();
             assert_eq!(tls.verifies_name, verifies_name, "{query}");
         }
-        let tls = super::parse("postgres://db.example/g?sslmode=verify-ca&sslkey=key", |name| Some(name.to_owned()));
+        let variable = |name: &str| name.starts_with("PGSSL").then(|| name.to_owned());
+        let tls = super::parse("postgres://db.example/g?sslmode=verify-ca&sslkey=key", variable);
         let identity = Some(["PGSSLCERT".into(), "key".into()]);
         assert_eq!(
             tls.unwrap().tls,
