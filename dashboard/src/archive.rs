@@ -2,14 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shared::wire::directory::{self, DirectoryError, Entry, Kind, MAX_ENTRIES, Rules};
+use shared::wire::directory::{self, DirectoryError, Entry, Kind, MAX_ENTRIES, Rules, is_private};
 use shared::wire::names::{EntryKind, EntryOut};
 
 /// Browsers do not expose modes.
 const FILE_MODE: u32 = 0o644;
 const DIRECTORY_MODE: u32 = 0o755;
-/// `.env` also stands for the likes of `.env.local`.
-const PRIVATE_NAMES: [&str; 3] = [".git", ".env", ".ssh"];
 
 /// A folder's entries, added in any order. `F` is a handle to a file's content.
 #[derive(Debug)]
@@ -163,12 +161,6 @@ fn resolve(link: &str, target: &str) -> Option<Vec<String>> {
         }
     }
     (!target.starts_with('/')).then_some(path)
-}
-
-/// Returns whether a file or directory with this name is seldom meant for other machines.
-#[doc(hidden)] // internal
-pub fn is_private(name: &str) -> bool {
-    PRIVATE_NAMES.contains(&name) || name.starts_with(".env.")
 }
 
 #[cfg(test)]

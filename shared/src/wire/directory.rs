@@ -36,6 +36,12 @@ const FIELD_BYTES: usize = 100;
 /// 2000-01-01. GNU tar warns about a modification time of zero.
 const MTIME: u64 = 946_684_800;
 
+/// Returns whether a file or directory with this name is seldom meant for other machines.
+#[doc(hidden)] // internal
+pub fn is_private(name: &str) -> bool {
+    [".git", ".env", ".ssh"].contains(&name) || name.starts_with(".env.")
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     /// Relative path with `/` as the separator. Empty for the root directory.

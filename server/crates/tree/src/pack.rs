@@ -69,6 +69,7 @@ impl Source {
             let narrowed = filter.prefer_literals(&hits);
             if narrowed.is_empty() {
                 warnings.ambiguous = ambiguous.into();
+                warnings.tracked = filter.tracked(&hits).into();
                 return Ok(Self { path, filter, contents: Arc::new(contents), warnings });
             }
             ambiguous.extend(narrowed);
@@ -79,6 +80,12 @@ impl Source {
     #[doc(hidden)] // internal
     pub fn warnings(&self) -> Vec<String> {
         self.warnings.lines()
+    }
+
+    /// Lists the first entries that are usually private, such as `.git`.
+    #[doc(hidden)] // internal
+    pub fn private_entries(&self) -> Option<String> {
+        self.warnings.secrets.list()
     }
 
     /// Returns the number of bytes that [`Self::write`] writes.

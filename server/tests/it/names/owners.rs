@@ -22,8 +22,9 @@ async fn own_name_with_its_owner_is_refused_if_it_exists_or_is_deployed() {
     workspace.run("push app");
     workspace.refuses("push app --name alice/app", "omit the owner: --name app");
     workspace.refuses("push app --name app\u{a0}", "stray spaces");
+    workspace.refuses("rm alice/app", "omit the owner");
+    assert_eq!(workspace.run("history alice/app"), workspace.run("history app"));
     for command in ["pull", "rm", "history", "rollback"] {
-        workspace.refuses(&format!("{command} alice/app"), "omit the owner");
         workspace.refuses(&format!("{command} alice/app --user bob"), "pass --user alice");
         for name in ["apq", "alice/apq", "web/app"] {
             workspace.refuses(&format!("{command} {name}"), &format!("no file named {name}; list names"));
@@ -114,4 +115,13 @@ fn admin_is_pointed_to_the_owner_instead_of_creating_a_second_name() {
     assert!(run(&admin, 0, "push app --user oncall").contains("publish to ci/app"));
     assert_eq!(run(&admin, 0, "push app"), "");
     assert_eq!(run(&other, 0, "push app"), "", "a user must not learn of another's names");
+}
+
+#[tokio::test]
+async fn user_name_need_not_be_ascii() {
+    let fleet = Fleet::open(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    workspace.write("app", "one");
+    workspace.run("push app --user josé");
+    assert_eq!(workspace.json::<Vec<FileOut>>("ls --user josé")[0].filename, "app");
 }

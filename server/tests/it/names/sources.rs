@@ -9,6 +9,7 @@ use grapevine_control::wire::publication::PushReport;
 use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::fleet::Fleet;
 use shared::wire::names::{EntryKind, EntryOut};
+use shared::wire::rest::Problem;
 
 use crate::support::disk::{Mount, has_device, small_disk};
 
@@ -45,7 +46,7 @@ impl Site {
         let entries: Vec<EntryOut> = self.fleet.get(&format!("/files/{}/entries", report.published.file.id)).await;
         let is_omitted =
             |file: &&str| !entries.iter().any(|entry| entry.path == *file && entry.kind == EntryKind::File);
-        (files.iter().copied().filter(is_omitted).collect(), outcome.stderr)
+        (files.iter().copied().filter(is_omitted).collect(), other_warnings(&outcome).map(|it| it + "\n").collect())
     }
 
     fn link(&self, path: &str, target: &str) {
@@ -53,7 +54,60 @@ impl Site {
     }
 
     fn warnings(&self, args: &str) -> Vec<String> {
-        self.workspace.expect(0, args).stderr.lines().map(str::to_owned).collect()
+        other_warnings(&self.workspace.expect(0, args)).collect()
+    }
+}
+
+/// Omits the warning about the `.env` of [`FILES`], which has its own test.
+fn other_warnings(outcome: &Outcome) -> impl Iterator<Item = String> {
+    outcome.stderr.lines().filter(|line| !line.contains("usually private")).map(str::to_owned)
+}
+
+#[tokio::test]
+async fn entries_that_are_usually_private_are_named() {
+    let site = Site::new(&[".env.local", ".git/HEAD", ".github/a", "app/.env", "index.html"]);
+    let warnings = |args| site.workspace.expect(0, args).stderr;
+    assert!(warnings("push site").contains("usually private: .env.local, .git, app/.env; every machine"));
+    assert!(warnings("push site/app/.env").contains("usually private: .env;"));
+    assert!(!warnings("push site --exclude .env*,.git").contains("usually private"));
+}
+
+#[tokio::test]
+async fn tracked_files_that_gitignore_leaves_out_are_named() {
+    let site = Site::new(&["app.js", "build/kept.js", "build/other.js", "old.log", "vendor.log"]);
+    site.workspace.write("site/.gitignore", "build/\n*.log\n");
+    for args in ["init --quiet", "add --force app.js build/kept.js old.log vendor.log"] {
+        let mut git = Command::new("git");
+        assert!(
+            git.env_remove("GIT_DIR")
+                .args(args.split(' '))
+                .current_dir(site.workspace.path("site"))
+                .status()
+                .unwrap()
+                .success()
+        );
+    }
+    let warnings = site.warnings("push site --exclude .git,old.log --exclude-from site/.gitignore");
+    assert!(
+        warnings[0].contains("that git tracks, but that a .gitignore rule leaves out: build/kept.js, vendor.log;"),
+        "{warnings:?}"
+    );
+}
+
+#[tokio::test]
+async fn refusal_under_json_is_a_problem_object() {
+    let site = Site::new(&["index.html"]);
+    site.workspace.run("push site");
+    for (args, status, kind) in [
+        ("push absent --json", 2, "bad-input"),
+        ("push site --json --no-such-flag", 2, "bad-input"),
+        ("rollout resume site --json", 2, "rejected"),
+        ("ls --json --retry-for 0 --url http://127.0.0.1:1", 1, "failed"),
+    ] {
+        let outcome = site.workspace.expect(status, args);
+        let problem: Problem = serde_json::from_str(&outcome.stdout).unwrap();
+        assert_eq!(problem.kind, format!("urn:grapevine:problem:{kind}"), "{outcome:?}");
+        assert_eq!(outcome.stderr, format!("grapevine: error: {}\n", problem.detail));
     }
 }
 

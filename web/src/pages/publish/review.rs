@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use dashboard::api::RestError;
-use dashboard::archive::{Remarks, is_private};
+use dashboard::archive::Remarks;
 use dashboard::format::counted;
 use dashboard::releases::{describe_policy, named};
 use dashboard::views;
@@ -13,6 +13,7 @@ use grapevine_control::wire::releases::DiffOut;
 use leptos::prelude::*;
 use shared::format::printable;
 use shared::ids::UserId;
+use shared::wire::directory::is_private;
 use shared::wire::labels::Labels;
 use shared::wire::names::EntryOut;
 use shared::wire::rest::FileOut;

@@ -1,9 +1,9 @@
 //! Finds uploads whose names already exist and applies the user's choice to them.
 
 use dashboard::api::RestError;
-use dashboard::archive::is_private;
 use dashboard::model::upload::UploadPhase;
 use leptos::prelude::*;
+use shared::wire::directory::is_private;
 use shared::wire::rest::FileOut;
 
 use super::{Job, Uploads, next_version};

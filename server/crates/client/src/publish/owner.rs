@@ -20,6 +20,8 @@ pub enum Access {
     Publish,
     /// Needs it to exist.
     Existing,
+    /// Deletes it. Repeating that must not delete the name without the owner too.
+    Delete,
     /// Reads or sets its policy, which may precede its first version.
     Policy,
 }
@@ -56,6 +58,8 @@ impl Session {
             Access::Publish if is_own => Err(PublishError::Refused(format!(
                 "{name} would be published as {literal}, not as {name}; omit the owner: --name {bare}"
             ))),
+            // Notifications and `ls --all` spell names like that.
+            Access::Existing | Access::Policy if is_own => Ok((owner, bare)),
             _ if is_admin => {
                 if !is_own {
                     warn(&format!("acting for the user {user}, who owns the name {bare}"));
@@ -66,7 +70,7 @@ impl Session {
                 warn(&format!("publishing {literal}; to update {name} instead, pass --user {user} --name {bare}"));
                 Ok((self, name))
             }
-            Access::Existing | Access::Policy => {
+            Access::Existing | Access::Delete | Access::Policy => {
                 let remedy = if is_own { "omit the owner".to_owned() } else { format!("pass --user {user}") };
                 Err(PublishError::Refused(format!("you have no file named {name}; {remedy} and use the name {bare}")))
             }
@@ -137,6 +141,10 @@ impl Session {
     async fn knows(&self, name: &QualifiedName, access: Access) -> Result<bool, ClientError> {
         let exists = self.retry().run(async || self.client.named(&name.name).await).await?.is_some();
         let is_deployed = async { self.retry().run(async || self.client.is_deployed(name).await).await };
-        if access == Access::Existing { Ok(exists) } else { addresses_owner(exists, is_deployed).await }
+        if matches!(access, Access::Existing | Access::Delete) {
+            Ok(exists)
+        } else {
+            addresses_owner(exists, is_deployed).await
+        }
     }
 }

@@ -33,7 +33,7 @@ use crate::publish::commit::Commit;
 use crate::publish::delta::Delta;
 use crate::publish::error::PublishError;
 use crate::publish::retry::Retry;
-use crate::publish::secrets::private_file_warning;
+use crate::publish::secrets::public_warnings;
 use crate::publish::{Session, warn};
 use crate::push_request::PushRequest;
 
@@ -136,8 +136,8 @@ impl Session {
         if let Some(readers) = &request.readers {
             return self.warn_without_readers(readers).await;
         }
-        let private_file = if spooled.is_none() { private_file_warning(&request.path, source) } else { None };
-        self.warn_if_public(name, file, keys, private_file).await;
+        let warnings = if spooled.is_none() { public_warnings(&request.path, source) } else { Vec::new() };
+        self.warn_if_public(name, file, keys, warnings).await;
     }
 
     async fn prepare(&self, request: PushRequest) -> Result<Prepared, PublishError> {

@@ -1,5 +1,6 @@
 //! Warns about secrets that reach, or have reached, more machines than they should.
 
+use std::ffi::OsStr;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
@@ -8,14 +9,27 @@ use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::names::Name;
 use grapevine_control::publish_rules::{KeySearch, no_readers_warning, private_key_warning};
 use grapevine_tree::pack::Source;
+use shared::format::printable;
+use shared::wire::directory::is_private;
 use shared::wire::labels::Labels;
 use shared::wire::rest::FileOut;
 
 use crate::publish::error::PublishError;
 use crate::publish::{Session, warn};
 
+/// Returns the warnings about a source that apply if every machine can read its name.
+pub(super) fn public_warnings(path: &Path, source: &Source) -> Vec<String> {
+    let file = path.file_name().and_then(OsStr::to_str).filter(|name| is_private(name)).map(str::to_owned);
+    let usual = source.private_entries().or(file).map(|entries| {
+        printable(&format!(
+            "entries that are usually private: {entries}; every machine can read this name, so pass --exclude or --readers"
+        ))
+    });
+    usual.into_iter().chain(private_file_warning(path, source)).collect()
+}
+
 /// Returns a warning if the source is a single file that only its owner can read.
-pub(super) fn private_file_warning(path: &Path, source: &Source) -> Option<String> {
+fn private_file_warning(path: &Path, source: &Source) -> Option<String> {
     let mode = path.metadata().ok()?.mode() & 0o777;
     (!source.is_directory() && mode & 0o044 == 0).then(|| {
         format!(
@@ -62,16 +76,16 @@ impl Session {
         name: &Name,
         file: Option<&FileOut>,
         keys: &KeySearch,
-        private_file: Option<String>,
+        warnings: Vec<String>,
     ) {
         let is_public = async || match file {
             Some(file) => matches!(self.client.readers(&file.id).await, Ok(None)),
             None => true,
         };
-        if !(keys.is_found() || private_file.is_some()) || !is_public().await {
+        if (!keys.is_found() && warnings.is_empty()) || !is_public().await {
             return;
         }
-        if let Some(warning) = private_file {
+        for warning in warnings {
             warn(&warning);
         }
         if keys.is_found() && matches!(self.client.has_cluster().await, Ok(true)) {

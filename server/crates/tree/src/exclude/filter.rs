@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use crate::error::TreeError;
 use crate::exclude::gitignore::RuleFile;
@@ -124,6 +125,26 @@ impl Filter {
         let files = files.filter(|(index, file)| !file.follows_git && !hits.0.contains(&Rule::File(*index)));
         unmatched.extend(files.map(|(_, file)| format!("--exclude-from {}", file.path.display())));
         unmatched
+    }
+
+    /// Returns the files that only a `.gitignore` has excluded although git tracks them, if git is there to ask.
+    pub(crate) fn tracked(&self, hits: &Hits) -> Vec<String> {
+        let is_git =
+            |rule: &Rule| matches!(rule, Rule::File(index) if self.files.get(*index).is_some_and(|it| it.follows_git));
+        if !hits.0.iter().any(is_git) {
+            return Vec::new();
+        }
+        let listed = Command::new("git").args(["ls-files", "-z"]).current_dir(&self.root).output();
+        let listed = listed.map(|output| output.stdout).unwrap_or_default();
+        let is_left_out = |path: &&Path| {
+            let mut hits = Hits::default();
+            for (height, part) in path.ancestors().enumerate().filter(|(_, part)| !part.as_os_str().is_empty()) {
+                self.excludes(part.as_os_str().as_bytes(), height > 0, &mut hits);
+            }
+            !hits.0.is_empty() && hits.0.iter().all(is_git) && self.root.join(path).symlink_metadata().is_ok()
+        };
+        let paths = listed.split(|byte| *byte == 0).map(|path| Path::new(OsStr::from_bytes(path)));
+        paths.filter(is_left_out).map(|path| path.display().to_string()).collect()
     }
 
     pub(crate) fn ineffective(&self) -> Vec<String> {

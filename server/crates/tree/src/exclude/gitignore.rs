@@ -38,8 +38,7 @@ impl RuleFile {
         let end = if text.contains('\n') { '\n' } else { '\r' };
         let mut ineffective = Vec::new();
         let mut builder = GitignoreBuilder::new(".");
-        for (number, line) in (1_u64..).zip(text.split(end)) {
-            let line = line.strip_suffix('\r').unwrap_or(line);
+        for (number, line) in (1_u64..).zip(text.strip_suffix('\r').unwrap_or(&text).split(end)) {
             let has_alternatives = line.split_once('{').is_some_and(|(_, rest)| rest.contains(','));
             if follows_git && !line.starts_with('#') && (has_alternatives || line.starts_with("./")) {
                 ineffective.push(line.to_owned());

@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path};
 
 use shared::format::printable;
-use shared::wire::directory::{Entry, Kind};
+use shared::wire::directory::{Entry, Kind, is_private};
 
 use crate::exclude::filter::{Filter, Hits};
 use crate::exclude::gitignore::{GITIGNORE, RuleFile};
@@ -20,6 +20,9 @@ pub(super) struct Warnings {
     pub(super) ambiguous: Examples,
     pub(super) ineffective: Examples,
     pub(super) strays: Examples,
+    pub(super) tracked: Examples,
+    /// Only a name without readers exposes these.
+    pub(super) secrets: Examples,
     ignored: Examples,
     outside_links: Examples,
     dead_links: Examples,
@@ -42,6 +45,9 @@ impl Warnings {
         let path = Path::new(OsStr::from_bytes(if entry.path.is_empty() { b"." } else { &entry.path }));
         if self.is_ignored_by_git(entry, root, filter) {
             self.ignored.add(|| path.display().to_string());
+        }
+        if str::from_utf8(entry.name()).is_ok_and(is_private) {
+            self.secrets.add(|| path.display().to_string());
         }
         let needed = match &entry.kind {
             Kind::Symlink { target } => {
@@ -102,6 +108,11 @@ impl Warnings {
                 "entries that git ignores because of another .gitignore",
                 "to omit them, pass --exclude, or --exclude-from for a file at or above the pushed directory",
             ),
+            (
+                &self.tracked,
+                "files that git tracks, but that a .gitignore rule leaves out",
+                "to publish them, add a rule such as !NAME",
+            ),
             (&self.ineffective, ".gitignore rules in which git reads braces and ./ literally", "rewrite them"),
             (
                 &self.strays,
@@ -122,14 +133,18 @@ impl Warnings {
             (&self.world_writable, "entries that every user of a machine can change", "run `chmod o-w` on them"),
         ];
         let line = |(examples, problem, remedy): (&Examples, &str, &str)| {
-            let others = if examples.others > 0 { format!(" and {} more", examples.others) } else { String::new() };
-            printable(&format!("{problem}: {}{others}; {remedy}", examples.first.join(", ")))
+            Some(printable(&format!("{problem}: {}; {remedy}", examples.list()?)))
         };
-        kinds.into_iter().filter(|(examples, ..)| !examples.first.is_empty()).map(line).collect()
+        kinds.into_iter().filter_map(line).collect()
     }
 }
 
 impl Examples {
+    pub(super) fn list(&self) -> Option<String> {
+        let others = if self.others > 0 { format!(" and {} more", self.others) } else { String::new() };
+        (!self.first.is_empty()).then(|| format!("{}{others}", self.first.join(", ")))
+    }
+
     fn add(&mut self, example: impl FnOnce() -> String) {
         if self.first.len() < MAX_EXAMPLES {
             self.first.push(example());
