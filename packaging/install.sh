@@ -19,6 +19,8 @@ OPENRC_SETTINGS=/etc/conf.d/grapevine-peer
 ROLES='server peer bridge'
 # How long to wait for another dpkg, and for the server to list the machine.
 PATIENCE_S=60
+# How long to retry a download while the server is busy with other machines.
+BUSY_S=900
 
 usage() {
     cat <<END
@@ -35,6 +37,7 @@ Usage: sh install.sh [OPTION]...
   --config-from OWNER/NAME
                           take deployments from this published directory; its publisher can run commands as the peer
   --unconfined            run the peer and its commands as root, without the sandbox
+  --confined              undo --unconfined
   --uninstall             remove the program, and keep the configuration and the data
 END
 }
@@ -64,6 +67,7 @@ parse_arguments() {
     MACHINE_NAME=
     CONFIG_FROM=
     UNCONFINED=false
+    CONFINED=false
     ACTION=install
     EXPORTS=false
     case $* in
@@ -91,7 +95,8 @@ parse_arguments() {
             --server) ACTION=server ;;
             --uninstall) ACTION=uninstall ;;
             --export) EXPORTS=true ;;
-            --unconfined) UNCONFINED=true ;;
+            --unconfined) UNCONFINED=true CONFINED=false ;;
+            --confined) CONFINED=true UNCONFINED=false ;;
             -h | --help) usage && exit ;;
             --label | --label=*) fail "labels come from the invitation; pass --label to 'grapevine cluster invite'" 2 ;;
             *) fail "unknown argument $1; see --help" 2 ;;
@@ -105,6 +110,22 @@ parse_arguments() {
     for variable in $(env | sed -n 's/^\(GRAPEVINE_[A-Z0-9_]*\)=.*/\1/p'); do unset "$variable"; done
 }
 
+# Prints the first invitation that is not commented out. One that reaches the end of its line may continue on the next.
+find_invitation() {
+    tr -cd '\t\n -~' | awk '
+        /^[ \t]*#/ { next }
+        !found && !match($0, /gv1\./) { next }
+        found && !/^[ \t>]*[_-]*[A-Za-z0-9][A-Za-z0-9_-]*(["\047]|[ \t]*([|\\]|$))/ { exit }
+        {
+            rest = found ? $0 : substr($0, RSTART + 4)
+            sub(/^[ \t>]*/, "", rest)
+            match(rest, /^[A-Za-z0-9_=-]*/)
+            found = (found ? found : "gv1.") substr(rest, 1, RLENGTH)
+            if (substr(rest, RLENGTH + 1) !~ /^[ \t\\]*$/) exit
+        }
+        END { print found }'
+}
+
 # Accepts the whole command that `cluster invite` prints, and a file with a byte order mark or CRLF.
 read_invitation() {
     case $INVITATION_FILE in
@@ -112,7 +133,7 @@ read_invitation() {
         -) INVITATION=$(tr -d '\000') ;;
         *) INVITATION=$({ tr -d '\000' <"$INVITATION_FILE"; } 2>/dev/null) || fail "failed to read $INVITATION_FILE" 2 ;;
     esac
-    INVITATION=$(say "$INVITATION" | sed -n 's/.*\(gv1\.[A-Za-z0-9_.=-]*\).*/\1/p' | head -n 1)
+    INVITATION=$(say "$INVITATION" | find_invitation)
     [ -n "$INVITATION" ] || fail "found no invitation; it begins with gv1. and comes from 'grapevine cluster invite'" 2
     [ "$ACTION" != server ] || fail "--server creates a new cluster, so it takes no invitation" 2
 }
@@ -138,19 +159,28 @@ inspect_machine() {
     INSTALLED=$PREFIX/bin/grapevine
 }
 
+use_tarball() {
+    FILE=grapevine-$VERSION-linux-$cpu.tar.gz
+    FORMAT=tarball
+    PREFIX=/usr/local
+    INSTALLED=$PREFIX/bin/grapevine
+}
+
+# dpkg runs a package's scripts from /var/lib, which hardened machines mount noexec.
+can_run_dpkg() { say '#!/bin/sh' >"$WORK/probe" && chmod +x "$WORK/probe" && "$WORK/probe" 2>/dev/null; }
+
 choose_file() {
     cpu=$(uname -m)
+    if [ $FORMAT = deb ] && ! can_run_dpkg; then
+        ! is_packaged || fail "dpkg cannot upgrade the package while /var is mounted noexec; remount it with exec first" 2
+        use_tarball
+    fi
     case $FORMAT-$cpu in
         deb-x86_64 | deb-aarch64) FILE=grapevine_${VERSION}_$(dpkg --print-architecture).deb ;;
         *) FILE=grapevine-$VERSION-linux-$cpu.tar.gz ;;
     esac
     # A 32-bit system on a 64-bit kernel cannot install the package, but runs the static binary.
-    if [ -z "$(checksum "$FILE")" ] && ! is_packaged; then
-        FILE=grapevine-$VERSION-linux-$cpu.tar.gz
-        FORMAT=tarball
-        PREFIX=/usr/local
-        INSTALLED=$PREFIX/bin/grapevine
-    fi
+    if [ -z "$(checksum "$FILE")" ] && ! is_packaged; then use_tarball; fi
     [ -n "$(checksum "$FILE")" ] || fail "Grapevine $VERSION has no build for the CPU $cpu" 2
 }
 
@@ -168,10 +198,21 @@ download() {
     fi
 }
 
+download_patiently() {
+    deadline=$(($(date +%s) + BUSY_S))
+    until download "$@" 2>"$WORK/download.log"; do
+        if ! grep -qE '(error:|ERROR|HTTP/1\.[01]) 503' "$WORK/download.log" || [ "$(date +%s)" -ge "$deadline" ]; then
+            cat "$WORK/download.log"
+            return 1
+        fi
+        sleep 2
+    done
+}
+
 copy_from_source() {
     case $FROM in
-        http://* | https://*) download "$FROM/$1" "$WORK/$1" ;;
-        *) cp -- "$FROM/$1" "$WORK/$1" ;;
+        http://* | https://*) download_patiently "$FROM/$1" "$WORK/$1" ;;
+        *) cp -- "$FROM/$1" "$WORK/$1" || { say "it is not in $FROM; pass --from, as in the line of 'grapevine cluster invite'" && false; } ;;
     esac
 }
 
@@ -183,13 +224,14 @@ verify() {
 unpack() {
     attempt "get $FILE" copy_from_source "$FILE"
     verify "$FILE"
-    mkdir "$WORK/root"
+    # Unlike /var and /tmp, the prefix must allow programs to run.
+    ROOT=$(mkdir -p $PREFIX && mktemp -d $PREFIX/grapevine-install.XXXXXX)
     if [ $FORMAT = deb ]; then
-        attempt "unpack $FILE" dpkg-deb --extract "$WORK/$FILE" "$WORK/root"
-        UNPACKED=$WORK/root/usr
+        attempt "unpack $FILE" dpkg-deb --extract "$WORK/$FILE" "$ROOT"
+        UNPACKED=$ROOT/usr
     else
-        attempt "unpack $FILE" tar -xzf "$WORK/$FILE" -C "$WORK/root"
-        UNPACKED=$WORK/root/${FILE%.tar.gz}
+        attempt "unpack $FILE" tar -xzf "$WORK/$FILE" -C "$ROOT"
+        UNPACKED=$ROOT/${FILE%.tar.gz}
     fi
     NEW=$UNPACKED/bin/grapevine
     attempt "run the new binary" "$NEW" --version
@@ -250,6 +292,19 @@ refuse_conflicts() {
     esac
 }
 
+# Joining would use up the invitation for a service that cannot start.
+refuse_busy_ports() {
+    [ -z "$WAS_ROLE$RUNNING" ] || return 0
+    for key in port peer-port ops-listen; do
+        port=$(setting $table $key | sed 's/.*://')
+        case $port in '' | *[!0-9]*) continue ;; esac
+        # The columns are the local address and port, the remote ones, and the state, which is 0A for a listener.
+        if grep -qsE "^ *[0-9]+: [0-9A-F]+:$(printf %04X "$port") [0-9A-F:]+ 0A " /proc/net/tcp /proc/net/tcp6; then
+            fail "port $port is in use; stop the program that listens there, or change $key under [$table] in $CONFIG" 2
+        fi
+    done
+}
+
 # Writes $WORK/config. An existing configuration changes only as the options ask.
 prepare_configuration() {
     if [ -e $CONFIG ]; then
@@ -273,6 +328,8 @@ prepare_configuration() {
     [ -z "$CONFIG_FROM" ] || configure peer config-from "$CONFIG_FROM"
     if $EXPORTS && [ -z "$(setting peer export)" ]; then configure peer export /srv/grapevine; fi
     attempt "check the configuration" administer config check
+    refuse_busy_ports
+    if $CONFINED && is_unconfined; then refuse_privileged_deployments; fi
 }
 
 # A server offers the files for every CPU that the source has.
@@ -289,6 +346,8 @@ collect_downloads() {
         fi
     done
     cat "$0" >"$WORK/downloads/install.sh"
+    (cd "$WORK/downloads" && sha256sum -- *) >"$WORK/SHA256SUMS"
+    mv "$WORK/SHA256SUMS" "$WORK/downloads"
     chmod 644 "$WORK/downloads"/*
 }
 
@@ -368,6 +427,9 @@ control() {
     esac
 }
 
+# Unlike is-running, this includes a service that systemd is about to start again.
+is_started() { control is-running "$1" || { [ $INIT = systemd ] && [ "$(control is-active "$1")" = activating ]; }; }
+
 is_complete() { cmp -s "$NEW" "$INSTALLED" && [ -e $CONFIG ] && [ ! -e $UNFINISHED ] && { [ $FORMAT = tarball ] || is_packaged; }; }
 
 install_program() {
@@ -408,6 +470,27 @@ unconfine() {
     fi
 }
 
+is_unconfined() { [ -e $DROP_IN ] || grep -qsx command_user=root:root $OPENRC_SETTINGS; }
+
+sets_owners() { grep -qsE '^ *"[ug]id": [0-9]' $DATA/deployments.json; }
+
+refuse_privileged_deployments() {
+    outside=$(sed -n 's/^ *"path": "\(.*\)",$/\1/p' $DATA/deployments.json 2>/dev/null | grep -vE "^(/srv/grapevine|$DATA)/" | head -n 1)
+    [ -z "$outside" ] || fail "a confined peer cannot deploy to $outside; first move it to /srv/grapevine, or remove it" 2
+    ! sets_owners || fail "a confined peer cannot set a deployment's owner or group; first remove those keys" 2
+}
+
+# Gives the peer's user what the peer has written as root. The data of other users stays theirs.
+confine() {
+    control stop peer >/dev/null 2>&1 || true
+    chown -R grapevine:grapevine $DATA
+    # BusyBox has no --from.
+    [ ! -e /srv/grapevine ] || sets_owners || chown -hR --from=root grapevine /srv/grapevine 2>/dev/null ||
+        find /srv/grapevine -user root -exec chown -h grapevine {} +
+    rm -f $DROP_IN
+    if [ $INIT = systemd ]; then systemctl daemon-reload; else sed -i '/^command_user=root:root$/d' $OPENRC_SETTINGS; fi
+}
+
 # After the program, because the old one may not know every setting.
 install_settings() {
     if [ -e "$WORK/downloads" ]; then
@@ -423,8 +506,10 @@ install_settings() {
         cat "$WORK/config" >$CONFIG
     fi
     if $UNCONFINED; then unconfine; fi
+    if $CONFINED && is_unconfined; then touch $UNFINISHED && confine; fi
     for role in $RUNNING; do
-        if [ -e $UNFINISHED ] && control restart "$role" >/dev/null 2>&1; then say "Restarted grapevine-$role."; fi
+        if [ ! -e $UNFINISHED ] && control is-running "$role"; then continue; fi
+        if control restart "$role" >/dev/null 2>&1; then say "Restarted grapevine-$role."; fi
         control is-running "$role" || fail "grapevine-$role failed to restart; see $(log_of "$role")"
     done
     rm -f $UNFINISHED
@@ -453,6 +538,9 @@ await() {
     fi
     deadline=$(($(date +%s) + PATIENCE_S))
     until (unset http_proxy all_proxy ALL_PROXY && download "http://$address/metrics" -) 2>/dev/null | grep -q "^$3 [1-9]"; do
+        if administer cluster status --json 2>/dev/null | grep -q '"revoked":true'; then
+            fail "this machine was revoked; stop grapevine-$1, run 'sudo grapevine cluster leave', and use a new invitation"
+        fi
         control is-running "$1" || fail "grapevine-$1 has stopped; see $(log_of "$1")"
         [ "$(date +%s)" -lt "$deadline" ] || fail "grapevine-$1 is installed and running, but not $4; see $(log_of "$1")"
         sleep 0.2 2>/dev/null || sleep 1
@@ -489,11 +577,7 @@ uninstall() {
         control disable "$role" >/dev/null 2>&1 || true
     done
     # The next installation must choose --unconfined again.
-    rm -f $DROP_IN
-    if grep -qsx command_user=root:root $OPENRC_SETTINGS; then
-        sed -i '/^command_user=root:root$/d' $OPENRC_SETTINGS
-        chown -R grapevine:grapevine $DATA
-    fi
+    if is_unconfined; then confine; fi
     if [ $FORMAT = deb ]; then
         attempt "remove the package" dpkg --remove grapevine
     else
@@ -505,7 +589,7 @@ uninstall() {
     fi
     say "Removed Grapevine. Kept $CONFIG, $DATA and the deployed and exported files."
     [ ! -e $DOWNLOADS ] || say "Kept the release files in $DOWNLOADS."
-    say "If this machine was a peer, run 'grapevine machines forget NAME' on the server, so that deliveries stop waiting for it."
+    say "If this machine was a peer, run 'sudo grapevine cluster retire NAME' on the server, so that deliveries stop waiting for it."
 }
 
 main() {
@@ -513,9 +597,9 @@ main() {
     read_invitation
     inspect_machine
     DISCARD=
-    # Hardened machines do not run programs from /tmp.
+    ROOT=
     WORK=$(mktemp -d /var/lib/grapevine-install.XXXXXX)
-    trap 'rm -rf "$WORK" $DISCARD' EXIT
+    trap 'rm -rf "$WORK" $ROOT $DISCARD' EXIT
     trap 'exit 1' HUP INT TERM
     if [ "$ACTION" = uninstall ]; then
         uninstall
@@ -525,7 +609,7 @@ main() {
     choose_file
     WAS_INSTALLED=false
     [ ! -e "$INSTALLED" ] || [ -e $UNFINISHED ] || WAS_INSTALLED=true
-    RUNNING=$(for role in $ROLES; do if control is-running "$role"; then say "$role"; fi; done)
+    RUNNING=$(for role in $ROLES; do if is_started "$role"; then say "$role"; fi; done)
     unpack
     prepare_configuration
     collect_downloads

@@ -8,6 +8,7 @@ FLEET_TESTS=(
     wrong_health_command_aborts_at_one_machine
     new_machine_serves_the_application
     unconfined_peer_survives_an_upgrade_and_reloads
+    confined_peer_keeps_deploying
     openrc_peer_is_unconfined_and_reloads
 )
 
@@ -105,6 +106,19 @@ unconfined_peer_survives_an_upgrade_and_reloads() {
     on shop3 sed -i /helth/d "$CONFIG"
     as_admin shop3 "sudo sh install.sh --uninstall && sudo sh install.sh --from http://10.0.0.31:8000/install"
     prints grapevine property shop3 peer User
+}
+
+confined_peer_keeps_deploying() {
+    local confine="sudo sh install.sh --from http://10.0.0.31:8000/install --confined"
+    refuses shop1 "cannot deploy to /srv/shop/" "$confine"
+    printf '[[peer.deploy]]\nname = "ops/notes"\npath = "/srv/grapevine/notes"\n' | append store "$CONFIG"
+    on store systemctl reload grapevine-peer
+    as_admin control "mkdir notes && echo one >notes/page && grapevine push ./notes"
+    eventually prints root on store stat -c %U /srv/grapevine/notes/page
+    as_admin store "$confine"
+    prints grapevine property store peer User
+    as_admin control "echo two >notes/page && grapevine push ./notes"
+    eventually prints two on store cat /srv/grapevine/notes/page
 }
 
 openrc_peer_is_unconfined_and_reloads() {

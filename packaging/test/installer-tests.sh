@@ -10,6 +10,9 @@ INSTALLER_TESTS=(
     repeated_line_changes_only_what_it_is_asked_to
     installer_upgrades_a_live_deployment_of_the_last_release
     installer_runs_a_peer_under_openrc
+    hardened_machine_joins_with_a_wrapped_invitation
+    retired_machine_is_told_at_once
+    ci_job_checks_its_download
     uninstall_keeps_the_data
     installed_server_switches_to_https
 )
@@ -79,6 +82,9 @@ failed_installation_leaves_nothing() {
     refuses fresh2 "pass --invitation-file" "sudo sh install.sh --from http://10.0.0.21:8000/install"
     refuses fresh2 "failed to join the cluster" "${line/$(invitation_in "$line")/$(invitation_in "$(install_line_to 10.0.0.21:1)")}"
     refuses fresh2 "expired" "$expired"
+    on fresh2 systemd-run --unit squatter --socket-property ListenStream=9001 sleep 1000
+    refuses fresh2 "port 9001 is in use" "$line"
+    on fresh2 systemctl stop squatter.socket
     prints "" on fresh2 find /etc /usr/bin /usr/local /var/lib /srv -maxdepth 3 -name 'grapevine*'
     exits_with 1 on fresh2 id grapevine
 
@@ -102,6 +108,7 @@ failed_upgrade_keeps_the_binary() {
     local before
     before=$(property fresh2 peer InvocationID)
     refuses fresh2 "wrong checksum" "sudo sh install.sh"
+    refuses fresh2 "pass --from" "rm grapevine_*.deb && sudo sh install.sh"
     on fresh2 grapevine --version
     prints "$before" property fresh2 peer InvocationID
 }
@@ -189,6 +196,42 @@ installer_runs_a_peer_under_openrc() {
     prints "" on fresh4 find /usr/local /etc/init.d /etc/runlevels -name '*grapevine*'
     on fresh4 test -e /var/lib/grapevine/identity.key
     eventually as_admin main "grapevine machines forget fresh4"
+}
+
+hardened_machine_joins_with_a_wrapped_invitation() {
+    local line
+    boot_bare fresh5 10.0.0.26
+    on fresh5 sh -c 'mount --bind /var /var && mount -o remount,bind,noexec /var'
+    FLEET_LINE=$(install_line --uses 3)
+    line="sudo sh install.sh --from http://10.0.0.21:8000/install"
+    { echo "# $(install_line_to 10.0.0.21:1)" && invitation_in "$FLEET_LINE" | fold -w 40; } | append fresh5 /root/invitation
+    as_admin fresh5 "curl -fsSO http://10.0.0.21:8000/install/install.sh && $line --invitation-file /root/invitation"
+    is_online fresh5
+    prints "" on fresh5 find /usr /usr/local -maxdepth 1 -name 'grapevine-install*'
+
+    on fresh5 systemctl kill --signal KILL grapevine-peer
+    eventually prints auto-restart property fresh5 peer SubState
+    as_admin fresh5 "$line" | grep Restarted
+    is_online fresh5
+}
+
+retired_machine_is_told_at_once() {
+    local start
+    on fresh5 systemctl stop grapevine-peer
+    as_admin main "sudo grapevine cluster retire fresh5"
+    eventually as_admin main "! grapevine machines | grep fresh5"
+    start=$SECONDS
+    refuses fresh5 "was revoked" "$FLEET_LINE"
+    [ $((SECONDS - start)) -lt 30 ]
+    as_admin fresh5 "sudo systemctl stop grapevine-peer && sudo /usr/local/bin/grapevine cluster leave && $FLEET_LINE"
+    as_admin fresh5 "sudo sh install.sh --uninstall" | grep "cluster retire"
+    as_admin main "sudo grapevine cluster retire fresh5"
+}
+
+ci_job_checks_its_download() {
+    local step
+    step=$(example FLEET.md "Push from GitHub Actions" 1 | sed -n '/run: |/,/working-directory/ s/^          //p')
+    as_admin fresh1 "mkdir job && cd job && GRAPEVINE_URL=http://10.0.0.21:8000 bash -ec '$step' && bin/grapevine --version"
 }
 
 uninstall_keeps_the_data() {
