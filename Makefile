@@ -1,5 +1,5 @@
 # Entry points; the logic is in scripts/.
-.PHONY: help setup build run install uninstall package dist dev lint check test test-dashboard test-package compat fuzz soak bench bench-fleet bench-zones bench-rollouts bench-shared bench-report fix clean
+.PHONY: help setup build run install uninstall package dist dev lint check test test-dashboard test-package test-rabbitmq4 compat fuzz soak bench bench-fleet bench-joins bench-zones bench-rollouts bench-shared bench-report fix clean
 
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 RELEASE := $(TARGET)/release/grapevine
@@ -55,6 +55,9 @@ test-dashboard: ## build the optimised dashboard, and test its size and loading
 test-package: ## test the installer, the static binaries and the packages, and the container image's contents (needs root and Debian; takes BINARY too)
 	@scripts/test-package.sh $(if $(BINARY),--binary "$(BINARY)")
 
+test-rabbitmq4: ## run the tests that need a broker against RabbitMQ 4 (needs micromamba)
+	@scripts/test-rabbitmq4.sh
+
 compat: ## run releases 0.1.0 to 0.4.0 with this checkout in mixed overlays
 	@scripts/compat.sh
 
@@ -77,6 +80,9 @@ bench: ## benchmark the codec, merging, reconciliation and the simulator
 
 bench-fleet: build ## compare delivery to many machines with other tools (needs root): make bench-fleet ROWS="baseline update" REPEAT=3
 	@scripts/bench-fleet.sh --repeat $(or $(REPEAT),1) $(ROWS)
+
+bench-joins: build ## measure 300 machines that join at once, and peers with 25 and 250 deployments
+	@python3 bench/fleet/scale.py "$(RELEASE)"
 
 bench-zones: ## simulate the delivery of 1 GiB to 1,000 machines in five zones
 	@cargo test --release -p shared --test it thousand_machines_in_five_zones -- --ignored --nocapture

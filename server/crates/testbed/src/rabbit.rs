@@ -25,9 +25,8 @@ use crate::process_group::ProcessGroup;
 use crate::test_run;
 use crate::wait::START_LIMIT;
 
-/// Not `/usr/sbin/rabbitmq-server`, which changes the user and drops the environment.
-const SERVER: &str = "/usr/lib/rabbitmq/bin/rabbitmq-server";
-const CTL: &str = "/usr/lib/rabbitmq/bin/rabbitmqctl";
+/// Names a conda environment whose RabbitMQ to use instead of Debian's. Its `bin` must be in `PATH`, for Erlang.
+const PREFIX_VARIABLE: &str = "TEST_RABBITMQ_PREFIX";
 /// Erlang's schedulers otherwise spin while they are idle, which takes CPU time from other tests.
 const SINGLE_SCHEDULER: &str = "+S 1:1 +SDcpu 1:1 +sbwt none +sbwtdcpu none +sbwtdio none";
 
@@ -164,7 +163,7 @@ impl Rabbit {
 
     /// Runs `rabbitmqctl`, which takes seconds.
     pub async fn ctl(&self, args: &[&str]) {
-        let mut command = tokio::process::Command::new(CTL);
+        let mut command = tokio::process::Command::new(program("rabbitmqctl"));
         command.args(["-q"]).args(args).envs(environment(&self.dir, self.ports));
         let done = command.output().await.unwrap();
         assert!(done.status.success(), "{args:?}: {done:?}");
@@ -180,7 +179,7 @@ impl Rabbit {
         self.kill().await;
         let log = self.dir.join("rabbit.log");
         let environment = environment(&self.dir, self.ports);
-        let spawned = spawn_blocking(move || ProcessGroup::spawn(&[SERVER], &log, &environment));
+        let spawned = spawn_blocking(move || ProcessGroup::spawn(&[&program("rabbitmq-server")], &log, &environment));
         self.node = Some(spawned.await.unwrap());
     }
 
@@ -294,6 +293,12 @@ impl Deref for SharedRabbit {
     fn deref(&self) -> &Rabbit {
         &self.rabbit
     }
+}
+
+/// Avoids `/usr/sbin`, whose wrappers change the user and drop the environment.
+fn program(name: &str) -> String {
+    let conda = |prefix| format!("{prefix}/lib/rabbitmq/sbin/{name}");
+    std::env::var(PREFIX_VARIABLE).map_or_else(|_unset| format!("/usr/lib/rabbitmq/bin/{name}"), conda)
 }
 
 fn environment(dir: &Path, [port, distribution, names]: [u16; 3]) -> Vec<(&'static str, String)> {
