@@ -52,17 +52,15 @@ fn link(path: &str) -> String {
     format!("[`{}`](#{})", path.trim_start_matches("grapevine "), path.replace(' ', "-"))
 }
 
-fn command_table(heading: &str, path: &str, commands: &[&Command]) -> String {
-    let row = |child: &&Command| {
-        format!("| {} | {} |", link(&format!("{path} {}", child.get_name())), sentence(child.get_about()))
-    };
-    table(&[heading, "Description"], &commands.iter().map(row).collect::<Vec<_>>())
+fn command_list(heading: &str, path: &str, commands: &[&Command]) -> String {
+    let links: Vec<_> = commands.iter().map(|child| link(&format!("{path} {}", child.get_name()))).collect();
+    format!("{heading}: {}.", links.join(", "))
 }
 
-/// The command under which each flag's row first appeared.
+/// The command under which each argument's row first appeared.
 type Described = BTreeMap<String, String>;
 
-/// Appends one table per help heading. A flag that an earlier command shares is a link to that command.
+/// Appends one table per help heading. An argument that an earlier command shares is a link to that command.
 fn render_arguments(command: &Command, path: &str, described: &mut Described, blocks: &mut Vec<String>) {
     let mut tables: Vec<(Option<&str>, Vec<String>)> = Vec::new();
     let mut shared: BTreeMap<String, Vec<String>> = BTreeMap::new();
@@ -74,10 +72,9 @@ fn render_arguments(command: &Command, path: &str, described: &mut Described, bl
         }
         let row = argument_row(arg);
         let first = described.entry(row.clone()).or_insert_with(|| path.to_owned());
-        if let Some(name) = arg.get_long()
-            && first != path
-        {
-            shared.entry(first.clone()).or_default().push(format!("`--{name}`"));
+        if first != path {
+            let name = arg.get_long().map_or_else(|| arg.to_string(), |name| format!("--{name}"));
+            shared.entry(first.clone()).or_default().push(code(&name));
         } else if let Some((_, rows)) = tables.iter_mut().find(|(known, _)| *known == heading) {
             rows.push(row);
         } else {
@@ -104,10 +101,9 @@ fn render(command: &Command, path: &str, described: &mut Described, blocks: &mut
     let children: Vec<_> =
         command.get_subcommands().filter(|child| !child.is_hide_set() && child.get_name() != "help").collect();
     if depth == 0 {
-        blocks.extend(help::groups(command).iter().map(|(heading, group)| command_table(heading, path, group)));
+        blocks.extend(help::groups(command).iter().map(|(heading, group)| command_list(heading, path, group)));
     } else if !children.is_empty() {
-        let links: Vec<_> = children.iter().map(|child| link(&format!("{path} {}", child.get_name()))).collect();
-        blocks.push(format!("Commands: {}.", links.join(", ")));
+        blocks.push(command_list("Commands", path, &children));
     }
     render_arguments(command, path, described, blocks);
 

@@ -5,7 +5,7 @@ use std::fs;
 use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::nginx::Nginx;
 use grapevine_testbed::ports::free_ports;
-use grapevine_testbed::process::write_script;
+use grapevine_testbed::process::{Process, write_script};
 
 use crate::manual::{Machine, examples, replace_ports, root};
 
@@ -51,6 +51,21 @@ async fn rollout_examples_promote_abort_and_bypass() {
     assert_eq!(machine.run(&hold), "web-3: held: debugging a leak\nweb-3: not held; it catches up in its turn\n");
 }
 
+/// Starts Prometheus with the samples of the last minutes, at its default scrape interval. The errors began with the latest.
+fn start_prometheus(machine: &Machine, port: u16, errors_per_second: Option<u64>) -> Process {
+    let now = grapevine_base::clock::now_ms() / 1000;
+    let host = grapevine_net::pki::host_name();
+    let sample = |minutes: u64| {
+        let count = if minutes == 0 { 60 * errors_per_second? } else { errors_per_second.map(|_| 0)? };
+        Some(format!("http_errors_total{{host=\"{host}\"}} {count} {}\n", now - 60 * minutes))
+    };
+    let samples: String = (0..5).rev().filter_map(sample).collect();
+    fs::write(machine.path("samples"), format!("{samples}up 1 {now}\n# EOF\n")).unwrap();
+    machine.run("rm -rf tsdb && touch prometheus.yml && promtool tsdb create-blocks-from openmetrics samples tsdb");
+    let flags = format!("--config.file=prometheus.yml --storage.tsdb.path=tsdb --web.listen-address=127.0.0.1:{port}");
+    machine.start(&format!("prometheus {flags}"), "Server is ready")
+}
+
 /// Uses nginx as the service and its proxy, and a real Prometheus.
 #[tokio::test(flavor = "multi_thread")]
 async fn recipes_drain_approve_query_explain_and_migrate() {
@@ -64,8 +79,8 @@ async fn recipes_drain_approve_query_explain_and_migrate() {
     let location = replace_ports(location, &ports).replace("/srv/site/", &dir);
     let service = format!("server {{ listen 127.0.0.1:{app}; if (-f {dir}sick) {{ return 500; }} return 200; }}");
     let _nginx = Nginx::start(&format!("{service} server {{ listen 127.0.0.1:{front}; {location} }}"), front).await;
-    fs::write(machine.path("prometheus.yml"), "").unwrap();
-    let _prometheus = machine.start(&format!("prometheus --config.file=prometheus.yml --storage.tsdb.path=tsdb --web.listen-address=127.0.0.1:{prometheus}"), "Server is ready");
+    let with_errors = |per_second| start_prometheus(&machine, prometheus, per_second);
+    let metrics = with_errors(Some(0));
     write_script(machine.path("target/debug/journalctl"), "#!/bin/sh\necho cannot open the database\n");
     write_script(machine.path("migrate"), "#!/bin/sh\necho migrated >site/page\n");
     let _server = machine.serve(api, local);
@@ -92,9 +107,12 @@ async fn recipes_drain_approve_query_explain_and_migrate() {
     drop(peer);
 
     let failure = |text: &str| format!("until (grapevine status web/site || true) | grep '{text}'; do sleep 0.1; done");
-    let peer = start_peer(&query.replace("query=rate", "query=vector(1) or rate"));
-    machine.run(&failure("unhealthy"));
-    drop(peer);
+    drop(metrics);
+    for errors in [Some(100), None] {
+        let _metrics = with_errors(errors);
+        let peer = start_peer(&query);
+        peer.wait_for_log("is unhealthy");
+    }
     machine.run("touch sick");
     let _peer = start_peer(&logs);
     machine.run(&failure("cannot open the database"));
