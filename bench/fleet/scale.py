@@ -104,8 +104,8 @@ def deployments(count: int) -> None:
     with cluster() as (_, port, invitation):
         client = ["--url", f"http://127.0.0.1:{port}", "--user", "ci"]
         Path("fleet").mkdir()
-        tables = [f'[[peer.deploy]]\nname = "ci/{n}"\npath = "{Path.cwd()}/{n}"\nhealth = "true"\n' for n in range(count)]
-        Path("fleet/all.toml").write_text("".join(tables))
+        table = '[[peer.deploy]]\nname = "ci/{0}"\npath = "{1}/{0}"\nhealth = "true"\n'
+        Path("fleet/all.toml").write_text("".join(table.format(number, Path.cwd()) for number in range(count)))
         run("push", "fleet", *client)
         for number in range(count):
             Path("page").write_text(str(number))
@@ -116,7 +116,8 @@ def deployments(count: int) -> None:
             while not all(Path(str(number)).exists() for number in range(count)):
                 time.sleep(0.05)
             run("status", "--wait", "5m", *client)
-            print(f"{count} deployments: live in {time.monotonic() - began:.1f} s, {cpu_s(peer):.2f} s of the peer's CPU")
+            elapsed_s = time.monotonic() - began
+            print(f"{count} deployments: live in {elapsed_s:.1f} s, {cpu_s(peer):.2f} s of the peer's CPU")
 
 
 if __name__ == "__main__":
