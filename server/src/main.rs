@@ -1,12 +1,10 @@
 //! The `grapevine` binary: loads the configuration, runs a command and maps its result to an exit status.
 
-use std::error::Error;
 use std::io::Write;
 use std::process::ExitCode;
 
 use grapevine_base::error_chain::explain;
 use grapevine_base::secret;
-use grapevine_client::error::ClientError;
 use grapevine_client::wait::verdict::Verdict;
 use server::commands::BadInput;
 use server::commands::once::OnceError;
@@ -75,12 +73,7 @@ fn fail(error: &anyhow::Error, code: u8, is_json: bool) -> ExitCode {
     // Standard error may already be closed.
     drop(writeln!(std::io::stderr(), "grapevine: error: {message}"));
     if is_json {
-        let cause: &dyn Error = match (error.downcast_ref(), error.downcast_ref::<ClientError>()) {
-            (Some(BadInput::Publish(cause)), _) => cause,
-            (_, Some(cause)) => cause,
-            _ => error.as_ref(),
-        };
-        output::print_problem(cause, message, code == BAD_INPUT);
+        output::print_problem(error, message, code == BAD_INPUT);
     }
     ExitCode::from(code)
 }

@@ -1,6 +1,5 @@
 //! Standard output for commands. A closed pipe (as with `| head`) ends the command silently with status 0.
 
-use std::error::Error;
 use std::io::{self, Stdout, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -8,6 +7,8 @@ use axum::http::StatusCode;
 use grapevine_client::error::ClientError;
 use grapevine_client::publish::error::PublishError;
 use shared::wire::rest::Problem;
+
+use crate::commands::BadInput;
 
 static HAS_PRINTED: AtomicBool = AtomicBool::new(false);
 
@@ -46,16 +47,19 @@ pub fn is_stdout_closed(error: &anyhow::Error) -> bool {
     inner.any(|inner| inner.downcast_ref::<StdoutClosed>().is_some())
 }
 
-/// Prints the JSON of a command that has failed, unless it has printed its result. `cause` may be the server's refusal.
+/// Prints the JSON of a command that has failed, unless it has printed its result.
 #[doc(hidden)] // internal
-pub fn print_problem(cause: &(dyn Error + 'static), detail: String, is_bad_input: bool) {
-    let refusal = match cause.downcast_ref() {
-        Some(PublishError::Client(error)) => Some(error),
-        _ => cause.downcast_ref(),
+pub fn print_problem(error: &anyhow::Error, detail: String, is_bad_input: bool) {
+    let refusal = match (error.downcast_ref(), error.downcast_ref()) {
+        (Some(BadInput::Publish(PublishError::Client(cause))), _) | (_, Some(PublishError::Client(cause))) => {
+            Some(cause)
+        }
+        _ => error.downcast_ref(),
     };
     let (status, kind) = match refusal {
         Some(ClientError::Rejected { status, kind, .. }) => (*status, kind.as_deref().unwrap_or("rejected")),
         Some(ClientError::Unauthenticated(_)) => (StatusCode::UNAUTHORIZED, "unauthenticated"),
+        Some(cause) if cause.is_transient() => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
         _ if is_bad_input => (StatusCode::BAD_REQUEST, "bad-input"),
         _ => (StatusCode::INTERNAL_SERVER_ERROR, "failed"),
     };

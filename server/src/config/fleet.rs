@@ -89,7 +89,9 @@ fn list(dir: &Path) -> Result<Vec<PathBuf>, String> {
         // Pushing the wrong directory must not remove every deployment.
         return Err("the directory has no *.toml file at its top; to deploy nothing, keep an empty one".to_owned());
     }
-    if paths.iter().filter_map(|path| path.metadata().ok()).map(|found| found.len()).sum::<u64>() > MAX_TOTAL_BYTES {
+    if paths.iter().filter_map(|path| path.metadata().ok()).map(|found| found.len().min(MAX_FILE_BYTES)).sum::<u64>()
+        > MAX_TOTAL_BYTES
+    {
         return Err("the *.toml files must have at most 4 MiB together".to_owned());
     }
     Ok(paths)
@@ -106,7 +108,7 @@ pub(crate) fn find_misplaced(dir: &Path) -> Option<String> {
         }
         let is_inactive =
             path.extension().is_some_and(|it| INACTIVE.iter().any(|known| it.eq_ignore_ascii_case(known)));
-        if found.is_file() && found.len() <= MAX_FILE_BYTES && !is_inactive && has_deployments(&path) {
+        if found.is_file() && found.len() <= MAX_TOTAL_BYTES && !is_inactive && has_deployments(&path) {
             let name = path.strip_prefix(dir).unwrap_or(&path);
             let problem = if is_toml(name) { "is in a subdirectory" } else { "is not a *.toml file" };
             let remedy = "make it a *.toml file at the top, or add .disabled to its name";

@@ -123,6 +123,8 @@ impl Announcer {
         let news = News { event: NotifyEvent::Test, version: Version(0), machines: Vec::new(), reason: None };
         let message = self.describe(news, Vec::new(), None);
         let results = join_all(self.senders.iter().map(|sender| sender.receiver.post(&message))).await;
+        // A message that was refused may get through now.
+        self.stored.send_replace(());
         (!results.is_empty()).then(|| results.into_iter().filter_map(|it| Some(it.err()?.reason)).collect())
     }
 

@@ -21,6 +21,9 @@ pub(crate) fn describe(state: &AppState, rollout: &Rollout) -> StagesOut {
         trials.map(|(_, trial)| trial.name.clone()).collect()
     };
     let awaited = state.swarm.fleet().awaited(&rollout.candidate.update.file).into_values().min();
+    let is_misconfigured =
+        |id| states.get(id) == Some(&ReleaseState::Downloading) && state.swarm.fleet().is_misconfigured(id);
+    let misconfigured = rollout.trials.iter().find(|(id, _)| is_misconfigured(*id)).map(|(_, it)| it.name.clone());
     let (state, reason) = rollout.summary();
     let update = &rollout.candidate.update;
     StagesOut {
@@ -38,6 +41,7 @@ pub(crate) fn describe(state: &AppState, rollout: &Rollout) -> StagesOut {
         trying: names(ReleaseState::Trying),
         preparing: names(ReleaseState::Downloading),
         awaited,
+        misconfigured,
         reverting,
         reverting_to: reverting_to.into_iter().map(|version| version.0).collect(),
         settled: halted.is_some() || !(rollout.is_active() || is_reverting),

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::io::{self, Write};
 
 use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
-use grapevine_control::wire::deploy_report::waiting_for;
+use grapevine_control::wire::deploy_report::{MISCONFIGURED, waiting_for};
 use grapevine_control::wire::policy::{Policy, Stage};
 use grapevine_control::wire::rollout::{StagesOut, StagesState};
 use shared::format::{counted, listed, printable};
@@ -91,6 +91,7 @@ pub fn progress(name: &str, stages: &StagesOut) -> String {
     let trying = match (stages.trying.as_slice(), stages.preparing.as_slice()) {
         ([], []) => String::new(),
         ([], _) if let Some(name) = &stages.awaited => format!("; {}", waiting_for(name)),
+        ([], _) if let Some(machine) = &stages.misconfigured => format!("; {machine} {MISCONFIGURED}"),
         ([], preparing) => format!("; downloading to {}", listed(preparing)),
         (trying, _) => format!("; trying {}", listed(trying)),
     };

@@ -6,7 +6,7 @@ use grapevine_base::clock;
 use grapevine_control::notify::{Finding, Service};
 use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::delivery::{DeliveryMachine, SkipCause};
-use grapevine_control::wire::deploy_report::{Activity, DeploymentReport, Health, waiting_for};
+use grapevine_control::wire::deploy_report::{Activity, DeploymentReport, Health, MISCONFIGURED, waiting_for};
 use grapevine_control::wire::release_status::ReleaseState;
 use grapevine_control::wire::rollout::Rollout;
 use grapevine_control::wire::service::Presence;
@@ -248,6 +248,9 @@ impl Delivery<'_> {
                 if let Some(name) = self.key.and_then(|key| machine.records.get(&key)?.awaited.as_ref()) =>
             {
                 waiting_for(name)
+            }
+            RolloutState::Fetching if holds && deploys && machine.has_condition(ConditionCode::ConfigInvalid) => {
+                MISCONFIGURED.to_owned()
             }
             RolloutState::Pending | RolloutState::Fetching if assessment.facts.is_waiting() => {
                 self.halt.clone().unwrap_or_else(|| "waiting for its turn".to_owned())

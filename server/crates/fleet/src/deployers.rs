@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grapevine_base::names::QualifiedName;
+use grapevine_control::wire::condition_code::ConditionCode;
 use shared::format::printable;
 use shared::ids::{FileId, PeerId};
 
@@ -16,6 +17,12 @@ impl Fleet {
         let roster = self.0.roster.lock();
         let deployers = roster.machines().iter().filter(|(_, machine)| machine.info.deployments.contains(&key));
         deployers.map(|(id, _)| *id).collect()
+    }
+
+    /// Returns whether a machine's deployments may be waiting for what their configuration names.
+    #[doc(hidden)] // internal
+    pub fn is_misconfigured(&self, id: &PeerId) -> bool {
+        self.0.roster.lock().machines().get(id).is_some_and(|it| it.has_condition(ConditionCode::ConfigInvalid))
     }
 
     /// Returns the machines whose next release of `file` waits for another name, each with that name.

@@ -65,6 +65,7 @@ pub(super) fn column(labels: &Labels) -> String {
 pub(super) fn retire(Revoke { machine, directory }: &Revoke) -> anyhow::Result<()> {
     let dir = &directory.data_dir;
     print_revocation(&admin::retire(dir, find(dir, machine)?).map_err(BadInput::from)?)?;
+    writeln!(Output::default(), "Deliveries no longer wait for it, and its invitation stays valid.")?;
     note_if_stopped(dir)
 }
 

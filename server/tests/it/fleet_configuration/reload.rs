@@ -142,12 +142,14 @@ async fn deployment_waits_for_a_program_or_group_that_is_late_at_boot() {
     web.stop();
     fs::rename(workspace.path("mount"), workspace.path("unmounted")).unwrap();
     web.restart();
-    for reason in ["alice/shop: group: \"ldap-shop\" does not exist", "program not found; its service waits"] {
+    for reason in ["alice/shop: group: \"ldap-shop\" does not exist", "program not found; the deployment waits"] {
         operator.wait_for_output("machines", reason).await;
     }
     operator.push("docs", "two", " --wait 1m", 0);
+    workspace.run("policy blog --soak 0");
     for app in ["blog", "shop"] {
         operator.push(app, "two", " --wait 300ms", 3);
+        operator.wait_for_output(&format!("status {app}"), "reports deployment_config_invalid").await;
     }
     fs::rename(workspace.path("unmounted"), workspace.path("mount")).unwrap();
     for app in ["blog", "shop"] {

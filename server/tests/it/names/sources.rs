@@ -102,7 +102,8 @@ async fn refusal_under_json_is_a_problem_object() {
         ("push absent --json", 2, "bad-input"),
         ("push site --json --no-such-flag", 2, "bad-input"),
         ("rollout resume site --json", 2, "rejected"),
-        ("ls --json --retry-for 0 --url http://127.0.0.1:1", 1, "failed"),
+        ("ls --json --retry-for 0 --url http://127.0.0.1:1", 1, "unavailable"),
+        ("machines hold web-1 --json --url http://127.0.0.1:1", 1, "unavailable"),
     ] {
         let outcome = site.workspace.expect(status, args);
         let problem: Problem = serde_json::from_str(&outcome.stdout).unwrap();

@@ -22,7 +22,9 @@ impl News {
         machines.sort_unstable();
         let machine_count = machines.len();
         let place = listed(&machines, "machine");
-        let name = listed(&names, "name");
+        let (named, others) = names.split_at(names.len().min(MAX_NAMED_IN_TEXT));
+        let others = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+        let name = named.join(", ") + others.as_str();
         let by = publisher.as_ref().map(|user| format!(" by {user}")).unwrap_or_default();
         let sentence = match event {
             NotifyEvent::Promoted => format!("{name} v{version}{by} was promoted"),
@@ -37,8 +39,9 @@ impl News {
         };
         let cause = reason.as_deref().and_then(|reason| reason.lines().next());
         let cause = cause.map(|line| format!(": {}", truncated(line, MAX_TEXT_REASON_BYTES))).unwrap_or_default();
-        let service =
-            if services.is_empty() { String::new() } else { format!("Service {}: ", listed(&services, "service")) };
+        // Not all of several names need belong to a service.
+        let has_service = !services.is_empty() && names.len() == 1;
+        let service = if has_service { format!("Service {}: ", listed(&services, "service")) } else { String::new() };
         let line = printable(&format!("{service}{sentence}{cause}"));
         let text = format!("{} {url}", line.split(' ').map(inert).collect::<Vec<_>>().join(" "));
         machines.truncate(MAX_LISTED);

@@ -52,6 +52,9 @@ pub fn waiting_for(names: &str) -> String {
     format!("waiting until the latest push of {names} is live")
 }
 
+/// Why a machine with [`super::condition_code::ConditionCode::ConfigInvalid`] may not be deploying.
+pub const MISCONFIGURED: &str = "reports deployment_config_invalid, as for a missing program; see `grapevine machines`";
+
 impl Definition {
     pub fn new(name: &str, path: &str, defined_in: &str) -> Self {
         let [name, path, defined_in] =

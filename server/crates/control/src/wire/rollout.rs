@@ -143,6 +143,9 @@ pub struct StagesOut {
     /// A name in `after` for which one of those machines waits.
     #[serde(default)]
     pub awaited: Option<String>,
+    /// One of those machines that reports `deployment_config_invalid`.
+    #[serde(default)]
+    pub misconfigured: Option<String>,
     /// After an abort, names of the machines that have not reported leaving the candidate.
     pub reverting: Vec<String>,
     /// The versions that those machines return to, oldest first. One that has rejected the base returns to an earlier one.

@@ -139,7 +139,7 @@ impl Deployer {
                 report.fit = Fit::Unknown;
                 report.outcome = None;
             }
-            let lack = target.lacks().map(|reason| format!("{reason}; its service waits for that"));
+            let lack = target.lacks().map(|reason| format!("{reason}; the deployment waits for that"));
             members.push((index, target, slot.report.as_ref().map_or(0, |report| report.pushes)));
             statuses.set_problem(index, ConditionCode::SharedPath, None);
             statuses.set_problem(index, ConditionCode::ConfigInvalid, lack);

@@ -146,7 +146,9 @@ impl Target {
 
     /// Returns whether a change of one can disturb the program behind the other.
     pub(super) fn shares_turn_with(&self, other: &Self) -> bool {
-        let is_equal = |own: &Option<Program>, other: &Option<Program>| own.is_some() && own == other;
+        // A table that waits must not keep the others from applying.
+        let can_run = self.lacks().is_none() && other.lacks().is_none();
+        let is_equal = |own: &Option<Program>, other: &Option<Program>| can_run && own.is_some() && own == other;
         self.is_declared_with(other)
             || self.is_twin_of(other)
             || is_equal(&self.deployment.reload, &other.deployment.reload)

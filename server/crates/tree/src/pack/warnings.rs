@@ -111,7 +111,7 @@ impl Warnings {
             (
                 &self.tracked,
                 "files that git tracks, but that a .gitignore rule leaves out",
-                "to publish them, add a rule such as !NAME",
+                "to publish them, narrow that rule",
             ),
             (&self.ineffective, ".gitignore rules in which git reads braces and ./ literally", "rewrite them"),
             (
