@@ -56,6 +56,8 @@ nginx_check_rejects_a_broken_release() {
 # The unit's sandbox puts the data directory and the deployment on different mounts.
 large_file_is_stored_once() {
     local version sum used_mib
+    echo 'hard-links = true' | append web1 "$CONFIG"
+    on web1 systemctl restart grapevine-peer
     as_admin server "head -c 32M /dev/urandom >nginx/model"
     for version in 1 2 3; do
         # The last version leaves the file unchanged.
