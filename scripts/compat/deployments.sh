@@ -105,6 +105,9 @@ expect_first_release() {
     local peer
     if [ ! -e site ]; then
         eventually responds /machines 'map(.state) == ["online", "online", "online"]'
+        # Release 0.4.0 stores it only in the release.
+        mkdir site
+        head -c 10M /dev/urandom >site/large.bin
         push_site "$OLD" 1
         stat -c '%N %i' {first,second}-live >links
     fi
@@ -123,6 +126,7 @@ upgrade_with_deployment() {
     rolling_upgrade expect_first_release
     push_site "$OLD" 2
     for peer in first second; do expect_live "$peer" site 'check 1,reload 1,check 2,reload 2'; done
+    [ "$(stat -c %h first-live/large.bin)" = 1 ] || die "the next release shares a file with an earlier one"
     stop first second bridge server
 }
 
@@ -132,7 +136,7 @@ serve_placed_file() {
     begin placed
     start_cluster "$NEW" "$NEW"
     enrol "$NEW" first peer
-    start_peer "$NEW" first "$ENTRY" --deploy alice/model=live
+    start_peer "$NEW" first "$ENTRY" --deploy '{name = "alice/model", path = "live", hard-links = true}'
     eventually responds /machines 'map(.state) == ["online", "online"]'
     head -c 10M /dev/urandom >model
     client "$NEW" push model --wait "$TIMEOUT_SECONDS" >>client.log

@@ -28,6 +28,7 @@ zone = "edge"
 name = "alice/web/site"
 path = "srv/live"
 shared = ["uploads", "var/data"]
+hard-links = true
 reload = ["sh", "-c", 'cat index.html uploads/photo var/data/rows 2>&1 | paste -sd " " >>"\$0"', "$PWD/first.hooks"]
 health = ["true"]
 drain = ["true"]
