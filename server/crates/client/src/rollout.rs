@@ -90,9 +90,11 @@ pub fn progress(name: &str, stages: &StagesOut) -> String {
     let failed = if stages.failed > 0 { format!(", {} failed", stages.failed) } else { String::new() };
     let trying = match (stages.trying.as_slice(), stages.preparing.as_slice()) {
         ([], []) => String::new(),
-        ([], _) if let Some(name) = &stages.awaited => format!("; {}", waiting_for(name)),
-        ([], _) if let Some(machine) = &stages.misconfigured => format!("; {machine} {MISCONFIGURED}"),
-        ([], preparing) => format!("; downloading to {}", listed(preparing)),
+        ([], preparing) => match (&stages.awaited, &stages.misconfigured) {
+            (Some(name), _) => format!("; {}", waiting_for(name)),
+            (None, Some(machine)) => format!("; {machine} {MISCONFIGURED}"),
+            (None, None) => format!("; downloading to {}", listed(preparing)),
+        },
         (trying, _) => format!("; trying {}", listed(trying)),
     };
     let counts = format!("{healthy} of {} healthy{failed}{trying}", counted(*machines as u64, "machine"));

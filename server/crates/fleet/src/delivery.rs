@@ -243,12 +243,12 @@ impl Delivery<'_> {
     fn detail(&self, machine: &Machine, assessment: &Assessment<'_>, held_bytes: Option<u64>) -> String {
         let share = |held_bytes| format!("{} of {}", format::bytes(held_bytes), format::bytes(self.size_bytes));
         let Facts { holds, record, deploys, .. } = assessment.facts;
+        if assessment.standing.delivery == RolloutState::Fetching
+            && let Some(name) = self.key.and_then(|key| machine.records.get(&key)?.awaited.as_ref())
+        {
+            return waiting_for(name);
+        }
         match assessment.standing.delivery {
-            RolloutState::Fetching
-                if let Some(name) = self.key.and_then(|key| machine.records.get(&key)?.awaited.as_ref()) =>
-            {
-                waiting_for(name)
-            }
             RolloutState::Fetching if holds && deploys && machine.has_condition(ConditionCode::ConfigInvalid) => {
                 MISCONFIGURED.to_owned()
             }

@@ -22,9 +22,9 @@ impl News {
         machines.sort_unstable();
         let machine_count = machines.len();
         let place = listed(&machines, "machine");
-        let (named, others) = names.split_at(names.len().min(MAX_NAMED_IN_TEXT));
+        let (first, others) = names.split_at(names.len().min(MAX_NAMED_IN_TEXT));
         let others = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-        let name = named.join(", ") + others.as_str();
+        let name = first.join(", ") + others.as_str();
         let by = publisher.as_ref().map(|user| format!(" by {user}")).unwrap_or_default();
         let sentence = match event {
             NotifyEvent::Promoted => format!("{name} v{version}{by} was promoted"),
