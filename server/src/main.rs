@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use grapevine_base::error_chain::explain;
 use grapevine_base::secret;
+use grapevine_client::publish::error::PublishError;
 use grapevine_client::wait::verdict::Verdict;
 use server::commands::BadInput;
 use server::commands::once::OnceError;
@@ -73,7 +74,13 @@ fn fail(error: &anyhow::Error, code: u8, is_json: bool) -> ExitCode {
     // Standard error may already be closed.
     drop(writeln!(std::io::stderr(), "grapevine: error: {message}"));
     if is_json {
-        output::print_problem(error, message, code == BAD_INPUT);
+        let refusal = match (error.downcast_ref(), error.downcast_ref()) {
+            (Some(BadInput::Publish(PublishError::Client(cause))), _) | (_, Some(PublishError::Client(cause))) => {
+                Some(cause)
+            }
+            _ => error.downcast_ref(),
+        };
+        output::print_problem(refusal, message, code == BAD_INPUT);
     }
     ExitCode::from(code)
 }

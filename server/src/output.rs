@@ -5,10 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::http::StatusCode;
 use grapevine_client::error::ClientError;
-use grapevine_client::publish::error::PublishError;
 use shared::wire::rest::Problem;
-
-use crate::commands::BadInput;
 
 static HAS_PRINTED: AtomicBool = AtomicBool::new(false);
 
@@ -49,13 +46,7 @@ pub fn is_stdout_closed(error: &anyhow::Error) -> bool {
 
 /// Prints the JSON of a command that has failed, unless it has printed its result.
 #[doc(hidden)] // internal
-pub fn print_problem(error: &anyhow::Error, detail: String, is_bad_input: bool) {
-    let refusal = match (error.downcast_ref(), error.downcast_ref()) {
-        (Some(BadInput::Publish(PublishError::Client(cause))), _) | (_, Some(PublishError::Client(cause))) => {
-            Some(cause)
-        }
-        _ => error.downcast_ref(),
-    };
+pub fn print_problem(refusal: Option<&ClientError>, detail: String, is_bad_input: bool) {
     let (status, kind) = match refusal {
         Some(ClientError::Rejected { status, kind, .. }) => (*status, kind.as_deref().unwrap_or("rejected")),
         Some(ClientError::Unauthenticated(_)) => (StatusCode::UNAUTHORIZED, "unauthenticated"),

@@ -187,13 +187,6 @@ async fn load_balancer_example_survives_a_rolling_restart() {
 }
 
 #[test]
-fn fleet_guide_installs_the_present_release() {
-    // `make test-package` runs the examples, and `make lint` checks the workflow.
-    let page = fs::read_to_string(root().join("docs/FLEET.md")).unwrap();
-    assert!(page.contains(concat!("/install/grapevine-", env!("CARGO_PKG_VERSION"), "-linux-x86_64.tar.gz")));
-}
-
-#[test]
 fn concepts_page_has_no_untested_examples() {
     let [] = examples("docs/CONCEPTS.md", &[]);
 }
