@@ -57,6 +57,15 @@ def ready_s(port: int) -> float:
     return time.monotonic() - began
 
 
+def wait_until_listening(server: Process, port: int) -> None:
+    while server.poll() is None:
+        with contextlib.suppress(ConnectionError):
+            ready_s(port)
+            return
+        time.sleep(0.05)
+    raise RuntimeError("the server has exited")
+
+
 @contextlib.contextmanager
 def cluster() -> Iterator[tuple[Process, int, str]]:
     """Runs a server in a new working directory. Yields it, its API's port and an invitation."""
@@ -66,7 +75,7 @@ def cluster() -> Iterator[tuple[Process, int, str]]:
         run("cluster", "init")
         invitation = run("cluster", "invite", "--address", f"127.0.0.1:{peer_port}", "--uses", "unlimited").split()[-1]
         with running("serve", "--peers", "0", "--port", str(port), "--peer-port", str(peer_port)) as server:
-            time.sleep(2)
+            wait_until_listening(server, port)
             yield server, port, invitation
 
 

@@ -42,10 +42,12 @@ fn schema_items(path: &str, schema: &Value) -> Vec<String> {
 fn body_items(path: &str, schema: &Value, document: &Value) -> Vec<String> {
     let element = schema.get("items").unwrap_or(schema);
     let named = element["$ref"].as_str().and_then(|target| document.pointer(target.strip_prefix('#')?));
+    let mut items: Vec<_> = [schema].into_iter().chain(named).flat_map(|schema| schema_items(path, schema)).collect();
     // Up to 0.4.0, raw bytes were wrongly described as a JSON array.
-    let is_binary = named.is_some_and(|it| it["format"] == "binary");
-    let former = ["array", "integer"].map(|kind| format!("{path}:{kind}")).into_iter().filter(|_| is_binary);
-    [schema].into_iter().chain(named).flat_map(|schema| schema_items(path, schema)).chain(former).collect()
+    if named.is_some_and(|it| it["format"] == "binary") {
+        items.extend(["array", "integer"].map(|kind| format!("{path}:{kind}")));
+    }
+    items
 }
 
 fn operation_items(operation: &Value, document: &Value) -> Vec<String> {
