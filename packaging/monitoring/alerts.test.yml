@@ -170,7 +170,8 @@ tests:
               summary: The https certificate of expired has expired
               description: >-
                 Replace the `--tls-cert` and `--tls-key` files; the server reloads them. With `--tls-self-signed`,
-                restart the server and give clients the new tls.crt.
+                the server's log says why renewal fails. If its data directory has no tls-ca.crt yet, restart the
+                server and give clients that file.
 
   - name: disks and file descriptors
     interval: 1m

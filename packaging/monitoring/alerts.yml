@@ -169,7 +169,8 @@ groups:
             of a peer on the machine that has the CA key.
             {{- else -}}
             Replace the `--tls-cert` and `--tls-key` files; the server reloads them. With `--tls-self-signed`,
-            restart the server and give clients the new tls.crt.
+            the server's log says why renewal fails. If its data directory has no tls-ca.crt yet, restart the
+            server and give clients that file.
             {{- end }}
 
       # The data and export directories often share a disk, so the fuller one stands for both.
