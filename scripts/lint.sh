@@ -48,12 +48,12 @@ check_format() {
         cargo fmt --manifest-path shared/fuzz/Cargo.toml --check
 }
 
-check_workflow() { manual_block docs/FLEET.md "Push from GitHub Actions" 1 | actionlint -; }
+check_workflows() { actionlint .github/workflows/*.yml && manual_block docs/FLEET.md "Push from GitHub Actions" 1 | actionlint -; }
 
 stage "rustfmt" check_format
 stage "shellcheck" shellcheck --external-sources "${scripts[@]}"
 have actionlint || install_actionlint
-stage "actionlint" check_workflow
+stage "actionlint" check_workflows
 have_python_linters || stage "install ruff and mypy" install_python_linters
 stage "ruff and mypy" check_python
 stage "features" scripts/check-features.sh
