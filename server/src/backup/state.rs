@@ -18,8 +18,16 @@ use grapevine_storage::store::startup::CATALOGUE_FILE;
 /// Databases to copy before the catalogue. The roster must not be newer than the catalogue, or a restored server would
 /// not notice that machines are ahead of it.
 pub(super) const AUXILIARY_DATABASES: [&str; 2] = [ROSTER_FILE, export::STATE_FILE];
-const FILES: [&str; 6] =
-    [IDENTITY_FILE, accounts::FILE, self_signed::CERTIFICATE, self_signed::KEY, audit::FILE, audit::ROTATED_FILE];
+const FILES: [&str; 8] = [
+    IDENTITY_FILE,
+    accounts::FILE,
+    self_signed::CERTIFICATE,
+    self_signed::KEY,
+    self_signed::CA_CERTIFICATE,
+    self_signed::CA_KEY,
+    audit::FILE,
+    audit::ROTATED_FILE,
+];
 const PEERS_DIR: &str = "peers";
 
 /// Returns whether a server must not start without the file at this relative path.

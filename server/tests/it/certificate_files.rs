@@ -6,7 +6,7 @@ use std::process::Command;
 
 use grapevine_base::pem;
 use grapevine_testbed::ports::free_ports;
-use grapevine_testbed::process::Process;
+use grapevine_testbed::process::{Process, timers_divided_by};
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use rustls::client::verify_server_name;
 use rustls::server::ParsedCertificate;
@@ -74,7 +74,7 @@ fn expired_certificate_is_reported_by_server_and_client() {
 }
 
 #[test]
-fn self_signed_certificate_covers_addresses_and_is_never_replaced_silently() {
+fn own_certificate_follows_addresses_and_one_without_a_ca_is_never_replaced_silently() {
     let dir = tempfile::tempdir().unwrap();
     let boot = |host: &str, address: &str, flags: &str, expected: &str| {
         let mut command = unshare(&["--uts", "--net"])?;
@@ -84,15 +84,52 @@ fn self_signed_certificate_covers_addresses_and_is_never_replaced_silently() {
         start(command, dir.path(), &args).wait_for_logs(&[expected, READY]);
         Some(fs::read(dir.path().join("data/tls.crt")).unwrap())
     };
+    let assert_covers = |certificate: &[u8], names: [&str; 3]| {
+        let der = pem::certificate(certificate).unwrap();
+        for name in names {
+            verify_server_name(&ParsedCertificate::try_from(&der).unwrap(), &name.try_into().unwrap()).unwrap();
+        }
+    };
     let Some(first) = boot("one", "192.0.2.1", "", "created the self-signed certificate") else { return };
-    let der = pem::certificate(&first).unwrap();
-    for name in ["one", "192.0.2.1", "localhost"] {
-        verify_server_name(&ParsedCertificate::try_from(&der).unwrap(), &name.try_into().unwrap()).unwrap();
-    }
-    assert_eq!(boot("two", "192.0.2.2", "", "does not cover 192.0.2.2, two").unwrap(), first);
-    assert_ne!(boot("two", "192.0.2.2", "--allowed-host files", "did not cover files. Clients must").unwrap(), first);
-    assert_eq!(fs::read(dir.path().join("data/tls.crt.previous")).unwrap(), first);
+    assert_covers(&first, ["one", "192.0.2.1", "localhost"]);
+    let second = boot("two", "192.0.2.2", "", "renewed the certificate").unwrap();
+    assert_covers(&second, ["two", "192.0.2.2", "localhost"]);
 
+    // Grapevine 0.4.0 left no CA.
+    let forget_ca = || fs::remove_file(dir.path().join("data/tls-ca.key")).unwrap();
+    forget_ca();
+    assert_eq!(boot("three", "192.0.2.3", "", "does not cover 192.0.2.3, three").unwrap(), second);
+    assert_ne!(boot("two", "192.0.2.2", "--allowed-host files", "did not cover files. Clients must").unwrap(), second);
+    assert_eq!(fs::read(dir.path().join("data/tls.crt.previous")).unwrap(), second);
+
+    forget_ca();
     fs::write(dir.path().join("data/tls.crt"), issue(2020).0).unwrap();
-    boot("two", "192.0.2.2", "", "due for renewal");
+    boot("two", "192.0.2.2", "", "due for renewal. Clients must");
+}
+
+#[test]
+fn running_server_renews_its_certificate_and_clients_keep_their_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let [port] = free_ports();
+    let mut command = Command::new(GRAPEVINE);
+    command.envs([timers_divided_by(7200)]);
+    let server = start(command, dir.path(), &format!("{SERVE} --port {port} --tls-self-signed"));
+    server.wait_for_log(READY);
+    let copies = ["tls-ca.crt", "tls.crt"];
+    for name in copies {
+        fs::copy(dir.path().join("data").join(name), dir.path().join(name)).unwrap();
+    }
+    fs::write(dir.path().join("old"), issue(2020).0).unwrap();
+    fs::rename(dir.path().join("old"), dir.path().join("data/tls.crt")).unwrap();
+    server.wait_for_log("renewed the certificate");
+    for name in copies {
+        let url = format!("https://127.0.0.1:{port}");
+        for (program, args) in
+            [("curl", ["-fsS", &url, "--cacert"].as_slice()), (GRAPEVINE, &["machines", "--url", &url, "--ca-file"])]
+        {
+            let output = Command::new(program).args(args).arg(dir.path().join(name)).output().unwrap();
+            assert!(output.status.success(), "{program} with {name}: {}", String::from_utf8_lossy(&output.stderr));
+        }
+    }
+    server.wait_for_log("loaded the new certificate");
 }

@@ -1,4 +1,7 @@
-//! Generates a self-signed HTTPS certificate. Clients must be configured to trust it.
+//! Issues the server's HTTPS certificate from a CA of its own, which clients must be configured to trust.
+//!
+//! The cluster's CA cannot serve here. Every member holds an intermediate certificate of it, with which it could
+//! impersonate the API's IP address, and browsers reject its Ed25519 signatures.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -8,7 +11,10 @@ use std::{fs, io};
 
 use grapevine_base::error_chain::explain;
 use grapevine_base::{pem, private_file};
-use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
+    KeyUsagePurpose,
+};
 use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
@@ -19,21 +25,25 @@ use crate::tls::{TrustError, load};
 
 pub const CERTIFICATE: &str = "tls.crt";
 pub const KEY: &str = "tls.key";
+#[doc(hidden)] // internal
+pub const CA_CERTIFICATE: &str = "tls-ca.crt";
+#[doc(hidden)] // internal
+pub const CA_KEY: &str = "tls-ca.key";
 const BACKUP_SUFFIX: &str = ".previous";
 /// Validity period. Some systems reject longer ones (Apple support article 103214).
 const VALIDITY: Duration = Duration::from_hours(825 * 24);
 /// The certificate is backdated by this much to tolerate clock skew.
 const CLOCK_SKEW: Duration = Duration::from_hours(24);
-/// Age at which the self-signed certificate is replaced at startup. Clients must then trust the new one.
+/// Age at which the certificate is renewed.
 const MAX_AGE: Duration = Duration::from_hours(400 * 24);
 
 /// Returns the paths of the certificate and key in `dir`, generating them if necessary. Blocking.
 ///
-/// A new certificate covers `host`, `names` and the machine's IP addresses. An existing one is replaced, with a warning,
-/// only if it is unusable, old, or does not cover `host` and `names`.
+/// A new certificate covers `host`, `names` and the machine's IP addresses. An existing one is replaced only
+/// if it is unusable, old, or does not cover `host` and `names`.
 ///
-/// It also covers `host_names`. Like addresses, these can change without an operator, so they never
-/// cause a certificate that clients trust to be replaced.
+/// It also covers `host_names`. Like addresses, these can change without an operator, so they replace only a
+/// certificate from the CA. Clients trust any other one directly.
 ///
 /// # Errors
 /// Fails if the files cannot be generated or written.
@@ -47,18 +57,18 @@ pub fn files_with_host_names(
     let loopback = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
     let required = valid_names(names.chain(loopback).chain((!host.is_unspecified()).then(|| host.to_string())));
     let addresses = interface_addresses();
-    let reason = match reusable(&path, &key, &required) {
-        Ok(certificate) => {
-            let served = addresses.iter().filter(|ip| host.is_unspecified() && (host.is_ipv6() || ip.is_ipv4()));
-            if let Some(missing) =
-                uncovered(&certificate, &valid_names(served.map(IpAddr::to_string).chain(host_names)))
-            {
-                warn!(
-                    "the self-signed certificate {} does not cover {missing}; if clients need that, delete the file, \
-                     restart and give them the new certificate",
-                    path.display()
-                );
-            }
+    let served = addresses.iter().filter(|ip| host.is_unspecified() && (host.is_ipv6() || ip.is_ipv4()));
+    let wanted = valid_names(served.map(IpAddr::to_string).chain(host_names.clone()));
+    let has_ca = dir.join(CA_KEY).exists();
+    let reason = match reusable(&path, &key, &required).map(|certificate| uncovered(&certificate, &wanted)) {
+        Ok(None) => return Ok((path, key)),
+        Ok(Some(missing)) if has_ca => format!("it did not cover {missing}"),
+        Ok(Some(missing)) => {
+            warn!(
+                "the self-signed certificate {} does not cover {missing}; if clients need that, delete the file, \
+                 restart and give them {CA_CERTIFICATE}",
+                path.display()
+            );
             return Ok((path, key));
         }
         Err(reason) => reason,
@@ -66,14 +76,14 @@ pub fn files_with_host_names(
     let existed = path.exists();
     let names = valid_names(addresses.iter().map(IpAddr::to_string).chain(host_names).chain(required));
     generate(dir, &names)?;
-    if existed {
-        warn!(
-            "replaced the self-signed certificate {}: {reason}. Clients must trust the new one; the old files have the \
-             suffix {BACKUP_SUFFIX}",
+    match (existed, has_ca) {
+        (true, true) => info!("renewed the certificate {}: {reason}", path.display()),
+        (true, false) => warn!(
+            "replaced the self-signed certificate {}: {reason}. Clients must trust {CA_CERTIFICATE}; the old files have \
+             the suffix {BACKUP_SUFFIX}",
             path.display()
-        );
-    } else {
-        info!("created the self-signed certificate {} for {}", path.display(), names.join(", "));
+        ),
+        (false, _) => info!("created the self-signed certificate {} for {}", path.display(), names.join(", ")),
     }
     Ok((path, key))
 }
@@ -99,16 +109,34 @@ fn generate(dir: &Path, names: &[String]) -> Result<(), TrustError> {
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     params.not_before = (SystemTime::now() - CLOCK_SKEW).into();
     params.not_after = (SystemTime::now() + VALIDITY - CLOCK_SKEW).into();
+    params.use_authority_key_identifier_extension = true;
     let pair = KeyPair::generate()?;
-    let certificate = params.self_signed(&pair)?.pem();
     let failed = |error: io::Error| TrustError::Write(dir.to_owned(), error);
     private_file::create_dir(dir).map_err(failed)?;
+    let ca = authority(dir)?;
+    // With the CA in it, a client's copy of this file also outlasts a renewal.
+    let certificate = [params.signed_by(&pair, &ca)?.pem(), ca.pem()].concat();
+    fs::write(dir.join(CA_CERTIFICATE), ca.pem()).map_err(failed)?;
     for name in [CERTIFICATE, KEY].into_iter().filter(|name| dir.join(name).exists()) {
         fs::rename(dir.join(name), dir.join(format!("{name}{BACKUP_SUFFIX}"))).map_err(failed)?;
     }
     private_file::write(&dir.join(KEY), pair.serialize_pem().as_bytes()).map_err(failed)?;
     // The certificate is public, and a partly written one is regenerated.
     fs::write(dir.join(CERTIFICATE), certificate).map_err(failed)
+}
+
+/// Loads the CA's key, or creates it. Its certificate depends on nothing else, and does not expire.
+fn authority(dir: &Path) -> Result<CertifiedIssuer<'static, KeyPair>, TrustError> {
+    let path = dir.join(CA_KEY);
+    if !path.exists() {
+        let key = KeyPair::generate()?.serialize_pem();
+        private_file::write(&path, key.as_bytes()).map_err(|error| TrustError::Write(dir.to_owned(), error))?;
+    }
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, "Grapevine HTTPS CA");
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+    Ok(CertifiedIssuer::self_signed(params, KeyPair::try_from(&load(&path, pem::private_key)?)?)?)
 }
 
 fn interface_addresses() -> Vec<IpAddr> {
