@@ -17,9 +17,10 @@ setup: ## install the WASM target and wasm-opt (undo: scripts/wasm-setup.sh --un
 build: ## build the optimised binary with the dashboard: target/release/grapevine
 	@scripts/build.sh
 
-run: ## build with light optimisation and start a server: make run ARGS="--peers 7"
+run: ## build with light optimisation and start the demonstration, or a server with other flags: make run ARGS="--peers 7"
 	@scripts/build.sh --quick
-	@"$(QUICK)" serve $(ARGS)
+	@echo 'To use grapevine in another terminal: export PATH="$(abspath $(dir $(QUICK))):$$PATH"'
+	@"$(QUICK)" serve $(or $(ARGS),--demo)
 
 # Builds nothing, so that it can be run as root.
 install: ## copy the result of make build to PREFIX/bin: sudo make install, or make install PREFIX=$HOME/.local

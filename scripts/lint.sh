@@ -37,9 +37,9 @@ have_python_linters() {
 }
 
 check_python() {
-    "$VENV/bin/ruff" check --quiet --no-cache bench/fleet &&
-        "$VENV/bin/ruff" format --check --quiet --no-cache bench/fleet &&
-        "$VENV/bin/python" -m mypy --strict --config-file bench/fleet/pyproject.toml --cache-dir "$VENV/cache" bench/fleet
+    "$VENV/bin/ruff" check --quiet --no-cache --config bench/fleet/pyproject.toml bench/fleet scripts/*.py &&
+        "$VENV/bin/ruff" format --check --quiet --no-cache --config bench/fleet/pyproject.toml bench/fleet scripts/*.py &&
+        "$VENV/bin/python" -m mypy --strict --config-file bench/fleet/pyproject.toml --cache-dir "$VENV/cache" bench/fleet scripts/*.py
 }
 
 check_format() {

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Regenerates the pictures from a running overlay: docs/ripple.svg, docs/dashboard.png, docs/dark.png, docs/files.png,
-# docs/releases.png.
-# Needs Chromium (scripts/test-setup.sh installs it) and a binary (make build, or make run).
+# docs/releases.png, docs/abort.webp.
+# Needs Chromium (scripts/test-setup.sh installs it), img2webp (the package webp) and a binary (make build, or make run).
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/say.sh
@@ -86,3 +86,14 @@ publish "Enable HTTP/3" 'listen 443 http4;' --wait 1m || true
 publish "Enable HTTP/3" 'listen 443 quic reuseport;\nkeepalive_timeout 65;'
 until_so is_in_second_stage
 picture releases.png "#releases/ci/web/nginx"
+
+# The demonstration, while it aborts a broken release.
+api=http://127.0.0.1:$((port + 10))
+"$binary" serve --demo --port "$((port + 10))" --peer-port "$((port + 11))" --data-dir "$work/demo" >"$work/demo.log" 2>&1 &
+pids+=($!)
+chromedriver --port="$((port + 9))" --allowed-ips=127.0.0.1 >"$work/chromedriver.log" 2>&1 &
+pids+=($!)
+is_live() { curl -s "$api/releases" | grep -q '"counts":{"live":5}'; }
+until_so is_live
+python3 scripts/animate.py "http://127.0.0.1:$((port + 9))" "$api/ui/#releases/demo/site" docs/abort.webp
+say docs/abort.webp

@@ -42,7 +42,7 @@ fingerprint() {
         echo "$PROFILE"
         rustc -V
         if [ "$PROFILE" = wasm-release ]; then wasm-opt --version; fi
-        find web dashboard shared/src shared/Cargo.toml server/crates/control scripts/web-build.sh scripts/pack Cargo.toml Cargo.lock \
+        find web dashboard demo shared/src shared/Cargo.toml server/crates/control scripts/web-build.sh scripts/pack Cargo.toml Cargo.lock \
             -path web/dist -prune -o -type f -print0 |
             LC_ALL=C sort -z | xargs -0 sha256sum
     } | sha256sum | cut -d ' ' -f 1

@@ -16,6 +16,7 @@ const SOURCES: &[&str] = &[
     "Cargo.lock",
     "Cargo.toml",
     "dashboard",
+    "demo",
     "scripts",
     "server/crates/control",
     "shared/src",

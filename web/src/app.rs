@@ -135,8 +135,17 @@ fn track_identity(session: Session) {
         }
         tasks::spawn(async move {
             match rest::fleet::identity().await {
-                Ok(IdentityOut { user: name, role, reads_only, authenticated, no_experiments, cluster, scoped }) => {
-                    user::set_access(Access { role, reads_only, scoped, no_experiments });
+                Ok(IdentityOut {
+                    user: name,
+                    role,
+                    reads_only,
+                    authenticated,
+                    no_experiments,
+                    cluster,
+                    scoped,
+                    demo,
+                }) => {
+                    user::set_access(Access { role, reads_only, scoped, no_experiments, demo });
                     session.in_cluster.set(Some(cluster.is_some()));
                     let account = if authenticated { name } else { None };
                     session.account.set(account.as_deref().and_then(user::parse_user));

@@ -16,18 +16,20 @@ const DEFAULT_USER: &str = "alice";
 const CURL_TOKEN: &str = "-H \"Authorization: Bearer $GRAPEVINE_TOKEN\" ";
 
 #[derive(Clone, Copy)]
+#[expect(clippy::struct_excessive_bools, reason = "independent properties of `GET /me`")]
 pub(crate) struct Access {
     pub(crate) role: UserRole,
     pub(crate) reads_only: bool,
     /// Whether the token is limited to some names.
     pub(crate) scoped: bool,
     pub(crate) no_experiments: bool,
+    pub(crate) demo: bool,
 }
 
 thread_local! {
     /// A signed-in browser offers no actions until the server responds.
     static ACCESS: ArcRwSignal<Access> =
-        ArcRwSignal::new(Access { role: UserRole::Admin, reads_only: is_signed_in(), scoped: false, no_experiments: false });
+        ArcRwSignal::new(Access { role: UserRole::Admin, reads_only: is_signed_in(), scoped: false, no_experiments: false, demo: false });
 }
 
 /// Returns the signed-in role, or `Admin` on a server without accounts. Reactive.
@@ -55,6 +57,11 @@ pub fn may_experiment() -> bool {
 /// Returns whether the server has disabled the lab, and the faults on which the lessons rely. Reactive.
 pub(crate) fn are_experiments_disabled() -> bool {
     ACCESS.with(Get::get).no_experiments
+}
+
+/// Returns whether the server runs with `--demo`. Reactive.
+pub(crate) fn has_demo() -> bool {
+    ACCESS.with(Get::get).demo
 }
 
 pub(crate) fn set_access(access: Access) {

@@ -60,7 +60,7 @@ pub enum Rollout {
     /// Continue after a pause.
     #[command(after_help = "Examples:\n  grapevine rollout resume web/nginx")]
     Resume(RolloutFlags),
-    /// Return every machine to the last good version.
+    /// Return every machine to the latest version, which the candidate would have replaced.
     #[command(after_help = "Examples:\n  grapevine rollout abort web/nginx")]
     Abort {
         /// Restart all machines at once, instead of in turns under the policy.

@@ -134,8 +134,8 @@ pub struct Serve {
     /// PEM private key for `--tls-cert`.
     #[arg(long, value_name = "FILE", value_parser = path(), env = "GRAPEVINE_TLS_KEY", help_heading = "HTTPS")]
     pub tls_key: Option<PathBuf>,
-    /// Serve HTTPS with a self-signed certificate, saved as `tls.crt` in the data directory. Clients must trust it
-    /// explicitly, e.g. with `curl --cacert`.
+    /// Serve HTTPS with a certificate that the server issues and renews itself. Clients must trust `tls-ca.crt` from the
+    /// data directory, e.g. with `curl --cacert`.
     #[arg(long, env = "GRAPEVINE_TLS_SELF_SIGNED", help_heading = "HTTPS")]
     pub tls_self_signed: bool,
     /// Reverse proxies whose forwarding headers are trusted, as comma-separated addresses or networks, e.g. 10.0.0.7 or
@@ -162,6 +162,10 @@ pub struct Serve {
     /// that installs a machine.
     #[arg(long, value_name = "DIR", value_parser = path(), env = "GRAPEVINE_DOWNLOADS", help_heading = "Network")]
     pub downloads: Option<PathBuf>,
+    /// Name the local peers web-1, web-2 and so on, and let each deploy and serve the sample site `demo/site`. Ignored on
+    /// a server that is in a cluster, has accounts or listens beyond loopback.
+    #[arg(long, env = "GRAPEVINE_DEMO", help_heading = "Local peers")]
+    pub demo: bool,
     /// Refuse fault injection, starting and stopping local peers, and lab runs, even for admins. Use it in production.
     #[arg(long, env = "GRAPEVINE_NO_EXPERIMENTS", help_heading = "Local peers")]
     pub no_experiments: bool,

@@ -1,6 +1,7 @@
 //! `grapevine serve`: runs the store, event bus, local peers, broker, bridge, lab and API in one process.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -20,7 +21,7 @@ use grapevine_base::shutdown::{StopSignals, Tasks};
 use grapevine_fleet::{Fleet, FleetConfig};
 use grapevine_lab::concurrency::Lab;
 use grapevine_net::pki::{Cluster, host_name};
-use grapevine_net::tls::{ServerCertificate, Trust, self_signed};
+use grapevine_net::tls::{ServerCertificate, Trust};
 use grapevine_p2p::supervisor::{LocalBlobConfig, Supervisor, SupervisorConfig};
 use grapevine_p2p::{repair, resigning};
 use grapevine_pipeline::bridge::BridgeConfig;
@@ -45,10 +46,11 @@ use crate::args::serve::Serve;
 use crate::assets::DASHBOARD;
 use crate::backup::recovery::{self, Recovery};
 use crate::commands::data_dir::lock;
+use crate::commands::demo::{self, Demo};
 use crate::commands::shared_storage::Checked;
 use crate::commands::{
-    BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, amqp, check_exposure, gossip_config, listen, load_trust_roots,
-    membership, service, shared_storage, start_exporter, start_scrub, transfer_policy,
+    BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, amqp, check_exposure, gossip_config, https, listen,
+    load_trust_roots, membership, service, shared_storage, start_exporter, start_scrub, transfer_policy,
 };
 
 /// Shutdown timeout for the bridge, which only has pending waits to cancel.
@@ -70,7 +72,7 @@ pub(super) async fn run(
     let Some(storage) = unless_stopped(&mut signals, storage).await.transpose()? else { return Ok(()) };
     let requires_auth = requires_auth(&flags, storage.as_ref())?;
     check_listeners(&flags, &cluster, requires_auth)?;
-    let certificate = load_certificate(&flags)?;
+    let certificate = https::certificate(&flags, &tasks)?;
     let notifier = notifier(&flags)?;
     flags.allowed_host.extend(AllowedHost::own(flags.port));
     let broker = flags.amqp_url.as_deref().map(|url| amqp(url, &flags.queue, &flags.authorities)).transpose()?;
@@ -93,6 +95,8 @@ pub(super) async fn run(
     let config = supervisor_config(&flags, cluster, &store, transfers);
     let supervisor = start_supervisor(&flags, config, &store, (open_files, is_restored), &hub, &tasks).await?;
     supervisor.shared_blobs().zoning().set(flags.zone.clone());
+    let demo = flags.demo.then(|| Demo::new(&flags, supervisor.cluster().role().is_some(), requires_auth)).flatten();
+    let has_demo = demo.is_some_and(|demo| supervisor.workload().set(Arc::new(demo)).is_ok());
     let started = unless_stopped(&mut signals, supervisor.begin(flags.peers, &hub, &tasks)).await.transpose();
     let Some(()) = started.context("failed to start the local peers")? else {
         ShutdownSequence { bridge: None, supervisor, tasks, store }.run().await;
@@ -122,6 +126,9 @@ pub(super) async fn run(
     };
     let announcer = notifier.start(&state, rollout_changes, bound, &monitor);
     let router = announcer.serve(grapevine_api::monitored_router(state, DASHBOARD, &monitor));
+    if has_demo {
+        demo::prepare(router.clone(), &store, supervisor.fleet()).await?;
+    }
     log_ready(certificate.is_some(), bound, requires_auth);
     listener::start(listener, router, limits, certificate, &tasks);
     service::report_started();
@@ -214,18 +221,6 @@ fn log_ready(uses_tls: bool, bound: SocketAddr, requires_auth: bool) {
     if !requires_auth {
         info!("the API is unauthenticated and trusts the X-User-Id header; run `grapevine user add` to require tokens");
     }
-}
-
-/// Loads or generates the HTTPS certificate. Returns `None` if TLS is disabled.
-fn load_certificate(flags: &Serve) -> Result<Option<ServerCertificate>, BadInput> {
-    if flags.tls_self_signed {
-        let names = flags.allowed_host.iter().map(|host| host.name().to_owned());
-        let own = AllowedHost::own(flags.port).into_iter().map(|host| host.name().to_owned()).collect();
-        let (certificate, key) = self_signed::files_with_host_names(&flags.data_dir, flags.host, names, own)?;
-        return Ok(Some(ServerCertificate::new(&certificate, &key)?));
-    }
-    let files = flags.tls_cert.as_deref().zip(flags.tls_key.as_deref());
-    Ok(files.map(|(certificate, key)| ServerCertificate::new(certificate, key)).transpose()?)
 }
 
 /// Awaits `work`, or drops it and returns `None` if a shutdown signal arrives first.

@@ -389,7 +389,7 @@ pub mod serve {
         authorities: CaFlags,
         overlay: OverlayFlags,
         limits: LimitFlags,
-    } without { zone, notify, downloads });
+    } without { zone, notify, downloads, demo });
 
     impl Released<Box<current::Serve>> for Box<Serve> {
         fn into_current(self) -> Box<current::Serve> {

@@ -1,6 +1,7 @@
 //! End-to-end tests of the dashboard in a real browser.
 
 mod broker;
+mod demo;
 pub(crate) mod directories;
 mod faults;
 mod file_list;

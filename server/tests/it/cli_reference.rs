@@ -102,8 +102,12 @@ fn render(command: &Command, path: &str, described: &mut Described, blocks: &mut
         command.get_subcommands().filter(|child| !child.is_hide_set() && child.get_name() != "help").collect();
     if depth == 0 {
         blocks.extend(help::groups(command).iter().map(|(heading, group)| command_list(heading, path, group)));
-    } else if !children.is_empty() {
+    } else if !children.is_empty() && path != "grapevine bench" {
         blocks.push(command_list("Commands", path, &children));
+    }
+    if path == "grapevine bench" {
+        return blocks
+            .push("[Benchmarks](BENCHMARKS.md) has the methods, and `--help` the subcommands' flags.".to_owned());
     }
     render_arguments(command, path, described, blocks);
 

@@ -23,6 +23,7 @@ mod content;
 mod damage;
 mod damaged_records;
 mod database_files;
+mod demo;
 mod deployments;
 mod documented_commands;
 mod durability;

@@ -124,22 +124,37 @@ impl Machine {
     }
 }
 
-#[tokio::test]
-async fn quick_start_exports_an_upload() {
-    let (machine, [api, local, _origin]) = (Machine::new(), free_ports());
-    let [make, upload, export] = examples("README.md", &[(8000, api), (9001, local), (9201, 0)]);
-    machine.run(&make);
-    let server = machine.serve(api, local);
-    machine.run("mkdir docs && cp README.md docs");
-    let uploaded = machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api}\n{upload}"));
-    assert!(
-        uploaded.contains("docs v1: no machine deploys or exports alice/docs; stored on 1 of 1 machine"),
-        "{uploaded}"
-    );
-    server.wait_for_log(HOLDS);
-    let _peer = machine.start(&export, HOLDS);
-    machine.wait_for_file("machine-files/alice/README.md", &machine.read("README.md")).await;
-    machine.run(&format!("grapevine status README.md --wait 30s --url http://127.0.0.1:{api}"));
+#[tokio::test(flavor = "multi_thread")]
+async fn readme_aborts_a_broken_release_and_leads_through_the_overlay() {
+    let machine = Machine::new();
+    let [api, first, second, third, local, ..] = free_ports::<10>();
+    let ports = [(8000, api), (9001, local), (9201, first), (9202, second), (9203, third)];
+    let [make, pushes, upload, peers, lab] = examples("README.md", &ports);
+    let recipe = machine.run(&make);
+    let flags = recipe.lines().find_map(|line| line.strip_prefix("\"target/debug/grapevine\" serve ")).unwrap();
+    machine.run(&format!(r#"cp -r "$ROOT/demo" . && GRAPEVINE_URL=http://127.0.0.1:{api}"#));
+    let server = machine.start(&format!("grapevine serve {flags} --port {api} --peer-port {local}"), READY);
+
+    let readme = machine.read("README.md");
+    let (command, transcript) =
+        readme.split("```").nth(1).unwrap().split_once("$ ").unwrap().1.split_once('\n').unwrap();
+    assert!(pushes.contains(command));
+    let printed = machine.run(&format!("{{\n{pushes}}} 2>&1"));
+    let without_numbers = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
+    for line in transcript.lines() {
+        assert!(without_numbers(&printed).contains(&without_numbers(line)), "{line} is not in {printed}");
+    }
+    for text in ["all 5 machines are on v1", "exit status 1", "site v2: 5 of 5 machines done", "<h1>My release</h1>"] {
+        assert!(printed.contains(text), "{printed}");
+    }
+
+    let file: FileOut = serde_json::from_str(machine.run(&upload).lines().last().unwrap()).unwrap();
+    server.wait_for_log(applied(&file.id));
+    let peers = peers.lines().filter(|line| !line.trim().is_empty());
+    let peers: Vec<Process> = peers.map(|command| machine.start(command, LISTENING)).collect();
+    peers[2].wait_for_logs(&[Line::Learned(loopback(first)).to_string(), applied("track_a"), HOLDS.to_owned()]);
+    machine.wait_for_file("machine-files/alice/README.md", &readme).await;
+    machine.run(&lab);
 }
 
 #[tokio::test]
@@ -250,9 +265,10 @@ async fn rabbitmq_walkthrough_reaches_every_peer() {
     let (machine, rabbit) = (Machine::new(), Rabbit::start().await);
     let [api, origin, first, second, third] = free_ports();
     let ports = [(8000, api), (9000, origin), (9001, first), (9002, second), (9003, third)];
-    let [docker, serve, peers, bridge, upload, legacy] = examples::<6>("docs/RABBITMQ.md", &ports)
+    let [lab, docker, serve, peers, bridge, upload, legacy] = examples::<7>("docs/RABBITMQ.md", &ports)
         .map(|block| block.replace("amqp://guest:guest@127.0.0.1:5672/%2f", &rabbit.url()));
     assert!(docker.contains("-p 127.0.0.1:5672:5672"), "the container must publish the port in the AMQP URL");
+    machine.run(&lab);
 
     let _server = machine.start(&serve, READY);
     let peers: Vec<Process> = peers.lines().map(|command| machine.start(command, LISTENING)).collect();

@@ -29,6 +29,9 @@ pub struct IdentityOut {
     /// Whether the token is limited to some names. Omitted if it is not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub scoped: bool,
+    /// Whether the server runs the demonstration of `--demo`. Omitted if it does not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub demo: bool,
 }
 
 /// Body of `POST /tokens`.

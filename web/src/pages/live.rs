@@ -16,6 +16,7 @@ use crate::components::lazy::{Later, Loader};
 use crate::components::peer_graph::PeerGraph;
 use crate::components::reactive::{click, dynamic, effect, flag, memo, part, text};
 use crate::components::upload::Traced;
+use crate::pages::demo;
 use crate::pages::network::Peers;
 use crate::pages::uploads::{Uploading, Uploads};
 use crate::refetch::{Fetched, refetch_on_fleet_change};
@@ -79,6 +80,7 @@ pub fn Live(
         </div>
         <div class="side">
             <div class="panels">
+                {demo::controls(session)}
                 <Uploading session=session uploads=uploads />
             </div>
             <Peers session=session />

@@ -12,7 +12,7 @@ use web_sys::File;
 
 use crate::rest::request::{ApiRequest, Page, all_pages, decode};
 use crate::rest::upload::Terms;
-use crate::rest::{file_path, get_json};
+use crate::rest::{browser_error, file_path, get_json};
 
 /// Fetches the deployed names of every visible owner, or those of one machine.
 pub(crate) async fn list(machine: Option<PeerId>) -> Result<Vec<ReleaseOut>, RestError> {
@@ -37,6 +37,14 @@ pub(crate) async fn diff(user: &UserId, id: &str, query: &str) -> Result<DiffOut
 pub(crate) async fn preview(user: &UserId, name: &str, content: &File, terms: &Terms) -> Result<DiffOut, RestError> {
     let path = format!("/names/{}?dry_run=true&{}", js_sys::encode_uri_component(name), terms.query());
     decode(&ApiRequest::new("PUT", &path, user).with_file(content).send().await?).await
+}
+
+/// Publishes `content`, which must be small, whatever the latest version is.
+pub(crate) async fn publish(user: &UserId, name: &str, message: &str, content: &[u8]) -> Result<(), RestError> {
+    let parts = js_sys::Array::of1(&js_sys::Uint8Array::from(content));
+    let file = File::new_with_u8_array_sequence(&parts, name).map_err(|error| browser_error(&error))?;
+    let [name, message] = [name, message].map(js_sys::encode_uri_component);
+    ApiRequest::new("PUT", &format!("/names/{name}?message={message}"), user).with_file(&file).send().await.map(drop)
 }
 
 /// Fails if the server would refuse new content for `name`.

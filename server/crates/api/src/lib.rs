@@ -77,10 +77,11 @@ use crate::routes::{
 /// Minimum size at which JSON is compressed. Smaller bodies fit in one packet anyway.
 pub(crate) const MIN_COMPRESS_BYTES: u64 = 1024;
 /// Routes whose names release 0.1.0 accepted as a base path. Under such a base path, they require the prefix.
-const UNRESERVED_ROUTES: [&str; 13] = [
+const UNRESERVED_ROUTES: [&str; 14] = [
     "/checks/{*name}",
     "/chunks/{*name}",
     "/commits/{key}",
+    "/demo/{machine}",
     "/machines",
     "/machines/{id}",
     "/machines/{id}/hold",
@@ -302,6 +303,7 @@ fn api() -> OpenApiRouter<AppState> {
         .routes(routes!(peers::list, peers::start))
         .routes(routes!(peers::detail, peers::remove))
         .routes(routes!(peers::act))
+        .routes(routes!(peers::demo_page))
         .routes(routes!(faults::list, faults::make, faults::heal_all))
         .routes(routes!(faults::heal))
         .routes(routes!(lab::start))

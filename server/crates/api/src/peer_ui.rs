@@ -74,6 +74,7 @@ async fn me() -> Json<IdentityOut> {
     Json(IdentityOut {
         cluster: None,
         scoped: false,
+        demo: false,
         user: None,
         role: UserRole::Viewer,
         reads_only: true,

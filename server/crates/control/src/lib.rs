@@ -4,6 +4,7 @@
 #![warn(clippy::float_arithmetic)]
 #![cfg_attr(not(test), warn(clippy::wildcard_enum_match_arm))]
 
+pub mod demo;
 pub mod notify;
 pub mod publish_rules;
 mod released;

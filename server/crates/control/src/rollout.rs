@@ -1,6 +1,6 @@
 //! The state machines of staged rollouts: the server's and a machine's.
 //!
-//! A name's file always holds the last good version. A candidate travels only over status connections, and becomes a
+//! A rollout leaves the latest version of a name in place. A candidate travels only over status connections, and becomes a
 //! version when its rollout is promoted.
 
 pub mod coordinator;

@@ -97,7 +97,7 @@ pub(crate) struct Connected {
     pub(crate) syncing: Option<RoaringBitmap>,
     /// If a report was dropped because its version had no position, the index's next position at that time.
     pub(crate) dropped_at: Option<u32>,
-    /// Leads to the machine. `None` for a local peer, which has no deployments.
+    /// Leads to the machine.
     pub(crate) requests: Option<mpsc::Sender<ToMachine>>,
     /// Whether the machine has sent its details, which shows that it understands requests.
     pub(crate) has_details: bool,

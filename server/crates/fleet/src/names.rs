@@ -7,7 +7,8 @@ use shared::ids::PeerId;
 use shared::wire::roster::MachineSource;
 use shared::wire::status::MachineInfo;
 
-/// Adds the port to shared names and to those of local peers, and then the peer ID to names that are still shared.
+/// Adds the port to shared names and to those of local peers, which have the server's name unless they deploy. Then
+/// adds the peer ID to names that are still shared.
 pub(crate) fn unique_names(machines: &[(PeerId, MachineSource, &MachineInfo)]) -> Vec<String> {
     let plain = |(id, _, info): &(PeerId, _, &MachineInfo)| match info.name.trim() {
         "" if info.addr.ip().is_unspecified() => id.short(),
@@ -17,7 +18,7 @@ pub(crate) fn unique_names(machines: &[(PeerId, MachineSource, &MachineInfo)]) -
     };
     let mut names: Vec<String> = machines.iter().map(plain).collect();
     for ((is_shared, name), (_, source, info)) in shared(&names).into_iter().zip(&mut names).zip(machines) {
-        if (is_shared || *source == MachineSource::Local) && info.addr.port() != 0 {
+        if (is_shared || (*source == MachineSource::Local && info.deployments.is_empty())) && info.addr.port() != 0 {
             *name = format!("{name}:{}", info.addr.port());
         }
     }

@@ -8,7 +8,7 @@ use grapevine_net::pki::Cluster;
 use grapevine_storage::store::metadata::FileRecord;
 use shared::ids::{PeerId, Version};
 use shared::wire::fleet::{MachineOut, RolloutOut};
-use shared::wire::status::{Digests, Report};
+use shared::wire::status::{Digests, Hello, Report};
 
 use crate::roster::MAX_MACHINES;
 use crate::session::{Refusal, Session};
@@ -39,6 +39,14 @@ impl Fleet {
 }
 
 impl Session {
+    /// Connects a peer in this process that takes no requests. Returns the digests that it must synchronise with.
+    ///
+    /// # Errors
+    /// Fails if the peer has the server's own identity.
+    pub fn local(fleet: &Fleet, hello: Hello) -> Result<(Self, Digests), Refusal> {
+        Self::in_process(fleet, hello).map(|(session, digests, _requests)| (session, digests))
+    }
+
     /// Applies a report. Returns digests if the machine must synchronise again.
     ///
     /// # Errors

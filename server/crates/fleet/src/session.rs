@@ -33,12 +33,14 @@ pub struct Session {
 }
 
 impl Session {
-    /// Connects a peer in this process. Returns the digests that it must synchronise with.
+    /// Connects a peer in this process. Returns the digests that it must synchronise with, and the server's requests.
     ///
     /// # Errors
     /// Fails if the peer has the server's own identity.
-    pub fn local(fleet: &Fleet, hello: Hello) -> Result<(Self, Digests), Refusal> {
-        Self::open(fleet, hello, None, None, None)
+    #[doc(hidden)] // internal
+    pub fn in_process(fleet: &Fleet, hello: Hello) -> Result<(Self, Digests, mpsc::Receiver<ToMachine>), Refusal> {
+        let (sender, requests) = mpsc::channel(MAX_DEPLOYMENTS);
+        Self::open(fleet, hello, None, None, sender).map(|(session, digests)| (session, digests, requests))
     }
 
     fn open(
@@ -46,12 +48,12 @@ impl Session {
         hello: Hello,
         remote: Option<IpAddr>,
         member: Option<(PeerId, Labels)>,
-        requests: Option<mpsc::Sender<ToMachine>>,
+        requests: mpsc::Sender<ToMachine>,
     ) -> Result<(Self, Digests), Refusal> {
         let (member, labels) = member.unzip();
         let connect = |roster: &mut Roster| {
             let connected = roster.connect(hello, remote, member);
-            connected.inspect(|(ticket, _)| roster.set_link(*ticket, labels.unwrap_or_default(), requests))
+            connected.inspect(|(ticket, _)| roster.set_link(*ticket, labels.unwrap_or_default(), Some(requests)))
         };
         let (ticket, digests) = fleet.update(connect)?;
         Ok((Self { fleet: fleet.clone(), ticket }, digests))
@@ -136,7 +138,7 @@ async fn receive_reports(
     let (sender, mut requests) = mpsc::channel(MAX_DEPLOYMENTS);
     let member = member.map(|(member, labels)| (member.machine, labels));
     let peer = hello.peer;
-    let (session, digests) = Session::open(fleet, hello, Some(remote.ip()), member, Some(sender))?;
+    let (session, digests) = Session::open(fleet, hello, Some(remote.ip()), member, sender)?;
     link.send(&ToMachine::Sync(digests)).await?;
     let mut heard_at = Instant::now();
     let mut uploads = fleet.uploads();

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{fs, io};
 
@@ -12,6 +12,7 @@ use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::events::Hub;
 use grapevine_base::shutdown::Tasks;
 use grapevine_base::transfer_policy::{Follow, TransferPolicy};
+use grapevine_deploy::deploy::Deployer;
 use grapevine_deploy::export::Exporter;
 use grapevine_fleet::Fleet;
 use grapevine_net::dial::{HostPort, hairpin, wildcard_to_loopback};
@@ -38,11 +39,14 @@ use crate::peer::observer::{Observer, Observers};
 use crate::peer::status::StatusConfig;
 use crate::peer::totals::PeerTotals;
 use crate::peer::{self, PeerConfig, PeerError, PeerHandle, listener};
+use crate::supervisor::workload::Workload;
 use crate::transfer::TransferConfig;
 use crate::transfer::shared_blobs::SharedBlobs;
 
 pub(crate) mod origin;
 mod startup;
+#[doc(hidden)] // internal
+pub mod workload;
 
 /// Capacity of the command queue. Each sender waits for its reply.
 const COMMAND_QUEUE: usize = 16;
@@ -53,6 +57,8 @@ const MAX_PORT_ATTEMPTS: u16 = 100;
 const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of stopped peers retained for a restart.
 const MAX_STOPPED: usize = 1000;
+/// How long a stopped peer's deployer may take to leave its directory to the next one.
+const WORKLOAD_STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
 pub enum SupervisorError {
@@ -119,6 +125,7 @@ pub struct Supervisor {
     shared_blobs: SharedBlobs,
     totals: Arc<PeerTotals>,
     policy: TransferPolicy,
+    workload: Arc<OnceLock<Arc<dyn Workload>>>,
 }
 
 type Reply<T> = oneshot::Sender<Result<T, SupervisorError>>;
@@ -165,7 +172,9 @@ impl Supervisor {
         }
         let policy = config.contents.as_ref().map(|contents| contents.rules.clone()).unwrap_or_default();
         let totals = Arc::<PeerTotals>::default();
+        let workload = Arc::default();
         let actor = Actor {
+            workload: Arc::clone(&workload),
             totals: Arc::clone(&totals),
             config,
             exporter,
@@ -186,7 +195,13 @@ impl Supervisor {
             shared_blobs: shared_blobs.clone(),
         };
         tasks.spawn(actor.run(inbox));
-        Self { commands, entries, content_at, cluster, faults, fleet, shared_blobs, totals, policy }
+        Self { commands, entries, content_at, cluster, faults, fleet, shared_blobs, totals, policy, workload }
+    }
+
+    /// Holds what each local peer runs. Set it before the first one starts.
+    #[doc(hidden)] // internal
+    pub fn workload(&self) -> &OnceLock<Arc<dyn Workload>> {
+        &self.workload
     }
 
     /// Returns the event counts of the local peers and the origin peer, and the limiters that count their bytes.
@@ -318,6 +333,7 @@ struct Actor {
     next_port: u16,
     interner: Interner,
     shared_blobs: SharedBlobs,
+    workload: Arc<OnceLock<Arc<dyn Workload>>>,
 }
 
 #[derive(Debug)]
@@ -325,6 +341,8 @@ struct Slot {
     number: usize,
     addr: SocketAddr,
     handle: Option<PeerHandle>,
+    /// The tasks of the peer's [`Workload`].
+    service: Tasks,
 }
 
 impl Actor {
@@ -473,18 +491,30 @@ impl Actor {
     ) -> Result<PeerId, SupervisorError> {
         let addr = listener.local_addr().map_err(PeerError::Listen)?;
         let name = number.to_string();
-        let config = PeerConfig { new_identity, transfer: self.transfer(&name), ..self.peer_config(&name, addr) };
+        let mut config = PeerConfig { new_identity, transfer: self.transfer(&name), ..self.peer_config(&name, addr) };
+        let service = Tasks::default();
+        let guard = service.token().clone().drop_guard();
+        let started =
+            self.workload.get().zip(config.data_dir.as_ref()).map(|(it, dir)| it.start(number, dir, &service));
+        let (machine_name, deployer) =
+            started.transpose().map_err(|source| SupervisorError::Bind { addr, source })?.unzip();
         let status = StatusConfig {
-            name: Some(self.machine_name.clone()),
+            name: Some(machine_name.unwrap_or_else(|| self.machine_name.clone())),
             exports: self.exporter.as_deref().map(Exporter::results),
+            deployments: deployer.as_deref().map(Deployer::results),
             fleet: Some(self.fleet.clone()),
             ..StatusConfig::default()
         };
-        let observers = self.observers(self.publisher.clone());
+        let mut observers = self.observers(self.publisher.clone());
+        if let Some((deployer, transfer)) = deployer.zip(config.transfer.as_mut()) {
+            transfer.rules.follow = deployer.selection();
+            observers = observers.and(deployer);
+        }
         let handle = peer::spawn_reporting(listener, config, status, observers, &self.tasks).await?;
+        guard.disarm();
         let id = handle.id();
         self.peers.retain(|_, slot| slot.number != number);
-        self.peers.insert(id, Slot { number, addr, handle: Some(handle) });
+        self.peers.insert(id, Slot { number, addr, handle: Some(handle), service });
         Ok(id)
     }
 
@@ -510,6 +540,7 @@ impl Actor {
             .take()
             .ok_or(SupervisorError::WrongState("is already stopped; add ?forget=true to remove it and its data"))?;
         handle.leave().await;
+        slot.service.shut_down(WORKLOAD_STOP_TIMEOUT).await;
         Ok(())
     }
 
@@ -531,7 +562,9 @@ impl Actor {
     }
 
     async fn kill(&mut self, peer: PeerId) -> Result<(), SupervisorError> {
-        self.take(peer)?.kill().await;
+        let slot = self.peers.get_mut(&peer).ok_or(SupervisorError::NotFound(peer))?;
+        slot.handle.take().ok_or(SupervisorError::WrongState("is not running"))?.kill().await;
+        slot.service.shut_down(WORKLOAD_STOP_TIMEOUT).await;
         Ok(())
     }
 
@@ -558,11 +591,9 @@ impl Actor {
             // The runtime has already reported any panic.
             drop(left.await);
         }
-    }
-
-    fn take(&mut self, peer: PeerId) -> Result<PeerHandle, SupervisorError> {
-        let slot = self.peers.get_mut(&peer).ok_or(SupervisorError::NotFound(peer))?;
-        slot.handle.take().ok_or(SupervisorError::WrongState("is not running"))
+        for slot in self.peers.values() {
+            slot.service.shut_down(WORKLOAD_STOP_TIMEOUT).await;
+        }
     }
 
     fn publish_addrs(&self) {

@@ -27,6 +27,8 @@ pub struct Fleet {
     pub url: String,
     /// Port of the API.
     pub port: u16,
+    /// The user of the requests.
+    pub user: &'static str,
     is_cluster: bool,
     client: reqwest::Client,
 }
@@ -73,6 +75,7 @@ impl Fleet {
             server: Node::start(dir, port, READY, &args, variables),
             url: format!("http://127.0.0.1:{api}"),
             port: api,
+            user: "alice",
             is_cluster,
             client,
         }
@@ -112,7 +115,7 @@ impl Fleet {
     }
 
     pub fn request(&self, method: Method, path: &str) -> RequestBuilder {
-        self.client.request(method, format!("{}{path}", self.url)).header("X-User-Id", "alice")
+        self.client.request(method, format!("{}{path}", self.url)).header("X-User-Id", self.user)
     }
 
     pub async fn get<T: DeserializeOwned>(&self, path: &str) -> T {

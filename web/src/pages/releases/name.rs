@@ -110,7 +110,7 @@ fn controls(
             control("stages/pause", "Paused the rollout.");
         }
     };
-    // After an abort, the machines are already back on the last good version.
+    // After an abort, the machines are already back on the latest version.
     let remedy = memo(move || {
         let has_failed =
             page.release.map(|release| release.stages.is_none() && release.count(ReleaseState::Failed) > 0)?;

@@ -50,7 +50,9 @@ pub(crate) async fn me(
     let user = user.map(|user| user.to_string());
     let fleet = state.swarm.fleet();
     let cluster = fleet.cluster().role().map(|_| fleet.cluster().name().to_string());
-    Ok(Json(IdentityOut { user, role, reads_only, authenticated, no_experiments, cluster, scoped: token.is_limited() }))
+    let demo = state.swarm.workload().get().is_some();
+    let scoped = token.is_limited();
+    Ok(Json(IdentityOut { user, role, reads_only, authenticated, no_experiments, cluster, scoped, demo }))
 }
 
 /// List users

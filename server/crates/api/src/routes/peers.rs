@@ -4,7 +4,7 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::{Response, StatusCode, header};
-use axum::response::IntoResponse;
+use axum::response::{IntoResponse, Redirect};
 use serde::Deserialize;
 use shared::ids::PeerId;
 use shared::wire::event::PeerState;
@@ -130,6 +130,21 @@ pub(crate) async fn act(
     // The peer gets a new ID if its stored state was corrupt.
     let id = task.await??;
     Ok(Json(find_peer(&state, id)?))
+}
+
+/// Open a machine's page in the demonstration
+#[utoipa::path(get, path = "/demo/{machine}", tag = "peers",
+    params(("machine" = String, Path, description = "A local peer of `serve --demo`, such as `web-1`")),
+    responses(
+        (status = 307, description = "Redirects to the port on which the machine serves its live release"),
+        (status = 404, description = "The server runs no demonstration, or has no such machine"),
+    ))]
+pub(crate) async fn demo_page(
+    State(state): State<AppState>,
+    Path(machine): Path<String>,
+) -> Result<Redirect, ApiError> {
+    let address = state.swarm.workload().get().and_then(|demo| demo.address(&machine)).ok_or(ApiError::NotFound)?;
+    Ok(Redirect::temporary(&format!("http://{address}/")))
 }
 
 /// Get the overlay topology

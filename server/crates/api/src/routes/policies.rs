@@ -231,7 +231,7 @@ pub(crate) struct UndoQuery {
 
 /// Pause, resume or abort a staged rollout
 ///
-/// A pause lets running trials finish. An abort returns every machine to the last good version. Each is safe to repeat,
+/// A pause lets running trials finish. An abort returns every machine to the latest version. Each is safe to repeat,
 /// except that `resume` passes the next `pause` stage once the rollout has reached it.
 #[utoipa::path(post, path = "/files/{id}/stages/{action}", tag = "rollouts", security(("user" = [])),
     params(("id" = String, Path, description = "File ID"), ("action" = inline(Action), Path, description = "What to do"), UndoQuery),

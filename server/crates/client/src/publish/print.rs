@@ -70,7 +70,7 @@ pub fn own_names(files: &[FileOut], deployed: &Deployed, out: &mut impl Write) -
         let (version, kind) = (format!("v{}", file.version), kind(file).to_owned());
         [file.filename.clone(), version, kind, bytes(file.size_bytes), time(file), rollout]
     };
-    table(["NAME", "VERSION", "KIND", "SIZE", "UPDATED", "ROLLOUT"], files.iter().map(row), out)
+    table(["NAME", "VERSION", "KIND", "SIZE", "UPDATED", "DELIVERY"], files.iter().map(row), out)
 }
 
 /// Lists versions and aborted rollouts, in those columns that any row has a value for. Internal.
@@ -119,7 +119,7 @@ pub fn all_names(files: &[DeliveryOut], deployed: &Deployed, out: &mut impl Writ
         let name = file.name();
         [name, format!("v{}", file.version), bytes(file.size_bytes), deployed.summary(&file.id, Some(file.counts))]
     };
-    table(["NAME", "VERSION", "SIZE", "ROLLOUT"], files.iter().map(row), out)
+    table(["NAME", "VERSION", "SIZE", "DELIVERY"], files.iter().map(row), out)
 }
 
 fn history_row(file: &FileOut) -> [String; 4] {

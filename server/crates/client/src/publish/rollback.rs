@@ -17,7 +17,7 @@ const MAX_EXPLAINED: usize = 5;
 
 impl Session {
     /// Publishes the content of version `to` again, by default the last good one. Returns the result and that version's
-    /// number. While a staged rollout is open or aborted, the latest version is the last good one.
+    /// number. While a staged rollout is open or aborted, the default is the latest version.
     ///
     /// # Errors
     /// Fails if a request fails, the version is not retained, or the name gains a version meanwhile.

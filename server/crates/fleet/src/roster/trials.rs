@@ -140,7 +140,7 @@ impl Roster {
     }
 
     /// Returns the names of the online machines that will take a candidate only when it is promoted. Omits the
-    /// server's own peers, which run no service.
+    /// server's own peers, which either run no service or take part.
     pub(crate) fn unstaged(&self, update: &FileUpdate) -> Vec<String> {
         let owner = update.owner.as_ref();
         let is_unstaged = |machine: &&Machine| {

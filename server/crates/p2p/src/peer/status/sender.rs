@@ -1,7 +1,6 @@
 //! Sends a peer's status to one server: first the difference from the server's state, then changes and heartbeats.
 
 use std::collections::BTreeMap;
-use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,13 +9,14 @@ use grapevine_control::wire::status_message::{ToMachine, ToServer};
 use grapevine_deploy::results::Summary;
 use grapevine_fleet::Fleet;
 use grapevine_fleet::link::{Link, LinkError};
-use grapevine_fleet::session::Session;
+use grapevine_fleet::session::{Refusal, Session};
 use grapevine_net::connection::HELLO_TIMEOUT;
 use grapevine_net::dial::wildcard_to_loopback;
 use grapevine_net::pki::credentials::Credentials;
 use shared::ids::PeerId;
 use shared::rng::Rng;
 use shared::wire::status::{Digests, HEARTBEAT, Hello, MachineInfo, OFFLINE_AFTER, paginate};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::fault_injection::InjectedFaults;
@@ -37,10 +37,15 @@ pub(super) struct Sender {
 }
 
 /// The connection to a server.
-enum Channel {
-    Remote(Link, Option<ServerSource>, Sent),
-    /// The server in this process, and its pending request to synchronise.
-    Local(Session, Option<Digests>, Sent),
+struct Channel {
+    route: Route,
+    sent: Sent,
+}
+
+enum Route {
+    Remote(Link, Option<ServerSource>),
+    /// The server in this process, its pending request to synchronise, and its other requests.
+    Local(Session, Option<Digests>, mpsc::Receiver<ToMachine>),
 }
 
 /// The machine as a server knows it.
@@ -55,9 +60,9 @@ struct Sent {
 
 impl Channel {
     async fn send(&mut self, mut report: ToServer) -> Result<(), LinkError> {
-        match self {
-            Self::Remote(link, ..) => link.send(&report).await,
-            Self::Local(session, request, _) => {
+        match &mut self.route {
+            Route::Remote(link, _) => link.send(&report).await,
+            Route::Local(session, request, _) => {
                 if let ToServer::Info(info) = &mut report {
                     info.addr = wildcard_to_loopback(info.addr);
                 }
@@ -70,79 +75,80 @@ impl Channel {
 
     /// Sends the machine's description if it has changed.
     async fn send_info(&mut self, info: MachineInfo) -> Result<(), LinkError> {
-        let (Self::Remote(.., sent) | Self::Local(.., sent)) = self;
-        if sent.info.as_ref() == Some(&info) {
+        if self.sent.info.as_ref() == Some(&info) {
             return Ok(());
         }
-        sent.info = Some(info.clone());
+        self.sent.info = Some(info.clone());
         self.send(ToServer::Info(info)).await
     }
 
     /// Sends the names and records that have changed. Call it after reading a result and before sending that, so that the server
     /// never combines a result with an older record.
     async fn send_records(&mut self, tracker: &Tracker) -> Result<(), LinkError> {
-        let Self::Remote(link, _, sent) = self else { return Ok(()) };
         let selections = tracker.selections();
-        if selections != sent.selections {
-            let info = tracker.info(sent.info.as_ref().and_then(|info| info.free_bytes), tracker.rejections());
-            link.send(&ToServer::Info(info.clone())).await?;
+        if selections != self.sent.selections {
+            let info = tracker.info(self.sent.info.as_ref().and_then(|info| info.free_bytes), tracker.rejections());
+            self.send(ToServer::Info(info.clone())).await?;
             // The server has ignored the reports about names that it did not know.
-            *sent = Sent { selections, info: Some(info), ..Sent::default() };
+            self.sent = Sent { selections, info: Some(info), ..Sent::default() };
         }
         let now = tracker.deployments();
-        let known = std::mem::replace(&mut sent.summary, Arc::clone(&now));
+        let known = std::mem::replace(&mut self.sent.summary, Arc::clone(&now));
         if Arc::ptr_eq(&now, &known) {
             return Ok(());
         }
         let known: BTreeMap<_, _> = known.records.iter().map(|record| (record.name, record)).collect();
         for record in now.records.iter().filter(|it| known.get(&it.name) != Some(it)) {
-            link.send(&ToServer::Deployment(record.clone())).await?;
+            self.send(ToServer::Deployment(record.clone())).await?;
         }
         Ok(())
     }
 
-    /// Sends those of `reports` that are new. A server's own peers have no deployments.
+    /// Sends those of `reports` that are new.
     async fn send_trials(&mut self, reports: Vec<ToServer>) -> Result<(), LinkError> {
-        let Self::Remote(link, _, sent) = self else { return Ok(()) };
+        let known = std::mem::take(&mut self.sent.trials);
         // On Join, which comes first, a server of Grapevine 0.3.0 forgets the reports.
-        if reports.first() != sent.trials.first() {
-            sent.trials.clear();
+        let is_kept = reports.first() == known.first();
+        for report in reports.iter().filter(|report| !(is_kept && known.contains(report))) {
+            self.send(report.clone()).await?;
         }
-        for report in reports.iter().filter(|report| !sent.trials.contains(report)) {
-            link.send(report).await?;
-        }
-        sent.trials = reports;
+        self.sent.trials = reports;
         Ok(())
+    }
+
+    /// Cancel safe.
+    async fn receive(&mut self) -> Result<ToMachine, LinkError> {
+        match &mut self.route {
+            Route::Remote(link, _) => link.receive().await,
+            Route::Local(_, digests, requests) => match digests.take() {
+                Some(digests) => Ok(ToMachine::Sync(digests)),
+                None => requests.recv().await.ok_or_else(|| LinkError::Refused(Refusal::Replaced.to_string())),
+            },
+        }
     }
 
     /// Waits for the server's next request to synchronise, and passes other requests to `tracker`. Cancel safe.
     async fn sync_request(&mut self, tracker: &Tracker) -> Result<Digests, LinkError> {
-        match self {
-            Self::Remote(link, source, _) => loop {
-                match link.receive().await? {
-                    ToMachine::Sync(digests) => break Ok(digests),
-                    ToMachine::Refused { reason } => break Err(LinkError::Refused(reason)),
-                    ToMachine::Welcome { .. } => break Err(LinkError::NotAServer),
-                    ToMachine::Retry { file, revision } => tracker.retry(&file, revision),
-                    request @ (ToMachine::Offer(_)
-                    | ToMachine::End(_)
-                    | ToMachine::Turn(_)
-                    | ToMachine::Hold(_)
-                    | ToMachine::Policy(..)
-                    | ToMachine::Unsettled(..)) => {
-                        tracker.deployer().inspect(|deployer| deployer.obey(request));
-                    }
-                    ToMachine::Uploads(uploads) => {
-                        if let Some(source) = source {
-                            source.prefetch(uploads);
-                        }
+        loop {
+            match self.receive().await? {
+                ToMachine::Sync(digests) => break Ok(digests),
+                ToMachine::Refused { reason } => break Err(LinkError::Refused(reason)),
+                ToMachine::Welcome { .. } => break Err(LinkError::NotAServer),
+                ToMachine::Retry { file, revision } => tracker.retry(&file, revision),
+                request @ (ToMachine::Offer(_)
+                | ToMachine::End(_)
+                | ToMachine::Turn(_)
+                | ToMachine::Hold(_)
+                | ToMachine::Policy(..)
+                | ToMachine::Unsettled(..)) => {
+                    tracker.deployer().inspect(|deployer| deployer.obey(request));
+                }
+                ToMachine::Uploads(uploads) => {
+                    if let Route::Remote(_, Some(source)) = &mut self.route {
+                        source.prefetch(uploads);
                     }
                 }
-            },
-            Self::Local(_, request, _) => match request.take() {
-                Some(digests) => Ok(digests),
-                None => pending().await,
-            },
+            }
         }
     }
 }
@@ -153,13 +159,14 @@ impl Sender {
         let connect = move |sender: &Self| {
             let mut hello = sender.hello(None);
             hello.info.addr = wildcard_to_loopback(hello.info.addr);
-            Session::local(&fleet, hello).ok()
+            Session::in_process(&fleet, hello).ok()
         };
         let mut connection = connect(&self);
         async move {
-            while let Some((session, digests)) = connection {
+            while let Some((session, digests, requests)) = connection {
+                let channel = Channel { route: Route::Local(session, None, requests), sent: Sent::default() };
                 // After an error, as after standby or an injected pause, the peer reconnects.
-                drop(Box::pin(self.stream(Channel::Local(session, None, Sent::default()), digests)).await);
+                drop(Box::pin(self.stream(channel, digests)).await);
                 connection = if self.wait_until_running().await { connect(&self) } else { None };
             }
         }
@@ -179,7 +186,7 @@ impl Sender {
         let connected =
             |downloads: Downloads| downloads.connected(server, link.peer().unwrap_or(server), link.remote());
         let source = self.downloads.clone().map(connected);
-        let mut channel = Channel::Remote(link, source, sent);
+        let mut channel = Channel { route: Route::Remote(link, source), sent };
         let digests =
             timeout(HELLO_TIMEOUT, channel.sync_request(&self.tracker)).await.map_err(std::io::Error::from)??;
         on_accepted();
@@ -248,7 +255,7 @@ impl Sender {
                 channel.send_trials(trials).await?;
             }
             channel.send_info(self.tracker.info(monitor.least_free_bytes(), rejections.clone())).await?;
-            if matches!(channel, Channel::Remote(..)) {
+            if matches!(channel.route, Route::Remote(..)) {
                 sleep(BATCH_PAUSE).await;
             }
             tokio::select! {

@@ -1,0 +1,112 @@
+//! `serve --demo`: every local peer deploys and serves the sample site.
+
+mod site;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Body;
+use axum::http::Request;
+use axum::http::header::{HOST, IF_NONE_MATCH};
+use grapevine_api::limits::Limits;
+use grapevine_api::listener;
+use grapevine_base::shutdown::Tasks;
+use grapevine_control::demo::{FIRST_RELEASE, HEALTH_FILE, NAME, OWNER, archive};
+use grapevine_control::wire::policy::{Policy, Stage};
+use grapevine_deploy::deploy::target::{HealthCheck, Service, Target};
+use grapevine_deploy::deploy::{Deployer, Deployment, Options};
+use grapevine_fleet::Fleet;
+use grapevine_p2p::peer::listener::bind;
+use grapevine_p2p::supervisor::workload::Workload;
+use grapevine_storage::store::Store;
+use parking_lot::Mutex;
+use shared::wire::deployment::Attributes;
+use shared::wire::fleet::RolloutCounts;
+use shared::wire::rest::USER_HEADER;
+use tokio::time::timeout;
+use tower_service::Service as _;
+use tracing::{info, warn};
+
+use crate::args::serve::Serve;
+use crate::commands::transfer_policy;
+
+/// How long a release may take to become healthy, and therefore how long a broken one runs.
+const START_TIMEOUT: Duration = Duration::from_secs(3);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Five machines change in three waves.
+const SOAK_MS: u64 = 5000;
+
+#[derive(Debug)]
+pub(super) struct Demo {
+    /// The options of each machine's deployer.
+    options: Options,
+    /// By machine name. A machine that rejoins gets its port again, if that is free.
+    sites: Mutex<BTreeMap<String, SocketAddr>>,
+}
+
+impl Demo {
+    /// Returns `None`, and logs why, on a server that others may rely on or reach.
+    pub(super) fn new(flags: &Serve, in_cluster: bool, requires_auth: bool) -> Option<Self> {
+        let is_public = !(flags.host.is_loopback() && flags.peer_host.is_none_or(|host| host.is_loopback()));
+        let obstacles =
+            [(in_cluster, "is in a cluster"), (requires_auth, "has accounts"), (is_public, "listens beyond loopback")];
+        if let Some((_, obstacle)) = obstacles.into_iter().find(|(applies, _)| *applies) {
+            info!("leaving out the demonstration, because this server {obstacle}");
+            return None;
+        }
+        let filter = transfer_policy(&flags.contents).follow;
+        let options =
+            Options { filter, keeps_filter: true, keep_free_bytes: flags.contents.keep_free, ..Options::default() };
+        Some(Self { options, sites: Mutex::default() })
+    }
+}
+
+impl Workload for Demo {
+    fn start(&self, number: usize, dir: &Path, tasks: &Tasks) -> io::Result<(String, Arc<Deployer>)> {
+        let machine = format!("web-{number}");
+        let former = self.address(&machine).and_then(|address| bind(address).ok());
+        let socket = former.map_or_else(|| bind((Ipv4Addr::LOCALHOST, 0).into()), Ok)?;
+        let address = socket.local_addr()?;
+        self.sites.lock().insert(machine.clone(), address);
+        let path = std::path::absolute(dir.join(NAME).join("live"))?;
+        listener::start(socket, site::router(path.clone()), Limits::default(), None, tasks);
+        let name = format!("{OWNER}/{NAME}").parse().map_err(io::Error::other)?;
+        let attributes = Attributes::default();
+        let deployment = Deployment { name, path, check: None, reload: None, timeout: START_TIMEOUT, attributes };
+        let stages = vec![Stage::Machines(1), Stage::Percent(50), Stage::ALL];
+        let policy = Policy { stages, max_parallel: 2, soak_ms: SOAK_MS, ..Policy::default() };
+        let target = Target {
+            health: Some(HealthCheck::Url(format!("http://{address}/{HEALTH_FILE}"))),
+            service: Some(Service { name: NAME.to_owned(), policy: Some(policy), reload: None, stop: None }),
+            ..deployment.into()
+        };
+        Ok((machine, Deployer::spawn(vec![target], self.options.clone(), tasks)))
+    }
+
+    fn address(&self, machine: &str) -> Option<SocketAddr> {
+        self.sites.lock().get(machine).copied()
+    }
+}
+
+/// Publishes the sample site through the server's `api`, unless the name exists. Then waits for the machines, because stages
+/// protect only a service that is running.
+pub(super) async fn prepare(mut api: Router, store: &Store, fleet: &Fleet) -> anyhow::Result<()> {
+    let request = Request::put(format!("/names/{NAME}?message=Sample+site")).header(HOST, "localhost");
+    let request = request.header(USER_HEADER, OWNER).header(IF_NONE_MATCH, "*");
+    let status = api.call(request.body(Body::from(archive(FIRST_RELEASE, false)))?).await?.status();
+    let Ok(site) = store.named(format!("{OWNER}/{NAME}").parse()?).await else {
+        warn!("failed to publish the sample site: {status}; run `grapevine push demo/site --user {OWNER}`");
+        return Ok(());
+    };
+    let is_settled = |counts: RolloutCounts| counts.pending + counts.fetching == 0;
+    let mut changes = fleet.changes();
+    let settle = async { while !is_settled(fleet.counts(&site)) && changes.changed().await.is_ok() {} };
+    // The dashboard shows which machine is late.
+    let _settled = timeout(SETTLE_TIMEOUT, settle).await;
+    Ok(())
+}

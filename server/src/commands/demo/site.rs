@@ -1,0 +1,36 @@
+//! The web server of one machine in the demonstration.
+
+use std::path::{Path, PathBuf};
+
+use axum::Router;
+use axum::body::Body;
+use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE};
+use axum::http::{StatusCode, Uri};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::get;
+use tokio::fs::{File, canonicalize};
+use tokio_util::io::ReaderStream;
+
+/// Anyone on this machine can publish the site, so its pages get no scripts.
+const POLICY: &str = "default-src 'none'; style-src 'self' 'unsafe-inline'; img-src 'self'; form-action 'none'";
+
+/// Serves the files of the release to which the symlink `live` leads.
+pub(super) fn router(live: PathBuf) -> Router {
+    let respond = async move |uri: Uri| send(&live, uri.path()).await.ok_or((StatusCode::NOT_FOUND, "not found\n"));
+    Router::new().fallback(get(respond))
+}
+
+async fn send(live: &Path, path: &str) -> Option<Response> {
+    let index = if path.ends_with('/') { "index.html" } else { "" };
+    let release = canonicalize(live).await.ok()?;
+    let path = canonicalize(release.join(format!(".{path}{index}"))).await.ok()?;
+    // A published symlink may lead anywhere.
+    let path = Some(path).filter(|path| path.starts_with(&release) && path.is_file())?;
+    let content_type = match path.extension().and_then(|extension| extension.to_str()) {
+        Some("html") => "text/html; charset=utf-8",
+        Some("css") => "text/css",
+        _ => "text/plain; charset=utf-8",
+    };
+    let headers = [(CONTENT_TYPE, content_type), (CONTENT_SECURITY_POLICY, POLICY), (CACHE_CONTROL, "no-store")];
+    Some((headers, Body::from_stream(ReaderStream::new(File::open(path).await.ok()?))).into_response())
+}

@@ -1,0 +1,142 @@
+//! `serve --demo`.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use grapevine_control::wire::release_status::{ReleaseOut, ReleaseState};
+use grapevine_control::wire::rollout::StagesState;
+use grapevine_testbed::client::Workspace;
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::wait::eventually;
+use reqwest::{Client, StatusCode};
+use serde_json::Value;
+use shared::wire::accounts::UserRole;
+
+use crate::access::add_user_with_token;
+
+/// Starts the demonstration, and waits until the sample site is live.
+pub(crate) async fn start(machines: u32) -> (Fleet, String) {
+    let mut fleet = Fleet::open(machines, &["--demo"]);
+    fleet.user = "demo";
+    let path = wait_until_live(&fleet, machines, 1).await;
+    (fleet, path)
+}
+
+/// Returns the path of the site's release in the API.
+async fn wait_until_live(fleet: &Fleet, machines: u32, version: u64) -> String {
+    let is_live = |all: &Vec<ReleaseOut>| {
+        all.iter()
+            .any(|site| site.version == version && site.counts == BTreeMap::from([(ReleaseState::Live, machines)]))
+    };
+    format!("/files/{}/release", fleet.wait_for("/releases", is_live).await[0].id)
+}
+
+/// Returns the URL of a machine's site, which ends with a slash.
+pub(crate) async fn site(fleet: &Fleet, machine: &str) -> String {
+    reqwest::get(format!("{}/demo/{machine}", fleet.url)).await.unwrap().url().to_string()
+}
+
+pub(crate) async fn fetch(url: &str) -> Option<String> {
+    Client::new().get(url).send().await.ok()?.error_for_status().ok()?.text().await.ok()
+}
+
+fn workspace(fleet: &Fleet, page: &str) -> Workspace {
+    let workspace = Workspace::new(fleet);
+    workspace.write("site/index.html", page);
+    workspace.write("site/healthz", "ok");
+    workspace
+}
+
+fn push(workspace: &Workspace, flags: &str) {
+    let output = workspace.command(&format!("push site --user demo {flags}")).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn machines_serve_the_site_receive_other_files_and_keep_a_push_across_a_restart() {
+    let (mut fleet, _) = start(2).await;
+    let names: Vec<_> = fleet.machines().await.into_iter().map(|machine| machine.name).collect();
+    assert_eq!(names, ["web-1", "web-2"]);
+    let sample = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../demo/site/index.html")).unwrap();
+    assert_eq!(fetch(&site(&fleet, "web-2").await).await, Some(sample));
+
+    assert_eq!(fleet.post("/peers").await.status(), StatusCode::CREATED);
+    wait_until_live(&fleet, 3, 1).await;
+    assert!(fetch(&site(&fleet, "web-3").await).await.is_some());
+    let file = fleet.upload("notes", b"other").await;
+    fleet.wait_for_rollout(&file, |delivery| delivery.counts.done == 3).await;
+
+    push(&workspace(&fleet, "second"), "--now --wait 1m");
+    fleet.server.restart();
+    wait_until_live(&fleet, 2, 2).await;
+    assert_eq!(fetch(&site(&fleet, "web-1").await).await.as_deref(), Some("second"));
+    assert_eq!(fleet.get_response("/demo/web-9").await.status(), StatusCode::NOT_FOUND);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn site_serves_nothing_outside_its_release_and_runs_no_scripts() {
+    let (fleet, _) = start(1).await;
+    let workspace = workspace(&fleet, "<script></script>");
+    workspace.write("secret", "secret");
+    std::os::unix::fs::symlink(workspace.path("secret"), workspace.path("site/link")).unwrap();
+    push(&workspace, "--now --wait 1m");
+    let site = site(&fleet, "web-1").await;
+    let response = reqwest::get(&site).await.unwrap();
+    assert!(response.headers()["content-security-policy"].to_str().unwrap().starts_with("default-src 'none'"));
+    assert_eq!(fetch(&format!("{site}link")).await, None);
+    let escape = format!("{site}{}{}", "../".repeat(20), workspace.path("secret").display());
+    let output = std::process::Command::new("curl").args(["-s", "--path-as-is", &escape]).output().unwrap();
+    assert_eq!(output.stdout, b"not found\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn machine_killed_in_its_trial_keeps_the_others_waiting_and_finishes_when_it_rejoins() {
+    let (fleet, path) = start(2).await;
+    push(&workspace(&fleet, "second"), "-m Second");
+    let is_trying = |release: &ReleaseOut| release.count(ReleaseState::Trying) == 1;
+    let machines = fleet.wait_for(&path, is_trying).await.machines;
+    let [canary, other] = [site(&fleet, &machines[0].name).await, site(&fleet, &machines[1].name).await];
+    fleet.act(&machines[0].id.to_string(), "kill").await;
+    let release = fleet.wait_for(&path, |it: &ReleaseOut| it.count(ReleaseState::Offline) == 1).await;
+    assert_eq!(release.stages.map(|stages| (stages.state, stages.stage)), Some((StagesState::Running, 1)));
+    assert_eq!(fetch(&canary).await, None);
+    assert!(fetch(&other).await.unwrap().contains("the first release"));
+
+    fleet.act(&machines[0].id.to_string(), "rejoin").await;
+    eventually("the canary serves a page again", async || fetch(&canary).await.is_some()).await;
+    wait_until_live(&fleet, 2, 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn demonstration_is_left_out_of_a_server_that_others_can_use() {
+    let with_accounts = tempfile::tempdir().unwrap();
+    add_user_with_token(with_accounts.path(), "ann", UserRole::Admin);
+    for (fleet, reason) in [
+        (Fleet::cluster(1, &["--demo"]), "is in a cluster"),
+        (Fleet::start(with_accounts, false, 1, &["--demo"]), "has accounts"),
+    ] {
+        fleet.server.process().wait_for_log(format!("leaving out the demonstration, because this server {reason}"));
+        assert!(!fleet.server.dir().join("peers/1/site").exists());
+    }
+    let plain = Fleet::open(1, &[]);
+    assert_eq!(plain.get::<Value>("/me").await.get("demo"), None);
+    assert_eq!(plain.get::<Value>("/rollouts").await, Value::Array(Vec::new()));
+}
+
+#[test]
+fn demonstration_is_left_out_beyond_loopback() {
+    for flag in ["--host", "--peer-host"] {
+        let Some(mut command) = crate::support::unshare::unshare(&["--net"]) else { return };
+        let dir = tempfile::tempdir().unwrap();
+        command.current_dir(&dir).args([
+            "sh",
+            "-c",
+            "ip link set lo up && exec \"$@\"",
+            "sh",
+            env!("CARGO_BIN_EXE_grapevine"),
+        ]);
+        let args = ["serve", "--demo", "--peers", "0", "--allow-unauthenticated", flag, "0.0.0.0"];
+        let server = grapevine_testbed::process::Process::start_via(command, &args);
+        server.wait_for_log("leaving out the demonstration, because this server listens beyond loopback");
+    }
+}
