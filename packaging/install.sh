@@ -10,6 +10,8 @@ CHECKSUMS='
 '
 
 CONFIG=/etc/grapevine/grapevine.toml
+# A copy of the HTTPS CA's certificate, because only the service can enter the data directory.
+CA_FILE=/etc/grapevine/https-ca.crt
 DATA=/var/lib/grapevine
 DOWNLOADS=/var/lib/grapevine-downloads
 # Exists from the first change until the services have restarted, so that the next run completes an interrupted one.
@@ -31,6 +33,7 @@ Usage: sh install.sh [OPTION]...
   --from URL|DIR          where the release files are (default: this script's directory)
   --invitation-file FILE  join with the invitation in FILE, or - for standard input (default: \$GRAPEVINE_INVITATION)
   --server                create a cluster and an admin token, and offer the release files to new machines
+  --https                 with --server: serve the API over HTTPS, and print the variables that a client needs
   --zone NAME             data centre or availability zone
   --machine-name NAME     name in the cluster (default: the host name)
   --export                export every file to /srv/grapevine
@@ -70,6 +73,7 @@ parse_arguments() {
     CONFINED=false
     ACTION=install
     EXPORTS=false
+    HTTPS=false
     case $* in
         *gv1.*) fail "pass the invitation on standard input, in a file or in GRAPEVINE_INVITATION, because sudo logs arguments" 2 ;;
     esac
@@ -93,6 +97,7 @@ parse_arguments() {
                 shift
                 ;;
             --server) ACTION=server ;;
+            --https) HTTPS=true ;;
             --uninstall) ACTION=uninstall ;;
             --export) EXPORTS=true ;;
             --unconfined) UNCONFINED=true CONFINED=false ;;
@@ -253,10 +258,10 @@ setting() {
         matches { sub(/^[^=]*=[ \t]*/, ""); gsub(/["\047\r]|[ \t]*#.*/, ""); print }' "$WORK/config"
 }
 
-# configure TABLE KEY [TEXT]: sets a key in the new configuration. Without TEXT, comments it out.
+# configure TABLE KEY [TEXT [bare]]: sets a key in the new configuration, to a string unless bare. Without TEXT, comments it out.
 configure() {
-    awk -v wanted="$1" -v key="$2" -v text="${3:-}" "$TOML"'
-        BEGIN { line = key " = \"" text "\"" }
+    awk -v wanted="$1" -v key="$2" -v text="${3:-}" -v bare="${4:-}" "$TOML"'
+        BEGIN { line = key " = " (bare ? text : "\"" text "\"") }
         NR == FNR { if (table == wanted && !start) start = FNR; if (matches) at = FNR; next }
         FNR == at { print (text == "" ? "#" $0 : line); next }
         { print }
@@ -270,7 +275,22 @@ administer() { "$NEW" "$@" --config "$WORK/config"; }
 
 member_role() { administer cluster status --json 2>/dev/null | sed -n 's/.*"role":"\([a-z]*\)".*/\1/p' | sed 's/^api$/server/'; }
 
+has_own_certificate() {
+    [ -n "$(setting serve tls-cert)" ] || grep -qs '^[[:space:]]*GRAPEVINE_TLS_CERT=.' "${CONFIG%/*}/grapevine.env"
+}
+
+uses_https() { [ "$(setting serve tls-self-signed)" = true ] || has_own_certificate; }
+
+refuse_https() {
+    case $ACTION-$WAS_ROLE-${INVITATION:+invited} in
+        *-peer-* | *-bridge-* | install--invited) fail "--https is for the server's API; peers and bridges already encrypt their connections" 2 ;;
+        install-*) fail "--https needs --server" 2 ;;
+    esac
+    ! has_own_certificate || fail "--https cannot be used with tls-cert; leave out --https, or remove tls-cert and tls-key from ${CONFIG%/*}" 2
+}
+
 refuse_conflicts() {
+    if $HTTPS; then refuse_https; fi
     if [ $table = serve ] && { [ -n "$CONFIG_FROM" ] || $UNCONFINED; }; then
         fail "--config-from and --unconfined are for peers, and this machine is a server" 2
     fi
@@ -323,6 +343,7 @@ prepare_configuration() {
         configure serve host 0.0.0.0
         configure serve downloads $DOWNLOADS
     fi
+    if $HTTPS && ! uses_https; then configure serve tls-self-signed true bare; fi
     [ -z "$ZONE" ] || configure $table zone "$ZONE"
     [ -z "$MACHINE_NAME" ] || configure $table machine-name "$MACHINE_NAME"
     [ -z "$CONFIG_FROM" ] || configure peer config-from "$CONFIG_FROM"
@@ -491,6 +512,8 @@ confine() {
     if [ $INIT = systemd ]; then systemctl daemon-reload; else sed -i '/^command_user=root:root$/d' $OPENRC_SETTINGS; fi
 }
 
+server_data() { { setting serve data-dir && setting "" data-dir && say $DATA; } | sed -n 1p; }
+
 # After the program, because the old one may not know every setting.
 install_settings() {
     if [ -e "$WORK/downloads" ]; then
@@ -505,6 +528,8 @@ install_settings() {
         touch $UNFINISHED
         cat "$WORK/config" >$CONFIG
     fi
+    # The server issues a missing certificate when it starts.
+    if $HTTPS && [ ! -e "$(server_data)/tls.crt" ]; then touch $UNFINISHED; fi
     if $UNCONFINED; then unconfine; fi
     if $CONFINED && is_unconfined; then touch $UNFINISHED && confine; fi
     for role in $RUNNING; do
@@ -515,16 +540,73 @@ install_settings() {
     rm -f $UNFINISHED
 }
 
+needs_token() { [ "$(setting serve downloads)" = $DOWNLOADS ] && ! administer token list 2>/dev/null | grep -q .; }
+
+create_token() {
+    TOKEN=$(administer token create admin 2>/dev/null) || fail "failed to create a token; run 'grapevine token create admin'"
+}
+
 # Each step is skipped if an earlier run has done it.
 create_cluster() {
     [ -n "$WAS_ROLE" ] || attempt "create the cluster" administer cluster init
-    if [ "$(setting serve downloads)" != $DOWNLOADS ] || administer token list 2>/dev/null | grep -q .; then
-        return
-    fi
+    needs_token || return 0
     administer user list 2>/dev/null | grep -q '^admin ' || attempt "add the user admin" administer user add admin --role admin
-    token=$(administer token create admin 2>/dev/null) || fail "failed to create a token; run 'grapevine token create admin'"
+    # describe_client creates the token, so that a failed start cannot lose it.
+    if $HTTPS; then return; fi
+    create_token
     say "Save this token of the user admin, which is shown only once:"
-    say "  export GRAPEVINE_TOKEN=$token"
+    say "  export GRAPEVINE_TOKEN=$TOKEN"
+}
+
+publish_ca() {
+    data=$(server_data)
+    deadline=$(($(date +%s) + PATIENCE_S))
+    # OpenRC does not wait for the server.
+    until [ -s "$data/tls.crt" ]; do
+        [ "$(date +%s)" -lt "$deadline" ] || fail "grapevine-server has not created $data/tls.crt; see $(log_of server)"
+        sleep 1
+    done
+    trusted=$data/tls-ca.crt
+    if [ ! -e "$trusted" ]; then
+        trusted=$data/tls.crt
+        say "The server keeps the certificate of an earlier release, which clients trust directly and which it cannot renew for them."
+        say "To switch to a CA, delete $trusted, repeat this command, and give clients the new $CA_FILE."
+    fi
+    # The service's user controls that file, so root publishes nothing from it but certificates.
+    sed -n '/^-----BEGIN CERTIFICATE-----/,/^-----END CERTIFICATE-----/p' "$trusted" >"$WORK/ca"
+    [ -s "$WORK/ca" ] || fail "$trusted has no certificate; delete $data/tls.crt and repeat this command"
+    attempt "copy $trusted to $CA_FILE" install -m 644 "$WORK/ca" $CA_FILE
+}
+
+api_url() {
+    host=$(setting serve host)
+    port=$(setting serve port)
+    case $host in
+        '' | 0.0.0.0) host=127.0.0.1 ;;
+        ::) host='[::1]' ;;
+        *:*) host="[$host]" ;;
+    esac
+    # A shell would expand the brackets of an IPv6 address.
+    case $host in \[*) say "'https://$host:${port:-8000}'" ;; *) say "https://$host:${port:-8000}" ;; esac
+}
+
+# Prints one line to paste. The server cannot show an existing token, so the line then creates another.
+describe_client() {
+    publish_ca
+    administrator=$(administer user list 2>/dev/null | awk '$2 == "admin" && $1 ~ /^[A-Za-z0-9_.@-]+$/ && (!name || $1 == "admin") { name = $1 }
+        END { print name }')
+    if needs_token; then
+        create_token
+        say "Paste this line to use the API as the user admin. Save the token, which is shown only once:"
+    elif [ -n "$administrator" ]; then
+        TOKEN="\$(sudo $INSTALLED token create $administrator)"
+        say "Paste this line to use the API as the user $administrator, with a new token:"
+    else
+        TOKEN=
+        say "Paste this line to use the API:"
+    fi
+    say "  export GRAPEVINE_URL=$(api_url) ${TOKEN:+GRAPEVINE_TOKEN=$TOKEN }GRAPEVINE_CA_FILE=$CA_FILE"
+    say "A client on another machine needs a copy of that file, and this server's address in the URL."
 }
 
 log_of() { if [ $INIT = systemd ]; then say "'journalctl -u grapevine-$1'"; else say "/var/log/grapevine-$1.log"; fi; }
@@ -565,6 +647,7 @@ start_service() {
         peer-*peer*) await peer peer grapevine_peer_servers "listed by the server" ;;
         server-*server*)
             await server serve grapevine_ready ready
+            if $HTTPS; then describe_client; fi
             say "Add machines with: sudo $INSTALLED cluster invite --uses 10"
             ;;
     esac
@@ -617,7 +700,9 @@ main() {
     install_program
     install_settings
     if [ "$ACTION" = server ]; then create_cluster; fi
-    if $OPENS_API; then say "The API listens on all addresses. Set up HTTPS before you send a token over a network."; fi
+    if $OPENS_API && ! uses_https; then
+        say "The API listens on all addresses. Set up HTTPS, as with --https, before you send a token over a network."
+    fi
     start_service
 }
 

@@ -39,7 +39,7 @@ names_and_certificates_are_found_without_a_c_library() {
     mkdir -p "$root/etc/ssl/certs"
     echo "127.0.0.1 listed" >"$root/etc/hosts"
     printf 'nameserver 127.0.0.1\nsearch other.test corp.test\n' >"$root/etc/resolv.conf"
-    eventually cp "$root/tls/tls.crt" "$root/etc/ssl/certs/ca-certificates.crt"
+    eventually cp "$root/tls/tls-ca.crt" "$root/etc/ssl/certs/ca-certificates.crt"
     eventually bare_grapevine ls --user alice --url https://listed:8443
     eventually bare_grapevine ls --user alice --url https://short:8443
 }
