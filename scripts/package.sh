@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds a tarball and a Debian package for each binary, with SHA256SUMS and install.sh.
+# Builds a tarball and a Debian package for each binary, with SHA256SUMS, install.sh and the tutorial's example.
 #
 #   scripts/package.sh                  build the release binary and package it
 #   scripts/package.sh --binary FILE    package an existing binary (repeatable). One must run on this machine.
@@ -138,3 +138,5 @@ done
 sed -e "s/@VERSION@/$VERSION/" -e "/^@CHECKSUMS@$/ { r $WORK/checksums" -e 'd; }' packaging/install.sh >"$OUT/install.sh"
 (cd "$OUT" && sha256sum -- grapevine[-_]* install.sh >SHA256SUMS)
 say "built $OUT/install.sh"
+rm -rf "$OUT/example"
+cp -R --no-preserve=mode packaging/example "$OUT"

@@ -36,13 +36,15 @@ drop_in_allows_a_deployment() {
 
 # web1 has the deployment from SERVICE.md, and web3 gets the one from DEPLOYMENTS.md.
 nginx_check_rejects_a_broken_release() {
-    local name
+    local name load
     start_nginx web3
     on web1 cat /usr/local/bin/check-nginx | on web3 install /dev/stdin /usr/local/bin/check-nginx
     example DEPLOYMENTS.md "Deployments" 2 | sed -n '/^\[\[peer.deploy/,$p' | append web3 "$CONFIG"
     follow web3 "Deployments" 2 3 4
     eventually prints 204 http_status web3 8080/
 
+    until [ -e "$WORK/reloaded" ]; do http_status web3 8080/ || true; echo; done >"$WORK/nginx-statuses" &
+    load=$!
     exits_with 1 push_nginx 'retrun 500'
     for name in web1 web3; do
         as_admin server "grep '$name.* check: .*unknown directive \"retrun\"' <(grapevine status ci/web/nginx)"
@@ -51,6 +53,11 @@ nginx_check_rejects_a_broken_release() {
     # The check has to open this log and this privileged port before nginx has them.
     push_nginx 'listen 81; access_log /var/log/nginx/site.log; return 200'
     for name in web1 web3; do eventually prints 200 http_status "$name" 81/; done
+    # Neither the rejection nor the reload fails a request.
+    eventually grep -x 200 "$WORK/nginx-statuses"
+    touch "$WORK/reloaded"
+    wait "$load"
+    prints $'200\n204' sort -u "$WORK/nginx-statuses"
 }
 
 # The unit's sandbox puts the data directory and the deployment on different mounts.

@@ -14,8 +14,13 @@ INSTALLER_TESTS=(
     retired_machine_is_told_at_once
     ci_job_checks_its_download
     uninstall_keeps_the_data
+    https_is_refused_where_it_does_not_apply
     installed_server_switches_to_https
+    repeated_https_changes_nothing
+    earlier_certificate_stays_until_it_is_deleted
 )
+
+CA_FILE=/etc/grapevine/https-ca.crt
 
 # install_line FLAG...: prints the line for a new invitation.
 install_line() { on main grapevine cluster invite --address 10.0.0.21:9001 "$@" 2>&1 | grep -o 'curl .*'; }
@@ -35,14 +40,18 @@ refuses() {
     grep -q "^install.sh: error: .*$2" "$WORK/refusal"
 }
 
+# Prints the line with a client's variables in the installer's output.
+client_line() { grep -o 'export GRAPEVINE_URL=.*'; }
+
 # as_last_step LINE PREFIX: puts PREFIX before the line's call of the installer.
 as_last_step() { echo "${1/sudo sh/sudo $2 sh}"; }
 
 installer_sets_up_a_server() {
     local output
     boot_bare main 10.0.0.21
-    cp "$RELEASE"/* "$WORK/main/home/admin"
-    output=$(as_admin main "$(example INSTALL.md "Install a fleet" 1)")
+    cp -r "$RELEASE"/* "$WORK/main/home/admin"
+    output=$(as_admin main "sudo sh install.sh --server")
+    grep "Set up HTTPS" <<<"$output"
     as_admin main "$(grep 'export GRAPEVINE_TOKEN=' <<<"$output")"
     prints 401 http_status main 8000/files
     prints 200 http_status main 8000/install/install.sh
@@ -52,7 +61,7 @@ installer_sets_up_a_server() {
 printed_line_joins_a_bare_machine() {
     local line start elapsed_ms
     boot_bare fresh1 10.0.0.22
-    line=$(as_admin main "$(example INSTALL.md "Install a fleet" 2 | sed 's/10.0.0.1:/10.0.0.21:/')" 2>&1 | grep -o 'curl .*')
+    line=$(as_admin main "sudo grapevine cluster invite --address 10.0.0.21:9001 --label role=web --uses 20" 2>&1 | grep -o 'curl .*')
     start=$(date +%s%3N)
     as_admin fresh1 "$line --export"
     is_online fresh1
@@ -246,10 +255,62 @@ uninstall_keeps_the_data() {
     prints "$key" on fresh1 sha256sum /var/lib/grapevine/identity.key
 }
 
+https_is_refused_where_it_does_not_apply() {
+    local before
+    before=$(on main cat "$CONFIG" && property main server InvocationID)
+    refuses fresh1 "https is for the server" "$(install_line) --https"
+    refuses fresh1 "https is for the server" "sudo sh install.sh --from http://10.0.0.21:8000/install --server --https"
+    refuses main "https needs --server" "sudo sh install.sh --https"
+    on main sed -i 's/^#tls-cert/tls-cert/; s/^#tls-key/tls-key/' "$CONFIG"
+    refuses main "cannot be used with tls-cert" "sudo sh install.sh --server --https"
+    on main sed -i 's/^tls-/#&/' "$CONFIG"
+    echo GRAPEVINE_TLS_CERT=/etc/grapevine/tls.crt | append main /etc/grapevine/grapevine.env
+    refuses main "cannot be used with tls-cert" "sudo sh install.sh --server --https"
+    on main rm /etc/grapevine/grapevine.env
+    [ "$before" = "$(on main cat "$CONFIG" && property main server InvocationID)" ]
+}
+
 installed_server_switches_to_https() {
-    on main sed -i 's/^#tls-self-signed/tls-self-signed/' "$CONFIG"
-    as_admin main "$(example INSTALL.md "Install a fleet" 3)"
+    local line
+    line=$(as_admin main "sudo sh install.sh --server --https" | client_line)
+    as_admin main "unset GRAPEVINE_TOKEN && $line"
     eventually is_online fresh1
+    prints "root 644" on main stat -c '%U %a' "$CA_FILE"
+    on main cmp "$CA_FILE" /var/lib/grapevine/tls-ca.crt
+    on main cat "$CA_FILE" | on fresh1 curl -fsS --cacert /dev/stdin https://10.0.0.21:8000/health
     install_line | grep -F 'curl -fsSkO https://10.0.0.21:8000/'
     as_admin fresh1 "$(install_line)"
+}
+
+https_state() { on main cat "$CONFIG" "$CA_FILE" && property main server InvocationID && on main grapevine token list | wc -l; }
+
+repeated_https_changes_nothing() {
+    local before
+    before=$(https_state)
+    as_admin main "sudo sh install.sh --server --https" | client_line
+    as_admin main "sudo sh install.sh --server"
+    prints "$before" https_state
+
+    # A client's earlier copy of the CA file verifies a new certificate.
+    on main cp "$CA_FILE" /home/admin/earlier.crt
+    on main rm /var/lib/grapevine/tls.crt
+    as_admin main "sudo sh install.sh --server --https" | grep Restarted
+    as_admin main "grapevine ls --ca-file earlier.crt && curl -fsS --cacert earlier.crt https://10.0.0.21:8000/health"
+    eventually is_online fresh1
+}
+
+# Up to release 0.4.0, the certificate signed itself.
+earlier_certificate_stays_until_it_is_deleted() {
+    on main sh -ec 'cd /var/lib/grapevine
+        rm tls-ca.*
+        openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout tls.key -out tls.crt -subj /CN=Grapevine \
+            -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:localhost,IP:127.0.0.1,IP:::1
+        systemctl restart grapevine-server'
+    as_admin main "sudo sh install.sh --server --https" | grep "To switch to a CA, delete /var/lib/grapevine/tls.crt"
+    on main cmp "$CA_FILE" /var/lib/grapevine/tls.crt
+    eventually is_online fresh1
+
+    as_admin main "sudo rm /var/lib/grapevine/tls.crt && sudo sh install.sh --server --https"
+    on main cmp "$CA_FILE" /var/lib/grapevine/tls-ca.crt
+    eventually is_online fresh1
 }

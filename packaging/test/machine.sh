@@ -41,11 +41,11 @@ boot_openrc() {
 # on MACHINE COMMAND...: runs a command as root.
 on() { nsenter --target "${MACHINES[$1]}" --all "${CLEAN_ENV[@]}" "${@:2}"; }
 
-# as_admin MACHINE SCRIPT: runs a script as a user with sudo. Exported variables carry over to the next script.
+# as_admin MACHINE SCRIPT: runs a script in the home of a user with sudo. Exported variables carry over to the next script.
 as_admin() {
     on "$1" setpriv --reuid admin --regid admin --init-groups env --chdir /home/admin HOME=/home/admin bash -c "
         if [ -e .variables ]; then . ./.variables; fi
-        trap 'export -p >.variables' EXIT
+        trap 'export -n PWD OLDPWD; export -p >~/.variables' EXIT
         set -euo pipefail
         $2"
 }

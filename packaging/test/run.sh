@@ -16,6 +16,7 @@ umask 022
 . packaging/test/deployment-tests.sh
 . packaging/test/image-tests.sh
 . packaging/test/installer-tests.sh
+. packaging/test/tutorial-tests.sh
 . packaging/test/fleet-tests.sh
 . packaging/test/shop-tests.sh
 . packaging/test/static-tests.sh
@@ -36,5 +37,6 @@ if ! is_static; then
     say "skipped the tests of static binaries"
     STATIC_TESTS=()
 fi
-run_tests "${INSTALLER_TESTS[@]}" "${STATIC_TESTS[@]}" "${FLEET_TESTS[@]}" "${SHOP_TESTS[@]}" "${SERVICE_TESTS[@]}" "${IMAGE_TESTS[@]}"
+run_tests "${INSTALLER_TESTS[@]}" "${STATIC_TESTS[@]}" "${TUTORIAL_TESTS[@]}" "${FLEET_TESTS[@]}" "${SHOP_TESTS[@]}" \
+    "${SERVICE_TESTS[@]}" "${IMAGE_TESTS[@]}"
 say "all package tests passed"

@@ -20,6 +20,7 @@ SERVICE_TESTS=(
     bridge_starts_without_its_broker
     upgrade_restarts_running_services
     removal_keeps_the_data
+    installer_adds_https_to_a_manual_installation
     every_example_was_followed
 )
 
@@ -47,12 +48,11 @@ machines_boot() {
 
 manual_delivers_a_file_to_three_peers() {
     local name start=$SECONDS
-    for name in server "${PEERS[@]}"; do follow "$name" "Install the package" 1; done
-    follow server "Start the server" 1 2
-    INVITATION=$(invitation_in "$(follow server "Add the peers" 1)")
-    for name in "${PEERS[@]}"; do follow "$name" "Add the peers" 2; done
-    follow server "Deliver a file" 1 | grep '3 of 3 machines done'
-    for name in "${PEERS[@]}"; do prints hello follow "$name" "Deliver a file" 2; done
+    for name in server "${PEERS[@]}"; do follow "$name" "Install by hand" 1; done
+    INVITATION=$(invitation_in "$(follow server "Install by hand" 2)")
+    for name in "${PEERS[@]}"; do follow "$name" "Install by hand" 3; done
+    as_admin server "echo hello >hello.txt && grapevine push hello.txt --wait 1m" | grep '3 of 3 machines done'
+    for name in "${PEERS[@]}"; do prints hello as_admin "$name" "cat /srv/grapevine/ci/hello.txt"; done
     report "from apt install to a file on three peers: $((SECONDS - start)) s"
 }
 
@@ -132,7 +132,7 @@ second_role_runs_beside_the_server() {
 
 bridge_starts_without_its_broker() {
     boot relay 10.0.0.6
-    follow relay "Install the package" 1
+    follow relay "Install by hand" 1
     prints "" on relay find /etc/systemd/system -name 'grapevine-*'
     invite --role bridge
     follow relay "Run a bridge" 1 2 3
@@ -151,7 +151,7 @@ upgrade_restarts_running_services() {
         read -r name role <<<"$service"
         before=$(property "$name" "$role" InvocationID)
         on "$name" sh -c 'rm /home/admin/grapevine_*.deb && cat >/home/admin/grapevine_next.deb' <"$WORK/next.deb"
-        follow "$name" "Install the package" 1
+        follow "$name" "Install by hand" 1
         prints active property "$name" "$role" ActiveState
         [ "$(property "$name" "$role" InvocationID)" != "$before" ] || die "the upgrade did not restart grapevine-$role"
     done
@@ -175,7 +175,19 @@ removal_keeps_the_data() {
     prints "$key" on web2 sha256sum /var/lib/grapevine/identity.key
     prints upgraded on web2 cat /srv/grapevine/ci/hello.txt
 
-    follow web2 "Install the package" 1
+    follow web2 "Install by hand" 1
     on web2 systemctl start grapevine-peer
     deliver reinstalled web2
+}
+
+# This server has no user named admin, and offers no release files.
+installer_adds_https_to_a_manual_installation() {
+    local line
+    cp -r "$RELEASE" "$WORK/server/home/admin/dist"
+    line=$(as_admin server "sudo sh dist/install.sh --server --https" | client_line)
+    grep -F 'token create ci)' <<<"$line"
+    as_admin server "$line"
+    deliver encrypted "${PEERS[@]}"
+    on server apt purge grapevine
+    on server test ! -e /etc/grapevine
 }

@@ -55,19 +55,21 @@ send_requests() {
 shop_opens_behind_two_balancers() {
     local number port
     boot_bare office 10.0.0.41
-    cp "$RELEASE"/* "$WORK/office/home/admin"
+    cp -r "$RELEASE"/* "$WORK/office/home/admin"
     as_admin office "sudo sh install.sh --server"
-    as_admin office "$(guide "Join the machines" 1 | sed 's/\bops\b/ci/')"
+    as_admin office "sudo grapevine user add ci --role user && export GRAPEVINE_TOKEN=\$(sudo grapevine token create ci)"
     for number in "${!TILLS[@]}"; do boot_bare "${TILLS[number]}" "10.0.0.$((42 + number))"; done
     for number in 0 1 2 3; do join_till "${TILLS[number]}"; done
 
     {
         example DEPLOYMENTS.md "Run a service of several names" 1
-        guide "Add an application" 1 | grep -B 1 -A 2 '^name = "ops/shop.service"' | sed 's|ops/|ci/|'
+        example FLEET.md "Publish a unit separately" 1 | sed 's|admin/|ci/|'
     } | as_admin office "mkdir fleet && cat >fleet/shop.toml"
-    guide "Add an application" 2 | sed '/^DynamicUser/d; s|-m http.server|-S shop.py /srv/shop|' | as_admin office "cat >shop.service"
+    as_admin office "sed '/^DynamicUser/d; s|shop.py|-S & /srv/shop 8080|' example/shop/shop.service >shop.service"
     as_admin office "mkdir shop && cat >shop/shop.py && printf one >shop/page && printf red >shop.env" <server/tests/it/manual/shop/shop.py
     as_admin office "for name in fleet shop shop.env shop.service; do grapevine push \$name --wait 2m; done"
+
+    as_admin office "grapevine machines" | grep -P '^ci/shop\.service .* shop\.toml +till1, till2, till3'
 
     for number in 0 1 2 3; do start_proxy "${TILLS[number]}"; done
     drain_recipe 3 | with_tills 8081 | append office /etc/nginx/conf.d/shop.conf

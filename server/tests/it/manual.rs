@@ -25,7 +25,6 @@ use crate::support::app::App;
 mod rollouts;
 mod secrets;
 mod shop;
-mod tutorial;
 
 /// Runs before each block. Makes HTTP errors fatal and carries shell variables over from the previous block.
 const PRELUDE: &str = r#"
