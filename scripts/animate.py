@@ -15,16 +15,18 @@ FRAME_S = 0.2
 CLICK_AT_S = 1.5
 LENGTH_S = 9.0
 CLICK = """
-const button = [...document.querySelectorAll('button')].find(it => it.checkVisibility() && it.textContent === arguments[0]);
+const buttons = [...document.querySelectorAll('button')];
+const button = buttons.find(it => it.checkVisibility() && it.textContent === arguments[0]);
 button.focus({focusVisible: true});
 button.click();
 """
 
 
-def call(method: str, url: str, body: object = None) -> Any:
+def call(method: str, url: str, body: object = None) -> dict[str, Any]:
     data = None if body is None else json.dumps(body).encode()
     with urllib.request.urlopen(urllib.request.Request(url, data, method=method), timeout=60) as response:
-        return json.load(response)["value"]
+        reply: dict[str, Any] = json.load(response)
+    return reply
 
 
 def record(session: str, directory: Path) -> list[str]:
@@ -37,7 +39,7 @@ def record(session: str, directory: Path) -> list[str]:
             call("POST", f"{session}/execute/sync", {"script": CLICK, "args": ["Push a broken release"]})
             has_clicked = True
         frame = directory / f"{taken}.png"
-        frame.write_bytes(base64.b64decode(call("GET", f"{session}/screenshot")))
+        frame.write_bytes(base64.b64decode(call("GET", f"{session}/screenshot")["value"]))
         time.sleep(max(0.0, taken + FRAME_S - time.monotonic()))
         arguments += ["-d", str(round((time.monotonic() - taken) * 1000)), str(frame)]
     return arguments
@@ -47,7 +49,7 @@ def main() -> None:
     driver, page, output = sys.argv[1:]
     options = {"args": ["--headless", "--no-sandbox", "--hide-scrollbars", f"--window-size={WINDOW}"]}
     created = call("POST", f"{driver}/session", {"capabilities": {"alwaysMatch": {"goog:chromeOptions": options}}})
-    session = f"{driver}/session/{created['sessionId']}"
+    session = f"{driver}/session/{created['value']['sessionId']}"
     try:
         call("POST", f"{session}/timeouts", {"implicit": 30_000})
         call("POST", f"{session}/url", {"url": page})

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
-use axum::http::Request;
 use axum::http::header::{HOST, IF_NONE_MATCH};
+use axum::http::{Request, StatusCode};
 use grapevine_api::limits::Limits;
 use grapevine_api::listener;
 use grapevine_base::shutdown::Tasks;
@@ -20,8 +20,8 @@ use grapevine_control::demo::{FIRST_RELEASE, HEALTH_FILE, NAME, OWNER, archive};
 use grapevine_control::wire::policy::{Policy, Stage};
 use grapevine_deploy::deploy::target::{HealthCheck, Service, Target};
 use grapevine_deploy::deploy::{Deployer, Deployment, Options};
-use grapevine_fleet::Fleet;
 use grapevine_p2p::peer::listener::bind;
+use grapevine_p2p::supervisor::Supervisor;
 use grapevine_p2p::supervisor::workload::Workload;
 use grapevine_storage::store::Store;
 use parking_lot::Mutex;
@@ -37,33 +37,34 @@ use crate::commands::transfer_policy;
 
 /// How long a release may take to become healthy, and therefore how long a broken one runs.
 const START_TIMEOUT: Duration = Duration::from_secs(3);
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Five machines change in three waves.
 const SOAK_MS: u64 = 5000;
 
 #[derive(Debug)]
-pub(super) struct Demo {
+struct Demo {
     /// The options of each machine's deployer.
     options: Options,
     /// By machine name. A machine that rejoins gets its port again, if that is free.
     sites: Mutex<BTreeMap<String, SocketAddr>>,
 }
 
-impl Demo {
-    /// Returns `None`, and logs why, on a server that others may rely on or reach.
-    pub(super) fn new(flags: &Serve, in_cluster: bool, requires_auth: bool) -> Option<Self> {
-        let is_public = !(flags.host.is_loopback() && flags.peer_host.is_none_or(|host| host.is_loopback()));
-        let obstacles =
-            [(in_cluster, "is in a cluster"), (requires_auth, "has accounts"), (is_public, "listens beyond loopback")];
-        if let Some((_, obstacle)) = obstacles.into_iter().find(|(applies, _)| *applies) {
-            info!("leaving out the demonstration, because this server {obstacle}");
-            return None;
-        }
-        let filter = transfer_policy(&flags.contents).follow;
-        let options =
-            Options { filter, keeps_filter: true, keep_free_bytes: flags.contents.keep_free, ..Options::default() };
-        Some(Self { options, sites: Mutex::default() })
+/// Gives the local peers their service if `--demo` asks for that, unless others may rely on this server or reach it.
+pub(super) fn equip(supervisor: &Supervisor, flags: &Serve, requires_auth: bool) {
+    if !flags.demo {
+        return;
     }
+    let in_cluster = supervisor.cluster().role().is_some();
+    let is_public = !(flags.host.is_loopback() && flags.peer_host.is_none_or(|host| host.is_loopback()));
+    let obstacles =
+        [(in_cluster, "is in a cluster"), (requires_auth, "has accounts"), (is_public, "listens beyond loopback")];
+    if let Some((_, obstacle)) = obstacles.into_iter().find(|(applies, _)| *applies) {
+        return info!("leaving out the demonstration, because this server {obstacle}");
+    }
+    let filter = transfer_policy(&flags.contents).follow;
+    let options =
+        Options { filter, keeps_filter: true, keep_free_bytes: flags.contents.keep_free, ..Options::default() };
+    supervisor.workload().get_or_init(|| Arc::new(Demo { options, sites: Mutex::default() }));
 }
 
 impl Workload for Demo {
@@ -95,15 +96,22 @@ impl Workload for Demo {
 
 /// Publishes the sample site through the server's `api`, unless the name exists. Then waits for the machines, because stages
 /// protect only a service that is running.
-pub(super) async fn prepare(mut api: Router, store: &Store, fleet: &Fleet) -> anyhow::Result<()> {
+pub(super) async fn prepare(api: &Router, store: &Store, supervisor: &Supervisor) -> anyhow::Result<()> {
+    if supervisor.workload().get().is_none() {
+        return Ok(());
+    }
     let request = Request::put(format!("/names/{NAME}?message=Sample+site")).header(HOST, "localhost");
     let request = request.header(USER_HEADER, OWNER).header(IF_NONE_MATCH, "*");
-    let status = api.call(request.body(Body::from(archive(FIRST_RELEASE, false)))?).await?.status();
+    let status = api.clone().call(request.body(Body::from(archive(FIRST_RELEASE, false)))?).await?.status();
+    if status == StatusCode::PRECONDITION_FAILED {
+        return Ok(());
+    }
     let Ok(site) = store.named(format!("{OWNER}/{NAME}").parse()?).await else {
         warn!("failed to publish the sample site: {status}; run `grapevine push demo/site --user {OWNER}`");
         return Ok(());
     };
     let is_settled = |counts: RolloutCounts| counts.pending + counts.fetching == 0;
+    let fleet = supervisor.fleet();
     let mut changes = fleet.changes();
     let settle = async { while !is_settled(fleet.counts(&site)) && changes.changed().await.is_ok() {} };
     // The dashboard shows which machine is late.

@@ -23,7 +23,7 @@ pub(super) fn certificate(flags: &Serve, tasks: &Tasks) -> Result<Option<ServerC
     let files = if flags.tls_self_signed {
         let files = issue(flags)?;
         // Without the CA, clients trust the certificate itself, so only a restart may replace it.
-        if flags.data_dir.join(self_signed::CA_KEY).exists() {
+        if self_signed::is_from_ca(&flags.data_dir) {
             tasks.spawn(tasks.token().clone().run_until_cancelled_owned(renew(Box::new(flags.clone()))));
         }
         Some(files)

@@ -1,7 +1,6 @@
 //! `grapevine serve`: runs the store, event bus, local peers, broker, bridge, lab and API in one process.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -46,10 +45,9 @@ use crate::args::serve::Serve;
 use crate::assets::DASHBOARD;
 use crate::backup::recovery::{self, Recovery};
 use crate::commands::data_dir::lock;
-use crate::commands::demo::{self, Demo};
 use crate::commands::shared_storage::Checked;
 use crate::commands::{
-    BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, amqp, check_exposure, gossip_config, https, listen,
+    BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, amqp, check_exposure, demo, gossip_config, https, listen,
     load_trust_roots, membership, service, shared_storage, start_exporter, start_scrub, transfer_policy,
 };
 
@@ -94,9 +92,7 @@ pub(super) async fn run(
     let limits = limits(&flags, open_files, &hub);
     let config = supervisor_config(&flags, cluster, &store, transfers);
     let supervisor = start_supervisor(&flags, config, &store, (open_files, is_restored), &hub, &tasks).await?;
-    supervisor.shared_blobs().zoning().set(flags.zone.clone());
-    let demo = flags.demo.then(|| Demo::new(&flags, supervisor.cluster().role().is_some(), requires_auth)).flatten();
-    let has_demo = demo.is_some_and(|demo| supervisor.workload().set(Arc::new(demo)).is_ok());
+    demo::equip(&supervisor, &flags, requires_auth);
     let started = unless_stopped(&mut signals, supervisor.begin(flags.peers, &hub, &tasks)).await.transpose();
     let Some(()) = started.context("failed to start the local peers")? else {
         ShutdownSequence { bridge: None, supervisor, tasks, store }.run().await;
@@ -126,9 +122,7 @@ pub(super) async fn run(
     };
     let announcer = notifier.start(&state, rollout_changes, bound, &monitor);
     let router = announcer.serve(grapevine_api::monitored_router(state, DASHBOARD, &monitor));
-    if has_demo {
-        demo::prepare(router.clone(), &store, supervisor.fleet()).await?;
-    }
+    demo::prepare(&router, &store, &supervisor).await?;
     log_ready(certificate.is_some(), bound, requires_auth);
     listener::start(listener, router, limits, certificate, &tasks);
     service::report_started();
@@ -339,7 +333,9 @@ async fn start_supervisor(
         config.contacts.extend(recovery::contacts(&fleet));
     }
     let name = flags.machine_name.as_deref().or(config.cluster.machine_name()).map_or_else(host_name, str::to_owned);
-    Ok(Supervisor::with_fleet(config, exporter, hub.clone(), fleet, name, flags.advertise, tasks))
+    let supervisor = Supervisor::with_fleet(config, exporter, hub.clone(), fleet, name, flags.advertise, tasks);
+    supervisor.shared_blobs().zoning().set(flags.zone.clone());
+    Ok(supervisor)
 }
 
 fn supervisor_config(flags: &Serve, cluster: Cluster, store: &Store, runtime: Handle) -> SupervisorConfig {

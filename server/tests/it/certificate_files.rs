@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::time::SystemTime;
 
 use grapevine_base::pem;
 use grapevine_testbed::ports::free_ports;
@@ -95,15 +96,24 @@ fn own_certificate_follows_addresses_and_one_without_a_ca_is_never_replaced_sile
     let second = boot("two", "192.0.2.2", "", "renewed the certificate").unwrap();
     assert_covers(&second, ["two", "192.0.2.2", "localhost"]);
 
-    // Grapevine 0.4.0 left no CA.
-    let forget_ca = || fs::remove_file(dir.path().join("data/tls-ca.key")).unwrap();
-    forget_ca();
-    assert_eq!(boot("three", "192.0.2.3", "", "does not cover 192.0.2.3, three").unwrap(), second);
-    assert_ne!(boot("two", "192.0.2.2", "--allowed-host files", "did not cover files. Clients must").unwrap(), second);
-    assert_eq!(fs::read(dir.path().join("data/tls.crt.previous")).unwrap(), second);
+    // A renewal that fails keeps the certificate.
+    let file = |name: &str| dir.path().join("data").join(name);
+    fs::create_dir(file("tls.crt.new")).unwrap();
+    assert_eq!(boot("three", "192.0.2.3", "", "failed to renew the certificate").unwrap(), second);
+    fs::remove_dir(file("tls.crt.new")).unwrap();
 
-    forget_ca();
-    fs::write(dir.path().join("data/tls.crt"), issue(2020).0).unwrap();
+    // Grapevine 0.4.0 ignores the CA.
+    let key = KeyPair::generate().unwrap();
+    let mut params = CertificateParams::new(["localhost", "127.0.0.1", "::1"].map(str::to_owned)).unwrap();
+    params.not_before = SystemTime::now().into();
+    let pinned = params.self_signed(&key).unwrap().pem().into_bytes();
+    fs::write(file("tls.crt"), &pinned).unwrap();
+    fs::write(file("tls.key"), key.serialize_pem()).unwrap();
+    assert_eq!(boot("two", "192.0.2.2", "", "does not cover 192.0.2.2, two").unwrap(), pinned);
+    assert_ne!(boot("two", "192.0.2.2", "--allowed-host files", "did not cover files. Clients must").unwrap(), pinned);
+    assert_eq!(fs::read(file("tls.crt.previous")).unwrap(), pinned);
+
+    fs::write(file("tls.crt"), issue(2020).0).unwrap();
     boot("two", "192.0.2.2", "", "due for renewal. Clients must");
 }
 
@@ -119,7 +129,8 @@ fn running_server_renews_its_certificate_and_clients_keep_their_files() {
     for name in copies {
         fs::copy(dir.path().join("data").join(name), dir.path().join(name)).unwrap();
     }
-    fs::write(dir.path().join("old"), issue(2020).0).unwrap();
+    let ca = fs::read_to_string(dir.path().join("tls-ca.crt")).unwrap();
+    fs::write(dir.path().join("old"), [issue(2020).0, ca.clone()].concat()).unwrap();
     fs::rename(dir.path().join("old"), dir.path().join("data/tls.crt")).unwrap();
     server.wait_for_log("renewed the certificate");
     for name in copies {
@@ -132,4 +143,13 @@ fn running_server_renews_its_certificate_and_clients_keep_their_files() {
         }
     }
     server.wait_for_log("loaded the new certificate");
+
+    for command in ["backup saved --data-dir data", "restore saved --data-dir restored"] {
+        let output = Command::new(GRAPEVINE).args(command.split(' ')).current_dir(&dir).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    }
+    assert_eq!(fs::read_to_string(dir.path().join("restored/tls-ca.crt")).unwrap(), ca);
+    let [original, restored] =
+        ["data", "restored"].map(|name| fs::read(dir.path().join(name).join("tls-ca.key")).unwrap());
+    assert_eq!(original, restored);
 }

@@ -78,19 +78,21 @@ async fn site_serves_nothing_outside_its_release_and_runs_no_scripts() {
     let (fleet, _) = start(1).await;
     let workspace = workspace(&fleet, "<script></script>");
     workspace.write("secret", "secret");
+    workspace.write("site/my page", "mine");
     std::os::unix::fs::symlink(workspace.path("secret"), workspace.path("site/link")).unwrap();
     push(&workspace, "--now --wait 1m");
     let site = site(&fleet, "web-1").await;
     let response = reqwest::get(&site).await.unwrap();
     assert!(response.headers()["content-security-policy"].to_str().unwrap().starts_with("default-src 'none'"));
     assert_eq!(fetch(&format!("{site}link")).await, None);
+    assert_eq!(fetch(&format!("{site}my%20page")).await.as_deref(), Some("mine"));
     let escape = format!("{site}{}{}", "../".repeat(20), workspace.path("secret").display());
     let output = std::process::Command::new("curl").args(["-s", "--path-as-is", &escape]).output().unwrap();
     assert_eq!(output.stdout, b"not found\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn machine_killed_in_its_trial_keeps_the_others_waiting_and_finishes_when_it_rejoins() {
+async fn machine_killed_in_its_trial_aborts_the_rollout_which_a_retry_completes() {
     let (fleet, path) = start(2).await;
     push(&workspace(&fleet, "second"), "-m Second");
     let is_trying = |release: &ReleaseOut| release.count(ReleaseState::Trying) == 1;
@@ -100,10 +102,14 @@ async fn machine_killed_in_its_trial_keeps_the_others_waiting_and_finishes_when_
     let release = fleet.wait_for(&path, |it: &ReleaseOut| it.count(ReleaseState::Offline) == 1).await;
     assert_eq!(release.stages.map(|stages| (stages.state, stages.stage)), Some((StagesState::Running, 1)));
     assert_eq!(fetch(&canary).await, None);
+    fleet.wait_for(&path, |it: &ReleaseOut| it.open_stages().is_none()).await;
     assert!(fetch(&other).await.unwrap().contains("the first release"));
 
     fleet.act(&machines[0].id.to_string(), "rejoin").await;
-    eventually("the canary serves a page again", async || fetch(&canary).await.is_some()).await;
+    let is_back = async || fetch(&canary).await.is_some_and(|page| page.contains("the first release"));
+    eventually("the canary has reverted", is_back).await;
+    wait_until_live(&fleet, 2, 1).await;
+    assert_eq!(fleet.post(&path.replace("release", "retry")).await.status(), StatusCode::ACCEPTED);
     wait_until_live(&fleet, 2, 2).await;
 }
 

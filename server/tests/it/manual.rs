@@ -140,7 +140,7 @@ async fn readme_aborts_a_broken_release_and_leads_through_the_overlay() {
     assert!(pushes.contains(command));
     let printed = machine.run(&format!("{{\n{pushes}}} 2>&1"));
     let without_numbers = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
-    for line in transcript.lines() {
+    for line in transcript.lines().filter(|line| *line != "…") {
         assert!(without_numbers(&printed).contains(&without_numbers(line)), "{line} is not in {printed}");
     }
     for text in ["all 5 machines are on v1", "exit status 1", "site v2: 5 of 5 machines done", "<h1>My release</h1>"] {
@@ -208,8 +208,7 @@ fn concepts_page_has_no_untested_examples() {
 #[test]
 fn install_commands_are_valid() {
     let machine = Machine::new();
-    // `make test-package` runs the first three.
-    let [_server, _invite, _https, blocks @ ..]: [String; 7] = examples("docs/INSTALL.md", &[]);
+    let blocks: [String; 4] = examples("docs/INSTALL.md", &[]);
     assert!(blocks[0].contains(concat!("--git URL ", env!("CARGO_PKG_NAME"), "\n")));
     for block in blocks {
         machine.run(&block);

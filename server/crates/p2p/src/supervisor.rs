@@ -591,6 +591,7 @@ impl Actor {
             // The runtime has already reported any panic.
             drop(left.await);
         }
+        self.peers.values().for_each(|slot| slot.service.cancel());
         for slot in self.peers.values() {
             slot.service.shut_down(WORKLOAD_STOP_TIMEOUT).await;
         }

@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use axum::Router;
 use axum::body::Body;
+use axum::http::StatusCode;
 use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE};
-use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
+use axum::{Router, extract};
 use tokio::fs::{File, canonicalize};
 use tokio_util::io::ReaderStream;
 
@@ -16,19 +16,22 @@ const POLICY: &str = "default-src 'none'; style-src 'self' 'unsafe-inline'; img-
 
 /// Serves the files of the release to which the symlink `live` leads.
 pub(super) fn router(live: PathBuf) -> Router {
-    let respond = async move |uri: Uri| send(&live, uri.path()).await.ok_or((StatusCode::NOT_FOUND, "not found\n"));
-    Router::new().fallback(get(respond))
+    let respond = async move |path: Option<extract::Path<String>>| {
+        send(&live, path.as_deref().map_or("", String::as_str)).await.ok_or((StatusCode::NOT_FOUND, "not found\n"))
+    };
+    Router::new().route("/", get(respond.clone())).route("/{*path}", get(respond))
 }
 
 async fn send(live: &Path, path: &str) -> Option<Response> {
-    let index = if path.ends_with('/') { "index.html" } else { "" };
+    let index = if path.is_empty() || path.ends_with('/') { "index.html" } else { "" };
     let release = canonicalize(live).await.ok()?;
-    let path = canonicalize(release.join(format!(".{path}{index}"))).await.ok()?;
+    let path = canonicalize(release.join(format!("./{path}{index}"))).await.ok()?;
     // A published symlink may lead anywhere.
     let path = Some(path).filter(|path| path.starts_with(&release) && path.is_file())?;
     let content_type = match path.extension().and_then(|extension| extension.to_str()) {
         Some("html") => "text/html; charset=utf-8",
         Some("css") => "text/css",
+        Some("svg") => "image/svg+xml",
         _ => "text/plain; charset=utf-8",
     };
     let headers = [(CONTENT_TYPE, content_type), (CONTENT_SECURITY_POLICY, POLICY), (CACHE_CONTROL, "no-store")];

@@ -39,6 +39,7 @@ async fn one_click_aborts_a_broken_release_and_the_other_machines_lose_no_reques
     };
     tokio::join!(browser.click_button("Push a broken release"), visitors);
     browser.wait_for_text("release-status", "Aborted").await;
+    browser.wait_for_text("release-policy", "stages 1, 50%, 100%").await;
     let reason = fleet.get::<ReleaseOut>(&path).await.stages.unwrap().reason.unwrap();
     assert!(disturbed.iter().all(|name| reason.starts_with(name)), "{disturbed:?}: {reason}");
     assert_eq!(disturbed.len(), 1);

@@ -40,6 +40,7 @@ pub(super) fn page(session: Session, uploads: Uploads, file: &FileId) -> AnyView
             _ => "Candidate: ",
         });
         let policy = release.open_stages().map(|stages| &stages.policy).or(release.stored_policy.as_ref());
+        let policy = policy.or(release.service_policy.as_ref());
         let policy = policy.map_or_else(|| "none; all machines at once".to_owned(), describe_policy);
         view! {
             <p data-testid="release-change">{subject}{views::releases::change(&release.note, &release.changed_at, age_s)}</p>

@@ -5,7 +5,7 @@ use std::convert::identity;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, Response, StatusCode};
-use grapevine_base::names::QualifiedName;
+use grapevine_base::names::{QualifiedName, name_key};
 use grapevine_control::wire::publication::{CandidateOut, PublishOut};
 use grapevine_control::wire::releases::{Note, Origin, PromoteIn};
 use grapevine_storage::store::NewContent;
@@ -148,7 +148,7 @@ pub(crate) async fn retry(
             return Err(refuse("it has no aborted rollout; `grapevine history` shows how the last one ended"));
         }
     };
-    if policy.is_none() {
+    if policy.is_none() && state.swarm.fleet().declared(name_key(&latest.owner, &latest.name)).policy.is_none() {
         return Err(refuse("it has no policy, so the candidate would reach all machines at once; set one first"));
     }
     let request = Request {

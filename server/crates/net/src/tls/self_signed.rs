@@ -12,8 +12,7 @@ use std::{fs, io};
 use grapevine_base::error_chain::explain;
 use grapevine_base::{pem, private_file};
 use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
-    KeyUsagePurpose,
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
 use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -59,7 +58,7 @@ pub fn files_with_host_names(
     let addresses = interface_addresses();
     let served = addresses.iter().filter(|ip| host.is_unspecified() && (host.is_ipv6() || ip.is_ipv4()));
     let wanted = valid_names(served.map(IpAddr::to_string).chain(host_names.clone()));
-    let has_ca = dir.join(CA_KEY).exists();
+    let has_ca = is_from_ca(dir);
     let reason = match reusable(&path, &key, &required).map(|certificate| uncovered(&certificate, &wanted)) {
         Ok(None) => return Ok((path, key)),
         Ok(Some(missing)) if has_ca => format!("it did not cover {missing}"),
@@ -75,7 +74,14 @@ pub fn files_with_host_names(
     };
     let existed = path.exists();
     let names = valid_names(addresses.iter().map(IpAddr::to_string).chain(host_names).chain(required));
-    generate(dir, &names)?;
+    match generate(dir, &names) {
+        // A full disk must not keep the server from starting.
+        Err(error) if has_ca && key.exists() => {
+            warn!("failed to renew the certificate {}, although {reason}: {}", path.display(), explain(&error));
+            return Ok((path, key));
+        }
+        generated => generated?,
+    }
     match (existed, has_ca) {
         (true, true) => info!("renewed the certificate {}: {reason}", path.display()),
         (true, false) => warn!(
@@ -86,6 +92,14 @@ pub fn files_with_host_names(
         (false, _) => info!("created the self-signed certificate {} for {}", path.display(), names.join(", ")),
     }
     Ok((path, key))
+}
+
+/// Returns whether the certificate in `dir` comes with the CA's, which those up to Grapevine 0.4.0 do not. Blocking.
+#[doc(hidden)] // internal
+pub fn is_from_ca(dir: &Path) -> bool {
+    let [chain, ca] =
+        [CERTIFICATE, CA_CERTIFICATE].map(|name| load(&dir.join(name), pem::certificates).unwrap_or_default());
+    ca.first().is_some_and(|ca| chain.contains(ca))
 }
 
 /// Returns the existing certificate, or the reason to replace it.
@@ -113,30 +127,38 @@ fn generate(dir: &Path, names: &[String]) -> Result<(), TrustError> {
     let pair = KeyPair::generate()?;
     let failed = |error: io::Error| TrustError::Write(dir.to_owned(), error);
     private_file::create_dir(dir).map_err(failed)?;
-    let ca = authority(dir)?;
+    let (issuer, ca) = authority(dir)?;
     // With the CA in it, a client's copy of this file also outlasts a renewal.
-    let certificate = [params.signed_by(&pair, &ca)?.pem(), ca.pem()].concat();
-    fs::write(dir.join(CA_CERTIFICATE), ca.pem()).map_err(failed)?;
-    for name in [CERTIFICATE, KEY].into_iter().filter(|name| dir.join(name).exists()) {
-        fs::rename(dir.join(name), dir.join(format!("{name}{BACKUP_SUFFIX}"))).map_err(failed)?;
+    let certificate = [params.signed_by(&pair, &issuer)?.pem(), ca].concat();
+    let staged = [KEY, CERTIFICATE].map(|name| (name, dir.join(format!("{name}.new"))));
+    private_file::write(&staged[0].1, pair.serialize_pem().as_bytes()).map_err(failed)?;
+    fs::write(&staged[1].1, certificate).map_err(failed)?;
+    for (name, new) in staged {
+        if dir.join(name).exists() {
+            fs::rename(dir.join(name), dir.join(format!("{name}{BACKUP_SUFFIX}"))).map_err(failed)?;
+        }
+        fs::rename(new, dir.join(name)).map_err(failed)?;
     }
-    private_file::write(&dir.join(KEY), pair.serialize_pem().as_bytes()).map_err(failed)?;
-    // The certificate is public, and a partly written one is regenerated.
-    fs::write(dir.join(CERTIFICATE), certificate).map_err(failed)
+    Ok(())
 }
 
-/// Loads the CA's key, or creates it. Its certificate depends on nothing else, and does not expire.
-fn authority(dir: &Path) -> Result<CertifiedIssuer<'static, KeyPair>, TrustError> {
-    let path = dir.join(CA_KEY);
-    if !path.exists() {
-        let key = KeyPair::generate()?.serialize_pem();
-        private_file::write(&path, key.as_bytes()).map_err(|error| TrustError::Write(dir.to_owned(), error))?;
+/// Loads the CA and its certificate, which does not expire, or creates them.
+fn authority(dir: &Path) -> Result<(Issuer<'static, KeyPair>, String), TrustError> {
+    let failed = |error: io::Error| TrustError::Write(dir.to_owned(), error);
+    let key = dir.join(CA_KEY);
+    let certificate = dir.join(CA_CERTIFICATE);
+    if !key.exists() && !certificate.exists() {
+        private_file::write(&key, KeyPair::generate()?.serialize_pem().as_bytes()).map_err(failed)?;
     }
+    let pair = KeyPair::try_from(&load(&key, pem::private_key)?)?;
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, "Grapevine HTTPS CA");
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-    Ok(CertifiedIssuer::self_signed(params, KeyPair::try_from(&load(&path, pem::private_key)?)?)?)
+    if !certificate.exists() {
+        private_file::write(&certificate, params.self_signed(&pair)?.pem().as_bytes()).map_err(failed)?;
+    }
+    Ok((Issuer::new(params, pair), fs::read_to_string(certificate).map_err(failed)?))
 }
 
 fn interface_addresses() -> Vec<IpAddr> {
