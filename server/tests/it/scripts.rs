@@ -134,7 +134,9 @@ fn run_uses_the_debug_build_and_install_uses_release() {
         // `make test ARGS=…` passes its variables on.
         String::from_utf8(make.env_remove("MAKEFLAGS").env_remove("ARGS").output().unwrap().stdout).unwrap()
     };
-    assert_eq!(dry_run("run"), "scripts/build.sh --quick\n\"built/debug/grapevine\" serve \n");
+    let hint = format!("export PATH=\"{}/built/debug:$PATH\"", root().canonicalize().unwrap().display());
+    let hint = format!("echo 'To use grapevine in another terminal: {hint}'");
+    assert_eq!(dry_run("run"), format!("scripts/build.sh --quick\n{hint}\n\"built/debug/grapevine\" serve --demo\n"));
     assert_eq!(dry_run("build"), "scripts/build.sh\n");
     assert!(dry_run("install").contains("built/release/grapevine"));
 }

@@ -67,7 +67,8 @@ async fn resume(installation: &Installation, server: &Server) {
     eventually("web-1 has reverted", async || installation.hooks().len() >= REVERT.len()).await;
     assert_eq!(installation.hooks(), REVERT);
     assert_eq!(installation.read("srv/site/index.html"), "version 1\n");
-    // If it were killed before it had reported the end of its turn, that would last until its deadline.
+    // If it stopped before it had reported the end of its turn, that would last until its deadline.
+    installation.run("status alice/app.conf --wait 1m");
     assert!(held.terminate().success());
 }
 

@@ -54,6 +54,7 @@ const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 55] = [
     ("/checks/{*name}", Permission::Read, Permission::WriteFiles),
     ("/chunks/{*name}", Permission::Read, Permission::WriteFiles),
     ("/commits/{key}", Permission::Read, Permission::WriteFiles),
+    ("/demo/{machine}", Permission::Read, Permission::Admin),
     ("/events", Permission::Read, Permission::Admin),
     ("/faults", Permission::Read, Permission::Admin),
     ("/faults/{number}", Permission::Read, Permission::Admin),
