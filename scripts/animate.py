@@ -10,7 +10,7 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
-WINDOW = "1100,720"
+WINDOW = "1200,860"
 FRAME_S = 0.2
 CLICK_AT_S = 1.5
 LENGTH_S = 9.0
@@ -53,7 +53,7 @@ def main() -> None:
     try:
         call("POST", f"{session}/timeouts", {"implicit": 30_000})
         call("POST", f"{session}/url", {"url": page})
-        call("POST", f"{session}/element", {"using": "css selector", "value": ".place:not([hidden]) .demo a"})
+        call("POST", f"{session}/element", {"using": "css selector", "value": ".on-map .lead"})
         with tempfile.TemporaryDirectory() as directory:
             subprocess.run(["img2webp", "-min_size", *record(session, Path(directory)), "-o", output], check=True)
     finally:

@@ -9,6 +9,8 @@ cd "$(dirname "$0")/.."
 target=${CARGO_TARGET_DIR:-target}
 binary=${1:-$target/debug/grapevine}
 [ -x "$binary" ] || die "$binary not found; pass its path: scripts/pictures.sh BINARY"
+# With the features of the other builds, whose dependencies it can then use.
+cargo build -q -p dashboard -p grapevine-test-features --example ripple
 port=18080
 work=$(mktemp -d)
 "$binary" serve --port "$port" --peer-port "$((port + 1))" --peers 0 --data-dir "$work/data" >"$work/log" 2>&1 &
@@ -42,7 +44,7 @@ upload notes.txt 2000
 upload song.ogg 3000000
 upload model.onnx 9000000
 upload release.tar 400000
-curl -sf "$api/recording?format=9" | cargo run -q -p dashboard --example ripple >docs/ripple.svg
+curl -sf "$api/recording?format=9" | "$target/debug/examples/ripple" >docs/ripple.svg
 
 # picture FILE PLACE FLAG...
 picture() {
@@ -55,7 +57,6 @@ picture() {
 latest=$(curl -s -H 'X-User-Id: alice' "$api/files?limit=1" | cut -d '"' -f 4)
 picture dashboard.png "#live/$latest"
 picture files.png "#files"
-picture dark.png "#live" --blink-settings=preferredColorScheme=0
 
 # A staged rollout to six more machines, after an aborted one.
 mkdir "$work/nginx"
@@ -86,6 +87,7 @@ publish "Enable HTTP/3" 'listen 443 http4;' --wait 1m || true
 publish "Enable HTTP/3" 'listen 443 quic reuseport;\nkeepalive_timeout 65;'
 until_so is_in_second_stage
 picture releases.png "#releases/ci/web/nginx"
+picture dark.png "#live" --blink-settings=preferredColorScheme=0
 
 # The demonstration, while it aborts a broken release.
 api=http://127.0.0.1:$((port + 10))
@@ -95,5 +97,5 @@ chromedriver --port="$((port + 9))" --allowed-ips=127.0.0.1 >"$work/chromedriver
 pids+=($!)
 is_live() { curl -s "$api/releases" | grep -q '"counts":{"live":5}'; }
 until_so is_live
-python3 scripts/animate.py "http://127.0.0.1:$((port + 9))" "$api/ui/#releases/demo/site" docs/abort.webp
+python3 scripts/animate.py "http://127.0.0.1:$((port + 9))" "$api/ui/#live" docs/abort.webp
 say docs/abort.webp

@@ -7,6 +7,7 @@ use shared::format::printable;
 use shared::wire::fleet::{MachineCondition, MachineState};
 use shared::wire::labels::Labels;
 
+use crate::format::natural;
 use crate::model::Model;
 
 /// Shorter searches, such as `db` or `01`, would match unrelated IDs.
@@ -46,6 +47,11 @@ pub(crate) fn is_in_state(machine: &MachineOut, state: Option<MachineState>) -> 
     state.is_none_or(|state| state == machine.state && !is_reconnecting(machine))
 }
 
+/// An empty `zone` means any.
+pub(crate) fn is_in_zone(machine: &MachineOut, zone: &str) -> bool {
+    zone.is_empty() || machine.zone.as_ref().is_some_and(|own| own.to_string() == zone)
+}
+
 /// Returns the machines in `state` and `zone` whose name, address, version or ID matches `search`, with problems first. An
 /// empty `zone` means any. A search such as `role=db,env=prod` finds the machines with those labels.
 #[doc(hidden)] // internal
@@ -67,21 +73,24 @@ pub fn matching<'a>(
             || (search.len() >= MIN_ID_PREFIX && machine.id.to_string().starts_with(&search))
     };
     let mut rows: Vec<_> = all.iter().filter(|machine| is_in_state(machine, state)).filter(is_match).collect();
-    rows.retain(|machine| zone.is_empty() || machine.zone.as_ref().is_some_and(|own| own.to_string() == zone));
+    rows.retain(|machine| is_in_zone(machine, zone));
     // Being behind does not affect the order, because rows would move during every healthy delivery.
-    rows.sort_by_key(|machine| {
-        (machine.files_failed == 0, machine.state, machine.conditions.is_empty() && machine.rejected_updates == 0)
+    rows.sort_by_cached_key(|machine| {
+        let is_calm = machine.conditions.is_empty() && machine.rejected_updates == 0;
+        (machine.files_failed == 0, machine.state, is_calm, natural(&machine.name))
     });
     rows
 }
 
-/// Returns the machines whose name or state matches `search`, in the server's order.
+/// Returns the machines whose name or state matches `search`, the most urgent state first.
 #[doc(hidden)] // internal
 pub fn matching_delivery_rows<'a>(delivery: &'a DeliveryOut, search: &str) -> Vec<&'a DeliveryMachine> {
     let search = fold(search.trim());
     let is_match =
         |row: &&DeliveryMachine| fold(&row.name).contains(&search) || row.state.to_string().starts_with(&search);
-    delivery.machines.iter().filter(is_match).collect()
+    let mut rows: Vec<_> = delivery.machines.iter().filter(is_match).collect();
+    rows.sort_by_cached_key(|row| (row.state, natural(&row.name)));
+    rows
 }
 
 /// Returns a search key that ignores case and Unicode normalisation form, like the server's search.

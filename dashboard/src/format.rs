@@ -62,6 +62,18 @@ pub fn grouped(number: u64) -> String {
     text
 }
 
+/// Returns a sort key under which `web-2` precedes `web-10`.
+pub(crate) fn natural(name: &str) -> Vec<u8> {
+    let mut key = Vec::new();
+    for run in name.as_bytes().chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit()) {
+        if run.first().is_some_and(u8::is_ascii_digit) {
+            key.extend([b'0', u8::try_from(run.len()).unwrap_or(u8::MAX)]);
+        }
+        key.extend(run);
+    }
+    key
+}
+
 /// Quotes `text` as a single shell argument.
 pub fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
@@ -92,6 +104,11 @@ mod tests {
     fn short_file_id_keeps_suffix() {
         assert_eq!(short_file(&"track_a".parse().unwrap()), "track_a");
         assert_eq!(short_file(&"0198c0de-0000-7000-8000-00000000beef".parse().unwrap()), "…00beef");
+    }
+
+    #[test]
+    fn numbers_in_names_sort_by_value() {
+        assert!(["db", "web-2", "web-2a", "web-10", "web-a", "web1"].map(natural).is_sorted());
     }
 
     #[test]

@@ -5,6 +5,8 @@
 
 pub mod axis;
 pub mod labels;
+#[doc(hidden)] // internal
+pub mod overlay;
 pub mod scene;
 pub mod status;
 

@@ -30,6 +30,7 @@ use shared::wire::peer_view::PeerView;
 use shared::wire::queue::ChangeKind;
 use shared::wire::stream::{FLEET_VERSION, OutboxView, StreamFrame, StreamPosition, VERSION};
 
+use crate::format;
 use crate::small_map::SmallMap;
 
 /// Maximum number of hops queued for animation; the oldest are dropped. An estimate of how many a viewer can
@@ -245,20 +246,20 @@ impl Model {
     }
 
     fn reindex_peers(&mut self) {
-        let mut found = SmallMap::<(Option<&str>, SocketAddr, PeerId), ()>::new();
+        let mut found = SmallMap::<(Option<Vec<u8>>, SocketAddr, PeerId), ()>::new();
         for (peer, view) in self.overview.iter().flat_map(|overview| &overview.peers) {
-            found.put((remote_name(view), view.addr, *peer), ());
+            found.put((remote_name(view).map(format::natural), view.addr, *peer), ());
         }
         self.by_address = found.entries().iter().map(|((_, _, peer), ())| *peer).collect();
         self.peer_changes += 1;
     }
 
-    /// Returns a peer's display name: a remote machine's name, `server` for the origin, `:PORT` for a loopback peer,
+    /// Returns a peer's display name: a machine's name in the roster, `server` for the origin, `:PORT` for a loopback peer,
     /// otherwise its address without the default port. An unknown peer gets its short ID.
     pub fn peer_label(&self, peer: &PeerId) -> String {
         let view = self.overview().and_then(|overview| overview.peers.get(peer));
-        if let Some(name) = view.and_then(remote_name) {
-            return shared::format::printable(name);
+        if let Some(machine) = view.and_then(|view| view.machine.as_ref()) {
+            return shared::format::printable(&machine.name);
         }
         match view {
             Some(view) if view.state == PeerState::Origin => "server".to_owned(),
@@ -267,6 +268,15 @@ impl Model {
             Some(view) => view.addr.to_string(),
             None => peer.short(),
         }
+    }
+
+    /// Returns the names of a peer's neighbours, in display order.
+    pub(crate) fn neighbour_labels(&self, view: &PeerView) -> Vec<String> {
+        let mut labels = SmallMap::<(Vec<u8>, String), ()>::new();
+        for label in view.neighbours.iter().map(|peer| self.peer_label(peer)) {
+            labels.put((format::natural(&label), label), ());
+        }
+        labels.entries().iter().map(|((_, label), ())| label.clone()).collect()
     }
 
     fn replace(&mut self, overview: Overview) {
@@ -359,6 +369,7 @@ fn changes_fleet(event: &Event) -> bool {
             event,
             Event::MachineChanged { .. }
                 | Event::MachineForgotten { .. }
+                | Event::ConditionRaised { .. }
                 | Event::RolloutChanged { .. }
                 | Event::FileStored { .. }
                 | Event::UpdateApplied { .. }

@@ -28,7 +28,7 @@ const ADVICE: &str = "How to fix this";
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Fetched<'a> {
     pub releases: &'a [ReleaseOut],
-    /// Incomplete deliveries.
+    /// Failed deliveries.
     pub deliveries: &'a [DeliveryOut],
     pub machines: &'a [MachineOut],
     pub receivers: Option<&'a ReceiverCondition>,
@@ -38,7 +38,6 @@ pub struct Fetched<'a> {
 pub struct Problem {
     pub tone: Tone,
     pub subject: String,
-    /// Backticks enclose code.
     pub reason: String,
     /// The text and target of a link.
     pub action: (&'static str, String),

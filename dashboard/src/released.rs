@@ -96,6 +96,19 @@ pub(crate) mod events {
 }
 
 #[cfg(feature = "views")]
+pub(crate) mod legend {
+    use leptos::prelude::AnyView;
+
+    use crate::layout::status::Status;
+    use crate::views::legend::symbols;
+
+    /// Renders `statuses` as list items. Marks that exist in two shapes are diamonds if `is_remote`, and otherwise discs.
+    pub fn items(statuses: &[Status], is_remote: bool) -> AnyView {
+        symbols(&statuses.iter().map(|status| (*status).into()).collect::<Vec<_>>(), is_remote)
+    }
+}
+
+#[cfg(feature = "views")]
 pub(crate) mod upload {
     use leptos::prelude::AnyView;
     use shared::wire::fleet::RolloutOut;
@@ -113,16 +126,16 @@ pub(crate) mod views {
         use shared::ids::PeerId;
         use shared::wire::fleet::{MachineOut, MachineState};
 
-        use crate::views::roster;
         pub use crate::views::roster::Age;
+        use crate::views::{list, roster};
 
         pub fn table(machines: &[&MachineOut], selected: Option<PeerId>, age_s: Age) -> AnyView {
-            let current: Vec<_> = machines.iter().map(|machine| (*machine).clone().into()).collect();
-            roster::table(&current.iter().collect::<Vec<_>>(), false, selected, age_s)
+            let row = |it: &&MachineOut| roster::row(&(*it).clone().into(), false, selected == Some(it.id), age_s);
+            roster::table((!machines.is_empty()).then(|| list(machines.iter().map(row))), false)
         }
 
         pub fn state_filter(all: &[MachineOut], current: Option<MachineState>) -> AnyView {
-            roster::state_filter(&all.iter().cloned().map(Into::into).collect::<Vec<_>>(), current)
+            roster::state_filter(&all.iter().cloned().map(Into::into).collect::<Vec<_>>(), current, "")
         }
 
         pub fn details(all: &[MachineOut], id: PeerId, age_s: Age, label: &dyn Fn(&PeerId) -> String) -> AnyView {
@@ -132,22 +145,30 @@ pub(crate) mod views {
 
     /// A file's delivery, machine by machine, and the list of deliveries.
     pub mod rollout {
-        use leptos::prelude::AnyView;
+        use leptos::prelude::*;
         use shared::wire::fleet::RolloutOut;
 
-        use crate::views::delivery;
+        use crate::fleet::matching_delivery_rows;
         pub use crate::views::delivery::summary;
+        use crate::views::{delivery, list};
 
         pub fn heading(rollout: &RolloutOut) -> AnyView {
             delivery::heading(&rollout.clone().into())
         }
 
         pub fn table(rollout: &RolloutOut, search: &str, limit: usize) -> AnyView {
-            delivery::table(&rollout.clone().into(), search, limit)
+            let current = rollout.clone().into();
+            let matches = matching_delivery_rows(&current, search);
+            let rows = matches.iter().take(limit).map(|machine| delivery::row(machine, rollout.size_bytes));
+            delivery::table((!matches.is_empty()).then(|| list(rows)), !rollout.machines.is_empty())
         }
 
         pub fn index(rollouts: &[RolloutOut], empty: &'static str) -> AnyView {
-            delivery::index(&rollouts.iter().cloned().map(Into::into).collect::<Vec<_>>(), empty)
+            if rollouts.is_empty() {
+                return view! { <p class="muted">{empty}</p> }.into_any();
+            }
+            let items = rollouts.iter().map(|rollout| delivery::item(&rollout.clone().into()));
+            view! { <ul class="rollouts">{list(items)}</ul> }.into_any()
         }
     }
 }

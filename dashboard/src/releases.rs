@@ -1,7 +1,9 @@
 //! Puts the state of a deployed name into words, and divides its machines into stages. Internal.
 
 pub mod history;
+pub mod map;
 pub mod policy;
+pub mod services;
 pub mod stages;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -9,12 +11,12 @@ pub(crate) mod tests;
 use std::collections::BTreeMap;
 
 use grapevine_control::wire::policy::{Limit, Policy, Stage};
-use grapevine_control::wire::release_status::{ReleaseMachine, ReleaseOut, ReleaseState};
+use grapevine_control::wire::release_status::{ReleaseMachine, ReleaseOut, ReleaseState, TrialOut};
 use grapevine_control::wire::rollout::{StagesOut, StagesState};
 use shared::format::printable;
 
 use crate::fleet::fold;
-use crate::format::{counted, seconds};
+use crate::format::{counted, natural, seconds};
 
 /// Machines that a sentence names before it counts the rest.
 const MAX_NAMED: usize = 5;
@@ -65,7 +67,7 @@ pub fn matching<'a>(all: &'a [ReleaseOut], search: &str, only_attention: bool) -
         (!only_attention || needs_attention(release)) && fold(&qualified(release)).contains(&search)
     };
     let mut rows: Vec<_> = all.iter().filter(is_match).collect();
-    rows.sort_by_cached_key(|release| (!needs_attention(release), status(release).tone, qualified(release)));
+    rows.sort_by_cached_key(|release| (!needs_attention(release), status(release).tone, natural(&release.name())));
     rows
 }
 
@@ -75,14 +77,55 @@ pub fn matching_machines<'a>(release: &'a ReleaseOut, search: &str) -> Vec<&'a R
     let is_match = |machine: &&ReleaseMachine| {
         fold(&machine.name).contains(&search) || machine_label(machine) == search || live_version(machine) == search
     };
-    release.machines.iter().filter(is_match).collect()
+    let mut rows: Vec<_> = release.machines.iter().filter(is_match).collect();
+    rows.sort_by_cached_key(|machine| (machine.state, natural(&machine.name)));
+    rows
+}
+
+pub fn has_failed_trial(release: &ReleaseOut) -> bool {
+    release.machines.iter().any(has_failed)
+}
+
+fn has_failed(machine: &ReleaseMachine) -> bool {
+    matches!(machine.trial, Some(TrialOut::Failed | TrialOut::Rejected))
+}
+
+/// Says how far an aborted candidate got. `release` must list all its machines.
+pub fn verdict(release: &ReleaseOut) -> Option<String> {
+    const NUMBERS: [&str; 10] = ["", "machine", "two", "three", "four", "five", "six", "seven", "eight", "nine"];
+    let stages = release.stages.as_ref().filter(|stages| stages.state == StagesState::Aborted)?;
+    let machines = stages::by_name(release);
+    let with = |trial: Option<TrialOut>| machines.iter().filter(move |machine| machine.trial == trial);
+    let failed: Vec<_> = machines.iter().filter(|it| has_failed(it)).map(|machine| machine.name.clone()).collect();
+    let stop = match (failed.is_empty(), with(Some(TrialOut::Granted)).count() as u64) {
+        (true, 0) if stages.healthy + stages.failed > 0 => "Stopped at a machine that has left.".to_owned(),
+        (true, 0) => return Some("Stopped before any machine ran it.".to_owned()),
+        (true, count) => format!("Stopped after {}.", counted(count, "machine")),
+        (false, 0) => format!("Stopped at {}.", named(&failed)),
+        (false, count) => format!("Stopped at {}. {} ran it too.", named(&failed), counted(count, "other machine")),
+    };
+    let untouched = with(None).count();
+    let others = NUMBERS.get(untouched).map_or_else(|| untouched.to_string(), ToString::to_string);
+    Some(if untouched == 0 { stop } else { format!("{stop} The other {others} never ran it.") })
+}
+
+/// Returns the sentence that a confirmation adds while a rollout is open, with a space before it.
+pub fn rollout_warning(release: &ReleaseOut) -> String {
+    release
+        .open_stages()
+        .map(|stages| format!(" This ends the open rollout of v{}.", stages.version))
+        .unwrap_or_default()
+}
+
+/// Lists what keeps machines from changing.
+pub fn remarks(release: &ReleaseOut) -> impl Iterator<Item = String> {
+    [release.halted.clone(), release.held_remark()].into_iter().flatten().map(|remark| printable(&remark))
 }
 
 pub fn status(release: &ReleaseOut) -> Status {
     let status = release.stages.as_ref().map_or_else(|| plain_status(release), |stages| staged_status(release, stages));
-    let remarks = [Some(status.detail), release.halted.clone(), release.held_remark()].into_iter().flatten();
-    let detail =
-        remarks.filter(|remark| !remark.is_empty()).map(|remark| printable(&remark)).collect::<Vec<_>>().join(" · ");
+    let detail = Some(printable(&status.detail)).filter(|detail| !detail.is_empty());
+    let detail = detail.into_iter().chain(remarks(release)).collect::<Vec<_>>().join(" · ");
     let status = Status { detail, ..status };
     if release.drifted == 0 {
         return status;
@@ -104,6 +147,11 @@ fn plain_status(release: &ReleaseOut) -> Status {
         0 if total == 0 && release.is_deployed() => (Tone::Wait, "Every machine is held".to_owned(), String::new()),
         0 if total == 0 => (Tone::Idle, "No machine deploys this name".to_owned(), String::new()),
         1.. => (Tone::Bad, format!("✕ v{version} failed on {failed} of {total}"), worst(release)),
+        0 if release.unstarted > 0 => (
+            Tone::Wait,
+            format!("Not started on {} of {total}", release.unstarted),
+            "Its service lacks a name".to_owned(),
+        ),
         0 if offline == total => (Tone::Wait, "Every machine is offline".to_owned(), worst(release)),
         0 if live + offline == total && live < offline => {
             (Tone::Wait, format!("Live on {live} of {total}"), worst(release))
@@ -181,7 +229,13 @@ fn worst(release: &ReleaseOut) -> String {
 }
 
 pub fn live_version(machine: &ReleaseMachine) -> String {
-    machine.live_version.map_or_else(|| "no version".to_owned(), |version| format!("v{version}"))
+    let kind = if runs_withdrawn(machine) { "withdrawn " } else { "" };
+    machine.live_version.map_or_else(|| "no version".to_owned(), |version| format!("{kind}v{version}"))
+}
+
+/// A rollback or another candidate takes the number of a candidate that machines may still run.
+fn runs_withdrawn(machine: &ReleaseMachine) -> bool {
+    machine.runs_candidate && machine.trial.is_none() && machine.state != ReleaseState::Live
 }
 
 pub fn state_label(state: ReleaseState) -> &'static str {
@@ -200,12 +254,20 @@ pub fn state_label(state: ReleaseState) -> &'static str {
 }
 
 pub fn machine_label(machine: &ReleaseMachine) -> &'static str {
-    if machine.held { "held" } else { state_label(machine.state) }
+    match machine.state {
+        _ if machine.held => "held",
+        ReleaseState::Failed | ReleaseState::Offline | ReleaseState::Reconnecting => state_label(machine.state),
+        _ if machine.drained => "drained",
+        ReleaseState::Live if machine.trial == Some(TrialOut::Failed) => "reverted",
+        ReleaseState::Live if machine.trial == Some(TrialOut::Rejected) => "refused",
+        ReleaseState::Trying if machine.soak_ends_at.is_none() => "starting",
+        state => state_label(state),
+    }
 }
 
 /// Returns counts such as `1 failed, 11 live`.
-pub fn tally(cells: &[(ReleaseState, u32)]) -> String {
-    cells.iter().map(|(state, count)| format!("{count} {}", state_label(*state))).collect::<Vec<_>>().join(", ")
+pub fn tally(cells: &[(&str, u32)]) -> String {
+    cells.iter().map(|(label, count)| format!("{count} {label}")).collect::<Vec<_>>().join(", ")
 }
 
 /// Lists the first few names, and counts the others.

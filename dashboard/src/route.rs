@@ -127,6 +127,21 @@ pub fn machines_in(state: Option<MachineState>) -> String {
     state.map_or_else(|| "#machines/state=all".to_owned(), |state| format!("#machines/state={state}"))
 }
 
+/// Precedes the zone at the end of a fragment from [`machines_in`].
+const ZONE: &str = "&zone=";
+
+/// Like [`machines_in`], for one zone. An empty `zone` means all.
+#[doc(hidden)] // internal
+pub fn machines_in_zone(state: Option<MachineState>, zone: &str) -> String {
+    [machines_in(state).as_str(), if zone.is_empty() { "" } else { ZONE }, zone].concat()
+}
+
+/// Splits the zone, which may be empty, from a URL fragment.
+#[doc(hidden)] // internal
+pub fn split_zone(fragment: &str) -> (&str, &str) {
+    fragment.split_once(ZONE).unwrap_or((fragment, ""))
+}
+
 /// The options of the Machines tab.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MachinesRoute {
@@ -139,6 +154,7 @@ pub enum MachinesRoute {
 impl MachinesRoute {
     /// Parses a URL fragment. Text that is neither a state filter nor a peer ID is a search.
     pub fn at(fragment: &str) -> Self {
+        let (fragment, _zone) = split_zone(fragment);
         let Some(option) = fragment.strip_prefix("#machines/") else { return Self::List };
         let states = [None, Some(MachineState::Online), Some(MachineState::Stopped), Some(MachineState::Offline)];
         match states.into_iter().find(|state| machines_in(*state) == fragment) {

@@ -19,7 +19,7 @@ use crate::components::reactive::{effect, flag, memo};
 use crate::findings::Findings;
 use crate::pages::files::Listing;
 use crate::pages::header::Header;
-use crate::pages::live::Live;
+use crate::pages::live::{Live, ReleasePanel};
 use crate::pages::uploads::Uploads;
 use crate::refetch::is_connected_to_server;
 use crate::session::Session;
@@ -43,6 +43,7 @@ pub fn App() -> impl IntoView {
     let has_lessons = move || session.learns.get() && !user::are_experiments_disabled();
     let is_lab_disabled = move || session.tab() == Some(Tab::Lab) && user::are_experiments_disabled();
     provide_context(findings);
+    provide_context(ReleasePanel(|| Box::pin(lazy_modules::release_panel())));
     provide_context(listing);
     provide_context(uploads);
     Some(view! {
@@ -112,7 +113,8 @@ fn choose_landing_page(findings: Findings) {
 fn track_title(session: Session, findings: Findings) {
     effect(move || {
         // A hidden browser tab gets no notice of a changed model, but still fetches the findings.
-        findings.deliveries.track();
+        findings.releases.map(|_| ());
+        findings.deliveries.map(|_| ());
         let problems = session.model.with(Headline::parts).map(|(problems, _)| problems).unwrap_or_default();
         let problems = if session.stale.get() { "Disconnected" } else { &problems };
         let view = match session.address.with(|address| ReleasesRoute::at(address)) {
@@ -144,8 +146,9 @@ fn track_identity(session: Session) {
                     cluster,
                     scoped,
                     demo,
+                    downloads,
                 }) => {
-                    user::set_access(Access { role, reads_only, scoped, no_experiments, demo });
+                    user::set_access(Access { role, reads_only, scoped, no_experiments, demo, downloads });
                     session.in_cluster.set(Some(cluster.is_some()));
                     let account = if authenticated { name } else { None };
                     session.account.set(account.as_deref().and_then(user::parse_user));

@@ -1,5 +1,6 @@
 //! Fetches the state of names and receivers, which the event stream leaves out, for the header and all views.
 
+use dashboard::layout::overlay::Overlay;
 use dashboard::problems;
 use gloo_timers::future::TimeoutFuture;
 use grapevine_control::wire::delivery::DeliveryOut;
@@ -10,12 +11,10 @@ use leptos::prelude::*;
 use shared::wire::overview::Overview;
 
 use crate::components::reactive::effect;
-use crate::refetch::{Fetched, refetch_even_if_hidden};
+use crate::refetch::{Fetched, refetch, refetch_on_events};
 use crate::rest;
 use crate::session::Session;
 
-/// The newest incomplete deliveries, among which the failed ones are looked for.
-const DELIVERIES: &str = "limit=500&complete=false&expected=true";
 /// Lengthens each request for the receivers, so that a busy fleet does not make them frequent.
 const RECEIVER_PAUSE_MS: u32 = 1000;
 
@@ -24,32 +23,51 @@ const RECEIVER_PAUSE_MS: u32 = 1000;
 pub(crate) struct Findings {
     pub(crate) releases: Fetched<Vec<ReleaseOut>>,
     /// Empty while no machine has a failed file.
-    pub(crate) deliveries: RwSignal<Vec<DeliveryOut>>,
+    pub(crate) deliveries: Fetched<Vec<DeliveryOut>>,
     pub(crate) receivers: RwSignal<Option<ReceiverCondition>>,
+    /// What the map shows of the name that is chosen in the Live view.
+    pub(crate) overlay: RwSignal<Overlay>,
 }
 
 impl Findings {
     /// Keeps the findings, and their summary in the session's model, up to date.
     pub(crate) fn track(session: Session) -> Self {
-        let findings =
-            Self { releases: Fetched::new(), deliveries: RwSignal::default(), receivers: RwSignal::default() };
+        let findings = Self {
+            releases: Fetched::new(),
+            deliveries: Fetched::new(),
+            receivers: RwSignal::default(),
+            overlay: RwSignal::default(),
+        };
         let holds = move |test: fn(&Overview) -> bool| session.model.with(|model| model.overview().is_some_and(test));
         let has_failures = move || holds(|overview| overview.machines().any(|(_, machine)| machine.files_failed > 0));
         // Each visit to a view starts with a request.
-        let input = move || Some((has_failures(), session.address.get()));
-        refetch_even_if_hidden(session, input, move |(has_failures, _)| async move {
-            findings.releases.set(rest::releases::list(None).await);
-            if !has_failures {
-                findings.deliveries.set(Vec::new());
-            } else if let Ok(page) = rest::fleet::deliveries(DELIVERIES).await {
-                findings.deliveries.set(page.items);
-            }
-        });
+        refetch_on_events(
+            session,
+            move || Some(session.address.get()),
+            findings.releases,
+            move |_| async move {
+                findings.releases.set(rest::releases::list(None).await);
+            },
+        );
+        refetch_on_events(
+            session,
+            move || Some(has_failures()),
+            findings.deliveries,
+            move |has_failures| async move {
+                findings.deliveries.set(if has_failures {
+                    rest::fleet::failed_deliveries().await
+                } else {
+                    Ok(Vec::new())
+                });
+            },
+        );
         // While uploads are refused, `/ready` returns 503, which the browser would log at each request.
         let is_ready = move || holds(|overview| !overview.conditions.keys().any(|condition| condition.stops_uploads()));
-        refetch_even_if_hidden(
+        refetch(
             session,
             move || is_ready().then_some(()),
+            // A receiver fails without an event.
+            || true,
             move |()| async move {
                 if let Ok(receivers) = rest::fleet::failing_receivers().await {
                     findings.receivers.set(receivers);
@@ -59,7 +77,7 @@ impl Findings {
         );
         effect(move || {
             let mut attention = findings.read(&[], problems::attention);
-            if findings.releases.is_failing() {
+            if findings.releases.is_failing() || findings.deliveries.is_failing() {
                 attention.names = None;
             }
             session.model.maybe_update(|model| model.set_attention(attention));
@@ -69,10 +87,11 @@ impl Findings {
 
     /// Reactive.
     pub(crate) fn read<T>(self, machines: &[MachineOut], read: impl FnOnce(problems::Fetched<'_>) -> T) -> T {
-        let deliveries = self.deliveries.read();
         let receivers = self.receivers.read();
+        let receivers = receivers.as_ref();
         self.releases.or_default(|releases| {
-            read(problems::Fetched { releases, deliveries: &deliveries, machines, receivers: receivers.as_ref() })
+            self.deliveries
+                .or_default(|deliveries| read(problems::Fetched { releases, deliveries, machines, receivers }))
         })
     }
 }

@@ -28,13 +28,16 @@ type Pending<T> = Pin<Box<dyn Future<Output = T>>>;
 /// A directory archive, or an error message.
 type Packed = Result<(File, Remarks), String>;
 
+/// Receives the number of files that have been read.
+pub(crate) type Progress = Box<dyn Fn(u64)>;
+
 struct Reader {
-    pack: fn(Rc<Folder>, Vec<EntryOut>) -> Pending<Packed>,
+    pack: fn(Rc<Folder>, Vec<EntryOut>, Progress) -> Pending<Packed>,
     has_key: fn(File) -> Pending<bool>,
 }
 
 const READER: Reader = Reader {
-    pack: |folder, latest| Box::pin(archive::pack(folder, latest)),
+    pack: |folder, latest, progress| Box::pin(archive::pack(folder, latest, progress)),
     has_key: |file| Box::pin(keys::search(file)),
 };
 
@@ -47,9 +50,9 @@ impl Folder {
     }
 
     /// Builds an archive with the folder's name. `latest` lists the version that it replaces, if any.
-    pub(crate) async fn pack(self: Rc<Self>, latest: Vec<EntryOut>) -> Packed {
+    pub(crate) async fn pack(self: Rc<Self>, latest: Vec<EntryOut>, progress: Progress) -> Packed {
         let Ok(reader) = reader().await else { return Err(NOT_LOADED.to_owned()) };
-        (reader.pack)(self, latest).await
+        (reader.pack)(self, latest, progress).await
     }
 }
 
@@ -68,7 +71,7 @@ fn property(object: &JsValue, name: &str) -> String {
 }
 
 #[cfg(not(debug_assertions))]
-#[wasm_split_helpers::wasm_split(folder, fallible)]
+#[wasm_split_helpers::wasm_split(operate, fallible)]
 fn reader() -> Result<Reader, SplitLoaderError> {
     Ok(READER)
 }

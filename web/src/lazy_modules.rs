@@ -1,5 +1,6 @@
-//! Entry points of the lazily loaded views. `scripts/pack` moves the code that only one of them uses into a WASM module
-//! of the same name.
+//! Entry points of the lazily loaded views. `scripts/pack` moves the code that only they use into WASM modules.
+//!
+//! It writes another file for each set of modules that share code. With three modules, a view needs at most four files.
 
 use leptos::prelude::*;
 use wasm_split_helpers::SplitLoaderError;
@@ -17,13 +18,13 @@ use crate::pages::time::Time;
 /// Defines a loader function for each lazily loaded WASM module. Debug builds are not split into modules, because
 /// splitting takes longer than an incremental compile.
 macro_rules! parts {
-    ($($(#[$doc:meta])* $name:ident: $make:expr;)*) => {$(
+    ($($(#[$doc:meta])* $name:ident in $module:ident: $make:expr;)*) => {$(
         $(#[$doc])*
         ///
         /// # Errors
         /// Fails if the WASM module cannot be loaded.
         #[cfg(not(debug_assertions))]
-        #[wasm_split_helpers::wasm_split($name, fallible)]
+        #[wasm_split_helpers::wasm_split($module, fallible)]
         pub fn $name() -> Result<Constructor, SplitLoaderError> {
             Ok($make)
         }
@@ -41,23 +42,26 @@ macro_rules! parts {
 
 parts! {
     /// Loads the Lab view.
-    lab: |session| view! { <Concurrency session=session /> }.into_any();
+    lab in learn: |session| view! { <Concurrency session=session /> }.into_any();
     /// Loads the fault injection and inspector panels.
-    faults: |session| view! { <ServerPart session=session /><Faults session=session /><Inspector session=session /> }.into_any();
+    faults in learn: |session| view! { <ServerPart session=session /><Faults session=session /><Inspector session=session /> }.into_any();
     /// Loads the Files view.
-    files: |session| view! { <Files session=session /> }.into_any();
+    files in operate: |session| view! { <Files session=session /> }.into_any();
     /// Loads the lessons panel.
-    lessons: |session| view! { <Lessons session=session /> }.into_any();
+    lessons in learn: |session| view! { <Lessons session=session /> }.into_any();
     /// Loads the Machines view.
-    machines: |session| view! { <Machines session=session /> }.into_any();
+    machines in operate: |session| view! { <Machines session=session /> }.into_any();
     /// Loads the dialog that reviews content before it is published.
     #[doc(hidden)] // internal
-    publish: crate::pages::publish::dialogs;
+    publish in operate: crate::pages::publish::dialogs;
     /// Loads the Releases view.
     #[doc(hidden)] // internal
-    releases: crate::pages::releases::view;
+    releases in operate: crate::pages::releases::view;
+    /// Loads the panel that colours the map by a release.
+    #[doc(hidden)] // internal
+    release_panel in operate: crate::pages::releases::map::panel;
     /// Loads the Simulator view.
-    simulator: |session| view! { <Simulator session=session /> }.into_any();
+    simulator in simulator: |session| view! { <Simulator session=session /> }.into_any();
     /// Loads the Time view.
-    time: |session| view! { <Time session=session /> }.into_any();
+    time in learn: |session| view! { <Time session=session /> }.into_any();
 }

@@ -15,6 +15,7 @@ pub mod network;
 pub(crate) mod publish;
 pub(crate) mod releases;
 pub mod requests;
+mod rollback;
 pub mod simulator;
 pub mod time;
 pub mod uploads;

@@ -27,13 +27,29 @@ pub fn refetch_on_fleet_change<T: Clone + PartialEq + 'static, F: Future<Output 
     input: impl Fn() -> Option<T> + 'static,
     fetch: impl Fn(T) -> F + 'static,
 ) {
-    refetch_even_if_hidden(session, move || if document().hidden() { None } else { input() }, fetch);
+    refetch(session, move || if document().hidden() { None } else { input() }, || true, fetch);
 }
 
-/// A hidden browser tab still shows its title, which needs only the periodic requests.
-pub(crate) fn refetch_even_if_hidden<T: Clone + PartialEq + 'static, F: Future<Output = ()> + 'static>(
+/// Like [`refetch_on_fleet_change`], for a response whose every change has an event. It repeats only a failed request.
+pub(crate) fn refetch_on_events<
+    T: Clone + PartialEq + 'static,
+    U: Send + Sync + 'static,
+    F: Future<Output = ()> + 'static,
+>(
     session: Session,
     input: impl Fn() -> Option<T> + 'static,
+    fetched: Fetched<U>,
+    fetch: impl Fn(T) -> F + 'static,
+) {
+    refetch(session, input, move || fetched.has_error(), fetch);
+}
+
+/// Repeats the request without a change only while `needs_polling`. A hidden browser tab makes requests too, because it
+/// still shows its title, but less often.
+pub(crate) fn refetch<T: Clone + PartialEq + 'static, F: Future<Output = ()> + 'static>(
+    session: Session,
+    input: impl Fn() -> Option<T> + 'static,
+    needs_polling: impl Fn() -> bool + 'static,
     fetch: impl Fn(T) -> F + 'static,
 ) {
     let task: Task = Box::pin(async move {
@@ -43,7 +59,8 @@ pub(crate) fn refetch_even_if_hidden<T: Clone + PartialEq + 'static, F: Future<O
             let (changes, started_ms) = (session.model.with_untracked(Model::fleet_changes), now_ms());
             let wait_ms =
                 if changes == last_changes || document().hidden() { pause_ms.max(IDLE_PAUSE_MS) } else { pause_ms };
-            let is_due = current != last_input || started_ms.abs_diff(finished_ms) >= wait_ms;
+            let may_differ = changes != last_changes || untrack(&needs_polling);
+            let is_due = current != last_input || (may_differ && started_ms.abs_diff(finished_ms) >= wait_ms);
             last_input.clone_from(&current);
             if is_due && let Some(current) = current {
                 untrack(|| fetch(current)).await;
@@ -86,6 +103,10 @@ impl<T: Send + Sync + 'static> Fetched<T> {
 
     pub(crate) fn map<U>(self, read: impl FnOnce(&T) -> U) -> Option<U> {
         self.value.with(|value| value.as_ref().map(read))
+    }
+
+    pub(crate) fn has_error(self) -> bool {
+        self.error.with(Option::is_some)
     }
 
     /// Returns whether the server responded to the last request with an error.

@@ -24,12 +24,13 @@ pub(crate) struct Access {
     pub(crate) scoped: bool,
     pub(crate) no_experiments: bool,
     pub(crate) demo: bool,
+    pub(crate) downloads: bool,
 }
 
 thread_local! {
     /// A signed-in browser offers no actions until the server responds.
     static ACCESS: ArcRwSignal<Access> =
-        ArcRwSignal::new(Access { role: UserRole::Admin, reads_only: is_signed_in(), scoped: false, no_experiments: false, demo: false });
+        ArcRwSignal::new(Access { role: UserRole::Admin, reads_only: is_signed_in(), scoped: false, no_experiments: false, demo: false, downloads: false });
 }
 
 /// Returns the signed-in role, or `Admin` on a server without accounts. Reactive.
@@ -62,6 +63,11 @@ pub(crate) fn are_experiments_disabled() -> bool {
 /// Returns whether the server runs with `--demo`. Reactive.
 pub(crate) fn has_demo() -> bool {
     ACCESS.with(Get::get).demo
+}
+
+/// Returns whether the server offers the installer. Reactive.
+pub(crate) fn has_downloads() -> bool {
+    ACCESS.with(Get::get).downloads
 }
 
 pub(crate) fn set_access(access: Access) {

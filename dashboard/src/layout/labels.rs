@@ -79,7 +79,7 @@ pub fn place(scene: &Scene, selected: &BTreeSet<PeerId>, font_size: f64, sparse:
         let is_landmark = node.status == Status::Origin || slowest.is_some_and(|(_, slowest)| slowest == *peer);
         if selected.contains(peer) {
             Rank::Selected
-        } else if node.status.is_problem() || is_crowded && is_landmark {
+        } else if node.stands_out() || is_crowded && is_landmark {
             Rank::Important
         } else {
             Rank::Ordinary
@@ -100,6 +100,7 @@ pub fn place(scene: &Scene, selected: &BTreeSet<PeerId>, font_size: f64, sparse:
     };
     peers(&mut placer, Rank::Selected);
     placer.components();
+    placer.sectors();
     peers(&mut placer, Rank::Important);
     if !is_crowded {
         peers(&mut placer, Rank::Ordinary);
@@ -108,8 +109,11 @@ pub fn place(scene: &Scene, selected: &BTreeSet<PeerId>, font_size: f64, sparse:
     placer.labels
 }
 
-/// Returns `name` followed by the peer's problem or, in a ripple by time, its delay.
+/// Returns `name` followed by what the machine runs, the peer's problem or, in a ripple by time, its delay.
 pub fn caption(scene: &Scene, node: &Node, name: &str) -> String {
+    if let Some(mark) = &node.mark {
+        return format!("{name} · {}", mark.caption);
+    }
     let is_timed = node.status != Status::Origin && scene.axis.is_some_and(|axis| !axis.is_by_hops());
     match node.told.and_then(|progress| progress.after) {
         _ if node.status.is_problem() || node.status == Status::Legacy => format!("{name} {}", node.status.label()),
@@ -129,7 +133,7 @@ struct Placer<'a> {
 impl Placer<'_> {
     fn peer(&mut self, node: &Node, rank: Rank) {
         let name = shorten(&node.label, MAX_NAME_CHARS);
-        let tone = if node.status.is_problem() { node.status.tone() } else { "ink" };
+        let tone = if node.stands_out() { node.tone() } else { "ink" };
         let radius = self.scene.mark_radius(node) + if rank == Rank::Selected { SELECTION_GAP } else { 0.0 };
         let texts = [caption(self.scene, node, &name), name, shorten(&node.label, SHORT_NAME_CHARS)];
         let found = [Rank::Ordinary, rank]
@@ -143,6 +147,14 @@ impl Placer<'_> {
             let tone = if node.part.tone == "ink" { "idle" } else { node.part.tone };
             let found = self.beside(node.target, COMPONENT_RADIUS, &node.part.words, tone, Rank::Ordinary);
             self.add(found, node.target, node.at);
+        }
+    }
+
+    fn sectors(&mut self) {
+        for sector in &self.scene.overlay.sectors {
+            let [_, at] = self.scene.outline(sector);
+            let found = self.beside(at, 0.0, &sector.zone, "ink", Rank::Important);
+            self.add(found, at, at);
         }
     }
 

@@ -6,6 +6,7 @@ use shared::ids::PeerId;
 use shared::wire::event::PeerState;
 
 use crate::layout::axis::Axis;
+use crate::layout::overlay::{Mark, Overlay, Sector};
 use crate::layout::status::Status;
 use crate::layout::{Point, Polar, Size, Slots};
 use crate::small_map::SmallMap;
@@ -64,6 +65,21 @@ pub struct Node {
     /// Current animated position.
     pub at: Polar,
     pub(super) target: Polar,
+    pub(super) mark: Option<Mark>,
+}
+
+impl Node {
+    /// Returns the colour name of the peer's mark.
+    #[doc(hidden)] // internal
+    pub fn tone(&self) -> &'static str {
+        self.mark.as_ref().map_or(self.status.tone(), |mark| mark.symbol.tone)
+    }
+
+    /// Returns whether the peer is drawn on top, and labelled even in a crowded graph.
+    #[doc(hidden)] // internal
+    pub fn stands_out(&self) -> bool {
+        self.mark.as_ref().map_or(self.status.is_problem(), |mark| mark.is_exception)
+    }
 }
 
 /// A peer's progress in receiving a file version.
@@ -194,6 +210,8 @@ pub struct Scene {
     pub is_tall: bool,
     /// Angle of the ring labels in turns, chosen to avoid peers.
     pub names_at: f64,
+    #[doc(hidden)] // internal
+    pub overlay: Overlay,
     /// Distance from the centre to the outermost peers.
     radius: f64,
     /// Number of peers with a problem.
@@ -220,7 +238,9 @@ impl Scene {
         let mut nodes = SmallMap::new();
         for (peer, slot, state, label) in &topology.peers {
             let progress = propagation.and_then(|propagation| propagation.told.get(peer).copied());
-            let place = self.slots.place(*slot);
+            let mark = self.overlay.marks.get(peer);
+            let slot = mark.and_then(|mark| mark.slot).unwrap_or(*slot);
+            let place = self.slots.place(slot);
             let reach =
                 self.axis.map_or(place.reach, |axis| self.ring(axis, progress.and_then(|progress| progress.after)));
             let target = Polar { reach, ..place };
@@ -230,12 +250,15 @@ impl Scene {
                 Some(_) => Status::from(*state).traced(progress.map(|progress| progress.held_percent), false),
                 None => Status::from(*state),
             });
+            let is_covered = self.overlay.covers(status);
+            let mark = mark.filter(|_| is_covered).cloned();
+            let status = mark.as_ref().map_or(if is_covered { Status::Pending } else { status }, |it| it.symbol.shape);
             nodes.put(
                 *peer,
-                Node { state: *state, status, label: label.clone(), slot: *slot, told: progress, at, target },
+                Node { state: *state, status, label: label.clone(), slot, told: progress, at, target, mark },
             );
         }
-        self.problems = nodes.entries().iter().filter(|(_, node)| node.status.is_problem()).count();
+        self.problems = nodes.entries().iter().filter(|(_, node)| node.stands_out()).count();
         self.nodes = nodes;
         self.place_components(&topology.parts, still);
         self.names_at = self.widest_gap();
@@ -292,7 +315,7 @@ impl Scene {
     pub fn mark_radius(&self, node: &Node) -> f64 {
         let scale = if self.axis.is_some() { RING_SCALE } else { 1.0 };
         let radius = (self.slots.distance() * 0.3).clamp(2.5, MARK_RADIUS) * scale;
-        if node.status.is_problem() && self.problems <= MAX_ENLARGED { radius.max(PROBLEM_RADIUS) } else { radius }
+        if node.stands_out() && self.problems <= MAX_ENLARGED { radius.max(PROBLEM_RADIUS) } else { radius }
     }
 
     /// Returns the peer to which the last server component is connected, and whether it is the known entry peer. Until
@@ -329,6 +352,12 @@ impl Scene {
     pub fn ring(&self, axis: Axis, after: Option<u64>) -> f64 {
         let (inner, outer) = (self.radius * INNER_RING, self.radius * OUTER_RING);
         after.map_or(self.radius, |after| inner + (outer - inner) * axis.share(after))
+    }
+
+    /// Returns the outer end of the line at which a sector begins, and the place of its name.
+    #[doc(hidden)] // internal
+    pub fn outline(&self, sector: &Sector) -> [Polar; 2] {
+        [sector.start, sector.middle].map(|turn| Polar { turn, reach: self.radius + COMPONENT_RADIUS })
     }
 
     /// Returns the peer nearest to `at`, if it is within the hit-test radius.
@@ -400,7 +429,7 @@ impl Scene {
         let nodes = self.nodes.values_mut().map(|node| (&mut node.at, node.target));
         for (at, target) in nodes.chain(self.stations.iter_mut().map(|component| (&mut component.at, component.target)))
         {
-            if (at.reach - target.reach).abs() > SNAP_DISTANCE {
+            if at.from(Point::default()).distance(target.from(Point::default())) > SNAP_DISTANCE {
                 *at = at.towards(target, fraction);
                 moving = true;
             } else {

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use grapevine_control::wire::policy::Stage;
-use grapevine_control::wire::release_status::{ReleaseMachine, ReleaseOut, ReleaseState};
+use grapevine_control::wire::release_status::{ReleaseMachine, ReleaseOut};
 use grapevine_control::wire::rollout::{StagesOut, StagesState};
 
-use super::{Tone, tally};
-use crate::format::{counted, seconds};
+use super::{Tone, machine_label, tally};
+use crate::format::{counted, natural, seconds};
 
 /// Returns the seconds until an RFC 3339 time.
 pub type Remaining = fn(&str) -> u64;
@@ -24,17 +24,21 @@ pub struct StageBox<'a> {
 /// Returns the machines in an order that does not depend on their states.
 pub fn by_name(release: &ReleaseOut) -> Vec<&ReleaseMachine> {
     let mut machines: Vec<_> = release.machines.iter().collect();
-    machines.sort_by_key(|machine| &machine.name);
+    machines.sort_by_cached_key(|machine| natural(&machine.name));
     machines
 }
 
-/// Leaves out the machines that are held.
-pub fn counts(machines: &[&ReleaseMachine]) -> Vec<(ReleaseState, u32)> {
+/// Counts the machines by their label, the most urgent state first.
+pub fn counts(machines: &[&ReleaseMachine]) -> Vec<(&'static str, u32)> {
     let mut counts = BTreeMap::new();
-    for machine in machines.iter().filter(|machine| !machine.held) {
-        *counts.entry(machine.state).or_default() += 1;
+    for machine in machines {
+        let (state, count) = counts.entry(machine_label(machine)).or_insert((machine.state, 0));
+        *state = machine.state.min(*state);
+        *count += 1;
     }
-    counts.into_iter().collect()
+    let mut counts = Vec::from_iter(counts);
+    counts.sort_by_key(|(_, (state, _))| *state);
+    counts.into_iter().map(|(label, (_, count))| (label, count)).collect()
 }
 
 /// A machine without a stage, such as one that is offline, is in the last.
@@ -55,7 +59,11 @@ pub fn boxes<'a>(release: &'a ReleaseOut, stages: &StagesOut, remaining_s: Remai
             true if stages.state == StagesState::Aborted => (Tone::Bad, format!("✕ {label}")),
             true => (Tone::News, label + &soak(&machines, stages, remaining_s).unwrap_or_default()),
         };
-        StageBox { title, tone, is_current, detail: tally(&counts(&machines)), machines }
+        let is_untouched = stages.state == StagesState::Aborted
+            && number >= stages.stage
+            && machines.iter().all(|machine| machine.trial.is_none());
+        let detail = if is_untouched { "untouched".to_owned() } else { tally(&counts(&machines)) };
+        StageBox { title, tone, is_current, machines, detail }
     };
     (1..).zip(&stages.policy.stages).map(describe).collect()
 }

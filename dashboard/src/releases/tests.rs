@@ -123,3 +123,89 @@ fn content_that_ever_failed_is_not_a_good_version() {
         ]
     );
 }
+
+#[test]
+fn abort_says_where_it_stopped_and_calls_the_later_stages_untouched() {
+    let aborted = |trials: &[Option<TrialOut>], total| {
+        let mut release = release("a", &[("live", total)], Some(("aborted", 1)));
+        for (machine, trial) in release.machines.iter_mut().zip(trials) {
+            machine.trial = *trial;
+            machine.stage = Some(1);
+        }
+        release
+    };
+    let [failed, granted] = [TrialOut::Failed, TrialOut::Granted].map(Some);
+    for (trials, total, expected) in [
+        (vec![failed], 5, "Stopped at live-0. The other four never ran it."),
+        (vec![failed], 2, "Stopped at live-0. The other machine never ran it."),
+        (vec![failed, failed], 2, "Stopped at live-0, live-1."),
+        (vec![granted, failed], 200, "Stopped at live-1. 1 other machine ran it too. The other 198 never ran it."),
+        (vec![Some(TrialOut::Rejected)], 3, "Stopped at live-0. The other two never ran it."),
+        (vec![granted], 3, "Stopped after 1 machine. The other two never ran it."),
+    ] {
+        assert_eq!(verdict(&aborted(&trials, total)).as_deref(), Some(expected));
+    }
+    for (failures, expected) in [(0, "Stopped before any machine ran it."), (1, "Stopped at a machine that has left.")]
+    {
+        let mut release = aborted(&[], 1);
+        release.stages = release.stages.map(|stages| StagesOut { healthy: 0, failed: failures, ..stages });
+        assert!(verdict(&release).unwrap().starts_with(expected));
+    }
+    assert_eq!(machine_label(&aborted(&[Some(TrialOut::Rejected)], 1).machines[0]), "refused");
+    let release = aborted(&[failed], 5);
+    let boxes = stages::boxes(&release, release.stages.as_ref().unwrap(), |_| 0);
+    assert_eq!([&boxes[0].detail, &boxes[3].detail], ["1 reverted", "untouched"]);
+}
+
+#[test]
+fn withdrawn_candidate_is_not_mistaken_for_the_version_that_took_its_number() {
+    let mut machine = release("a", &[("ready", 1)], None).machines.remove(0);
+    (machine.live_version, machine.runs_candidate) = (Some(6), true);
+    assert_eq!(live_version(&machine), "withdrawn v6");
+    machine.trial = Some(TrialOut::Granted);
+    assert_eq!(live_version(&machine), "v6");
+}
+
+#[test]
+fn names_of_a_service_are_adjacent_and_share_its_worst_health() {
+    let of = |service: &str, release| ReleaseOut { services: vec![service.to_owned()], ..release };
+    let all = [
+        of("shop", release("code", &[("failed", 1), ("live", 1)], None)),
+        release("hosts", &[("live", 2)], None),
+        of("blog", release("posts", &[("live", 2)], Some(("aborted", 1)))),
+        of("shop", release("env", &[("live", 2)], None)),
+        of("wiki", release("pages", &[("live", 1), ("offline", 1)], None)),
+    ];
+    let mut rows: Vec<_> = all.iter().collect();
+    services::gather(&mut rows);
+    assert_eq!(rows.iter().map(|row| &*row.id).collect::<Vec<_>>(), ["code", "env", "hosts", "posts", "pages"]);
+    let health = [3, 2, 4].map(|index| services::health(&all, &all[index]).1);
+    assert_eq!(health, ["✕ Failing", "✓ Healthy", "Unknown on offline machines"]);
+    let linked = [of("shop", ReleaseOut { unstarted: 2, ..release("code", &[("live", 2)], None) })];
+    assert_eq!(services::health(&linked, &linked[0]).1, "Not started: a name is missing");
+    assert_eq!(status(&linked[0]).headline, "Not started on 2 of 2");
+}
+
+#[test]
+fn large_fleet_is_grouped_by_zone_and_only_its_exceptions_are_named() {
+    use crate::layout::scene::{Graph, Scene, Topology};
+    use crate::layout::{Size, labels};
+
+    let mut release = release("a", &[("failed", 1), ("live", 199)], None);
+    let mut graph = Graph { topology: Topology::default(), ..Graph::default() };
+    for (number, machine) in (0..200_u8).zip(&mut release.machines) {
+        machine.id = shared::ids::PeerId([number; 32]);
+        machine.zone = Some(["eu", "us"][usize::from(number % 2)].parse().unwrap());
+        let state = shared::wire::event::PeerState::Remote;
+        graph.topology.peers.push((machine.id, number.into(), state, machine.name.clone()));
+    }
+    assert_eq!(map::lines(&release), ["eu: failed-0 failed on v6 · 99 live on v6", "us: 100 live on v6"]);
+    let slots = graph.topology.peers.iter().map(|(id, slot, ..)| (*id, *slot)).collect();
+    let mut scene = Scene::default();
+    scene.overlay = map::overlay(&release, &slots);
+    scene.show(&graph, Size { width: 800.0, height: 600.0 }, true);
+    let border = scene.overlay.sectors[1].start;
+    assert!(scene.nodes.entries().iter().all(|(id, node)| (node.at.turn < border) == (id.0[0] % 2 == 0)));
+    let labels = labels::place(&scene, &std::collections::BTreeSet::new(), 13.0, false);
+    assert_eq!(labels.iter().map(|label| &*label.text).collect::<Vec<_>>(), ["eu", "us", "failed-0 · v6 failed"]);
+}

@@ -5,9 +5,7 @@ use leptos::prelude::*;
 use shared::format::printable;
 use shared::wire::fleet::{RolloutCounts, RolloutState};
 
-use super::list;
 use super::table::{headers, labelled_cell};
-use crate::fleet::matching_delivery_rows;
 use crate::{format, model, route};
 
 pub fn heading(delivery: &DeliveryOut) -> AnyView {
@@ -19,26 +17,23 @@ pub fn summary(counts: &RolloutCounts) -> AnyView {
         .into_any()
 }
 
-/// Renders at most `limit` of the machines that match `search`.
-pub fn table(delivery: &DeliveryOut, search: &str, limit: usize) -> AnyView {
-    if delivery.machines.is_empty() {
+/// `rows` come from [`row`]. Without them, explains why, which depends on whether the delivery `has_machines`.
+pub fn table(rows: Option<AnyView>, has_machines: bool) -> AnyView {
+    if !has_machines {
         let href = route::Tab::Machines.address();
         return view! { <p><a href=href>"Add a machine"</a>" to deliver this file."</p> }.into_any();
     }
-    let rows = matching_delivery_rows(delivery, search);
-    if rows.is_empty() {
-        return view! { <p class="muted">"No machines match."</p> }.into_any();
-    }
+    let Some(rows) = rows else { return view! { <p class="muted">"No machines match."</p> }.into_any() };
     view! {
         <table class="rollout stacked" aria-label="Delivery">
             <thead><tr>{headers(&["Machine", "State", "Details", "Announced", "Downloaded", "Done"])}</tr></thead>
-            <tbody>{list(rows.into_iter().take(limit).map(|machine| row(machine, delivery.size_bytes)))}</tbody>
+            <tbody>{rows}</tbody>
         </table>
     }
     .into_any()
 }
 
-fn row(machine: &DeliveryMachine, size_bytes: u64) -> AnyView {
+pub fn row(machine: &DeliveryMachine, size_bytes: u64) -> AnyView {
     let message = machine.error.as_ref().unwrap_or(&machine.detail);
     let (reason, output) = message.split_once('\n').unwrap_or((message, ""));
     let output = output.trim_end().lines().map(printable).collect::<Vec<_>>().join("\n");
@@ -63,23 +58,17 @@ fn row(machine: &DeliveryMachine, size_bytes: u64) -> AnyView {
     .into_any()
 }
 
-/// Renders a link to each delivery, or `empty` if there are none.
-pub fn index(deliveries: &[DeliveryOut], empty: &'static str) -> AnyView {
-    if deliveries.is_empty() {
-        return view! { <p class="muted">{empty}</p> }.into_any();
+/// Renders a list item that links to a delivery.
+pub fn item(delivery: &DeliveryOut) -> AnyView {
+    let href = delivery.id.parse().ok().map(|file| route::rollout(&file));
+    view! {
+        <li>
+            <a class="name" href=href>{delivery.filename.clone()}</a>
+            <span class="muted">{file_facts(delivery)}</span>
+            <p class="state-mark" data-outcome=outcome(&delivery.counts)>{model::rollout::summary(&delivery.counts)}</p>
+        </li>
     }
-    let item = |delivery: &DeliveryOut| {
-        let href = delivery.id.parse().ok().map(|file| route::rollout(&file));
-        view! {
-            <li>
-                <a class="name" href=href>{delivery.filename.clone()}</a>
-                <span class="muted">{file_facts(delivery)}</span>
-                <p class="state-mark" data-outcome=outcome(&delivery.counts)>{model::rollout::summary(&delivery.counts)}</p>
-            </li>
-        }
-        .into_any()
-    };
-    view! { <ul class="rollouts">{list(deliveries.iter().map(item))}</ul> }.into_any()
+    .into_any()
 }
 
 fn file_facts(delivery: &DeliveryOut) -> String {
@@ -118,14 +107,16 @@ mod tests {
 
     #[test]
     fn names_and_hook_output_are_escaped() {
-        let html = render(table(&delivery(&[machine("<b>", "failed", Some("hook failed\n<i>\n\u{202e}x"))]), "", 1));
+        let html =
+            render(row(&delivery(&[machine("<b>", "failed", Some("hook failed\n<i>\n\u{202e}x"))]).machines[0], 1));
         assert!(html.contains("&lt;b&gt;</a>") && html.contains("&lt;i&gt;\n\u{fffd}x</pre>"), "{html}");
     }
 
     #[test]
     fn rows_are_limited_after_the_search() {
         let machines: Vec<_> = (0..1000).map(|n| machine(&format!("web-{n}"), "fetching", None)).collect();
-        let rows = |search| render(table(&delivery(&machines), search, 50)).matches("value=\"25\"").count();
+        let delivery = delivery(&machines).into();
+        let rows = |search| render(crate::views::rollout::table(&delivery, search, 50)).matches("value=\"25\"").count();
         assert_eq!(["", "WEB-999", "fetching", "failed"].map(rows), [50, 1, 50, 0]);
     }
 

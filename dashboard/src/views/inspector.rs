@@ -43,7 +43,7 @@ pub fn machine(model: &Model, peer: &PeerId) -> Option<AnyView> {
         (false, false) if view.has_addr() => ", metadata only",
         (false, _) => "",
     };
-    let neighbours: Vec<String> = view.neighbours.iter().map(|peer| model.peer_label(peer)).collect();
+    let neighbours = model.neighbour_labels(view);
     let state = if model.is_reconnecting(machine) { RECONNECTING.to_owned() } else { machine.state.to_string() };
     let rows = [
         ("State", format!("{state}{note}")),

@@ -3,6 +3,7 @@
 use leptos::prelude::*;
 
 use super::list;
+use crate::layout::overlay::Symbol;
 use crate::layout::status::Status;
 
 const DISC: &str = "M1 7a6 6 0 1 0 12 0A6 6 0 1 0 1 7";
@@ -11,11 +12,12 @@ const DIAMOND: &str = "M7 1l6 6-6 6-6-6z";
 const HALF_DIAMOND: &str = "M1 7l6 6 6-6";
 const SQUARE: &str = "M2 2h10v10H2z";
 
-/// Renders `statuses` as list items. Marks that exist in two shapes are diamonds if `is_remote`, and otherwise discs.
-pub fn items(statuses: &[Status], is_remote: bool) -> AnyView {
+/// Renders `symbols` as list items. Marks that exist in two shapes are diamonds if `is_remote`, and otherwise discs.
+#[doc(hidden)] // internal
+pub fn symbols(symbols: &[Symbol], is_remote: bool) -> AnyView {
     let (whole, half) = if is_remote { (DIAMOND, HALF_DIAMOND) } else { (DISC, HALF_DISC) };
-    list(statuses.iter().map(|status| {
-        let (outline, fill) = match status {
+    list(symbols.iter().map(|&Symbol { shape, tone, label }| {
+        let (outline, fill) = match shape {
             Status::Local => (DISC, DISC),
             Status::Online => (DIAMOND, DIAMOND),
             Status::Origin => (SQUARE, SQUARE),
@@ -32,13 +34,16 @@ pub fn items(statuses: &[Status], is_remote: bool) -> AnyView {
         };
         view! {
             <li>
-                <svg viewBox="0 0 14 14" aria-hidden="true" data-tone=status.tone()>
+                <svg viewBox="0 0 14 14" aria-hidden="true" data-tone=tone>
                     <path d=outline />
                     <path d=fill />
                 </svg>
-                {status.label()}
+                {label}
             </li>
         }
         .into_any()
     }))
 }
+
+#[doc(hidden)]
+pub use crate::released::legend::*;

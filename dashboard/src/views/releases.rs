@@ -1,7 +1,7 @@
 //! The list of deployed names, and the parts of a name's page.
 
 use grapevine_control::wire::deploy_report::Definition;
-use grapevine_control::wire::release_status::{ReleaseMachine, ReleaseOut, ReleaseState, page_of};
+use grapevine_control::wire::release_status::{ReleaseMachine, ReleaseOut, page_of};
 use grapevine_control::wire::releases::Note;
 use leptos::prelude::*;
 use shared::format::{age, printable};
@@ -9,7 +9,7 @@ use shared::format::{age, printable};
 use super::list;
 use super::table::headers;
 use crate::releases::stages::{self, Remaining, StageBox};
-use crate::releases::{self, Status, Tone, live_version, named, qualified, state_label, tally};
+use crate::releases::{self, Status, Tone, has_failed_trial, live_version, named, qualified, state_label, tally};
 use crate::route;
 
 /// Above this number of machines, a bar replaces their cells.
@@ -22,7 +22,7 @@ const MAX_GROUPS: usize = 10;
 /// Returns the seconds since an RFC 3339 time.
 type Age = fn(&str) -> u64;
 
-/// `rows` are table rows with the cells of [`row`].
+/// `rows` come from [`row`] and [`service_row`].
 pub fn table(rows: AnyView) -> AnyView {
     view! {
         <table class="stacked releases">
@@ -33,16 +33,37 @@ pub fn table(rows: AnyView) -> AnyView {
     .into_any()
 }
 
-pub fn row(release: &ReleaseOut, age_s: Age) -> AnyView {
-    let counts: Vec<_> = release.counts.iter().map(|(state, count)| (*state, *count)).collect();
+/// Renders the row that precedes the names of a service.
+pub fn service_row(service: &str, (tone, health): (Tone, &'static str)) -> AnyView {
     view! {
-        <th scope="row">{link(release)}</th>
-        <td>{versions(release)}</td>
-        <td class="reason">{status(release)}</td>
-        <td class="reason">{cells(&counts, release.total())}</td>
-        <td class="reason">{change(&release.note, &release.changed_at, age_s)}</td>
+        <tr class="service" data-testid="service-row">
+            <th scope="row" colspan="5">
+                <span class="muted">"Service "</span><span class="name">{service.to_owned()}</span>" "
+                <strong data-tone=tone.name()>{health}</strong>
+            </th>
+        </tr>
     }
     .into_any()
+}
+
+pub fn row(release: &ReleaseOut, age_s: Age) -> AnyView {
+    let counts: Vec<_> = release.counts.iter().map(|(state, count)| (state_label(*state), *count)).collect();
+    let Status { tone, headline, detail } = releases::status(release);
+    view! {
+        <tr data-testid="release-row" class:member=!release.services.is_empty()>
+            <th scope="row">{link(release)}{kind(release)}</th>
+            <td>{versions(release)}</td>
+            <td class="reason"><strong data-tone=tone.name()>{headline}</strong>" "<small class="muted">{detail}</small></td>
+            <td class="reason">{cells(&counts, release.total())}</td>
+            <td class="reason">{change(&release.note, &release.changed_at, age_s)}</td>
+        </tr>
+    }
+    .into_any()
+}
+
+/// Marks a fleet configuration.
+pub fn kind(release: &ReleaseOut) -> Option<AnyView> {
+    release.configuration.then(|| view! { " "<small class="kind">"fleet configuration"</small> }.into_any())
 }
 
 fn address(release: &ReleaseOut) -> String {
@@ -59,9 +80,25 @@ pub fn versions(release: &ReleaseOut) -> AnyView {
     view! { {format!("v{}", release.version)}<span data-tone="new">{next}</span> }.into_any()
 }
 
-pub fn status(release: &ReleaseOut) -> AnyView {
+/// Renders one large sentence, and the details below it. Those leave out an error that the page `shows_errors` of anyway.
+pub fn status(release: &ReleaseOut, shows_errors: bool) -> AnyView {
     let Status { tone, headline, detail } = releases::status(release);
-    view! { <strong data-tone=tone.name()>{headline}</strong>" "<small class="muted">{detail}</small> }.into_any()
+    let is_explained = match release.stages {
+        Some(_) => release.open_stages().is_none() && has_failed_trial(release),
+        None => tone == Tone::Bad,
+    };
+    let detail =
+        if shows_errors && is_explained { Vec::from_iter(releases::remarks(release)).join(" · ") } else { detail };
+    let (lead, state) = match releases::verdict(release) {
+        Some(verdict) => (verdict, Some(headline)),
+        None => (headline, None),
+    };
+    let lead_tone = state.is_none().then(|| tone.name());
+    view! {
+        <p class="lead" data-tone=lead_tone>{lead}</p>
+        <p>{state.map(|state| view! { <strong data-tone=tone.name()>{state}</strong>" " })}<span class="muted">{detail}</span></p>
+    }
+    .into_any()
 }
 
 /// Renders a change's message, publisher and age.
@@ -74,11 +111,11 @@ pub fn change(note: &Note, time: &str, age_s: Age) -> AnyView {
     .into_any()
 }
 
-fn cells(counts: &[(ReleaseState, u32)], fleet: u32) -> AnyView {
+fn cells(counts: &[(&'static str, u32)], fleet: u32) -> AnyView {
     let is_bar = fleet > MAX_CELLS;
-    let run = |&(state, count): &(ReleaseState, u32)| {
+    let run = |&(label, count): &(&'static str, u32)| {
         let share = is_bar.then(|| count.to_string());
-        let cell = move |_| view! { <i data-cell=state_label(state) style:flex-grow=share.clone()></i> }.into_any();
+        let cell = move |_| view! { <i data-cell=label style:flex-grow=share.clone()></i> }.into_any();
         (0..if is_bar { 1 } else { count }).map(cell)
     };
     if counts.is_empty() {
@@ -113,9 +150,9 @@ fn members(machines: &[&ReleaseMachine]) -> AnyView {
     view! { <div class="fleet-cells">{list(machines.iter().map(cell))}</div> }.into_any()
 }
 
-/// Renders the stages of the rollout or, without one, all machines, with a legend.
-pub fn stages(release: &ReleaseOut, remaining_s: Remaining) -> AnyView {
-    let counts: Vec<_> = release.counts.iter().map(|(state, count)| (*state, *count)).collect();
+/// Renders the stages of the rollout or, without one, all machines, with a legend. `action` goes into the current stage.
+pub fn stages(release: &ReleaseOut, remaining_s: Remaining, mut action: Option<AnyView>) -> AnyView {
+    let counts = stages::counts(&stages::by_name(release));
     let stage = |StageBox { title, tone, is_current, machines, detail }: StageBox<'_>| {
         let share = machines.len().clamp(1, MAX_LABELLED);
         view! {
@@ -123,6 +160,7 @@ pub fn stages(release: &ReleaseOut, remaining_s: Remaining) -> AnyView {
                 <strong data-tone=(tone != Tone::Idle).then(|| tone.name())>{title}</strong>
                 {members(&machines)}
                 <span class="muted">{detail}</span>
+                {action.take_if(|_| is_current)}
             </li>
         }
         .into_any()
@@ -134,8 +172,8 @@ pub fn stages(release: &ReleaseOut, remaining_s: Remaining) -> AnyView {
         }
         None => members(&stages::by_name(release)),
     };
-    let key = |&(state, count): &(ReleaseState, u32)| {
-        view! { <span><i data-cell=state_label(state)></i>{tally(&[(state, count)])}</span> }.into_any()
+    let key = |&(label, count): &(&'static str, u32)| {
+        view! { <span><i data-cell=label></i>{tally(&[(label, count)])}</span> }.into_any()
     };
     view! {
         <div class="stages" data-testid="stages">{picture}</div>
@@ -147,7 +185,7 @@ pub fn stages(release: &ReleaseOut, remaining_s: Remaining) -> AnyView {
 pub fn errors(machines: &[ReleaseMachine]) -> AnyView {
     let groups = releases::error_groups(machines);
     let group = |(error, names): &(&str, Vec<String>)| {
-        view! { <p><strong data-tone="bad">"✕ "{named(names)}</strong></p>{output(error)} }.into_any()
+        view! { <p><strong>{named(names)}</strong></p>{output(error)} }.into_any()
     };
     let more = groups.len().checked_sub(MAX_GROUPS).filter(|more| *more > 0);
     view! {
@@ -164,23 +202,14 @@ pub fn output(text: &str) -> AnyView {
     view! { <pre class="output">{text.lines().map(printable).collect::<Vec<_>>().join("\n")}</pre> }.into_any()
 }
 
-/// Renders the state and live version of each machine that deploys a name.
-pub fn machines(rows: &[&ReleaseMachine]) -> AnyView {
-    let row = |machine: &&ReleaseMachine| {
-        view! {
-            <tr>
-                <th scope="row"><a class="name" href=route::machine(&machine.id)>{printable(&machine.name)}</a></th>
-                <td>{state(machine)}</td>
-                <td>{live_version(machine)}{drift(machine)}</td>
-            </tr>
-        }
-        .into_any()
-    };
+/// Renders the state and live version of a machine that deploys a name.
+pub fn machine_row(machine: &ReleaseMachine) -> AnyView {
     view! {
-        <table data-testid="release-machines">
-            <thead><tr>{headers(&["Machine", "State", "Runs"])}</tr></thead>
-            <tbody>{list(rows.iter().map(row))}</tbody>
-        </table>
+        <tr>
+            <th scope="row"><a class="name" href=route::machine(&machine.id)>{printable(&machine.name)}</a></th>
+            <td>{state(machine)}</td>
+            <td>{live_version(machine)}{drift(machine)}</td>
+        </tr>
     }
     .into_any()
 }

@@ -9,17 +9,17 @@ use shared::wire::fleet::MachineState;
 
 use super::list;
 use super::table::{headers, labelled_cell};
-use crate::fleet::{RECONNECTING, condition_name, is_in_state, is_reconnecting};
+use crate::fleet::{RECONNECTING, condition_name, is_in_state, is_in_zone, is_reconnecting};
 use crate::{format, route};
 
 /// Returns the seconds since an RFC 3339 time.
 pub type Age = fn(&str) -> u64;
 
-/// Renders a link for each state, with its number of machines.
-pub fn state_filter(all: &[MachineOut], current: Option<MachineState>) -> AnyView {
+/// Renders a link for each state, with its number of machines in `zone`.
+pub fn state_filter(all: &[MachineOut], current: Option<MachineState>, zone: &str) -> AnyView {
     let link = |(label, state): (&str, Option<MachineState>)| {
-        let count = all.iter().filter(|machine| is_in_state(machine, state)).count();
-        let (href, current) = (route::machines_in(state), (state == current).to_string());
+        let count = all.iter().filter(|machine| is_in_state(machine, state) && is_in_zone(machine, zone)).count();
+        let (href, current) = (route::machines_in_zone(state, zone), (state == current).to_string());
         view! { <a class="button" href=href aria-current=current>{format!("{label} {count}")}</a> }.into_any()
     };
     let states = [
@@ -31,23 +31,21 @@ pub fn state_filter(all: &[MachineOut], current: Option<MachineState>) -> AnyVie
     view! { <div class="segments" role="group" aria-label="Filter by state">{list(states.map(link))}</div> }.into_any()
 }
 
-pub fn table(machines: &[&MachineOut], has_zones: bool, selected: Option<PeerId>, age_s: Age) -> AnyView {
+/// `rows` come from [`row`]. Without them, says that no machine matches.
+pub fn table(rows: Option<AnyView>, has_zones: bool) -> AnyView {
     let titles = ["Name", "Zone", "State", "Last seen", "Version", "Free disk", "Files"];
     let titles: Vec<_> = titles.into_iter().filter(|title| has_zones || *title != "Zone").collect();
-    let row = |machine: &&MachineOut| row(machine, has_zones, selected == Some(machine.id), age_s);
-    if machines.is_empty() {
-        return view! { <p class="muted">"No machines match."</p> }.into_any();
-    }
+    let Some(rows) = rows else { return view! { <p class="muted">"No machines match."</p> }.into_any() };
     view! {
         <table class="machines stacked" aria-label="Machines">
             <thead><tr>{headers(&titles)}</tr></thead>
-            <tbody>{list(machines.iter().map(row))}</tbody>
+            <tbody>{rows}</tbody>
         </table>
     }
     .into_any()
 }
 
-fn row(machine: &MachineOut, has_zones: bool, is_selected: bool, age_s: Age) -> AnyView {
+pub fn row(machine: &MachineOut, has_zones: bool, is_selected: bool, age_s: Age) -> AnyView {
     let conditions = machine.conditions.iter().filter(|condition| condition.name != RECONNECTING);
     let mut warnings: Vec<_> = conditions.map(|condition| condition_name(&condition.name)).collect();
     let rejected = machine.rejected_updates;
@@ -155,6 +153,7 @@ fn files(machine: &MachineOut) -> (&'static str, String) {
         (None, _) => ("idle", "unknown".to_owned()),
         (Some(0), 0) if machine.has_condition(ConditionCode::UnknownName) => ("wait", "name not published".to_owned()),
         (Some(0), 0) if machine.has_condition(ConditionCode::Drift) => ("wait", "modified locally".to_owned()),
+        (Some(0), 0) if machine.hold.is_some() => ("wait", "not updated while held".to_owned()),
         (Some(0), 0) => ("idle", "up to date".to_owned()),
         (Some(behind), 0) => ("wait", format!("{behind} behind")),
         (Some(behind), failed) => ("bad", format!("{behind} behind, {failed} failed")),
@@ -179,7 +178,7 @@ mod tests {
             "neighbours": [], "conditions": [],
         });
         let all = annotated(&fleet.model, vec![serde_json::from_str(&machine.to_string()).unwrap()]);
-        render(state_filter(&all, None)) + &render(table(&[&all[0]], false, None, |_| 0))
+        render(state_filter(&all, None, "")) + &render(row(&all[0], false, false, |_| 0))
     }
 
     #[test]

@@ -31,13 +31,13 @@ pub fn peer(model: &Model, peer: &PeerId) -> Option<AnyView> {
         Some(machine) if model.is_reconnecting(machine) => ("◇", "idle", RECONNECTING),
         Some(machine) => machine_state(machine),
         None if Status::of(view) == Status::Indirect => (glyph, "ink", Status::Indirect.label()),
-        None => (glyph, tone, state_label(view.state)),
+        None => (glyph, tone, state_word(view.state)),
     };
     // File counts from the census are too old to be accurate.
     let files = view.files.filter(|_| view.state.is_ours() || remote.is_some_and(|machine| !machine.legacy));
     let failed = view.machine.as_ref().map(|machine| machine.files_failed).filter(|count| *count > 0);
     let files = files.map(|files| format!(", {}", format::counted(files.into(), "file")));
-    let neighbours: Vec<String> = view.neighbours.iter().map(|neighbour| model.peer_label(neighbour)).collect();
+    let neighbours = model.neighbour_labels(view);
     let linked = if neighbours.is_empty() { "no neighbours".to_owned() } else { neighbours.join(" ") };
     let summary = view! {
         <strong>{model.peer_label(peer)}</strong>
@@ -87,6 +87,15 @@ pub fn invitation_help(model: &Model) -> Option<AnyView> {
         </p>
     };
     model.is_unlinked().then(|| help.into_any())
+}
+
+/// Uses the roster's words for a local peer too.
+fn state_word(state: PeerState) -> &'static str {
+    match state {
+        PeerState::Up => "online",
+        PeerState::Left | PeerState::Killed => Status::from(state).label(),
+        state => state_label(state),
+    }
 }
 
 pub fn state_label(state: PeerState) -> &'static str {

@@ -6,9 +6,11 @@ pub(crate) mod directories;
 mod faults;
 mod file_list;
 mod file_page;
+mod guards;
 mod lessons;
 mod live;
 mod machines;
+mod map;
 mod optimised;
 mod outage;
 mod peer_dashboard;
@@ -56,7 +58,9 @@ async fn upload_propagates_while_peers_join_and_leave() {
     browser.select_file("[data-testid='upload-input']", song.path()).await;
     browser.wait_for_text("file-way", "5 of 5 machines done").await;
     browser.wait_for_text("file-way", "after it was stored").await;
-    browser.wait_for_text("upload-inspector", "Median").await;
+    browser.wait_for_text("upload-inspector", "at most").await;
+    let time = async || browser.eval("return document.querySelector('.holds').innerText.split(', ')[1]").await.unwrap();
+    let first_time = time().await;
     let repeats = "const shown = selector => [...document.querySelectorAll(selector)].filter(it => it.checkVisibility());
                    return [document.body.innerText.split('machines done').length - 1, shown('.lane').length, shown('.curl').length]";
     assert_eq!(browser.eval(repeats).await, Ok(serde_json::json!([1, 1, 1])));
@@ -69,6 +73,8 @@ async fn upload_propagates_while_peers_join_and_leave() {
     browser.wait_in_files_view("file-reach", "6 of 6 machines done").await;
     browser.wait_for_attribute("[data-testid='topology']", "data-peers", "7").await;
     browser.wait_for_text("file-way", "6 of 6 machines done").await;
+
+    assert_eq!(time().await, first_time, "a later peer must not change the time of the delivery");
 
     // When a button disappears, its replacement gets the focus.
     browser.click("[data-testid='peer-row'][data-state='up'] [data-testid='peer-leave']").await;

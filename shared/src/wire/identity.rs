@@ -32,6 +32,9 @@ pub struct IdentityOut {
     /// Whether the server runs the demonstration of `--demo`. Omitted if it does not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub demo: bool,
+    /// Whether the server offers the release files at `/install/`. Omitted if it does not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub downloads: bool,
 }
 
 /// Body of `POST /tokens`.

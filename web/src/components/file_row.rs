@@ -1,6 +1,7 @@
 //! A row of the file list, and the file actions it shares with the file detail view.
 
 use dashboard::format;
+use dashboard::releases::rollout_warning;
 use dashboard::route::Tab;
 use leptos::callback::{Callable, Callback, UnsyncCallback};
 use leptos::html::{Button, Div, Input};
@@ -15,6 +16,7 @@ use crate::components::focus;
 use crate::components::reactive::{Content, click, flag, memo, part, text};
 use crate::components::shell_commands::Curl;
 use crate::components::upload::picker::collect;
+use crate::findings::Findings;
 use crate::user::{curl_auth, permissions};
 
 #[derive(Debug, Clone, Copy)]
@@ -299,6 +301,8 @@ fn delete_panel(
     keep.on_load(|keep| focus::focus(&keep));
     let close = move || close_panel(panel, toggles, toggles.delete);
     on_escape(close);
+    let releases = use_context::<Findings>().map(|findings| findings.releases);
+    let warning = move || releases?.map(|all| all.iter().find(|it| it.id == file.read().id).map(rollout_warning))?;
     let confirm = move |_| {
         actions.delete.run(target_file.get_value());
         close();
@@ -307,6 +311,7 @@ fn delete_panel(
         <div class="inline" role="group" aria-label="Confirm">
             <span data-testid="file-delete-prompt">
                 {text(move || format!("Delete {} for everyone?", file.get().filename))}
+                {text(move || warning().unwrap_or_default())}
                 " Machines that deploy it keep their live release."
             </span>
             <button

@@ -1,6 +1,6 @@
 //! The navigation rail: the logo, a link to each view, and the switches for lessons and presentation mode.
 
-use dashboard::model::headline::has_machine_problems;
+use dashboard::model::headline::{Headline, has_machine_problems};
 use dashboard::route::{PROBLEMS, RELEASES, Tab};
 use leptos::prelude::*;
 
@@ -13,6 +13,7 @@ const LOGO_DOTS: &str = "M0.0 -4.0h0M3.2 3.5h0M-5.4 -0.5h0M4.7 -3.6h0M-3.7 -5.9h
     M-7.0 3.6h0M2.8 -7.8h0M3.3 8.0h0M-8.2 -3.8h0M8.9 -2.8h0M-4.9 8.4h0";
 const LOGO_ACCENT: &str = "M-1.1 6.4h0";
 const RELEASES_ICON: &str = "M12 3l8 4.5v9L12 21l-8-4.5v-9zM4 7.5l8 4.5 8-4.5M12 12v9";
+const PROBLEMS_ICON: &str = "M12 3l10 18H2zm0 7v5m0 3h0";
 const LESSONS_ICON: &str = "M12 6C9 4 6 4 3 5v14c3-1 6-1 9 1 3-2 6-2 9-1V5c-3-1-6-1-9 1zm0 0v14";
 const PRESENT_ICON: &str = "M3 4h18v12H3zm9 12v4m-4 0h8";
 
@@ -25,6 +26,13 @@ pub fn Navigation(session: Session) -> impl IntoView {
                 "Grapevine"
             </div>
             <a href=RELEASES aria-current=current(session, None)>{icon(RELEASES_ICON)}"Releases"</a>
+            <a
+                href=PROBLEMS
+                aria-current=text(move || if *session.address.read() == PROBLEMS { "page" } else { "false" })
+                class:attention=flag(move || session.model.with(Headline::parts).is_some_and(|(problems, _)| !problems.is_empty()))
+            >
+                {icon(PROBLEMS_ICON)}"Problems"
+            </a>
             {Tab::NAVIGATION.map(|tab| link(session, tab)).into_iter().collect_view()}
             <button
                 type="button"

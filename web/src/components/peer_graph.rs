@@ -7,6 +7,7 @@ pub mod selection;
 
 use std::collections::BTreeSet;
 
+use dashboard::layout::overlay::{Overlay, Symbol};
 use dashboard::layout::scene::{Graph, Scene, SelectionKind};
 use dashboard::layout::{Point, Size, labels};
 use dashboard::model::{Hop, Model};
@@ -68,6 +69,18 @@ pub fn PeerGraph(
     /// Whether the selection is of peers, a link or a server component.
     pointed: RwSignal<SelectionKind>,
 ) -> impl IntoView {
+    marked_graph(model, ripple, stale, chosen, pointed, RwSignal::default())
+}
+
+/// Like [`PeerGraph`], with marks that replace those of the running peers.
+pub(crate) fn marked_graph(
+    model: RwSignal<Model>,
+    ripple: Signal<Option<Ripple>>,
+    stale: Signal<bool>,
+    chosen: SelectedPeers,
+    pointed: RwSignal<SelectionKind>,
+    overlay: RwSignal<Overlay>,
+) -> impl IntoView {
     let (canvas, top_canvas) = (NodeRef::<Canvas>::new(), NodeRef::<Canvas>::new());
     let slot: RendererSlot = StoredValue::new_local(None);
     let drawn = RwSignal::new((0, 0));
@@ -88,10 +101,11 @@ pub fn PeerGraph(
         top_canvas.get();
         model.with(|_| ());
         let hops = model.try_update_untracked(Model::take_hops).unwrap_or_default();
-        let apply = |graph: &Graph| {
-            slot.try_update_value(|slot| slot.as_mut().is_some_and(|renderer| renderer.update(graph, hops)))
-        };
-        let due = graph.with(apply);
+        let due = slot.try_update_value(|slot| {
+            let graph = graph.read();
+            let overlay = overlay.read();
+            slot.as_mut().is_some_and(|renderer| renderer.update(&graph, &overlay, hops))
+        });
         if due == Some(true) {
             request_frame(slot, drawn);
         }
@@ -129,14 +143,19 @@ pub fn PeerGraph(
             on:keydown=move |event| handle_key(slot, model, chosen, pointed, &event)
         ></canvas>
         <canvas class="topology messages" aria-hidden="true" node_ref=top_canvas></canvas>
-        {legend(graph)}
+        {legend(graph, overlay)}
     }
 }
 
-fn legend(graph: Memo<Graph>) -> impl IntoView {
-    let has_remote = |graph: &Graph| graph.topology.peers.iter().any(|(_, _, state, _)| !state.is_ours());
-    let shown = memo(move || graph.with(|graph| (graph.legend(), has_remote(graph))));
-    let items = dynamic(move || shown.with(|(statuses, is_remote)| views::legend::items(statuses, *is_remote)));
+fn legend(graph: Memo<Graph>, overlay: RwSignal<Overlay>) -> impl IntoView {
+    let shown = memo(move || {
+        let graph = graph.read();
+        let overlay = overlay.read();
+        let statuses = graph.legend().into_iter().filter(|status| !overlay.covers(*status)).map(Symbol::from);
+        let has_remote = graph.topology.peers.iter().any(|(_, _, state, _)| !state.is_ours());
+        (overlay.legend.iter().copied().chain(statuses).collect::<Vec<_>>(), has_remote)
+    });
+    let items = dynamic(move || shown.with(|(symbols, is_remote)| views::legend::symbols(symbols, *is_remote)));
     view! { <ul class="legend" aria-label="Legend" data-testid="legend">{items}</ul> }
 }
 
@@ -167,9 +186,10 @@ impl Renderer {
     }
 
     /// Applies a graph and starts animating `hops`. Returns whether a redraw is needed.
-    fn update(&mut self, graph: &Graph, hops: impl IntoIterator<Item = Hop>) -> bool {
-        let changed = self.graph != *graph;
+    fn update(&mut self, graph: &Graph, overlay: &Overlay, hops: impl IntoIterator<Item = Hop>) -> bool {
+        let changed = self.graph != *graph || self.scene.overlay != *overlay;
         if changed {
+            self.scene.overlay = overlay.clone();
             self.graph = graph.clone();
             self.arrange();
         }

@@ -89,6 +89,18 @@ pub fn rows<T: Send + 'static, V: IntoAny>(
     list(Box::new(move || items().into_iter().map(&to_row).collect()))
 }
 
+/// Like [`rows`], for items that change. A row is updated in place for as long as its key is present, so that the focus
+/// stays with its item.
+pub(crate) fn keyed<T: PartialEq + Send + Sync + 'static>(
+    items: impl Fn() -> Vec<(String, T)> + Send + Sync + 'static,
+    row: impl Fn(&T) -> AnyView + Copy + Send + Sync + 'static,
+) -> AnyView {
+    let items = memo(items);
+    let keys = move || items.read().iter().map(|(key, _)| key.clone()).collect();
+    let find = move |wanted: &str| items.read().iter().find(|(key, _)| key == wanted).map(|(_, item)| row(item));
+    rows(keys, String::clone, move |key| part(move || find(&key)))
+}
+
 fn list(each: Box<dyn Fn() -> Vec<Row> + Send>) -> AnyView {
     view! { <For each=each key=|row| row.key.clone() children=|row| (row.make)() /> }.into_any()
 }

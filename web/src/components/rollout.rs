@@ -7,7 +7,7 @@ use leptos::prelude::*;
 use shared::ids::FileId;
 
 use crate::components::list_controls::{PAGE_ROWS, search_field, show_more};
-use crate::components::reactive::{memo, part};
+use crate::components::reactive::{keyed, memo, part};
 use crate::components::shell_commands::Curl;
 use crate::refetch::{Fetched, refetch_on_fleet_change};
 use crate::session::Session;
@@ -36,6 +36,14 @@ pub fn RolloutTable(
     );
     let (search, limit) = (RwSignal::new(String::new()), RwSignal::new(PAGE_ROWS));
     let total = memo(move || rollout.map(|rollout| matching_delivery_rows(rollout, &search.get()).len()).unwrap_or(0));
+    let has_machines = memo(move || rollout.map(|rollout| !rollout.machines.is_empty()));
+    let has_rows = memo(move || total.get() > 0);
+    let entries = move |rollout: &DeliveryOut| {
+        let rows = matching_delivery_rows(rollout, &search.get()).into_iter().take(limit.get());
+        rows.map(|machine| (machine.id.to_string(), (machine.clone(), rollout.size_bytes))).collect()
+    };
+    let rows =
+        move || keyed(move || rollout.map(entries).unwrap_or_default(), |(it, size)| views::delivery::row(it, *size));
     view! {
         <div class="rollout-panel" data-testid="rollout">
             {part(move || rollout.map(views::delivery::heading).filter(|_| has_heading))}
@@ -46,7 +54,7 @@ pub fn RolloutTable(
             </div>
             {part(move || release.with(|release| views::releases::remark(release.as_ref()?)))}
             {part(move || rollout.status("the delivery"))}
-            {part(move || rollout.map(|rollout| views::delivery::table(rollout, &search.get(), limit.get())))}
+            {part(move || Some(views::delivery::table(has_rows.get().then(rows), has_machines.get()?)))}
             {show_more(limit, total)}
         </div>
     }

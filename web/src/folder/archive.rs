@@ -1,9 +1,9 @@
-//! Reads a folder's entries and builds its archive. The archive refers to the files, so their content never enters WASM
-//! memory.
+//! Reads a folder's entries and builds its archive. Their content never enters WASM memory.
 
 use std::rc::Rc;
 
 use dashboard::archive::{Piece, Remarks, Tree};
+use gloo_timers::future::TimeoutFuture;
 use js_sys::{Array, Promise, Uint8Array};
 use shared::format::printable;
 use shared::wire::directory::{DirectoryError, MAX_DEPTH};
@@ -12,8 +12,43 @@ use wasm_bindgen::{JsCast, JsValue};
 use wasm_bindgen_futures::JsFuture;
 use web_sys::{File, FileSystemDirectoryEntry, FileSystemDirectoryReader, FileSystemEntry, FileSystemFileEntry};
 
-use super::{Folder, Packed, picked_path, property};
+use super::{Folder, Packed, Progress, picked_path, property};
 use crate::rest::upload::byte_count;
+
+/// The archive has a copy of each file up to this size, and refers to the others. The time that a browser takes to send it
+/// grows faster than the number of references.
+const MAX_COPIED_BYTES: u64 = 64 << 10;
+const MAX_COPIES_BYTES: u64 = 256 << 20;
+/// Number of files that are read at once.
+const BATCH_FILES: u64 = 100;
+
+/// A folder's entries so far. The content of a file is a promise of its bytes, or of the file itself.
+struct Entries {
+    tree: Tree<Promise>,
+    files: u64,
+    copied_bytes: u64,
+    progress: Progress,
+}
+
+impl Entries {
+    async fn add_file(&mut self, path: Vec<String>, file: &File) -> Result<(), Reason> {
+        let size = byte_count(file.size());
+        let is_copied = size <= MAX_COPIED_BYTES && self.copied_bytes < MAX_COPIES_BYTES;
+        let content = if is_copied { file.array_buffer() } else { Promise::resolve(&JsValue::from(file)) };
+        self.copied_bytes += if is_copied { size } else { 0 };
+        self.files += 1;
+        if self.files.is_multiple_of(BATCH_FILES) {
+            (self.progress)(self.files);
+            // Lets the page draw. A failure is reported with those of the other files.
+            drop(JsFuture::from(content.clone()).await);
+            // A hidden browser tab delays each timer by a second.
+            if !leptos::prelude::document().hidden() {
+                TimeoutFuture::new(0).await;
+            }
+        }
+        Ok(self.tree.add(path, Some((size, content)))?)
+    }
+}
 
 /// Why a folder cannot be published.
 struct Reason(String);
@@ -30,18 +65,25 @@ impl Reason {
     }
 }
 
-pub(super) async fn pack(folder: Rc<Folder>, latest: Vec<EntryOut>) -> Packed {
+pub(super) async fn pack(folder: Rc<Folder>, latest: Vec<EntryOut>, progress: Progress) -> Packed {
     let name = folder.name();
-    let tree = match &*folder {
-        Folder::Dropped(root) => walk(root.clone()).await,
-        Folder::Picked(files) => arrange(files),
+    let mut entries = Entries { tree: Tree::default(), files: 0, copied_bytes: 0, progress };
+    let packed = async {
+        match &*folder {
+            Folder::Dropped(root) => walk(root.clone(), &mut entries).await?,
+            Folder::Picked(files) => {
+                for file in files {
+                    entries.add_file(picked_path(file).into_iter().skip(1).collect(), file).await?;
+                }
+            }
+        }
+        assemble(entries.tree, &latest, &name).await
     };
-    tree.and_then(|tree| assemble(tree, &latest, &name))
-        .map_err(|Reason(reason)| printable(&format!("Could not publish {name}: {reason}")))
+    packed.await.map_err(|Reason(reason)| printable(&format!("Could not publish {name}: {reason}")))
 }
 
-async fn walk(root: FileSystemDirectoryEntry) -> Result<Tree<File>, Reason> {
-    let (mut tree, mut pending) = (Tree::default(), vec![(Vec::new(), root)]);
+async fn walk(root: FileSystemDirectoryEntry, entries: &mut Entries) -> Result<(), Reason> {
+    let mut pending = vec![(Vec::new(), root)];
     while let Some((parent, directory)) = pending.pop() {
         let reader = directory.create_reader();
         // Chromium returns at most 100 entries per call.
@@ -54,18 +96,18 @@ async fn walk(root: FileSystemDirectoryEntry) -> Result<Tree<File>, Reason> {
             for entry in batch.iter().map(FileSystemEntry::unchecked_from_js) {
                 let path = [&parent[..], &[entry.name()]].concat();
                 if entry.is_directory() {
-                    tree.add(path.clone(), None)?;
+                    entries.tree.add(path.clone(), None)?;
                     // A browser may follow a symlink loop. `Tree::write` refuses the entry at which this stops.
                     pending.extend((path.len() <= MAX_DEPTH).then(|| (path, entry.unchecked_into())));
                 } else {
                     let file = open(entry.unchecked_ref()).await;
                     let file = file.map_err(|error| Reason::unreadable(&entry.full_path(), &error))?;
-                    tree.add(path, Some((byte_count(file.size()), file)))?;
+                    entries.add_file(path, &file).await?;
                 }
             }
         }
     }
-    Ok(tree)
+    Ok(())
 }
 
 async fn next_batch(reader: &FileSystemDirectoryReader) -> Result<Array, JsValue> {
@@ -82,15 +124,7 @@ async fn open(entry: &FileSystemFileEntry) -> Result<File, JsValue> {
     Ok(JsFuture::from(file).await?.unchecked_into())
 }
 
-fn arrange(files: &[File]) -> Result<Tree<File>, Reason> {
-    let mut tree = Tree::default();
-    for file in files {
-        tree.add(picked_path(file).into_iter().skip(1).collect(), Some((byte_count(file.size()), file.clone())))?;
-    }
-    Ok(tree)
-}
-
-fn assemble(mut tree: Tree<File>, latest: &[EntryOut], name: &str) -> Result<(File, Remarks), Reason> {
+async fn assemble(mut tree: Tree<Promise>, latest: &[EntryOut], name: &str) -> Result<(File, Remarks), Reason> {
     if tree.is_empty() {
         return Err(Reason("the folder is empty".to_owned()));
     }
@@ -102,6 +136,7 @@ fn assemble(mut tree: Tree<File>, latest: &[EntryOut], name: &str) -> Result<(Fi
             Piece::Content(file) => file.into(),
         });
     })?;
+    let pieces = JsFuture::from(Promise::all(&pieces)).await.map_err(|error| Reason::unreadable(name, &error))?;
     let archive = File::new_with_blob_sequence(&pieces, name).map_err(|error| Reason::unreadable(name, &error))?;
     Ok((archive, remarks))
 }

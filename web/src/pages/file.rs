@@ -1,7 +1,7 @@
 //! The file detail view: rollout, propagation trace, versions, directory entries, shares and events.
 
 mod entries;
-pub(super) mod versions;
+mod versions;
 
 use std::time::Duration;
 

@@ -81,6 +81,7 @@ pub fn Files(session: Session) -> impl IntoView {
     let add = UnsyncCallback::new(move |files| uploads.add_picked(files));
     let add_folder = UnsyncCallback::new(move |folder| uploads.add_folder(folder));
     Some(view! {
+        {uploads.tray(Tab::Files, PICKER_ID)}
         {part(move || shown.get().map(|file| view! { <OneFile session=session file=file actions=actions /> }))}
         <section aria-labelledby="files-title" hidden=flag(move || shown.get().is_some())>
             <div class="title file-tools">
@@ -95,7 +96,6 @@ pub fn Files(session: Session) -> impl IntoView {
             </div>
             <Table listing=listing releases=releases actions=actions />
         </section>
-        {uploads.tray(Tab::Files, PICKER_ID)}
     })
 }
 

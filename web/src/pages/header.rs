@@ -1,10 +1,10 @@
-//! The header: one line with the status and the current user, and the notices.
+//! The header: the status and the current user, and the notices.
 
+use dashboard::format;
 use dashboard::model::Model;
 use dashboard::model::connection::Connection;
 use dashboard::model::headline::Headline;
 use dashboard::route::{PROBLEMS, Tab};
-use dashboard::{format, views};
 use leptos::prelude::*;
 
 use crate::components::badge::ConnectionBadge;
@@ -22,7 +22,6 @@ pub fn Header(session: Session) -> impl IntoView {
         Some(Headline { is_alarm: true, .. }) => "alarm",
         Some(_) | None => "calm",
     });
-    let ledger = text(move || session.model.with(views::status::ledger));
     let age = move || {
         session.age_s.get().map(|age_s| match age_s {
             0 => "updated just now".to_owned(),
@@ -38,7 +37,6 @@ pub fn Header(session: Session) -> impl IntoView {
                 </a>
                 <ConnectionBadge connection=session.connection.into() />
                 <small class="muted" data-testid="age">{text(move || age().unwrap_or_default())}</small>
-                <small class="muted ledger" data-testid="ledger">{ledger}</small>
                 <a href="../docs">"API"</a>
                 {identity(session)}
                 {user::is_signed_in().then(|| view! { <a href="../signout">"Sign out"</a> })}

@@ -13,15 +13,20 @@ use grapevine_control::wire::delivery::DeliveryOut;
 use leptos::prelude::*;
 
 use crate::components::lazy::{Later, Loader};
-use crate::components::peer_graph::PeerGraph;
+use crate::components::peer_graph::marked_graph;
 use crate::components::reactive::{click, dynamic, effect, flag, memo, part, text};
 use crate::components::upload::Traced;
+use crate::findings::Findings;
 use crate::pages::demo;
 use crate::pages::network::Peers;
 use crate::pages::uploads::{Uploading, Uploads};
-use crate::refetch::{Fetched, refetch_on_fleet_change};
+use crate::refetch::{Fetched, refetch};
 use crate::rest;
 use crate::session::Session;
+
+/// Loads the panel that colours the map by what the machines run.
+#[derive(Clone, Copy)]
+pub(crate) struct ReleasePanel(pub(crate) Loader);
 
 #[component]
 pub fn Live(
@@ -33,8 +38,13 @@ pub fn Live(
     let prefers_map = StoredValue::new(false);
     follow::follow_uploads(session, uploads, prefers_map);
     let rollout = track_rollout(session);
+    let findings = use_context::<Findings>();
+    let overlay = findings.map_or_else(RwSignal::default, |findings| findings.overlay);
     let has_trace = move || {
-        session.traced_file().is_some_and(|file| session.model.with(|model| views::trace::is_available(model, &file)))
+        overlay.read().legend.is_empty()
+            && session
+                .traced_file()
+                .is_some_and(|file| session.model.with(|model| views::trace::is_available(model, &file)))
     };
     provide_context(Traced(memo(move || {
         let file = session.traced_file()?;
@@ -58,14 +68,9 @@ pub fn Live(
     let pipeline = dynamic(move || session.model.with(views::status::pipeline));
     view! {
         <div class="stage">
+            {findings.zip(use_context()).map(|(findings, panel)| release_panel(session, findings, panel))}
             <div class="picture">
-                <PeerGraph
-                    model=session.model
-                    ripple=ripple.into()
-                    stale=session.stale.into()
-                    chosen=session.chosen
-                    pointed=session.pointed
-                />
+                {marked_graph(session.model, ripple.into(), session.stale.into(), session.chosen, session.pointed, overlay)}
                 <ol class="hidden" aria-label="Delivery pipeline" data-testid="parts">{pipeline}</ol>
                 <Modes session=session ripple=ripple prefers_map=prefers_map />
             </div>
@@ -77,6 +82,7 @@ pub fn Live(
             >
                 {trace}
             </section>
+            <p class="muted ledger" data-testid="ledger">{text(move || session.model.with(views::status::ledger))}</p>
         </div>
         <div class="side">
             <div class="panels">
@@ -90,13 +96,23 @@ pub fn Live(
     }
 }
 
-/// Keeps the traced file's rollout up to date while its ripple is shown.
+fn release_panel(session: Session, findings: Findings, ReleasePanel(loader): ReleasePanel) -> AnyView {
+    let is_shown = memo(move || {
+        session.tab() == Some(Tab::Live) && findings.releases.map(|releases| !releases.is_empty()) == Some(true)
+    });
+    view! { <div hidden=flag(move || !is_shown.get())><Later session=session is_shown=flag(move || is_shown.get()) fetch=loader /></div> }
+        .into_any()
+}
+
+/// Keeps the traced file's delivery up to date while its ripple is shown.
 fn track_rollout(session: Session) -> Fetched<DeliveryOut> {
-    let rollout = Fetched::new();
-    let shows_ripple = move || session.view().has_rings && !session.model.with(Model::is_a_peers);
-    refetch_on_fleet_change(
+    let rollout = Fetched::<DeliveryOut>::new();
+    let shows_ripple =
+        move || session.view().has_rings && !session.model.with(Model::is_a_peers) && !document().hidden();
+    refetch(
         session,
         move || if shows_ripple() { session.traced_file() } else { None },
+        move || rollout.map(|delivery| delivery.complete) != Some(true),
         move |file| async move { rollout.set(rest::fleet::delivery(&file).await) },
     );
     rollout

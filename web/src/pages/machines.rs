@@ -6,22 +6,23 @@ mod details;
 use std::collections::BTreeSet;
 
 use dashboard::fleet::{annotated, matching};
-use dashboard::route::{MachinesRoute, Tab};
+use dashboard::route::{self, MachinesRoute, Tab};
 use dashboard::views;
 use grapevine_control::wire::machine::MachineOut;
 use leptos::prelude::*;
 use shared::ids::PeerId;
 use shared::wire::event::PeerState;
+use shared::wire::fleet::MachineState;
 
 use crate::components::list_controls::{PAGE_ROWS, search_field, show_more};
-use crate::components::reactive::{click, effect, flag, memo, part, rows, text};
+use crate::components::reactive::{click, effect, flag, keyed, memo, part, rows, text};
 use crate::components::rollout::RolloutTable;
 use crate::components::row_order::RowOrder;
 use crate::components::shell_commands::{Commands, Curl};
 use crate::recent_frames::age_s;
 use crate::refetch::{Fetched, refetch_on_fleet_change};
 use crate::session::Session;
-use crate::{rest, server_url};
+use crate::{rest, server_url, user};
 
 type Roster = Fetched<Vec<MachineOut>>;
 
@@ -63,7 +64,10 @@ fn list(session: Session, roster: Roster, route: Memo<MachinesRoute>, selected: 
     let zone = RwSignal::new(String::new());
     // Opening and closing a machine's details keeps the filter.
     effect(move || match route.get() {
-        MachinesRoute::State(wanted) => state.set(wanted),
+        MachinesRoute::State(wanted) => {
+            state.set(wanted);
+            zone.set(route::split_zone(&session.address.read()).1.to_owned());
+        }
         MachinesRoute::Search(wanted) => {
             state.set(None);
             search.set(wanted);
@@ -73,12 +77,19 @@ fn list(session: Session, roster: Roster, route: Memo<MachinesRoute>, selected: 
     let total =
         memo(move || roster.map(|all| matching(all, &search.get(), state.get(), &zone.get()).len()).unwrap_or(0));
     let order = RowOrder::of("table.machines");
-    let table = move |all: &Vec<MachineOut>| {
+    let entries = move |all: &Vec<MachineOut>| {
         let mut rows = matching(all, &search.get(), state.get(), &zone.get());
         order.apply(&mut rows, |machine| machine.id.to_string());
-        rows.truncate(limit.get());
-        views::roster::table(&rows, all.iter().any(|machine| machine.zone.is_some()), selected.get(), age_s)
+        rows.into_iter().take(limit.get()).map(|machine| (machine.id.to_string(), machine.clone())).collect()
     };
+    let has_zones = memo(move || roster.map(|all| all.iter().any(|machine| machine.zone.is_some())));
+    let has_rows = memo(move || total.get() > 0);
+    let row = move |machine: &MachineOut| {
+        // Each response keeps the age current.
+        roster.map(|_| ());
+        views::roster::row(machine, has_zones.get() == Some(true), selected.get() == Some(machine.id), age_s)
+    };
+    let rows = move || keyed(move || roster.or_default(entries), row);
     let (is_empty, is_adding) = (memo(move || roster.map(Vec::is_empty) == Some(true)), RwSignal::new(false));
     view! {
         <section aria-labelledby="machines-title" data-testid="machines">
@@ -100,10 +111,10 @@ fn list(session: Session, roster: Roster, route: Memo<MachinesRoute>, selected: 
             <div hidden=flag(move || is_empty.get())>
                 <div class="deeds">
                     {search_field("Search machines", search)}
-                    {part(move || roster.map(|all| views::roster::state_filter(all, state.get())))}
-                    {zone_filter(roster, zone)}
+                    {part(move || roster.map(|all| views::roster::state_filter(all, state.get(), &zone.get())))}
+                    {zone_filter(roster, state, zone)}
                 </div>
-                {part(move || roster.map(table))}
+                {part(move || Some(views::roster::table(has_rows.get().then(rows), has_zones.get()?)))}
                 {show_more(limit, total)}
             </div>
         </section>
@@ -112,17 +123,22 @@ fn list(session: Session, roster: Roster, route: Memo<MachinesRoute>, selected: 
 }
 
 /// Renders a list of the zones, if there are any. An empty `chosen` means all.
-fn zone_filter(roster: Roster, chosen: RwSignal<String>) -> AnyView {
+fn zone_filter(roster: Roster, state: RwSignal<Option<MachineState>>, chosen: RwSignal<String>) -> AnyView {
     let zones = memo(move || {
         let named =
             |all: &Vec<MachineOut>| all.iter().filter_map(|it| Some(it.zone.as_ref()?.to_string())).collect::<Vec<_>>();
         let zones = roster.map(named).into_iter().flatten().chain([chosen.get()]);
         Vec::from_iter(zones.filter(|zone| !zone.is_empty()).collect::<BTreeSet<_>>())
     });
+    let choose = move |zone: String| drop(location().set_hash(&route::machines_in_zone(state.get_untracked(), &zone)));
+    let option = move |zone: String| {
+        let label = zone.clone();
+        view! { <option prop:selected=move || *chosen.read() == zone>{label}</option> }
+    };
     view! {
-        <select aria-label="Zone" hidden=flag(move || zones.read().is_empty()) on:change=move |event| chosen.set(event_target_value(&event))>
-            <option value="">"All zones"</option>
-            {rows(move || zones.get(), String::clone, |zone| view! { <option>{zone}</option> })}
+        <select aria-label="Zone" hidden=flag(move || zones.read().is_empty()) on:change=move |event| choose(event_target_value(&event))>
+            <option value="" prop:selected=move || chosen.read().is_empty()>"All zones"</option>
+            {rows(move || zones.get(), String::clone, option)}
         </select>
     }
     .into_any()
@@ -130,7 +146,13 @@ fn zone_filter(roster: Roster, chosen: RwSignal<String>) -> AnyView {
 
 /// Explains how to add a machine.
 fn instructions(session: Session, is_first: bool) -> AnyView {
-    let steps = move || session.in_cluster.get().map(|is_in| if is_in { invitation(session) } else { link(session) });
+    let steps = move || {
+        Some(match (session.in_cluster.get()?, user::has_downloads()) {
+            (true, true) => installation(session),
+            (true, false) => invitation(session),
+            (false, _) => link(session),
+        })
+    };
     view! {
         <div class="add-machine" data-testid="add-machine">
             <h3>{if is_first { "No machines yet" } else { "Add a machine" }}</h3>
@@ -152,6 +174,21 @@ fn origin_address(session: Session) -> String {
         Some(addr) => addr.to_string(),
         None => "SERVER:PEER_PORT".to_owned(),
     }
+}
+
+/// Renders the steps for a cluster whose server offers the installer.
+fn installation(session: Session) -> AnyView {
+    let invite =
+        Signal::derive(move || vec![format!("sudo grapevine cluster invite --address {}", origin_address(session))]);
+    let url = format!("{}/install", server_url::api());
+    let line = format!("curl … {url}/install.sh && … | sudo sh install.sh --from {url} --invitation-file -");
+    view! {
+        <p>"1. Create an invitation on the server."</p>
+        <Commands lines=invite />
+        <p>"2. On the new machine, run the install line that it prints, which has the invitation and a checksum."</p>
+        <pre class="output">{line}</pre>
+    }
+    .into_any()
 }
 
 /// Renders the steps for a cluster, which refuses machines that have not been invited.

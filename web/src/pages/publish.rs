@@ -3,8 +3,6 @@
 mod destination;
 mod review;
 
-use std::rc::Rc;
-
 use dashboard::api::RestError;
 use grapevine_control::wire::releases::{self, PromoteIn};
 use leptos::callback::UnsyncCallback;
@@ -14,14 +12,12 @@ use leptos::prelude::*;
 use shared::format::printable;
 use shared::ids::Version;
 use shared::wire::rest::FileOut;
-use web_sys::File;
 
 use self::destination::Destination;
 use self::review::Review;
 use crate::components::list_controls::text_field;
-use crate::components::reactive::{click, dynamic, flag, memo, rows, text};
+use crate::components::reactive::{click, dynamic, effect, flag, memo, rows, text};
 use crate::components::upload::picker::choosers;
-use crate::folder::Folder;
 use crate::pages::requests::RequestScope;
 use crate::pages::uploads::{Draft, Source, Uploads};
 use crate::rest::upload::Terms;
@@ -31,7 +27,8 @@ use crate::{rest, tasks};
 #[derive(Clone)]
 enum Step {
     Editing,
-    Comparing,
+    /// With the number of files that have been read.
+    Comparing(u64),
     Refused(String),
     Reviewed(Box<Review>),
 }
@@ -78,16 +75,22 @@ fn dialog(session: Session, uploads: Uploads, number: u32) -> AnyView {
             form.compare();
         }
     });
-    let on_files = UnsyncCallback::new(move |mut files: Vec<File>| match (files.pop(), files.is_empty()) {
-        (Some(file), true) => form.choose(Source::File(file)),
-        (Some(_), false) => form.reset(Step::Refused("Choose one file, or a folder.".to_owned())),
-        (None, _) => {}
+    let on_files = UnsyncCallback::new(move |files| uploads.add_picked(files));
+    let on_folder = UnsyncCallback::new(move |folder| uploads.add_folder(folder));
+    effect(move || {
+        uploads.offered.track();
+        let mut offered = uploads.offered.try_update_untracked(std::mem::take).unwrap_or_default();
+        match (offered.pop(), offered.is_empty()) {
+            (None, _) => {}
+            (Some(_), _) if is_promotion => form.reset(Step::Refused("A promotion takes no file.".to_owned())),
+            (Some(source), true) => form.choose(source),
+            (Some(_), false) => form.reset(Step::Refused("Choose one file, or a folder.".to_owned())),
+        }
     });
-    let on_folder = UnsyncCallback::new(move |folder: Folder| form.choose(Source::Folder(Rc::new(folder))));
     let submit = move |event: SubmitEvent| {
         event.prevent_default();
         match form.step.get_untracked() {
-            Step::Comparing => {}
+            Step::Comparing(_) => {}
             Step::Editing | Step::Refused(_) => form.compare(),
             Step::Reviewed(review) => form.publish(*review),
         }
@@ -98,7 +101,10 @@ fn dialog(session: Session, uploads: Uploads, number: u32) -> AnyView {
     let edited = move |_| form.reset(Step::Editing);
     let outcome = move || match form.step.get() {
         Step::Editing => ().into_any(),
-        Step::Comparing => view! { <p class="muted" role="status">"Comparing with the latest version…"</p> }.into_any(),
+        Step::Comparing(files) => {
+            let read = (files > 0).then(|| format!(" {files} files read"));
+            view! { <p class="muted" role="status">"Comparing with the latest version…"{read}</p> }.into_any()
+        }
         Step::Refused(reason) => view! { <p class="error" role="alert">{reason}</p> }.into_any(),
         Step::Reviewed(review) => review.view(),
     };
@@ -140,11 +146,8 @@ async fn promote(session: Session, destination: Destination, source: Box<FileOut
     const NOT_FOUND: u16 = 404;
     let owner = &destination.owner;
     let body = PromoteIn { target: destination.name.clone(), version: Some(source.version), message };
-    let send = async {
-        destination.check_unchanged().await?;
-        rest::releases::promote(owner, &source.id, &body).await
-    };
-    let promoted = match send.await {
+    let changed_at = destination.release.as_ref().map_or("", |release| &release.changed_at);
+    let promoted = match rest::releases::promote(owner, &source.id, &body, changed_at).await {
         Err(RestError::Refused { status: NOT_FOUND, .. }) if owner.as_str() != source.owner_id => {
             let detail = format!("Cannot promote {}: {} must share it with {owner}.", source.filename, source.owner_id);
             Err(RestError::Refused { status: NOT_FOUND, detail })
@@ -176,11 +179,22 @@ impl Form {
         let Some(source) = self.source.get_untracked() else {
             return self.reset(Step::Refused("Choose a file or a folder.".to_owned()));
         };
-        self.reset(Step::Comparing);
+        self.reset(Step::Comparing(0));
         let edits = self.edits.get_value();
+        let progress = Box::new(move |files| {
+            if self.edits.get_value() == edits {
+                self.step.set(Step::Comparing(files));
+            }
+        });
         self.requests.run(async move {
-            let review =
-                Review::fetch(self.session, &self.name.get_untracked(), &self.readers.get_untracked(), &source).await;
+            let review = Review::fetch(
+                self.session,
+                &self.name.get_untracked(),
+                &self.readers.get_untracked(),
+                &source,
+                progress,
+            )
+            .await;
             if self.edits.get_value() == edits {
                 self.step.set(review.map_or_else(
                     |error| Step::Refused(format!("Cannot publish: {error}")),

@@ -3,12 +3,13 @@
 mod actions;
 mod changes;
 mod history;
+pub(crate) mod map;
 mod name;
 mod policy;
 mod problems;
 mod state;
 
-use dashboard::releases::{matching, needs_attention};
+use dashboard::releases::{Tone, matching, needs_attention, services};
 use dashboard::route::ReleasesRoute;
 use dashboard::views;
 use grapevine_control::wire::release_status::ReleaseOut;
@@ -17,13 +18,13 @@ use shared::format::printable;
 use shared::ids::FileId;
 
 use crate::components::list_controls::{PAGE_ROWS, search_field, show_more};
-use crate::components::reactive::{click, flag, memo, part, rows, text};
+use crate::components::reactive::{click, flag, keyed, memo, part, rows, text};
 use crate::components::row_order::RowOrder;
 use crate::components::shell_commands::Curl;
 use crate::findings::Findings;
 use crate::pages::demo;
 use crate::pages::uploads::{Draft, Uploads};
-use crate::recent_frames::age_s;
+use crate::recent_frames::{age_s, now_ms};
 use crate::refetch::Fetched;
 use crate::server_url;
 use crate::session::Session;
@@ -53,12 +54,33 @@ pub(crate) fn view(session: Session) -> AnyView {
     };
     view! {
         <div hidden=flag(move || shows_problems.get())>{demo::controls(session)}</div>
+        {uploads.tray(None, "content")}
         <div hidden=flag(move || !is_listed.get())>{part(unknown)}{list(session, uploads, all)}</div>
         {rows(move || Vec::from_iter(file.get()), FileId::to_string, move |file| name::page(session, uploads, &file))}
         {part(move || shows_problems.get().then(|| problems::page(session, findings)))}
-        {uploads.tray(None, "content")}
     }
     .into_any()
+}
+
+#[derive(PartialEq)]
+enum Entry {
+    Service(String, (Tone, &'static str)),
+    Name(Box<ReleaseOut>),
+}
+
+/// Puts each service before its names, which are adjacent in `names`.
+fn entries<'a>(all: &[ReleaseOut], names: impl Iterator<Item = &'a ReleaseOut>) -> Vec<(String, Entry)> {
+    let mut entries = Vec::new();
+    let mut previous = None;
+    for release in names {
+        let service = services::of(release);
+        if let Some(name) = service.clone().filter(|_| service != previous) {
+            entries.push((format!("service {name}"), Entry::Service(name, services::health(all, release))));
+        }
+        entries.push((release.id.clone(), Entry::Name(Box::new(release.clone()))));
+        previous = service;
+    }
+    entries
 }
 
 fn list(session: Session, uploads: Uploads, all: Fetched<Vec<ReleaseOut>>) -> AnyView {
@@ -76,16 +98,22 @@ fn list(session: Session, uploads: Uploads, all: Fetched<Vec<ReleaseOut>>) -> An
         }
     };
     let order = RowOrder::of("table.releases");
-    let ids = move |all: &Vec<ReleaseOut>| {
+    let entries = move |all: &Vec<ReleaseOut>| {
         let mut rows = matching(all, &search.get(), only_attention.get());
         order.apply(&mut rows, |release| release.id.clone());
-        rows.iter().take(limit.get()).map(|release| release.id.clone()).collect()
+        services::gather(&mut rows);
+        entries(all, rows.into_iter().take(limit.get()))
     };
-    let row = move |id: String| {
-        let cells = move || all.map(|all| Some(views::releases::row(all.iter().find(|it| it.id == id)?, age_s)))?;
-        view! { <tr data-testid="release-row">{part(cells)}</tr> }
+    // Heartbeats keep the age current.
+    let second = memo(move || session.model.with(|_| now_ms() / 1000));
+    let row = move |entry: &Entry| match entry {
+        Entry::Service(name, health) => views::releases::service_row(name, *health),
+        Entry::Name(release) => {
+            second.track();
+            views::releases::row(release, age_s)
+        }
     };
-    let table = views::releases::table(rows(move || all.map(ids).unwrap_or_default(), String::clone, row));
+    let table = views::releases::table(keyed(move || all.or_default(entries), row));
     let absence = move |all: &Vec<ReleaseOut>| match (all.is_empty(), total.get() == 0) {
         (true, _) => view! {
             <p class="muted">

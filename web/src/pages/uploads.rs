@@ -26,7 +26,7 @@ use web_sys::File;
 
 use self::deliveries::Deliveries;
 pub(crate) use self::drafts::{Draft, Source};
-use crate::components::reactive::effect;
+use crate::components::reactive::{click, effect, flag};
 use crate::components::upload::UploadItem;
 use crate::components::upload::picker::{PICKER_ID, UploadPicker};
 use crate::folder::Folder;
@@ -99,6 +99,8 @@ pub struct Uploads {
     duplicates: RwSignal<Vec<(u32, FileOut)>>,
     /// The content that awaits a review, with a unique number each. The first is on display.
     drafts: RwSignal<VecDeque<(u32, Draft)>, LocalStorage>,
+    /// What the user has picked or dropped while a draft is on display, until its dialog takes that.
+    pub(crate) offered: RwSignal<Vec<Source>, LocalStorage>,
     /// Whether the tray is expanded.
     is_open: RwSignal<bool>,
     deliveries: Deliveries,
@@ -109,6 +111,13 @@ pub struct Uploads {
 pub fn Uploading(session: Session, uploads: Uploads) -> impl IntoView {
     let add = UnsyncCallback::new(move |files| uploads.add_picked(files));
     let add_folder = UnsyncCallback::new(move |folder| uploads.add_folder(folder));
+    let has_no_files = move || {
+        uploads.list.read().is_empty() && session.model.with(|it| it.overview().is_some() && it.latest_file().is_none())
+    };
+    let send_sample = move |_| {
+        let content = js_sys::Array::of1(&"Heard it through the grapevine.\n".into());
+        uploads.add_picked(Vec::from_iter(File::new_with_str_sequence(&content, "sample.txt")));
+    };
     view! {
         <section class="needs-write" aria-labelledby="upload-title">
             <div class="title">
@@ -116,6 +125,10 @@ pub fn Uploading(session: Session, uploads: Uploads) -> impl IntoView {
                 {live_commands::control(session)}
             </div>
             <UploadPicker on_files=add on_folder=add_folder off=session.stale.into() />
+            <p class="muted" hidden=flag(move || !has_no_files())>
+                "No file has been uploaded since the server started. "
+                <button type="button" on:click=click(send_sample)>"Send a sample file"</button>
+            </p>
             {uploads.tray(Tab::Live, PICKER_ID)}
         </section>
     }
@@ -142,6 +155,7 @@ impl Uploads {
             is_checking_name: StoredValue::new(false),
             duplicates: RwSignal::default(),
             drafts: RwSignal::new_local(VecDeque::new()),
+            offered: RwSignal::new_local(Vec::new()),
             is_open: RwSignal::new(true),
             deliveries: Deliveries::new(session, list),
         };
@@ -175,6 +189,9 @@ impl Uploads {
         if files.is_empty() || !self.may_upload() {
             return;
         }
+        if self.has_draft() {
+            return self.offered.update(|offered| offered.extend(files.into_iter().map(Source::File)));
+        }
         for file in files {
             let job = Job::new(self.session().user.get_untracked(), file, Target::New { key: upload::new_key() });
             self.add_job(Job { needs_name_check: true, ..job });
@@ -186,11 +203,17 @@ impl Uploads {
         if !self.may_upload() {
             return;
         }
+        if self.has_draft() {
+            return self.offered.update(|offered| offered.push(Source::Folder(Rc::new(folder))));
+        }
         let user = self.session().user.get_untracked();
         self.session().say("Reading the folder…".to_owned());
         tasks::spawn(async move {
             let folder = Rc::new(folder);
-            let packed = Rc::clone(&folder).pack(Vec::new()).await.map_err(RestError::File);
+            let packed = Rc::clone(&folder)
+                .pack(Vec::new(), Box::new(move |files| self.session().say(format!("Read {files} files…"))))
+                .await
+                .map_err(RestError::File);
             let Some((archive, remarks)) = self.session().report(packed, "Finished reading the folder.".to_owned())
             else {
                 return;

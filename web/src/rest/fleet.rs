@@ -27,8 +27,9 @@ pub(crate) async fn set_hold(machine: PeerId, message: Option<String>) -> Result
     request.send().await.map(drop)
 }
 
-/// Fetches the machines that deploy `name` of `owner`.
-pub(crate) async fn deployers(owner: &UserId, name: &str) -> Result<Vec<MachineOut>, RestError> {
+/// Fetches the machines that deploy `name` of `owner`. A caller that only counts them keeps the parser of [`MachineOut`] out
+/// of the first load.
+pub(crate) async fn deployers<T: serde::de::DeserializeOwned>(owner: &UserId, name: &str) -> Result<Vec<T>, RestError> {
     all_pages("/machines", &format!("&deploys={}", js_sys::encode_uri_component(&format!("{owner}/{name}")))).await
 }
 
@@ -56,6 +57,10 @@ pub fn rollout_path(file: &FileId) -> String {
 /// Fetches the delivery of a file's latest version.
 pub(crate) async fn delivery(file: &FileId) -> Result<DeliveryOut, RestError> {
     decode(&ApiRequest::without_user("GET", &rollout_path(file)).send().await?).await
+}
+
+pub(crate) async fn failed_deliveries() -> Result<Vec<DeliveryOut>, RestError> {
+    all_pages("/rollouts", "&complete=false&failed=true").await
 }
 
 /// Fetches a page of deliveries. `query` is the query string for `GET /rollouts`.

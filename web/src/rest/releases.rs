@@ -7,7 +7,6 @@ use grapevine_control::wire::publication::PublishOut;
 use grapevine_control::wire::release_status::ReleaseOut;
 use grapevine_control::wire::releases::{DiffOut, PromoteIn};
 use shared::ids::{PeerId, UserId};
-use shared::wire::names::RollbackIn;
 use web_sys::File;
 
 use crate::rest::request::{ApiRequest, Page, all_pages, decode};
@@ -53,19 +52,31 @@ pub(crate) async fn check(user: &UserId, name: &str, terms: &Terms) -> Result<()
     ApiRequest::new("POST", &path, user).send().await.map(drop)
 }
 
-pub(crate) async fn promote(user: &UserId, id: &str, body: &PromoteIn) -> Result<PublishOut, RestError> {
-    decode(&ApiRequest::new("POST", &format!("{}/promote", file_path(id)), user).with_json(body).send().await?).await
+/// `changed_at` is that of the target's release, or empty for a new name.
+pub(crate) async fn promote(
+    user: &UserId,
+    id: &str,
+    body: &PromoteIn,
+    changed_at: &str,
+) -> Result<PublishOut, RestError> {
+    decode(&ApiRequest::new("POST", &action_path(id, "promote", changed_at, false), user).with_json(body).send().await?)
+        .await
 }
 
 /// `action` is a path below the file's, such as `stages/pause`.
-pub(crate) async fn control(user: &UserId, id: &str, action: &str) -> Result<(), RestError> {
-    ApiRequest::new("POST", &format!("{}/{action}", file_path(id)), user).send().await.map(drop)
+pub(crate) async fn control(
+    user: &UserId,
+    id: &str,
+    action: &str,
+    changed_at: &str,
+    now: bool,
+) -> Result<(), RestError> {
+    ApiRequest::new("POST", &action_path(id, action, changed_at, now), user).send().await.map(drop)
 }
 
-/// Publishes the latest `version` again, which withdraws a candidate. `query` is empty or begins with `?`.
-pub(crate) async fn republish(user: &UserId, id: &str, version: u64, query: &str) -> Result<(), RestError> {
-    let request = ApiRequest::new("POST", &format!("{}/rollback{query}", file_path(id)), user);
-    request.with_header("if-match", format!("\"{version}\"")).with_json(&RollbackIn { version }).send().await.map(drop)
+/// Returns the path of an action that the server refuses if the name has changed since the user saw `changed_at`.
+pub(super) fn action_path(id: &str, action: &str, changed_at: &str, now: bool) -> String {
+    format!("{}/{action}?now={now}&if_changed_at={}", file_path(id), js_sys::encode_uri_component(changed_at))
 }
 
 pub(crate) async fn set_policy(user: &UserId, id: &str, policy: Option<&Policy>) -> Result<(), RestError> {

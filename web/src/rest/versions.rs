@@ -2,19 +2,25 @@
 
 use dashboard::api::RestError;
 use grapevine_control::wire::publication::PublishOut;
+use grapevine_control::wire::release_status::ReleaseOut;
 use shared::ids::UserId;
 use shared::wire::names::{EntryOut, RollbackIn};
-use shared::wire::rest::FileOut;
 
 use crate::rest::file_path;
+use crate::rest::releases::action_path;
 use crate::rest::request::{ApiRequest, Page, decode};
 
-/// Publishes the content of `version` again, provided `latest` is still the latest version.
-pub(crate) async fn roll_back(user: &UserId, latest: &FileOut, version: u64) -> Result<PublishOut, RestError> {
-    let request = ApiRequest::new("POST", &format!("{}/rollback", file_path(&latest.id)), user)
-        .with_header("if-match", format!("\"{}\"", latest.version))
-        .with_json(&RollbackIn { version });
-    decode(&request.send().await?).await
+/// Publishes the content of `version` again, provided the name has not changed since it was `shown`.
+pub(crate) async fn roll_back(
+    user: &UserId,
+    shown: &ReleaseOut,
+    version: u64,
+    now: bool,
+) -> Result<PublishOut, RestError> {
+    let request = ApiRequest::new("POST", &action_path(&shown.id, "rollback", &shown.changed_at, now), user);
+    // A server of release 0.4.0 knows only this precondition.
+    let request = request.with_header("if-match", format!("\"{}\"", shown.version));
+    decode(&request.with_json(&RollbackIn { version }).send().await?).await
 }
 
 /// Fetches a page of a directory's entries. `query` is the query string for `GET /files/{id}/entries`.

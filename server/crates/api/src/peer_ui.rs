@@ -75,6 +75,7 @@ async fn me() -> Json<IdentityOut> {
         cluster: None,
         scoped: false,
         demo: false,
+        downloads: false,
         user: None,
         role: UserRole::Viewer,
         reads_only: true,

@@ -129,6 +129,11 @@ async fn prepare(state: &AppState, mut request: Request) -> Result<Request, ApiE
     Ok(request)
 }
 
+/// Refuses a request whose `if_changed_at` does not hold.
+pub(crate) fn changed() -> ApiError {
+    ApiError::Rejected(StatusCode::PRECONDITION_FAILED, CommitError::Changed.to_string())
+}
+
 fn refusal(target: &Target, error: CommitError) -> ApiError {
     match error {
         CommitError::Store(StoreError::NotFound) if matches!(target, Target::Name { .. }) => {
@@ -136,6 +141,7 @@ fn refusal(target: &Target, error: CommitError) -> ApiError {
         }
         CommitError::Store(error) => error.into(),
         CommitError::Readers(ReadersError::Fixed(_)) => ApiError::Rejected(StatusCode::FORBIDDEN, error.to_string()),
+        CommitError::Changed => changed(),
         CommitError::NoMachine => ApiError::Rejected(StatusCode::CONFLICT, error.to_string()),
         CommitError::Readers(_) | CommitError::Takeover(_) => ApiError::Conflict(error.to_string()),
     }

@@ -108,6 +108,7 @@ fn unhealthy(reason: String) -> DeploymentReport {
             presence: Presence::Leaving,
             after: info().deployments,
             omitted: vec!["o/m".to_owned()],
+            is_drained: true,
         }],
     }
 }

@@ -207,6 +207,13 @@ impl Fleet {
         move |file| self.0.roster.lock().position(file).is_some_and(|position| complete.contains(position))
     }
 
+    /// Returns a test for the files whose delivery can have failed, which is cheaper than describing it.
+    #[doc(hidden)] // internal
+    pub fn may_have_failed(&self) -> impl Fn(&FileRecord) -> bool {
+        let failed = self.0.roster.lock().failed_positions();
+        move |file| self.0.roster.lock().position(file).is_none_or(|position| failed.contains(position))
+    }
+
     /// Returns every machine's progress with a version of a file whose newest version is `latest`.
     #[doc(hidden)] // internal
     pub fn delivery(&self, file: &FileRecord, latest: Version, legacy: &LegacyProbes) -> DeliveryOut {

@@ -24,6 +24,7 @@ use shared::wire::fleet::{MachineState, MachineView};
 use shared::wire::labels::Labels;
 use shared::wire::roster::MachineSource;
 use shared::wire::status::{MachineInfo, NameKey, Phase};
+use shared::wire::update::FileUpdate;
 use shared::wire::zone::Zone;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -86,6 +87,8 @@ pub(crate) struct Standings {
     pub(crate) skipped: RoaringBitmap,
     /// Includes deleted files that could not be removed from the export directory.
     pub(crate) failed: RoaringBitmap,
+    /// See [`Machine::is_ahead_of`].
+    pub(crate) ahead: RoaringBitmap,
 }
 
 /// The state of a machine's status connection.
@@ -366,8 +369,16 @@ impl Machine {
         u32::try_from(self.standings.failed.len()).unwrap_or(u32::MAX)
     }
 
+    /// Returns whether the machine runs a healthy candidate on top of the version `latest`.
+    pub(crate) fn is_ahead_of(&self, latest: &FileUpdate) -> bool {
+        let record = key_of(latest).and_then(|key| self.records.get(&key)).filter(|it| it.health == Health::Passed);
+        let candidate = record.and_then(DeploymentReport::candidate).filter(|_| self.is_online());
+        candidate.is_some_and(|it| it.file == latest.file && it.version > latest.version)
+    }
+
     fn files_behind(&self) -> Option<u32> {
-        let count = u32::try_from(self.standings.unfinished.len()).unwrap_or(u32::MAX);
+        let Standings { unfinished, ahead, .. } = &self.standings;
+        let count = u32::try_from(unfinished.difference_len(ahead)).unwrap_or(u32::MAX);
         (self.source != MachineSource::Legacy).then_some(count)
     }
 

@@ -60,6 +60,8 @@ struct Driver {
     pulse: Option<(Pulse, Instant)>,
     /// The active rollouts as the event stream knows them.
     announced: BTreeMap<FileId, Rollout>,
+    /// The unsettled files, and those that have a policy record with its time, as the event stream knows them.
+    settings: BTreeSet<(FileId, Option<u64>)>,
 }
 
 /// The inputs that the steps of all files share.
@@ -79,7 +81,16 @@ impl Fleet {
         let now = Instant::now();
         let announced = BTreeMap::new();
         self.spawn(
-            Driver { fleet: self.clone(), store, awake_since: now, awake_at: now, pulse: None, announced }.run(),
+            Driver {
+                fleet: self.clone(),
+                store,
+                awake_since: now,
+                awake_at: now,
+                pulse: None,
+                announced,
+                settings: BTreeSet::new(),
+            }
+            .run(),
         );
     }
 
@@ -188,7 +199,11 @@ impl Driver {
         if self.store.recover_policies(newer).await? {
             return Ok(false);
         }
+        let settings = unsettled.iter().filter(|(_, it)| **it).map(|(file, _)| (file.clone(), None));
+        let settings = settings.chain(policies.values().map(|it| (it.file.clone(), Some(it.at_ms)))).collect();
+        let known = std::mem::replace(&mut self.settings, settings);
         let (services, claimed) = self.fleet.update(|roster| {
+            known.symmetric_difference(&self.settings).for_each(|(file, _)| roster.announce_progress(file));
             for (machine, hold) in holds {
                 roster.set_hold(machine, hold);
             }

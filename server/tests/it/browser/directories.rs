@@ -123,10 +123,10 @@ async fn dropped_folder_is_deployed_listed_and_rolled_back() {
     browser.click_button("Clear").await;
     browser.wait_for_count("#roll-back-2", 0).await;
     browser.click("#roll-back-1").await;
-    browser.wait_for_text("versions", "Replace site v2 with the content of v1").await;
+    browser.wait_for_text("versions", "Replace alice/site v2 with the content of v1").await;
     check_appearance(&browser, "folder-page").await;
     browser.click("[data-testid='roll-back-confirm']").await;
-    browser.wait_for_text("notice", "Rolled back site to v1, published as v3").await;
+    browser.wait_for_text("notice", "Rolled back alice/site to v1, published as v3").await;
     wait_for_content(&live.join("index.html"), "one").await;
     wait_for_content(&live.join("many/119"), "119").await;
     browser.wait_for_text("entries", "Contents of v3").await;
@@ -221,10 +221,11 @@ async fn only_the_owner_rolls_back_and_only_from_the_confirmed_version() {
     browser.wait_for_focus("#roll-back-1").await;
 
     browser.click("#roll-back-1").await;
+    browser.wait_for_text("rollback", "alice/app.conf v2").await;
     fleet.replace(&file, b"three").await;
     browser.find("#roll-back-2").await;
     browser.click("[data-testid='roll-back-confirm']").await;
-    browser.wait_for_text("notice", "Could not roll back app.conf: a newer version was published").await;
+    browser.wait_for_text("notice", "Could not roll back alice/app.conf: the name has changed").await;
     for outcome in ["published as v4", "app.conf is unchanged"] {
         browser.click("#roll-back-1").await;
         browser.click("[data-testid='roll-back-confirm']").await;

@@ -23,7 +23,7 @@ async fn upload_by_another_client_opens_its_ripple_and_inspector() {
     let file = fleet.upload("app.conf", b"workers = 8").await;
     browser.wait_for_attribute(RIPPLE, "aria-current", "true").await;
     browser.wait_for_text("file-way", "1 of 3 machines done, 1 failed, 1 offline").await;
-    for expected in ["app.conf", "Median", "web-1", "db-1", "edge-1"] {
+    for expected in ["app.conf", "db-1", "edge-1"] {
         browser.wait_for_text("upload-inspector", expected).await;
     }
     browser.wait_for_text("legend", "failed").await;

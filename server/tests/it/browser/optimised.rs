@@ -49,6 +49,10 @@ async fn every_view_loads_on_demand() {
         browser.eval(&count).await.unwrap().as_u64().unwrap()
     };
     assert_eq!(fetched("simulator").await, 0, "the simulator must load lazily");
+    let before = fetched("wasm").await;
+    browser.open_view("releases").await;
+    browser.wait_for_text("releases", "No machine deploys").await;
+    assert!(fetched("wasm").await - before <= 5, "Releases must load from at most five files");
     let views = browser.eval("return [...document.querySelectorAll('nav [href^=\"#\"]')].map(link => link.hash)").await;
     let views: Vec<String> = serde_json::from_value(views.unwrap()).unwrap();
     assert!(views.len() >= 7, "{views:?}");
@@ -58,7 +62,7 @@ async fn every_view_loads_on_demand() {
         browser.wait_for_count("[data-testid='not-fetched']", 0).await;
     }
     assert_eq!(fetched("simulator").await, 1);
-    assert!(fetched("split_").await >= 6);
+    assert_eq!(fetched("split_").await, 3);
     assert_eq!(browser.console_errors().await, Vec::<String>::new());
 }
 

@@ -86,7 +86,7 @@ async fn admin_finds_a_failure_and_rolls_back_to_the_last_good_version() {
     browser.click_button("Roll back to v1…").await;
     browser.wait_for_focus("#changes-title").await;
     browser.wait_for_text("diff", "+keepalive 30;").await;
-    browser.find("[data-testid='release-roll-back']").await.send_keys(ENTER).await.unwrap();
+    browser.find("[data-testid='roll-back-confirm']").await.send_keys(ENTER).await.unwrap();
     browser.wait_for_text("release-status", "Live on 2 of 2").await;
     browser.wait_for_text("release-change", "(rollback to v1)").await;
     browser.wait_for_text("release-change", "ann · ").await;
@@ -152,6 +152,7 @@ async fn staged_rollout_is_published_paused_aborted_and_resumed() {
     browser.click_button("Discard…").await;
     browser.click_button("Discard the candidate").await;
     browser.wait_for_text("release-status", "Live on 3 of 3").await;
+    browser.wait_until("return !document.title.includes('attention')").await;
 
     set_policy("1, pause, 100%", "0").await;
     publish("keepalive 50", "Keep them open for longer", "in stages 1, pause, 100%").await;

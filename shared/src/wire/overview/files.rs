@@ -107,8 +107,18 @@ impl Overview {
             return;
         }
         let spread = view.spread(&self.peers);
-        if spread.behind == 0 {
+        let has_remote = || self.peers.values().any(|peer| peer.machine.as_ref().is_some_and(|machine| !machine.local));
+        if spread.behind == 0 && !has_remote() {
             view.held = Some(Reached { peers: spread.have, members: spread.members(), at_ms });
+        }
+    }
+
+    /// Records when the roster first counts every machine as done with the latest version.
+    pub(super) fn record_delivered(&mut self, file: &FileId, at_ms: u64) {
+        if let Some(view) = self.files.get_mut(file)
+            && let Some(counts) = view.rollout.filter(|counts| counts.is_complete() && view.stored_ms.is_some())
+        {
+            view.held.get_or_insert(Reached { peers: counts.done, members: counts.expected, at_ms });
         }
     }
 

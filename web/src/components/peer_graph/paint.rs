@@ -1,5 +1,4 @@
-//! Draws a scene on a canvas. Each peer state has both a colour and a shape. Colour is reserved for activity and
-//! faults.
+//! Draws a scene on a canvas. Each peer state has both a colour and a shape.
 
 use std::collections::BTreeSet;
 use std::f64::consts::TAU;
@@ -73,6 +72,7 @@ pub fn background(context: &CanvasRenderingContext2d, scene: &Scene, palette: &P
         None => painter.free_slots(),
     }
     painter.links();
+    painter.sectors();
     painter.components();
     painter.chosen(frame.chosen, frame.pointed);
     painter.nodes();
@@ -96,6 +96,18 @@ impl Painter<'_> {
             let reach = self.scene.ring(axis, Some(mark));
             self.stroke(&self.palette.seed, 1.0, || self.circle(middle, reach));
         }
+    }
+
+    /// Draws the borders between zones.
+    fn sectors(&self) {
+        let middle = self.scene.middle();
+        self.stroke(&self.palette.edge, 1.0, || {
+            for [end, _] in self.scene.overlay.sectors.iter().map(|sector| self.scene.outline(sector)) {
+                let end = end.from(middle);
+                self.context.move_to(middle.x, middle.y);
+                self.context.line_to(end.x, end.y);
+            }
+        });
     }
 
     fn lasso(&self, line: &[Point]) {
@@ -215,14 +227,14 @@ impl Painter<'_> {
     fn nodes(&self) {
         for is_problem in [false, true] {
             let nodes = self.scene.nodes.entries().iter().map(|(_, node)| node);
-            nodes.filter(|node| node.status.is_problem() == is_problem).for_each(|node| self.mark(node));
+            nodes.filter(|node| node.stands_out() == is_problem).for_each(|node| self.mark(node));
         }
     }
 
     /// Draws a peer as in the legend. A running peer is a disc if local and a diamond if remote, filled from below.
     fn mark(&self, node: &Node) {
         let (at, radius) = (node.at.from(self.scene.middle()), self.scene.mark_radius(node));
-        let colour = self.palette.mark(node.status.tone());
+        let colour = self.palette.mark(node.tone());
         let outline = |radius| {
             match node.status {
                 Status::Origin => self.trace(SQUARE, at, radius),

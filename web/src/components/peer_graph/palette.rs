@@ -19,6 +19,7 @@ pub struct Palette {
     /// A darker `wait`, with enough contrast for text.
     wait_text: String,
     pub(super) dead: String,
+    sure: String,
     pub(super) font: String,
     /// Label font size in CSS pixels.
     pub(super) size: f64,
@@ -43,6 +44,7 @@ impl Palette {
             wait: colour("--wait-mark"),
             wait_text: colour("--wait"),
             dead: colour("--dead"),
+            sure: colour("--sure"),
             font: style.get_property_value("font-family").unwrap_or_default(),
             sparse_labels: colour("--names") == "few",
             size: if size.is_nan() { 12.0 } else { size * LABEL_SIZE },
@@ -55,6 +57,7 @@ impl Palette {
             "news" => &self.news,
             "wait" => &self.wait,
             "bad" => &self.dead,
+            "good" => &self.sure,
             "idle" => &self.edge,
             _ => &self.ink,
         }

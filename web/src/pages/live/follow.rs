@@ -8,6 +8,7 @@ use dashboard::route::{RIPPLE, Tab, View};
 use leptos::prelude::*;
 
 use crate::components::reactive::{effect, memo};
+use crate::findings::Findings;
 use crate::pages::uploads::Uploads;
 use crate::server_url;
 use crate::session::Session;
@@ -16,6 +17,12 @@ use crate::session::Session;
 /// page overrides `prefers_map` or the ripple of a chosen file.
 pub(super) fn follow_uploads(session: Session, uploads: Uploads, prefers_map: StoredValue<bool>) {
     let stored_ms = memo(move || session.model.with(last_stored_ms));
+    let findings = use_context::<Findings>();
+    // The map follows a deployed name.
+    let is_deployed = move || {
+        let file = session.model.with(|model| model.latest_file().map(ToString::to_string));
+        findings.and_then(|it| it.releases.map(|all| all.iter().any(|release| Some(&release.id) == file.as_ref())))
+    };
     let (mut seen_ms, mut seen_upload) = (None, None);
     effect(move || {
         let stored_ms = stored_ms.get();
@@ -32,7 +39,8 @@ pub(super) fn follow_uploads(session: Session, uploads: Uploads, prefers_map: St
         let view = View::at(&server_url::fragment());
         let shows_newest = view.has_rings && view.file.is_none();
         let is_pinned = view.file.is_some() || prefers_map.get_value();
-        if view.place == Tab::Live && !shows_newest && (is_own || !is_pinned) && !is_inspecting(session) {
+        let is_busy = is_inspecting(session) || untrack(is_deployed) == Some(true);
+        if view.place == Tab::Live && !shows_newest && (is_own || !is_pinned) && !is_busy {
             // On failure the view stays as it is.
             drop(window().location().set_hash(RIPPLE));
         }

@@ -4,7 +4,7 @@ use dashboard::{format, views};
 use grapevine_control::wire::delivery::DeliveryOut;
 use leptos::prelude::*;
 
-use crate::components::reactive::{click, flag, memo, part, text};
+use crate::components::reactive::{click, flag, keyed, memo, part, text};
 use crate::components::shell_commands::Curl;
 use crate::refetch::{Fetched, refetch_on_fleet_change};
 use crate::rest::fleet::Page;
@@ -43,6 +43,7 @@ pub(super) fn panel(session: Session, is_shown: Memo<bool>) -> AnyView {
         ALL => "No files yet.",
         _ => "No older deliveries.",
     };
+    let entries = |page: &Page<DeliveryOut>| page.items.iter().map(|it| (it.id.clone(), it.clone())).collect();
     let command = Signal::derive(move || {
         vec![format!("curl {}", format::quoted(&format!("{}/rollouts?{}", server_url::api(), query.get())))]
     });
@@ -53,7 +54,8 @@ pub(super) fn panel(session: Session, is_shown: Memo<bool>) -> AnyView {
                 <div class="segments">{choice("Incomplete", INCOMPLETE)}{choice("All files", ALL)}</div>
             </div>
             {part(move || page.status("the deliveries"))}
-            {part(move || page.map(|page| views::delivery::index(&page.items, empty())))}
+            {part(move || page.map(|page| page.items.is_empty())?.then(|| view! { <p class="muted">{empty()}</p> }))}
+            <ul class="rollouts">{keyed(move || page.map(entries).unwrap_or_default(), views::delivery::item)}</ul>
             <div class="deeds">
                 <button type="button" hidden=flag(move || later_pages.with(Vec::is_empty)) on:click=newer>"Newer"</button>
                 <button type="button" hidden=flag(move || next.with(Option::is_none)) on:click=older>"Older"</button>

@@ -16,7 +16,7 @@ use crate::components::reactive::{click, flag, memo, part, text};
 use crate::components::shell_commands::Curl;
 use crate::pages::requests::RequestScope;
 use crate::recent_frames::age_s;
-use crate::refetch::{Fetched, refetch_on_fleet_change};
+use crate::refetch::{Fetched, refetch_on_events};
 use crate::session::Session;
 use crate::{rest, server_url, user};
 
@@ -32,9 +32,10 @@ pub(super) fn panel(session: Session, roster: Roster, id: PeerId) -> AnyView {
     });
     let label = move |peer: &PeerId| session.model.with_untracked(|model| model.peer_label(peer));
     let deployments = Fetched::<Vec<ReleaseOut>>::new();
-    refetch_on_fleet_change(
+    refetch_on_events(
         session,
         || Some(()),
+        deployments,
         move |()| async move { deployments.set(rest::releases::list(Some(id)).await) },
     );
     let is_held = memo(move || machine.get().is_some_and(|it| it.hold.is_some()));
@@ -50,9 +51,9 @@ pub(super) fn panel(session: Session, roster: Roster, id: PeerId) -> AnyView {
                 <button type="button" on:click=click(|_| close())>"Close"</button>
                 <Curl lines=commands />
             </div>
-            {part(move || roster.map(|all| views::roster::details(all, id, age_s, &label)))}
             {part(move || deployments.status("the deployments"))}
             {part(move || deployments.map(|releases| views::releases::deployments(releases, &defined())))}
+            {part(move || roster.map(|all| views::roster::details(all, id, age_s, &label)))}
             <div hidden=flag(move || !can_hold.get())>{hold_form(session, id, name, is_held)}</div>
             <div hidden=flag(move || !can_forget.get())>{forget_button(session, id, name)}</div>
         </section>

@@ -45,7 +45,7 @@ impl Destination {
             return Err(not_own(&format!("only an admin can publish for the user {owner}")));
         }
         let latest = rest::files::find_named(&owner, name).await?;
-        let deployers = rest::fleet::deployers(&owner, name).await?;
+        let deployers: Vec<MachineOut> = rest::fleet::deployers(&owner, name).await?;
         let is_known = addresses_owner(latest.is_some(), async { Ok::<_, RestError>(!deployers.is_empty()) }).await?;
         if !is_known && !is_own {
             return Err(not_own(&format!("the user {owner} has no name {name}, and no machine deploys it")));
@@ -60,16 +60,6 @@ impl Destination {
             None => None,
         };
         Ok(Self { owner, name: name.to_owned(), latest, release, deployers })
-    }
-
-    /// Fails if a version or a rollout has come or gone since the name was resolved.
-    pub(super) async fn check_unchanged(&self) -> Result<(), RestError> {
-        let changed_at = match rest::files::find_named(&self.owner, &self.name).await? {
-            Some(latest) => Some(rest::releases::get(&latest.id).await?.changed_at),
-            None => None,
-        };
-        let is_same = changed_at.as_ref() == self.release.as_ref().map(|release| &release.changed_at);
-        if is_same { Ok(()) } else { Err(refusal("The name has changed since the preview, so nothing was published")) }
     }
 }
 

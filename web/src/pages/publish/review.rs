@@ -20,11 +20,12 @@ use shared::wire::rest::FileOut;
 use web_sys::File;
 
 use super::destination::{Destination, refusal};
+use crate::folder::{self, Progress};
 use crate::pages::uploads::Source;
+use crate::rest;
 use crate::rest::files::LARGEST_PAGE;
 use crate::rest::upload::Terms;
 use crate::session::Session;
-use crate::{folder, rest};
 
 #[derive(Clone)]
 pub(super) struct Review {
@@ -33,13 +34,20 @@ pub(super) struct Review {
     pub(super) upload: Option<(File, DiffOut)>,
     /// The terms without the message, which can change after the review.
     pub(super) terms: Terms,
-    /// The machines that deploy the name and may read it.
+    /// The machines that deploy the name, may read it and are not held.
     machines: Vec<String>,
+    held: Vec<String>,
     warnings: Vec<String>,
 }
 
 impl Review {
-    pub(super) async fn fetch(session: Session, name: &str, readers: &str, source: &Source) -> Result<Self, RestError> {
+    pub(super) async fn fetch(
+        session: Session,
+        name: &str,
+        readers: &str,
+        source: &Source,
+        progress: Progress,
+    ) -> Result<Self, RestError> {
         let terms = Terms { readers: readers.trim().to_owned(), ..Terms::default() };
         let destination = Destination::fetch(session, name, &terms, source).await?;
         let Destination { owner, name, latest, release, deployers } = &destination;
@@ -53,13 +61,15 @@ impl Review {
         }
         let readers = entered.as_ref().or(former);
         let reading = deployers.iter().filter(|it| readers.is_none_or(|readers| it.labels.has_all(readers)));
-        let machines = reading.map(|details| details.name.clone()).collect();
+        let names =
+            |is_held| reading.clone().filter(|it| it.hold.is_some() == is_held).map(|it| it.name.clone()).collect();
+        let [machines, held] = [false, true].map(names);
         let file = match source {
             Source::Version(_) => None,
             Source::File(file) => Some(file.clone()),
             Source::Folder(folder) => {
                 let entries = entries(owner, latest.as_ref()).await?;
-                let (archive, remarks) = Rc::clone(folder).pack(entries).await.map_err(RestError::File)?;
+                let (archive, remarks) = Rc::clone(folder).pack(entries, progress).await.map_err(RestError::File)?;
                 warnings.extend(folder_warnings(&remarks, latest.as_ref())?);
                 Some(archive)
             }
@@ -75,7 +85,7 @@ impl Review {
             upload = Some((file.clone(), rest::releases::preview(owner, name, &file, &terms).await?));
         }
         let supersedes = release.as_ref().and_then(|release| Some(release.open_stages()?.content_hash.clone()));
-        Ok(Self { destination, upload, terms: Terms { supersedes, ..terms }, machines, warnings })
+        Ok(Self { destination, upload, terms: Terms { supersedes, ..terms }, machines, held, warnings })
     }
 
     pub(super) fn view(&self) -> AnyView {
@@ -85,11 +95,13 @@ impl Review {
             policy.map_or_else(|| "all at once".to_owned(), |policy| format!("in {}", describe_policy(policy)));
         let audience = match self.machines.len() {
             0 if deployers.is_empty() => "No machine deploys this name.".to_owned(),
+            0 if !self.held.is_empty() => "Goes live on no machine.".to_owned(),
             0 => "None of the machines that deploy this name could read it.".to_owned(),
             count => {
                 format!("Goes live on {} ({}), {manner}.", counted(count as u64, "machine"), named(&self.machines))
             }
         };
+        let held = (!self.held.is_empty()).then(|| format!(" {} held: {}.", self.held.len(), named(&self.held)));
         let open = release.as_ref().and_then(ReleaseOut::open_stages);
         let replaced = open.map(|stages| format!("This aborts the open rollout of v{}", stages.version));
         let drifted = release.as_ref().map(|release| release.drifted).filter(|count| *count > 0);
@@ -103,7 +115,7 @@ impl Review {
             (_, Some(release)) => format!("Replaces v{}", release.version),
         };
         view! {
-            <p role="status"><strong>{audience}</strong></p>
+            <p role="status"><strong>{audience}</strong>{held}</p>
             <ul class="warnings" data-testid="publish-warnings">{warnings.collect::<Vec<_>>()}</ul>
             <h3>{title}</h3>
             {self.upload.as_ref().map(|(_, diff)| views::diff::changes(diff))}

@@ -1,6 +1,5 @@
 //! The actions on a rollout that need a confirmation.
 
-use dashboard::api::RestError;
 use dashboard::releases::qualified;
 use grapevine_control::wire::release_status::ReleaseOut;
 use leptos::prelude::*;
@@ -12,8 +11,6 @@ use crate::components::reactive::{click, effect, text};
 use crate::rest;
 
 const CANCEL_ID: &str = "action-cancel";
-const CONFLICT: u16 = 409;
-const CHANGED: &str = "The name has changed since the question, so nothing was done.";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
@@ -58,21 +55,18 @@ impl Action {
             Self::Retry => "Started the rollout again.",
             Self::Dismiss => "Discarded the candidate.",
         };
-        let asked = subject(shown);
+        let shown = shown.clone();
         page.send(done, async move |user, id| {
-            // The page can be seconds behind.
-            let release = rest::releases::get(&id).await?;
+            let control = async |action| {
+                rest::releases::control(&user, &id, action, &shown.changed_at, self == Self::Hurry).await
+            };
             match self {
-                _ if subject(&release) != asked => {
-                    Err(RestError::Refused { status: CONFLICT, detail: CHANGED.to_owned() })
+                Self::Retry => control("retry").await,
+                Self::Abort | Self::Hurry if shown.stages.is_some() => control("stages/abort").await,
+                // Publishing the latest version again withdraws a candidate.
+                Self::Abort | Self::Hurry | Self::Dismiss => {
+                    rest::versions::roll_back(&user, &shown, shown.version, self == Self::Hurry).await.map(drop)
                 }
-                Self::Abort => rest::releases::control(&user, &id, "stages/abort").await,
-                Self::Retry => rest::releases::control(&user, &id, "retry").await,
-                Self::Hurry if release.stages.is_some() => {
-                    rest::releases::control(&user, &id, "stages/abort?now=true").await
-                }
-                Self::Hurry => rest::releases::republish(&user, &id, release.version, "?now=true").await,
-                Self::Dismiss => rest::releases::republish(&user, &id, release.version, "").await,
             }
         });
     }

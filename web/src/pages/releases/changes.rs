@@ -1,20 +1,15 @@
 //! The differences between two versions of a name, and the confirmation of a rollback.
 
 use dashboard::api::RestError;
-use dashboard::format::counted;
-use dashboard::releases::history::warning;
-use dashboard::releases::{named, qualified};
 use dashboard::views;
 use grapevine_control::wire::releases::DiffOut;
 use leptos::prelude::*;
-use shared::wire::rest::FileOut;
 
 use super::state::{Comparison, NamePage};
-use crate::components::confirm::on_escape;
 use crate::components::focus;
-use crate::components::reactive::{click, dynamic, effect, memo, part, text};
-use crate::pages::file::versions::roll_back;
+use crate::components::reactive::{dynamic, effect, memo, rows, text};
 use crate::pages::requests::RequestScope;
+use crate::pages::rollback;
 use crate::rest;
 
 const TITLE_ID: &str = "changes-title";
@@ -26,8 +21,8 @@ pub(super) fn show(page: NamePage, comparison: Comparison) {
 }
 
 pub(super) fn ask_rollback(page: NamePage, to: u64) {
-    if let Some(latest) = untrack(|| page.history.map(|history| history.items.first().cloned())).flatten() {
-        show(page, Comparison::Rollback { to, latest: Box::new(latest.file) });
+    if let Some(from) = untrack(|| page.release.map(|release| release.version)) {
+        show(page, Comparison::Rollback { from, to });
     }
 }
 
@@ -39,7 +34,7 @@ pub(super) fn section(page: NamePage) -> AnyView {
         Some(match page.comparison.get() {
             Comparison::Newest => (String::new(), Some((changed_at, is_open))),
             Comparison::Version(to) => (format!("?to={to}"), None),
-            Comparison::Rollback { to, latest } => (format!("?from={}&to={to}", latest.version), None),
+            Comparison::Rollback { from, to } => (format!("?from={from}&to={to}"), None),
         })
     });
     let diff = RwSignal::new(None::<Result<DiffOut, RestError>>);
@@ -71,45 +66,19 @@ pub(super) fn section(page: NamePage) -> AnyView {
         view! { <p class="muted" role="status">{message}</p> }.into_any()
     };
     let pending = move || match page.comparison.get() {
-        Comparison::Rollback { to, latest } => Some(confirmation(page, to, *latest)),
-        Comparison::Newest | Comparison::Version(_) => None,
+        Comparison::Rollback { from, to } => vec![(from, to)],
+        Comparison::Newest | Comparison::Version(_) => Vec::new(),
+    };
+    let confirmation = move |(_, to)| {
+        let close = move |_| show(page, Comparison::Newest);
+        rollback::confirmation(page.session, (page.acting_user(), page.id.get_value()), to, close)
     };
     view! {
         <section class="release-changes" aria-labelledby=TITLE_ID>
             <h3 id=TITLE_ID tabindex="-1">{text(title)}</h3>
-            {part(pending)}
+            {rows(pending, |versions| format!("{versions:?}"), confirmation)}
             {dynamic(body)}
         </section>
-    }
-    .into_any()
-}
-
-fn confirmation(page: NamePage, to: u64, latest: FileOut) -> AnyView {
-    let from = latest.version;
-    on_escape(move || show(page, Comparison::Newest));
-    let question = move || {
-        let machines = counted(page.release.map(|release| release.total().into()).unwrap_or(0), "machine");
-        let is_open = page.release.map(|release| release.open_stages().is_some()) == Some(true);
-        let rollout = if is_open { " This ends the open rollout." } else { "" };
-        let limit =
-            page.release.map(|it| it.policy.as_ref().map(|policy| policy.parallel(it.total() as usize))).flatten();
-        let speed = limit.map_or_else(|| "all at once".to_owned(), |limit| format!("{limit} at a time"));
-        let old = page.release.map(|release| named(&release.unpaced)).filter(|names| !names.is_empty());
-        let old = old.map(|names| format!(" Too old to take turns: {names}.")).unwrap_or_default();
-        let name = page.release.map(qualified).unwrap_or_default();
-        format!("Replace {name} v{from} with the content of v{to} on {machines}, {speed}?{rollout}{old}")
-    };
-    let warning = move || page.history.map(|history| warning(&history.items, to)).flatten().unwrap_or_default();
-    let confirm = move |_| {
-        roll_back(page.session, page.acting_user(), latest.clone(), to);
-        show(page, Comparison::Newest);
-    };
-    view! {
-        <div class="inline" role="group" aria-label="Confirm" data-testid="rollback">
-            <p><strong data-tone="bad" role="alert">{text(warning)}</strong>" "{text(question)}</p>
-            <button type="button" class="danger" data-testid="release-roll-back" on:click=click(confirm)>"Roll back"</button>
-            <button type="button" class="quiet" on:click=click(move |_| show(page, Comparison::Newest))>"Cancel"</button>
-        </div>
     }
     .into_any()
 }

@@ -6,25 +6,40 @@ use dashboard::views::table::headers;
 use grapevine_control::wire::deploy_status::VersionOut;
 use grapevine_control::wire::release_status::ReleaseOut;
 use grapevine_control::wire::releases::AbortedOut;
+use grapevine_control::wire::rollout::{StagesOut, StagesState};
 use leptos::prelude::*;
 
 use super::changes;
 use super::state::{Comparison, NamePage};
-use crate::components::reactive::{click, part};
+use crate::components::reactive::{click, keyed, part};
 use crate::recent_frames::age_s;
 use crate::rest::fleet::Page;
 
+#[derive(PartialEq)]
+enum Entry {
+    /// The number is that of the version that the candidate would have become.
+    Aborted(u64, AbortedOut),
+    Version(u64),
+}
+
 pub(super) fn section(page: NamePage) -> AnyView {
-    let rows = move |history: &Page<VersionOut>| {
-        let has_failed = history.items.first().and_then(|latest| latest.outcome).is_some_and(|it| it.failed > 0);
-        let good = last_good(&history.items).filter(|_| has_failed);
-        let mut rows = Vec::new();
-        for (index, version) in history.items.iter().enumerate() {
-            rows.extend(version.aborted.iter().map(aborted_row));
-            let is_base_kept = history.items.get(index + 1).is_none_or(|base| !base.file.pruned);
-            rows.push(version_row(page, version, index == 0, is_base_kept, good));
+    let entries = move |history: &Page<VersionOut>| {
+        let mut entries = Vec::new();
+        for version in &history.items {
+            let number = version.file.version;
+            let aborted = |it: &AbortedOut| (it.started_at.clone(), Entry::Aborted(number + 1, it.clone()));
+            entries.extend(version.aborted.iter().map(aborted));
+            entries.push((number.to_string(), Entry::Version(number)));
         }
-        rows
+        entries
+    };
+    let row = move |entry: &Entry| {
+        // Heartbeats keep the age current.
+        page.session.model.track();
+        match entry {
+            Entry::Aborted(number, rollout) => aborted_row(page, *number, rollout),
+            Entry::Version(number) => page.history.map(|history| version_row(page, &history.items, *number)).into_any(),
+        }
     };
     let has_older = move || page.history.map(|history| history.next.is_some()) == Some(true);
     view! {
@@ -35,7 +50,7 @@ pub(super) fn section(page: NamePage) -> AnyView {
                 <thead><tr>{headers(&["Version", "Change", "Outcome", "Actions"])}</tr></thead>
                 <tbody>
                     {part(move || page.release.map(|release| candidate_row(page, release)).flatten())}
-                    {part(move || page.history.map(rows))}
+                    {keyed(move || page.history.map(entries).unwrap_or_default(), row)}
                 </tbody>
             </table>
             {part(move || has_older().then(|| view! { <p class="muted"><code>"grapevine history"</code>" lists older versions."</p> }))}
@@ -52,28 +67,32 @@ fn row(label: String, change: AnyView, outcome: AnyView, actions: AnyView) -> An
 }
 
 fn candidate_row(page: NamePage, release: &ReleaseOut) -> Option<AnyView> {
-    let version = release.open_stages()?.version;
-    let outcome = view! { <span data-tone="new">"Rolling out"</span> }.into_any();
+    let &StagesOut { version, state, .. } = release.open_stages()?;
+    let (tone, state) = if state == StagesState::Paused { ("wait", "Paused") } else { ("new", "Rolling out") };
+    let outcome = view! { <span data-tone=tone>{state}</span> }.into_any();
     let change = change(&release.note, &release.changed_at, age_s);
     Some(row(format!("v{version}"), change, outcome, changes_button(page, version, Comparison::Newest)))
 }
 
-fn aborted_row(rollout: &AbortedOut) -> AnyView {
+fn aborted_row(page: NamePage, number: u64, rollout: &AbortedOut) -> AnyView {
+    // The top of the page explains the latest rollout.
+    let is_latest = page.release.map(|release| release.changed_at == rollout.started_at) == Some(true);
     let outcome = match &rollout.reason {
-        Some(reason) => view! { <span data-tone="bad">"✕ Aborted"</span>{output(reason)} }.into_any(),
+        Some(reason) => {
+            view! { <span data-tone="bad">"✕ Aborted"</span>{(!is_latest).then(|| output(reason))} }.into_any()
+        }
         None => view! { <span class="muted">"Superseded"</span> }.into_any(),
     };
-    row("None".to_owned(), change(&rollout.note, &rollout.started_at, age_s), outcome, ().into_any())
+    row(format!("v{number} candidate"), change(&rollout.note, &rollout.started_at, age_s), outcome, ().into_any())
 }
 
-fn version_row(
-    page: NamePage,
-    version: &VersionOut,
-    is_latest: bool,
-    is_base_kept: bool,
-    good: Option<u64>,
-) -> AnyView {
-    let number = version.file.version;
+fn version_row(page: NamePage, all: &[VersionOut], number: u64) -> Option<AnyView> {
+    let index = all.iter().position(|version| version.file.version == number)?;
+    let version = all.get(index)?;
+    let is_latest = index == 0;
+    let is_base_kept = all.get(index + 1).is_none_or(|base| !base.file.pruned);
+    let has_failed = all.first()?.outcome.is_some_and(|outcome| outcome.failed > 0);
+    let good = last_good(all).filter(|_| has_failed);
     let is_kept = !version.file.pruned;
     let current = page.release.map(|release| current_outcome(version, release));
     let (tone, result) = current.unwrap_or_else(|| outcome(version));
@@ -85,12 +104,8 @@ fn version_row(
         let ask = click(move |_| changes::ask_rollback(page, number));
         view! { <button type="button" aria-label=format!("Roll back… to v{number}") data-roll-back=number.to_string() on:click=ask>"Roll back…"</button> }
     });
-    row(
-        format!("v{number}"),
-        change(&version.note, &version.file.updated_at, age_s),
-        outcome,
-        (compare, roll_back).into_any(),
-    )
+    let change = change(&version.note, &version.file.updated_at, age_s);
+    Some(row(format!("v{number}"), change, outcome, (compare, roll_back).into_any()))
 }
 
 fn changes_button(page: NamePage, version: u64, comparison: Comparison) -> AnyView {

@@ -16,7 +16,8 @@ pub(super) const BUTTON_ID: &str = "policy-button";
 pub(super) fn form(page: NamePage, is_open: RwSignal<bool>) -> AnyView {
     let stored = untrack(|| page.release.map(|release| release.stored_policy.clone())).flatten();
     let has_policy = stored.is_some();
-    let initial = PolicyText::of(&stored.unwrap_or_default());
+    let declared = untrack(|| page.release.map(|release| release.service_policy.clone())).flatten();
+    let initial = PolicyText::of(&stored.or(declared).unwrap_or_default());
     let stages = RwSignal::new(initial.stages);
     let max_parallel = RwSignal::new(initial.max_parallel);
     let max_failures = RwSignal::new(initial.max_failures);

@@ -7,7 +7,7 @@ use leptos::prelude::*;
 use shared::wire::condition::Condition;
 
 use crate::components::list_controls::{PAGE_ROWS, show_more};
-use crate::components::reactive::{click, flag, memo, part, rows};
+use crate::components::reactive::{click, flag, keyed, memo, part};
 use crate::components::row_order::RowOrder;
 use crate::findings::Findings;
 use crate::refetch::refetch_on_fleet_change;
@@ -32,17 +32,13 @@ pub(super) fn page(session: Session, findings: Findings) -> AnyView {
     });
     let limit = RwSignal::new(PAGE_ROWS);
     let order = RowOrder::of(".problems");
-    let key = |problem: &Problem| format!("{} {}", problem.subject, problem.action.1);
-    let keys = move || {
-        let mut keys: Vec<_> = all.read().iter().map(key).collect();
-        order.apply(&mut keys, String::clone);
-        keys.truncate(limit.get());
-        keys
+    let entries = move || {
+        let key = |problem: &Problem| format!("{} {}", problem.subject, problem.action.1);
+        let mut problems = all.get();
+        order.apply(&mut problems, key);
+        problems.into_iter().take(limit.get()).map(|problem| (key(&problem), problem)).collect()
     };
-    let row = move |wanted: String| {
-        let find = move || all.read().iter().find(|problem| key(problem) == wanted).cloned();
-        view! { <li data-testid="problem">{part(move || find().map(|problem| describe(session, problem)))}</li> }
-    };
+    let row = move |it: &Problem| view! { <li data-testid="problem">{describe(session, it.clone())}</li> }.into_any();
     let is_calm = move || {
         let has_headline = session.model.with(Headline::parts).is_none_or(|(problems, _)| !problems.is_empty());
         !has_headline && all.read().is_empty() && findings.releases.map(|_| ()).is_some()
@@ -52,7 +48,7 @@ pub(super) fn page(session: Session, findings: Findings) -> AnyView {
             <div class="title"><h2 id="problems-title">"Problems"</h2></div>
             {part(move || findings.releases.status("the names"))}
             <p class="muted" hidden=flag(move || !is_calm())>"Nothing needs attention."</p>
-            <ul class="problems" role="list">{rows(keys, String::clone, row)}</ul>
+            <ul class="problems" role="list">{keyed(entries, row)}</ul>
             {show_more(limit, memo(move || all.read().len()))}
         </section>
     }
@@ -60,10 +56,6 @@ pub(super) fn page(session: Session, findings: Findings) -> AnyView {
 }
 
 fn describe(session: Session, Problem { tone, subject, reason, action: (label, href), repair }: Problem) -> AnyView {
-    let is_code = [false, true].into_iter().cycle();
-    let piece = |(text, is_code): (&str, bool)| {
-        if is_code { view! { <code>{text.to_owned()}</code> }.into_any() } else { text.to_owned().into_any() }
-    };
     let button = repair.map(|Repair { path, label, done }| {
         let send = click(move |_| {
             if session.may_act() {
@@ -78,7 +70,7 @@ fn describe(session: Session, Problem { tone, subject, reason, action: (label, h
     view! {
         <p>
             <strong data-tone=(tone != Tone::Idle).then(|| tone.name())>{subject}</strong>
-            {reason.split('`').zip(is_code).map(piece).collect::<Vec<_>>()}
+            {reason}
         </p>
         {button}
         <a class="button" href=href>{label}</a>

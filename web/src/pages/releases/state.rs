@@ -6,9 +6,8 @@ use grapevine_control::wire::release_status::ReleaseOut;
 use leptos::prelude::*;
 use shared::ids::{FileId, UserId};
 use shared::wire::accounts::UserRole;
-use shared::wire::rest::FileOut;
 
-use crate::refetch::{Fetched, refetch_on_fleet_change};
+use crate::refetch::{Fetched, refetch};
 use crate::rest::fleet::Page;
 use crate::session::Session;
 use crate::{rest, tasks, user};
@@ -19,8 +18,8 @@ pub(super) enum Comparison {
     Newest,
     /// A version against its predecessor.
     Version(u64),
-    /// `latest` is the latest version when the confirmation opened. A newer one causes a conflict.
-    Rollback { to: u64, latest: Box<FileOut> },
+    /// `from` is the latest version when the confirmation opened.
+    Rollback { from: u64, to: u64 },
 }
 
 /// The state of the page. Copies share it.
@@ -46,7 +45,8 @@ impl NamePage {
             comparison: RwSignal::new(Comparison::Newest),
             requests: RwSignal::new(0),
         };
-        refetch_on_fleet_change(session, move || Some(page.requests.get()), move |_| page.fetch());
+        let input = move || (!document().hidden()).then(|| page.requests.get());
+        refetch(session, input, move || page.release.has_error() || page.history.has_error(), move |_| page.fetch());
         page
     }
 

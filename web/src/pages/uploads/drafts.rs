@@ -39,7 +39,12 @@ impl Uploads {
         self.drafts.with(|drafts| drafts.front().cloned())
     }
 
+    pub(super) fn has_draft(self) -> bool {
+        !self.drafts.read_untracked().is_empty()
+    }
+
     pub(crate) fn remove_draft(self, number: u32) {
+        self.offered.update(Vec::clear);
         self.drafts.update(|drafts| drafts.retain(|(other, _)| *other != number));
     }
 

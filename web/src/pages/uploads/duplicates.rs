@@ -86,7 +86,7 @@ impl Uploads {
 async fn look_up(job: &Job, in_cluster: bool) -> Result<Lookup, RestError> {
     /// Unprocessable Content: not every file name is a valid name.
     const INVALID: u16 = 422;
-    let is_deployed = match rest::fleet::deployers(&job.user, &job.name).await {
+    let is_deployed = match rest::fleet::deployers::<serde::de::IgnoredAny>(&job.user, &job.name).await {
         Err(RestError::Refused { status: INVALID, .. }) => false,
         machines => !machines?.is_empty(),
     };

@@ -50,7 +50,7 @@ enum Permission {
 }
 
 /// Each route with its read and write permissions. Unlisted routes require [`Permission::Admin`].
-const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 55] = [
+const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 56] = [
     ("/checks/{*name}", Permission::Read, Permission::WriteFiles),
     ("/chunks/{*name}", Permission::Read, Permission::WriteFiles),
     ("/commits/{key}", Permission::Read, Permission::WriteFiles),

@@ -43,9 +43,9 @@ impl Rule {
             ("GET" | "POST", "/files")
             | (
                 "GET",
-                "/commits/{key}" | "/names" | "/releases" | "/rollouts" | "/events" | "/ws" | "/machines"
-                | "/machines/{id}" | "/peers" | "/peers/{id}" | "/topology" | "/faults" | "/health" | "/me"
-                | "/metrics" | "/ready",
+                "/commits/{key}" | "/demo/{machine}" | "/names" | "/releases" | "/rollouts" | "/events" | "/ws"
+                | "/machines" | "/machines/{id}" | "/peers" | "/peers/{id}" | "/topology" | "/faults" | "/health"
+                | "/me" | "/metrics" | "/ready",
             ) => Self::Handler,
             _ => return None,
         })

@@ -52,7 +52,8 @@ pub(crate) async fn me(
     let cluster = fleet.cluster().role().map(|_| fleet.cluster().name().to_string());
     let demo = state.swarm.workload().get().is_some();
     let scoped = token.is_limited();
-    Ok(Json(IdentityOut { user, role, reads_only, authenticated, no_experiments, cluster, scoped, demo }))
+    let downloads = state.config.downloads.is_some();
+    Ok(Json(IdentityOut { user, role, reads_only, authenticated, no_experiments, cluster, scoped, demo, downloads }))
 }
 
 /// List users

@@ -143,6 +143,8 @@ pub(crate) struct DeliveriesQuery {
     complete: Option<bool>,
     /// Return only files that some machine, or that no machine, expects. The latter are never complete.
     expected: Option<bool>,
+    /// Return only the deliveries that have, or have not, failed on a machine.
+    failed: Option<bool>,
 }
 
 /// List deliveries
@@ -159,29 +161,34 @@ pub(crate) async fn list(
     State(state): State<AppState>,
     StatusScope(scope): StatusScope,
     token: TokenScope,
-    Query(DeliveriesQuery { limit, after, name, complete, expected }): Query<DeliveriesQuery>,
+    Query(DeliveriesQuery { limit, after, name, complete, expected, failed }): Query<DeliveriesQuery>,
 ) -> Result<Response<Body>, ApiError> {
     let limit = pagination::limit(limit)?;
     let page_size = usize::try_from(limit).unwrap_or(usize::MAX);
     let (mut after, mut deliveries) = (file_cursor(after.as_deref())?, Vec::new());
     let known_complete = (complete == Some(false)).then(|| state.swarm.fleet().known_complete());
+    let may_have_failed = (failed == Some(true)).then(|| state.swarm.fleet().may_have_failed());
     while deliveries.len() <= page_size {
         let files = state.store.list_in(scope.clone(), name.clone(), after, SCAN_BATCH).await?;
         let Some(last) = files.last() else { break };
         after = Some(last.id.clone());
         let files =
             files.into_iter().filter(|file| !known_complete.as_ref().is_some_and(|is_complete| is_complete(file)));
+        let files = files.filter(|file| may_have_failed.as_ref().is_none_or(|is_wanted| is_wanted(file)));
         let batch = files.filter(|file| token.has(file)).map(|file| state.swarm.fleet().delivery_summary(&file));
         let wanted = batch.filter(|delivery| complete.is_none_or(|complete| delivery.complete == complete));
         let wanted = wanted.filter(|delivery| expected.is_none_or(|expected| (delivery.expected > 0) == expected));
+        let wanted = wanted.filter(|delivery| failed.is_none_or(|failed| (delivery.counts.failed > 0) == failed));
         deliveries.extend(wanted.take(page_size + 1 - deliveries.len()));
     }
     let link = pagination::paginate(&mut deliveries, limit, |last| {
-        let [complete, expected] = [complete, expected].map(|filter| filter.map(|wanted| wanted.to_string()));
+        let [complete, expected, failed] =
+            [complete, expected, failed].map(|filter| filter.map(|wanted| wanted.to_string()));
         let rest = [
             ("name", name.as_deref()),
             ("complete", complete.as_deref()),
             ("expected", expected.as_deref()),
+            ("failed", failed.as_deref()),
             ("after", Some(last.id.as_str())),
         ];
         format!("/rollouts?limit={limit}{}", rest.map(|(name, value)| pagination::parameter(name, value)).concat())

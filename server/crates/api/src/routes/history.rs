@@ -26,7 +26,7 @@ use crate::middleware::auth::{Caller, Publisher, StatusScope};
 use crate::middleware::cache::Describes;
 use crate::middleware::scope::TokenScope;
 use crate::routes::files::{describe_latest, respond};
-use crate::routes::policies::UndoQuery;
+use crate::routes::policies::{SeenQuery, UndoQuery};
 use crate::routes::versions;
 use crate::{AppState, file_id, probe, publishing};
 
@@ -127,7 +127,7 @@ pub(crate) async fn history(
 #[utoipa::path(post, path = "/files/{id}/rollback", tag = "files", security(("user" = [])),
     params(("id" = String, Path, description = "File ID"),
         ("if-match" = Option<String>, Header, description = "The expected `ETag` of the latest version"),
-        ("idempotency-key" = Option<String>, Header, description = "A unique string that makes the request safe to repeat; see `GET /commits/{key}`"), UndoQuery),
+        ("idempotency-key" = Option<String>, Header, description = "A unique string that makes the request safe to repeat; see `GET /commits/{key}`"), UndoQuery, SeenQuery),
     request_body = RollbackIn,
     responses(
         (status = 200, description = "Version added, or content unchanged", body = PublishOut,
@@ -150,6 +150,7 @@ pub(crate) async fn rollback(
     scope: TokenScope,
     Path(id): Path<String>,
     Query(UndoQuery { now }): Query<UndoQuery>,
+    Query(SeenQuery { if_changed_at }): Query<SeenQuery>,
     headers: HeaderMap,
     body: Result<JsonBody<RollbackIn>, ApiError>,
 ) -> Result<Response<Body>, ApiError> {
@@ -159,7 +160,7 @@ pub(crate) async fn rollback(
     let version = Version::try_from(body?.0.version)?;
     let note = Note { origin: Some(Origin::Rollback { version: version.0 }), ..publisher.note(None)? };
     let precondition = preconditions::optional(&headers);
-    let request = Request { precondition, staging, note, ..Request::new(user, Target::File(id)) };
+    let request = Request { precondition, if_changed_at, staging, note, ..Request::new(user, Target::File(id)) };
     publishing::run(state, request, headers, async move |state, request, _headers| {
         publishing::wait_for_machines(&state).await;
         let committed = publishing::commit(&state, request, Content::Version(version)).await?;

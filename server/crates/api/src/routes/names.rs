@@ -191,6 +191,7 @@ async fn parse_request(
         target: Target::Name { name: name.name.clone(), may_create: !headers.contains_key(header::IF_MATCH) },
         precondition: preconditions::optional(headers),
         supersedes: query.supersedes.as_deref().map(str::parse).transpose()?,
+        if_changed_at: None,
         staging: if query.now { Staging::Bypass } else { Staging::Obey },
         default_policy: None,
         readers,

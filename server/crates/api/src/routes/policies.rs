@@ -8,9 +8,10 @@ use axum::extract::{Extension, State};
 use axum::http::header::IF_NONE_MATCH;
 use axum::http::{HeaderMap, Response, StatusCode};
 use axum::response::IntoResponse as _;
+use grapevine_base::clock;
 use grapevine_control::rollout::turns::Coordination;
 use grapevine_control::wire::policy::Policy;
-use grapevine_control::wire::rollout::StagesOut;
+use grapevine_control::wire::rollout::{Rollout, StagesOut};
 use grapevine_storage::accounts::SignedIn;
 use serde::Deserialize;
 use tokio::select;
@@ -27,7 +28,7 @@ use crate::middleware::scope::TokenScope;
 use crate::routes::deliveries::parse_wait;
 use crate::routes::files::{owned_file, run_to_completion};
 use crate::routes::names::qualify;
-use crate::{AppState, file_id, rollout_view};
+use crate::{AppState, file_id, publishing, rollout_view};
 
 /// How long a wait collects the progress of an unsettled rollout, and how often it looks for another host's changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -229,17 +230,27 @@ pub(crate) struct UndoQuery {
     pub(crate) now: bool,
 }
 
+/// The precondition of a request that acts on what its caller has seen.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct SeenQuery {
+    /// Fail with 412 unless this is still the `changed_at` of `GET /files/{id}/release`. For a promotion, it is that of
+    /// the target, or empty if the target must not exist.
+    pub(crate) if_changed_at: Option<String>,
+}
+
 /// Pause, resume or abort a staged rollout
 ///
 /// A pause lets running trials finish. An abort returns every machine to the latest version. Each is safe to repeat,
 /// except that `resume` passes the next `pause` stage once the rollout has reached it.
 #[utoipa::path(post, path = "/files/{id}/stages/{action}", tag = "rollouts", security(("user" = [])),
-    params(("id" = String, Path, description = "File ID"), ("action" = inline(Action), Path, description = "What to do"), UndoQuery),
+    params(("id" = String, Path, description = "File ID"), ("action" = inline(Action), Path, description = "What to do"), UndoQuery, SeenQuery),
     responses(
         (status = 200, description = "The rollout", body = StagesOut),
         (status = 403, description = "Only the owner may control the rollout"),
         (status = 404, description = "The file or the action does not exist, or you do not have access"),
         (status = 409, description = "The file has no open rollout"),
+        (status = 412, description = "Another rollout has begun since `if_changed_at`"),
         (status = 422, description = "`now` is invalid, or the action is not `abort`"),
     ))]
 pub(crate) async fn control(
@@ -249,6 +260,7 @@ pub(crate) async fn control(
     Path((id, action)): Path<(String, Action)>,
     scope: TokenScope,
     Query(UndoQuery { now }): Query<UndoQuery>,
+    Query(SeenQuery { if_changed_at }): Query<SeenQuery>,
 ) -> Result<Response<Body>, ApiError> {
     scope.forbid("bypass the turns", now)?;
     if now && !matches!(action, Action::Abort) {
@@ -260,8 +272,11 @@ pub(crate) async fn control(
             format!("{} has no open staged rollout; `grapevine history` shows how the last one ended", file.name);
         ApiError::Rejected(StatusCode::CONFLICT, reason)
     };
+    let is_meant =
+        move |it: &Rollout| if_changed_at.as_ref().is_none_or(|seen| *seen == clock::rfc3339(it.candidate.rollout));
+    let was_meant = is_meant.clone();
     let change = move |Coordination { rollout, turns, .. }: &mut Coordination, now_ms| {
-        let Some(rollout) = rollout else { return };
+        let Some(rollout) = rollout.as_mut().filter(|rollout| is_meant(rollout)) else { return };
         match action {
             Action::Pause => rollout.pause(),
             Action::Resume => rollout.resume(now_ms),
@@ -275,6 +290,9 @@ pub(crate) async fn control(
     let id = file.id.clone();
     let (changed, _) = run_to_completion(&state, async move { store.coordinate(id, Vec::new(), change).await }).await?;
     let rollout = changed.rollout.ok_or_else(not_open)?;
+    if !was_meant(&rollout) {
+        return Err(publishing::changed());
+    }
     state.swarm.fleet().wake_rollouts();
     let is_aborted =
         matches!((action, &rollout.state), (Action::Abort, grapevine_control::wire::rollout::State::Aborted(_)));

@@ -21,11 +21,12 @@ use shared::wire::directory::MEDIA_TYPE;
 
 use crate::error::ApiError;
 use crate::extract::json::JsonBody;
-use crate::extract::path::Path;
+use crate::extract::path::{Path, Query};
 use crate::middleware::audit::Subject;
 use crate::middleware::auth::{Caller, Publisher};
 use crate::middleware::scope::TokenScope;
 use crate::routes::files::{owned_file, respond};
+use crate::routes::policies::SeenQuery;
 use crate::routes::versions::check_default_source;
 use crate::{AppState, file_id, memory, publishing};
 
@@ -36,7 +37,7 @@ use crate::{AppState, file_id, memory, publishing};
 /// request is safe to repeat.
 #[utoipa::path(post, path = "/files/{id}/promote", tag = "names", security(("user" = [])),
     params(("id" = String, Path, description = "ID of the source file"),
-        ("idempotency-key" = Option<String>, Header, description = "A unique string that makes the request safe to repeat; see `GET /commits/{key}`")),
+        ("idempotency-key" = Option<String>, Header, description = "A unique string that makes the request safe to repeat; see `GET /commits/{key}`"), SeenQuery),
     request_body = PromoteIn,
     responses(
         (status = 200, description = "Version added, or content unchanged", body = PublishOut,
@@ -51,17 +52,20 @@ use crate::{AppState, file_id, memory, publishing};
             machine could try a candidate, more machines could read the target, or without `version`, the source has \
             failed everywhere or has an open or aborted rollout"),
         (status = 410, description = "The file that this idempotency key changed has been deleted"),
+        (status = 412, description = "The target has changed since `if_changed_at`"),
         (status = 422, description = "The target, version or message is invalid, or a field is unknown"),
         (status = 500, description = "The version's content is missing or corrupt on the server's disk"),
         (status = 503, description = "The catalogue was moved or removed, or a commit failed and may still take effect"),
         (status = 507, description = "The disk is full"),
     ))]
+#[expect(clippy::too_many_arguments, reason = "extractors")]
 pub(crate) async fn promote(
     State(state): State<AppState>,
     Caller(user): Caller,
     publisher: Publisher,
     scope: TokenScope,
     Path(id): Path<String>,
+    Query(SeenQuery { if_changed_at }): Query<SeenQuery>,
     headers: HeaderMap,
     body: Result<JsonBody<PromoteIn>, ApiError>,
 ) -> Result<Response<Body>, ApiError> {
@@ -72,7 +76,7 @@ pub(crate) async fn promote(
     let note = publisher.note(message.as_deref())?;
     let version = version.map(Version::try_from).transpose()?;
     let target = Target::Name { name: name.name.clone(), may_create: true };
-    let request = Request { note, promotes: Some((id.clone(), version)), ..Request::new(user, target) };
+    let request = Request { note, if_changed_at, promotes: Some((id.clone(), version)), ..Request::new(user, target) };
     publishing::run(state, request, headers, async move |state, request, _headers| {
         if let Some(outcome) = state.store.replay_promotion(&request).await? {
             let subject = Subject::of(&outcome.file);
@@ -119,13 +123,13 @@ async fn publish(
 ///
 /// Starts a new rollout of the aborted candidate, with its message, under the name's present policy.
 #[utoipa::path(post, path = "/files/{id}/retry", tag = "rollouts", security(("user" = [])),
-    params(("id" = String, Path, description = "File ID")),
+    params(("id" = String, Path, description = "File ID"), SeenQuery),
     responses(
         (status = 202, description = "The rollout has started", body = CandidateOut,
             headers(("location" = String, description = "The rollout's path"))),
         (status = 403, description = "Only the owner may retry the rollout"),
         (status = 409, description = "The file has no aborted rollout or no policy, or no online machine could try it"),
-        (status = 412, description = "The candidate or the policy was removed at the same time"),
+        (status = 412, description = "The candidate or the policy was removed at the same time, or the name has changed since `if_changed_at`"),
         (status = 500, description = "The candidate is missing or corrupt on the server's disk"),
         (status = 503, description = "The catalogue was moved or removed, or a commit failed and may still take effect"),
         (status = 507, description = "The disk is full"),
@@ -135,6 +139,7 @@ pub(crate) async fn retry(
     Caller(user): Caller,
     publisher: Publisher,
     Path(id): Path<String>,
+    Query(SeenQuery { if_changed_at }): Query<SeenQuery>,
 ) -> Result<Response<Body>, ApiError> {
     let file = owned_file(&state, &id, &user).await?;
     let Release { latest, policy, rollout, note, .. } = state.store.release(FileScope::All, file.id.clone()).await?;
@@ -154,6 +159,7 @@ pub(crate) async fn retry(
     let request = Request {
         precondition: Precondition { these: Versions::OneOf(vec![latest.version]), ..Precondition::ANY },
         supersedes: candidate.content,
+        if_changed_at,
         note: Note { publisher: Some(publisher.0.to_string()), ..note },
         ..Request::new(user, Target::File(latest.id))
     };

@@ -5,7 +5,6 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::Response;
 use axum::response::IntoResponse as _;
-use grapevine_base::clock;
 use grapevine_control::wire::release_status::{ReleaseOut, ReleaseState};
 use grapevine_fleet::{Listed, Listing};
 use grapevine_storage::store::releases::Release;
@@ -95,8 +94,9 @@ pub(crate) async fn get(
 }
 
 fn describe(state: &AppState, release: Release, listed: Listed) -> ReleaseOut {
-    let Listing { counts, drifted, halted, held, old, declared, machines } =
+    let Listing { counts, drifted, unstarted, halted, held, old, declared, machines } =
         state.swarm.fleet().release(&release, listed);
+    let changed_at = release.changed_at();
     let Release { latest, policy, readers, rollout, note } = release;
     let online = counts.iter().filter(|(state, _)| **state != ReleaseState::Offline).map(|(_, count)| *count as usize);
     let effective = policy.as_ref().or(declared.policy.as_ref());
@@ -105,17 +105,19 @@ fn describe(state: &AppState, release: Release, listed: Listed) -> ReleaseOut {
         owner_id: latest.owner.to_string(),
         filename: latest.name,
         version: latest.version.0,
-        changed_at: clock::rfc3339(rollout.as_ref().map_or(latest.stored_ms, |rollout| rollout.candidate.rollout)),
+        changed_at,
         note,
         unpaced: if effective.is_some() { old } else { Vec::new() },
         policy: effective.map(|policy| policy.resolved(online.sum())),
         stored_policy: policy,
         services: declared.names,
+        configuration: declared.is_configuration,
         service_policy: declared.policy,
         readers,
         stages: rollout.map(|rollout| rollout_view::describe(state, &rollout)),
         counts,
         drifted,
+        unstarted,
         halted,
         held,
         machines,

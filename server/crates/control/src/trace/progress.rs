@@ -6,6 +6,9 @@ use shared::wire::overview::Overview;
 
 use crate::trace::format;
 
+/// How much later than the counts the times of the same report may be.
+const REPORT_SPREAD_MS: u64 = 1000;
+
 /// The status of a file version on a server that has a roster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rollout {
@@ -38,7 +41,11 @@ impl Rollout {
             let is_queued = view.stored_ms.is_some() && view.forwarded_ms.is_none();
             return has_roster(overview).then_some(if is_queued { Self::Queued } else { Self::Unknown });
         };
-        let after = |at_ms: Option<u64>| Some(at_ms?.saturating_sub(view.stored_ms?));
+        // A machine that joins after the delivery says nothing about its speed.
+        let complete = view.held.filter(|held| held.peers == held.members);
+        let is_late = |at_ms: u64| complete.is_some_and(|held| at_ms > held.at_ms + REPORT_SPREAD_MS);
+        let after =
+            |at_ms: Option<u64>| if is_late(at_ms?) { Some(0) } else { Some(at_ms?.saturating_sub(view.stored_ms?)) };
         let announced = announcement_times(view).into_iter().map(after).collect::<Vec<_>>();
         let stored = overview.machines().filter(|(peer, _)| view.is_whole_at(peer));
         let stored: Vec<_> = stored.map(|(peer, _)| after(view.copies.get(&peer)?.at_ms)).collect();

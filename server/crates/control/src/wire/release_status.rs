@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use shared::format::counted;
 use shared::ids::PeerId;
 use shared::wire::labels::Labels;
+use shared::wire::zone::Zone;
 use utoipa::ToSchema;
 
 use crate::wire::policy::Policy;
@@ -33,7 +34,10 @@ pub struct ReleaseOut {
     /// The declared services that the name belongs to. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub services: Vec<String>,
-    /// Their policy, which applies unless the name has its own.
+    /// Whether the name is a fleet configuration. Omitted if it is not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub configuration: bool,
+    /// The policy of its services, which applies unless the name has its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service_policy: Option<Policy>,
     /// For a confidential name, the labels that a machine needs.
@@ -47,6 +51,9 @@ pub struct ReleaseOut {
     /// Number of machines whose live release has drifted.
     #[serde(default)]
     pub drifted: u32,
+    /// Number of machines on which the name's service has not started, because it lacks another name.
+    #[serde(default)]
+    pub unstarted: u32,
     /// Why machines get no turn to change to the latest version, if they do not.
     #[serde(default)]
     pub halted: Option<String>,
@@ -95,6 +102,9 @@ pub struct ReleaseMachine {
     pub held: bool,
     /// The version that it runs. A candidate has the number that it would become.
     pub live_version: Option<u64>,
+    /// Whether that is a candidate, and not the version with the same number.
+    #[serde(default)]
+    pub runs_candidate: bool,
     /// Why it failed, followed by the end of the command's output, if any.
     pub error: Option<String>,
     /// How its live release differs from the published content, if it does.
@@ -106,6 +116,25 @@ pub struct ReleaseMachine {
     /// During its soak, when that ends (RFC 3339).
     #[serde(default)]
     pub soak_ends_at: Option<String>,
+    /// `null` unless the machine has been allowed to run the rollout's candidate, or has rejected it.
+    #[serde(default)]
+    #[schema(inline)]
+    pub trial: Option<TrialOut>,
+    /// Whether its service is out of the load balancer.
+    #[serde(default)]
+    pub drained: bool,
+    #[serde(default)]
+    #[schema(value_type = Option<String>)]
+    pub zone: Option<Zone>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum TrialOut {
+    Granted,
+    Failed,
+    /// The candidate failed before the machine ran it.
+    Rejected,
 }
 
 /// Returns the URL fragment of the dashboard's page for `OWNER/NAME`. It survives in a chat, which ends a URL at punctuation.

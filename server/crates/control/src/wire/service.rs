@@ -22,6 +22,9 @@ pub struct Membership {
     pub after: Vec<NameKey>,
     /// For a fleet configuration, the first names that it has taken off the machine.
     pub omitted: Vec<String>,
+    /// Whether `drain` has begun, and `undrain` has yet to succeed.
+    #[serde(default)]
+    pub is_drained: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -47,6 +47,7 @@ impl Report {
             },
             after: after.iter().map(QualifiedName::key).take(MAX_ITEMS).collect(),
             omitted: if *source == Source::ConfigFrom { omitted.to_vec() } else { Vec::new() },
+            is_drained: self.is_drained,
         }
     }
 }

@@ -324,6 +324,7 @@ impl<H: Host> Sequence<H> {
             missing,
             has_started: self.has_started(id),
             is_reloading: member.is_reloading,
+            is_drained: member.state.must_undrain,
             is_one_run: self.is_one_run,
             fit: self.fit(id),
             has_stop_failed: member.stop_failure.is_some(),

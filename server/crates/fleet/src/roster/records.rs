@@ -43,6 +43,13 @@ impl Roster {
         self.hub.emit_release(file, version, event);
     }
 
+    /// Tells the dashboards that the deployments of a file have changed.
+    pub(crate) fn announce_progress(&self, file: &FileId) {
+        if let Some(latest) = self.index.latest(file) {
+            self.hub.emit_release(file.clone(), latest.version, ReleaseEvent::Progress);
+        }
+    }
+
     /// A machine that disconnects with a grant may have begun its trial without reporting that.
     pub(super) fn presume_trials(&mut self, peer: PeerId) {
         let granted = self.machines.get(&peer).and_then(|it| it.trials()).map(|trials| trials.granted.clone());

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use grapevine_base::clock;
 use grapevine_base::names::name_key;
-use grapevine_control::wire::release_status::{ReleaseMachine, ReleaseState};
-use grapevine_control::wire::rollout::Rollout;
+use grapevine_control::wire::release_status::{ReleaseMachine, ReleaseState, TrialOut};
+use grapevine_control::wire::rollout::{Rollout, Trial};
+use grapevine_control::wire::service::Presence;
 use grapevine_storage::store::metadata::FileRecord;
 use shared::ids::PeerId;
 
@@ -27,6 +28,7 @@ pub enum Listed {
 pub struct Listing {
     pub counts: BTreeMap<ReleaseState, u32>,
     pub drifted: u32,
+    pub unstarted: u32,
     pub halted: Option<String>,
     pub held: Vec<String>,
     /// The machines that never ask for a turn.
@@ -50,6 +52,7 @@ impl Roster {
                 *listing.counts.entry(state).or_default() += 1;
             }
             listing.drifted += u32::from(drift(machine).is_some());
+            listing.unstarted += u32::from(machine.records.get(&key).is_some_and(|it| it.has(Presence::Incomplete)));
             listing.old.extend(machine.is_old().then(|| machine.name.clone()));
             rows.push((state, id, machine));
         }
@@ -68,7 +71,10 @@ impl Roster {
             }
         }
         let describe = |(state, id, machine): (ReleaseState, &PeerId, &Machine)| {
-            let failure = staged.and_then(|staged| staged.trials.get(id)?.failure());
+            let trial = staged.and_then(|staged| staged.trials.get(id));
+            let failure = trial.and_then(Trial::failure);
+            let is_granted = trial.is_some_and(|trial| trial.attempt > 0);
+            let failed = if is_granted { TrialOut::Failed } else { TrialOut::Rejected };
             let soak_end_ms = staged.and_then(|it| Some(it.trials.get(id)?.soaking_ms? + it.policy.soak_ms));
             ReleaseMachine {
                 id: *id,
@@ -76,10 +82,14 @@ impl Roster {
                 state,
                 held: machine.is_held(),
                 live_version: base.current_version(machine).map(|version| version.0),
+                runs_candidate: machine.records.get(&key).is_some_and(|record| record.candidate().is_some()),
                 error: failure.map(str::to_owned).or_else(|| base.error(id, machine)),
                 drift: drift(machine),
                 stage: forecast.get(id).copied(),
                 soak_ends_at: if state == ReleaseState::Trying { soak_end_ms.map(clock::rfc3339) } else { None },
+                trial: failure.map(|_| failed).or(is_granted.then_some(TrialOut::Granted)),
+                drained: machine.is_drained(key),
+                zone: machine.zone.clone(),
             }
         };
         Listing { machines: rows.into_iter().map(describe).collect(), declared: self.declared(key), ..listing }

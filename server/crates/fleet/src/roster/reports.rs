@@ -192,7 +192,9 @@ impl Roster {
             info.addr.set_ip(observed);
         }
         self.names_changed |= (&machine.info.name, machine.info.addr) != (&info.name, info.addr);
+        let removed: Vec<_> = machine.records.keys().filter(|name| !info.deployments.contains(name)).copied().collect();
         machine.set_info(info);
+        removed.into_iter().filter_map(|name| self.file_of(name)).for_each(|file| self.announce_progress(file));
         self.touch(ticket.peer);
     }
 

@@ -21,6 +21,7 @@ use crate::roster::Roster;
 pub struct Declared {
     pub names: Vec<String>,
     pub policy: Option<Policy>,
+    pub is_configuration: bool,
 }
 
 impl Machine {
@@ -33,6 +34,13 @@ impl Machine {
             }
         }
         services.into_iter().map(|(name, names)| ServiceOut { name, deployments: Vec::from_iter(names) }).collect()
+    }
+
+    pub(crate) fn is_drained(&self, name: NameKey) -> bool {
+        let is_drained = |record: &&DeploymentReport| record.memberships.iter().any(|it| it.is_drained);
+        self.records
+            .get(&name)
+            .is_some_and(|own| self.records.values().filter(is_drained).any(|it| it.is_grouped_with(own)))
     }
 
     /// Returns whether the name's service cannot start yet, or the name is leaving it. The machine then has no trial.
@@ -85,7 +93,8 @@ impl Roster {
     pub(crate) fn declared(&self, name: NameKey) -> Declared {
         let records: Vec<_> = self.machines.values().filter_map(|machine| machine.records.get(&name)).collect();
         let names: BTreeSet<_> = records.iter().flat_map(|it| &it.memberships).flat_map(|it| &it.service).collect();
-        Declared { names: names.into_iter().cloned().collect(), policy: declared_policy(&records) }
+        let is_configuration = records.iter().any(|record| record.is_configuration());
+        Declared { names: names.into_iter().cloned().collect(), policy: declared_policy(&records), is_configuration }
     }
 
     /// Returns the file that a name refers to.

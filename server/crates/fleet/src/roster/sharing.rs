@@ -5,6 +5,7 @@
 use grapevine_base::clock;
 use grapevine_control::wire::deploy_report::{DeploymentReport, Health};
 use grapevine_control::wire::roster::{RosterEntry, SharedRoster, StoredMachine};
+use grapevine_control::wire::service::Membership;
 use shared::ids::PeerId;
 use shared::wire::roster::MachineSource;
 use shared::wire::status::MachineInfo;
@@ -90,7 +91,7 @@ fn description(machine: &Machine) -> StoredMachine {
     };
     let definition = |record: &DeploymentReport| DeploymentReport {
         definitions: record.definitions.clone(),
-        memberships: record.memberships.clone(),
+        memberships: record.memberships.iter().map(|it| Membership { is_drained: false, ..it.clone() }).collect(),
         ..DeploymentReport::new(record.name, None, Health::Unknown)
     };
     // A host that has never heard the machine must know its services.

@@ -17,6 +17,7 @@ impl Standings {
             unfinished: &self.unfinished - positions,
             skipped: &self.skipped - positions,
             failed: &self.failed - positions,
+            ahead: &self.ahead - positions,
         }
     }
 
@@ -64,6 +65,7 @@ impl Roster {
         for position in &special {
             if let Some(update) = self.index.latest_at(position) {
                 standings.add(self.delivery_of_update(update, &legacy).standing(id, machine), &[position].into());
+                standings.ahead.extend(machine.is_ahead_of(update).then_some(position));
             }
         }
         let common = machine.facts();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prometheus_client::metrics::histogram::Histogram;
-use roaring::MultiOps as _;
+use roaring::{MultiOps as _, RoaringBitmap};
 use shared::ids::PeerId;
 use shared::wire::fleet::MachineCounts;
 use shared::wire::roster::MachineSource;
@@ -47,6 +47,11 @@ impl Roster {
             oldest_incomplete_ms: oldest.map(|update| update.stamp.wall_ms()),
             done_seconds: self.done_seconds.clone(),
         }
+    }
+
+    pub(crate) fn failed_positions(&mut self) -> RoaringBitmap {
+        self.refresh_standings();
+        self.machines.values().map(|machine| &machine.standings.failed).union()
     }
 
     /// Measures the time to done. Ignores versions from before the machine came online, whose age says nothing about

@@ -37,6 +37,8 @@ pub struct Request {
     /// The content of an open rollout that a conditional request by name may replace. For [`Target::File`], the
     /// request is a retry: the file must still have this candidate, and a policy.
     pub supersedes: Option<ContentHash>,
+    /// The time of the change that the caller has last seen, as in the target's release. Empty if it must not exist.
+    pub if_changed_at: Option<String>,
     pub staging: Staging,
     /// The policy of the name's services, which applies unless the file has its own.
     pub default_policy: Option<Policy>,
@@ -113,6 +115,8 @@ pub enum CommitError {
          that name instead, or first clear its policy"
     )]
     Takeover(Name),
+    #[error("the name has changed in the meantime, so nothing was done; look at it again")]
+    Changed,
 }
 
 /// The content of a request, once its target is locked.
@@ -129,6 +133,7 @@ impl Request {
             target,
             precondition: Precondition::ANY,
             supersedes: None,
+            if_changed_at: None,
             staging: Staging::Obey,
             default_policy: None,
             readers: Readers::Inherit,

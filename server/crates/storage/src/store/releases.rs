@@ -1,5 +1,6 @@
 //! Reads what the catalogue knows about deployed names. Internal.
 
+use grapevine_base::clock;
 use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::releases::Note;
 use grapevine_control::wire::rollout::Rollout;
@@ -23,6 +24,13 @@ pub struct Release {
     pub rollout: Option<Rollout>,
     /// The note of `rollout`, or else of the latest version.
     pub note: Note,
+}
+
+impl Release {
+    /// Returns when the rollout began, or else when the latest version was published, in RFC 3339.
+    pub fn changed_at(&self) -> String {
+        clock::rfc3339(self.rollout.as_ref().map_or(self.latest.stored_ms, |rollout| rollout.candidate.rollout))
+    }
 }
 
 impl Store {
@@ -60,7 +68,7 @@ impl Store {
     }
 }
 
-fn release(sql: &dyn Sql, latest: FileRecord) -> Result<Release, DbError> {
+pub(super) fn release(sql: &dyn Sql, latest: FileRecord) -> Result<Release, DbError> {
     let rollout = rollouts::load(sql, &latest.id)?;
     let rollout = rollout.filter(|rollout| rollout.candidate.base == latest.version && rollout.keeps_candidate());
     let note = match &rollout {

@@ -47,6 +47,7 @@ impl<H: Host> Sequence<H> {
             return Ok(());
         }
         self.health_due_ms = 0;
+        self.publish();
         for runner in self.runners(Step::Drain, id) {
             let member = &self[runner];
             match member.host.run(Step::Drain, member.linked().unwrap_or(next), pending()).await {

@@ -222,6 +222,7 @@ pub struct Report {
     pub has_started: bool,
     /// Whether the symlink has moved, and the reload has yet to finish.
     pub is_reloading: bool,
+    pub is_drained: bool,
     /// Whether the peer exits once it is up to date, and so takes no part in rollouts.
     pub is_one_run: bool,
     pub fit: Fit,

@@ -61,6 +61,12 @@ impl StoreInner {
         hash: Option<ContentHash>,
         upload: Option<&NewContent>,
     ) -> Result<Plan, CommitError> {
+        if let Some(expected) = &request.if_changed_at {
+            let release = latest.clone().map(|latest| crate::store::releases::release(sql, latest)).transpose()?;
+            if *expected != release.map(|release| release.changed_at()).unwrap_or_default() {
+                return Err(CommitError::Changed);
+            }
+        }
         let name = match &request.target {
             Target::NewFile => upload.and_then(|new| new.name.parse().ok()),
             Target::File(_) => None,

@@ -97,8 +97,16 @@ impl Views {
         assert_eq!(roster.hub().is_active(Condition::RolloutFailed), failed > 0, "{deliveries:#?}");
         assert_eq!(roster.complete_positions().len(), count(&|it| it.complete), "{deliveries:#?}");
         for (position, machine) in roster.list().into_iter().enumerate() {
-            let behind =
-                count(&|it| !matches!(it.machines[position].state, RolloutState::Done | RolloutState::Skipped));
+            // A machine that runs a healthy candidate is not done with the latest version, but is not behind it either.
+            let is_canary = |delivery: &DeliveryOut| {
+                let healthy = roster.machines[&machine.id].records.values().filter(|it| it.health == Health::Passed);
+                let mut candidates = healthy.filter_map(|it| it.candidate());
+                machine.state == MachineState::Online
+                    && candidates.any(|it| it.file.as_str() == delivery.id && it.version.0 > delivery.version)
+            };
+            let is_finished =
+                |it: &DeliveryOut| matches!(it.machines[position].state, RolloutState::Done | RolloutState::Skipped);
+            let behind = count(&|it| !is_finished(it) && !is_canary(it));
             assert_eq!(machine.files_behind.map(u64::from), Some(behind), "{machine:#?}");
             if machine.state == MachineState::Online {
                 assert_eq!(
