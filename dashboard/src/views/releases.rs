@@ -88,7 +88,7 @@ pub fn status(release: &ReleaseOut, shows_errors: bool) -> AnyView {
         None => tone == Tone::Bad,
     };
     let detail =
-        if shows_errors && is_explained { Vec::from_iter(releases::remarks(release)).join(" · ") } else { detail };
+        if shows_errors && is_explained { releases::remarks(release).collect::<Vec<_>>().join(" · ") } else { detail };
     let (lead, state) = match releases::verdict(release) {
         Some(verdict) => (verdict, Some(headline)),
         None => (headline, None),

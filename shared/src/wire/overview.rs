@@ -160,10 +160,7 @@ impl Overview {
             Event::LinkDown { peer, neighbour, reason: _ } => self.unlinked(*peer, *neighbour),
             Event::MachineChanged { peer, machine, state_changed: _ } => self.machine_changed(*peer, machine),
             Event::MachineForgotten { peer, name: _ } => self.machine_forgotten(*peer),
-            Event::RolloutChanged { file, version, counts } => {
-                self.rollout_changed(file, *version, *counts);
-                self.record_delivered(file, at_ms);
-            }
+            Event::RolloutChanged { file, version, counts } => self.record_counts(file, *version, *counts, at_ms),
             Event::MachineFinished { peer, file, version, error } => {
                 self.record_outcome(*peer, file, *version, error.as_ref());
             }

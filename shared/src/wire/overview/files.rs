@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use crate::ids::{FileId, PeerId, Version};
 use crate::wire::file_view::{FileView, Reach, Reached};
+use crate::wire::fleet::RolloutCounts;
 use crate::wire::overview::Overview;
 use crate::wire::queue::ChangeKind;
 use crate::wire::replica_view::{CopyState, CopyView};
@@ -113,8 +114,9 @@ impl Overview {
         }
     }
 
-    /// Records when the roster first counts every machine as done with the latest version.
-    pub(super) fn record_delivered(&mut self, file: &FileId, at_ms: u64) {
+    /// Records the roster's counts, and when they first have every machine as done with the latest version.
+    pub(super) fn record_counts(&mut self, file: &FileId, version: Version, counts: Option<RolloutCounts>, at_ms: u64) {
+        self.rollout_changed(file, version, counts);
         if let Some(view) = self.files.get_mut(file)
             && let Some(counts) = view.rollout.filter(|counts| counts.is_complete() && view.stored_ms.is_some())
         {
