@@ -100,9 +100,6 @@ pub fn load(
 }
 
 /// Like [`load`], for the start of this process. A peer's deployments may wait for users and programs that are late.
-///
-/// # Errors
-/// Fails like [`load`].
 #[doc(hidden)] // internal
 pub fn load_at_start() -> Result<Invocation, ConfigError> {
     parse(&std::env::args_os().collect::<Vec<_>>(), &|name| std::env::var_os(name), true)?.map_err(Review::into_error)

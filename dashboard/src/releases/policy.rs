@@ -35,8 +35,6 @@ impl PolicyText {
         }
     }
 
-    /// # Errors
-    /// Fails if a field or the policy is invalid.
     pub fn parse(&self) -> Result<Policy, FormError> {
         let text = self.soak.trim().to_lowercase();
         let soak = match text.trim_end_matches('s').trim_end().parse() {

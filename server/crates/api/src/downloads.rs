@@ -49,9 +49,6 @@ pub enum OfferError {
 
 impl Offer {
     /// Records the offer of a server that has started, or that it has none.
-    ///
-    /// # Errors
-    /// Fails if the data directory is not writable.
     pub fn save(config: &HttpConfig, bound: SocketAddr, data_dir: &Path) -> io::Result<()> {
         let file = data_dir.join(OFFER_FILE);
         let Some(directory) = &config.downloads else {

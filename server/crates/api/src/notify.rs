@@ -66,9 +66,6 @@ pub struct Announcer {
 
 impl Notifier {
     /// Links lead to `public_host`, or else to the listener.
-    ///
-    /// # Errors
-    /// Fails if an HTTP client cannot be created.
     pub fn new(urls: &[ReceiverUrl], trust: Option<&Trust>, public_host: Option<AllowedHost>) -> reqwest::Result<Self> {
         let receivers = (1..).zip(urls).map(|(number, url)| Receiver::new(number, url.clone(), trust));
         Ok(Self { receivers: receivers.collect::<Result<_, _>>()?, public_host })

@@ -26,9 +26,6 @@ const MAX_CONDITIONS: usize = 20;
 const MAX_NAMED: usize = 8;
 
 /// Prints the roster: a JSON array in the given order, or a table with problems first. Internal.
-///
-/// # Errors
-/// Fails if `out` cannot be written.
 #[doc(hidden)]
 pub fn print_roster(mut machines: Vec<MachineOut>, json: bool, out: &mut impl Write) -> io::Result<()> {
     if json {
@@ -111,9 +108,6 @@ pub async fn forget_named(client: &Client, name: &str) -> Result<MachineOut, Cli
 }
 
 /// Prints the result of [`forget_named`].
-///
-/// # Errors
-/// Fails if `out` cannot be written.
 #[doc(hidden)] // internal
 pub fn print_removal(machine: &MachineOut, json: bool, out: &mut impl Write) -> io::Result<()> {
     if json {
@@ -133,9 +127,6 @@ pub async fn set_hold(client: &Client, name: &str, hold: Option<HoldIn>) -> Resu
 }
 
 /// Prints the result of [`set_hold`].
-///
-/// # Errors
-/// Fails if `out` cannot be written.
 #[doc(hidden)] // internal
 pub fn print_hold(machine: &MachineOut, json: bool, out: &mut impl Write) -> io::Result<()> {
     if json {

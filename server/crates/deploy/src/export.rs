@@ -128,9 +128,6 @@ pub fn check(path: &Path) -> Result<(), DbError> {
 
 /// Returns a future that exports the files queued in `exporter` until `token` is cancelled. Running exports then get a
 /// short grace period.
-///
-/// # Errors
-/// Fails if the export directory or state database cannot be opened.
 pub async fn start(
     config: ExportConfig,
     exporter: Arc<Exporter>,

@@ -31,9 +31,6 @@ pub(crate) struct Recorder {
 
 impl Fleet {
     /// Loads the live versions from `store`, and records changes there until the fleet stops.
-    ///
-    /// # Errors
-    /// Fails if they cannot be read.
     #[doc(hidden)]
     pub async fn record_deployments_in(&self, store: Store) -> Result<(), StoreError> {
         let stored = store.live_releases().await?;

@@ -496,9 +496,6 @@ pub fn requires_signatures(dir: &Path) -> Result<bool, ClusterError> {
 }
 
 /// Returns the labels of the certificate in the data directory `dir`. Blocking. Internal.
-///
-/// # Errors
-/// Fails if the membership files are unreadable.
 #[doc(hidden)]
 pub fn labels(dir: &Path) -> Result<Labels, ClusterError> {
     let Some((_key, admission, _authority)) = load_membership(dir)? else { return Ok(Labels::default()) };

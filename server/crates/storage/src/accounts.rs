@@ -75,9 +75,6 @@ impl From<DbError> for AccountsError {
 /// Where accounts are stored: the path of a data directory, or an [`AccountRegistry`].
 pub trait Location {
     /// Reads, modifies and writes the accounts, excluding other writers. Performs blocking I/O.
-    ///
-    /// # Errors
-    /// Fails if the accounts cannot be updated, or with the error of `change`.
     fn change<T: Send + 'static>(
         &self,
         change: impl FnOnce(&mut Accounts) -> Result<T, AccountsError> + Send + 'static,
@@ -142,9 +139,6 @@ impl AccountRegistry {
     }
 
     /// Uses the accounts in a shared database. If it has none, it takes over those in the data directory `dir`.
-    ///
-    /// # Errors
-    /// Fails if the database or the accounts file is unreadable.
     pub async fn shared(dir: &Path, db: SharedDb) -> Result<Self, AccountsError> {
         let shared = Some(SharedAccounts::open(dir, db).await?);
         Ok(Self(Arc::new(Inner { dir: Some(dir.to_owned()), shared, cache: Mutex::default() })))
@@ -191,9 +185,6 @@ impl AccountRegistry {
     }
 
     /// Authenticates `token`. Returns `None` if it is unknown, revoked or expired.
-    ///
-    /// # Errors
-    /// Fails if the accounts file is unreadable.
     pub fn signed_in(&self, token: &str) -> Result<Option<SignedIn>, AccountsError> {
         let Some(accounts) = self.now()? else { return Ok(None) };
         let Some((id, found)) = verify_token(&accounts, token) else { return Ok(None) };

@@ -64,9 +64,6 @@ impl BlobStore {
     }
 
     /// Creates the directories, renaming any file that is in the way. Performs blocking I/O.
-    ///
-    /// # Errors
-    /// Fails if a directory cannot be created.
     pub fn make(&self) -> Result<(), BlobError> {
         fs::create_dir_all(&self.dir).map_err(BlobError::dir(&self.dir))?;
         for dir in [&self.temp_dir, &self.dir.join(LOST_DIR)] {
@@ -95,9 +92,6 @@ impl BlobStore {
     }
 
     /// Starts receiving a blob of at most `bytes_max` bytes. Writes are checked against `space`.
-    ///
-    /// # Errors
-    /// Fails if the temporary file cannot be created.
     pub async fn receive(&self, bytes_max: u64, space: Arc<DiskSpace>) -> Result<BlobWriter, BlobError> {
         BlobWriter::begin(self.temp_dir.clone(), bytes_max, space).await
     }
@@ -136,9 +130,6 @@ impl BlobStore {
     }
 
     /// Deletes a blob if it exists. Anything other than a regular file moves to `lost` instead. Performs blocking I/O.
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
     pub fn forget(&self, hash: ContentHash) -> Result<(), BlobError> {
         let path = self.path(hash);
         manifests::remove(&self.dir, hash);
@@ -151,9 +142,6 @@ impl BlobStore {
     }
 
     /// Returns whether any blob exists, including in `lost`. Performs blocking I/O.
-    ///
-    /// # Errors
-    /// Fails if a directory cannot be read.
     pub fn has_any(&self) -> Result<bool, BlobError> {
         Ok(hashes_in(&self.dir)?.next().is_some() || entries(&self.dir.join(LOST_DIR))?.next().is_some())
     }
@@ -187,9 +175,6 @@ impl BlobStore {
 
     /// Deletes temporary files, moves unreferenced blobs to `lost`, and restores referenced ones from it. Entries that
     /// cannot be moved or deleted are skipped. Performs blocking I/O.
-    ///
-    /// # Errors
-    /// Fails if a directory cannot be read or `is_used` fails.
     pub fn tidy<E: From<BlobError>>(&self, is_used: impl Fn(ContentHash) -> Result<bool, E>) -> Result<(), E> {
         for entry in entries(&self.temp_dir)? {
             let path = entry?.path();
@@ -252,9 +237,6 @@ impl BlobStore {
     }
 
     /// Counts the entries and bytes in `lost`. Performs blocking I/O.
-    ///
-    /// # Errors
-    /// Fails if the directory cannot be read.
     pub fn lost(&self) -> Result<LostBlobs, BlobError> {
         let mut lost = LostBlobs::default();
         for entry in entries(&self.dir.join(LOST_DIR))? {
@@ -315,9 +297,6 @@ pub fn size_at(path: &Path) -> u64 {
 }
 
 /// Renames the entry at `dir` if it is not a directory, so that one can be created there. Performs blocking I/O.
-///
-/// # Errors
-/// Fails if the rename fails.
 pub fn move_non_directory(dir: &Path) -> io::Result<()> {
     if fs::metadata(dir).is_ok_and(|found| !found.is_dir()) {
         let renamed = free_name(dir);
@@ -338,9 +317,6 @@ pub(crate) fn entries(dir: &Path) -> Result<impl Iterator<Item = Result<fs::DirE
 }
 
 /// Lists the blobs in a directory, skipping names that are not hashes.
-///
-/// # Errors
-/// Fails if the directory cannot be read.
 pub fn hashes_in(dir: &Path) -> Result<impl Iterator<Item = Result<ContentHash, BlobError>>, BlobError> {
     let hash = |entry: Result<fs::DirEntry, BlobError>| match entry {
         Ok(entry) => entry.file_name().to_str().and_then(directory::hash_in).map(Ok),

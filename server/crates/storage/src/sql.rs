@@ -19,9 +19,6 @@ pub trait Sql {
     fn sqlite(&self) -> Option<&Connection>;
 
     /// Passes each row of a query to `visit`, which must not use this connection.
-    ///
-    /// # Errors
-    /// Fails on a database error, or with the visitor's error.
     fn for_each(&self, query: &str, params: Params<'_>, visit: Visitor<'_>) -> Result<(), DbError>;
 
     /// Runs a statement and returns the number of rows that it changed.

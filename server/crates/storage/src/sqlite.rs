@@ -216,9 +216,6 @@ impl Db {
 
     /// Like [`Db::write`], but in a transaction of its own. `work` sees only committed data, so it may safely have
     /// irreversible side effects.
-    ///
-    /// # Errors
-    /// See [`Db::write`].
     pub async fn write_alone<T, E>(
         &self,
         work: impl FnOnce(&Connection) -> Result<T, E> + Send + 'static,
@@ -253,9 +250,6 @@ impl Db {
     }
 
     /// Runs `work` on a snapshot of the last commit.
-    ///
-    /// # Errors
-    /// Returns the error from `work` or the database.
     pub async fn read<T, E>(&self, work: impl FnOnce(&Connection) -> Result<T, E> + Send + 'static) -> Result<T, E>
     where
         T: Send + 'static,

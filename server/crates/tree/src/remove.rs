@@ -23,9 +23,6 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
 }
 
 /// Like [`remove_tree`], and passes each deleted regular file to `removed`, with its relative path. Internal.
-///
-/// # Errors
-/// Fails like [`remove_tree`].
 #[doc(hidden)]
 pub fn remove_tree_with(path: &Path, removed: impl FnMut(&Path, &Stat)) -> io::Result<()> {
     let mut removal = Removal { root: path, relative: PathBuf::new(), removed, first_error: None };

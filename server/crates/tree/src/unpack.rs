@@ -160,9 +160,6 @@ impl<'a> Plan<'a> {
 
     /// Like [`Self::unpack`], for a tree that other programs may write to. `destination` may be a [`skeleton`] or a
     /// [`spare`] of the earlier tree, whose other entries are deleted. Returns the new tree's listing. Internal.
-    ///
-    /// # Errors
-    /// Fails like [`Self::unpack`].
     #[doc(hidden)]
     pub fn unpack_release(self, destination: &Path, reuse: Reuse) -> Result<Listing, TreeError> {
         self.write(destination, reuse, true)

@@ -7,9 +7,6 @@ use std::os::unix::fs::PermissionsExt as _;
 const OWNER_MAY_WRITE: u32 = 0o200;
 
 /// Runs `change` while the owner of `dir` may write to it, and then syncs the directory.
-///
-/// # Errors
-/// Fails on an I/O error, or with the error of `change`.
 pub fn with_writable<T>(dir: &File, change: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     let permissions = dir.metadata()?.permissions();
     let is_read_only = permissions.mode() & OWNER_MAY_WRITE == 0;

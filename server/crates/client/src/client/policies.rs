@@ -40,8 +40,6 @@ impl Holder<'_> {
 }
 
 impl Client {
-    /// # Errors
-    /// Fails if the request fails.
     #[doc(hidden)]
     pub async fn policy(&self, id: &str) -> Result<Option<Policy>, ClientError> {
         self.optional(&path(id, "policy")).await

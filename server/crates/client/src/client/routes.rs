@@ -58,9 +58,6 @@ impl Client {
     }
 
     /// Returns the whole roster, sorted by name.
-    ///
-    /// # Errors
-    /// Fails if a request fails.
     #[doc(hidden)] // internal
     pub async fn roster(&self) -> Result<Vec<MachineOut>, ClientError> {
         self.list("/machines", "").try_collect().await
@@ -97,9 +94,6 @@ impl Client {
     }
 
     /// Returns the delivery counts of all visible files, newest first, optionally only those called exactly `name`.
-    ///
-    /// # Errors
-    /// Fails if a request fails.
     #[doc(hidden)] // internal
     pub async fn deliveries(&self, name: Option<&str>) -> Result<Vec<DeliveryOut>, ClientError> {
         self.list("/rollouts", &parameter("name", name)).try_collect().await

@@ -14,9 +14,6 @@ use crate::publish::error::PublishError;
 
 impl Session {
     /// Returns `None` if the name has no policy.
-    ///
-    /// # Errors
-    /// Fails if a request fails.
     #[doc(hidden)]
     pub async fn policy(&self, name: &Name) -> Result<Option<Policy>, PublishError> {
         let file = self.file(name).await?;
@@ -24,9 +21,6 @@ impl Session {
     }
 
     /// Returns a name's readers and machines, unless the server is too old.
-    ///
-    /// # Errors
-    /// Fails if a request fails.
     #[doc(hidden)]
     pub async fn release(&self, file: &FileOut) -> Result<Option<ReleaseOut>, PublishError> {
         Ok(self.retry().run(async || self.client.release(&file.id).await).await?)
@@ -68,9 +62,6 @@ impl Session {
     }
 
     /// Returns the name's latest version, if it has one.
-    ///
-    /// # Errors
-    /// Fails if the request fails.
     #[doc(hidden)] // internal
     pub async fn file(&self, name: &Name) -> Result<Option<FileOut>, PublishError> {
         Ok(self.retry().run(async || self.client.named(name).await).await?)

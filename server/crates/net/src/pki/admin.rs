@@ -50,9 +50,6 @@ pub fn invitations(dir: &Path) -> Result<Vec<InvitationOut>, ClusterError> {
 }
 
 /// Like [`invitations`], with their labels. Internal.
-///
-/// # Errors
-/// Fails like [`invitations`].
 #[doc(hidden)]
 pub fn labelled_invitations(dir: &Path) -> Result<Vec<Labelled<InvitationOut>>, ClusterError> {
     let (authority, cluster_dir, _lock) = lock_current_ca(dir)?;
@@ -88,9 +85,6 @@ pub fn members(dir: &Path) -> Result<Vec<MemberOut>, ClusterError> {
 }
 
 /// Like [`members`], with their labels. Internal.
-///
-/// # Errors
-/// Fails like [`members`].
 #[doc(hidden)]
 pub fn labelled_members(dir: &Path) -> Result<Vec<Labelled<MemberOut>>, ClusterError> {
     let (authority, cluster_dir, _lock) = lock_ca(dir)?;
@@ -204,9 +198,6 @@ pub fn revoke(dir: &Path, id: &str) -> Result<Revoked, ClusterError> {
 }
 
 /// Like [`revoke`], for a machine that is not suspect: its invitation stays valid. Blocking.
-///
-/// # Errors
-/// Fails like [`revoke`].
 #[doc(hidden)] // internal
 pub fn retire(dir: &Path, machine: PeerId) -> Result<Revoked, ClusterError> {
     let (authority, cluster_dir, lock) = lock_current_ca(dir)?;

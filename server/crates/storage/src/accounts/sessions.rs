@@ -110,9 +110,6 @@ impl Session {
     }
 
     /// Returns the current identity of the session's token, or `None` if the session or token is no longer valid.
-    ///
-    /// # Errors
-    /// Fails if the accounts file is unreadable.
     pub fn identity(&self) -> Result<Option<SignedIn>, AccountsError> {
         let registry = &self.sessions.accounts;
         Ok(registry.now()?.zip(self.token_id()).and_then(|(accounts, id)| {
@@ -122,9 +119,6 @@ impl Session {
     }
 
     /// Ends the session. Performs blocking I/O.
-    ///
-    /// # Errors
-    /// Fails if the shared database is unavailable.
     pub fn end(self) -> Result<(), AccountsError> {
         let Self { sessions, key } = self;
         sessions.change(move |records| drop(records.remove(&key)))

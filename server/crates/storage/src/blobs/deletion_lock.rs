@@ -14,9 +14,6 @@ pub struct DeletionLock {
 
 impl BlobStore {
     /// Stops the server from deleting blobs until the lock is dropped. Performs blocking I/O.
-    ///
-    /// # Errors
-    /// Fails if the directory cannot be opened or locked.
     pub fn postpone_deletions(&self) -> io::Result<DeletionLock> {
         let dir = File::open(self.dir())?;
         dir.lock_shared()?;

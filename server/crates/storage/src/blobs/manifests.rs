@@ -20,9 +20,6 @@ pub const MANIFESTS_DIR: &str = "manifests";
 const READ_BYTES: usize = 256 * 1024;
 
 /// Saves a blob's manifest, unless the blob is a single chunk. Performs blocking I/O.
-///
-/// # Errors
-/// Fails if the file cannot be written.
 pub fn save(blob_dir: &Path, content: ContentHash, size_bytes: u64, manifest: &Scanned) -> io::Result<()> {
     if Manifest::of_one_chunk(manifest.name, content, size_bytes).is_some() {
         return Ok(());
@@ -98,9 +95,6 @@ pub fn remove(blob_dir: &Path, content: ContentHash) {
 }
 
 /// Chunks a stored blob and saves its manifest. Performs blocking I/O.
-///
-/// # Errors
-/// Fails if the blob cannot be read or chunked, or the manifest cannot be saved.
 pub fn create(blob_dir: &Path, content: ContentHash) -> Result<Manifest, BlobError> {
     let (manifest, scanned) = chunk_blob(blob_dir, content)?;
     save(blob_dir, content, manifest.size_bytes(), &scanned).map_err(BlobError::io("save a manifest"))?;

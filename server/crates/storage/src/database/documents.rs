@@ -75,9 +75,6 @@ impl SharedDb {
     }
 
     /// Replaces a document with the text that `edit` returns, excluding other writers meanwhile.
-    ///
-    /// # Errors
-    /// Fails on a database error, or with the error of `edit`.
     #[doc(hidden)]
     pub async fn edit_named_document<T, E>(
         &self,

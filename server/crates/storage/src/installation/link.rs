@@ -12,9 +12,6 @@ use crate::installation::SetupError;
 pub const FILE: &str = "database.json";
 
 /// Reads the link in the data directory `dir`, if there is one. Performs blocking I/O.
-///
-/// # Errors
-/// Fails if the file is unreadable or malformed.
 pub fn read(dir: &Path) -> Result<Option<Link>, SetupError> {
     let path = dir.join(FILE);
     match fs::read(&path) {
@@ -28,9 +25,6 @@ pub fn read(dir: &Path) -> Result<Option<Link>, SetupError> {
 }
 
 /// Writes the link unless it is unchanged. Performs blocking I/O.
-///
-/// # Errors
-/// Fails if the file cannot be written.
 pub fn write(dir: &Path, link: &Link) -> Result<(), SetupError> {
     if read(dir)?.as_ref() == Some(link) {
         return Ok(());

@@ -84,9 +84,6 @@ fn reject_mismatched_wal(path: &Path) -> Result<(), DbError> {
 }
 
 /// Opens an idle database read-only. A cleanly closed database is left untouched. Performs blocking I/O.
-///
-/// # Errors
-/// Fails if the database cannot be opened.
 pub fn open_read_only(path: &Path) -> Result<Connection, DbError> {
     reject_mismatched_wal(path)?;
     if has_wal(path) {

@@ -12,9 +12,6 @@ pub fn is_usable(path: &Path) -> bool {
 }
 
 /// Renames a database and its WAL to an unused name, and returns the new path. Performs blocking I/O.
-///
-/// # Errors
-/// Fails if a file cannot be renamed.
 pub fn quarantine(path: &Path) -> std::io::Result<PathBuf> {
     let quarantined = quarantine_path(path);
     for (from, to) in parts(path).iter().zip(parts(&quarantined)) {

@@ -14,9 +14,6 @@ pub struct Source(Connection);
 
 impl Source {
     /// Opens the database and its WAL. Performs blocking I/O.
-    ///
-    /// # Errors
-    /// Fails if the database is unreadable.
     pub fn open(path: &Path) -> Result<Self, DbError> {
         let connection = connect_reader(path, Access::Shared)?;
         // SQLite opens the WAL at the first read.

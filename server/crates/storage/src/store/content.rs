@@ -40,9 +40,6 @@ impl Store {
     }
 
     /// Starts receiving a blob of at most `bytes_max` bytes.
-    ///
-    /// # Errors
-    /// Fails if the temporary file cannot be created.
     pub async fn receive(&self, bytes_max: u64) -> Result<BlobWriter, StoreError> {
         let writer = self.inner.blobs.receive(bytes_max, Arc::clone(&self.inner.space)).await?;
         Ok(match &self.inner.host {
@@ -146,9 +143,6 @@ impl Store {
     }
 
     /// Replaces a missing or damaged blob with a fresh copy, if a version still references it.
-    ///
-    /// # Errors
-    /// Fails on a database or I/O error.
     pub async fn bring_back(&self, mut received: StagedBlob) -> Result<(), StoreError> {
         let object = self.store_object(&mut received).await?;
         self.change(object, move |inner, connection| {

@@ -54,9 +54,6 @@ pub struct DeltaWriter {
 #[doc(hidden)] // internal
 impl Store {
     /// Starts receiving a delta upload to `name` of at most `bytes_max` bytes.
-    ///
-    /// # Errors
-    /// Fails on a database or I/O error.
     pub async fn receive_delta(&self, name: &QualifiedName, bytes_max: u64) -> Result<DeltaWriter, StoreError> {
         let known = self.known_chunks(name).await?;
         let blob = self.receive(bytes_max).await?;

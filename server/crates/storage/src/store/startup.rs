@@ -129,9 +129,6 @@ fn ensure_may_create(options: OpenParams<'_>, path: &Path) -> Result<(), StoreEr
 }
 
 /// Describes the data, if any, that shows that `dir` once had a catalogue. Performs blocking I/O.
-///
-/// # Errors
-/// Fails if the blob directory cannot be read.
 pub fn evidence_of_catalogue(dir: &Path, blobs: &BlobStore) -> Result<Option<&'static str>, BlobError> {
     let path = dir.join(CATALOGUE_FILE);
     Ok(if blobs.has_any()? {

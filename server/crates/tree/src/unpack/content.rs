@@ -54,9 +54,6 @@ pub struct Content {
 
 impl Content {
     /// A blob that is not a directory archive becomes the file `file_name`.
-    ///
-    /// # Errors
-    /// Fails if the blob cannot be read.
     pub fn new(blob: Blob, file_name: &OsStr, attributes: Attributes) -> Result<Self, TreeError> {
         // An edit may have changed the start of a placed file.
         let is_placed = blob.placed_file(0..blob.size_bytes()).is_some();

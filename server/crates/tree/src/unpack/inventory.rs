@@ -61,9 +61,6 @@ impl Inventory {
 
     /// Compares `tree` with its content, apart from the paths under `ignored`. An entry whose metadata has changed is
     /// read, and recorded again if it is still correct.
-    ///
-    /// # Errors
-    /// Fails if the archive is unreadable.
     pub fn compare(
         &mut self,
         content: &Content,

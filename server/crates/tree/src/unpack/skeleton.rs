@@ -14,9 +14,6 @@ use crate::unpack::writer::Writer;
 
 /// Fills the empty directory `skeleton` from the tree `base`, which has the entries of `listing`. Syncs nothing, because
 /// an incomplete skeleton is valid too.
-///
-/// # Errors
-/// Fails on an I/O error.
 pub fn fill(skeleton: &Path, base: &Path, listing: &Listing) -> Result<(), TreeError> {
     let mut writer = Writer::open(skeleton, Attributes::default(), 0)?;
     let mut earlier = Base::open(Some(base));

@@ -34,9 +34,6 @@ impl Plan<'_> {
     /// Fills the empty directory `spare` for the tree `live`, which has this plan's content as `listing`, and syncs the files.
     /// Moves those of the plan's earlier tree that nothing has changed since `unpacked`. Copies the others until
     /// `is_urgent`, because an incomplete spare is valid too. Internal.
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
     #[doc(hidden)]
     pub fn fill_spare(
         &self,
