@@ -122,7 +122,6 @@ impl Slots {
         self.count
     }
 
-    /// Returns the position of `slot`.
     pub fn place(self, slot: u32) -> Polar {
         let slot = f64::from(slot);
         Polar { turn: (slot * GOLDEN_ANGLE).fract(), reach: self.unit * (slot + SKIPPED_SLOTS).sqrt() }

@@ -94,7 +94,6 @@ pub const RELEASES: &str = "#releases";
 #[doc(hidden)] // internal
 pub const PROBLEMS: &str = "#problems";
 
-/// A page of the Releases view.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReleasesRoute {

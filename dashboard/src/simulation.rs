@@ -105,7 +105,6 @@ pub struct Simulation {
     params: SimulationParams,
     /// Maximum number of peers in the scenario.
     hosts: usize,
-    /// Minimum link latency.
     min_latency: Duration,
     world: World,
     now: Duration,
@@ -220,7 +219,6 @@ impl Simulation {
         Ok(())
     }
 
-    /// Replays the manual actions that are due.
     fn replay_due_actions(&mut self) -> Result<(), Violation> {
         while let Some((_, action)) =
             self.manual_actions.get(self.applied_actions).copied().filter(|(at, _)| *at <= self.now)

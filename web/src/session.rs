@@ -239,7 +239,6 @@ impl Session {
         self.user.set(user);
     }
 
-    /// Caches the names of `files`.
     pub fn learn_names(self, files: &[FileOut]) {
         let known =
             self.names.with_untracked(|names| files.iter().all(|file| names.get(&file.id) == Some(&file.filename)));
@@ -398,7 +397,6 @@ impl Listener for Session {
     }
 }
 
-/// Returns the local UTC offset in minutes.
 pub fn utc_offset_min() -> i32 {
     #[expect(clippy::cast_possible_truncation, reason = "whole minutes, less than a day")]
     let behind = js_sys::Date::new_0().get_timezone_offset() as i32;

@@ -311,7 +311,6 @@ impl Scene {
         (0..8).map(position).find(is_clear).unwrap_or(position(0))
     }
 
-    /// Returns the radius of a peer's mark.
     pub fn mark_radius(&self, node: &Node) -> f64 {
         let scale = if self.axis.is_some() { RING_SCALE } else { 1.0 };
         let radius = (self.slots.distance() * 0.3).clamp(2.5, MARK_RADIUS) * scale;

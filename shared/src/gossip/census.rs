@@ -129,7 +129,6 @@ impl Census {
         self.is_prompt = true;
     }
 
-    /// Whether the census is enabled.
     pub fn is_on(&self) -> bool {
         self.config.peers > 0
     }
@@ -160,7 +159,6 @@ impl Census {
         records.filter(|record| !record.left).map(|record| record.addr).collect()
     }
 
-    /// Returns the record of `peer`.
     pub fn of(&self, peer: PeerId) -> Option<&Arc<Record>> {
         self.records.get(key_of(&peer.0)).map(|entry| &entry.record)
     }

@@ -20,7 +20,6 @@ const ENTRIES_PER_RANGE: u64 = 32;
 /// Maximum tree depth. Its 16^5 leaf ranges are enough for 33 million entries.
 const MAX_DEPTH: u32 = 5;
 
-/// An element of a [`FingerprintTree`].
 pub trait Entry: Clone + PartialEq {
     /// Returns a hash of the entry's name. Must be the same on every peer.
     fn key(&self) -> Key;

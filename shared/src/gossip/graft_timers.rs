@@ -76,7 +76,6 @@ pub struct Gap {
     /// Delay added so far for the backlog of missing broadcasts.
     backlog_delay: Duration,
     attempts: u32,
-    /// The link on which the last graft was sent.
     last_grafted: Option<LinkId>,
     /// Neighbours that announced the missing broadcasts, each with its highest announced sequence number. A neighbour
     /// moves to the back when it is sent a `Graft`.

@@ -229,7 +229,6 @@ impl Links {
         Some(link)
     }
 
-    /// Returns the link to `peer`.
     pub fn with(&self, peer: PeerId) -> Option<LinkId> {
         self.peers.get(&peer).copied()
     }
@@ -246,7 +245,6 @@ impl Links {
         self.neighbours().map(|neighbour| neighbour.link).collect()
     }
 
-    /// Returns the links to all neighbours except `link`.
     pub fn neighbours_but(&self, link: LinkId) -> Vec<LinkId> {
         self.neighbours().map(|neighbour| neighbour.link).filter(|id| *id != link).collect()
     }

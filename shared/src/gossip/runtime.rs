@@ -22,7 +22,6 @@ pub struct Runtime {
     /// Time of the input being processed.
     pub now: Instant,
     pub me: Identity,
-    /// This node's current incarnation.
     pub life: Incarnation,
     /// Whether the node is leaving or on standby, and so neither dials nor accepts peers.
     pub leaving: bool,

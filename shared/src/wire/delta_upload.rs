@@ -4,7 +4,6 @@
 
 use crate::ids::{ChunkHash, ContentHash};
 
-/// The media type of a delta upload.
 pub const MEDIA_TYPE: &str = "application/vnd.grapevine.delta";
 
 const END: u8 = 0;
@@ -20,8 +19,7 @@ pub(crate) const MANIFEST: u8 = 6;
 #[doc(hidden)]
 pub const EXTENDED_HEADER: &str = "x-delta-extended";
 /// The header with which that list says that machines would prefetch an upload that has a [`DeltaRecord::Manifest`].
-/// Internal.
-#[doc(hidden)]
+#[doc(hidden)] // internal
 pub const PREFETCH_HEADER: &str = "x-delta-prefetch";
 /// Maximum size of a [`DeltaRecord::Manifest`]: more than 200,000 chunks. Internal.
 #[doc(hidden)]
@@ -83,7 +81,6 @@ pub struct Decoder {
 }
 
 impl DeltaRecord<'_> {
-    /// Appends the encoded record to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Size(bytes) => out.extend([SIZE].into_iter().chain(bytes.to_be_bytes())),

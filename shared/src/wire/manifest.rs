@@ -58,7 +58,6 @@ pub struct Chunk {
     pub len_bytes: u32,
 }
 
-/// An error encoding or verifying a manifest.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestError {
     #[error("{0} does not match the expected hash")]

@@ -177,7 +177,6 @@ fn Buttons(
     }
 }
 
-/// Renders the owner-only actions.
 fn owner_buttons(
     file: Signal<FileOut>,
     panel: RwSignal<Option<Panel>>,

@@ -64,7 +64,6 @@ pub fn PeerGraph(
     ripple: Signal<Option<Ripple>>,
     /// Whether the data may be out of date, in which case the graph is grey.
     stale: Signal<bool>,
-    /// The selected peers.
     chosen: SelectedPeers,
     /// Whether the selection is of peers, a link or a server component.
     pointed: RwSignal<SelectionKind>,

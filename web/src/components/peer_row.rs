@@ -22,7 +22,6 @@ pub struct PeerActions {
     pub off: Signal<bool>,
 }
 
-/// A table row for a peer.
 #[component]
 pub fn PeerTableRow(
     peer: PeerId,
@@ -33,7 +32,6 @@ pub fn PeerTableRow(
     choose_it: Text,
     /// The peer's name, state and neighbours.
     facts: Content,
-    /// The selected peers.
     chosen: SelectedPeers,
     actions: PeerActions,
 ) -> impl IntoView {

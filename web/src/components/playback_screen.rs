@@ -36,7 +36,6 @@ pub fn PlaybackScreen(
     /// Extra controls to show with the playback buttons.
     #[prop(optional)]
     more: Option<AnyView>,
-    /// The selected peers.
     chosen: SelectedPeers,
 ) -> impl IntoView {
     // `None` shows the map, `Some(true)` a trace by hops and `Some(false)` a trace by time.

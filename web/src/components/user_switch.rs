@@ -8,7 +8,6 @@ use web_sys::HtmlInputElement;
 use crate::session::Session;
 use crate::user::parse_user;
 
-/// Renders the field for the session's user.
 pub(crate) fn user_field(session: Session) -> AnyView {
     let switch = Callback::new(move |text: String| match parse_user(&text) {
         Some(user) => session.switch_user(user),

@@ -24,7 +24,6 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Endpoint {
     /// Value of the HTTP `Host` header.
     pub authority: String,
-    /// Host and port to connect to.
     pub place: HostPort,
     /// Whether the URL scheme requires TLS.
     pub encrypted: bool,

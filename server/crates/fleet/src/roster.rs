@@ -50,7 +50,6 @@ use crate::roster::publishing::Followed;
 use crate::store::{Changes, Loaded};
 use crate::versions::{VersionIndex, key_of};
 
-/// Maximum number of machines in the roster.
 pub(crate) const MAX_MACHINES: usize = 16_384;
 /// Maximum number of forgotten machines that are remembered. The oldest are dropped.
 pub(crate) const MAX_FORGOTTEN: usize = 100_000;

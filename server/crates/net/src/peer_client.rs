@@ -203,7 +203,6 @@ impl Link {
     }
 }
 
-/// Validates and returns the peer's hello.
 fn check_hello(first: PeerMessage, cluster: &str, member: Option<Member>) -> Result<Hello, LinkError> {
     match first {
         PeerMessage::Hello(hello) if member.is_some_and(|member| member.disagrees_with(&hello).is_some()) => {

@@ -104,7 +104,6 @@ pub struct SupervisorConfig {
 
 #[derive(Debug, Clone)]
 pub struct LocalBlobConfig {
-    /// The server's store of uploaded files.
     pub store: Store,
     /// Stores a separate copy of each blob per peer instead of hard-linking.
     pub own_copies: bool,

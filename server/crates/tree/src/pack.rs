@@ -33,7 +33,6 @@ pub struct Source {
     warnings: Warnings,
 }
 
-/// The options of [`Source::open`].
 #[doc(hidden)] // internal
 #[derive(Debug, Clone, Default)]
 pub struct ScanOptions {

@@ -143,8 +143,7 @@ impl<'a> Plan<'a> {
         self.cost.written_bytes
     }
 
-    /// Internal.
-    #[doc(hidden)]
+    #[doc(hidden)] // internal
     pub fn cost(&self) -> DiskCost {
         self.cost
     }

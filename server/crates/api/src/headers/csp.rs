@@ -24,7 +24,6 @@ pub(crate) fn apply<S: Clone + Send + Sync + 'static>(policy: String, routes: Ro
     }))
 }
 
-/// Returns the policy for the dashboard.
 pub(crate) fn dashboard() -> String {
     format!(
         "{BASE}; script-src 'self' 'wasm-unsafe-eval'; style-src 'self'; style-src-attr 'unsafe-inline'; \

@@ -28,7 +28,6 @@ impl Axis {
         }
     }
 
-    /// Returns an axis from 0 to `max_hops`.
     pub fn of_hops(max_hops: u64) -> Self {
         Self { end: u32::try_from(max_hops).unwrap_or(u32::MAX).max(1), is_by_hops: true }
     }

@@ -97,7 +97,6 @@ impl Roster {
         Declared { names: names.into_iter().cloned().collect(), policy: declared_policy(&records), is_configuration }
     }
 
-    /// Returns the file that a name refers to.
     pub(crate) fn file_of(&self, name: NameKey) -> Option<&FileId> {
         let named = self.index.named(name).filter_map(|position| self.index.latest_at(position));
         named.filter(|update| !update.deleted).map(|update| &update.file).min()

@@ -61,7 +61,6 @@ pub enum CredentialsError {
     Authority(#[from] VerifierBuilderError),
 }
 
-/// Returns the public key of the CA that issued `admission`.
 pub(super) fn ca_public_key(admission: &Admission) -> Result<[u8; 32], CredentialsError> {
     Ok(certificates::public_key(&pem::certificate(admission.authority.as_bytes())?)?)
 }

@@ -253,7 +253,6 @@ impl Actor {
         self.context.me.clone()
     }
 
-    /// Returns the peer's ID and addresses.
     pub fn place(&self) -> PeerEndpoint {
         self.endpoint
     }

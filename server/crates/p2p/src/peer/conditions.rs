@@ -67,7 +67,6 @@ pub(super) fn unreachable(detail: Option<String>) -> ConditionChange {
     }
 }
 
-/// Conditions that are cleared when a peer stops.
 pub(super) const CLEAR_ON_STOP: ConditionChange =
     ConditionChange::Clear(&[Condition::PeerAlone, Condition::SameIdentity, Condition::ClockWrong]);
 

@@ -113,7 +113,6 @@ pub enum ConnEvent {
 
 #[derive(Debug, Clone)]
 pub struct ConnContext {
-    /// The local peer's credentials.
     pub me: Credentials,
     pub faults: InjectedFaults,
     pub events: mpsc::Sender<ConnEvent>,

@@ -43,7 +43,6 @@ struct Process {
 }
 
 impl PeerLoggers {
-    /// Creates a logger for one peer.
     pub fn of_a_peer(&self) -> Arc<PeerLogger> {
         Arc::new(PeerLogger { logs: self.clone(), state: Mutex::default(), addr_text: OnceLock::new() })
     }

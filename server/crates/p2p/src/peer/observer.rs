@@ -26,7 +26,6 @@ pub struct PeerEndpoint {
     pub peer: PeerId,
     /// Address at which to dial the peer. Loopback if it listens on all interfaces.
     pub addr: SocketAddr,
-    /// Address that the listener is bound to.
     pub bound: SocketAddr,
 }
 

@@ -70,7 +70,6 @@ impl Store {
         Ok(self.db.write(move |sql| changes.commit(sql)).await?)
     }
 
-    /// Returns every machine's live releases.
     #[doc(hidden)]
     pub async fn live_releases(&self) -> Result<Vec<(PeerId, LiveRelease)>, StoreError> {
         let read =

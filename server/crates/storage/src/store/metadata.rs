@@ -69,7 +69,6 @@ pub(super) fn count(sql: &dyn Sql, query: &str) -> Result<u64, DbError> {
     Ok(sql.scalar::<i64>(query, &[])?.cast_unsigned())
 }
 
-/// Lists the database's tables.
 pub fn tables(connection: &Connection) -> Result<Vec<String>, DbError> {
     let mut select = connection.prepare("SELECT name FROM sqlite_schema WHERE type = 'table'")?;
     Ok(select.query_map([], |row| row.get(0))?.collect::<Result<_, _>>()?)

@@ -146,7 +146,6 @@ impl Store {
         Ok(changes.into_iter().map(|newest| (newest.file.id, newest.file.version, newest.stamp)).collect())
     }
 
-    /// Returns the files that have an event in the outbox.
     pub async fn outbox_files(&self) -> Result<BTreeSet<FileId>, StoreError> {
         Ok(self.db.read(files).await?)
     }

@@ -47,7 +47,6 @@ pub(super) struct Opened {
     pub(super) last_stamp: Stamp,
     /// Leftover blobs, to be deleted after the first transaction.
     pub(super) in_flight: InFlight,
-    /// Blobs that have pending-deletion rows.
     pub(super) pending_deletions: Vec<ContentHash>,
 }
 

@@ -13,7 +13,6 @@ use crate::store::host::deliveries::MAX_AWAITED;
 /// A snapshot in PostgreSQL's text form, and changes in commit order per file.
 pub(super) type Batch = (String, Vec<LoggedChange>);
 
-/// Returns all retained changes.
 pub(super) fn retained(sql: &dyn Sql) -> Result<Batch, DbError> {
     let select = "SELECT s.now::text, c.event FROM pg_current_snapshot() AS s (now)
                   LEFT JOIN (SELECT seq, event FROM changes ORDER BY seq DESC LIMIT ?1) c ON true ORDER BY c.seq";
