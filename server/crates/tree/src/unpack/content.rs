@@ -103,10 +103,6 @@ impl Content {
         }
     }
 
-    pub fn blob(&self) -> &Blob {
-        &self.blob
-    }
-
     /// Returns the placed file that can become `listed`. Its modification time is fixed, and must be later than the
     /// predecessor's, which `replaced` returns in Unix seconds.
     pub(super) fn available_file(&self, listed: &Listed, replaced: impl FnOnce() -> Option<u64>) -> Option<&Placed> {
