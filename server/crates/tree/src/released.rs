@@ -20,4 +20,9 @@ impl Plan<'_> {
     pub fn is_in_base(&self) -> bool {
         self.is_in_base
     }
+
+    /// Estimates the disk space that [`Self::unpack`] uses.
+    pub fn needed_bytes(&self) -> u64 {
+        self.cost().written_bytes
+    }
 }

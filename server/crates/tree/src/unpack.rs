@@ -138,11 +138,6 @@ impl<'a> Plan<'a> {
         self.content.single.is_none()
     }
 
-    /// Estimates the disk space that [`Self::unpack`] uses.
-    pub fn needed_bytes(&self) -> u64 {
-        self.cost.written_bytes
-    }
-
     #[doc(hidden)] // internal
     pub fn cost(&self) -> DiskCost {
         self.cost
