@@ -35,6 +35,25 @@ pub(crate) mod admin {
     }
 }
 
+mod enrolment {
+    use std::io;
+
+    use shared::ids::PeerId;
+
+    use crate::pki::authority::AdmissionError;
+    use crate::pki::enrolment::Applicant;
+
+    impl Applicant {
+        /// Serves one request. Returns the machine ID and the outcome: `true` for an enrolment, `false` for a renewal.
+        ///
+        /// # Errors
+        /// Fails if the request is malformed, or the connection breaks or times out.
+        pub async fn admit(self) -> io::Result<(PeerId, Result<bool, AdmissionError>)> {
+            self.receive().await?.answer().await
+        }
+    }
+}
+
 pub(crate) mod pki {
     use std::path::Path;
 

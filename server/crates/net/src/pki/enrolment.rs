@@ -219,15 +219,7 @@ impl Applicant {
         Self { stream: Box::new(stream), authority }
     }
 
-    /// Serves one request. Returns the machine ID and the outcome: `true` for an enrolment, `false` for a renewal.
-    ///
-    /// # Errors
-    /// Fails if the request is malformed, or the connection breaks or times out.
-    pub async fn admit(self) -> io::Result<(PeerId, Result<bool, AdmissionError>)> {
-        self.receive().await?.answer().await
-    }
-
-    /// The first half of [`Self::admit`].
+    /// Reads one request, and fails if it is malformed or the connection breaks or times out.
     #[doc(hidden)] // internal
     pub async fn receive(self) -> io::Result<Application> {
         let Self { stream, authority } = self;
@@ -249,7 +241,8 @@ pub struct Application {
 }
 
 impl Application {
-    /// The second half of [`Applicant::admit`]. Drops a request whose machine gives up while it waits.
+    /// Serves the request, unless its machine gives up while it waits. Returns the machine ID and the outcome: `true` for
+    /// an enrolment, `false` for a renewal.
     ///
     /// # Errors
     /// Fails if the queue is full, the wait times out or the connection ends.
