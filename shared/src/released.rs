@@ -3,6 +3,7 @@
 pub(crate) mod accounts;
 pub(crate) mod aliases;
 pub(crate) mod delta_upload;
+mod event_log;
 pub(crate) mod fleet;
 pub(crate) mod installation;
 pub(crate) mod names;

@@ -9,7 +9,7 @@ use crate::ids::Version;
 use crate::sim::host::{addr, peer_id};
 use crate::wire::event::{Audience, Entry, Event, PeerState};
 use crate::wire::fault::{Fault, FaultKind};
-use crate::wire::overview::{Overview, RestoredFiles};
+use crate::wire::overview::RestoredFiles;
 use crate::wire::queue::ChangeKind;
 use crate::wire::update::FileUpdate;
 
@@ -19,16 +19,6 @@ pub enum SimEvent {
     Kept(RestoredFiles),
     /// An event in the format of the server's event stream.
     Happened(Entry),
-}
-
-impl SimEvent {
-    /// Applies this item to `overview`.
-    pub fn fold_into(self, overview: &mut Overview) {
-        match self {
-            Self::Kept(restored) => overview.load(restored),
-            Self::Happened(entry) => overview.apply(entry),
-        }
-    }
 }
 
 /// Buffers the events of the observed hosts.
