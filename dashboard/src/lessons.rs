@@ -299,7 +299,7 @@ mod tests {
     use shared::wire::stream::StreamFrame;
 
     use super::*;
-    use crate::model::fixture::Fleet;
+    use crate::model::testing::Fleet;
 
     /// Feeds events to a model, with timestamps one second apart.
     struct Fixture(Model, u64);

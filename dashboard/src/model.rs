@@ -1,8 +1,6 @@
 //! Dashboard state: a pure reducer over event stream frames, independent of Leptos and the browser.
 
 pub mod connection;
-#[cfg(test)]
-pub(crate) mod fixture;
 pub mod headline;
 pub mod lab;
 #[doc(hidden)]
@@ -10,6 +8,8 @@ pub mod lag;
 mod presence;
 mod releases;
 pub mod rollout;
+#[cfg(test)]
+pub(crate) mod testing;
 pub mod trace;
 pub mod upload;
 
@@ -570,16 +570,16 @@ mod tests {
 
     #[test]
     fn remote_machines_are_listed_by_name_and_offline_ones_are_preferred() {
-        let mut fleet = fixture::Fleet::of(3);
+        let mut fleet = testing::Fleet::of(3);
         let labels: Vec<_> = fleet.model.peers_by_address().iter().map(|peer| fleet.model.peer_label(peer)).collect();
         assert_eq!(labels, ["server", "web-1", "web-2", "web-3"]);
         fleet.set_state(3, MachineState::Offline);
-        assert_eq!(fleet.model.foremost(1, &BTreeSet::new()), [fixture::peer(3)]);
+        assert_eq!(fleet.model.foremost(1, &BTreeSet::new()), [testing::peer(3)]);
     }
 
     #[test]
     fn fleet_counter_ignores_unrelated_events() {
-        let mut fleet = fixture::Fleet::of(1);
+        let mut fleet = testing::Fleet::of(1);
         let before = fleet.model.fleet_changes();
         fleet.emit(Event::FaultHealed { number: 1 });
         assert_eq!(fleet.model.fleet_changes(), before);

@@ -214,7 +214,7 @@ mod tests {
     use shared::wire::fleet::RolloutState;
 
     use super::*;
-    use crate::model::fixture::{self, Fleet};
+    use crate::model::testing::{self, Fleet};
     use crate::releases::tests::release;
 
     #[test]
@@ -222,7 +222,7 @@ mod tests {
         let delivery = |id: &str| {
             let delivery = json!({
                 "id": id, "filename": id, "owner_id": "ci", "version": 4, "size_bytes": 1, "expected": 1, "done": 0,
-                "complete": false, "superseded": false, "counts": fixture::counts(&[RolloutState::Failed]), "machines": [],
+                "complete": false, "superseded": false, "counts": testing::counts(&[RolloutState::Failed]), "machines": [],
             });
             serde_json::from_str(&delivery.to_string()).unwrap()
         };
@@ -247,7 +247,7 @@ mod tests {
                 "ci/shop | #releases/ci/shop",
                 "ci/site | #releases/ci/site",
                 "ci/hosts | #rollout/hosts",
-                &format!("1 machine offline | {}", route::machine(&fixture::peer(2))),
+                &format!("1 machine offline | {}", route::machine(&testing::peer(2))),
                 "Dead letters | ../docs/troubleshooting#dead_letters",
             ]
         );

@@ -15,7 +15,7 @@ mod tests {
 
     #[test]
     fn chart_is_not_full_while_a_machine_is_missing() {
-        let mut fleet = crate::model::fixture::Fleet::of(14);
+        let mut fleet = crate::model::testing::Fleet::of(14);
         fleet.upload("f");
         fleet.set_rollout(&[RolloutState::Pending; 14]);
         (1..=13).for_each(|n| fleet.deliver(n));
@@ -26,7 +26,7 @@ mod tests {
 
     #[test]
     fn chart_omits_skipped_machines() {
-        let mut fleet = crate::model::fixture::Fleet::of(3);
+        let mut fleet = crate::model::testing::Fleet::of(3);
         fleet.upload("f");
         fleet.set_rollout(&[RolloutState::Done, RolloutState::Pending, RolloutState::Skipped]);
         fleet.emit(Event::UpdateApplied {

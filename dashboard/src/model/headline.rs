@@ -210,7 +210,7 @@ mod tests {
     use shared::wire::stream::{OutboxView, StreamFrame};
 
     use super::*;
-    use crate::model::fixture::Fleet;
+    use crate::model::testing::Fleet;
 
     fn headline_after(events: impl IntoIterator<Item = Event>, waiting: u64) -> (String, bool) {
         let mut model = Model::default();

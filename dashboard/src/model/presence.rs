@@ -49,8 +49,8 @@ mod tests {
 
     use super::*;
     use crate::layout::status::Status;
-    use crate::model::fixture::{Fleet, peer};
     use crate::model::headline::{Headline, has_machine_problems};
+    use crate::model::testing::{Fleet, peer};
     use crate::topology::graph;
 
     #[test]

@@ -274,7 +274,7 @@ mod tests {
     use shared::wire::fleet::RolloutState::{Done, Failed, Fetching, Legacy, Offline, Pending, Skipped};
 
     use super::*;
-    use crate::model::fixture::Fleet;
+    use crate::model::testing::Fleet;
 
     const V1: Version = Version(1);
 

@@ -86,7 +86,7 @@ mod tests {
     use shared::wire::event::Event;
 
     use super::*;
-    use crate::model::fixture::{Fleet, V1, peer};
+    use crate::model::testing::{Fleet, V1, peer};
     use crate::views::render;
 
     #[test]

@@ -167,7 +167,7 @@ mod tests {
 
     use super::*;
     use crate::fleet::annotated;
-    use crate::model::fixture::Fleet;
+    use crate::model::testing::Fleet;
     use crate::views::render;
 
     /// Renders the filter and the table for a machine that the roster lists as not behind.

@@ -146,7 +146,7 @@ mod tests {
     use shared::wire::stream::{OutboxView, StreamFrame};
 
     use super::*;
-    use crate::model::fixture::{self, Fleet};
+    use crate::model::testing::{self, Fleet};
     use crate::route::Ripple;
     use crate::views::{events, render, trace};
 
@@ -198,10 +198,10 @@ mod tests {
     fn remote_machine_shows_its_escaped_name_and_state() {
         let mut fleet = Fleet::of(0);
         fleet.report(1, |machine| (machine.name, machine.files_failed) = ("<b>".to_owned(), 1));
-        let html = render(peer(&fleet.model, &fixture::peer(1)));
+        let html = render(peer(&fleet.model, &testing::peer(1)));
         assert!(["&lt;b&gt;", "online", "1 failed"].iter().all(|text| html.contains(text)), "{html}");
         fleet.set_state(1, MachineState::Offline);
-        assert!(render(peer(&fleet.model, &fixture::peer(1))).contains("offline"));
+        assert!(render(peer(&fleet.model, &testing::peer(1))).contains("offline"));
     }
 
     #[test]

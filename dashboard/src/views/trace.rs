@@ -77,7 +77,7 @@ mod tests {
     use shared::wire::fleet::RolloutState::{Done, Failed, Fetching};
 
     use super::*;
-    use crate::model::fixture::Fleet;
+    use crate::model::testing::Fleet;
     use crate::views::render;
 
     #[test]

@@ -77,16 +77,7 @@ fn dialog(session: Session, uploads: Uploads, number: u32) -> AnyView {
     });
     let on_files = UnsyncCallback::new(move |files| uploads.add_picked(files));
     let on_folder = UnsyncCallback::new(move |folder| uploads.add_folder(folder));
-    effect(move || {
-        uploads.offered.track();
-        let mut offered = uploads.offered.try_update_untracked(std::mem::take).unwrap_or_default();
-        match (offered.pop(), offered.is_empty()) {
-            (None, _) => {}
-            (Some(_), _) if is_promotion => form.reset(Step::Refused("A promotion takes no file.".to_owned())),
-            (Some(source), true) => form.choose(source),
-            (Some(_), false) => form.reset(Step::Refused("Choose one file, or a folder.".to_owned())),
-        }
-    });
+    take_drops(form, is_promotion);
     let submit = move |event: SubmitEvent| {
         event.prevent_default();
         match form.step.get_untracked() {
@@ -130,6 +121,20 @@ fn dialog(session: Session, uploads: Uploads, number: u32) -> AnyView {
         </dialog>
     }
     .into_any()
+}
+
+/// Fills the form with what is dropped on the page.
+fn take_drops(form: Form, is_promotion: bool) {
+    effect(move || {
+        form.uploads.offered.track();
+        let mut offered = form.uploads.offered.try_update_untracked(std::mem::take).unwrap_or_default();
+        match (offered.pop(), offered.is_empty()) {
+            (None, _) => {}
+            (Some(_), _) if is_promotion => form.reset(Step::Refused("A promotion takes no file.".to_owned())),
+            (Some(source), true) => form.choose(source),
+            (Some(_), false) => form.reset(Step::Refused("Choose one file, or a folder.".to_owned())),
+        }
+    });
 }
 
 fn label(source: &Source) -> String {
