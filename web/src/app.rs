@@ -43,6 +43,7 @@ pub fn App() -> impl IntoView {
     let has_lessons = move || session.learns.get() && !user::are_experiments_disabled();
     let is_lab_disabled = move || session.tab() == Some(Tab::Lab) && user::are_experiments_disabled();
     provide_context(findings);
+    provide_context(findings.releases);
     provide_context(ReleasePanel(|| Box::pin(lazy_modules::release_panel())));
     provide_context(listing);
     provide_context(uploads);

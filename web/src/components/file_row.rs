@@ -3,6 +3,7 @@
 use dashboard::format;
 use dashboard::releases::rollout_warning;
 use dashboard::route::Tab;
+use grapevine_control::wire::release_status::ReleaseOut;
 use leptos::callback::{Callable, Callback, UnsyncCallback};
 use leptos::html::{Button, Div, Input};
 use leptos::prelude::*;
@@ -16,7 +17,7 @@ use crate::components::focus;
 use crate::components::reactive::{Content, click, flag, memo, part, text};
 use crate::components::shell_commands::Curl;
 use crate::components::upload::picker::collect;
-use crate::findings::Findings;
+use crate::refetch::Fetched;
 use crate::user::{curl_auth, permissions};
 
 #[derive(Debug, Clone, Copy)]
@@ -300,7 +301,7 @@ fn delete_panel(
     keep.on_load(|keep| focus::focus(&keep));
     let close = move || close_panel(panel, toggles, toggles.delete);
     on_escape(close);
-    let releases = use_context::<Findings>().map(|findings| findings.releases);
+    let releases = use_context::<Fetched<Vec<ReleaseOut>>>();
     let warning = move || releases?.map(|all| all.iter().find(|it| it.id == file.read().id).map(rollout_warning))?;
     let confirm = move |_| {
         actions.delete.run(target_file.get_value());

@@ -77,7 +77,7 @@ fn dialog(session: Session, uploads: Uploads, number: u32) -> AnyView {
     });
     let on_files = UnsyncCallback::new(move |files| uploads.add_picked(files));
     let on_folder = UnsyncCallback::new(move |folder| uploads.add_folder(folder));
-    take_drops(form, is_promotion);
+    take_drops(&form, is_promotion);
     let submit = move |event: SubmitEvent| {
         event.prevent_default();
         match form.step.get_untracked() {
@@ -124,7 +124,7 @@ fn dialog(session: Session, uploads: Uploads, number: u32) -> AnyView {
 }
 
 /// Fills the form with what is dropped on the page.
-fn take_drops(form: Form, is_promotion: bool) {
+fn take_drops(&form: &Form, is_promotion: bool) {
     effect(move || {
         form.uploads.offered.track();
         let mut offered = form.uploads.offered.try_update_untracked(std::mem::take).unwrap_or_default();

@@ -27,6 +27,9 @@ use crate::broker::amqp::{Amqp, LEGACY_UNROUTED};
 use crate::queue_monitor::loss_detector::{Cause, LossDetector, MAX_ATTEMPTS};
 use crate::queue_monitor::republisher::Republisher;
 
+/// A new host's bridge can consume before this host has seen its lease.
+const NEW_HOST_TIME: Duration = Duration::from_secs(5);
+
 mod loss_detector;
 mod republisher;
 
@@ -95,6 +98,7 @@ pub async fn run_with_origin<F>(
         config,
         unread_since: None,
         other_consumers: 0,
+        surplus_since: None,
         shared_at: None,
         republisher,
         republish_failures: LogThrottle::default(),
@@ -133,6 +137,7 @@ struct QueueMonitor {
     unread_since: Option<Instant>,
     /// Last logged number of consumers other than the local bridge.
     other_consumers: u32,
+    surplus_since: Option<Instant>,
     /// When such a consumer was last seen.
     shared_at: Option<Instant>,
     republisher: Republisher,
@@ -219,7 +224,9 @@ impl QueueMonitor {
         if others > 0 {
             self.shared_at = Some(Instant::now());
         }
-        if others == self.other_consumers {
+        self.surplus_since = self.shared_at.filter(|_| others > 0).map(|now| self.surplus_since.unwrap_or(now));
+        let may_be_host = self.store.is_shared() && self.surplus_since.is_some_and(|at| at.elapsed() < NEW_HOST_TIME);
+        if others == self.other_consumers || may_be_host {
             return;
         }
         self.other_consumers = others;

@@ -186,7 +186,10 @@ async fn bad_release_sends_one_message_and_takes_one_line_of_the_header() {
                  for (const item of document.querySelectorAll('header .top > *')) {
                      const box = item.getBoundingClientRect();
                      const isTall = box.height > 2 * parseFloat(getComputedStyle(item).fontSize);
-                     if (isTall && !item.querySelector('input')) return `${item.innerText} has wrapped`;
+                     // A phone wraps the headline, which is never cut short.
+                     const mayWrap = item.querySelector('input') || (innerWidth < 400 && item.matches('h1'));
+                     if (isTall && !mayWrap) return `${item.innerText} has wrapped`;
+                     if (item.scrollWidth > item.clientWidth) return `${item.innerText} is cut short`;
                      if (box.height > 0 && box.top >= bottom) lines += 1;
                      bottom = Math.max(bottom, box.bottom);
                  }
