@@ -19,7 +19,7 @@ use crate::components::reactive::{effect, flag, memo};
 use crate::findings::Findings;
 use crate::pages::files::Listing;
 use crate::pages::header::Header;
-use crate::pages::live::{Live, ReleasePanel};
+use crate::pages::live::{DemoControls, Live, ReleasePanel};
 use crate::pages::uploads::Uploads;
 use crate::refetch::is_connected_to_server;
 use crate::session::Session;
@@ -45,6 +45,7 @@ pub fn App() -> impl IntoView {
     provide_context(findings);
     provide_context(findings.releases);
     provide_context(ReleasePanel(|| Box::pin(lazy_modules::release_panel())));
+    provide_context(DemoControls(|| Box::pin(lazy_modules::demo())));
     provide_context(listing);
     provide_context(uploads);
     Some(view! {

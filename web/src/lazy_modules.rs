@@ -60,6 +60,9 @@ parts! {
     /// Loads the panel that colours the map by a release.
     #[doc(hidden)] // internal
     release_panel in operate: crate::pages::releases::map::panel;
+    /// Loads the controls of the demonstration.
+    #[doc(hidden)] // internal
+    demo in operate: crate::pages::demo::controls;
     /// Loads the Simulator view.
     simulator in simulator: |session| view! { <Simulator session=session /> }.into_any();
     /// Loads the Time view.

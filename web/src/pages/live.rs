@@ -17,16 +17,19 @@ use crate::components::peer_graph::marked_graph;
 use crate::components::reactive::{click, dynamic, effect, flag, memo, part, text};
 use crate::components::upload::Traced;
 use crate::findings::Findings;
-use crate::pages::demo;
 use crate::pages::network::Peers;
 use crate::pages::uploads::{Uploading, Uploads};
 use crate::refetch::{Fetched, refetch};
-use crate::rest;
 use crate::session::Session;
+use crate::{rest, user};
 
 /// Loads the panel that colours the map by what the machines run.
 #[derive(Clone, Copy)]
 pub(crate) struct ReleasePanel(pub(crate) Loader);
+
+/// Loads the controls of `serve --demo`.
+#[derive(Clone, Copy)]
+pub(crate) struct DemoControls(pub(crate) Loader);
 
 #[component]
 pub fn Live(
@@ -86,7 +89,7 @@ pub fn Live(
         </div>
         <div class="side">
             <div class="panels">
-                {demo::controls(session)}
+                {use_context().map(|controls| demo_controls(session, controls))}
                 <Uploading session=session uploads=uploads />
             </div>
             <Peers session=session />
@@ -94,6 +97,12 @@ pub fn Live(
             <Tray session=session faults=faults />
         </div>
     }
+}
+
+fn demo_controls(session: Session, DemoControls(loader): DemoControls) -> AnyView {
+    let has_demo = memo(user::has_demo);
+    part(move || has_demo.get().then(|| view! { <Later session=session is_shown=flag(|| true) fetch=loader /> }))
+        .into_any()
 }
 
 fn release_panel(session: Session, findings: Findings, ReleasePanel(loader): ReleasePanel) -> AnyView {
