@@ -13,6 +13,8 @@ pub mod io;
 pub mod manifest;
 pub mod manifest_builder;
 #[doc(hidden)] // internal
+pub mod patch;
+#[doc(hidden)] // internal
 pub mod rechunker;
 pub mod scanner;
 pub mod sent_chunks;

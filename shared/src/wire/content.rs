@@ -46,6 +46,15 @@ pub const ACCEPTS_ZSTD: u32 = 1;
 /// A bit of [`ContentMessage::Features`]: the sender shares an uplink with a server's store, and understands
 /// [`ContentMessage::AskUnsent`].
 pub const IS_STORE: u32 = 2;
+/// A bit of [`ContentMessage::Features`]: the sender understands a [`Near`] that holds a patch's base. Internal.
+#[doc(hidden)]
+pub const SENDS_PATCHES: u32 = 4;
+/// A bit of [`ContentMessage::Features`]: if both sides set it, the window is [`LARGE_WINDOW_BYTES`]. Internal.
+#[doc(hidden)]
+pub const HAS_LARGE_WINDOW: u32 = 8;
+/// Fills a link of 1 Gbit/s with a round trip of 200 ms. Internal.
+#[doc(hidden)]
+pub const LARGE_WINDOW_BYTES: u64 = 32 << 20;
 
 /// A message on a blob transfer connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -148,6 +157,7 @@ pub struct Near {
     /// Index of the requested chunk.
     pub chunk: u32,
     /// Concatenated checksums of [`SUM_BYTES`] each, one per [`LEAF_BYTES`] block of the older file version.
+    /// Peers of Grapevine 0.5.0 and later send the base of a patch instead.
     pub sums: Blob,
 }
 

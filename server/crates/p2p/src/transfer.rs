@@ -52,6 +52,7 @@ mod kept_releases;
 mod liveness;
 mod local_blob;
 pub(crate) mod mailbox;
+mod patches;
 mod placed_dir;
 mod placer;
 mod reader;

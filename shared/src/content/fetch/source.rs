@@ -19,6 +19,8 @@ const MIN_WINDOW: u64 = 16 << 10;
 /// The window holds the data of two round trips plus this time. More would delay other requests, and bind chunks to one
 /// source for longer.
 const QUEUE_TIME: Duration = Duration::from_millis(200);
+/// The window exceeds [`MAX_OPEN_BYTES`] only to hold the data of this many round trips, which lets the rate grow.
+const LONG_LINK_ROUND_TRIPS: u32 = 3;
 /// A longer response time is more likely a queue than the length of the path.
 const MAX_ROUND_TRIP: Duration = Duration::from_millis(500);
 /// A source with outstanding requests is disconnected after sending nothing for this long.
@@ -34,6 +36,8 @@ pub(super) struct Source {
     pub(super) peer: PeerId,
     /// Whether the source shares an uplink with a server's store, and tracks the chunks it has sent.
     pub(super) is_store: bool,
+    /// The largest window that the source allows.
+    pub(super) max_window: u64,
     /// The shortest response time so far.
     round_trip: Duration,
     /// Outstanding requests.
@@ -64,6 +68,7 @@ impl Source {
         Self {
             peer,
             is_store: false,
+            max_window: MAX_OPEN_BYTES,
             round_trip: MAX_ROUND_TRIP,
             open,
             open_bytes: 0,
@@ -80,7 +85,7 @@ impl Source {
     }
 
     pub(super) fn accepts_requests(&self, now: Instant) -> bool {
-        self.backoff_until(now).is_none() && self.open.len() < MAX_OPEN_REQUESTS && self.open_bytes < MAX_OPEN_BYTES
+        self.backoff_until(now).is_none() && self.open.len() < MAX_OPEN_REQUESTS && self.open_bytes < self.max_window
     }
 
     pub(super) fn is_sending(&self) -> bool {
@@ -95,7 +100,8 @@ impl Source {
             0 => INITIAL_WINDOW + self.throughput.unsampled_bytes(),
             rate => rate.saturating_mul(full_ms) / 1000,
         };
-        let window = window.clamp(MIN_WINDOW, MAX_OPEN_BYTES);
+        let in_flight = self.throughput.rate().saturating_mul(millis(LONG_LINK_ROUND_TRIPS * self.round_trip)) / 1000;
+        let window = window.clamp(MIN_WINDOW, in_flight.clamp(MAX_OPEN_BYTES, self.max_window));
         // The data of the round trips must stay in flight, or a long link is idle between refills.
         let refill_bytes = window * (full_ms - millis(QUEUE_TIME / 2)) / full_ms;
         if self.open_bytes > refill_bytes { 0 } else { window - self.open_bytes }

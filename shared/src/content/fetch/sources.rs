@@ -9,7 +9,7 @@ use crate::content::fetch::transfer::{Repeats, Transfer};
 use crate::content::io::{NoSourceReason, Output, SourceFault, SourceId, State};
 use crate::ids::{ManifestHash, PeerId};
 use crate::time::Instant;
-use crate::wire::content::Held;
+use crate::wire::content::{Held, LARGE_WINDOW_BYTES};
 
 /// A source is slow if its throughput is below the median divided by this factor.
 pub(super) const SLOW_FACTOR: u64 = 4;
@@ -45,6 +45,14 @@ impl Fetcher {
         self.sources.insert(source, Source::new(peer, self.now));
         for name in self.active.clone() {
             self.subscribe(name, source);
+        }
+    }
+
+    /// Records that a source allows a window of [`LARGE_WINDOW_BYTES`]. Internal.
+    #[doc(hidden)]
+    pub fn allow_large_window(&mut self, source: SourceId) {
+        if let Some(connection) = self.sources.get_mut(&source) {
+            connection.max_window = LARGE_WINDOW_BYTES;
         }
     }
 

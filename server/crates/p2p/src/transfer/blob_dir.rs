@@ -103,6 +103,12 @@ impl BlobDir {
         Some(LocalBlob::complete(manifest, Arc::new(BlobFile::complete(blob))))
     }
 
+    /// Like [`Self::open`], for a blob of several chunks that may be a superseded version.
+    pub(super) fn open_any(&self, content: ContentHash) -> Option<LocalBlob> {
+        let manifest = manifests::load_any(&self.dir, content)?;
+        Some(LocalBlob::complete(manifest, Arc::new(BlobFile::complete(directory::open(&self.dir, content).ok()?))))
+    }
+
     /// Whether the manifest needed to serve a complete blob is missing.
     pub(super) fn lacks_manifest(&self, name: ManifestHash, complete: CompleteBlob) -> bool {
         !manifests::is_cached(&self.dir, name, complete.content, complete.size_bytes)
@@ -197,7 +203,7 @@ impl BlobDir {
             blob_file.keep_hole(chunk);
             have.insert(chunk);
         }
-        let near = reuse_chunks(&manifest, previous, &blob_file, &mut have)?;
+        let old = reuse_chunks(&manifest, previous, &blob_file, &mut have)?;
         if let Some(destination) = destination
             && !blob_file.is_complete()
         {
@@ -207,7 +213,7 @@ impl BlobDir {
         let earlier: Vec<_> = previous.iter().map(|it| it.file.blob()).chain(damaged).collect();
         let placement = if blob_file.is_complete() { None } else { placement };
         let placer = placement.and_then(|it| Placer::new(self.dir(), it, &blob_file.blob(), &earlier));
-        let blob = LocalBlob::partial(manifest, blob_file, have, near).placing(placer);
+        let blob = LocalBlob::partial(manifest, blob_file, have, old).placing(placer);
         // Linking fails across mounts or if the file was deleted. Fall back to a private copy.
         if linked.is_ok() { Ok(blob) } else { self.salvage(&blob, &[]) }
     }
@@ -254,7 +260,7 @@ impl BlobDir {
             }
         }
         link_at(&blob_file, &path)?;
-        Ok(LocalBlob::partial(manifest, Arc::new(blob_file), have, BTreeMap::new()))
+        Ok(LocalBlob::partial(manifest, Arc::new(blob_file), have, None))
     }
 
     /// Syncs complete blobs and renames them to their final names. Returns a result for each.

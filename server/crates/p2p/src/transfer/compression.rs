@@ -1,16 +1,21 @@
-//! Zstandard compression of single chunks. All functions block.
+//! Zstandard compression of single chunks, alone or as a *patch* against older data. All functions block.
 
 use std::cell::RefCell;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use zstd::bulk::{Compressor, Decompressor};
+use zstd::zstd_safe::{CCtx, CParameter, DCtx};
 
 /// The fastest regular level. Every peer that forwards a chunk compresses it again.
 const LEVEL: i32 = 1;
-/// Compression must save at least this fraction of a chunk.
+/// Lower levels index too little of a base. Relays pass a patch on as it is.
+const PATCH_LEVEL: i32 = 3;
+/// Compression must save this fraction of a chunk, and a patch must save it of the compressed chunk.
 const MIN_SAVING_DIVISOR: usize = 8;
-/// Maximum chunks sent between two attempts on incompressible data.
+/// A patch must also save this fraction of the chunk.
+const MIN_PATCH_SAVING_DIVISOR: usize = 3;
+/// A patch of at most this fraction of its chunk is not compared with compression.
+const SMALL_PATCH_DIVISOR: usize = 16;
+/// Maximum chunks sent between two attempts that fail.
 const MAX_PAUSE_CHUNKS: u32 = 32;
 
 thread_local! {
@@ -18,43 +23,90 @@ thread_local! {
     static DECOMPRESSOR: RefCell<Decompressor<'static>> = RefCell::default();
 }
 
-/// Decides which chunks of one connection to compress. Each failure doubles the pause before the next attempt.
-#[derive(Debug)]
+/// Decides which chunks of one connection to compress or patch.
+#[derive(Debug, Default)]
 pub(super) struct Compression {
-    /// Set once the remote peer announces support.
-    is_accepted: Arc<AtomicBool>,
-    pause_chunks: u32,
+    any: Pacing,
+    patches: Pacing,
+}
+
+/// From the second failure in a row, each doubles the pause before the next attempt.
+#[derive(Debug, Default)]
+struct Pacing {
+    next_pause_chunks: u32,
     paused_chunks_left: u32,
 }
 
-impl Compression {
-    pub(super) fn new(is_accepted: Arc<AtomicBool>) -> Self {
-        Self { is_accepted, pause_chunks: 0, paused_chunks_left: 0 }
+impl Pacing {
+    fn record(&mut self, is_success: bool) {
+        self.paused_chunks_left = if is_success { 0 } else { self.next_pause_chunks };
+        self.next_pause_chunks = if is_success { 0 } else { (2 * self.next_pause_chunks).clamp(1, MAX_PAUSE_CHUNKS) };
     }
 
-    /// Returns how many chunks to send as they are before the next attempt.
-    pub(super) fn chunks_until_attempt(&self) -> u32 {
-        if self.is_accepted.load(Ordering::Relaxed) { self.paused_chunks_left } else { u32::MAX }
-    }
-
-    pub(super) fn record_uncompressed(&mut self, chunks: u32) {
+    fn skip(&mut self, chunks: u32) {
         self.paused_chunks_left = self.paused_chunks_left.saturating_sub(chunks);
-    }
-
-    /// Returns the compressed chunk, or starts a pause if it would save too little.
-    pub(super) fn attempt(&mut self, chunk: &[u8]) -> Option<Vec<u8>> {
-        let compressed = COMPRESSOR.with_borrow_mut(|compressor| compressor.as_mut()?.compress(chunk).ok());
-        let compressed = compressed.filter(|bytes| bytes.len() < chunk.len() - chunk.len() / MIN_SAVING_DIVISOR);
-        self.pause_chunks = if compressed.is_some() { 0 } else { (2 * self.pause_chunks).clamp(1, MAX_PAUSE_CHUNKS) };
-        self.paused_chunks_left = self.pause_chunks;
-        compressed
     }
 }
 
-/// Returns `None` if `compressed` is invalid or holds more than `max_bytes`. Allocates no more than that.
+impl Compression {
+    /// Returns how many chunks to send as they are before the next attempt.
+    pub(super) fn chunks_until_attempt(&self) -> u32 {
+        self.any.paused_chunks_left
+    }
+
+    pub(super) fn record_uncompressed(&mut self, chunks: u32) {
+        self.any.skip(chunks);
+        self.patches.skip(chunks);
+    }
+
+    /// Returns the chunk's smallest form and whether that is a patch, unless it would save too little.
+    pub(super) fn attempt(&mut self, chunk: &[u8], base: impl FnOnce() -> Option<Vec<u8>>) -> Option<(Vec<u8>, bool)> {
+        let saves = |bytes: &[u8], of: usize, divisor: usize| bytes.len() < of - of / divisor;
+        let patch = (self.patches.paused_chunks_left == 0).then(|| make_patch(chunk, &base()?)).flatten();
+        let is_small = patch.as_ref().is_some_and(|patch| patch.len() <= chunk.len() / SMALL_PATCH_DIVISOR);
+        let compress = || COMPRESSOR.with_borrow_mut(|compressor| compressor.as_mut()?.compress(chunk).ok());
+        let compressed = if is_small { None } else { compress() };
+        match &patch {
+            Some(patch) => self.patches.record(
+                saves(patch, chunk.len(), MIN_PATCH_SAVING_DIVISOR)
+                    && compressed.as_ref().is_none_or(|it| saves(patch, it.len(), MIN_SAVING_DIVISOR)),
+            ),
+            None => self.patches.skip(1),
+        }
+        let forms = patch.map(|it| (it, true)).into_iter().chain(compressed.map(|it| (it, false)));
+        let smallest =
+            forms.min_by_key(|(it, _)| it.len()).filter(|(it, _)| saves(it, chunk.len(), MIN_SAVING_DIVISOR));
+        self.any.record(smallest.is_some());
+        smallest
+    }
+}
+
+fn make_patch(chunk: &[u8], base: &[u8]) -> Option<Vec<u8>> {
+    let mut context = CCtx::try_create()?;
+    context.set_parameter(CParameter::CompressionLevel(PATCH_LEVEL)).ok()?;
+    // The level's own window and tables are too small for the chunks of large blobs.
+    let bits = (chunk.len() + base.len()).next_power_of_two().ilog2().max(18);
+    context.set_parameter(CParameter::WindowLog(bits)).ok()?;
+    context.set_parameter(CParameter::HashLog((bits - 2).min(20))).ok()?;
+    context.ref_prefix(base).ok()?;
+    let mut patch = Vec::with_capacity(zstd::zstd_safe::compress_bound(chunk.len()));
+    context.compress2(&mut patch, chunk).ok()?;
+    Some(patch)
+}
+
+/// Returns `None` if `compressed` is invalid, needs a base, or holds more than `max_bytes`. Allocates no more than that.
 pub(super) fn decompress(compressed: &[u8], max_bytes: u32) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(max_bytes as usize);
     DECOMPRESSOR.with_borrow_mut(|decompressor| decompressor.decompress_to_buffer(compressed, &mut bytes)).ok()?;
+    Some(bytes)
+}
+
+/// Like [`decompress`], for a patch against `base`.
+pub(super) fn apply_patch(patch: &[u8], base: &[u8], max_bytes: u32) -> Option<Vec<u8>> {
+    let mut context = DCtx::try_create()?;
+    context.ref_prefix(base).ok()?;
+    let mut bytes = Vec::with_capacity(max_bytes as usize);
+    context.decompress(&mut bytes, patch).ok()?;
     Some(bytes)
 }
 
@@ -62,10 +114,16 @@ pub(super) fn decompress(compressed: &[u8], max_bytes: u32) -> Option<Vec<u8>> {
 mod tests {
     use super::*;
 
+    fn noise(seed: u8, len: usize) -> Vec<u8> {
+        let mut noise = vec![0; len];
+        blake3::Hasher::new().update(&[seed]).finalize_xof().fill(&mut noise);
+        noise
+    }
+
     #[test]
     fn output_is_bounded_by_the_chunk_size() {
         let chunk = vec![7; 1 << 20];
-        let compressed = Compression::new(Arc::default()).attempt(&chunk).unwrap();
+        let (compressed, _) = Compression::default().attempt(&chunk, || None).unwrap();
         assert_eq!(decompress(&compressed, 1 << 20), Some(chunk));
         assert_eq!(decompress(&compressed, (1 << 20) - 1), None);
         assert_eq!(decompress(&compressed.repeat(2), 1 << 20), None);
@@ -73,16 +131,43 @@ mod tests {
     }
 
     #[test]
+    fn patch_needs_its_base_and_stays_small_for_chunks_of_every_size() {
+        for len in [16 << 10, 256 << 10, 4 << 20] {
+            // It begins like a dictionary, which a base must not be taken for.
+            let base = [&0xEC30_A437_u32.to_le_bytes()[..], &noise(1, len + (384 << 10))].concat();
+            let mut chunk = base[200_000..][..len].to_vec();
+            chunk.iter_mut().step_by(1000).for_each(|byte| *byte = !*byte);
+            let (patch, is_patch) = Compression::default().attempt(&chunk, || Some(base.clone())).unwrap();
+            assert!(is_patch && patch.len() < len / 50, "{} of {len}", patch.len());
+            let max_bytes = u32::try_from(len).unwrap();
+            assert!(apply_patch(&patch, &base, max_bytes) == Some(chunk));
+            assert_eq!((decompress(&patch, max_bytes), apply_patch(&patch, &base, max_bytes - 1)), (None, None));
+        }
+    }
+
+    #[test]
     fn attempts_become_rare_on_incompressible_data() {
-        let mut noise = vec![0; 4096];
-        blake3::Hasher::new().finalize_xof().fill(&mut noise);
-        let mut compression = Compression::new(Arc::new(AtomicBool::new(true)));
+        let mut compression = Compression::default();
         let mut pause_after = |chunk: &[u8]| {
-            compression.attempt(chunk);
+            compression.attempt(chunk, || None);
             compression.chunks_until_attempt()
         };
-        assert_eq!([(); 7].map(|()| pause_after(&noise)), [1, 2, 4, 8, 16, 32, 32]);
+        assert_eq!([(); 8].map(|()| pause_after(&noise(0, 4096))), [0, 1, 2, 4, 8, 16, 32, 32]);
         assert_eq!(pause_after(&[0; 4096]), 0);
-        assert_eq!(Compression::new(Arc::default()).chunks_until_attempt(), u32::MAX);
+    }
+
+    #[test]
+    fn unrelated_base_is_rarely_read_while_compression_goes_on() {
+        let text = noise(0, 8192).iter().map(|byte| byte % 16).collect::<Vec<_>>();
+        let mut compression = Compression::default();
+        let mut reads = 0;
+        for _ in 0..200 {
+            let base = || {
+                reads += 1;
+                Some(noise(1, 8192))
+            };
+            assert!(compression.attempt(&text, base).is_some());
+        }
+        assert!(reads < 15, "{reads}");
     }
 }

@@ -13,7 +13,9 @@ use grapevine_net::pki::credentials::Credentials;
 use shared::content::io::SourceId;
 use shared::ids::PeerId;
 use shared::wire::content::frame::encode;
-use shared::wire::content::{ACCEPTS_ZSTD, ContentHello, ContentMessage, FIRST_BYTE, IS_STORE};
+use shared::wire::content::{
+    ACCEPTS_ZSTD, ContentHello, ContentMessage, FIRST_BYTE, HAS_LARGE_WINDOW, IS_STORE, SENDS_PATCHES,
+};
 use shared::wire::zone::ZoneId;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
@@ -90,9 +92,9 @@ impl Context {
     fn features(&self, peer: PeerId) -> ContentMessage {
         let shared = &self.inventory.blob_dir.shared_blobs;
         let uplink = &shared.uplink;
-        let zstd = if uplink.is_local(peer) { 0 } else { ACCEPTS_ZSTD };
+        let zstd = if uplink.is_local(peer) { 0 } else { ACCEPTS_ZSTD | SENDS_PATCHES };
         let store = if uplink.is_store_for(self.hello.peer, peer) { IS_STORE } else { 0 };
-        ContentMessage::Features { bits: zstd | store | ZoneId::to_bits(shared.zoning().id()) }
+        ContentMessage::Features { bits: zstd | store | HAS_LARGE_WINDOW | ZoneId::to_bits(shared.zoning().id()) }
     }
 
     /// Runs a connection after its handshake.
@@ -106,7 +108,7 @@ impl Context {
     ) {
         let (responses, response_queue) = mpsc::channel(RESPONSE_QUEUE);
         let (open, sent_requests) = (Arc::new(OpenRequests::default()), Arc::new(SentRequests::default()));
-        let accepts_zstd = Arc::default();
+        let remote_features = Arc::default();
         let meter = Arc::new(Meter::new(self.inventory.blob_dir.shared_blobs.zoning()));
         let reader = Reader {
             source,
@@ -117,13 +119,13 @@ impl Context {
                 inventory: Arc::clone(&self.inventory),
                 access: Arc::clone(&self.access),
                 clearance: bulk.clearance(),
+                remote_features: Arc::clone(&remote_features),
                 meter: Arc::clone(&meter),
                 credentials: self.credentials.clone(),
                 responses,
                 open: Arc::clone(&open),
             },
             events: self.events.clone(),
-            accepts_zstd: Arc::clone(&accepts_zstd),
         };
         let (outgoing, outgoing_queue) = mpsc::channel(OUTGOING_QUEUE);
         let abort = self.token.child_token();
@@ -132,7 +134,7 @@ impl Context {
             clearance: bulk.clearance(),
             dialled,
             outgoing,
-            sent_requests: Arc::clone(&sent_requests),
+            sent_requests,
             abort: abort.clone(),
             opened_at: Instant::now(),
             liveness: Liveness::default(),
@@ -150,11 +152,12 @@ impl Context {
         let writer = Writer {
             bulk,
             outgoing: outgoing_queue,
-            sent_requests,
+            inventory: self.inventory,
+            remote_features,
             responses: response_queue,
             open,
             up: self.up,
-            compression: Compression::new(accepts_zstd),
+            compression: Compression::default(),
             meter,
             out: Vec::new(),
         };

@@ -1,4 +1,4 @@
-//! Finds data that need not be downloaded: zeros, chunks of previous versions, and delta bases for changed chunks.
+//! Finds data that need not be downloaded: zeros, chunks of previous versions, and the version to patch.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -8,15 +8,12 @@ use std::sync::Arc;
 use grapevine_blob::{Blob, sharing};
 use shared::content::bitset::BitSet;
 use shared::content::manifest::Manifest;
-use shared::content::sharing::{MIN_SHARED_BYTES, Matches, Packing, plan};
+use shared::content::sharing::{MIN_SHARED_BYTES, Match, Matches, Packing, plan};
 use shared::ids::ChunkHash;
 
 use crate::transfer::blob_file::BlobFile;
 use crate::transfer::file_io::is_data_loss;
-use crate::transfer::local_blob::{DeltaBase, LocalBlob};
-
-/// Longest run of changed chunks for which deltas are attempted. Longer runs are probably entirely new data.
-const MAX_DELTA_RUN: usize = 16;
+use crate::transfer::local_blob::{LocalBlob, OldVersion};
 
 /// Turns the sparse file of a download, which has `chunks`, into a blob that shares the packs of the latest complete one
 /// of the `previous` versions. With `borrows`, it also reads from that version's placed files.
@@ -77,76 +74,44 @@ pub(super) fn zero_chunks(manifest: &Manifest) -> impl Iterator<Item = u32> {
 }
 
 /// Adds the chunks that also occur in previous versions to `have`, and copies those that `file` does not inherit.
-/// Returns delta bases for the remaining chunks.
+/// Returns the version against which the remaining chunks can be patched.
 pub(super) fn reuse_chunks(
     manifest: &Manifest,
     previous: &[Arc<LocalBlob>],
     file: &BlobFile,
     have: &mut BitSet,
-) -> io::Result<BTreeMap<u32, DeltaBase>> {
+) -> io::Result<Option<OldVersion>> {
     let mut known: BTreeMap<ChunkHash, ExistingChunk<'_>> = BTreeMap::new();
     for blob in previous {
         for chunk in (0..blob.manifest.chunks()).filter(|chunk| blob.has(*chunk)) {
             if let Some(location) = blob.manifest.chunk(chunk) {
-                let is_unique = !known.contains_key(&location.hash);
+                let is_unique = known.get(&location.hash).is_none_or(|other| !Arc::ptr_eq(other.blob, blob));
                 known.insert(location.hash, ExistingChunk { blob, offset: location.offset, is_unique });
             }
         }
     }
-    let mut finder = BaseFinder::new(previous);
+    let old = previous.iter().rfind(|old| old.file.is_complete());
+    let mut anchors = Matches::default();
     for chunk in 0..manifest.chunks() {
         let Some(location) = manifest.chunk(chunk) else { continue };
-        let Some(existing) = known.get(&location.hash) else {
-            finder.changed.push((chunk, location.offset));
-            continue;
-        };
+        let Some(existing) = known.get(&location.hash) else { continue };
         match file.copy(chunk, &location, &existing.blob.file.blob(), existing.offset) {
             // A release may have truncated a placed file.
             Err(error) if is_data_loss(&error) => continue,
             copied => copied?,
         }
         have.insert(chunk);
-        finder.finish_run();
-        if existing.is_unique {
-            finder.anchor = Some((&existing.blob.file, location.offset, existing.offset));
+        if existing.is_unique && old.is_some_and(|old| Arc::ptr_eq(old, existing.blob)) {
+            anchors.push(Match { to: location.offset, from: existing.offset, len: location.len_bytes.into() });
         }
     }
-    finder.finish_run();
-    Ok(finder.found)
+    Ok(old.map(|old| OldVersion { blob: Arc::clone(old), anchors }))
 }
 
 /// The location of a chunk in a previous version.
 struct ExistingChunk<'a> {
-    blob: &'a LocalBlob,
+    blob: &'a Arc<LocalBlob>,
     offset: u64,
-    /// Whether the chunk occurs only once. Repeated chunks, such as zeros, cannot be used to align versions.
+    /// Whether the chunk occurs only once in its version. Repeated chunks, such as zeros, cannot align versions.
     is_unique: bool,
-}
-
-/// For each changed chunk, finds the region of a previous version to compute a delta against.
-#[derive(Default)]
-struct BaseFinder<'a> {
-    /// A position where two versions line up: (old version's file, offset in the new version, offset in the old one).
-    anchor: Option<(&'a Arc<BlobFile>, u64, u64)>,
-    /// Index and offset of each changed chunk since the last chunk that both versions share.
-    changed: Vec<(u32, u64)>,
-    found: BTreeMap<u32, DeltaBase>,
-}
-
-impl<'a> BaseFinder<'a> {
-    /// Creates a finder that lines up the start of the new version with the start of the latest previous one.
-    fn new(previous: &'a [Arc<LocalBlob>]) -> Self {
-        Self { anchor: previous.last().map(|blob| (&blob.file, 0, 0)), ..Self::default() }
-    }
-
-    fn finish_run(&mut self) {
-        let changed = std::mem::take(&mut self.changed);
-        let Some((file, new_offset, old_offset)) = self.anchor.filter(|_| changed.len() <= MAX_DELTA_RUN) else {
-            return;
-        };
-        let previous = |(chunk, offset): (u32, u64)| {
-            Some((chunk, DeltaBase { file: Arc::clone(file), offset: (offset + old_offset).checked_sub(new_offset)? }))
-        };
-        self.found.extend(changed.into_iter().filter_map(previous));
-    }
 }

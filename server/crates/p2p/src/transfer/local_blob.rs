@@ -1,15 +1,15 @@
 //! A peer's copy of one blob: its manifest, file and available chunks.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
 use grapevine_deploy::deploy::destination::Destination;
 use parking_lot::Mutex;
 use shared::content::bitset::BitSet;
-use shared::content::delta;
 use shared::content::manifest::Manifest;
-use shared::wire::content::{Blob, Near, Run};
+use shared::content::patch::Base;
+use shared::content::sharing::Matches;
+use shared::wire::content::Run;
 
 use crate::transfer::blob_file::BlobFile;
 use crate::transfer::kept_releases;
@@ -24,15 +24,15 @@ pub(super) struct LocalBlob {
     /// Set for a download whose large files are to be deployed.
     placer: Option<Arc<Mutex<Placer>>>,
     availability: Mutex<Availability>,
-    /// For each missing chunk, similar data in a previous version to use as a delta base.
-    delta_bases: Mutex<BTreeMap<u32, DeltaBase>>,
+    old: Mutex<Option<OldVersion>>,
 }
 
-/// The region of a previous version that serves as the delta base for a chunk.
-#[derive(Debug, Clone)]
-pub(super) struct DeltaBase {
-    pub(super) file: Arc<BlobFile>,
-    pub(super) offset: u64,
+/// The previous version against which a download's missing chunks can be patched.
+#[derive(Debug)]
+pub(super) struct OldVersion {
+    pub(super) blob: Arc<LocalBlob>,
+    /// See [`Base::choose`].
+    pub(super) anchors: Matches,
 }
 
 #[derive(Debug)]
@@ -46,24 +46,13 @@ enum Availability {
 
 impl LocalBlob {
     pub(super) fn complete(manifest: Manifest, file: Arc<BlobFile>) -> Self {
-        Self {
-            manifest,
-            file,
-            placer: None,
-            availability: Mutex::new(Availability::All),
-            delta_bases: Mutex::default(),
-        }
+        Self { manifest, file, placer: None, availability: Mutex::new(Availability::All), old: Mutex::default() }
     }
 
-    /// Creates a partial blob with the unverified `chunks` present and delta bases for others.
-    pub(super) fn partial(
-        manifest: Manifest,
-        file: Arc<BlobFile>,
-        chunks: BitSet,
-        delta_bases: BTreeMap<u32, DeltaBase>,
-    ) -> Self {
+    /// Creates a partial blob with the unverified `chunks` present.
+    pub(super) fn partial(manifest: Manifest, file: Arc<BlobFile>, chunks: BitSet, old: Option<OldVersion>) -> Self {
         let availability = Mutex::new(Availability::Some { chunks, checked: BitSet::default() });
-        Self { manifest, file, placer: None, availability, delta_bases: Mutex::new(delta_bases) }
+        Self { manifest, file, placer: None, availability, old: Mutex::new(old) }
     }
 
     pub(super) fn placing(self, placer: Option<Placer>) -> Self {
@@ -122,24 +111,18 @@ impl LocalBlob {
         if is_intact { Ok(bytes) } else { Err(io::Error::new(io::ErrorKind::InvalidData, "a chunk has been modified")) }
     }
 
-    /// Returns a checksum per 4 KiB block of the old data that `chunk` replaces, if there is any. Blocking.
-    pub(super) fn base_checksums(&self, chunk: u32) -> Option<Near> {
-        Some(Near { chunk, sums: Blob(delta::sums(&self.read_base(chunk).ok()?)) })
+    /// Returns the base for a patch of `chunk`, and the file that has it.
+    pub(super) fn base(&self, chunk: u32) -> Option<(Base, Arc<BlobFile>)> {
+        let old = self.old.lock();
+        let OldVersion { blob, anchors } = old.as_ref()?;
+        let base = Base::choose(&self.manifest.chunk(chunk)?, self.manifest.size_bytes(), &blob.manifest, anchors)?;
+        Some((base, Arc::clone(&blob.file)))
     }
 
-    /// Reads a chunk's delta base. Blocking.
-    ///
-    /// # Errors
-    /// Fails if the chunk has no delta base or the read fails.
-    pub(super) fn read_base(&self, chunk: u32) -> io::Result<Vec<u8>> {
-        let base = self.delta_bases.lock().get(&chunk).cloned();
-        let DeltaBase { file, offset } = base.ok_or(io::ErrorKind::NotFound)?;
-        file.read(offset, self.manifest.len_bytes(chunk))
-    }
-
-    /// Closes the previous versions, so that deleting them frees their space.
-    pub(super) fn close_bases(&self) {
-        self.delta_bases.lock().clear();
+    /// Ends the use of patches, and closes the previous version so that deleting it frees its space. Returns whether it
+    /// was open.
+    pub(super) fn close_old_version(&self) -> bool {
+        self.old.lock().take().is_some()
     }
 
     /// Returns the blob without the `corrupt` chunks, to be repaired in the same file. `None` if that is read-only.
@@ -149,7 +132,7 @@ impl LocalBlob {
             chunks.remove(chunk);
         }
         let is_writable = self.file.discard(&self.manifest, corrupt);
-        let intact = Self::partial(self.manifest.clone(), Arc::clone(&self.file), chunks, BTreeMap::new());
+        let intact = Self::partial(self.manifest.clone(), Arc::clone(&self.file), chunks, None);
         is_writable.then(|| Self { placer: self.placer.clone(), ..intact })
     }
 

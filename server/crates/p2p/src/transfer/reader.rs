@@ -3,19 +3,18 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use shared::content::delta;
 use shared::content::io::{RequestId, SourceId};
 use shared::content::manifest::ChunkLocation;
 use shared::ids::ChunkHash;
-use shared::wire::content::{ACCEPTS_ZSTD, ContentMessage, Run};
+use shared::wire::content::{ContentMessage, Refusal, Run};
 use shared::wire::zone::ZoneId;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
+use tracing::warn;
 
-use crate::transfer::compression::decompress;
+use crate::transfer::compression::{apply_patch, decompress};
 use crate::transfer::local_blob::LocalBlob;
 use crate::transfer::recv_buffer::RecvBuffer;
 use crate::transfer::responder::Responder;
@@ -34,8 +33,6 @@ pub(super) struct Reader {
     pub(super) sent_requests: Arc<SentRequests>,
     pub(super) responder: Responder,
     pub(super) events: mpsc::Sender<Event>,
-    /// Tells the writer that the remote peer accepts compressed chunks.
-    pub(super) accepts_zstd: Arc<AtomicBool>,
 }
 
 impl Reader {
@@ -62,27 +59,15 @@ impl Reader {
                     None => self.incoming.skip(len_bytes).await,
                 }
             }
-            ContentMessage::Leaves { len_bytes, request, chunk, leaves } => {
-                let chunks = Run { first: chunk, count: 1 };
-                match self.sent_requests.match_response(
-                    RequestId(request),
-                    chunks,
-                    len_bytes,
-                    Encoding::Delta(&leaves),
-                )? {
-                    Some(destination) => self.receive_delta(RequestId(request), chunk, &destination, &leaves).await,
-                    None => self.incoming.skip(len_bytes).await,
-                }
-            }
             ContentMessage::Compressed { len_bytes, request, chunk } => {
                 let (request, chunks) = (RequestId(request), Run { first: chunk, count: 1 });
                 match self.sent_requests.match_response(request, chunks, len_bytes, Encoding::Compressed)? {
-                    Some(destination) => self.receive_compressed(request, chunk, &destination.blob, len_bytes).await,
+                    Some(destination) => self.receive_compressed(request, chunk, &destination, len_bytes).await,
                     None => self.incoming.skip(len_bytes).await,
                 }
             }
             ContentMessage::Features { bits } => {
-                self.accepts_zstd.store(bits & ACCEPTS_ZSTD != 0, Ordering::Relaxed);
+                self.responder.remote_features.set(bits);
                 self.responder.meter.set_remote_zone(ZoneId::from_bits(bits));
                 self.emit(Event::Message { source: self.source, message }).await
             }
@@ -102,7 +87,7 @@ impl Reader {
             }
             ContentMessage::Goodbye { reason } => Err(LinkError::Goodbye(reason)),
             ContentMessage::Hello(_) => Err(LinkError::NoHello),
-            ContentMessage::Receipt { .. } => Err(LinkError::Unsolicited),
+            ContentMessage::Receipt { .. } | ContentMessage::Leaves { .. } => Err(LinkError::Unsolicited),
             ContentMessage::Refused { request, .. } | ContentMessage::AlreadySent { request, .. } => {
                 self.sent_requests.abandon(RequestId(request));
                 self.emit(Event::Message { source: self.source, message }).await
@@ -134,47 +119,45 @@ impl Reader {
         Ok(())
     }
 
+    /// Credits the source with the whole chunk, for its throughput estimate and request window.
     async fn receive_compressed(
         &mut self,
         request: RequestId,
         number: u32,
-        blob: &LocalBlob,
+        Destination { blob, has_bases }: &Destination,
         len_bytes: u32,
     ) -> Result<(), LinkError> {
         let location = blob.manifest.chunk(number).ok_or(LinkError::Unsolicited)?;
-        let reported = self.buffer_exact(request, len_bytes).await?;
+        let unreported = location.len_bytes - self.buffer_exact(request, len_bytes).await?;
         let compressed = self.incoming.first(len_bytes);
-        let bytes = decompress(compressed, location.len_bytes);
-        let stored = bytes.map_or(Ok(false), |bytes| verify_and_store(blob, number, &location, &bytes));
+        let stored = match decompress(compressed, location.len_bytes) {
+            Some(bytes) => verify_and_store(blob, number, &location, &bytes),
+            None => self.store_patched(blob, number, &location, compressed),
+        };
         self.incoming.consume(compressed.len());
-        self.report_chunk(request, location.len_bytes - reported, blob, number, len_bytes, stored).await
+        if !has_bases || !matches!(stored, Ok(false)) {
+            return self.report_chunk(request, unreported, blob, number, len_bytes, stored).await;
+        }
+        // Either side's old version may be damaged, so the source is not blamed. It is asked again, without a base.
+        if blob.close_old_version() {
+            warn!(manifest = %blob.manifest.name(), "a patch did not reproduce its chunk; downloading whole chunks instead");
+        }
+        self.sent_requests.abandon(request);
+        self.emit(Event::Received { source: self.source, request, bytes: unreported, chunk: None }).await?;
+        let message = ContentMessage::Refused { request: request.0, why: Refusal::Busy };
+        self.emit(Event::Message { source: self.source, message }).await
     }
 
-    /// Receives a chunk as a delta: only the 4 KiB blocks (`leaves`) that differ from the previous version.
-    async fn receive_delta(
-        &mut self,
-        request: RequestId,
-        number: u32,
-        destination: &Destination,
-        leaves: &[Run],
-    ) -> Result<(), LinkError> {
-        let blob = &destination.blob;
-        let location = blob.manifest.chunk(number).ok_or(LinkError::Unsolicited)?;
-        let len_bytes = delta::len_bytes(leaves, location.len_bytes);
-        let reported = self.buffer_exact(request, len_bytes).await?;
-        let new = self.incoming.first(len_bytes);
-        let stored = blob.read_base(number).and_then(|mut bytes| {
-            delta::put(&mut bytes, leaves, new);
-            let is_valid = verify_and_store(blob, number, &location, &bytes)?;
-            // Do not blame the sender if the local delta base has changed.
-            if !is_valid && blob.base_checksums(number) != destination.base_checksums {
-                return Err(io::Error::other("the previous version changed on disk during a delta transfer"));
-            }
-            Ok(is_valid)
-        });
-        self.incoming.consume(new.len());
-        // Credit the source with the whole chunk, for its throughput estimate and request window.
-        self.report_chunk(request, location.len_bytes - reported, blob, number, len_bytes, stored).await
+    /// Like [`verify_and_store`], and keeps a valid patch for other peers.
+    fn store_patched(&self, blob: &LocalBlob, number: u32, location: &ChunkLocation, patch: &[u8]) -> io::Result<bool> {
+        let Some((base, file)) = blob.base(number) else { return Ok(false) };
+        let old = file.read(base.offset, base.len_bytes).ok();
+        let Some(bytes) = old.and_then(|old| apply_patch(patch, &old, location.len_bytes)) else { return Ok(false) };
+        let is_valid = verify_and_store(blob, number, location, &bytes)?;
+        if is_valid {
+            self.responder.inventory.patches.remember((location.hash, base), patch);
+        }
+        Ok(is_valid)
     }
 
     /// Reports the result of verifying and storing a chunk to the transfer actor.

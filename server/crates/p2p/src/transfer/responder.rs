@@ -9,7 +9,9 @@ use grapevine_net::pki::clearance::Clearance;
 use grapevine_net::pki::credentials::Credentials;
 use parking_lot::Mutex;
 use shared::ids::{ManifestHash, PeerId};
-use shared::wire::content::{Blob, ContentMessage, MAX_OPEN_BYTES, MAX_OPEN_REQUESTS, Near, Refusal, Run};
+use shared::wire::content::{
+    Blob, ContentMessage, HAS_LARGE_WINDOW, LARGE_WINDOW_BYTES, MAX_OPEN_BYTES, MAX_OPEN_REQUESTS, Near, Refusal, Run,
+};
 use shared::wire::manifest::MAX_CHUNK_BYTES;
 use shared::wire::receipts::Receipt;
 use shared::wire::seal::Opening;
@@ -19,7 +21,7 @@ use tracing::warn;
 use crate::transfer::access::Access;
 use crate::transfer::inventory::BlobInventory;
 use crate::transfer::local_blob::LocalBlob;
-use crate::transfer::session::LinkError;
+use crate::transfer::session::{Features, LinkError};
 use crate::transfer::zoning::Meter;
 
 /// Capacity of the response queue: one response per open request, and as many refusals.
@@ -35,7 +37,7 @@ pub(super) enum Response {
     Opening(u32, Opening),
     /// A range of manifest pages.
     Pages(u32, Arc<LocalBlob>, Run),
-    /// A range of chunks. Chunks for which the requester sent base checksums are sent as deltas.
+    /// A range of chunks, and the old data that the requester has for them.
     Chunks(u32, Arc<LocalBlob>, Run, Vec<Near>),
     /// The chunks that other peers have been sent.
     AlreadySent(u32, Vec<Run>),
@@ -58,6 +60,7 @@ pub(super) struct Responder {
     pub(super) inventory: Arc<BlobInventory>,
     pub(super) access: Arc<Access>,
     pub(super) clearance: Clearance,
+    pub(super) remote_features: Arc<Features>,
     pub(super) meter: Arc<Meter>,
     pub(super) credentials: Credentials,
     pub(super) responses: mpsc::Sender<Response>,
@@ -70,10 +73,10 @@ impl OpenRequests {
         self.requests.lock().remove(&request).is_some()
     }
 
-    fn add(&self, request: u32, bytes: u64) -> Result<(), Refusal> {
+    fn add(&self, request: u32, bytes: u64, window: u64) -> Result<(), Refusal> {
         let mut requests = self.requests.lock();
         let open_bytes: u64 = requests.values().sum();
-        let is_too_much = open_bytes + bytes > MAX_OPEN_BYTES + u64::from(MAX_CHUNK_BYTES);
+        let is_too_much = open_bytes + bytes > window + u64::from(MAX_CHUNK_BYTES);
         if requests.len() >= MAX_OPEN_REQUESTS || is_too_much || requests.contains_key(&request) {
             return Err(Refusal::NotAllowed);
         }
@@ -116,7 +119,7 @@ impl Responder {
             if let Err(sent) = uplink.send((self.peer, self.meter.is_nearby()), manifest, chunks, is_unsent_only) {
                 return Ok((0, Response::AlreadySent(request, sent)));
             }
-            // Queued delta base checksums also count towards the limit.
+            // Queued descriptions of old data also count towards the limit.
             let near_bytes: usize = near.iter().map(|near| near.sums.0.len()).sum();
             let bytes = blob.len_bytes(chunks) + u64::try_from(near_bytes).unwrap_or(u64::MAX);
             Ok((bytes, Response::Chunks(request, blob, chunks, near)))
@@ -174,7 +177,8 @@ impl Responder {
     }
 
     fn enqueue(&self, request: u32, response: Result<(u64, Response), Refusal>) -> Result<(), LinkError> {
-        let response = response.and_then(|(bytes, response)| self.open.add(request, bytes).map(|()| response));
+        let window = if self.remote_features.has(HAS_LARGE_WINDOW) { LARGE_WINDOW_BYTES } else { MAX_OPEN_BYTES };
+        let response = response.and_then(|(bytes, response)| self.open.add(request, bytes, window).map(|()| response));
         let response = response.unwrap_or_else(|why| Response::Refused(request, why));
         self.responses.try_send(response).map_err(|_full| LinkError::TooManyRequests)
     }

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use grapevine_net::pki::clearance::Clearance;
 use parking_lot::Mutex;
-use shared::content::delta;
 use shared::content::io::{RequestId, SourceId};
 use shared::ids::{ClusterName, ManifestHash, PeerId};
 use shared::wire::content::frame::ContentError;
-use shared::wire::content::{ContentHello, ContentMessage, MAX_NEAR, MAX_REASON_BYTES, Near, Run};
+use shared::wire::content::{Blob, ContentHello, ContentMessage, MAX_NEAR, MAX_REASON_BYTES, Near, Run, SENDS_PATCHES};
 use shared::wire::peer::{MAJOR, MINOR};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -48,7 +48,7 @@ pub(super) struct Received {
     pub(super) manifest: ManifestHash,
     /// Index of the chunk in the manifest.
     pub(super) number: u32,
-    /// Bytes transferred, which is less than the chunk size for a delta.
+    /// Bytes transferred, which is less than the chunk size if it was compressed.
     pub(super) transferred_bytes: u32,
     /// Whether the chunk matched its hash and was stored.
     pub(super) is_valid: bool,
@@ -84,6 +84,20 @@ pub(super) enum LinkError {
 
 pub(super) fn hello(peer: PeerId, cluster: &ClusterName) -> ContentHello {
     ContentHello { major: MAJOR, minor: MINOR, cluster: cluster.to_string(), peer }
+}
+
+/// The remote peer's feature bits, as the reader of its connection has received them.
+#[derive(Debug, Default)]
+pub(super) struct Features(AtomicU32);
+
+impl Features {
+    pub(super) fn set(&self, bits: u32) {
+        self.0.store(bits, Ordering::Relaxed);
+    }
+
+    pub(super) fn has(&self, bit: u32) -> bool {
+        self.0.load(Ordering::Relaxed) & bit != 0
+    }
 }
 
 /// Handle to a transfer connection. Dropping it closes the connection once queued messages are sent.
@@ -131,13 +145,12 @@ impl Link {
     /// Requests chunks of a blob that is being downloaded.
     pub(super) fn request_chunks(&self, request: RequestId, blob: Arc<LocalBlob>, chunks: Run, is_unsent_only: bool) {
         let manifest = blob.manifest.name();
-        self.sent_requests
-            .requests
-            .lock()
-            .open
-            .insert(request, PendingRequest { blob, chunks, base_checksums: Vec::new() });
-        // The writer fills in the delta base checksums.
-        let (request, near) = (request.0, Vec::new());
+        let offer = |chunk| Some(Near { chunk, sums: Blob(blob.base(chunk)?.0.encode()) });
+        let limit = if self.remote_features & SENDS_PATCHES == 0 { 0 } else { MAX_NEAR };
+        let near: Vec<_> = (chunks.first..chunks.end()).take(limit).filter_map(offer).collect();
+        let destination = Destination { blob, has_bases: !near.is_empty() };
+        self.sent_requests.requests.lock().open.insert(request, PendingRequest { destination, chunks });
+        let request = request.0;
         self.send(if is_unsent_only {
             ContentMessage::AskUnsent { request, manifest, chunks, near }
         } else {
@@ -171,46 +184,29 @@ struct Requests {
 }
 
 /// The unfulfilled part of a chunk request.
-#[derive(Debug, Clone)]
-pub(super) struct PendingRequest {
-    pub(super) blob: Arc<LocalBlob>,
+#[derive(Debug)]
+struct PendingRequest {
+    destination: Destination,
     /// Chunks not yet received.
-    pub(super) chunks: Run,
-    /// Delta base checksums sent with the request.
-    pub(super) base_checksums: Vec<Near>,
+    chunks: Run,
 }
 
 /// The form in which chunk data arrives.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Encoding<'a> {
+pub(super) enum Encoding {
     Plain,
-    /// Only these blocks of one chunk.
-    Delta(&'a [Run]),
     Compressed,
 }
 
-/// The destination of chunks that are about to arrive.
-#[derive(Debug)]
+/// The destination of a request's chunks.
+#[derive(Debug, Clone)]
 pub(super) struct Destination {
     pub(super) blob: Arc<LocalBlob>,
-    /// Delta base checksums that were sent for the first chunk.
-    pub(super) base_checksums: Option<Near>,
+    /// Whether the request has allowed patches.
+    pub(super) has_bases: bool,
 }
 
 impl SentRequests {
-    /// Computes and records the delta base checksums to send with a request. Blocking.
-    pub(super) fn base_checksums(&self, request: RequestId) -> Vec<Near> {
-        let Some(PendingRequest { blob, chunks, .. }) = self.requests.lock().open.get(&request).cloned() else {
-            return Vec::new();
-        };
-        let near: Vec<_> =
-            (chunks.first..chunks.end()).filter_map(|chunk| blob.base_checksums(chunk)).take(MAX_NEAR).collect();
-        if let Some(pending) = self.requests.lock().open.get_mut(&request) {
-            pending.base_checksums.clone_from(&near);
-        }
-        near
-    }
-
     /// Matches a response header against its request. Returns the data's destination, or `None` if the request has
     /// ended and the data should be skipped.
     ///
@@ -221,7 +217,7 @@ impl SentRequests {
         request: RequestId,
         chunks: Run,
         len_bytes: u32,
-        encoding: Encoding<'_>,
+        encoding: Encoding,
     ) -> Result<Option<Destination>, LinkError> {
         let mut requests = self.requests.lock();
         let Some(pending) = requests.open.get_mut(&request) else {
@@ -229,18 +225,14 @@ impl SentRequests {
             return Ok(None);
         };
         let is_next = chunks.first == pending.chunks.first && chunks.end() <= pending.chunks.end();
-        let base_checksums =
-            pending.base_checksums.iter().find(|base_checksums| base_checksums.chunk == chunks.first).cloned();
-        let chunk_bytes = pending.blob.manifest.len_bytes(chunks.first);
+        let destination = pending.destination.clone();
         let has_expected_length = || match encoding {
-            Encoding::Plain => pending.blob.len_bytes(chunks) == u64::from(len_bytes),
-            Encoding::Delta(leaves) => base_checksums.is_some() && delta::len_bytes(leaves, chunk_bytes) == len_bytes,
-            Encoding::Compressed => len_bytes < chunk_bytes,
+            Encoding::Plain => destination.blob.len_bytes(chunks) == u64::from(len_bytes),
+            Encoding::Compressed => len_bytes < destination.blob.manifest.len_bytes(chunks.first),
         };
         if !is_next || !has_expected_length() {
             return Err(LinkError::Unsolicited);
         }
-        let destination = Destination { blob: Arc::clone(&pending.blob), base_checksums };
         pending.chunks = Run { first: chunks.end(), count: pending.chunks.end() - chunks.end() };
         if pending.chunks.count == 0 {
             requests.open.remove(&request);
@@ -251,8 +243,8 @@ impl SentRequests {
     /// Abandons a request, tolerating any of its data that is still in flight.
     pub(super) fn abandon(&self, request: RequestId) {
         let mut requests = self.requests.lock();
-        if let Some(PendingRequest { blob, chunks, .. }) = requests.open.remove(&request) {
-            requests.late_bytes += blob.len_bytes(chunks);
+        if let Some(PendingRequest { destination, chunks }) = requests.open.remove(&request) {
+            requests.late_bytes += destination.blob.len_bytes(chunks);
         }
     }
 }

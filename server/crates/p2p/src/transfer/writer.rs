@@ -10,16 +10,17 @@ use std::sync::Arc;
 use grapevine_base::throttle::Throttle;
 use grapevine_net::connection::bulk::Bulk;
 use shared::content::delta;
-use shared::content::io::RequestId;
+use shared::content::patch::Base;
 use shared::wire::content::frame::encode;
-use shared::wire::content::{ContentMessage, Near, Refusal, Run};
+use shared::wire::content::{ACCEPTS_ZSTD, ContentMessage, Near, Refusal, Run};
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TryRecvError;
 
 use crate::transfer::compression::Compression;
+use crate::transfer::inventory::BlobInventory;
 use crate::transfer::local_blob::LocalBlob;
 use crate::transfer::responder::{OpenRequests, Response};
-use crate::transfer::session::{LinkError, SentRequests};
+use crate::transfer::session::{Features, LinkError};
 use crate::transfer::zoning::Meter;
 
 /// Chunk data up to this size is buffered with its header, which saves a system call.
@@ -52,7 +53,8 @@ pub(super) struct Writer {
     pub(super) bulk: Arc<Bulk>,
     /// Outgoing control messages. Closing this channel closes the connection.
     pub(super) outgoing: mpsc::Receiver<ContentMessage>,
-    pub(super) sent_requests: Arc<SentRequests>,
+    pub(super) inventory: Arc<BlobInventory>,
+    pub(super) remote_features: Arc<Features>,
     /// Responses to the remote peer's requests.
     pub(super) responses: mpsc::Receiver<Response>,
     /// Remote requests that are neither answered nor cancelled.
@@ -71,7 +73,7 @@ impl Writer {
             tokio::select! {
                 biased;
                 message = self.outgoing.recv() => match message {
-                    Some(message) => self.buffer_control(message)?,
+                    Some(message) => self.buffer_message(&message)?,
                     None => return self.flush().await,
                 },
                 Some(response) = self.responses.recv() => self.send_response(response).await?,
@@ -85,7 +87,7 @@ impl Writer {
     async fn drain_queues(&mut self) -> Result<(), LinkError> {
         while self.out.len() < FLUSH_THRESHOLD_BYTES {
             match self.outgoing.try_recv() {
-                Ok(message) => self.buffer_control(message)?,
+                Ok(message) => self.buffer_message(&message)?,
                 // Send no responses after a goodbye.
                 Err(TryRecvError::Disconnected) => break,
                 Err(TryRecvError::Empty) => match self.responses.try_recv() {
@@ -95,15 +97,6 @@ impl Writer {
             }
         }
         Ok(())
-    }
-
-    fn buffer_control(&mut self, mut message: ContentMessage) -> Result<(), LinkError> {
-        if let ContentMessage::AskChunks { request, near, .. } | ContentMessage::AskUnsent { request, near, .. } =
-            &mut message
-        {
-            *near = self.sent_requests.base_checksums(RequestId(*request));
-        }
-        self.buffer_message(&message)
     }
 
     fn buffer_message(&mut self, message: &ContentMessage) -> Result<(), LinkError> {
@@ -117,7 +110,16 @@ impl Writer {
             return Ok(());
         }
         match response {
-            Response::Chunks(request, blob, chunks, near) => self.send_chunks(request, &blob, chunks, &near).await,
+            Response::Chunks(request, blob, chunks, near) if near.is_empty() => {
+                self.send_chunks(request, &blob, chunks, &[]).await
+            }
+            Response::Chunks(request, blob, chunks, near) => {
+                self.send_chunks(request, &blob, chunks, &near).await?;
+                // Patches take long to fill the buffer, and their encoding must not starve other connections.
+                self.flush().await?;
+                tokio::task::yield_now().await;
+                Ok(())
+            }
             response => response.messages().iter().try_for_each(|message| self.buffer_message(message)),
         }
     }
@@ -162,20 +164,22 @@ impl Writer {
         let mut first = chunks.first;
         while first < chunks.end() {
             while let Ok(message) = self.outgoing.try_recv() {
-                self.buffer_control(message)?;
+                self.buffer_message(&message)?;
             }
-            if let Some(near) = near.iter().find(|near| near.chunk == first) {
-                self.send_delta(request, source, near).await?;
+            let offered = near.iter().find(|near| near.chunk == first);
+            let base = offered.and_then(|near| Base::decode(&near.sums.0));
+            if let Some(near) = offered.filter(|_| base.is_none()) {
+                self.send_leaves(request, source, near).await?;
                 first += 1;
                 continue;
             }
-            if self.compression.chunks_until_attempt() == 0 && self.send_compressed(request, source, first).await? {
+            let may_compress = self.remote_features.has(ACCEPTS_ZSTD);
+            if may_compress && self.send_compressed(request, source, first, base).await? {
                 first += 1;
                 continue;
             }
-            let end = chunks.end().min(first.saturating_add(self.compression.chunks_until_attempt().max(1)));
-            let next_near = near.iter().map(|near| near.chunk).filter(|chunk| *chunk > first).min();
-            let (part, len_bytes) = next_part(blob, first, next_near.unwrap_or(u32::MAX).min(end));
+            let pause = if may_compress { self.compression.chunks_until_attempt().max(1) } else { u32::MAX };
+            let (part, len_bytes) = next_part(blob, first, chunks.end().min(first.saturating_add(pause)));
             self.compression.record_uncompressed(part.count);
             first = part.end();
             let Some(offset) = blob.manifest.chunk(part.first).map(|location| location.offset) else { return Ok(()) };
@@ -199,8 +203,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Sends only the 4 KiB blocks of a chunk that differ from the requester's previous version.
-    async fn send_delta(&mut self, request: u32, source: &Source<'_>, near: &Near) -> Result<(), LinkError> {
+    /// Sends only the 4 KiB blocks of a chunk that differ from the previous version, as peers up to Grapevine 0.4.0 ask.
+    async fn send_leaves(&mut self, request: u32, source: &Source<'_>, near: &Near) -> Result<(), LinkError> {
         let Some(location) = source.blob.manifest.chunk(near.chunk) else { return Ok(()) };
         let bytes = source.read(location.offset, location.len_bytes)?;
         let leaves = delta::changed(&bytes, &near.sums.0);
@@ -209,11 +213,29 @@ impl Writer {
         self.send_bytes(&delta).await
     }
 
-    /// Sends a chunk if compression makes it much smaller, and returns whether it did.
-    async fn send_compressed(&mut self, request: u32, source: &Source<'_>, chunk: u32) -> Result<bool, LinkError> {
+    /// Sends a chunk if compression or a patch against `base` makes it much smaller, and returns whether it did.
+    async fn send_compressed(
+        &mut self,
+        request: u32,
+        source: &Source<'_>,
+        chunk: u32,
+        base: Option<Base>,
+    ) -> Result<bool, LinkError> {
         let Some(location) = source.blob.manifest.chunk(chunk) else { return Ok(false) };
-        let compressed = self.compression.attempt(&source.read(location.offset, location.len_bytes)?);
-        let Some(compressed) = compressed else { return Ok(false) };
+        let BlobInventory { patches, blob_dir, .. } = &*self.inventory;
+        let compressed = match base.and_then(|base| patches.recent(&(location.hash, base))) {
+            Some(patch) => patch.to_vec(),
+            None if self.compression.chunks_until_attempt() > 0 => return Ok(false),
+            None => {
+                let bytes = source.read(location.offset, location.len_bytes)?;
+                let smallest = self.compression.attempt(&bytes, || patches.read_base(blob_dir, &base?));
+                let Some((compressed, is_patch)) = smallest else { return Ok(false) };
+                if let Some(base) = base.filter(|_| is_patch) {
+                    patches.remember((location.hash, base), &compressed);
+                }
+                compressed
+            }
+        };
         let len_bytes = u32::try_from(compressed.len()).unwrap_or(u32::MAX);
         self.buffer_message(&ContentMessage::Compressed { len_bytes, request, chunk })?;
         self.send_bytes(&compressed).await.map(|()| true)

@@ -43,7 +43,7 @@ pub fn read(
     content: ContentHash,
     size_bytes: u64,
 ) -> Result<Manifest, BlobError> {
-    let any = || parse_valid(&fs::read(path(blob_dir, content)).ok()?, content);
+    let any = || load_any(blob_dir, content);
     if let Some(cached) = name.and_then(|name| load_cached(blob_dir, name, content, size_bytes)).or_else(any) {
         return Ok(cached);
     }
@@ -75,6 +75,12 @@ pub fn load_cached(blob_dir: &Path, name: ManifestHash, content: ContentHash, si
         manifest
     };
     Manifest::of_one_chunk(name, content, size_bytes).or_else(read)
+}
+
+/// Returns the cached manifest, whatever its hash. Performs blocking I/O. Internal.
+#[doc(hidden)]
+pub fn load_any(blob_dir: &Path, content: ContentHash) -> Option<Manifest> {
+    parse_valid(&fs::read(path(blob_dir, content)).ok()?, content)
 }
 
 /// Parses `bytes` as any valid manifest for the blob `content`.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use shared::content::fetch::Fetcher;
 use shared::content::io::{Input, SourceFault, SourceId};
 use shared::ids::PeerId;
-use shared::wire::content::{ContentMessage, IS_STORE};
+use shared::wire::content::{ContentMessage, HAS_LARGE_WINDOW, IS_STORE};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tracing::debug;
@@ -111,6 +111,9 @@ impl Actor {
         if let Some(link) = self.links.get_mut(&source) {
             link.announce_features();
             link.remote_features = bits;
+        }
+        if bits & HAS_LARGE_WINDOW != 0 {
+            self.fetcher.allow_large_window(source);
         }
         if bits & IS_STORE != 0 {
             self.feed(Input::IsStore { source });

@@ -254,7 +254,7 @@ impl Actor {
         }
         for (name, old) in to_evict {
             if let Some(blob) = self.inventory.partial(name) {
-                blob.close_bases();
+                blob.close_old_version();
             }
             self.blobs.update(name, |activity| {
                 activity.previous.get_or_insert_default().retain(|other| *other != old);
