@@ -7,7 +7,9 @@ use grapevine_base::rlimit;
 use tokio::runtime::{Builder, Handle};
 
 /// Worker threads for blob I/O. Not tuned: one per core of a small machine.
-const TRANSFER_THREADS: usize = 2;
+const MIN_TRANSFER_THREADS: usize = 2;
+/// Each connection uses one thread at a time, and a download has few busy ones.
+const MAX_TRANSFER_THREADS: usize = 8;
 /// Tokio starts a thread with a stack of 2 MiB whenever none is idle, so busy cores soon lead to its default of 512. This
 /// is three times the connections to a shared database, each of which can occupy a thread.
 const MAX_BLOCKING_THREADS: usize = 48;
@@ -35,7 +37,9 @@ fn run(mut builder: Builder, command: impl Future<Output = anyhow::Result<()>>) 
 /// Gives `command` a separate runtime for blob transfers, so that disk I/O cannot delay gossip.
 pub(super) fn with_transfer_threads(command: impl FnOnce(Handle) -> anyhow::Result<()>) -> anyhow::Result<()> {
     let mut builder = Builder::new_multi_thread();
-    let builder = builder.worker_threads(TRANSFER_THREADS).thread_name("contents").enable_all();
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let threads = cores.clamp(MIN_TRANSFER_THREADS, MAX_TRANSFER_THREADS);
+    let builder = builder.worker_threads(threads).thread_name("contents").enable_all();
     let runtime = builder.build().context("failed to start the file transfer threads")?;
     let result = command(runtime.handle().clone());
     runtime.shutdown_timeout(BLOCKED_IO_TIMEOUT);

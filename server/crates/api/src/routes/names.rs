@@ -1,6 +1,7 @@
 //! Routes to publish, download, list and delete the caller's files by name.
 
 use std::convert::identity;
+use std::time::Duration;
 
 use axum::Json;
 use axum::body::Body;
@@ -26,6 +27,7 @@ use shared::wire::delta_upload;
 use shared::wire::directory::{self, DirectoryError};
 use shared::wire::labels::Labels;
 use shared::wire::rest::FileOut;
+use tokio::time::{Instant, sleep};
 use utoipa::{IntoParams, ToSchema};
 
 use crate::error::ApiError;
@@ -40,6 +42,10 @@ use crate::routes::download::{VersionQuery, download_file};
 use crate::routes::files::{describe_latest, respond, run_to_completion};
 use crate::schemas::Binary;
 use crate::{AppState, memory, publishing};
+
+/// The first download of a version waits for its SHA-256. For more new content than this, that could take too long.
+const MAX_LAZY_DIGEST_BYTES: u64 = 512 << 20;
+const MAX_DIGEST_DELAY: Duration = Duration::from_mins(30);
 
 /// Query parameters for publishing.
 #[derive(Debug, Default, Deserialize, IntoParams)]
@@ -233,10 +239,29 @@ async fn receive_and_publish(
         }
         None => declared,
     };
+    let is_large = received.size_bytes > MAX_LAZY_DIGEST_BYTES && received.path().is_file();
     let new = NewContent { name: name.name.to_string(), content_type, received };
     let committed = publishing::commit(&state, request, new.into()).await?;
+    if is_large {
+        state.tasks.spawn(state.tasks.token().clone().run_until_cancelled_owned(digest_later(state.clone(), name)));
+    }
     announcement.into_iter().for_each(Announcement::committed);
     Ok(respond(&state, committed, identity))
+}
+
+/// Computes the SHA-256 of a name's latest version once the machines have it, or seem not to get it.
+async fn digest_later(state: AppState, name: QualifiedName) {
+    let deadline = Instant::now() + MAX_DIGEST_DELAY;
+    while let Ok(latest) = state.store.named(name.clone()).await {
+        let counts = state.swarm.fleet().counts(&latest);
+        let is_staged =
+            state.store.staged_rollout(latest.id.clone()).await.is_ok_and(|it| it.is_some_and(|it| it.is_open()));
+        if (counts.done == counts.expected && !is_staged) || Instant::now() >= deadline {
+            state.store.sha256(&latest).await;
+            return;
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
 }
 
 /// Refuses readers where they could not be enforced.

@@ -29,7 +29,7 @@ use crate::blobs::sharing::{Completed, Sharing};
 use crate::blobs::temporary::Temporary;
 use crate::blobs::upload::Upload;
 
-/// Stands for the SHA-256 of a blob that shares data with an earlier version, until a download asks for it. Internal.
+/// Stands for the SHA-256 of a blob from a delta upload, until it is computed for a download. Internal.
 #[doc(hidden)]
 pub const UNCOMPUTED_SHA256: [u8; 32] = [0; 32];
 
@@ -65,7 +65,7 @@ enum Work {
 struct PartialFile {
     file: NamedTempFile,
     space: Arc<DiskSpace>,
-    sha256: Sha256,
+    sha256: Option<Sha256>,
     /// Set once bytes were left out. The blob is then hashed at the end.
     sharing: Option<Box<Sharing>>,
     size_bytes: u64,
@@ -125,7 +125,7 @@ impl BlobWriter {
         let partial = PartialFile {
             file: join_task(spawn_blocking(make)).await?,
             space,
-            sha256: Sha256::new(),
+            sha256: Some(Sha256::new()),
             sharing: None,
             size_bytes: 0,
             ends_in_hole: false,
@@ -144,6 +144,13 @@ impl BlobWriter {
             bytes_max,
             upload: None,
         })
+    }
+
+    /// Leaves the SHA-256 for later. Without SHA instructions, it takes longer than all other work on an upload.
+    pub(crate) fn skip_sha256(&mut self) {
+        if let Some(Work::Idle(partial, _)) = &mut self.work {
+            partial.sha256 = None;
+        }
     }
 
     /// Also streams the blob to the shared bucket. Must be called before the first write.
@@ -296,8 +303,8 @@ impl PartialFile {
         let bytes = pieces.iter().map(|piece| u64::try_from(piece.len()).unwrap_or(u64::MAX)).sum();
         self.space.check(bytes)?;
         for piece in pieces {
-            if self.sharing.is_none() {
-                self.sha256.update(piece);
+            if let Some(sha256) = self.sha256.as_mut().filter(|_| self.sharing.is_none()) {
+                sha256.update(piece);
             }
             let is_hole = is_hole(piece);
             if !is_hole {
@@ -375,7 +382,7 @@ impl PartialFile {
         Ok(StagedBlob {
             temporary: Temporary::Plain(self.file.into_temp_path()),
             hash,
-            sha256: self.sha256.finalize().into(),
+            sha256: self.sha256.map_or(UNCOMPUTED_SHA256, |sha256| sha256.finalize().into()),
             size_bytes: self.size_bytes,
             manifest: hashes.scanner.finish(hash)?,
             upload,

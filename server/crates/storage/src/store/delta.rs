@@ -56,8 +56,12 @@ impl Store {
     /// Starts receiving a delta upload to `name` of at most `bytes_max` bytes.
     pub async fn receive_delta(&self, name: &QualifiedName, bytes_max: u64) -> Result<DeltaWriter, StoreError> {
         let known = self.known_chunks(name).await?;
-        let blob = self.receive(bytes_max).await?;
-        let may_share = known.latest.is_some() && self.are_hosts_upgraded().await?;
+        let mut blob = self.receive(bytes_max).await?;
+        let is_upgraded = self.are_hosts_upgraded().await?;
+        if is_upgraded {
+            blob.skip_sha256();
+        }
+        let may_share = known.latest.is_some() && is_upgraded;
         let store = self.clone();
         Ok(DeltaWriter { store, known, short_chunks: HashMap::new(), blob, run: 0..0, may_share, is_sharing: false })
     }

@@ -1,4 +1,4 @@
-//! Computes the SHA-256 of a version on demand, so that a small push need not read the whole content for it.
+//! Computes the SHA-256 of a version on demand, so that a push does not wait for it.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
