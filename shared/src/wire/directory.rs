@@ -21,8 +21,8 @@ pub const MEDIA_TYPE: &str = "application/vnd.grapevine.directory+tar";
 pub const MARKER: &str = "grapevine-directory-1";
 /// Maximum number of files, directories and symlinks, excluding the root.
 pub const MAX_ENTRIES: u64 = 1_000_000;
-/// Maximum total size of the files.
-pub const MAX_BYTES: u64 = 64 << 30;
+/// Maximum total size of the files. It fills about 92% of the chunks that a manifest can list.
+pub const MAX_BYTES: u64 = 500 << 30;
 /// Maximum number of components in a path. Unpacking keeps two file descriptors open for each.
 pub const MAX_DEPTH: usize = 64;
 /// Maximum length of a path or symlink target: Linux's `PATH_MAX` without the terminator.

@@ -26,8 +26,8 @@ const INSTALL_BYTES: u32 = 32 << 20;
 const UNCOUNTED_BYTES: u64 = 64 << 10;
 /// Well below the minute after which the CLI and nginx give up on a response.
 const MAX_WAIT: Duration = Duration::from_secs(20);
-/// More than a blob of 64 GiB has.
-const MAX_CHUNKS: u64 = 128 << 10;
+/// More than a blob has before its chunks reach their largest average size.
+const MAX_SMALL_CHUNKS: u64 = 48 << 10;
 
 /// The buffer that a blob's writer fills, the one that it writes, and the connection's.
 pub(crate) const UPLOAD_BYTES: u64 = 1 << 20;
@@ -97,7 +97,8 @@ async fn reserve_within(
 
 /// Estimates the memory for the manifest of a blob, both encoded and parsed.
 pub(crate) fn manifest_bytes(blob_bytes: u64) -> u64 {
-    80 * (blob_bytes / u64::from(average_bytes(0))).min(MAX_CHUNKS)
+    let chunks = |offset| blob_bytes / u64::from(average_bytes(offset));
+    80 * chunks(0).min(MAX_SMALL_CHUNKS + chunks(u64::MAX))
 }
 
 /// Estimates the memory for streaming a blob: its manifest, and the chunks between the disk and the socket.
@@ -105,11 +106,12 @@ pub(crate) fn download_bytes(blob_bytes: u64) -> u64 {
     manifest_bytes(blob_bytes) + blob_bytes.min(4 * u64::from(average_bytes(blob_bytes)))
 }
 
-/// Estimates the memory for the manifest of a name's latest version, and for a hash table of its chunks.
+/// Estimates the memory for the manifest of a name's latest version, and for a hash table of its chunks. The estimate for
+/// the largest versions is cut, so that their long uploads do not stop all others.
 pub(crate) async fn known_chunks_bytes(state: &AppState, name: &QualifiedName) -> Result<u64, ApiError> {
     match state.store.named(name.clone()).await {
         Err(StoreError::NotFound) => Ok(0),
-        latest => Ok(3 * manifest_bytes(latest?.size_bytes)),
+        latest => Ok((3 * manifest_bytes(latest?.size_bytes)).min(u64::from(BUDGET_BYTES) / 2)),
     }
 }
 

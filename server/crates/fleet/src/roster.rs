@@ -198,7 +198,7 @@ impl Roster {
         };
         let counts = delivery.counts(&self.machines);
         let only_stored = counts.expected > 0 && !machines.iter().zip(self.machines.values()).any(uses);
-        let notes = if latest == file.version { self.notes(name_key(&file.owner, &file.name)) } else { Vec::new() };
+        let notes = if latest == file.version { self.notes(file) } else { Vec::new() };
         DeliveryOut { superseded: latest > file.version, machines, only_stored, notes, ..summarise(file, counts) }
     }
 

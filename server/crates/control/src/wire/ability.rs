@@ -10,6 +10,8 @@ pub enum Ability {
     TakesTurns,
     /// It is configured to export files or to run a hook.
     Exports,
+    /// It unpacks a directory of more than 64 GiB.
+    UnpacksLargeDirectories,
 }
 
 /// A set in which a server ignores the bits that it does not know.
@@ -19,7 +21,7 @@ pub struct Abilities(u64);
 impl Abilities {
     /// Returns those of a peer of this build.
     pub fn own(exports: bool) -> Self {
-        [Ability::ReadsConfidential, Ability::TakesTurns]
+        [Ability::ReadsConfidential, Ability::TakesTurns, Ability::UnpacksLargeDirectories]
             .into_iter()
             .chain(exports.then_some(Ability::Exports))
             .collect()

@@ -2,19 +2,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use grapevine_base::names::name_key;
 use grapevine_control::rollout::services::{Services, declared_policy};
 use grapevine_control::rollout::turns::Coordination;
+use grapevine_control::wire::ability::Ability;
 use grapevine_control::wire::deploy_report::{Activity, DeploymentReport};
 use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::service::{Presence, ServiceOut};
 use grapevine_control::wire::status_message::ToMachine;
 use grapevine_control::wire::turn::Need;
+use grapevine_storage::store::metadata::FileRecord;
 use shared::format::{listed, printable};
 use shared::ids::FileId;
+use shared::wire::directory;
 use shared::wire::status::NameKey;
 
 use crate::machine::Machine;
 use crate::roster::Roster;
+
+const MAX_OLD_DIRECTORY_BYTES: u64 = 64 << 30;
 
 /// The declared services that a name belongs to.
 #[derive(Debug, Default)]
@@ -129,7 +135,8 @@ impl Roster {
     }
 
     /// Describes what the counts of a name's latest delivery hide.
-    pub(super) fn notes(&self, name: NameKey) -> Vec<String> {
+    pub(super) fn notes(&self, latest: &FileRecord) -> Vec<String> {
+        let name = name_key(&latest.owner, &latest.name);
         let mut notes: BTreeMap<String, Vec<String>> = BTreeMap::new();
         let mut note = |text, machine: &Machine| notes.entry(text).or_default().push(machine.name.clone());
         for (machine, record) in self.machines.values().filter_map(|it| Some((it, it.records.get(&name)?))) {
@@ -140,6 +147,12 @@ impl Roster {
                 && let Some(missing) = &record.awaited
             {
                 note(format!("the service has not started, because it lacks {missing}"), machine);
+            }
+        }
+        if latest.content_type == directory::MEDIA_TYPE && latest.size_bytes > MAX_OLD_DIRECTORY_BYTES {
+            let deployers = self.machines.values().filter(|it| it.info.deployments.contains(&name));
+            for machine in deployers.filter(|it| !it.can(Ability::UnpacksLargeDirectories)) {
+                note("too old for a directory of more than 64 GiB; upgrade it to Grapevine 0.5.0".to_owned(), machine);
             }
         }
         let has_missed = |record: &DeploymentReport| {
