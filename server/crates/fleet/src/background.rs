@@ -6,12 +6,12 @@ use std::time::{Duration, SystemTime};
 use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::error_chain::explain;
 use shared::ids::PeerId;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{info, warn};
 
 use crate::Fleet;
 
-/// Minimum pause between publications, which batches the reports of many machines.
+/// Minimum pause between publications, which batches the reports of many machines. The last report of a delivery ends it.
 const PUBLISH_PAUSE: Duration = Duration::from_millis(20);
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum pause between database writes.
@@ -24,8 +24,18 @@ pub(crate) async fn publish(fleet: Fleet) {
         let started = Instant::now();
         fleet.0.roster.lock().publish();
         fleet.0.changes.send_replace(());
-        sleep(PUBLISH_PAUSE.max(started.elapsed() * IDLE_FACTOR)).await;
+        let due = Instant::now() + PUBLISH_PAUSE.max(started.elapsed() * IDLE_FACTOR);
+        let mut busy = started.elapsed();
         fleet.0.changed.notified().await;
+        loop {
+            sleep(busy * IDLE_FACTOR).await;
+            let checked = Instant::now();
+            if checked >= due || fleet.0.roster.lock().has_completed_delivery() {
+                break;
+            }
+            busy = checked.elapsed();
+            drop(timeout_at(due, fleet.0.changed.notified()).await);
+        }
     }
 }
 

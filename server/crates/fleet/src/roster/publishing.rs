@@ -9,6 +9,7 @@ use shared::wire::event::Event;
 use shared::wire::fleet::{MachineState, RolloutCounts};
 use shared::wire::roster::MachineSource;
 use shared::wire::status::{Arrival, FileReport, Phase, Progress, Revision};
+use shared::wire::update::FileUpdate;
 
 use crate::delivery::{Delivery, LegacyProbes, unspecified_failure};
 use crate::file_states::timing;
@@ -98,11 +99,20 @@ impl Roster {
         }
     }
 
+    /// Returns whether a delivery has become complete since it was published.
+    pub(crate) fn has_completed_delivery(&self) -> bool {
+        let pending = self.followed.iter().filter(|it| it.published.is_some_and(|counts| !counts.is_complete()));
+        pending.filter_map(|it| self.index.latest(&it.file)).any(|update| self.counts_of(update).is_complete())
+    }
+
+    fn counts_of(&self, update: &FileUpdate) -> RolloutCounts {
+        let legacy = LegacyProbes::default();
+        Delivery { halt: self.halt(&update.file), ..self.delivery_of_update(update, &legacy) }.counts(&self.machines)
+    }
+
     fn publish_delivery(&self, Followed { file, published }: &mut Followed) {
         let Some(update) = self.index.latest(file) else { return };
-        let legacy = LegacyProbes::default();
-        let delivery = Delivery { halt: self.halt(file), ..self.delivery_of_update(update, &legacy) };
-        let counts = Some(delivery.counts(&self.machines));
+        let counts = Some(self.counts_of(update));
         if std::mem::replace(published, counts) != counts {
             self.hub.emit(Event::RolloutChanged { file: file.clone(), version: update.version, counts });
         }

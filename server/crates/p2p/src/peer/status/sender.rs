@@ -26,6 +26,8 @@ use crate::peer::status::tracker::{Lifecycle, Tracker};
 
 /// Pause after each batch of changes. The first change after an idle period is sent immediately.
 const BATCH_PAUSE: Duration = Duration::from_millis(10);
+/// Batches that need no pause after a quiet time. A small deployment takes no more.
+const BURST_BATCHES: u32 = 6;
 const HEARTBEAT_JITTER: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Clone)]
@@ -221,6 +223,7 @@ impl Sender {
         let mut sent_details = None;
         let mut rng = Rng::from_seed(self.tracker.incarnation);
         let mut heartbeat_at = Instant::now();
+        let mut next_batch_at = Instant::now();
         // A peer paused by an injected fault goes offline like a suspended process.
         while timeout(OFFLINE_AFTER, self.faults.thawed(&self.credentials.peer())).await.is_ok() {
             changed.mark_unchanged();
@@ -256,7 +259,10 @@ impl Sender {
             }
             channel.send_info(self.tracker.info(monitor.least_free_bytes(), rejections.clone())).await?;
             if matches!(channel.route, Route::Remote(..)) {
-                sleep(BATCH_PAUSE).await;
+                next_batch_at = BATCH_PAUSE + next_batch_at.max(Instant::now());
+                if next_batch_at > Instant::now() + BURST_BATCHES * BATCH_PAUSE {
+                    sleep(BATCH_PAUSE).await;
+                }
             }
             tokio::select! {
                 digests = channel.sync_request(&self.tracker) => cursor = self.synchronise(&mut channel, &digests?).await?,
