@@ -26,7 +26,7 @@ use shared::wire::seal::Opening;
 use tokio::time::timeout;
 
 use crate::fault_injection::InjectedFaults;
-use crate::transfer::connecting::handshake;
+use crate::transfer::connecting::{receive_hello, send_hello};
 use crate::transfer::recv_buffer::RecvBuffer;
 use crate::transfer::session::{LinkError, hello};
 
@@ -98,7 +98,9 @@ impl BlobClient {
             let bulk = Arc::new(connection.detach()?.attach()?);
             let mut incoming =
                 RecvBuffer::new(Arc::clone(&bulk), Arc::new(Throttle::default()), InjectedFaults::default());
-            let found = handshake(&hello(credentials.peer(), cluster), &bulk, &mut incoming, true).await?;
+            let own = hello(credentials.peer(), cluster);
+            send_hello(&own, &bulk).await?;
+            let found = receive_hello(&own, &bulk, &mut incoming, true).await?;
             Ok::<_, LinkError>((Self { bulk, incoming }, found))
         };
         let (client, found) = match timeout(HELLO_TIMEOUT, opened).await.unwrap_or(Err(LinkError::NoHello)) {

@@ -1,5 +1,6 @@
 //! Establishes transfer connections: dialling and the hello exchange.
 
+use std::convert::identity;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -28,7 +29,7 @@ use crate::transfer::inventory::BlobInventory;
 use crate::transfer::liveness::Liveness;
 use crate::transfer::reader::Reader;
 use crate::transfer::recv_buffer::RecvBuffer;
-use crate::transfer::responder::{OpenRequests, RESPONSE_QUEUE, Responder};
+use crate::transfer::responder::{RESPONSE_QUEUE, Responder, Response};
 use crate::transfer::session::{Event, Link, LinkError, OUTGOING_QUEUE, SentRequests};
 use crate::transfer::writer::Writer;
 use crate::transfer::zoning::Meter;
@@ -50,14 +51,19 @@ pub(super) struct Context {
 }
 
 impl Context {
-    /// Dials a peer and runs the connection until it closes.
-    pub(super) async fn dial(self, source: SourceId, peer: PeerId, addr: SocketAddr) {
+    /// Dials a peer and runs the connection until it closes. Unless the last one `has_failed`, the first requests to a peer
+    /// that its certificate identifies do not wait for its hello.
+    pub(super) async fn dial(self, source: SourceId, peer: PeerId, addr: SocketAddr, has_failed: bool) {
         let opened = async {
             let connection = Connection::dial(&addr.into(), &Resolver::System, &self.credentials).await?;
             connection.keep_alive();
-            Ok::<_, LinkError>(Arc::new(connection.detach()?.attach()?))
+            let bulk = Arc::new(connection.detach()?.attach()?);
+            send_hello(&self.hello, &bulk).await?;
+            Ok::<_, LinkError>(bulk)
         };
+        let is_expected = |bulk: &Bulk| bulk.member().is_some_and(|it| it.disagrees(peer, LeafKind::Peer).is_none());
         match opened.await {
+            Ok(bulk) if is_expected(&bulk) && !has_failed => self.run(source, peer, Some(addr), bulk, None).await,
             Ok(bulk) => self.serve(source, bulk, Some((peer, addr))).await,
             Err(error) => drop(self.events.send(Event::DialFailed { peer, reason: explain(&error) }).await),
         }
@@ -72,19 +78,25 @@ impl Context {
     }
 
     async fn serve(self, source: SourceId, bulk: Arc<Bulk>, dialled: Option<(PeerId, SocketAddr)>) {
-        let mut incoming = RecvBuffer::new(Arc::clone(&bulk), Arc::clone(&self.down), self.faults.clone());
-        let greeted = timeout(HELLO_TIMEOUT, handshake(&self.hello, &bulk, &mut incoming, dialled.is_some())).await;
-        let greeted = match greeted.unwrap_or(Err(LinkError::NoHello)) {
-            // The address may belong to a different peer by now.
-            Ok(peer) if dialled.is_some_and(|(dialled, _)| dialled != peer) => Err(LinkError::WrongPeer),
-            greeted => greeted,
-        };
-        match (greeted, dialled) {
-            (Ok(peer), _) => self.run(source, peer, dialled.map(|(_, addr)| addr), bulk, incoming).await,
+        match (self.greet(&bulk, dialled.map(|(peer, _)| peer)).await, dialled) {
+            (Ok((peer, incoming)), _) => {
+                self.run(source, peer, dialled.map(|(_, addr)| addr), bulk, Some(incoming)).await
+            }
             (Err(error), Some((peer, _))) => {
                 drop(self.events.send(Event::DialFailed { peer, reason: explain(&error) }).await);
             }
             (Err(_), None) => {}
+        }
+    }
+
+    /// Waits for the remote peer's hello.
+    async fn greet(&self, bulk: &Arc<Bulk>, dialled: Option<PeerId>) -> Result<(PeerId, RecvBuffer), LinkError> {
+        let mut incoming = RecvBuffer::new(Arc::clone(bulk), Arc::clone(&self.down), self.faults.clone());
+        let greeted = timeout(HELLO_TIMEOUT, receive_hello(&self.hello, bulk, &mut incoming, dialled.is_some())).await;
+        match greeted.unwrap_or(Err(LinkError::NoHello))? {
+            // The address may belong to a different peer by now.
+            peer if dialled.is_some_and(|dialled| dialled != peer) => Err(LinkError::WrongPeer),
+            peer => Ok((peer, incoming)),
         }
     }
 
@@ -97,36 +109,32 @@ impl Context {
         ContentMessage::Features { bits: zstd | store | HAS_LARGE_WINDOW | ZoneId::to_bits(shared.zoning().id()) }
     }
 
-    /// Runs a connection after its handshake.
+    fn responder(&self, peer: PeerId, bulk: &Bulk, responses: mpsc::Sender<Response>) -> Responder {
+        Responder {
+            peer,
+            inventory: Arc::clone(&self.inventory),
+            access: Arc::clone(&self.access),
+            clearance: bulk.clearance(),
+            remote_features: Arc::default(),
+            meter: Arc::new(Meter::new(self.inventory.blob_dir.shared_blobs.zoning())),
+            credentials: self.credentials.clone(),
+            responses,
+            open: Arc::default(),
+        }
+    }
+
+    /// Runs a connection. `incoming` is `None` if the remote hello is still to come.
     async fn run(
         self,
         source: SourceId,
         peer: PeerId,
         dialled: Option<SocketAddr>,
         bulk: Arc<Bulk>,
-        incoming: RecvBuffer,
+        incoming: Option<RecvBuffer>,
     ) {
         let (responses, response_queue) = mpsc::channel(RESPONSE_QUEUE);
-        let (open, sent_requests) = (Arc::new(OpenRequests::default()), Arc::new(SentRequests::default()));
-        let remote_features = Arc::default();
-        let meter = Arc::new(Meter::new(self.inventory.blob_dir.shared_blobs.zoning()));
-        let reader = Reader {
-            source,
-            incoming,
-            sent_requests: Arc::clone(&sent_requests),
-            responder: Responder {
-                peer,
-                inventory: Arc::clone(&self.inventory),
-                access: Arc::clone(&self.access),
-                clearance: bulk.clearance(),
-                remote_features: Arc::clone(&remote_features),
-                meter: Arc::clone(&meter),
-                credentials: self.credentials.clone(),
-                responses,
-                open: Arc::clone(&open),
-            },
-            events: self.events.clone(),
-        };
+        let sent_requests = Arc::new(SentRequests::default());
+        let responder = self.responder(peer, &bulk, responses);
         let (outgoing, outgoing_queue) = mpsc::channel(OUTGOING_QUEUE);
         let abort = self.token.child_token();
         let mut link = Link {
@@ -134,7 +142,7 @@ impl Context {
             clearance: bulk.clearance(),
             dialled,
             outgoing,
-            sent_requests,
+            sent_requests: Arc::clone(&sent_requests),
             abort: abort.clone(),
             opened_at: Instant::now(),
             liveness: Liveness::default(),
@@ -148,40 +156,48 @@ impl Context {
         if self.events.send(Event::Up { source, link }).await.is_err() {
             return;
         }
-        let member = bulk.member();
         let writer = Writer {
-            bulk,
+            bulk: Arc::clone(&bulk),
             outgoing: outgoing_queue,
-            inventory: self.inventory,
-            remote_features,
+            inventory: Arc::clone(&self.inventory),
+            remote_features: Arc::clone(&responder.remote_features),
             responses: response_queue,
-            open,
-            up: self.up,
+            open: Arc::clone(&responder.open),
+            up: Arc::clone(&self.up),
             compression: Compression::default(),
-            meter,
+            meter: Arc::clone(&responder.meter),
             out: Vec::new(),
         };
+        let read = async {
+            let incoming = match incoming {
+                Some(incoming) => incoming,
+                None => self.greet(&bulk, Some(peer)).await?.1,
+            };
+            Ok(Reader { source, incoming, sent_requests, responder, events: self.events.clone() }.run().await)
+        };
         let reason = tokio::select! {
-            reason = reader.run() => reason,
+            reason = read => reason.unwrap_or_else(identity),
             written = writer.run() => written.err().unwrap_or(LinkError::Closed),
             () = abort.cancelled() => LinkError::Closed,
-            () = self.credentials.parted(member) => LinkError::Revoked,
+            () = self.credentials.parted(bulk.member()) => LinkError::Revoked,
         };
         drop(self.events.send(Event::Down { source, reason }).await);
     }
 }
 
-/// Exchanges and validates hello messages. Returns the remote peer's ID.
-pub(super) async fn handshake(
+/// Begins the handshake of a dialled connection.
+pub(super) async fn send_hello(own: &ContentHello, bulk: &Bulk) -> Result<(), LinkError> {
+    Ok(bulk.write_all(&[&[FIRST_BYTE][..], &encode(&ContentMessage::Hello(own.clone()))?].concat()).await?)
+}
+
+/// Validates the remote peer's hello, answers it unless this side has `dialled`, and returns its ID.
+pub(super) async fn receive_hello(
     own: &ContentHello,
     bulk: &Bulk,
     incoming: &mut RecvBuffer,
     dialled: bool,
 ) -> Result<PeerId, LinkError> {
-    let hello = encode(&ContentMessage::Hello(own.clone()))?;
-    if dialled {
-        bulk.write_all(&[&[FIRST_BYTE][..], &hello].concat()).await?;
-    } else {
+    if !dialled {
         while incoming.buffered().is_empty() {
             incoming.fill(1).await?;
         }
@@ -203,7 +219,7 @@ pub(super) async fn handshake(
     } else if dialled {
         return Ok(theirs.peer);
     } else {
-        bulk.write_all(&hello).await?;
+        bulk.write_all(&encode(&ContentMessage::Hello(own.clone()))?).await?;
         return Ok(theirs.peer);
     };
     bulk.write_all(&encode(&ContentMessage::Goodbye { reason: error.to_string() })?).await?;

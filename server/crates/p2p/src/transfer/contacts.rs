@@ -156,6 +156,10 @@ impl Contacts {
         }
     }
 
+    pub(super) fn has_failed(&self, peer: PeerId) -> bool {
+        self.failed.contains_key(&peer)
+    }
+
     /// Records a lost connection, and extends the peer's backoff.
     pub(super) fn lost(&mut self, peer: PeerId, reason: String, rng: &mut Rng) {
         self.fail(peer, false, reason, rng);

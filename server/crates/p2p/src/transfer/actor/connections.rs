@@ -46,7 +46,7 @@ impl Actor {
     pub(super) fn dial(&mut self, peer: PeerId, addr: SocketAddr) {
         let source = self.next_source();
         debug!(%peer, %addr, "opening a transfer connection");
-        self.tasks.spawn(self.context.clone().dial(source, peer, addr));
+        self.tasks.spawn(self.context.clone().dial(source, peer, addr, self.contacts.has_failed(peer)));
     }
 
     pub(super) fn send(&mut self, source: SourceId, message: ContentMessage) {
