@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use grapevine_base::rlimit;
 use tokio::runtime::{Builder, Handle};
 
-/// Worker threads for blob I/O. Not tuned: one per core of a small machine.
+/// Blob I/O has one worker thread per core, but a blocked write must not stop all of it.
 const MIN_TRANSFER_THREADS: usize = 2;
 /// Each connection uses one thread at a time, and a download has few busy ones.
 const MAX_TRANSFER_THREADS: usize = 8;

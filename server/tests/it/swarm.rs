@@ -13,6 +13,7 @@ use shared::wire::fleet::MachineState;
 use crate::content::random_bytes;
 
 mod holders;
+pub(crate) mod patches;
 pub(crate) mod prefetch;
 mod zones;
 

@@ -6,10 +6,17 @@ use grapevine_p2p::transfer::MAX_INBOUND_CONNECTIONS;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
 use grapevine_testbed::wait::{TIMEOUT, eventually};
+use shared::content::delta;
+use shared::content::manifest::Manifest;
+use shared::content::patch::Base;
 use shared::content::scanner::Scanner;
-use shared::ids::{ManifestHash, PeerId};
+use shared::content::sharing::Matches;
+use shared::ids::{ContentHash, ManifestHash, PeerId};
 use shared::wire::content::frame::{encode, read};
-use shared::wire::content::{ContentHello, ContentMessage, FIRST_BYTE, Held, MAX_INTERESTS, Refusal, Run};
+use shared::wire::content::{
+    ACCEPTS_ZSTD, Blob, ContentHello, ContentMessage, FIRST_BYTE, HAS_LARGE_WINDOW, Held, MAX_INTERESTS, Near, Refusal,
+    Run,
+};
 use shared::wire::peer::{MAJOR, MINOR};
 use shared::wire::rest::TopologyOut;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -159,4 +166,59 @@ async fn content_connections_are_limited() {
     assert!(guest(MAX_INBOUND_CONNECTIONS).await.is_none(), "accepted above the connection limit");
     guests.pop();
     eventually("a connection slot is free", async || guest(MAX_INBOUND_CONNECTIONS).await.is_some()).await;
+}
+
+fn manifest_of(content: &[u8]) -> Manifest {
+    let mut scanner = Scanner::default();
+    scanner.push(content).unwrap();
+    let scanned = scanner.finish(ContentHash(*blake3::hash(content).as_bytes())).unwrap();
+    Manifest::from_bytes(scanned.name, &scanned.bytes).unwrap()
+}
+
+/// Returns the first response to `request` on a new connection with these features, once the blob is offered.
+async fn first_response(fleet: &Fleet, bits: u32, manifest: ManifestHash, request: ContentMessage) -> ContentMessage {
+    let mut guest = ContentClient::connect(SocketAddr::from(([127, 0, 0, 1], fleet.origin_port().await))).await;
+    guest.send(&ContentMessage::Features { bits }).await;
+    guest.send(&ContentMessage::Interest { manifest }).await;
+    while guest.receive().await.unwrap() != (ContentMessage::Have { manifest, held: Held::All }) {}
+    guest.send(&request).await;
+    guest.receive().await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn patch_needs_proof_of_its_base_and_older_peers_still_get_leaves() {
+    let fleet = Fleet::open(0, &[]);
+    let one = random_bytes(1, 1 << 20);
+    let two = [&[!one[0]], &one[1..]].concat();
+    fleet.replace(&fleet.upload("a", &one).await, &two).await;
+    let [old, new] = [&one, &two].map(|content| manifest_of(content));
+    let chunk = new.chunk(0).unwrap();
+    let ask = async |sums: Vec<u8>| {
+        let near = vec![Near { chunk: 0, sums: Blob(sums) }];
+        let chunks = Run { first: 0, count: 1 };
+        let request = ContentMessage::AskChunks { request: 1, manifest: new.name(), chunks, near };
+        first_response(&fleet, ACCEPTS_ZSTD, new.name(), request).await.follow_bytes()
+    };
+    let base = Base::choose(&chunk, new.size_bytes(), &old, &Matches::default()).unwrap().encode();
+    assert!((1..100).contains(&ask(base.clone()).await));
+    // Its hash, offset, length and proof.
+    for place in [0, 32, 40, 59] {
+        let mut wrong = base.clone();
+        wrong[place] ^= 0x80;
+        assert_eq!(ask(wrong).await, chunk.len_bytes, "byte {place}");
+    }
+    assert_eq!(ask(delta::sums(&one[..chunk.len_bytes as usize])).await, 4096);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn window_is_large_only_if_both_sides_announce_it() {
+    let fleet = Fleet::open(0, &[]);
+    let content = random_bytes(1, 10 << 20);
+    fleet.upload("a", &content).await;
+    let manifest = manifest_of(&content);
+    let ask = async |bits| {
+        first_response(&fleet, bits, manifest.name(), chunk_request(1, manifest.name(), 0, manifest.chunks())).await
+    };
+    assert_eq!(ask(0).await, ContentMessage::Refused { request: 1, why: Refusal::NotAllowed });
+    assert!(matches!(ask(HAS_LARGE_WINDOW).await, ContentMessage::Chunks { .. }));
 }

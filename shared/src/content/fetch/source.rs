@@ -183,3 +183,25 @@ impl Source {
         self.backoff.take_if(|(_, until)| *until <= now).is_some()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::content::LARGE_WINDOW_BYTES;
+
+    #[test]
+    fn window_follows_a_long_link_if_the_source_allows_it() {
+        let window = |round_trip_ms, max_window| {
+            let mut source = Source { max_window, ..Source::new(PeerId([1; 32]), Instant::START) };
+            source.record_round_trip(Duration::from_millis(round_trip_ms));
+            source.throughput.start(Instant::START);
+            source.on_bytes(125_000_000, Instant::START + Duration::from_secs(1));
+            source.available_window()
+        };
+        assert_eq!(
+            [1, 80, 400].map(|ms| window(ms, LARGE_WINDOW_BYTES)),
+            [MAX_OPEN_BYTES, 30_000_000, LARGE_WINDOW_BYTES]
+        );
+        assert_eq!(window(80, MAX_OPEN_BYTES), MAX_OPEN_BYTES);
+    }
+}

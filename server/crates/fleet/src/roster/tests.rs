@@ -5,6 +5,7 @@ mod simulation;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use grapevine_control::wire::ability::Abilities;
 use grapevine_control::wire::delivery::DeliveryMachine;
 use grapevine_control::wire::roster::SharedRoster;
 use grapevine_control::wire::status_message::ToServer;
@@ -18,6 +19,7 @@ use shared::rng::Rng;
 use shared::wire::broadcast::Source;
 use shared::wire::census::Record;
 use shared::wire::condition::Condition;
+use shared::wire::directory::MEDIA_TYPE;
 use shared::wire::fleet::{MachineState, RolloutState};
 use shared::wire::roster::MachineSource;
 use shared::wire::signed::SignedUpdate;
@@ -407,4 +409,28 @@ fn version_that_was_unhealthy_stays_failed_after_a_restart() {
     let stored = serde_json::to_string(&machine.stored()).unwrap();
     let restored = Machine::restore(serde_json::from_str(&stored).unwrap(), FileStates::default());
     assert_eq!(restored.unrecovered, machine.unrecovered);
+}
+
+#[test]
+fn machine_that_is_too_old_for_a_large_directory_is_named() {
+    let mut roster = roster(Loaded::default());
+    let update = update(1, 1);
+    let record = FileRecord::told(&update, 0).unwrap();
+    for (number, name) in [(1, "old"), (2, "new")] {
+        let mut hello = hello(PeerId([number; 32]), name, number.into());
+        hello.info.deployments.push(name_key(&record.owner, &record.name));
+        let (ticket, _) = connect(&mut roster, hello).unwrap();
+        if name == "new" {
+            roster.report(ticket, ToServer::Abilities(Abilities::own(false))).unwrap();
+        }
+    }
+    let mut notes = |gib: u64, content_type: &str| {
+        let record = FileRecord { size_bytes: gib << 30, content_type: content_type.to_owned(), ..record.clone() };
+        roster.delivery(&record, update.version, &LegacyProbes::default()).notes
+    };
+    assert_eq!(
+        notes(65, MEDIA_TYPE),
+        ["old: too old for a directory of more than 64 GiB; upgrade it to Grapevine 0.5.0"]
+    );
+    assert_eq!([notes(64, MEDIA_TYPE).len(), notes(65, "application/octet-stream").len()], [0, 0]);
 }

@@ -1,0 +1,114 @@
+//! Machines download patches for chunks that have changed only a little.
+
+use std::fs;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::node::Node;
+use grapevine_testbed::proxy::Interruption;
+use grapevine_testbed::wait::{eventually, wait_for};
+
+use crate::content::{MIB, random_bytes};
+use crate::monitoring::Ops;
+use crate::swarm::{App, SENT, SIZE};
+
+const FAILED: &str = "a patch did not reproduce its chunk";
+
+/// Returns incompressible content in which every chunk differs from that of any other `stamp`.
+fn stamped(stamp: u8, len: usize) -> Vec<u8> {
+    let mut content = random_bytes(1, len);
+    content.iter_mut().step_by(10_000).for_each(|byte| *byte = stamp);
+    content
+}
+
+fn damage(path: &Path) {
+    fs::OpenOptions::new().write(true).open(path).unwrap().write_all_at(&[0; 5000], MIB as u64).unwrap();
+}
+
+async fn received_bytes(ops: &Ops) -> f64 {
+    ops.metrics().await["grapevine_transfer_received_bytes_total"]
+}
+
+/// A confidential name, first during its upload and then as a candidate.
+pub(crate) async fn rebuild_costs_a_fraction_of_the_first_download(fleet: &Fleet) {
+    let app = App::new(fleet);
+    let ops = Ops::new();
+    let deployment = app.deployment("db").flag();
+    let flags = [&ops.flags()[..], &[&deployment]].concat();
+    let reader = Node::peer(fleet.enrol(&["--label", "role=db"]), "db", &flags);
+    app.wait_for_details("db").await;
+    let write = |stamp: u8| {
+        app.workspace.write("app/data", stamped(stamp, SIZE));
+        // It shifts the data behind it.
+        app.workspace.write("app/added", random_bytes(2, 5000 * usize::from(stamp)));
+        app.workspace.write("app/page", stamp.to_string());
+    };
+    write(1);
+    app.workspace.run("push app --readers role=db --wait 1m");
+    let first = received_bytes(&ops).await;
+
+    write(2);
+    let outcome = app.push_interrupted(" --wait 1m", Interruption::Pause(SENT), || {
+        wait_for("the machine prefetches", || super::partial_bytes(&reader) > 0);
+    });
+    assert_eq!(outcome.status, Some(0), "{outcome:?}");
+    app.assert_deployed("db");
+    let second = received_bytes(&ops).await;
+    assert!(second - first < first / 50.0, "{} of {first} bytes", second - first);
+
+    app.workspace.run("policy app --stages 100% --soak 0");
+    write(3);
+    app.workspace.run("push app --wait 1m");
+    app.assert_deployed("db");
+    let third = received_bytes(&ops).await;
+    assert!(third - second < first / 50.0, "{} of {first} bytes", third - second);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn patches_work_on_embedded_storage() {
+    rebuild_costs_a_fraction_of_the_first_download(&Fleet::cluster(0, &[])).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn relay_passes_patches_on_after_deleting_the_old_version() {
+    let mut fleet = Fleet::open(0, &[]);
+    let relay = fleet.peer("relay", &[]);
+    let mut late = fleet.peer("late", &["--peer", &relay.socket_addr().to_string()]);
+    let [one, two] = [1, 2].map(|stamp| stamped(stamp, 2 * MIB));
+    let old = fleet.upload("app", &one).await;
+    for machine in [&relay, &late] {
+        machine.wait_for_file(&old, &one);
+    }
+    late.stop();
+    let new = fleet.replace(&old, &two).await;
+    assert!(relay.wait_for_file(&new, &two) < two.len() / 50);
+    eventually("the old version is deleted", async || !relay.blob_path(&old).exists()).await;
+    fleet.server.kill();
+    late.restart();
+    assert!(late.wait_for_file(&new, &two) < two.len() / 50);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damaged_or_missing_old_version_on_either_side_only_costs_traffic() {
+    let fleet = Fleet::open(0, &[]);
+    let mut machine = fleet.peer("web", &[]);
+    let mut file = fleet.upload("app", &stamped(0, 2 * MIB)).await;
+    machine.wait_for_file(&file, &stamped(0, 2 * MIB));
+    for (stamp, fault) in [(1, "own"), (2, "source"), (3, "pruned")] {
+        let content = stamped(stamp, 2 * MIB);
+        machine.stop();
+        match fault {
+            "own" => damage(&machine.blob_path(&file)),
+            "source" => damage(&fleet.server.blob_path(&file)),
+            _ => fs::remove_file(fleet.server.blob_path(&file)).unwrap(),
+        }
+        file = fleet.replace(&file, &content).await;
+        machine.restart();
+        machine.wait_for_file(&file, &content);
+        let log = machine.process();
+        assert_eq!(log.count("corrupt data"), 0, "{fault}: {:#?}", log.lines());
+        // The source makes a valid patch without the range that it has lost.
+        assert_eq!(log.count(FAILED), usize::from(fault == "own"), "{fault}: {:#?}", log.lines());
+    }
+}
