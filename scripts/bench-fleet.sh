@@ -5,7 +5,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # shellcheck source=/dev/null
 . scripts/say.sh
 
-PACKAGES=(curl iproute2 python3 python3-libtorrent rsync syncthing time)
+PACKAGES=(curl iproute2 openssh-client openssh-server python3 python3-libtorrent python3-pip rsync syncthing time)
 # Debian runs this before a package starts its service. Status 101 forbids the start.
 POLICY=/usr/sbin/policy-rc.d
 
@@ -28,7 +28,7 @@ install_without_services() (
     fi
     apt_install "$@"
     if have systemctl; then
-        for package in "$@"; do as_root systemctl disable --quiet "$package" 2>/dev/null || true; done
+        for package in "$@"; do as_root systemctl disable --quiet "${package/openssh-server/ssh}" 2>/dev/null || true; done
     fi
 )
 

@@ -3,6 +3,7 @@
 import os
 import re
 import select
+import shutil
 import time
 from abc import ABC, abstractmethod
 from collections import Counter
@@ -25,6 +26,8 @@ class Setup:
     root: Path
     binary: Path
     local_peers: int
+    # Whether each delivery starts from a new copy of the source, without a cache.
+    is_fresh: bool = False
 
 
 @dataclass(frozen=True)
@@ -85,6 +88,13 @@ class Driver(ABC):
     def preload(self) -> None:
         """Gives every receiver the payload before an update. This is not timed."""
         self.deliver()
+
+    def check_out(self) -> None:
+        """Gives the source new inodes and times and empties the client's cache, as on a new CI runner."""
+        old = self.source.rename(self.setup.root / "old-source")
+        shutil.copytree(old, self.source, copy_function=shutil.copy)
+        shutil.rmtree(old)
+        shutil.rmtree(self.client_env["HOME"], ignore_errors=True)
 
     def home(self, host: int) -> Path:
         """Returns the directory that holds everything the host stores."""

@@ -27,8 +27,8 @@ from grapevine_drivers import (
 )
 from hosts import MAX_HOSTS, BenchmarkError, Hosts, isolate
 from measure import Fields, measure
-from other_drivers import CompressedRsync, Libtorrent, Rsync, Syncthing
-from payloads import TREE_FILES, Flat, Payload, Release, Tree
+from other_drivers import CompressedRsync, Libtorrent, Rsync, SshRsync, Syncthing
+from payloads import PUBLISHED, TREE_FILES, Flat, Payload, Published, Release, Stamped, Tree, Weights, install
 
 DRIVERS: dict[str, type[Driver]] = {
     "grapevine": Export,
@@ -41,11 +41,15 @@ DRIVERS: dict[str, type[Driver]] = {
     "newcomers": Newcomers,
     "rsync": Rsync,
     "rsync_z": CompressedRsync,
+    "rsync_ssh": SshRsync,
     "libtorrent": Libtorrent,
     "syncthing": Syncthing,
 }
 REPOSITORY = Path(__file__).resolve().parents[2]
-DEFAULT_BINARY = REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target") / "release/grapevine"
+TARGET = REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target")
+DEFAULT_BINARY = TARGET / "release/grapevine"
+PUBLISHED_CACHE = TARGET / "bench-releases"
+GENERATED = {"stamped": Stamped, "weights": Weights}
 # /tmp is often a tmpfs, where fsync costs nothing.
 DEFAULT_SCRATCH = Path("/var/tmp")
 DEFAULT_KIB = 65_536
@@ -81,6 +85,8 @@ def parse_arguments() -> argparse.Namespace:
     add("--others", type=int, default=0, metavar="N", help="further peers, which deploy another name (default: 0)")
     add("--mbit", type=float, default=100, help="rate of every link, or 0 for unlimited (default: 100)")
     add("--slow", type=float, metavar="MBIT", help="rate of the first receiver's link, if it differs")
+    add("--source-mbit", type=positive, metavar="MBIT", help="rate of the server's and build host's links")
+    add("--tcp-buffers", type=positive, metavar="MIB", help="limit of TCP's buffers (default: the kernel's)")
     add("--zones", type=int, default=0, metavar="N", help="spread the peers over N zones apart from the server")
     add("--wan-mbit", type=float, default=40, metavar="MBIT", help="rate of each zone's link, or 0 (default: 40)")
     add("--rtt", type=float, default=0, metavar="MS", help="round-trip time to add between hosts")
@@ -89,6 +95,8 @@ def parse_arguments() -> argparse.Namespace:
     add("--update", action="store_true", help="deliver a tree, then measure a change to three files")
     add("--unchanged", action="store_true", help="with --update, deliver the same tree again instead of a change")
     add("--release", action="store_true", help="deliver a directory of equal-sized files from a separate build host")
+    add("--payload", choices=[*GENERATED, *PUBLISHED], help="a kind of release, instead of --files and --kib")
+    add("--fresh", action="store_true", help="deliver from a new copy of the source, without a client's cache")
     add("--text", action="store_true", help="generate JSON lines instead of random bytes")
     add("--seed", type=int, default=1, help="seed of the payload (default: 1)")
     add("--rounds", type=positive, default=1, help="deliveries with new content to the same daemons (default: 1)")
@@ -124,6 +132,10 @@ def parse_arguments() -> argparse.Namespace:
 
 
 def generate(directory: Path, args: argparse.Namespace) -> Payload:
+    if args.payload in GENERATED:
+        return GENERATED[args.payload](directory, args.seed)
+    if args.payload:
+        return Published(directory, PUBLISHED_CACHE, args.payload)
     if args.update and not args.release:
         return Tree(directory, args.seed, args.text, files=args.files)
     shape = Release if args.release else Flat
@@ -134,7 +146,8 @@ def run_tool(tool: str, hosts: Hosts, args: argparse.Namespace) -> Fields:
     with tempfile.TemporaryDirectory(prefix="fleet-", dir=args.scratch) as scratch:
         root = Path(scratch)
         try:
-            driver = DRIVERS[tool](Setup(hosts, generate(root / "source", args), root, args.binary, args.local_peers))
+            payload = generate(root / "source", args)
+            driver = DRIVERS[tool](Setup(hosts, payload, root, args.binary, args.local_peers, args.fresh))
             return measure(
                 driver,
                 rounds=args.rounds,
@@ -166,12 +179,17 @@ def main() -> int:
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
     first_mbit = args.mbit if args.slow is None else args.slow
-    rates = [args.mbit, first_mbit] + [args.mbit] * (args.n - 1 + args.others + args.release)
+    source_mbit = args.source_mbit or args.mbit
+    rates = [source_mbit, first_mbit] + [args.mbit] * (args.n - 1 + args.others) + [source_mbit] * args.release
+    if args.payload in PUBLISHED:
+        install(PUBLISHED_CACHE, args.payload)
     try:
         isolate()
         hosts = Hosts(
             rates, args.rtt, build_host=args.release, others=args.others, zones=args.zones, wan_mbit=args.wan_mbit
         )
+        if args.tcp_buffers:
+            hosts.set_tcp_buffers(args.tcp_buffers)
     except BenchmarkError as error:
         for tool in args.tools:
             report(tool, error)

@@ -43,7 +43,7 @@ class Cluster(Driver):
         self.hosts.run(0, binary, "cluster", "init", "bench", *data)
         if self.hosts.build_host:
             self._create_account()
-        listen = "--host" if self.hosts.build_host else "--peer-host", "0.0.0.0"
+        listen = ["--host", "0.0.0.0", "--tls-self-signed"] if self.hosts.build_host else ["--peer-host", "0.0.0.0"]
         self.start_daemon(0, binary, "serve", "--peers", self.setup.local_peers, *listen, *data)
         self.wait_for_port(0, API_PORT)
         # Machines that start together tend to become neighbours.
@@ -69,7 +69,8 @@ class Cluster(Driver):
         token = re.search(r"^\S+$", output, re.MULTILINE)
         if token is None:
             raise BenchmarkError(f"`token create` printed no token: {output}")
-        self.client_flags = ["--url", f"http://{self.hosts.ip(0)}:{API_PORT}", "--token", token[0]]
+        url = f"https://{self.hosts.ip(0)}:{API_PORT}"
+        self.client_flags = ["--url", url, "--token", token[0], "--ca-file", str(self.data(0) / "tls-ca.crt")]
 
     def _enrol(self, host: int) -> None:
         binary = self.setup.binary

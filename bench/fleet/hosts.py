@@ -154,6 +154,12 @@ class Hosts:
                 os.killpg(process.pid, signal.SIGKILL)
             process.wait()
 
+    def set_tcp_buffers(self, mib: int) -> None:
+        """Raises the limit to which every host's TCP buffers can grow."""
+        for host in self.all:
+            for setting in ("tcp_rmem", "tcp_wmem"):
+                self.run(host, "sh", "-c", f"echo 4096 131072 {mib << 20} > /proc/sys/net/ipv4/{setting}")
+
     def traffic(self) -> Traffic:
         rows = (line.split(":") for line in Path("/proc/net/dev").read_text().splitlines() if ":" in line)
         counters = {name.strip(): values.split() for name, values in rows}
@@ -187,6 +193,8 @@ class Hosts:
         run("ip", "-n", namespace, "address", "add", f"{self.ip(host)}/24", "dev", "eth0")
         run("ip", "-n", namespace, "link", "set", "eth0", "up")
         run("ip", "-n", namespace, "link", "set", "lo", "up")
+        # Most kernels default to CUBIC. Under BBR, a long link mostly measures the delay line's jitter.
+        run("ip", "-n", namespace, "route", "change", "10.77.0.0/24", "dev", "eth0", "congctl", "cubic")
 
     @staticmethod
     def _add_zone(zone: int, mbit: float) -> None:

@@ -33,6 +33,8 @@ def measure(driver: Driver, *, rounds: int, update: bool, unchanged: bool, mbit:
     for number in range(rounds):
         if (update or number > 0) and not unchanged:
             driver.setup.payload.revise()
+        if driver.setup.is_fresh:
+            driver.check_out()
         results.append(deliver_update(driver, timeout_s) if update else deliver(driver, timeout_s))
     driver.record_peak_memory()
 

@@ -2,11 +2,13 @@
 
 import json
 import re
+import shlex
+import shutil
 import time
 from pathlib import Path
 from typing import ClassVar
 
-from driver import SETTLE_S, Driver
+from driver import SETTLE_S, Driver, Setup
 from hosts import MAX_HOSTS, BenchmarkError, run
 
 
@@ -45,6 +47,62 @@ class Rsync(Driver):
 
 class CompressedRsync(Rsync):
     flags = (*Rsync.flags, "--compress")
+
+
+class SshRsync(Driver):
+    """The source sends a new release to all receivers at once over SSH. Each then swaps its symlink."""
+
+    delivers_revisions = True
+    PORT = 22
+    # Runs in place of the remote rsync, so that the swap needs no second connection.
+    SWAP = 'cd "$1" && release=$2 && shift 2 && rsync "$@" && ln -s "$release" next && mv -T next source && sync .\n'
+
+    def __init__(self, setup: Setup) -> None:
+        super().__init__(setup)
+        self._releases = 0
+        self._key = setup.root / "key"
+        self._swap = setup.root / "swap.sh"
+
+    def start(self) -> None:
+        self._swap.write_text(self.SWAP)
+        run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", self._key)
+        config = self.setup.root / "sshd.conf"
+        config.write_text(
+            f"HostKey {self._key}\nAuthorizedKeysFile {self._key}.pub\nStrictModes no\nPidFile none\n"
+            "UsePAM yes\nPasswordAuthentication no\nKbdInteractiveAuthentication no\nSetEnv HOME=/nonexistent\n"
+        )
+        Path("/run/sshd").mkdir(exist_ok=True)
+        sshd = shutil.which("sshd") or "/usr/sbin/sshd"
+        for host in self.hosts.receivers:
+            self.hosts.start(host, sshd, "-D", "-e", "-f", config, log=self.setup.root / f"sshd-{host}.log")
+            self.wait_for_port(host, self.PORT)
+
+    def preload(self) -> None:
+        for host in self.hosts.receivers:
+            run("cp", "--archive", self.source, self.out(host) / "first")
+            self.target(host).symlink_to("first")
+
+    def deliver(self) -> list[float]:
+        self._releases += 1
+        commands = "\n".join(shlex.join(self._command(host)) for host in self.hosts.receivers)
+        script = self.setup.root / "commands"
+        script.write_text(commands)
+        parallel = ["xargs", "--max-procs=0", "--max-args=1", "--delimiter=\\n", f"--arg-file={script}", "sh", "-c"]
+        self.run_commands("client", {self.hosts.source: parallel})
+        return []
+
+    def _command(self, host: int) -> list[str]:
+        options = ["StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null", "LogLevel=ERROR", "BatchMode=yes"]
+        ssh = ["ssh", "-F", "none", "-i", str(self._key), "-c", "aes128-gcm@openssh.com", *(f"-o{it}" for it in options)]
+        release = f"release-{self._releases}"
+        remote = shlex.join(["sh", str(self._swap), str(self.out(host)), release])
+        flags = ["--archive", "--fsync", f"--rsh={shlex.join(ssh)}", f"--rsync-path={remote}"]
+        if self.target(host).exists():
+            flags.append(f"--link-dest={self.target(host).resolve()}")
+        if self.setup.is_fresh:
+            # Otherwise no file of a new checkout equals the previous release's.
+            flags += ["--checksum", "--no-times"]
+        return ["rsync", *flags, f"{self.source}/", f"root@{self.hosts.ip(host)}:{release}/"]
 
 
 class Libtorrent(Driver):

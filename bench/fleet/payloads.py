@@ -2,6 +2,11 @@
 
 import os
 import random
+import shutil
+import struct
+import subprocess
+import sys
+import time
 from abc import ABC, abstractmethod
 from pathlib import Path
 
@@ -18,6 +23,14 @@ TREE_MAX_DEPTH = 6
 RESIZE_BYTES = 1_000
 EDIT_BYTES = 100
 RELEASE_FILES_PER_DIRECTORY = 20
+STAMPED_FILES = 600
+WEIGHTS = 16 << 20
+LIBRARIES = ("asgiref==3.8.1", "numpy==2.1.3", "pillow==11.0.0", "sqlalchemy==2.0.36", "sqlparse==0.5.2")
+# The PyPI packages of two consecutive releases, and the part of their installation that is delivered.
+PUBLISHED = {
+    "binary": ("bin/ruff", [("ruff==0.8.3",), ("ruff==0.8.4",)]),
+    "environment": ("lib", [("django==5.1.3", *LIBRARIES), ("django==5.1.4", *LIBRARIES)]),
+}
 
 
 class Payload(ABC):
@@ -123,3 +136,77 @@ class Tree(Payload):
         os.truncate(shrunk, shrunk.stat().st_size - RESIZE_BYTES)
         for file in (grown, edited, shrunk):
             self._stamp(file)
+
+
+class Stamped(Payload):
+    """Incompressible files that begin with the time of their build, as gzip files do."""
+
+    def __init__(self, directory: Path, seed: int) -> None:
+        super().__init__(directory, seed, text=False)
+        self.files = [directory / f"f{number}" for number in range(STAMPED_FILES)]
+        for file in self.files:
+            self._write(file, self._random.randrange(5_000, 50_000))
+
+    def _change(self) -> None:
+        for file in self.files:
+            with file.open("r+b") as output:
+                output.write(self._block(4))
+            self._stamp(file)
+
+
+class Weights(Payload):
+    """Normally distributed bfloat16 values. In a revision, 1% of them get another mantissa."""
+
+    def __init__(self, directory: Path, seed: int) -> None:
+        super().__init__(directory, seed, text=False)
+        self.files = [directory / "weights"]
+        # The sign and the upper seven bits of the exponent.
+        exponents = bytes(struct.pack("<f", self._random.gauss(0, 0.02))[3] for _ in range(256))
+        self._values = bytearray(self._block(2 * WEIGHTS))
+        self._values[1::2] = self._values[1::2].translate(exponents)
+        self._save()
+
+    def _change(self) -> None:
+        for index in self._random.sample(range(WEIGHTS), WEIGHTS // 100):
+            self._values[2 * index] ^= self._random.randrange(1, 128)
+        self._save()
+
+    def _save(self) -> None:
+        self.files[0].write_bytes(self._values)
+        self._stamp(self.files[0])
+
+
+class Published(Payload):
+    """Alternates between the releases that `install` has put into `cache`."""
+
+    def __init__(self, directory: Path, cache: Path, kind: str) -> None:
+        super().__init__(directory, seed=0, text=False)
+        self._releases = [cache / f"{kind}-{number}" / PUBLISHED[kind][0] for number in range(2)]
+        self._change()
+
+    def _change(self) -> None:
+        release = self._releases[self._revision % 2]
+        shutil.rmtree(self.directory)
+        if release.is_dir():
+            shutil.copytree(release, self.directory)
+        else:
+            self.directory.mkdir()
+            shutil.copy(release, self.directory)
+        self.files = sorted(path for path in self.directory.rglob("*") if path.is_file())
+        for file in self.files:
+            self._stamp(file)
+
+
+def install(cache: Path, kind: str) -> None:
+    """Installs both releases with pip, as two builds would. It needs the network, unless `cache` has them."""
+    for number, packages in enumerate(PUBLISHED[kind][1]):
+        release = cache / f"{kind}-{number}"
+        if not release.exists():
+            # Compiled files contain the path of their source, and its mtime in seconds.
+            build = cache / "build"
+            shutil.rmtree(build, ignore_errors=True)
+            time.sleep(1)
+            pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--ignore-installed"]
+            subprocess.run([*pip, "--prefix", build, *packages], stdout=sys.stderr, check=True)
+            # Debian's pip installs below `local`.
+            (build / "local" if (build / "local").exists() else build).rename(release)

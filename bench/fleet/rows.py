@@ -27,6 +27,7 @@ class Row:
 
 
 RELEASE_UPDATE = "-n 3 --mbit 0 --release --update --rounds 3"
+REBUILD = "-n 3 --mbit 0 --release --update --payload"
 ROWS = {
     "build-host": Row("-n 8 --release", "push,libtorrent"),
     "few-alone": Row("-n 5 --release --kib 32768", "push"),
@@ -37,7 +38,9 @@ ROWS = {
     "local-peers": Row("-n 8 --local-peers 5", "grapevine,push"),
     "many-machines": Row("-n 24 --mbit 50 --kib 32768", "grapevine,push,libtorrent"),
     "medium-files": Row("-n 8 --kib 256 --files 256", "grapevine,push,libtorrent"),
-    "fast-links": Row("-n 3 --mbit 0 --kib 524288", "grapevine,grapevine_links,push,syncthing,libtorrent,rsync"),
+    "fast-links": Row(
+        "-n 3 --mbit 0 --kib 524288", "grapevine,push,push_links,syncthing,libtorrent,rsync,rsync_ssh"
+    ),
     "small-files": Row("-n 3 --mbit 0 --kib 4 --files 2000", "grapevine,syncthing,rsync"),
     "text": Row("-n 8 --text", "grapevine,push,rsync_z"),
     "slow-links": Row("-n 8 --mbit 5 --kib 8192", "grapevine,push,libtorrent"),
@@ -45,12 +48,20 @@ ROWS = {
     "readers": Row("-n 8 --others 32 --mbit 50 --kib 32768", "push,push_readers"),
     "directory": Row("-n 3 --mbit 0 --kib 4 --files 2000", "push,rsync"),
     "update": Row("-n 3 --mbit 0 --update", "push,rsync"),
-    "release-8k": Row(f"{RELEASE_UPDATE} --files 8000 --kib 15", "push,push_links,rsync"),
+    "release-8k": Row(f"{RELEASE_UPDATE} --files 8000 --kib 15", "push,push_links,rsync,rsync_ssh"),
     "release-80k": Row(f"{RELEASE_UPDATE} --files 80000 --kib 15", "push,rsync"),
-    "release-large": Row(f"{RELEASE_UPDATE} --files 16 --kib 65536", "push,push_links,rsync"),
+    "release-large": Row(f"{RELEASE_UPDATE} --files 16 --kib 65536", "push,push_links,rsync,rsync_ssh"),
     "release-same": Row(f"{RELEASE_UPDATE} --files 8000 --kib 15 --unchanged", "push,rsync"),
     "release-text": Row("-n 8 --release --text", "push,rsync_z"),
-    "release-first": Row("-n 3 --mbit 0 --release --kib 524288", "push,rsync"),
+    "release-first": Row("-n 3 --mbit 0 --release --kib 524288", "push,push_links,rsync,rsync_ssh"),
+    "release-fresh": Row(f"{RELEASE_UPDATE} --files 8000 --kib 15 --fresh", "push,rsync_ssh"),
+    "stamped": Row(f"{REBUILD} stamped", "push,rsync_z"),
+    "binary": Row(f"{REBUILD} binary", "push,rsync_z"),
+    "environment": Row(f"{REBUILD} environment", "push,rsync_z"),
+    "weights": Row(f"{REBUILD} weights", "push,rsync_z"),
+    "slow-rebuild": Row("-n 8 --mbit 10 --source-mbit 1000 --release --update --payload environment", "push,rsync_z"),
+    "long-swarm": Row("-n 8 --mbit 25 --rtt 80 --kib 16384", "push"),
+    "long-fast": Row("-n 1 --mbit 1000 --rtt 80 --tcp-buffers 32 --kib 2097152", "push_links,rsync"),
     "rollback": Row("-n 1 --mbit 0 --kib 1048576", "rollback,rollback_links"),
     "tiny-file": Row("-n 8 --kib 4 --rounds 21", "push,rsync"),
     "memory-entries": Row("-n 2 --mbit 0 --kib 1 --files 100000", "push"),
