@@ -42,6 +42,7 @@ use crate::staged::targets::broken_machine_counts_until_it_is_held_or_forgotten;
 use crate::staged::turns::other_host_keeps_the_turns;
 use crate::support::app::assert_problem;
 use crate::support::receiver::Receiver;
+use crate::swarm::patches::rebuild_costs_a_fraction_of_the_first_download;
 use crate::swarm::prefetch::prefetched_content_goes_live_only_after_its_commit;
 
 /// An empty database and bucket, which servers reach through proxies.
@@ -323,6 +324,12 @@ async fn random_schedule_of_deployments_on_shared_storage() {
 async fn confidential_names_work_on_shared_storage() {
     let storage = Storage::new();
     only_readers_get_a_name_through_its_whole_life(&storage.first_host(&[])).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn patches_work_on_shared_storage() {
+    let storage = Storage::new();
+    rebuild_costs_a_fraction_of_the_first_download(&storage.first_host(&[])).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
