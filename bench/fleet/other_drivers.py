@@ -93,7 +93,16 @@ class SshRsync(Driver):
 
     def _command(self, host: int) -> list[str]:
         options = ["StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null", "LogLevel=ERROR", "BatchMode=yes"]
-        ssh = ["ssh", "-F", "none", "-i", str(self._key), "-c", "aes128-gcm@openssh.com", *(f"-o{it}" for it in options)]
+        ssh = [
+            "ssh",
+            "-F",
+            "none",
+            "-i",
+            str(self._key),
+            "-c",
+            "aes128-gcm@openssh.com",
+            *(f"-o{it}" for it in options),
+        ]
         release = f"release-{self._releases}"
         remote = shlex.join(["sh", str(self._swap), str(self.out(host)), release])
         flags = ["--archive", "--fsync", f"--rsh={shlex.join(ssh)}", f"--rsync-path={remote}"]
