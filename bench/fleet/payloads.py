@@ -27,7 +27,7 @@ STAMPED_FILES = 600
 WEIGHTS = 16 << 20
 LIBRARIES = ("asgiref==3.8.1", "numpy==2.1.3", "pillow==11.0.0", "sqlalchemy==2.0.36", "sqlparse==0.5.2")
 # The PyPI packages of two consecutive releases, and the part of their installation that is delivered.
-PUBLISHED = {
+PUBLISHED: dict[str, tuple[str, list[tuple[str, ...]]]] = {
     "binary": ("bin/ruff", [("ruff==0.8.3",), ("ruff==0.8.4",)]),
     "environment": ("lib", [("django==5.1.3", *LIBRARIES), ("django==5.1.4", *LIBRARIES)]),
 }
