@@ -1,7 +1,7 @@
 //! The dashboard's views and panels. Each owns its data and API requests.
 
 pub mod concurrency;
-mod demo;
+pub(crate) mod demo;
 pub mod faults;
 pub mod file;
 pub mod files;
