@@ -26,7 +26,7 @@ mod partial_downloads;
 mod portability;
 mod refusals;
 
-const MIB: usize = 1 << 20;
+pub(crate) const MIB: usize = 1 << 20;
 
 /// Returns deterministic pseudo-random bytes.
 pub(crate) fn random_bytes(seed: u64, len: usize) -> Vec<u8> {
@@ -98,14 +98,14 @@ async fn new_version_transfers_only_changes_and_replaces_old_blob() {
     let fetched = peer.wait_for_file(&second, &bytes);
     assert!(fetched < MIB, "fetched {fetched} bytes for a 4 KiB insertion");
     eventually("the old blob is removed", async || !peer.blob_path(&first).exists()).await;
-    // Each changed byte costs only the surrounding 4 KiB.
+    // Each changed byte costs only a small patch.
     let changed: Vec<usize> = (0..bytes.len()).step_by(400_000).collect();
     for offset in &changed {
         bytes[*offset] = !bytes[*offset];
     }
     let third = fleet.put(&first.id, 2, "a", &bytes).await;
     let fetched = peer.wait_for_file(&third, &bytes);
-    assert!(fetched <= changed.len() * 4096, "fetched {fetched} bytes for {} changed bytes", changed.len());
+    assert!(fetched <= changed.len() * 256, "fetched {fetched} bytes for {} changed bytes", changed.len());
     fleet.delete(&first.id, 3).await;
     eventually("the deleted file's blob is removed", async || !peer.blob_path(&third).exists()).await;
 }

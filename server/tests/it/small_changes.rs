@@ -242,8 +242,6 @@ async fn layered_version_is_served_exported_backed_up_and_restored() {
     let digest = format!("sha-256=:{}:", STANDARD.encode(Sha256::digest(&content)));
     assert_eq!(partial.headers()["repr-digest"], digest);
     assert!(partial.bytes().await.unwrap() == content[100_000..=4_000_000]);
-    workspace.run("push site --name first");
-    assert_eq!(fleet.get_response("/names/first").await.headers()["repr-digest"], digest);
     workspace.run("pull site pulled");
     assert!(archive(&workspace.path("pulled")) == content);
 

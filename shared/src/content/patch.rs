@@ -87,7 +87,7 @@ fn old_offsets(offset: u64, region: Range<u64>, (old_start, old_end): (u64, u64)
     let behind = region.end.saturating_sub(offset);
     let forward = old_start + ahead;
     let backward = old_end.saturating_sub(behind);
-    let drift = forward.abs_diff(backward);
+    let drift = (forward + behind).abs_diff(old_end);
     if drift <= MAX_DRIFT_BYTES {
         return forward.min(backward)..forward.max(backward);
     }

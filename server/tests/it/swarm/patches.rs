@@ -4,10 +4,13 @@ use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
 use grapevine_testbed::proxy::Interruption;
 use grapevine_testbed::wait::{eventually, wait_for};
+use sha2::{Digest as _, Sha256};
 
 use crate::content::{MIB, random_bytes};
 use crate::monitoring::Ops;
@@ -47,6 +50,9 @@ pub(crate) async fn rebuild_costs_a_fraction_of_the_first_download(fleet: &Fleet
     write(1);
     app.workspace.run("push app --readers role=db --wait 1m");
     let first = received_bytes(&ops).await;
+    let download = fleet.get_response("/names/app").await;
+    let digest = download.headers()["repr-digest"].clone();
+    assert_eq!(digest, format!("sha-256=:{}:", STANDARD.encode(Sha256::digest(download.bytes().await.unwrap()))));
 
     write(2);
     let outcome = app.push_interrupted(" --wait 1m", Interruption::Pause(SENT), || {

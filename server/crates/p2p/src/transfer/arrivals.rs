@@ -1,6 +1,5 @@
 //! Verifies a blob's chunks while the server's store is still receiving it, so that the origin peer can serve them.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -38,7 +37,7 @@ pub(super) async fn follow(name: ManifestHash, mut arrival: watch::Receiver<Arri
         return;
     }
     let file = Arc::new(BlobFile::partial(file, BitSet::default()));
-    let blob = Arc::new(LocalBlob::partial(Manifest::clone(&manifest), file, BitSet::default(), BTreeMap::new()));
+    let blob = Arc::new(LocalBlob::partial(Manifest::clone(&manifest), file, BitSet::default(), None));
     let mut next = 0;
     while next < manifest.chunks() {
         let complete = |arrival: &Arrival| manifest.chunk_at(arrival.bytes);

@@ -165,6 +165,7 @@ impl Context {
             open: Arc::clone(&responder.open),
             up: Arc::clone(&self.up),
             compression: Compression::default(),
+            patched: None,
             meter: Arc::clone(&responder.meter),
             out: Vec::new(),
         };

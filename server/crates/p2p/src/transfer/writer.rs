@@ -11,6 +11,7 @@ use grapevine_base::throttle::Throttle;
 use grapevine_net::connection::bulk::Bulk;
 use shared::content::delta;
 use shared::content::patch::Base;
+use shared::ids::ManifestHash;
 use shared::wire::content::frame::encode;
 use shared::wire::content::{ACCEPTS_ZSTD, ContentMessage, Near, Refusal, Run};
 use tokio::sync::mpsc;
@@ -62,6 +63,8 @@ pub(super) struct Writer {
     /// Upload bandwidth limit.
     pub(super) up: Arc<Throttle>,
     pub(super) compression: Compression,
+    /// The last blob for which the remote peer had old data.
+    pub(super) patched: Option<ManifestHash>,
     pub(super) meter: Arc<Meter>,
     pub(super) out: Vec<u8>,
 }
@@ -114,6 +117,10 @@ impl Writer {
                 self.send_chunks(request, &blob, chunks, &[]).await
             }
             Response::Chunks(request, blob, chunks, near) => {
+                // The pauses that other content has caused must not cost this blob its patches.
+                if self.patched.replace(blob.manifest.name()) != Some(blob.manifest.name()) {
+                    self.compression = Compression::default();
+                }
                 self.send_chunks(request, &blob, chunks, &near).await?;
                 // Patches take long to fill the buffer, and their encoding must not starve other connections.
                 self.flush().await?;

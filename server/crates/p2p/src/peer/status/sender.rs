@@ -259,7 +259,7 @@ impl Sender {
             }
             channel.send_info(self.tracker.info(monitor.least_free_bytes(), rejections.clone())).await?;
             if matches!(channel.route, Route::Remote(..)) {
-                next_batch_at = BATCH_PAUSE + next_batch_at.max(Instant::now());
+                next_batch_at = next_batch_at.max(Instant::now()) + BATCH_PAUSE;
                 if next_batch_at > Instant::now() + BURST_BATCHES * BATCH_PAUSE {
                     sleep(BATCH_PAUSE).await;
                 }
