@@ -2,6 +2,7 @@
 
 pub(crate) mod accounts;
 pub(crate) mod aliases;
+pub(crate) mod delta;
 pub(crate) mod delta_upload;
 mod event_log;
 pub(crate) mod fleet;

@@ -1,5 +1,5 @@
-//! Delta transfer within a chunk. The downloader sends a checksum for each fixed-size block (leaf) of its old data and
-//! receives only the leaves that differ.
+//! Delta transfer within a chunk, for peers up to Grapevine 0.4.0. Such a downloader sends a checksum for each fixed-size block
+//! (leaf) of its old data and receives only the leaves that differ.
 //!
 //! Unlike rsync (Tridgell, 1999), leaves are compared only at the same offset, because chunking already finds moved
 //! data.
@@ -8,11 +8,6 @@ use std::iter::repeat;
 use std::ops::Range;
 
 use crate::wire::content::{LEAF_BYTES, Run, SUM_BYTES};
-
-/// Returns the concatenated checksums of each leaf (4 KiB block) in `bytes`.
-pub fn sums(bytes: &[u8]) -> Vec<u8> {
-    bytes.chunks(LEAF_BYTES).flat_map(checksum).collect()
-}
 
 /// Returns the leaves (4 KiB blocks) of `bytes` whose checksums differ from `sums`, in order.
 pub fn changed(bytes: &[u8], sums: &[u8]) -> Vec<Run> {
@@ -40,28 +35,18 @@ pub fn take(bytes: &[u8], leaves: &[Run]) -> Vec<u8> {
     leaves.iter().flat_map(|run| bytes.get(byte_range(*run, bytes.len())).unwrap_or_default()).copied().collect()
 }
 
-/// Overwrites the given leaves (4 KiB blocks) of a chunk with `new`, the output of [`take`].
-pub fn put(bytes: &mut [u8], leaves: &[Run], mut new: &[u8]) {
-    for run in leaves {
-        let place = byte_range(*run, bytes.len());
-        if let Some((leaf, tail)) = new.split_at_checked(place.len())
-            && let Some(bytes) = bytes.get_mut(place)
-        {
-            bytes.copy_from_slice(leaf);
-            new = tail;
-        }
-    }
-}
-
-fn checksum(leaf: &[u8]) -> [u8; SUM_BYTES] {
+pub(crate) fn checksum(leaf: &[u8]) -> [u8; SUM_BYTES] {
     let hash = blake3::hash(leaf);
     hash.as_bytes().first_chunk().copied().unwrap_or_default()
 }
 
-fn byte_range(leaves: Run, chunk_bytes: usize) -> Range<usize> {
+pub(crate) fn byte_range(leaves: Run, chunk_bytes: usize) -> Range<usize> {
     let at = |leaf| usize::try_from(leaf).unwrap_or(usize::MAX).saturating_mul(LEAF_BYTES).min(chunk_bytes);
     at(leaves.first)..at(leaves.end())
 }
+
+#[doc(hidden)]
+pub use crate::released::delta::*;
 
 #[cfg(test)]
 mod tests {

@@ -103,12 +103,6 @@ impl BlobDir {
         Some(LocalBlob::complete(manifest, Arc::new(BlobFile::complete(blob))))
     }
 
-    /// Like [`Self::open`], for a blob of several chunks that may be a superseded version.
-    pub(super) fn open_any(&self, content: ContentHash) -> Option<LocalBlob> {
-        let manifest = manifests::load_any(&self.dir, content)?;
-        Some(LocalBlob::complete(manifest, Arc::new(BlobFile::complete(directory::open(&self.dir, content).ok()?))))
-    }
-
     /// Whether the manifest needed to serve a complete blob is missing.
     pub(super) fn lacks_manifest(&self, name: ManifestHash, complete: CompleteBlob) -> bool {
         !manifests::is_cached(&self.dir, name, complete.content, complete.size_bytes)

@@ -159,7 +159,7 @@ impl Context {
         let writer = Writer {
             bulk: Arc::clone(&bulk),
             outgoing: outgoing_queue,
-            inventory: Arc::clone(&self.inventory),
+            shared_blobs: self.inventory.blob_dir.shared_blobs.clone(),
             remote_features: Arc::clone(&responder.remote_features),
             responses: response_queue,
             open: Arc::clone(&responder.open),

@@ -9,7 +9,6 @@ use shared::ids::{ContentHash, ManifestHash};
 
 use crate::transfer::blob_dir::{BlobDir, CompleteBlob};
 use crate::transfer::local_blob::LocalBlob;
-use crate::transfer::patches::Patches;
 
 /// Number of complete blobs kept open. Should exceed the number requested concurrently.
 const MAX_OPEN_BLOBS: usize = 16;
@@ -17,7 +16,6 @@ const MAX_OPEN_BLOBS: usize = 16;
 #[derive(Debug)]
 pub(super) struct BlobInventory {
     pub(super) blob_dir: BlobDir,
-    pub(super) patches: Patches,
     inner: Mutex<Inner>,
 }
 
@@ -38,7 +36,7 @@ struct Inner {
 
 impl BlobInventory {
     pub(super) fn new(blob_dir: BlobDir) -> Self {
-        Self { blob_dir, patches: Patches::default(), inner: Mutex::default() }
+        Self { blob_dir, inner: Mutex::default() }
     }
 
     /// Registers a complete blob that is stored under its final name.

@@ -1,14 +1,15 @@
-//! What a peer keeps in order to send patches: the recent ones, and the old versions that they are made from.
+//! What a process keeps in order to send patches: the recent ones, and the old versions that they are made from.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::path::PathBuf;
 use std::sync::Arc;
 
+use grapevine_blob::{Blob, directory};
+use grapevine_storage::blobs::manifests;
 use parking_lot::Mutex;
+use shared::content::manifest::Manifest;
 use shared::content::patch::Base;
 use shared::ids::ChunkHash;
-
-use crate::transfer::blob_dir::BlobDir;
-use crate::transfer::local_blob::LocalBlob;
 
 /// Memory for recent patches. They spare a relay the encoding, and outlive its old version.
 const MAX_RECENT_BYTES: usize = 4 << 20;
@@ -22,7 +23,7 @@ type Key = (ChunkHash, Base);
 pub(super) struct Patches {
     recent: Mutex<Recent>,
     /// Oldest first.
-    versions: Mutex<VecDeque<Arc<LocalBlob>>>,
+    versions: Mutex<VecDeque<Arc<(Manifest, Blob)>>>,
 }
 
 #[derive(Debug, Default)]
@@ -53,11 +54,14 @@ impl Patches {
         }
     }
 
-    /// Reads a base that a requester has named, if it is stored and the requester has proved that it knows it. Blocking.
-    pub(super) fn read_base(&self, blob_dir: &BlobDir, base: &Base) -> Option<Vec<u8>> {
-        let open = self.versions.lock().iter().find(|it| it.manifest.content() == base.content).cloned();
+    /// Reads a base that a requester has named, if one of `dirs` has it and the requester has proved that it knows it.
+    /// Blocking.
+    pub(super) fn read_base(&self, dirs: &[PathBuf], base: &Base) -> Option<Vec<u8>> {
+        let open = self.versions.lock().iter().find(|it| it.0.content() == base.content).cloned();
+        let load =
+            |dir: &PathBuf| Some((manifests::load_any(dir, base.content)?, directory::open(dir, base.content).ok()?));
         let version = open.or_else(|| {
-            let version = Arc::new(blob_dir.open_any(base.content)?);
+            let version = Arc::new(dirs.iter().find_map(load)?);
             let mut versions = self.versions.lock();
             versions.push_back(Arc::clone(&version));
             if versions.len() > MAX_OPEN_VERSIONS {
@@ -65,7 +69,10 @@ impl Patches {
             }
             Some(version)
         })?;
-        base.is_within(&version.manifest).then(|| version.file.read(base.offset, base.len_bytes).ok())?
+        let (manifest, blob) = &*version;
+        let mut bytes = base.is_within(manifest).then(|| vec![0; base.len_bytes as usize])?;
+        blob.read_exact_at(&mut bytes, base.offset).ok()?;
+        Some(bytes)
     }
 
     /// Lets the deletion of the old versions free their space.

@@ -155,7 +155,7 @@ impl Reader {
         let Some(bytes) = old.and_then(|old| apply_patch(patch, &old, location.len_bytes)) else { return Ok(false) };
         let is_valid = verify_and_store(blob, number, location, &bytes)?;
         if is_valid {
-            self.responder.inventory.patches.remember((location.hash, base), patch);
+            self.responder.inventory.blob_dir.shared_blobs.patches.remember((location.hash, base), patch);
         }
         Ok(is_valid)
     }

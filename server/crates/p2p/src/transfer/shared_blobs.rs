@@ -16,6 +16,7 @@ use shared::ids::{ContentHash, ManifestHash};
 
 use crate::transfer::blob_file::BlobFile;
 use crate::transfer::damage_reports::DamageReports;
+use crate::transfer::patches::Patches;
 use crate::transfer::uplink::Uplink;
 use crate::transfer::verifier::Verifier;
 use crate::transfer::zoning::Zoning;
@@ -27,6 +28,7 @@ pub struct SharedBlobs {
     pub(super) damage: Arc<DamageReports>,
     pub(super) verifier: Arc<Verifier>,
     pub(super) uplink: Arc<Uplink>,
+    pub(super) patches: Arc<Patches>,
     zoning: Arc<Zoning>,
     /// For an origin peer whose directory is only a cache, the store that fills it.
     pub(super) cache: Option<Store>,
@@ -66,11 +68,15 @@ impl SharedBlobs {
         }
     }
 
+    pub(super) fn dirs(&self) -> Vec<PathBuf> {
+        self.inner.lock().dirs.clone()
+    }
+
     /// Finds a complete blob with this hash and size on the file system of `target`. Placed files have only one owner,
     /// so such a blob is not shared. Blocking.
     pub(super) fn find(&self, target: &Path, content: ContentHash, size_bytes: u64) -> Option<Blob> {
         let device = target.metadata().ok()?.dev();
-        let dirs = self.inner.lock().dirs.clone();
+        let dirs = self.dirs();
         let mut blobs =
             dirs.iter().filter_map(|dir| directory::open(dir, content).ok()).filter(|it| it.placed().is_empty());
         blobs.find(|blob| blob.size_bytes() == size_bytes && blob.metadata().is_ok_and(|found| found.dev() == device))

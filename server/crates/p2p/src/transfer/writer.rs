@@ -18,10 +18,10 @@ use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TryRecvError;
 
 use crate::transfer::compression::Compression;
-use crate::transfer::inventory::BlobInventory;
 use crate::transfer::local_blob::LocalBlob;
 use crate::transfer::responder::{OpenRequests, Response};
 use crate::transfer::session::{Features, LinkError};
+use crate::transfer::shared_blobs::SharedBlobs;
 use crate::transfer::zoning::Meter;
 
 /// Chunk data up to this size is buffered with its header, which saves a system call.
@@ -54,7 +54,7 @@ pub(super) struct Writer {
     pub(super) bulk: Arc<Bulk>,
     /// Outgoing control messages. Closing this channel closes the connection.
     pub(super) outgoing: mpsc::Receiver<ContentMessage>,
-    pub(super) inventory: Arc<BlobInventory>,
+    pub(super) shared_blobs: SharedBlobs,
     pub(super) remote_features: Arc<Features>,
     /// Responses to the remote peer's requests.
     pub(super) responses: mpsc::Receiver<Response>,
@@ -229,13 +229,14 @@ impl Writer {
         base: Option<Base>,
     ) -> Result<bool, LinkError> {
         let Some(location) = source.blob.manifest.chunk(chunk) else { return Ok(false) };
-        let BlobInventory { patches, blob_dir, .. } = &*self.inventory;
+        let patches = &self.shared_blobs.patches;
         let compressed = match base.and_then(|base| patches.recent(&(location.hash, base))) {
             Some(patch) => patch.to_vec(),
             None if self.compression.chunks_until_attempt() > 0 => return Ok(false),
             None => {
                 let bytes = source.read(location.offset, location.len_bytes)?;
-                let smallest = self.compression.attempt(&bytes, || patches.read_base(blob_dir, &base?));
+                let read_base = || base.and_then(|base| patches.read_base(&self.shared_blobs.dirs(), &base));
+                let smallest = self.compression.attempt(&bytes, read_base);
                 let Some((compressed, is_patch)) = smallest else { return Ok(false) };
                 if let Some(base) = base.filter(|_| is_patch) {
                     patches.remember((location.hash, base), &compressed);
