@@ -28,7 +28,11 @@ install_without_services() (
     fi
     apt_install "$@"
     if have systemctl; then
-        for package in "$@"; do as_root systemctl disable --quiet "${package/openssh-server/ssh}" 2>/dev/null || true; done
+        for package in "$@"; do
+            units=("$package")
+            if [ "$package" = openssh-server ]; then units=(ssh.service ssh.socket); fi
+            for unit in "${units[@]}"; do as_root systemctl disable --quiet "$unit" 2>/dev/null || true; done
+        done
     fi
 )
 

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use crate::content::manifest::{ChunkLocation, Manifest};
 use crate::content::sharing::{Match, Matches};
-use crate::ids::ContentHash;
+use crate::ids::{ChunkHash, ContentHash};
 use crate::wire::manifest::MAX_CHUNK_BYTES;
 
 /// Added on each side of the range that corresponds to a chunk, for data that has moved a little.
@@ -21,8 +21,8 @@ pub struct Base {
     pub content: ContentHash,
     pub offset: u64,
     pub len_bytes: u32,
-    /// Covers the hashes of the chunks in the range. Only a reader of the blob knows them, so a patch tells nobody else
-    /// anything about it.
+    /// Covers the hashes of the chunks in the range, which only a reader of the blob knows. It holds for only one range and
+    /// patched chunk, so a source cannot use it to probe the blob.
     proof: [u8; 16],
 }
 
@@ -36,21 +36,22 @@ impl Base {
         let offsets = old_offsets(chunk.offset, start.0..end.0, (start.1, end.1));
         let end = old.size_bytes().min(offsets.end + u64::from(chunk.len_bytes) + MARGIN_BYTES);
         let offset = offsets.start.saturating_sub(MARGIN_BYTES);
-        Self::within(old, offset, u32::try_from(end.checked_sub(offset)?).ok()?)
+        Self::within(old, chunk.hash, offset, u32::try_from(end.checked_sub(offset)?).ok()?)
     }
 
     /// Returns whether this is a range of the blob that `manifest` describes, from a requester that knows its chunks.
-    pub fn is_within(&self, manifest: &Manifest) -> bool {
-        Self::within(manifest, self.offset, self.len_bytes) == Some(*self)
+    pub fn is_within(&self, manifest: &Manifest, patched: ChunkHash) -> bool {
+        Self::within(manifest, patched, self.offset, self.len_bytes) == Some(*self)
     }
 
     /// The hash of a single chunk is that of its blob, and would prove nothing.
-    fn within(manifest: &Manifest, offset: u64, len_bytes: u32) -> Option<Self> {
+    fn within(manifest: &Manifest, patched: ChunkHash, offset: u64, len_bytes: u32) -> Option<Self> {
         let end = offset.checked_add(len_bytes.into()).filter(|end| *end <= manifest.size_bytes())?;
         if manifest.chunks() < 2 || !(1..=MAX_BASE_BYTES).contains(&len_bytes.into()) {
             return None;
         }
         let mut hasher = blake3::Hasher::new();
+        hasher.update(&patched.0).update(&offset.to_be_bytes()).update(&len_bytes.to_be_bytes());
         for number in manifest.chunk_at(offset)..=manifest.chunk_at(end - 1) {
             hasher.update(&manifest.chunk(number)?.hash.0);
         }
@@ -128,12 +129,13 @@ mod tests {
             let base = Base::choose(&chunk, MIB, &old, &Matches::default()).unwrap();
             assert!(base.offset <= chunk.offset && base.len_bytes >= chunk.len_bytes);
             assert_eq!(Base::decode(&base.encode()), Some(base));
-            assert!(base.is_within(&old) && !base.is_within(&new));
-            assert!(!Base { proof: [0; 16], ..base }.is_within(&old));
-            assert!(!Base { offset: (base.offset + MIB / 2) % MIB, ..base }.is_within(&old));
-            assert!(!Base { offset: u64::MAX, ..base }.is_within(&old));
+            assert!(base.is_within(&old, chunk.hash) && !base.is_within(&new, chunk.hash));
+            assert!(!base.is_within(&old, ChunkHash([0; 32])));
+            assert!(!Base { proof: [0; 16], ..base }.is_within(&old, chunk.hash));
+            assert!(!Base { offset: base.offset + 1, ..base }.is_within(&old, chunk.hash));
+            assert!(!Base { offset: u64::MAX, ..base }.is_within(&old, chunk.hash));
         }
-        assert_eq!(Base::within(&manifest(1, 1000), 0, 1000), None);
+        assert_eq!(Base::within(&manifest(1, 1000), ChunkHash([0; 32]), 0, 1000), None);
         assert_eq!([48, 64].map(|len| Base::decode(&vec![0; len])), [None; 2]);
     }
 

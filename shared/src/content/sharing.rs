@@ -1,9 +1,9 @@
 //! Finds the bytes that a blob has in common with an earlier one, its *base*, and decides which packs it shares.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::content::manifest::{ChunkLocation, Manifest};
+use crate::ids::ChunkHash;
 use crate::wire::layout::{Extent, Layout, MAX_PACKS, Pack};
 
 /// Smaller blobs are always stored whole, which costs less than the extra files and syncs.
@@ -28,19 +28,41 @@ pub fn chunks(manifest: &Manifest) -> impl Iterator<Item = ChunkLocation> {
     (0..manifest.chunks()).filter_map(|number| manifest.chunk(number))
 }
 
+/// Finds the chunks of a complete manifest by their hash, in 8 bytes for each: the start of the hash, and the number.
+#[derive(Debug)]
+pub struct ChunkIndex(Vec<(u32, u32)>);
+
+impl ChunkIndex {
+    pub fn new(manifest: &Manifest) -> Self {
+        let mut entries = Vec::with_capacity(manifest.chunks() as usize);
+        entries.extend(chunks(manifest).map(|chunk| Self::key(chunk.hash)).zip(0..));
+        entries.sort_unstable();
+        Self(entries)
+    }
+
+    /// Returns the numbers of the chunks with `hash`, in order. `manifest` must be the indexed one.
+    pub fn find(&self, manifest: &Manifest, hash: ChunkHash) -> impl Iterator<Item = u32> {
+        let key = Self::key(hash);
+        let entries = self.0.get(self.0.partition_point(|entry| entry.0 < key)..).unwrap_or_default();
+        let numbers = entries.iter().take_while(move |entry| entry.0 == key).map(|entry| entry.1);
+        numbers.filter(move |number| manifest.chunk(*number).is_some_and(|chunk| chunk.hash == hash))
+    }
+
+    fn key(ChunkHash([a, b, c, d, ..]): ChunkHash) -> u32 {
+        u32::from_be_bytes([a, b, c, d])
+    }
+}
+
 impl Matches {
     /// Matches the chunks that two blobs have in common.
     pub fn between(manifest: &Manifest, base: &Manifest) -> Self {
-        let mut offsets = BTreeMap::new();
-        for chunk in chunks(base) {
-            offsets.entry(chunk.hash).or_insert(chunk.offset);
-        }
+        let index = ChunkIndex::new(base);
         let mut matches = Self::default();
         for chunk in chunks(manifest) {
             // Of repeated chunks, such as zeros, the one that continues the last match keeps the extents few.
             let next = matches.0.last().and_then(|last| base.chunk(base.chunk_at(last.from + last.len)));
             let next = next.filter(|next| next.hash == chunk.hash).map(|next| next.offset);
-            if let Some(from) = next.or_else(|| offsets.get(&chunk.hash).copied()) {
+            if let Some(from) = next.or_else(|| Some(base.chunk(index.find(base, chunk.hash).next()?)?.offset)) {
                 matches.push(Match { to: chunk.offset, from, len: chunk.len_bytes.into() });
             }
         }

@@ -106,12 +106,11 @@ pub(crate) fn download_bytes(blob_bytes: u64) -> u64 {
     manifest_bytes(blob_bytes) + blob_bytes.min(4 * u64::from(average_bytes(blob_bytes)))
 }
 
-/// Estimates the memory for the manifest of a name's latest version, and for a hash table of its chunks. The estimate for
-/// the largest versions is cut, so that their long uploads do not stop all others.
+/// Estimates the memory for the manifest of a name's latest version, and for that of its successor.
 pub(crate) async fn known_chunks_bytes(state: &AppState, name: &QualifiedName) -> Result<u64, ApiError> {
     match state.store.named(name.clone()).await {
         Err(StoreError::NotFound) => Ok(0),
-        latest => Ok((3 * manifest_bytes(latest?.size_bytes)).min(u64::from(BUDGET_BYTES) / 2)),
+        latest => Ok(2 * manifest_bytes(latest?.size_bytes)),
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::error_chain::explain;
 use shared::ids::PeerId;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tracing::{info, warn};
 
 use crate::Fleet;
@@ -25,15 +25,15 @@ pub(crate) async fn publish(fleet: Fleet) {
         fleet.0.roster.lock().publish();
         fleet.0.changes.send_replace(());
         let due = Instant::now() + PUBLISH_PAUSE.max(started.elapsed() * IDLE_FACTOR);
-        let mut busy = started.elapsed();
+        let mut check_at = Instant::now() + started.elapsed() * IDLE_FACTOR;
         fleet.0.changed.notified().await;
-        loop {
-            sleep(busy * IDLE_FACTOR).await;
+        while Instant::now() < due {
+            sleep_until(check_at.min(due)).await;
             let checked = Instant::now();
-            if checked >= due || fleet.0.roster.lock().has_completed_delivery() {
+            if fleet.0.roster.lock().has_completed_delivery() {
                 break;
             }
-            busy = checked.elapsed();
+            check_at = Instant::now() + checked.elapsed() * IDLE_FACTOR;
             drop(timeout_at(due, fleet.0.changed.notified()).await);
         }
     }

@@ -114,7 +114,7 @@ async fn damaged_or_missing_old_version_on_either_side_only_costs_traffic() {
         machine.wait_for_file(&file, &content);
         let log = machine.process();
         assert_eq!(log.count("corrupt data"), 0, "{fault}: {:#?}", log.lines());
-        // The source makes a valid patch without the range that it has lost.
+        // A source does not patch against a range that it has lost.
         assert_eq!(log.count(FAILED), usize::from(fault == "own"), "{fault}: {:#?}", log.lines());
     }
 }

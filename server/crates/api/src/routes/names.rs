@@ -256,7 +256,8 @@ async fn digest_later(state: AppState, name: QualifiedName) {
         let counts = state.swarm.fleet().counts(&latest);
         let is_staged =
             state.store.staged_rollout(latest.id.clone()).await.is_ok_and(|it| it.is_some_and(|it| it.is_open()));
-        if (counts.done == counts.expected && !is_staged) || Instant::now() >= deadline {
+        if (counts.done + counts.offline + counts.failed >= counts.expected && !is_staged) || Instant::now() >= deadline
+        {
             state.store.sha256(&latest).await;
             return;
         }
@@ -317,8 +318,7 @@ pub(crate) async fn list_chunks(
     let memory = memory::reserve(memory::known_chunks_bytes(&state, &name).await?).await?;
     let known = state.store.known_chunks(&name).await?;
     let prefetch = state.swarm.fleet().would_prefetch(&name).then_some([(delta_upload::PREFETCH_HEADER, "1")]);
-    let mut hashes: Vec<_> = known.hashes().map(|hash| hash.0).collect();
-    hashes.sort_unstable();
+    let hashes = known.hashes();
     Ok(([(delta_upload::EXTENDED_HEADER, "1")], prefetch, memory.into_body(hashes.into_flattened())).into_response())
 }
 

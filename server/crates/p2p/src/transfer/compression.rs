@@ -62,7 +62,8 @@ impl Compression {
     /// Returns the chunk's smallest form and whether that is a patch, unless it would save too little.
     pub(super) fn attempt(&mut self, chunk: &[u8], base: impl FnOnce() -> Option<Vec<u8>>) -> Option<(Vec<u8>, bool)> {
         let saves = |bytes: &[u8], of: usize, divisor: usize| bytes.len() < of - of / divisor;
-        let patch = (self.patches.paused_chunks_left == 0).then(|| make_patch(chunk, &base()?)).flatten();
+        let is_due = self.patches.paused_chunks_left == 0;
+        let patch = is_due.then(|| make_patch(chunk, &base()?)).flatten();
         let is_small = patch.as_ref().is_some_and(|patch| patch.len() <= chunk.len() / SMALL_PATCH_DIVISOR);
         let compress = || COMPRESSOR.with_borrow_mut(|compressor| compressor.as_mut()?.compress(chunk).ok());
         let compressed = if is_small { None } else { compress() };
@@ -71,6 +72,7 @@ impl Compression {
                 saves(patch, chunk.len(), MIN_PATCH_SAVING_DIVISOR)
                     && compressed.as_ref().is_none_or(|it| saves(patch, it.len(), MIN_SAVING_DIVISOR)),
             ),
+            None if is_due => self.patches.record(false),
             None => self.patches.skip(1),
         }
         let forms = patch.map(|it| (it, true)).into_iter().chain(compressed.map(|it| (it, false)));

@@ -80,7 +80,7 @@ impl Context {
     async fn serve(self, source: SourceId, bulk: Arc<Bulk>, dialled: Option<(PeerId, SocketAddr)>) {
         match (self.greet(&bulk, dialled.map(|(peer, _)| peer)).await, dialled) {
             (Ok((peer, incoming)), _) => {
-                self.run(source, peer, dialled.map(|(_, addr)| addr), bulk, Some(incoming)).await
+                self.run(source, peer, dialled.map(|(_, addr)| addr), bulk, Some(incoming)).await;
             }
             (Err(error), Some((peer, _))) => {
                 drop(self.events.send(Event::DialFailed { peer, reason: explain(&error) }).await);

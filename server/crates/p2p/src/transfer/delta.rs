@@ -8,7 +8,7 @@ use std::sync::Arc;
 use grapevine_blob::{Blob, sharing};
 use shared::content::bitset::BitSet;
 use shared::content::manifest::Manifest;
-use shared::content::sharing::{MIN_SHARED_BYTES, Match, Matches, Packing, plan};
+use shared::content::sharing::{ChunkIndex, MIN_SHARED_BYTES, Match, Matches, Packing, plan};
 use shared::ids::ChunkHash;
 
 use crate::transfer::blob_file::BlobFile;
@@ -81,37 +81,28 @@ pub(super) fn reuse_chunks(
     file: &BlobFile,
     have: &mut BitSet,
 ) -> io::Result<Option<OldVersion>> {
-    let mut known: BTreeMap<ChunkHash, ExistingChunk<'_>> = BTreeMap::new();
-    for blob in previous {
-        for chunk in (0..blob.manifest.chunks()).filter(|chunk| blob.has(*chunk)) {
-            if let Some(location) = blob.manifest.chunk(chunk) {
-                let is_unique = known.get(&location.hash).is_none_or(|other| !Arc::ptr_eq(other.blob, blob));
-                known.insert(location.hash, ExistingChunk { blob, offset: location.offset, is_unique });
-            }
-        }
-    }
+    let indexed: Vec<_> = previous.iter().rev().map(|blob| (blob, ChunkIndex::new(&blob.manifest))).collect();
     let old = previous.iter().rfind(|old| old.file.is_complete());
     let mut anchors = Matches::default();
     for chunk in 0..manifest.chunks() {
         let Some(location) = manifest.chunk(chunk) else { continue };
-        let Some(existing) = known.get(&location.hash) else { continue };
-        match file.copy(chunk, &location, &existing.blob.file.blob(), existing.offset) {
+        let existing = indexed.iter().find_map(|(blob, index)| {
+            let mut found = index.find(&blob.manifest, location.hash);
+            let first = found.next()?;
+            let is_unique = found.next().is_none();
+            Some((*blob, blob.manifest.chunk(first).filter(|_| blob.has(first))?.offset, is_unique))
+        });
+        let Some((blob, from, is_unique)) = existing else { continue };
+        match file.copy(chunk, &location, &blob.file.blob(), from) {
             // A release may have truncated a placed file.
             Err(error) if is_data_loss(&error) => continue,
             copied => copied?,
         }
         have.insert(chunk);
-        if existing.is_unique && old.is_some_and(|old| Arc::ptr_eq(old, existing.blob)) {
-            anchors.push(Match { to: location.offset, from: existing.offset, len: location.len_bytes.into() });
+        // Repeated chunks, such as zeros, cannot align versions.
+        if is_unique && old.is_some_and(|old| Arc::ptr_eq(old, blob)) {
+            anchors.push(Match { to: location.offset, from, len: location.len_bytes.into() });
         }
     }
     Ok(old.map(|old| OldVersion { blob: Arc::clone(old), anchors }))
-}
-
-/// The location of a chunk in a previous version.
-struct ExistingChunk<'a> {
-    blob: &'a Arc<LocalBlob>,
-    offset: u64,
-    /// Whether the chunk occurs only once in its version. Repeated chunks, such as zeros, cannot align versions.
-    is_unique: bool,
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use grapevine_blob::{Blob, directory};
 use grapevine_storage::blobs::manifests;
@@ -16,14 +17,17 @@ const MAX_RECENT_BYTES: usize = 4 << 20;
 /// Estimated memory that a patch takes beside its data.
 const ENTRY_BYTES: usize = 400;
 const MAX_OPEN_VERSIONS: usize = 4;
+/// A version with more chunks is not kept open beside another.
+const MAX_SMALL_CHUNKS: u32 = 64 << 10;
 
 type Key = (ChunkHash, Base);
 
 #[derive(Debug, Default)]
 pub(super) struct Patches {
     recent: Mutex<Recent>,
-    /// Oldest first.
-    versions: Mutex<VecDeque<Arc<(Manifest, Blob)>>>,
+    /// Oldest first. Locked while one is opened, because its manifest may be large.
+    versions: Mutex<VecDeque<(Arc<Manifest>, Blob)>>,
+    read_at: Mutex<Option<Instant>>,
 }
 
 #[derive(Debug, Default)]
@@ -56,28 +60,34 @@ impl Patches {
 
     /// Reads a base that a requester has named, if one of `dirs` has it and the requester has proved that it knows it.
     /// Blocking.
-    pub(super) fn read_base(&self, dirs: &[PathBuf], base: &Base) -> Option<Vec<u8>> {
-        let open = self.versions.lock().iter().find(|it| it.0.content() == base.content).cloned();
-        let load =
-            |dir: &PathBuf| Some((manifests::load_any(dir, base.content)?, directory::open(dir, base.content).ok()?));
-        let version = open.or_else(|| {
-            let version = Arc::new(dirs.iter().find_map(load)?);
-            let mut versions = self.versions.lock();
-            versions.push_back(Arc::clone(&version));
-            if versions.len() > MAX_OPEN_VERSIONS {
+    pub(super) fn read_base(&self, dirs: &[PathBuf], (patched, base): &Key) -> Option<Vec<u8>> {
+        let mut versions = self.versions.lock();
+        let open = versions.iter().find(|(manifest, _)| manifest.content() == base.content).cloned();
+        let (manifest, blob) = open.or_else(|| {
+            let load = |dir: &PathBuf| {
+                Some((directory::open(dir, base.content).ok()?, manifests::load_any(dir, base.content)?))
+            };
+            let (blob, manifest) = dirs.iter().find_map(load)?;
+            versions.retain(|(other, _)| other.chunks() <= MAX_SMALL_CHUNKS);
+            if versions.len() == MAX_OPEN_VERSIONS {
                 versions.pop_front();
             }
-            Some(version)
+            versions.push_back((Arc::new(manifest), blob));
+            versions.back().cloned()
         })?;
-        let (manifest, blob) = &*version;
-        let mut bytes = base.is_within(manifest).then(|| vec![0; base.len_bytes as usize])?;
-        blob.read_exact_at(&mut bytes, base.offset).ok()?;
+        drop(versions);
+        *self.read_at.lock() = Some(Instant::now());
+        let mut bytes = base.is_within(&manifest, *patched).then(|| vec![0; base.len_bytes as usize])?;
+        // A patch against damaged data would make its receivers give up patches.
+        blob.verifying(manifest).read_exact_at(&mut bytes, base.offset).ok()?;
         Some(bytes)
     }
 
-    /// Lets the deletion of the old versions free their space.
-    pub(super) fn close_versions(&self) {
-        self.versions.lock().clear();
+    /// Closes the old versions unless one was read within `idle`, so that deleting them frees their space.
+    pub(super) fn close_versions(&self, idle: Duration) {
+        if self.read_at.lock().take_if(|at| at.elapsed() >= idle).is_some() {
+            self.versions.lock().clear();
+        }
     }
 }
 

@@ -119,9 +119,9 @@ impl Responder {
             if let Err(sent) = uplink.send((self.peer, self.meter.is_nearby()), manifest, chunks, is_unsent_only) {
                 return Ok((0, Response::AlreadySent(request, sent)));
             }
-            // Queued descriptions of old data also count towards the limit.
+            // Queued descriptions of old data also count towards the limit, which for them is never the large window.
             let near_bytes: usize = near.iter().map(|near| near.sums.0.len()).sum();
-            let bytes = blob.len_bytes(chunks) + u64::try_from(near_bytes).unwrap_or(u64::MAX);
+            let bytes = blob.len_bytes(chunks) + near_bytes as u64 * (self.window() / MAX_OPEN_BYTES);
             Ok((bytes, Response::Chunks(request, blob, chunks, near)))
         })
     }
@@ -176,9 +176,13 @@ impl Responder {
         is_permitted().then(|| self.inventory.find(manifest)).flatten().filter(|_| is_permitted())
     }
 
+    fn window(&self) -> u64 {
+        if self.remote_features.has(HAS_LARGE_WINDOW) { LARGE_WINDOW_BYTES } else { MAX_OPEN_BYTES }
+    }
+
     fn enqueue(&self, request: u32, response: Result<(u64, Response), Refusal>) -> Result<(), LinkError> {
-        let window = if self.remote_features.has(HAS_LARGE_WINDOW) { LARGE_WINDOW_BYTES } else { MAX_OPEN_BYTES };
-        let response = response.and_then(|(bytes, response)| self.open.add(request, bytes, window).map(|()| response));
+        let response =
+            response.and_then(|(bytes, response)| self.open.add(request, bytes, self.window()).map(|()| response));
         let response = response.unwrap_or_else(|why| Response::Refused(request, why));
         self.responses.try_send(response).map_err(|_full| LinkError::TooManyRequests)
     }

@@ -235,7 +235,8 @@ impl Writer {
             None if self.compression.chunks_until_attempt() > 0 => return Ok(false),
             None => {
                 let bytes = source.read(location.offset, location.len_bytes)?;
-                let read_base = || base.and_then(|base| patches.read_base(&self.shared_blobs.dirs(), &base));
+                let read_base =
+                    || base.and_then(|base| patches.read_base(&self.shared_blobs.dirs(), &(location.hash, base)));
                 let smallest = self.compression.attempt(&bytes, read_base);
                 let Some((compressed, is_patch)) = smallest else { return Ok(false) };
                 if let Some(base) = base.filter(|_| is_patch) {

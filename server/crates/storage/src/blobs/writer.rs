@@ -65,7 +65,7 @@ enum Work {
 struct PartialFile {
     file: NamedTempFile,
     space: Arc<DiskSpace>,
-    sha256: Option<Sha256>,
+    sha256: Option<Box<Sha256>>,
     /// Set once bytes were left out. The blob is then hashed at the end.
     sharing: Option<Box<Sharing>>,
     size_bytes: u64,
@@ -125,7 +125,7 @@ impl BlobWriter {
         let partial = PartialFile {
             file: join_task(spawn_blocking(make)).await?,
             space,
-            sha256: Some(Sha256::new()),
+            sha256: Some(Box::default()),
             sharing: None,
             size_bytes: 0,
             ends_in_hole: false,

@@ -113,7 +113,7 @@ impl DeltaWriter {
         let mut skipped = BitSet::default();
         let mut new_bytes = 0;
         for (number, chunk) in (0..).zip(chunks(&manifest)) {
-            if self.known.chunks.get(&chunk.hash).is_some_and(|(holder, _)| holder.version.is_some()) {
+            if self.known.find(chunk.hash).is_some_and(|(holder, _)| holder.version.is_some()) {
                 skipped.insert(number);
             } else {
                 new_bytes += u64::from(chunk.len_bytes);
@@ -137,10 +137,10 @@ impl DeltaWriter {
             return Ok(());
         }
         self.end_run().await?;
-        let (holder, number) = self.known.chunks.get(&hash).ok_or(DeltaError::UnknownChunk)?;
+        let (holder, number) = self.known.find(hash).ok_or(DeltaError::UnknownChunk)?;
         let is_in_base = self.base().is_some_and(|base| Arc::ptr_eq(base, holder));
-        if is_in_base && holder.manifest.len_bytes(*number) >= MIN_REREAD_BYTES {
-            self.run = *number..number + 1;
+        if is_in_base && holder.manifest.len_bytes(number) >= MIN_REREAD_BYTES {
+            self.run = number..number + 1;
             return Ok(());
         }
         self.copy(hash).await

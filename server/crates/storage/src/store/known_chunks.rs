@@ -2,7 +2,7 @@
 //!
 //! Both belong to the uploader, so a delta upload reveals nothing about other users' files.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use grapevine_base::names::QualifiedName;
 use grapevine_blob::Blob;
 use parking_lot::Mutex;
 use shared::content::manifest::Manifest;
+use shared::content::sharing::{ChunkIndex, chunks};
 use shared::ids::ChunkHash;
 use tokio::sync::{Notify, RwLock};
 use tokio::time::{Instant, timeout};
@@ -52,7 +53,8 @@ struct Interrupted {
 #[derive(Debug)]
 pub struct KnownChunks {
     store: Store,
-    pub(super) chunks: HashMap<ChunkHash, (Arc<Base>, u32)>,
+    /// The latest version comes first, because only its data can be shared.
+    bases: Vec<(Arc<Base>, ChunkIndex)>,
     pub(super) latest: Option<Arc<Base>>,
 }
 
@@ -92,15 +94,9 @@ impl Store {
             Err(StoreError::NotFound) => None,
             found => self.open_base(found?).await,
         };
-        let mut chunks = HashMap::new();
-        // The latest version wins, because only its data can be shared.
-        for base in self.interrupted_base(name).await.into_iter().chain(latest.clone()) {
-            let hashes =
-                (0..base.manifest.chunks()).filter_map(|number| Some((base.manifest.chunk(number)?.hash, number)));
-            // Of repeated chunks, the first begins the longest run.
-            chunks.extend(hashes.rev().map(|(hash, number)| (hash, (Arc::clone(&base), number))));
-        }
-        Ok(KnownChunks { store: self.clone(), chunks, latest })
+        let bases = latest.clone().into_iter().chain(self.interrupted_base(name).await);
+        let bases = bases.map(|base| (Arc::clone(&base), ChunkIndex::new(&base.manifest))).collect();
+        Ok(KnownChunks { store: self.clone(), bases, latest })
     }
 
     /// Keeps the data of an interrupted upload, in place of any earlier one. Returns when the data expires or is
@@ -141,14 +137,25 @@ impl Store {
 }
 
 impl KnownChunks {
-    pub fn hashes(&self) -> impl Iterator<Item = &ChunkHash> {
-        self.chunks.keys()
+    /// Returns each hash once, in ascending order.
+    pub fn hashes(&self) -> Vec<[u8; 32]> {
+        let mut hashes = Vec::with_capacity(self.bases.iter().map(|(base, _)| base.manifest.chunks() as usize).sum());
+        hashes.extend(self.bases.iter().flat_map(|(base, _)| chunks(&base.manifest)).map(|chunk| chunk.hash.0));
+        hashes.sort_unstable();
+        hashes.dedup();
+        hashes
+    }
+
+    /// Of repeated chunks, returns the first, which begins the longest run.
+    pub(super) fn find(&self, hash: ChunkHash) -> Option<(&Arc<Base>, u32)> {
+        self.bases.iter().find_map(|(base, index)| Some((base, index.find(&base.manifest, hash).next()?)))
     }
 
     /// Returns a verified chunk, or `None` if it is unknown or damaged. A damaged version is reported, and is not offered
     /// again.
     pub async fn read(&self, hash: ChunkHash) -> Option<Bytes> {
-        let (base, number) = self.chunks.get(&hash).cloned()?;
+        let (base, number) = self.find(hash)?;
+        let base = Arc::clone(base);
         let (location, store) = (base.manifest.chunk(number)?, self.store.clone());
         let read = move || {
             let mut bytes = vec![0; location.len_bytes as usize];

@@ -50,7 +50,7 @@ impl Actor {
             self.scan_for_added();
             self.keep_served_cached();
         }
-        self.inventory.blob_dir.shared_blobs.patches.close_versions();
+        self.inventory.blob_dir.shared_blobs.patches.close_versions(super::MAINTENANCE_INTERVAL);
         self.collect_damage_reports();
         self.scan_for_missing(now);
         self.report_already_stored();

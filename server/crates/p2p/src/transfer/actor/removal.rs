@@ -36,7 +36,7 @@ impl Actor {
     /// Removes a blob from the inventory and notifies subscribed peers. Returns its complete file, if that is unused.
     pub(super) fn withdraw(&mut self, name: ManifestHash) -> Option<CompleteBlob> {
         let complete = self.inventory.remove(name);
-        self.inventory.blob_dir.shared_blobs.patches.close_versions();
+        self.inventory.blob_dir.shared_blobs.patches.close_versions(std::time::Duration::ZERO);
         for source in self.announcer.finish(name) {
             self.send(source, ContentMessage::Gone { manifest: name });
         }
