@@ -68,9 +68,6 @@ impl Trust {
     }
 
     /// Like [`Self::new`], but may accept any host name, and present the certificate and key in the files `identity`.
-    ///
-    /// # Errors
-    /// Fails if a file is unusable.
     #[doc(hidden)]
     pub fn with_options(
         ca_file: Option<&Path>,

@@ -151,9 +151,6 @@ impl Installation {
     }
 
     /// Creates or migrates the schema, claims the bucket, and returns the installation's ID.
-    ///
-    /// # Errors
-    /// Fails like [`Self::inspect`].
     pub async fn prepare(&self) -> Result<String, SetupError> {
         self.inspect().await?;
         let id = self.db.write(migrate).await?;

@@ -327,9 +327,6 @@ impl Store {
     }
 
     /// Returns a file's latest version number and up to `limit` versions older than `before`, newest first.
-    ///
-    /// # Errors
-    /// See [`Store::file`].
     pub async fn history(
         &self,
         file: FileId,

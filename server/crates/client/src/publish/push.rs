@@ -114,9 +114,6 @@ impl Session {
     }
 
     /// Uploads the source, and returns its differences from the latest version instead of publishing it.
-    ///
-    /// # Errors
-    /// Fails like [`Self::publish`].
     #[doc(hidden)] // internal
     pub async fn preview(&self, request: PushRequest) -> Result<(Name, DiffOut), PublishError> {
         let prepared = self.prepare(request).await?;

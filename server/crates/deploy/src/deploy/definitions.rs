@@ -111,9 +111,6 @@ impl Deployer {
     }
 
     /// Applies the valid tables of the linked fleet configuration, for example after the machine's labels have changed.
-    ///
-    /// # Errors
-    /// Fails if the reader has panicked.
     #[doc(hidden)] // internal
     pub async fn refresh(self: &Arc<Self>) -> Result<(), String> {
         let sources = self.sources.lock().await;

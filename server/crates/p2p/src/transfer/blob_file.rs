@@ -125,9 +125,6 @@ impl BlobFile {
     }
 
     /// Reads exactly `len_bytes` bytes at `offset`. Blocking.
-    ///
-    /// # Errors
-    /// Fails on an I/O error or an early end of file.
     pub(super) fn read(&self, offset: u64, len_bytes: u32) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; usize::try_from(len_bytes).unwrap_or_default()];
         self.blob.read().read_exact_at(&mut bytes, offset)?;
@@ -171,9 +168,6 @@ impl BlobFile {
     }
 
     /// Copies a chunk from offset `from` of `other` unless it is already present. Blocking.
-    ///
-    /// # Errors
-    /// Fails on an I/O error or an early end of file.
     pub(super) fn copy(&self, chunk: u32, location: &ChunkLocation, other: &Blob, from: u64) -> io::Result<()> {
         let copy = |target: &File, part: Extent| {
             let from = from + (part.start - location.offset);

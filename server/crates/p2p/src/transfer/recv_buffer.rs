@@ -92,9 +92,6 @@ impl RecvBuffer {
     }
 
     /// Reads once from the socket, after growing the buffer to hold `wanted` bytes. Cancel safe.
-    ///
-    /// # Errors
-    /// Fails if the connection is closed or broken.
     pub(super) async fn fill(&mut self, wanted: usize) -> Result<(), LinkError> {
         self.reserve(wanted);
         // Keep throttled reads small, so that the sender does not appear stalled.

@@ -110,9 +110,6 @@ impl StagedBlob {
     }
 
     /// Opens the blob for reading. Performs blocking I/O. Internal.
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
     #[doc(hidden)]
     pub fn open(&self) -> io::Result<Blob> {
         Ok(directory::open_path(self.path())?)
@@ -237,9 +234,6 @@ impl BlobWriter {
     }
 
     /// Flushes and syncs the blob, and finalizes its hashes.
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
     pub async fn finish(self) -> Result<StagedBlob, BlobError> {
         self.finish_with(false).await
     }

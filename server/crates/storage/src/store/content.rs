@@ -77,9 +77,6 @@ impl Store {
     }
 
     /// Opens a version's blob for random access. Only its size is checked. Internal.
-    ///
-    /// # Errors
-    /// Fails like [`Self::open_content`].
     #[doc(hidden)]
     pub async fn open_blob(&self, file: &FileRecord) -> Result<Blob, StoreError> {
         self.open_content(file, 0..0).await?;
