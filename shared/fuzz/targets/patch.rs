@@ -29,7 +29,10 @@ fuzz_target!(|data: &[u8]| {
     let (old, manifest) = &*OLD;
     if let Some(base) = Base::decode(data) {
         assert_eq!(base.encode(), data);
-        assert!(!base.is_within(manifest, ChunkHash([0; 32])) || base.offset + u64::from(base.len_bytes) <= manifest.size_bytes());
+        assert!(
+            !base.is_within(manifest, ChunkHash([0; 32]))
+                || base.offset + u64::from(base.len_bytes) <= manifest.size_bytes()
+        );
     }
     let base = &old[..4096];
     let patched = compression::apply_patch(data, base, CHUNK_BYTES);
