@@ -179,6 +179,11 @@ impl Manifest {
         Some(ChunkLocation { hash, offset, len_bytes: u32::try_from(end - offset).ok()? })
     }
 
+    /// Returns the hashes of the chunks whose pages are loaded, in order.
+    pub fn hashes(&self) -> impl Iterator<Item = &ChunkHash> {
+        self.pages.iter().flat_map(|page| page.chunks.iter().flatten()).map(|(hash, _)| hash)
+    }
+
     /// Returns the index of the chunk containing `offset`, or the chunk count if `offset` is past the end. The page
     /// must be loaded.
     pub fn chunk_at(&self, offset: u64) -> u32 {

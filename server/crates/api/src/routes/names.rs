@@ -318,7 +318,7 @@ pub(crate) async fn list_chunks(
     let memory = memory::reserve(memory::known_chunks_bytes(&state, &name).await?).await?;
     let known = state.store.known_chunks(&name).await?;
     let prefetch = state.swarm.fleet().would_prefetch(&name).then_some([(delta_upload::PREFETCH_HEADER, "1")]);
-    let hashes = known.hashes();
+    let hashes = known.sorted_hashes();
     Ok(([(delta_upload::EXTENDED_HEADER, "1")], prefetch, memory.into_body(hashes.into_flattened())).into_response())
 }
 

@@ -1,5 +1,6 @@
 //! Access to blobs that the store has replaced with cheaper forms.
 
+use std::collections::BTreeSet;
 use std::fs::{File, Metadata};
 use std::path::{Path, PathBuf};
 
@@ -7,6 +8,8 @@ use grapevine_base::blocking::spawn_blocking;
 use grapevine_blob::sharing;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
+use shared::content::manifest::Manifest;
+use shared::ids::ChunkHash;
 
 use crate::blobs::damage::BlobFault;
 use crate::blobs::error::BlobError;
@@ -14,6 +17,7 @@ use crate::blobs::writer::StagedBlob;
 use crate::blobs::{BlobStore, TEMP_DIR};
 use crate::store::Store;
 use crate::store::error::StoreError;
+use crate::store::known_chunks::KnownChunks;
 use crate::store::metadata::FileRecord;
 
 /// Opens a regular file without following symlinks or hanging on a FIFO. Performs blocking I/O.
@@ -63,5 +67,12 @@ impl Store {
         };
         let opened = spawn_blocking(open).await.map_err(|_panicked| StoreError::Interrupted)?;
         Ok(opened.map_err(BlobError::io("open a blob"))?)
+    }
+}
+
+impl KnownChunks {
+    /// Returns each hash once.
+    pub fn hashes(&self) -> impl Iterator<Item = &ChunkHash> {
+        self.manifests().flat_map(Manifest::hashes).collect::<BTreeSet<_>>().into_iter()
     }
 }

@@ -12,7 +12,7 @@ use grapevine_base::names::QualifiedName;
 use grapevine_blob::Blob;
 use parking_lot::Mutex;
 use shared::content::manifest::Manifest;
-use shared::content::sharing::{ChunkIndex, chunks};
+use shared::content::sharing::ChunkIndex;
 use shared::ids::ChunkHash;
 use tokio::sync::{Notify, RwLock};
 use tokio::time::{Instant, timeout};
@@ -137,10 +137,14 @@ impl Store {
 }
 
 impl KnownChunks {
+    pub(crate) fn manifests(&self) -> impl Iterator<Item = &Manifest> {
+        self.bases.iter().map(|(base, _)| &*base.manifest)
+    }
+
     /// Returns each hash once, in ascending order.
-    pub fn hashes(&self) -> Vec<[u8; 32]> {
-        let mut hashes = Vec::with_capacity(self.bases.iter().map(|(base, _)| base.manifest.chunks() as usize).sum());
-        hashes.extend(self.bases.iter().flat_map(|(base, _)| chunks(&base.manifest)).map(|chunk| chunk.hash.0));
+    pub fn sorted_hashes(&self) -> Vec<[u8; 32]> {
+        let mut hashes = Vec::with_capacity(self.manifests().map(|manifest| manifest.chunks() as usize).sum());
+        hashes.extend(self.manifests().flat_map(Manifest::hashes).map(|hash| hash.0));
         hashes.sort_unstable();
         hashes.dedup();
         hashes
