@@ -78,7 +78,7 @@ pub enum ApiError {
     PreconditionFailed,
     #[error("{0}")]
     BadRequest(String),
-    #[error("the request exceeds the size limit of {0} bytes")]
+    #[error("the request exceeds the size limit of {0} bytes (for uploads, `serve --max-upload-bytes` sets it)")]
     TooLarge(u64),
     #[error("{0}")]
     UnsupportedMediaType(String),
