@@ -118,3 +118,20 @@ async fn damaged_or_missing_old_version_on_either_side_only_costs_traffic() {
         assert_eq!(log.count(FAILED), usize::from(fault == "own"), "{fault}: {:#?}", log.lines());
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_data_does_not_cost_the_edits_beside_it_their_patches() {
+    let fleet = Fleet::open(0, &[]);
+    let machine = fleet.peer("web", &[]);
+    let mut content = random_bytes(1, 8 * MIB);
+    let old = fleet.upload("app", &content).await;
+    machine.wait_for_file(&old, &content);
+    content.iter_mut().step_by(MIB / 2).for_each(|byte| *byte = !*byte);
+    for (seed, at) in [(2, 6 * MIB), (3, 3 * MIB), (4, 0)] {
+        content.splice(at..at, random_bytes(seed, 2 * MIB));
+    }
+    let new = fleet.replace(&old, &content).await;
+    // The chunks at both ends of each insertion may travel whole.
+    let fetched = machine.wait_for_file(&new, &content);
+    assert!(fetched < 6 * MIB + MIB / 2, "{fetched}");
+}

@@ -91,9 +91,8 @@ impl Fetcher {
     /// Returns whether `source` is a store that must not be asked to repeat chunks. Otherwise, every machine whose own link or CPU is the limit
     /// would take a share of its remaining chunks from there.
     fn are_relays_sufficient(&self, source: SourceId, transfer: &Transfer) -> bool {
-        let Some(own) = self.sources.get(&source).filter(|it| it.is_store).map(|store| store.throughput.rate()) else {
-            return false;
-        };
+        let Some(store) = self.sources.get(&source).filter(|it| it.is_store) else { return false };
+        let own = store.throughput.rate();
         // Only one peer of a zone uses a store in another.
         if self.is_remote(source)
             || transfer.open == 0
@@ -102,7 +101,8 @@ impl Fetcher {
             return false;
         }
         let others = transfer.availability.keys().filter_map(|id| self.sources.get(id));
-        let relays = others.filter(|other| !other.is_store && other.is_sending());
+        // If this peer has missed a version, only the store may have the base of its patches.
+        let relays = others.filter(|it| !it.is_store && it.is_sending() && (it.is_patching || !store.is_patching));
         let relayed = relays.map(|relay| relay.throughput.rate()).fold(0, u64::saturating_add);
         own > 0 && relayed > own / RELAY_SHARE_DIVISOR
     }

@@ -36,6 +36,8 @@ pub(super) struct Source {
     pub(super) peer: PeerId,
     /// Whether the source shares an uplink with a server's store, and tracks the chunks it has sent.
     pub(super) is_store: bool,
+    /// Whether the source's last chunk was a small patch.
+    pub(super) is_patching: bool,
     /// The largest window that the source allows.
     pub(super) max_window: u64,
     /// The shortest response time so far.
@@ -68,6 +70,7 @@ impl Source {
         Self {
             peer,
             is_store: false,
+            is_patching: false,
             max_window: MAX_OPEN_BYTES,
             round_trip: MAX_ROUND_TRIP,
             open,

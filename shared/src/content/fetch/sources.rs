@@ -56,6 +56,14 @@ impl Fetcher {
         }
     }
 
+    /// Records whether a source's last chunk was a small patch. Internal.
+    #[doc(hidden)]
+    pub fn set_patching(&mut self, source: SourceId, is_patching: bool) {
+        if let Some(connection) = self.sources.get_mut(&source) {
+            connection.is_patching = is_patching;
+        }
+    }
+
     pub(super) fn mark_as_store(&mut self, source: SourceId) {
         if let Some(connection) = self.sources.get_mut(&source) {
             connection.is_store = true;

@@ -72,6 +72,8 @@ pub(super) struct Node {
     open: BTreeMap<RequestId, (SourceId, ManifestHash, BTreeSet<u32>)>,
     is_gone: bool,
     is_store: bool,
+    /// Whether its receivers count its chunks as small patches.
+    pub(super) sends_patches: bool,
     /// Set for a store, and for a node in a zone.
     sent_chunks: Option<SentChunks>,
     /// The earliest pending [`Event::Wake`].
@@ -154,6 +156,7 @@ impl Net {
                 open: BTreeMap::new(),
                 is_gone: false,
                 is_store: false,
+                sends_patches: false,
                 sent_chunks: None,
                 wake_at: None,
                 member: None,
@@ -235,6 +238,8 @@ impl Net {
             if self.nodes[other].is_store {
                 self.feed(node, Input::IsStore { source });
             }
+            let sends_patches = self.nodes[other].sends_patches;
+            self.nodes[node].fetcher.set_patching(source, sends_patches);
             if self.zone(node).is_some() && self.zone(node) == self.zone(other) {
                 self.drive(node, |fetcher, now| fetcher.mark_as_nearby(now, source));
             }

@@ -48,18 +48,24 @@ fn delivery_takes_little_longer_than_one_copy() {
 }
 
 #[test]
-fn fast_store_repeats_chunks_only_if_the_relays_are_much_slower() {
+fn fast_store_repeats_chunks_only_if_the_relays_are_much_slower_or_lack_its_patches() {
     // Twelve peers get 50 Mbit/s each from the store. Repeats at that rate would make up half of their downloads.
-    for (relay_mbit, copies) in [(50, 100..200), (2, 1000..1200)] {
+    for (relay_mbit, patching_nodes, copies) in
+        [(50, 0, 100..200), (2, 0, 1000..1200), (50, 13, 100..200), (50, 1, 500..1200)]
+    {
         let mut net = Net::new(1, 13, relay_mbit * MBIT, Duration::from_micros(500));
         net.nodes[0].upload_rate = 600 * MBIT;
+        net.nodes.iter_mut().take(patching_nodes).for_each(|node| node.sends_patches = true);
         net.make_store(0);
         net.connect_all();
         let name = net.publish(0, Content::random(1, 1000));
         (1..=12).for_each(|node| net.want(node, name));
         assert!(net.run_until(Duration::from_mins(1), |net| (1..=12).all(|node| net.is_done(node, name))));
         let sent = percent(net.nodes[0].sent, net.contents[&name].size_bytes);
-        assert!(copies.contains(&sent), "relays of {relay_mbit} Mbit/s: {sent} % of the bytes");
+        assert!(
+            copies.contains(&sent),
+            "relays of {relay_mbit} Mbit/s, {patching_nodes} with patches: {sent} % of the bytes"
+        );
     }
 }
 

@@ -38,6 +38,7 @@ use crate::transfer::announce::{self, Announcer};
 use crate::transfer::blob_dir::BlobDir;
 use crate::transfer::blob_record::{Purpose, Stall, Timer};
 use crate::transfer::blob_table::BlobTable;
+use crate::transfer::compression::SMALL_PATCH_DIVISOR;
 use crate::transfer::connecting::Context;
 use crate::transfer::contacts::Contacts;
 use crate::transfer::events::{Listeners, Progress};
@@ -341,7 +342,9 @@ impl Actor {
                 if received.is_valid {
                     let (run, now) = (Run { first: received.number, count: 1 }, tokio::time::Instant::now());
                     // A late chunk may belong to a download that has ended.
-                    if self.inventory.partial(received.manifest).is_some() {
+                    if let Some(blob) = self.inventory.partial(received.manifest) {
+                        let small_bytes = blob.manifest.len_bytes(received.number) / SMALL_PATCH_DIVISOR;
+                        self.fetcher.set_patching(source, received.transferred_bytes <= small_bytes);
                         self.announcer.add_chunks(received.manifest, run, now);
                     }
                     if self.blobs.activity(received.manifest).awaited_chunk == Some(received.number) {

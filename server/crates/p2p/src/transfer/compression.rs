@@ -14,7 +14,7 @@ const MIN_SAVING_DIVISOR: usize = 8;
 /// A patch must also save this fraction of the chunk.
 const MIN_PATCH_SAVING_DIVISOR: usize = 3;
 /// A patch of at most this fraction of its chunk is not compared with compression.
-const SMALL_PATCH_DIVISOR: usize = 16;
+pub(super) const SMALL_PATCH_DIVISOR: u32 = 16;
 /// Maximum chunks sent between two attempts that fail.
 const MAX_PAUSE_CHUNKS: u32 = 32;
 
@@ -26,7 +26,7 @@ thread_local! {
 /// Decides which chunks of one connection to compress or patch.
 #[derive(Debug, Default)]
 pub(super) struct Compression {
-    any: Pacing,
+    alone: Pacing,
     patches: Pacing,
 }
 
@@ -38,7 +38,15 @@ struct Pacing {
 }
 
 impl Pacing {
+    fn is_due(&self) -> bool {
+        self.paused_chunks_left == 0
+    }
+
+    /// Counts a chunk. During a pause, its result is ignored.
     fn record(&mut self, is_success: bool) {
+        if !self.is_due() {
+            return self.skip(1);
+        }
         self.paused_chunks_left = if is_success { 0 } else { self.next_pause_chunks };
         self.next_pause_chunks = if is_success { 0 } else { (2 * self.next_pause_chunks).clamp(1, MAX_PAUSE_CHUNKS) };
     }
@@ -50,36 +58,35 @@ impl Pacing {
 
 impl Compression {
     /// Returns how many chunks to send as they are before the next attempt.
-    pub(super) fn chunks_until_attempt(&self) -> u32 {
-        self.any.paused_chunks_left
+    pub(super) fn chunks_until_attempt(&self, has_base: bool) -> u32 {
+        self.alone.paused_chunks_left.min(if has_base { self.patches.paused_chunks_left } else { u32::MAX })
     }
 
     pub(super) fn record_uncompressed(&mut self, chunks: u32) {
-        self.any.skip(chunks);
+        self.alone.skip(chunks);
         self.patches.skip(chunks);
+    }
+
+    pub(super) fn resume_patches(&mut self) {
+        self.patches = Pacing::default();
     }
 
     /// Returns the chunk's smallest form and whether that is a patch, unless it would save too little.
     pub(super) fn attempt(&mut self, chunk: &[u8], base: impl FnOnce() -> Option<Vec<u8>>) -> Option<(Vec<u8>, bool)> {
         let saves = |bytes: &[u8], of: usize, divisor: usize| bytes.len() < of - of / divisor;
-        let is_due = self.patches.paused_chunks_left == 0;
-        let patch = is_due.then(|| make_patch(chunk, &base()?)).flatten();
-        let is_small = patch.as_ref().is_some_and(|patch| patch.len() <= chunk.len() / SMALL_PATCH_DIVISOR);
+        let patch = self.patches.is_due().then(|| make_patch(chunk, &base()?)).flatten();
+        let is_small = patch.as_ref().is_some_and(|patch| patch.len() <= chunk.len() / SMALL_PATCH_DIVISOR as usize);
         let compress = || COMPRESSOR.with_borrow_mut(|compressor| compressor.as_mut()?.compress(chunk).ok());
-        let compressed = if is_small { None } else { compress() };
-        match &patch {
-            Some(patch) => self.patches.record(
-                saves(patch, chunk.len(), MIN_PATCH_SAVING_DIVISOR)
-                    && compressed.as_ref().is_none_or(|it| saves(patch, it.len(), MIN_SAVING_DIVISOR)),
-            ),
-            None if is_due => self.patches.record(false),
-            None => self.patches.skip(1),
+        let compressed = (self.alone.is_due() && !is_small).then(compress).flatten();
+        if !is_small {
+            self.alone.record(compressed.as_ref().is_some_and(|it| saves(it, chunk.len(), MIN_SAVING_DIVISOR)));
         }
+        self.patches.record(patch.as_ref().is_some_and(|patch| {
+            saves(patch, chunk.len(), MIN_PATCH_SAVING_DIVISOR)
+                && compressed.as_ref().is_none_or(|it| saves(patch, it.len(), MIN_SAVING_DIVISOR))
+        }));
         let forms = patch.map(|it| (it, true)).into_iter().chain(compressed.map(|it| (it, false)));
-        let smallest =
-            forms.min_by_key(|(it, _)| it.len()).filter(|(it, _)| saves(it, chunk.len(), MIN_SAVING_DIVISOR));
-        self.any.record(smallest.is_some());
-        smallest
+        forms.min_by_key(|(it, _)| it.len()).filter(|(it, _)| saves(it, chunk.len(), MIN_SAVING_DIVISOR))
     }
 }
 
@@ -151,8 +158,9 @@ mod tests {
     fn attempts_become_rare_on_incompressible_data() {
         let mut compression = Compression::default();
         let mut pause_after = |chunk: &[u8]| {
+            compression.record_uncompressed(compression.chunks_until_attempt(false));
             compression.attempt(chunk, || None);
-            compression.chunks_until_attempt()
+            compression.chunks_until_attempt(false)
         };
         assert_eq!([(); 8].map(|()| pause_after(&noise(0, 4096))), [0, 1, 2, 4, 8, 16, 32, 32]);
         assert_eq!(pause_after(&[0; 4096]), 0);

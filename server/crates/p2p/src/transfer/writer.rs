@@ -29,6 +29,8 @@ const MAX_INLINE_BYTES: u64 = 16 * 1024;
 const FLUSH_THRESHOLD_BYTES: usize = 64 * 1024;
 /// Chunk bytes sent between checks for control messages: about a millisecond's worth.
 const PART_BYTES: u64 = 1 << 20;
+/// A request of up to this size is probably for an isolated edit, or comes over a link that is slower than the encoder.
+const MAX_EDIT_BYTES: u64 = 256 << 10;
 /// Bytes encrypted at a time. Estimated to fit in the CPU cache.
 const PIECE_BYTES: u64 = 128 << 10;
 
@@ -117,9 +119,10 @@ impl Writer {
                 self.send_chunks(request, &blob, chunks, &[]).await
             }
             Response::Chunks(request, blob, chunks, near) => {
-                // The pauses that other content has caused must not cost this blob its patches.
-                if self.patched.replace(blob.manifest.name()) != Some(blob.manifest.name()) {
-                    self.compression = Compression::default();
+                // The pauses that other content has caused must not cost this blob or an isolated edit its patches.
+                let is_other_blob = self.patched.replace(blob.manifest.name()) != Some(blob.manifest.name());
+                if is_other_blob || blob.len_bytes(chunks) <= MAX_EDIT_BYTES {
+                    self.compression.resume_patches();
                 }
                 self.send_chunks(request, &blob, chunks, &near).await?;
                 // Patches take long to fill the buffer, and their encoding must not starve other connections.
@@ -185,7 +188,8 @@ impl Writer {
                 first += 1;
                 continue;
             }
-            let pause = if may_compress { self.compression.chunks_until_attempt().max(1) } else { u32::MAX };
+            let pause =
+                if may_compress { self.compression.chunks_until_attempt(!near.is_empty()).max(1) } else { u32::MAX };
             let (part, len_bytes) = next_part(blob, first, chunks.end().min(first.saturating_add(pause)));
             self.compression.record_uncompressed(part.count);
             first = part.end();
@@ -232,7 +236,7 @@ impl Writer {
         let patches = &self.shared_blobs.patches;
         let compressed = match base.and_then(|base| patches.recent(&(location.hash, base))) {
             Some(patch) => patch.to_vec(),
-            None if self.compression.chunks_until_attempt() > 0 => return Ok(false),
+            None if self.compression.chunks_until_attempt(base.is_some()) > 0 => return Ok(false),
             None => {
                 let bytes = source.read(location.offset, location.len_bytes)?;
                 let read_base =

@@ -141,7 +141,8 @@ impl KnownChunks {
         self.bases.iter().map(|(base, _)| &*base.manifest)
     }
 
-    /// Returns each hash once, in ascending order.
+    /// Returns each hash once, in ascending order. Internal.
+    #[doc(hidden)]
     pub fn sorted_hashes(&self) -> Vec<[u8; 32]> {
         let mut hashes = Vec::with_capacity(self.manifests().map(|manifest| manifest.chunks() as usize).sum());
         hashes.extend(self.manifests().flat_map(Manifest::hashes).map(|hash| hash.0));
