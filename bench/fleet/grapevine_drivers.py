@@ -46,6 +46,7 @@ class Cluster(Driver):
         listen = ["--host", "0.0.0.0", "--tls-self-signed"] if self.hosts.build_host else ["--peer-host", "0.0.0.0"]
         self.start_daemon(0, binary, "serve", "--peers", self.setup.local_peers, *listen, *data)
         self.wait_for_port(0, API_PORT)
+        self.wait_for_port(0, PEER_PORT)
         # Machines that start together tend to become neighbours.
         for host in random.Random(1).sample(self._first_peers(), len(self._first_peers())):
             self._enrol(host)
