@@ -38,7 +38,9 @@ ROWS = {
     "local-peers": Row("-n 8 --local-peers 5", "grapevine,push"),
     "many-machines": Row("-n 24 --mbit 50 --kib 32768", "grapevine,push,libtorrent"),
     "medium-files": Row("-n 8 --kib 256 --files 256", "grapevine,push,libtorrent"),
-    "fast-links": Row("-n 3 --mbit 0 --kib 524288", "grapevine,grapevine_links,push,push_links,syncthing,libtorrent,rsync,rsync_ssh"),
+    "fast-links": Row(
+        "-n 3 --mbit 0 --kib 524288", "grapevine,grapevine_links,push,push_links,syncthing,libtorrent,rsync,rsync_ssh"
+    ),
     "small-files": Row("-n 3 --mbit 0 --kib 4 --files 2000", "grapevine,syncthing,rsync"),
     "text": Row("-n 8 --text", "grapevine,push,rsync_z"),
     "slow-links": Row("-n 8 --mbit 5 --kib 8192", "grapevine,push,libtorrent"),

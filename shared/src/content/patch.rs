@@ -118,8 +118,8 @@ mod tests {
         blake3::Hasher::new().update(&[seed]).finalize_xof().fill(&mut bytes);
         let mut scanner = Scanner::default();
         scanner.push(&bytes).unwrap();
-        let scanned = scanner.finish(ContentHash(*blake3::hash(&bytes).as_bytes())).unwrap();
-        Manifest::from_bytes(scanned.name, &scanned.bytes).unwrap()
+        let finished = scanner.finish(ContentHash(*blake3::hash(&bytes).as_bytes())).unwrap();
+        Manifest::from_bytes(finished.name, &finished.bytes).unwrap()
     }
 
     #[test]

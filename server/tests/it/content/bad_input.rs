@@ -171,8 +171,8 @@ async fn content_connections_are_limited() {
 fn manifest_of(content: &[u8]) -> Manifest {
     let mut scanner = Scanner::default();
     scanner.push(content).unwrap();
-    let scanned = scanner.finish(ContentHash(*blake3::hash(content).as_bytes())).unwrap();
-    Manifest::from_bytes(scanned.name, &scanned.bytes).unwrap()
+    let finished = scanner.finish(ContentHash(*blake3::hash(content).as_bytes())).unwrap();
+    Manifest::from_bytes(finished.name, &finished.bytes).unwrap()
 }
 
 /// Returns the first response to `request` on a new connection with these features, once the blob is offered.
