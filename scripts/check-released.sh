@@ -8,7 +8,7 @@ copy=$CARGO_TARGET_DIR/without-released
 
 rm -rf "$copy"
 mkdir -p "$copy"
-tar --create --exclude=fixtures --exclude=fuzz .cargo Cargo.* dashboard docs packaging server shared web | tar -xC "$copy"
+tar --create --exclude=fixtures --exclude=fuzz .cargo Cargo.* dashboard demo docs packaging server shared web | tar -xC "$copy"
 cd "$copy"
 grep -rlE --include='*.rs' '^(mod released;|pub use crate::released::)' . |
     xargs sed -i -z -E 's/\nmod released;//; s/#\[doc\(hidden\)\]\npub use crate::released::[^;]*;//g'
