@@ -22,7 +22,8 @@ impl Runtime {
 
     /// Adds a neighbour on an inbound link.
     pub fn add_neighbour(&mut self, number: u8) -> LinkId {
-        let (link, addr) = (LinkId(number.into()), std::net::SocketAddr::from(([10, 0, 0, number], 1)));
+        let link = LinkId(number.into());
+        let addr = std::net::SocketAddr::from(([10, 0, 0, number], 1));
         self.links.open(link, addr, None, self.now);
         let peer = crate::ids::PeerId([number; 32]);
         self.links.identify(link, crate::gossip::links::Role::Neighbour { peer, addr });

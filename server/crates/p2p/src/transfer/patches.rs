@@ -1,4 +1,4 @@
-//! What a process keeps in order to send patches: the recent ones, and the old versions that they are made from.
+//! Caches recent patches, and keeps the old versions open that new patches are encoded against.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
