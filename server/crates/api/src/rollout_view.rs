@@ -13,7 +13,7 @@ use shared::wire::fleet::{MachineState, RolloutCounts, RolloutState};
 use crate::AppState;
 
 pub(crate) fn describe(state: &AppState, rollout: &Rollout) -> StagesOut {
-    let Audience { machines, unstaged, reverting, reverting_to, is_reverting, halted, held } =
+    let Audience { machines, unstaged, reverting, reverting_to, is_reverting, halt, held } =
         state.swarm.fleet().audience(rollout);
     let states = state.swarm.fleet().trial_states(rollout);
     let names = |wanted: ReleaseState| -> Vec<_> {
@@ -44,8 +44,9 @@ pub(crate) fn describe(state: &AppState, rollout: &Rollout) -> StagesOut {
         misconfigured,
         reverting,
         reverting_to: reverting_to.into_iter().map(|version| version.0).collect(),
-        settled: halted.is_some() || !(rollout.is_active() || is_reverting),
-        halted,
+        settled: halt.is_some() || !(rollout.is_active() || is_reverting),
+        halted: halt.as_ref().map(|halt| halt.message.clone()),
+        halt,
         held,
         unstaged,
     }
@@ -97,13 +98,10 @@ fn row(
         Some(ReleaseState::Failed) => {
             (RolloutState::Failed, error.iter().flat_map(|it| it.lines()).next().unwrap_or_default())
         }
-        _ if !rollout.is_open()
-            && let Some(ended) = ended =>
-        {
-            (ended, "the rollout was aborted")
+        _ if base.machine_state != MachineState::Online && (rollout.is_open() || ended.is_none()) => {
+            (RolloutState::Offline, base.detail.as_str())
         }
-        _ if base.machine_state != MachineState::Online => (RolloutState::Offline, base.detail.as_str()),
-        _ if !rollout.is_open() => (RolloutState::Pending, "the rollout was aborted"),
+        _ if !rollout.is_open() => (ended.unwrap_or(RolloutState::Pending), "the rollout was aborted"),
         Some(ReleaseState::Trying) => (RolloutState::Fetching, "trying the candidate"),
         Some(ReleaseState::Healthy) => (RolloutState::Fetching, "healthy; waiting for the promotion"),
         Some(ReleaseState::Downloading) => (RolloutState::Fetching, "downloading and unpacking"),
