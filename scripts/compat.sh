@@ -8,6 +8,7 @@
 #   GRAPEVINE_COMPAT_BINARY_0_2_0  use this binary instead of building release 0.2.0
 #   GRAPEVINE_COMPAT_BINARY_0_3_0  use this binary instead of building release 0.3.0
 #   GRAPEVINE_COMPAT_BINARY_0_4_0  use this binary instead of building release 0.4.0
+#   GRAPEVINE_COMPAT_BINARY_0_5_0  use this binary instead of building release 0.5.0
 #   GRAPEVINE_COMPAT_NEW_BINARY    use this binary instead of building the working tree
 set -euo pipefail
 declare -A BINARIES=(
@@ -15,6 +16,7 @@ declare -A BINARIES=(
     [0.2.0]=${GRAPEVINE_COMPAT_BINARY_0_2_0:-}
     [0.3.0]=${GRAPEVINE_COMPAT_BINARY_0_3_0:-}
     [0.4.0]=${GRAPEVINE_COMPAT_BINARY_0_4_0:-}
+    [0.5.0]=${GRAPEVINE_COMPAT_BINARY_0_5_0:-}
     [new]=${GRAPEVINE_COMPAT_NEW_BINARY:-}
 )
 for name in "${!BINARIES[@]}"; do BINARIES[$name]=${BINARIES[$name]:+$(realpath "${BINARIES[$name]}")}; done
@@ -30,6 +32,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/compat/stages.sh
 . scripts/compat/rollouts.sh
 . scripts/compat/turns.sh
+. scripts/compat/services.sh
+. scripts/compat/patches.sh
 . scripts/compat/confidential.sh
 . scripts/compat/zones.sh
 . scripts/compat/rollback.sh
@@ -62,7 +66,7 @@ run_scenarios() {
         publish_and_deploy new "$NEW" "$OLD"
         publish_and_deploy old "$OLD" "$NEW"
         upgrade_with_deployment
-        service_under_an_old_server
+        if ! has_services; then service_under_an_old_server; fi
     fi
     if has_policies; then
         mixed_rollouts new "$NEW" "$OLD"
@@ -81,12 +85,22 @@ run_scenarios() {
         fleet_configuration new "$NEW" "$OLD"
         fleet_configuration old "$OLD" "$NEW"
     fi
+    if has_services; then
+        mixed_service new "$NEW" "$OLD"
+        mixed_service old "$OLD" "$NEW"
+        switch_during_soak upgrade "$OLD" "$NEW"
+        switch_during_soak downgrade "$NEW" "$OLD"
+        switch_during_turn upgrade "$OLD" "$NEW"
+        switch_during_turn downgrade "$NEW" "$OLD"
+        patched_download new "$NEW" "$OLD"
+        patched_download old "$OLD" "$NEW"
+    fi
     zoned_fleet
     serve_placed_file
     roll_back
 }
 
-if [ $# = 0 ]; then set -- 0.1.0 0.2.0 0.3.0 0.4.0; fi
+if [ $# = 0 ]; then set -- 0.1.0 0.2.0 0.3.0 0.4.0 0.5.0; fi
 for tool in curl jq epmd "$RABBITMQ"; do
     have "$tool" || die "$tool is missing; run 'apt-get install curl jq rabbitmq-server'"
 done

@@ -93,12 +93,15 @@ publish_and_deploy() {
     stop first bridge server
 }
 
-# A peer becomes ready only after it has reconciled its deployments, so any command of a restart has run by then.
-is_ready() {
+# ops PEER PATH: queries the peer's operations listener.
+ops() {
     local address
     address=$(grep -s -m1 -oP '\[Ops\].*?\K127\.0\.0\.1:\d+' "$1.log") &&
-        curl -fs --noproxy '*' --max-time "$TIMEOUT_SECONDS" "http://$address/ready" >/dev/null
+        curl -fs --noproxy '*' --max-time "$TIMEOUT_SECONDS" "http://$address$2"
 }
+
+# A peer becomes ready only after it has reconciled its deployments, so any command of a restart has run by then.
+is_ready() { ops "$1" /ready >/dev/null; }
 
 # The check for rolling_upgrade. Its first call deploys the site, and later calls find that release untouched.
 expect_first_release() {

@@ -23,6 +23,13 @@ stop() {
     done
 }
 
+# crash NAME
+crash() {
+    kill -KILL "${PIDS[$1]}"
+    wait "${PIDS[$1]}" 2>/dev/null || true
+    unset "PIDS[$1]"
+}
+
 clean_up() {
     local status=$? pid
     {

@@ -57,7 +57,7 @@ fleet_configuration() {
     eventually responds /machines 'any(.[].deployments[]; .name == "alice/site" and .defined_in == "site.toml")'
     push_site "$other" 1
     expect_live first site "$hooks"
-    if [ "$1" = new ]; then expect_service_to_need_an_upgrade "$2"; fi
+    if [ "$1" = new ] && ! has_services; then expect_service_to_need_an_upgrade "$2"; fi
 
     stop first
     start_peer "$2" first "$ENTRY" --config-from alice/fleet

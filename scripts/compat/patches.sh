@@ -1,0 +1,28 @@
+# shellcheck shell=bash
+# A scenario for releases since 0.5.0, which send a changed chunk as a patch against the previous version.
+
+received_bytes() { ops "$1" /metrics | grep -oP '^grapevine_transfer_received_bytes_total \K\d+'; }
+
+# patched_download old|new SERVER OTHER: the server, which is the only source, runs one binary; the client and the peer run
+# the other.
+patched_download() {
+    local other=$3 whole patched
+    say "$RELEASE: patches, $1 server"
+    begin "patches-$1"
+    printf '%s\n' '[peer]' 'ops-listen = "127.0.0.1:0"' >first.toml
+    start_cluster "$2" "$other" first
+    eventually responds /machines 'map(.state) == ["online", "online"]'
+
+    head -c 6M /dev/urandom | base64 -w 4000 | sed 's/^/1/' >image
+    reports '.wait.complete' "$other" push image --wait "$TIMEOUT_SECONDS"
+    exported first image
+    whole=$(received_bytes first)
+
+    # One byte changes in every block of 4 KiB, so only patches can save anything.
+    sed -i 's/^1/2/' image
+    reports '.version == 2 and .wait.complete' "$other" push image --wait "$TIMEOUT_SECONDS"
+    exported first image
+    patched=$(($(received_bytes first) - whole))
+    ((patched > 0 && patched < whole / 10)) || die "the second version took $patched bytes, and the first $whole"
+    stop first bridge server
+}
