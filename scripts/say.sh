@@ -28,6 +28,16 @@ stage() {
     say "$name: finished in $((SECONDS - start)) s"
 }
 
+oldest_rust() { sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml; }
+
+require_rust() {
+    local oldest found
+    oldest=$(oldest_rust)
+    read -r _ found _ < <(rustc --version 2>/dev/null) || die "Grapevine needs Rust $oldest or later; install it from https://rustup.rs"
+    printf '%s\n' "$oldest" "$found" | sort -CV ||
+        die "Grapevine needs Rust $oldest or later, but rustc is $found; run 'rustup update', or install Rust from https://rustup.rs"
+}
+
 as_root() {
     if [ "$(id -u)" = 0 ]; then "$@"; elif have sudo; then sudo "$@"; else
         die "'$*' needs root, and there is no sudo. Run it as root, then start again."
@@ -37,7 +47,7 @@ as_root() {
 # Which Debian packages these scripts have installed for this user, one a line, so that it can be undone.
 APT_INSTALLED=${XDG_STATE_HOME:-$HOME/.local/state}/grapevine/packages
 
-# Installs those of the named Debian packages that are missing.
+# Installs those of the named Debian packages that are missing, without starting or enabling their services.
 apt_install() {
     local name needed=()
     for name in "$@"; do
@@ -47,6 +57,7 @@ apt_install() {
     say "installing ${needed[*]}"
     as_root apt-get -qq -o DPkg::Lock::Timeout=300 update || true
     as_root env DEBIAN_FRONTEND=noninteractive apt-get -qq -o DPkg::Lock::Timeout=300 \
+        -o DPkg::Path="$PWD/scripts/no-services:/usr/sbin:/usr/bin:/sbin:/bin" \
         install -y --no-install-recommends "${needed[@]}" >/dev/null ||
         die "apt-get could not install ${needed[*]}"
     mkdir -p "${APT_INSTALLED%/*}"
