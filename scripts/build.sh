@@ -12,6 +12,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/say.sh
 . scripts/progress.sh
 TARGET_DIR=${CARGO_TARGET_DIR:-target}
+require_rust
 
 case "${1:-}" in
     "") what="$TARGET_DIR/release/grapevine" server=(cargo build -p server --release) ;;

@@ -24,5 +24,6 @@ jobs:
       - run: |
           rustup component add clippy rustfmt
           rustup target add wasm32-unknown-unknown
+          rustup toolchain install "$(bash -c '. scripts/say.sh && oldest_rust')" --profile minimal --target wasm32-unknown-unknown
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run
