@@ -1,5 +1,5 @@
 # Entry points; the logic is in scripts/.
-.PHONY: help setup build run install uninstall package dist dev lint check test test-dashboard test-package test-rabbitmq4 compat fuzz soak bench bench-fleet bench-joins bench-zones bench-rollouts bench-shared bench-report fix clean
+.PHONY: help setup build run install uninstall package dist dev lint check test test-skipped test-dashboard test-package test-rabbitmq4 compat fuzz soak bench bench-fleet bench-joins bench-zones bench-rollouts bench-shared bench-report fix clean
 
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 RELEASE := $(TARGET)/release/grapevine
@@ -19,7 +19,6 @@ build: ## build the optimised binary with the dashboard: target/release/grapevin
 
 run: ## build with light optimisation and start the demonstration, or a server with other flags: make run ARGS="--peers 7"
 	@scripts/build.sh --quick
-	@echo 'To use grapevine in another terminal: export PATH="$(abspath $(dir $(QUICK))):$$PATH"'
 	@"$(QUICK)" serve $(or $(ARGS),--demo)
 
 # Builds nothing, so that it can be run as root.
@@ -44,11 +43,15 @@ dev: ## serve the dashboard with live reload, proxying to a running server (inst
 lint: ## check formatting, and run clippy and shellcheck
 	@scripts/lint.sh
 
-check: lint ## lint, then run the library tests, which need no browser or RabbitMQ
-	@cargo test --workspace --exclude web --lib --test store --test structure -- --skip shared_store
+check: lint ## lint, then run the API guard and the library tests, which need no browser or server
+	@scripts/test-setup.sh --runner
+	@scripts/test-run.sh --workspace --exclude web --tests -E 'not (binary_id(server::it) | binary_id(shared::it) | test(shared_store))'
 
-test: ## install the test servers and Chromium if missing, and run all tests, or some: make test ARGS=deployments::
+test: ## unpack the test servers and Chromium if missing, and run all tests, or some: make test ARGS=deployments::
 	@scripts/test.sh $(ARGS)
+
+test-skipped: ## install the packages that make test lacked, and run the tests that it skipped (needs root)
+	@scripts/test-skipped.sh
 
 test-dashboard: ## build the optimised dashboard, and test its size and loading
 	@scripts/test-dashboard.sh
@@ -59,7 +62,7 @@ test-package: ## test the installer, the static binaries and the packages, and t
 test-rabbitmq4: ## run the tests that need a broker against RabbitMQ 4 (needs micromamba)
 	@scripts/test-rabbitmq4.sh
 
-compat: ## run releases 0.1.0 to 0.4.0 with this checkout in mixed overlays
+compat: ## run releases 0.1.0 to 0.5.0 with this checkout in mixed overlays
 	@scripts/compat.sh
 
 fuzz: ## fuzz the parsers and the protocol core: make fuzz SECONDS=600 (per target, default 60)

@@ -5,11 +5,15 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/say.sh
 . scripts/tools.sh
 
+require_rust
 read -ra selection <<<"$(scripts/test-targets.sh "$@")"
-stage "test set-up" scripts/test-setup.sh
+case " ${selection[*]} " in
+    *" --workspace "* | *" --package=server "*"--test=it "* | *" --test=store "*) stage "test set-up" scripts/test-setup.sh ;;
+    *) stage "test set-up" scripts/test-setup.sh --runner ;;
+esac
 # Only the server's tests need the dashboard.
 case " ${selection[*]} " in
     *" --workspace "* | *" --package=server "*) stage "build" scripts/build.sh --tests "${selection[@]}" ;;
     *) WASM_NO_OPT=1 scripts/wasm-setup.sh ;;
 esac
-stage "tests" cargo-nextest nextest run "${selection[@]}" "$@"
+exec scripts/test-run.sh "${selection[@]}" "$@"

@@ -1,21 +1,36 @@
 # shellcheck shell=bash
-# Installs the tools that Debian does not package, from conda-forge. Source it after say.sh.
+# Installs tools for this user, and puts them in PATH. Source it after say.sh, in the repository's root.
 
 TOOLS=${XDG_DATA_HOME:-$HOME/.local/share}/grapevine-tools
 CONDA_FORGE=https://conda.anaconda.org/conda-forge
 NEXTEST_VERSION=0.9.132
-PATH=$TOOLS/trunk/bin:$TOOLS/cargo-nextest/bin:$TOOLS/actionlint/bin:$PATH
+. scripts/prerequisites.sh
+PATH=$TOOLS/trunk/bin:$TOOLS/cargo-nextest/bin:$TOOLS/actionlint/bin:$UNPACKED/bin:$PATH
+
+# download URL SHA256 FILE
+download() (
+    provide curl || die "downloading $1 needs curl"
+    curl -fsSL --connect-timeout 30 -o "$3" "$1" || die "failed to download $1"
+    sha256sum --check --status <<<"$2  $3" || die "the download of $1 does not have the SHA-256 checksum $2"
+)
+
+# conda_install NAME ARGUMENT...: installs conda-forge packages in $TOOLS/NAME. Fails without micromamba.
+conda_install() {
+    local prefix=$TOOLS/$1
+    [ ! -e "$prefix/.installed" ] || return 0
+    have micromamba || return 1
+    say "installing $1 from conda-forge"
+    micromamba create -q -y -p "$prefix" --override-channels -c conda-forge "${@:2}" >/dev/null && touch "$prefix/.installed"
+}
 
 # download_package NAME VERSION BUILD SHA256: unpacks the programs of a package for x86-64 into $TOOLS/NAME.
 download_package() (
     local package=$1-$2-$3 work
-    have curl && have unzip && have zstd || { have apt-get && apt_install ca-certificates curl unzip zstd; } ||
-        die "installing $1 needs curl, unzip and zstd"
+    provide curl unzip zstd || die "installing $1 needs curl, unzip and zstd"
     mkdir -p "$TOOLS/$1"
     work=$(mktemp -d "$TOOLS/$1/download.XXXXXX")
     trap 'rm -rf "$work"' EXIT
-    curl -fsSL -o "$work/package" "$CONDA_FORGE/linux-64/$package.conda" || die "failed to download $package"
-    sha256sum --check --status <<<"$4  $work/package" || die "the download of $package does not have the SHA-256 checksum $4"
+    download "$CONDA_FORGE/linux-64/$package.conda" "$4" "$work/package" || exit
     unzip -p "$work/package" "pkg-$package.tar.zst" | tar --zstd -x -C "$work" bin && mkdir -p "$TOOLS/$1/bin" &&
         mv "$work"/bin/* "$TOOLS/$1/bin/"
 )
@@ -33,8 +48,7 @@ install_package() {
 have_seaweedfs() { [ -x "$TOOLS/seaweedfs/bin/weed" ] || have weed; }
 
 install_seaweedfs() {
-    install_package seaweedfs 4.18 hfc2019e_0 9267bfd6eaa3b3c0fd8278f28cca98b8f63c8593b1ab02b309aad26043445288 ||
-        die "failed to install SeaweedFS; put its program weed in PATH"
+    install_package seaweedfs 4.18 hfc2019e_0 9267bfd6eaa3b3c0fd8278f28cca98b8f63c8593b1ab02b309aad26043445288
 }
 
 install_actionlint() {

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use grapevine_storage::blobs::BlobStore;
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::prerequisites::program;
 use grapevine_testbed::wait::eventually;
 use reqwest::Method;
 use shared::wire::backup::BackupManifest;
@@ -42,7 +43,7 @@ fn tree(dir: &Path) -> Vec<PathBuf> {
 
 /// Runs a command in the workspace, and kills it when it enters one of `syscalls` for the `nth` time in any thread.
 fn kill_at(workspace: &Workspace, args: &str, syscalls: &str, nth: u32) {
-    let mut strace = Command::new("strace");
+    let mut strace = Command::new(program("strace"));
     strace.current_dir(workspace.path("")).args(["-f", "-o", "/dev/null", "-e"]);
     strace.arg(format!("inject={syscalls}:signal=KILL:when={nth}")).arg(env!("CARGO_BIN_EXE_grapevine"));
     let output = strace.args(args.split(' ')).output().unwrap();

@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
+use grapevine_testbed::prerequisites::missing;
 use grapevine_testbed::process::grapevine;
 use grapevine_testbed::wait::eventually;
 use rustix::process::{Pid, Signal, kill_process};
@@ -104,7 +105,7 @@ fn only_loopback() -> bool {
 #[test]
 fn partition_requires_a_private_network_namespace() {
     if only_loopback() {
-        return;
+        missing("a network interface beside loopback");
     }
     let output = bench("--phases split");
     assert_eq!(output.status.code(), Some(1));

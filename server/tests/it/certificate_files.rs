@@ -7,6 +7,7 @@ use std::time::SystemTime;
 
 use grapevine_base::pem;
 use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::prerequisites::require;
 use grapevine_testbed::process::{Process, timers_divided_by};
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use rustls::client::verify_server_name;
@@ -76,14 +77,15 @@ fn expired_certificate_is_reported_by_server_and_client() {
 
 #[test]
 fn own_certificate_follows_addresses_and_one_without_a_ca_is_never_replaced_silently() {
+    require(&["hostname", "ip"]);
     let dir = tempfile::tempdir().unwrap();
     let boot = |host: &str, address: &str, flags: &str, expected: &str| {
-        let mut command = unshare(&["--uts", "--net"])?;
+        let mut command = unshare(&["--uts", "--net"]);
         let script = format!("hostname {host} && ip link set lo up && ip address add {address} dev lo && exec \"$@\"");
         command.args(["sh", "-c", &script, "sh", GRAPEVINE]);
         let args = format!("{SERVE} --tls-self-signed --host 0.0.0.0 --allow-unauthenticated {flags}");
         start(command, dir.path(), &args).wait_for_logs(&[expected, READY]);
-        Some(fs::read(dir.path().join("data/tls.crt")).unwrap())
+        fs::read(dir.path().join("data/tls.crt")).unwrap()
     };
     let assert_covers = |certificate: &[u8], names: [&str; 3]| {
         let der = pem::certificate(certificate).unwrap();
@@ -91,15 +93,15 @@ fn own_certificate_follows_addresses_and_one_without_a_ca_is_never_replaced_sile
             verify_server_name(&ParsedCertificate::try_from(&der).unwrap(), &name.try_into().unwrap()).unwrap();
         }
     };
-    let Some(first) = boot("one", "192.0.2.1", "", "created the self-signed certificate") else { return };
+    let first = boot("one", "192.0.2.1", "", "created the self-signed certificate");
     assert_covers(&first, ["one", "192.0.2.1", "localhost"]);
-    let second = boot("two", "192.0.2.2", "", "renewed the certificate").unwrap();
+    let second = boot("two", "192.0.2.2", "", "renewed the certificate");
     assert_covers(&second, ["two", "192.0.2.2", "localhost"]);
 
     // A renewal that fails keeps the certificate.
     let file = |name: &str| dir.path().join("data").join(name);
     fs::create_dir(file("tls.crt.new")).unwrap();
-    assert_eq!(boot("three", "192.0.2.3", "", "failed to renew the certificate").unwrap(), second);
+    assert_eq!(boot("three", "192.0.2.3", "", "failed to renew the certificate"), second);
     fs::remove_dir(file("tls.crt.new")).unwrap();
 
     // Grapevine 0.4.0 ignores the CA.
@@ -109,8 +111,8 @@ fn own_certificate_follows_addresses_and_one_without_a_ca_is_never_replaced_sile
     let pinned = params.self_signed(&key).unwrap().pem().into_bytes();
     fs::write(file("tls.crt"), &pinned).unwrap();
     fs::write(file("tls.key"), key.serialize_pem()).unwrap();
-    assert_eq!(boot("two", "192.0.2.2", "", "does not cover 192.0.2.2, two").unwrap(), pinned);
-    assert_ne!(boot("two", "192.0.2.2", "--allowed-host files", "did not cover files. Clients must").unwrap(), pinned);
+    assert_eq!(boot("two", "192.0.2.2", "", "does not cover 192.0.2.2, two"), pinned);
+    assert_ne!(boot("two", "192.0.2.2", "--allowed-host files", "did not cover files. Clients must"), pinned);
     assert_eq!(fs::read(file("tls.crt.previous")).unwrap(), pinned);
 
     fs::write(file("tls.crt"), issue(2020).0).unwrap();

@@ -9,6 +9,7 @@ use std::process::Command;
 
 use grapevine_base::log_lines::READY;
 use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::prerequisites::require;
 use grapevine_testbed::process::Process;
 use rusqlite::Connection;
 use shared::wire::rest::FileOut;
@@ -34,6 +35,7 @@ fn assert_healthy(base: &Path, dir: impl AsRef<OsStr>) {
 
 #[tokio::test]
 async fn databases_restored_from_a_dump_keep_their_data() {
+    require(&["sqlite3"]);
     let (mut fleet, export) = (Fleet::cluster(0, &[]), tempfile::tempdir().unwrap());
     let mut peer = fleet.peer("web", &["--export", export.path().to_str().unwrap()]);
     let file = fleet.upload("Ä's.txt", b"one").await;

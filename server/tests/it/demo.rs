@@ -7,6 +7,7 @@ use grapevine_control::wire::release_status::{ReleaseOut, ReleaseState};
 use grapevine_control::wire::rollout::StagesState;
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::prerequisites::require;
 use grapevine_testbed::wait::eventually;
 use reqwest::{Client, StatusCode};
 use serde_json::Value;
@@ -131,8 +132,9 @@ async fn demonstration_is_left_out_of_a_server_that_others_can_use() {
 
 #[test]
 fn demonstration_is_left_out_beyond_loopback() {
+    require(&["ip"]);
     for flag in ["--host", "--peer-host"] {
-        let Some(mut command) = crate::support::unshare::unshare(&["--net"]) else { return };
+        let mut command = crate::support::unshare::unshare(&["--net"]);
         let dir = tempfile::tempdir().unwrap();
         command.current_dir(&dir).args([
             "sh",

@@ -14,6 +14,7 @@ use grapevine_net::tls::Trust;
 use grapevine_pipeline::broker::amqp::Amqp;
 use grapevine_pipeline::broker::{Broker as _, Message, Outcome, Publisher as _};
 use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::prerequisites::program;
 use grapevine_testbed::process::{Process, grapevine};
 use grapevine_testbed::proxy::Proxy;
 use grapevine_testbed::rabbit::Rabbit;
@@ -178,7 +179,12 @@ async fn self_signed_certificate_is_persistent_and_can_be_trusted() {
         let certificate = dir.path().join("tls.crt");
         let curl = |more: &[&str]| {
             let url = format!("https://localhost:{port}/health");
-            std::process::Command::new("curl").args(["-sS", "--max-time", "30"]).args(more).arg(url).output().unwrap()
+            std::process::Command::new(program("curl"))
+                .args(["-sS", "--max-time", "30"])
+                .args(more)
+                .arg(url)
+                .output()
+                .unwrap()
         };
         let trusted = curl(&["--cacert", certificate.to_str().unwrap()]);
         assert!(trusted.status.success(), "{}", String::from_utf8_lossy(&trusted.stderr));

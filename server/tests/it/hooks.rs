@@ -56,11 +56,11 @@ async fn rollout_reports_plain_output_and_later_damage_to_the_hook() {
 #[tokio::test(flavor = "multi_thread")]
 async fn pid_1_reaps_orphans_and_preserves_exit_statuses() {
     let start = |args: &[&str]| {
-        let mut command = unshare(&["--pid", "--kill-child"])?;
+        let mut command = unshare(&["--pid", "--kill-child"]);
         command.arg(env!("CARGO_BIN_EXE_grapevine"));
-        Some(Process::start_via(command, args))
+        Process::start_via(command, args)
     };
-    let Some(invalid) = start(&["peer", "--port", "invalid"]) else { return };
+    let invalid = start(&["peer", "--port", "invalid"]);
     assert_eq!(invalid.wait().code(), Some(2));
 
     let fleet = Fleet::cluster(1, &[]);
@@ -72,7 +72,7 @@ async fn pid_1_reaps_orphans_and_preserves_exit_statuses() {
         while kill -0 "$orphan" 2>/dev/null; do sleep 0.05; done
         exit 7"#;
     let hook = write_hook(dir.path(), script, 0o755);
-    let peer = start(&["peer", "--port", "0", "--data-dir", path(&dir), "--on-held", &hook]).unwrap();
+    let peer = start(&["peer", "--port", "0", "--data-dir", path(&dir), "--on-held", &hook]);
     fleet.upload("a", b"a").await;
     peer.wait_for_log("exit status: 7");
     fleet.upload("stop", b"stop").await;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use grapevine_api::limits::Limits;
 use grapevine_base::rlimit;
 use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::prerequisites::missing;
 use grapevine_testbed::process::Process;
 use grapevine_testbed::wait::{TIMEOUT, eventually};
 use rustix::process::Signal;
@@ -30,8 +31,7 @@ async fn health(app: &App) -> RawResponse {
 async fn health_responds_with_two_thousand_open_sockets() {
     const SOCKETS: usize = 2_000;
     if rlimit::raise_limit() < 3 * SOCKETS as u64 {
-        eprintln!("SKIPPED health_responds_with_two_thousand_open_sockets: the open file limit is too low");
-        return;
+        missing("a limit of 6,000 open files");
     }
     let app =
         App::start_limited(UPLOAD_MAX, Limits { connections: 500, connections_per_address: 500, ..Limits::default() })

@@ -10,14 +10,9 @@ use shared::wire::rest::FileOut;
 
 use crate::support::network::Machine;
 
-/// Creates two machines joined by two veth pairs. Without the required privileges, returns `None`, or panics in CI.
-fn two_machines(test: &str) -> Option<[Machine; 2]> {
-    let Some(machines) = Machine::new().zip(Machine::new()) else {
-        assert!(std::env::var_os("CI").is_none(), "CI must be allowed network namespaces, and have iproute2");
-        eprintln!("SKIPPED {test}: this process may not make network namespaces");
-        return None;
-    };
-    let machines = [machines.0, machines.1];
+/// Creates two machines joined by two veth pairs.
+fn two_machines() -> [Machine; 2] {
+    let machines = [Machine::new(), Machine::new()];
     for cable in 0..2 {
         let [one, other] = [machines[0].pid(), machines[1].pid()];
         let args = format!("link add cable{cable} netns {one} type veth peer name cable{cable} netns {other}");
@@ -28,7 +23,7 @@ fn two_machines(test: &str) -> Option<[Machine; 2]> {
             machine.ip(&format!("link set cable{cable} up"));
         }
     }
-    Some(machines)
+    machines
 }
 
 /// Checks propagation between a server on one machine and peers on the other, all bound to the wildcard address. The
@@ -61,18 +56,14 @@ fn check_propagation(machines: &[Machine; 2], wildcard: &str, loopback: &str, se
 
 #[test]
 fn wildcard_peers_connect_across_machines() {
-    let Some(machines) = two_machines("wildcard_peers_connect_across_machines") else {
-        return;
-    };
+    let machines = two_machines();
     check_propagation(&machines, "0.0.0.0", "127.0.0.1", "10.77.0.1");
     check_propagation(&machines, "::", "[::1]", "[fd77:1::1]");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn machine_behind_nat_is_done() {
-    let Some([public, private]) = two_machines("machine_behind_nat_is_done") else {
-        return;
-    };
+    let [public, private] = two_machines();
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let [server_dir, peer_dir] = dirs.each_ref().map(|dir| dir.path().to_str().unwrap());
     cluster_command(dirs[0].path(), &["init"]);

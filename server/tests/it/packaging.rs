@@ -10,6 +10,7 @@ use std::process::Command;
 use grapevine_base::log_lines::READY;
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::prerequisites::{program, require_root};
 use grapevine_testbed::process::Process;
 use grapevine_testbed::wait::TIMEOUT;
 
@@ -21,12 +22,17 @@ fn packaged(name: &str) -> PathBuf {
 
 #[test]
 fn systemd_accepts_every_unit() {
+    // `systemd-analyze` creates this directory on a machine that does not run systemd.
+    if !Path::new("/run/systemd").exists() {
+        require_root();
+    }
     let dir = tempfile::tempdir().unwrap();
     for role in ["server", "peer", "bridge"] {
         let name = format!("grapevine-{role}.service");
         let unit = fs::read_to_string(packaged("systemd").join(&name)).unwrap();
         fs::write(dir.path().join(&name), unit.replace("/usr/bin/grapevine", GRAPEVINE)).unwrap();
-        let output = Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(dir.path().join(&name)).output();
+        let output =
+            Command::new(program("systemd-analyze")).args(["verify", "--man=no"]).arg(dir.path().join(&name)).output();
         let output = output.unwrap();
         // Unknown settings are only warnings.
         let warnings = String::from_utf8_lossy(&output.stderr);
@@ -130,14 +136,13 @@ async fn group_writable_volume_is_usable() {
 #[test]
 fn root_acts_as_the_owner_of_a_data_directory() {
     const SERVICE_UID: u32 = 54_321;
+    require_root();
     let (workspace, state) = (Workspace::offline(), tempfile::tempdir().unwrap());
     let [data, restored] = ["data", "restored"].map(|name| state.path().join(name));
     fs::set_permissions(state.path(), fs::Permissions::from_mode(0o755)).unwrap();
     for dir in [&data, &restored] {
         fs::create_dir(dir).unwrap();
-        if chown(dir, Some(SERVICE_UID), Some(SERVICE_UID)).is_err() {
-            return; // `chown` requires root
-        }
+        chown(dir, Some(SERVICE_UID), Some(SERVICE_UID)).unwrap();
     }
     // The workspace is private to root, like its home directory.
     fs::set_permissions(workspace.path(""), fs::Permissions::from_mode(0o700)).unwrap();

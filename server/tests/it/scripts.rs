@@ -6,6 +6,8 @@ use std::process::{Command, Output};
 use grapevine_testbed::process::write_script;
 use tempfile::TempDir;
 
+mod test_setup;
+
 /// Stub that keeps overrides in a file, in the format of `rustup override list`, and records all other calls.
 const RUSTUP: &str = r#"#!/bin/sh
 overrides=$HOME/overrides
@@ -49,7 +51,7 @@ impl Machine {
     fn checkout(&self, name: &str) -> PathBuf {
         let scripts = self.0.path().join(name).join("scripts");
         std::fs::create_dir_all(&scripts).unwrap();
-        for script in ["say.sh", "tools.sh", "wasm-setup.sh"] {
+        for script in ["prerequisites.sh", "say.sh", "tools.sh", "wasm-setup.sh"] {
             std::fs::copy(root().join("scripts").join(script), scripts.join(script)).unwrap();
         }
         self.0.path().join(name)
@@ -131,12 +133,9 @@ fn run_uses_the_debug_build_and_install_uses_release() {
     let dry_run = |target: &str| {
         let mut make = Command::new("make");
         make.args(["--dry-run", "--no-print-directory", target]).current_dir(root()).env("CARGO_TARGET_DIR", "built");
-        // `make test ARGS=…` passes its variables on.
-        String::from_utf8(make.env_remove("MAKEFLAGS").env_remove("ARGS").output().unwrap().stdout).unwrap()
+        String::from_utf8(make.output().unwrap().stdout).unwrap()
     };
-    let hint = format!("export PATH=\"{}/built/debug:$PATH\"", root().canonicalize().unwrap().display());
-    let hint = format!("echo 'To use grapevine in another terminal: {hint}'");
-    assert_eq!(dry_run("run"), format!("scripts/build.sh --quick\n{hint}\n\"built/debug/grapevine\" serve --demo\n"));
+    assert_eq!(dry_run("run"), "scripts/build.sh --quick\n\"built/debug/grapevine\" serve --demo\n");
     assert_eq!(dry_run("build"), "scripts/build.sh\n");
     assert!(dry_run("install").contains("built/release/grapevine"));
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 use futures_util::StreamExt as _;
 use grapevine_storage::accounts::{create_token, revoke_token, sessions};
 use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::prerequisites::program;
 use grapevine_testbed::wait::TIMEOUT;
 use reqwest::header::HeaderValue;
 use reqwest::{Method, Response};
@@ -35,7 +36,7 @@ async fn get(app: &App, path: &str, cookie: impl AsRef<[u8]>) -> Response {
 
 /// Sends a request with a cookie jar and returns the status. With a token, posts the sign-in form.
 async fn curl(jar: &Path, url: String, token: Option<&str>) -> u16 {
-    let mut curl = Command::new("curl");
+    let mut curl = Command::new(program("curl"));
     curl.args(["-s", "--noproxy", "*", "-o", "/dev/null", "-w", "%{http_code}", &url]);
     curl.arg("-b").arg(jar).arg("-c").arg(jar).args(token.map(|token| format!("-dtoken={token}")));
     String::from_utf8(timeout(TIMEOUT, curl.output()).await.unwrap().unwrap().stdout).unwrap().parse().unwrap()

@@ -20,6 +20,7 @@ pub mod node;
 pub mod pgbouncer;
 pub mod ports;
 pub mod postgres;
+pub mod prerequisites;
 pub mod process;
 pub mod process_group;
 pub mod proxy;

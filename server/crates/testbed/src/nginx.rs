@@ -1,14 +1,10 @@
 //! A single-process nginx with a temporary configuration, killed on drop.
 
-use std::path::Path;
-
 use tokio::net::TcpStream;
 
+use crate::prerequisites::program;
 use crate::process_group::ProcessGroup;
 use crate::wait::eventually;
-
-/// Debian's install path, which is not always on `PATH`.
-const BINARY: &str = "/usr/sbin/nginx";
 
 #[derive(Debug)]
 pub struct Nginx {
@@ -29,13 +25,10 @@ impl Nginx {
             folders.concat()
         );
         std::fs::write(dir.path().join("nginx.conf"), config).unwrap();
-        let binary = if Path::new(BINARY).exists() { BINARY } else { "nginx" };
-        let command = [binary, "-p", &path(""), "-c", &path("nginx.conf"), "-e", &path("error.log")];
+        let binary = program("nginx");
+        let command = [&binary, "-p", &path(""), "-c", &path("nginx.conf"), "-e", &path("error.log")];
         let nginx = Self { _process: ProcessGroup::spawn(&command, &dir.path().join("stderr"), &[]), dir };
-        eventually("nginx, which `make test` installs, listens", async || {
-            TcpStream::connect(("127.0.0.1", port)).await.is_ok()
-        })
-        .await;
+        eventually("nginx listens", async || TcpStream::connect(("127.0.0.1", port)).await.is_ok()).await;
         nginx
     }
 }

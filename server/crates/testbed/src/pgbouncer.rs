@@ -1,7 +1,6 @@
 //! A private PgBouncer in front of a [`Postgres`](crate::postgres::Postgres).
 
 use std::net::{Ipv4Addr, TcpStream};
-use std::path::Path;
 
 use tempfile::TempDir;
 
@@ -9,9 +8,6 @@ use crate::ports::free_ports;
 use crate::postgres::{PASSWORD, as_server_user, hand_over, write_private};
 use crate::process_group::ProcessGroup;
 use crate::wait::wait_for;
-
-/// Debian's directory is not in every `PATH`.
-const BINARY: &str = "/usr/sbin/pgbouncer";
 
 /// Field order matters: the server must stop before its directory is deleted.
 #[derive(Debug)]
@@ -35,7 +31,7 @@ impl PgBouncer {
             users.display()
         );
         write_private(&config, &text);
-        let command = as_server_user(if Path::new(BINARY).exists() { BINARY } else { "pgbouncer" });
+        let command = as_server_user("pgbouncer");
         let command: Vec<&str> = command.iter().map(String::as_str).chain(config.to_str()).collect();
         let server = ProcessGroup::spawn(&command, &dir.path().join("log"), &[]);
         wait_for("PgBouncer", || TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_ok());

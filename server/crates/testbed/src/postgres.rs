@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::Write as _;
 use std::os::unix::fs::{PermissionsExt as _, chown};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::LazyLock;
 
@@ -11,6 +11,7 @@ use rustix::process::{Pid, Signal, geteuid, kill_process};
 use tempfile::TempDir;
 
 use crate::ports::free_ports;
+use crate::prerequisites::program;
 use crate::process_group::ProcessGroup;
 use crate::test_run::{self, unique_name};
 use crate::wait::wait_for;
@@ -74,16 +75,13 @@ impl Postgres {
         );
         let (program, args) = initdb.split_first().unwrap();
         let done = Command::new(program).args(args).arg("--pwfile").arg(password).arg(&data).current_dir(&dir).output();
-        assert!(
-            done.as_ref().is_ok_and(|done| done.status.success()),
-            "initdb failed; `make test` installs it: {done:?}"
-        );
+        assert!(done.as_ref().is_ok_and(|done| done.status.success()), "initdb failed: {done:?}");
         let [port] = free_ports();
         for (name, pem) in ["server.crt", "server.key"].into_iter().zip(tls.into_iter().flatten()) {
             write_private(&data.join(name), pem);
         }
         let settings = format!(
-            "port = {port}\nlisten_addresses = '127.0.0.1'\nunix_socket_directories = ''\nmax_connections = 200\nssl = {}\n",
+            "port = {port}\nlisten_addresses = '127.0.0.1'\nunix_socket_directories = ''\nmax_connections = 800\nssl = {}\n",
             tls.is_some()
         );
         fs::write(data.join("postgresql.auto.conf"), settings).unwrap();
@@ -212,20 +210,10 @@ impl Database {
     }
 }
 
-/// Finds a program in Debian's versioned directories, which are not in `PATH`.
-fn program(name: &str) -> PathBuf {
-    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-    versions
-        .map(|version| version.path().join("bin").join(name))
-        .filter(|path| path.exists())
-        .max()
-        .unwrap_or(name.into())
-}
-
 pub(crate) fn as_server_user(name: &str) -> Vec<String> {
     let prefix =
         ["setpriv".to_owned(), format!("--reuid={NOBODY}"), format!("--regid={NOBODY}"), "--clear-groups".to_owned()];
-    prefix.into_iter().filter(|_| geteuid().is_root()).chain([program(name).display().to_string()]).collect()
+    prefix.into_iter().filter(|_| geteuid().is_root()).chain([program(name)]).collect()
 }
 
 pub(crate) fn write_private(path: &Path, text: &str) {

@@ -22,8 +22,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::ports::free_ports;
 use crate::process_group::ProcessGroup;
-use crate::test_run;
 use crate::wait::START_LIMIT;
+use crate::{prerequisites, test_run};
 
 /// Names a conda environment whose RabbitMQ to use instead of Debian's. Its `bin` must be in `PATH`, for Erlang.
 const PREFIX_VARIABLE: &str = "TEST_RABBITMQ_PREFIX";
@@ -62,7 +62,7 @@ impl Rabbit {
         std::fs::write(dir.path().join("rabbitmq.conf"), config).unwrap();
         std::fs::write(dir.path().join("enabled_plugins"), "[].").unwrap();
         let ports = [port, distribution, names];
-        let daemon = ["epmd", "-port", &names.to_string(), "-address", "127.0.0.1"];
+        let daemon = [&prerequisites::program("epmd"), "-port", &names.to_string(), "-address", "127.0.0.1"];
         let name_server = ProcessGroup::spawn(&daemon, &dir.path().join("epmd.log"), &environment(dir.path(), ports));
         wait_for("the name server", async || TcpStream::connect((Ipv4Addr::LOCALHOST, names)).is_ok()).await;
         Self {
@@ -295,10 +295,9 @@ impl Deref for SharedRabbit {
     }
 }
 
-/// Avoids `/usr/sbin`, whose wrappers change the user and drop the environment.
 fn program(name: &str) -> String {
     let conda = |prefix| format!("{prefix}/lib/rabbitmq/sbin/{name}");
-    std::env::var(PREFIX_VARIABLE).map_or_else(|_unset| format!("/usr/lib/rabbitmq/bin/{name}"), conda)
+    std::env::var(PREFIX_VARIABLE).map_or_else(|_unset| prerequisites::program(name), conda)
 }
 
 fn environment(dir: &Path, [port, distribution, names]: [u16; 3]) -> Vec<(&'static str, String)> {

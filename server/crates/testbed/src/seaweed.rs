@@ -1,14 +1,14 @@
 //! A private SeaweedFS server with its S3 gateway. Tests inspect and damage buckets through its filer, not through S3.
 
+use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
-use std::path::PathBuf;
 use std::sync::LazyLock;
-use std::{env, fs};
 
 use serde_json::{Value, json};
 
 use crate::ports::free_ports;
+use crate::prerequisites::program;
 use crate::process_group::ProcessGroup;
 use crate::test_run::{self, unique_name};
 use crate::wait::wait_for;
@@ -52,7 +52,7 @@ impl Seaweed {
         let listeners = ["master", "volume", "filer", "s3"]
             .into_iter()
             .flat_map(|part| [format!("{part}.port"), format!("{part}.port.grpc")]);
-        let mut command = vec![program(), "server".to_owned()];
+        let mut command = vec![program("weed"), "server".to_owned()];
         command.extend(listeners.zip(ports).map(|(flag, port)| format!("-{flag}={port}")));
         let paths =
             [("dir", ""), ("s3.config", "s3.json"), ("s3.localSocket", "s3.sock"), ("filer.localSocket", "filer.sock")];
@@ -64,9 +64,7 @@ impl Seaweed {
         let server = ProcessGroup::spawn(&command, &dir.path().join("log"), &environment);
         let probe = Bucket { s3_port, filer_port, name: "probe".to_owned() };
         let is_listening = || TcpStream::connect((Ipv4Addr::LOCALHOST, s3_port)).is_ok();
-        wait_for("SeaweedFS, which `make test` installs", || {
-            is_listening() && probe.filer("PUT", "probe", b"probe").is_some()
-        });
+        wait_for("SeaweedFS", || is_listening() && probe.filer("PUT", "probe", b"probe").is_some());
         server.share();
         test_run::keep(dir);
         [s3_port, filer_port]
@@ -146,11 +144,4 @@ impl Bucket {
         response.take(length.unwrap_or(u64::MAX)).read_to_end(&mut body).ok()?;
         Some(body)
     }
-}
-
-/// Prefers the copy that `scripts/test-setup.sh` installs.
-fn program() -> String {
-    let data = env::var_os("XDG_DATA_HOME").map(PathBuf::from).or_else(|| Some(env::home_dir()?.join(".local/share")));
-    let installed = data.map(|data| data.join("grapevine-tools/seaweedfs/bin/weed")).filter(|path| path.exists());
-    installed.map_or_else(|| "weed".to_owned(), |path| path.display().to_string())
 }

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use grapevine_testbed::prerequisites::program;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -53,7 +54,7 @@ fn rules() -> impl Strategy<Value = String> {
 }
 
 fn git(repository: &Path, args: &[&str]) -> String {
-    let mut git = Command::new("git");
+    let mut git = Command::new(program("git"));
     git.env("GIT_CONFIG_GLOBAL", "/dev/null").env("GIT_CONFIG_NOSYSTEM", "1").env_remove("GIT_DIR");
     let output = git.args(["-c", "core.excludesFile="]).args(args).current_dir(repository).output().unwrap();
     assert!(output.status.success(), "{output:?}");

@@ -7,6 +7,7 @@ use std::process::Command;
 
 use grapevine_storage::accounts::{add_user, create_token};
 use grapevine_testbed::fleet::{Fleet, cluster_command};
+use grapevine_testbed::prerequisites::program;
 use grapevine_testbed::process::Process;
 use shared::wire::accounts::UserRole;
 
@@ -98,7 +99,7 @@ fn join_names_a_wrong_clock_and_keeps_the_invitation() {
     let (fleet, dir) = (Fleet::cluster(1, &[]), tempfile::tempdir().unwrap());
     let invitation = invite(&fleet);
     for offset in ["-2d", "+400d"] {
-        let mut command = Command::new("faketime");
+        let mut command = Command::new(program("faketime"));
         command.args(["--exclude-monotonic", "-f", offset, GRAPEVINE]);
         let join = Process::start_via(command, &["cluster", "join", &invitation, "--data-dir", path(&dir)]);
         join.wait_for_log("check the clocks of both machines");

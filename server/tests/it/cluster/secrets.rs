@@ -8,6 +8,7 @@ use grapevine_net::pki::invitation::EncodedInvitation;
 use grapevine_net::pki::{self, admin};
 use grapevine_storage::accounts::{add_user, create_token};
 use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::prerequisites::{program, require_root};
 use shared::wire::accounts::UserRole;
 use shared::wire::enrolment::Role;
 
@@ -68,7 +69,7 @@ async fn openssl_client_without_certificate_is_rejected() {
     let args = ["s_client", "-connect", &format!("127.0.0.1:{port}"), "-alpn", "grapevine/2", "-ign_eof"];
     let output = tokio::task::spawn_blocking({
         let args = args.map(str::to_owned);
-        move || Command::new("timeout").arg("20").arg("openssl").args(args).output().unwrap()
+        move || Command::new("timeout").arg("20").arg(program("openssl")).args(args).output().unwrap()
     });
     let output = output.await.unwrap();
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
@@ -79,14 +80,13 @@ async fn openssl_client_without_certificate_is_rejected() {
 #[test]
 fn root_refuses_another_users_symlink_to_a_data_directory() {
     const OTHER_UID: u32 = 54_321;
+    require_root();
     let dir = tempfile::tempdir().unwrap();
     let [own, link] = ["own", "link"].map(|name| dir.path().join(name));
     assert_eq!(run(&["init", "--data-dir", path_of(&own)]).0, 0);
     assert_eq!(std::fs::metadata(&own).unwrap().mode() & 0o777, 0o700, "other users could lock the directory");
     symlink(&own, &link).unwrap();
-    if lchown(&link, Some(OTHER_UID), None).is_err() {
-        return; // `lchown` requires root
-    }
+    lchown(&link, Some(OTHER_UID), None).unwrap();
     for path in [&link, &link.join("")] {
         let (code, output) = run(&["init", "--data-dir", path_of(path)]);
         assert!(code == 2 && output.contains("belongs to another user"), "{output}");

@@ -6,6 +6,7 @@ use std::process::Command;
 
 use grapevine_base::log_lines::READY;
 use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::prerequisites::program;
 use grapevine_testbed::process::Process;
 use shared::wire::fleet::RolloutState::Done;
 
@@ -44,7 +45,7 @@ async fn edits_arrive_without_optional_system_calls() {
     fleet.server.stop();
     let (dir, port) = (fleet.server.dir(), |addr: &str| addr.rsplit(':').next().unwrap().to_owned());
     fs::remove_file(dir.join("reserve")).unwrap();
-    let mut strace = Command::new("strace");
+    let mut strace = Command::new(program("strace"));
     strace.args(["-Dfqq", "--seccomp-bpf", &format!("--trace={CALLS}"), &format!("--inject={CALLS}:error=ENOSYS")]);
     strace.arg(env!("CARGO_BIN_EXE_grapevine")).args(["serve", "--peers", "2", "--data-dir"]).arg(dir);
     let server = Process::start_via(strace, &["--port", &port(&fleet.url), "--peer-port", &port(&fleet.server.addr)]);

@@ -8,6 +8,7 @@ use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
 use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::prerequisites::program;
 use grapevine_testbed::process::write_script;
 use serde_json::json;
 
@@ -83,7 +84,9 @@ async fn service_is_reloaded_only_by_good_releases_and_keeps_its_uploads() {
         workspace.write(path, text);
     }
     let venv = workspace.path("app/.venv");
-    assert!(Command::new("python3").args(["-m", "venv", "--without-pip"]).arg(&venv).status().unwrap().success());
+    assert!(
+        Command::new(program("python3")).args(["-m", "venv", "--without-pip"]).arg(&venv).status().unwrap().success()
+    );
     let module = venv.join("lib").read_dir().unwrap().next().unwrap().unwrap().path().join("site-packages/greeting.py");
     let push = |code: &str, status| {
         fs::write(&module, code).unwrap();

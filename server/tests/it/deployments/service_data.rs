@@ -180,7 +180,7 @@ async fn predecessor_gives_way_on_btrfs_and_xfs_only_if_that_frees_enough() {
     for kind in ["btrfs", "xfs"] {
         let fleet = Fleet::cluster(0, &[]);
         let workspace = Workspace::new(&fleet);
-        let Some(_mounted) = Mount::image(kind, &workspace.path("image"), &disk) else { return };
+        let _mounted = Mount::image(kind, &workspace.path("image"), &disk);
         let _web =
             fleet.peer("web", &["--keep-free", "0", "--deploy", &format!("alice/model={}/live", disk.display())]);
         fleet.wait_for_machine("web", MachineState::Online).await;

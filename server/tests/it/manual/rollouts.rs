@@ -5,6 +5,7 @@ use std::fs;
 use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::nginx::Nginx;
 use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::prerequisites::require;
 use grapevine_testbed::process::{Process, write_script};
 
 use crate::manual::{Machine, examples, replace_ports, root};
@@ -69,6 +70,7 @@ fn start_prometheus(machine: &Machine, port: u16, errors_per_second: Option<u64>
 /// Uses nginx as the service and its proxy, and a real Prometheus.
 #[tokio::test(flavor = "multi_thread")]
 async fn recipes_drain_approve_query_explain_and_migrate() {
+    require(&["prometheus", "promtool"]);
     let machine = Machine::new();
     let [api, local, _origin, app, front, prometheus] = free_ports();
     let ports = [(8080, app), (9090, prometheus)];

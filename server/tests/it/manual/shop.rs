@@ -12,6 +12,7 @@ use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::nginx::Nginx;
 use grapevine_testbed::node::Node;
 use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::prerequisites::require;
 use grapevine_testbed::process::write_script;
 use grapevine_testbed::process_group::ProcessGroup;
 use grapevine_testbed::wait::eventually;
@@ -179,6 +180,7 @@ async fn open(fleet: &Fleet, definition: &str, ports: [[u16; 3]; MACHINES]) -> S
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_change_of_a_service_costs_a_request() {
+    require(&["curl", "haproxy", "python3"]);
     let fleet = Fleet::cluster(0, &[]);
     let [.., mut definition, _once] = examples::<6>("docs/DEPLOYMENTS.md", &[]);
     let fronts @ [nginx_port, haproxy_port] = free_ports();
@@ -187,7 +189,7 @@ async fn no_change_of_a_service_costs_a_request() {
     let _nginx =
         Nginx::start(&with_machines(&recipe("nginx", 1), nginx_port, &ports.map(|it| it[1])), nginx_port).await;
     shop.workspace.write("haproxy.cfg", with_machines(&recipe("haproxy", 0), haproxy_port, &ports.map(|it| it[2])));
-    let start = format!("PATH=$PATH:/usr/sbin exec haproxy -db -f {}", shop.workspace.path("haproxy.cfg").display());
+    let start = format!("exec haproxy -db -f {}", shop.workspace.path("haproxy.cfg").display());
     let _haproxy = ProcessGroup::spawn(&["sh", "-c", &start], &shop.workspace.path("haproxy.log"), &[]);
     eventually("HAProxy has checked its servers", async || shop.workspace.read("haproxy.log").contains("is DOWN"))
         .await;

@@ -8,6 +8,7 @@ use std::process::Command;
 use grapevine_api::metrics::families::FAMILIES;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::prerequisites::program;
 use grapevine_testbed::process::Process;
 use grapevine_testbed::wait::eventually;
 use serde_json::{Value, json};
@@ -55,7 +56,7 @@ async fn prometheus_scrapes_a_busy_cluster_and_runs_the_packaged_queries() {
         }],
     });
     fs::write(dir.path().join("prometheus.yml"), config.to_string()).unwrap();
-    let mut command = Command::new("prometheus");
+    let mut command = Command::new(program("prometheus"));
     command.current_dir(dir.path()).args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"]);
     let prometheus = Process::start_via(command, &[&format!("--web.listen-address=127.0.0.1:{port}")]);
     prometheus.wait_for_log("Server is ready");
@@ -106,13 +107,13 @@ async fn prometheus_scrapes_a_busy_cluster_and_runs_the_packaged_queries() {
         assert_eq!(exported.chain(optional).collect::<BTreeSet<_>>(), documented.chain(optional).collect());
         fs::write(dir.path().join("scrape"), text).unwrap();
         let scrape = fs::File::open(dir.path().join("scrape")).unwrap();
-        assert_succeeds(Command::new("promtool").args(["check", "metrics"]).stdin(scrape));
+        assert_succeeds(Command::new(program("promtool")).args(["check", "metrics"]).stdin(scrape));
     }
 }
 
 #[test]
 fn every_alert_passes_its_rule_tests() {
-    assert_succeeds(Command::new("promtool").args(["test", "rules"]).arg(packaged("alerts.test.yml")));
+    assert_succeeds(Command::new(program("promtool")).args(["test", "rules"]).arg(packaged("alerts.test.yml")));
     let (rules, tests) = (read("alerts.yml"), read("alerts.test.yml"));
     let manual = fs::read_to_string(packaged("../../docs/MONITORING.md")).unwrap();
     let alerts: Vec<_> = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();

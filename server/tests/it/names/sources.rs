@@ -8,10 +8,11 @@ use std::process::{Command, Stdio};
 use grapevine_control::wire::publication::PushReport;
 use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::prerequisites::program;
 use shared::wire::names::{EntryKind, EntryOut};
 use shared::wire::rest::Problem;
 
-use crate::support::disk::{Mount, has_device, small_disk};
+use crate::support::disk::{Mount, require_device, small_disk};
 
 const FILES: [&str; 6] = [".env", "app/[slug]/page", "index.html", "node_modules/a/b.js", "tls.key", "tls.pem"];
 
@@ -77,7 +78,7 @@ async fn tracked_files_that_gitignore_leaves_out_are_named() {
     let site = Site::new(&["app.js", "build/kept.js", "build/other.js", "old.log", "vendor.log"]);
     site.workspace.write("site/.gitignore", "build/\n*.log\n");
     for args in ["init --quiet", "add --force app.js build/kept.js old.log vendor.log"] {
-        let mut git = Command::new("git");
+        let mut git = Command::new(program("git"));
         assert!(
             git.env_remove("GIT_DIR")
                 .args(args.split(' '))
@@ -273,13 +274,13 @@ fn hard_links_by_another_job_do_not_fail_a_push() {
 #[test]
 fn cached_attributes_do_not_hide_a_change() {
     let Some(mount) = small_disk(1) else { return };
-    if !has_device("/dev/fuse") {
-        return;
-    }
+    require_device("/dev/fuse");
     let site = Site::new(&["page"]);
     site.workspace.write("site/weights", vec![1; 3 << 20]);
-    let _mounted =
-        Mount::new(Command::new("bindfs").args(["-o", "attr_timeout=600"]).arg(site.workspace.path("site")), &mount);
+    let _mounted = Mount::new(
+        Command::new(program("bindfs")).args(["-o", "attr_timeout=600"]).arg(site.workspace.path("site")),
+        &mount,
+    );
     let push = format!("push {} --name site", mount.display());
     site.workspace.run(&push);
     File::options()

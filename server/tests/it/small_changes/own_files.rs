@@ -195,7 +195,7 @@ async fn file_systems_with_clones_store_one_copy_without_links() {
     for kind in ["btrfs", "xfs"] {
         let fleet = Fleet::open(0, &[]);
         let workspace = Workspace::new(&fleet);
-        let Some(_mounted) = Mount::image(kind, &workspace.path("image"), &disk) else { return };
+        let _mounted = Mount::image(kind, &workspace.path("image"), &disk);
         let _peer = peer_on(&disk, &fleet, &workspace).await;
         leave_free(&disk, "filler", 70 * MIB);
         workspace.write("site/model", random_bytes(1, 40 << 20));

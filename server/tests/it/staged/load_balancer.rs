@@ -11,6 +11,7 @@ use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::nginx::Nginx;
 use grapevine_testbed::node::Node;
 use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::prerequisites::require;
 use grapevine_testbed::process::write_script;
 use grapevine_testbed::wait::eventually;
 use serde_json::json;
@@ -67,6 +68,7 @@ struct Site {
 
 impl Site {
     async fn start<const MACHINES: usize>(fleet: &Fleet, policy: &str) -> Self {
+        require(&["curl", "python3"]);
         let workspace = Workspace::new(fleet);
         write_script(workspace.path("restart"), RESTART);
         workspace.write("site/app.py", APP);

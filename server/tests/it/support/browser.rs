@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::prerequisites::{find_program, is_snap, missing};
 use grapevine_testbed::process_group::ProcessGroup;
 use grapevine_testbed::wait::{Polling, TIMEOUT};
 use serde_json::json;
@@ -14,7 +15,8 @@ use thirtyfour::{
     By, CapabilitiesHelper, ChromeCapabilities, ChromiumLikeCapabilities, DesiredCapabilities, WebDriver, WebElement,
 };
 
-const HEADLESS_SHELL: &str = "/usr/bin/chromium-headless-shell";
+/// The first has the same engine as the full browsers, and starts with a quarter of their CPU time.
+const BROWSERS: [&str; 4] = ["chromium-headless-shell", "chromium", "chromium-browser", "google-chrome"];
 
 /// A browser window. Closes when dropped.
 pub(crate) struct Browser {
@@ -35,9 +37,10 @@ impl Browser {
     }
 
     async fn open_with(url: &str, flags: &[&str]) -> Self {
+        let chromedriver = unconfined(&["chromedriver"]);
         let [port] = free_ports();
         let dir = tempfile::tempdir().unwrap();
-        let command = ["chromedriver", &format!("--port={port}"), "--allowed-ips=127.0.0.1"];
+        let command = [chromedriver.as_str(), &format!("--port={port}"), "--allowed-ips=127.0.0.1"];
         // The driver creates the browser's profile in the temporary directory.
         let environment = [("TMPDIR", dir.path().display().to_string())];
         let processes = ProcessGroup::spawn(&command, &dir.path().join("log"), &environment);
@@ -217,8 +220,8 @@ impl Browser {
     /// Runs axe-core and returns each violation with its element and explanation.
     pub(crate) async fn accessibility_violations(&self) -> Vec<String> {
         if self.eval("return Boolean(globalThis.axe)").await.unwrap() == false {
-            let axe = Path::new(env!("CARGO_TARGET_TMPDIR")).join("axe/node_modules/axe-core/axe.min.js");
-            let source = fs::read_to_string(&axe).expect("failed to read axe-core; scripts/test-setup.sh installs it");
+            let axe = Path::new(env!("CARGO_TARGET_TMPDIR")).join("axe/axe.min.js");
+            let source = fs::read_to_string(&axe).unwrap_or_else(|_absent| missing("axe-core"));
             self.eval(&source).await.unwrap();
         }
         let run = "const result = await axe.run(document, { resultTypes: ['violations'] });
@@ -245,13 +248,19 @@ impl Browser {
     }
 }
 
+/// Returns the first of these programs that can read the tests' files. A snap has its own temporary directory.
+fn unconfined(names: &[&str]) -> String {
+    let found = names.iter().filter_map(|name| find_program(name)).find(|path| !is_snap(Path::new(path)));
+    found.unwrap_or_else(|| missing("Chromium or Chrome with chromedriver in PATH, and not as a snap"))
+}
+
 async fn session(driver_url: &str, flags: &[&str]) -> WebDriver {
     let polling = Polling::start();
     loop {
         match WebDriver::new(driver_url, capabilities(flags).unwrap()).await {
             Ok(driver) => return driver,
             Err(error) => {
-                assert!(polling.has_time(), "failed to start the browser, which `make test` installs: {error}");
+                assert!(polling.has_time(), "failed to start the browser: {error}");
             }
         }
         polling.pause().await;
@@ -274,10 +283,7 @@ fn capabilities(flags: &[&str]) -> WebDriverResult<ChromeCapabilities> {
     for flag in usual.iter().chain(flags) {
         wanted.add_arg(flag)?;
     }
-    // It has the same engine as the full browser, and starts with a quarter of the CPU time.
-    if Path::new(HEADLESS_SHELL).exists() {
-        wanted.set_binary(HEADLESS_SHELL)?;
-    }
+    wanted.set_binary(&unconfined(&BROWSERS))?;
     wanted.set("goog:loggingPrefs", json!({"browser": "ALL"}))?;
     Ok(wanted)
 }

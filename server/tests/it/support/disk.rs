@@ -6,6 +6,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use grapevine_testbed::prerequisites::{missing, program};
+
 use crate::support::rerun::rerun_current_test;
 use crate::support::unshare::unshare;
 
@@ -14,8 +16,6 @@ const MOUNT_VAR: &str = "GRAPEVINE_TEST_DISK";
 
 /// Reruns the current test in a child process with a tmpfs of `mib` MiB. Returns the mount point in the child and
 /// `None` in the parent.
-///
-/// Without mount namespaces, the test is skipped, or fails in CI.
 pub(crate) fn small_disk(mib: u32) -> Option<PathBuf> {
     if let Some(dir) = std::env::var_os(MOUNT_VAR) {
         return Some(dir.into());
@@ -23,7 +23,7 @@ pub(crate) fn small_disk(mib: u32) -> Option<PathBuf> {
     let dir = tempfile::tempdir().unwrap();
     let script = format!("mount -t tmpfs -o size={mib}m tmpfs \"${MOUNT_VAR}\" && exec \"$@\"");
     rerun_current_test(
-        unshare(&["--mount"])?
+        unshare(&["--mount"])
             .args(["sh", "-c", &script, "sh"])
             .arg(std::env::current_exe().unwrap())
             .env(MOUNT_VAR, dir.path()),
@@ -31,13 +31,11 @@ pub(crate) fn small_disk(mib: u32) -> Option<PathBuf> {
     None
 }
 
-/// Returns whether the test may mount through `device`. Containers often have none, so the test is then skipped.
-pub(crate) fn has_device(device: &str) -> bool {
-    let is_usable = File::options().write(true).open(device).is_ok();
-    if !is_usable {
-        eprintln!("SKIPPED: {device} is not available");
+/// Requires that the test may mount through `device`, which containers often lack.
+pub(crate) fn require_device(device: &str) {
+    if File::options().write(true).open(device).is_err() {
+        missing(&format!("access to {device}"));
     }
-    is_usable
 }
 
 /// A file system that is unmounted when dropped.
@@ -50,16 +48,16 @@ impl Mount {
         Self(at.to_owned())
     }
 
-    /// Creates a file system of the given kind in the file `image`. Returns `None` if the host cannot mount it.
-    pub(crate) fn image(kind: &str, image: &Path, at: &Path) -> Option<Self> {
+    /// Creates a file system of the given kind in the file `image`.
+    pub(crate) fn image(kind: &str, image: &Path, at: &Path) -> Self {
         // XFS needs 300 MiB.
         File::create(image).unwrap().set_len(320 << 20).unwrap();
-        assert!(Command::new(format!("/usr/sbin/mkfs.{kind}")).arg("-q").arg(image).status().unwrap().success());
+        assert!(Command::new(program(&format!("mkfs.{kind}"))).arg("-q").arg(image).status().unwrap().success());
         let is_mounted = Command::new("mount").args(["-o", "loop"]).arg(image).arg(at).status().unwrap().success();
         if !is_mounted {
-            eprintln!("SKIPPED: mounting {kind} needs root, loop devices and the kernel's driver");
+            missing(&format!("root, loop devices and the kernel's {kind} driver"));
         }
-        is_mounted.then(|| Self(at.to_owned()))
+        Self(at.to_owned())
     }
 }
 

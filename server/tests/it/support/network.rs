@@ -1,7 +1,9 @@
 //! Machines simulated by network namespaces.
 
+use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
 
+use grapevine_testbed::prerequisites::{missing, program, require};
 use grapevine_testbed::process::Process;
 
 use crate::support::rerun::rerun_current_test;
@@ -14,16 +16,18 @@ const INSIDE_VAR: &str = "GRAPEVINE_TEST_NETWORK";
 pub(crate) struct Machine(Child);
 
 impl Machine {
-    /// Returns `None` if this process may not create network namespaces.
-    pub(crate) fn new() -> Option<Self> {
+    pub(crate) fn new() -> Self {
+        require(&["ip"]);
         let mut holder = Command::new("unshare");
         holder.args(["--net", "sh", "-c", "ip link set lo up && echo up && exec sleep 600"]);
-        let mut child = holder.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().ok()?;
+        let mut machine = Self(holder.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
+
         let mut line = String::new();
-        let mut output = std::io::BufReader::new(child.stdout.take()?);
-        std::io::BufRead::read_line(&mut output, &mut line).ok()?;
-        let machine = Self(child);
-        (line == "up\n").then_some(machine)
+        BufReader::new(machine.0.stdout.take().unwrap()).read_line(&mut line).unwrap();
+        if line != "up\n" {
+            missing("root, with permission to create network namespaces");
+        }
+        machine
     }
 
     pub(crate) fn pid(&self) -> String {
@@ -59,11 +63,9 @@ impl Drop for Machine {
 
 /// Reruns the current test in its own network namespace at 10.77.0.1, joined by the device `cable` to a machine at
 /// 10.77.0.2. Returns that machine in the child process and `None` in the parent.
-///
-/// Without network namespaces, the test is skipped, or fails in CI.
 pub(crate) fn private_network() -> Option<Machine> {
     if std::env::var_os(INSIDE_VAR).is_some() {
-        let remote = Machine::new().unwrap();
+        let remote = Machine::new();
         configure("ip link set lo up");
         configure(&format!("ip link add cable up type veth peer name cable netns {}", remote.pid()));
         configure("ip address add 10.77.0.1/24 dev cable");
@@ -71,15 +73,13 @@ pub(crate) fn private_network() -> Option<Machine> {
         remote.ip("link set cable up");
         return Some(remote);
     }
-    let path = std::env::var("PATH").unwrap() + ":/usr/sbin";
-    rerun_current_test(
-        unshare(&["--net"])?.arg(std::env::current_exe().unwrap()).env(INSIDE_VAR, "1").env("PATH", path),
-    );
+    rerun_current_test(unshare(&["--net"]).arg(std::env::current_exe().unwrap()).env(INSIDE_VAR, "1"));
     None
 }
 
 /// Runs an `ip` or `nft` command line in the namespace of [`private_network`].
 pub(crate) fn configure(command: &str) {
     assert!(std::env::var_os(INSIDE_VAR).is_some(), "refusing to change the host's network");
-    assert!(Command::new("env").args(command.split(' ')).status().unwrap().success(), "{command}");
+    let (name, args) = command.split_once(' ').unwrap();
+    assert!(Command::new(program(name)).args(args.split(' ')).status().unwrap().success(), "{command}");
 }

@@ -1,0 +1,82 @@
+#!/usr/bin/env bash
+# Runs nextest with these arguments, shows its progress, and ends with the skipped tests and the totals.
+#
+# Rust's test harness cannot skip a test that has started. A test that lacks a prerequisite therefore records it and fails,
+# and test-or-skip.sh hides that failure from nextest. This script then counts the test as skipped. In CI it stays a failure.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+. scripts/say.sh
+. scripts/tools.sh
+. scripts/progress.sh
+
+# One line per skipped test of the last run: what it needs, a tab, and its name.
+SKIPPED=${CARGO_TARGET_DIR:-target}/skipped-tests.txt
+# The tests share one PostgreSQL server, whose connections suffice for this many.
+MAX_CORES=8
+
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+
+# The limits in the file are for two cores.
+scaled_config() {
+    local cores line
+    cores=$(nproc)
+    cores=$((cores < MAX_CORES ? cores : MAX_CORES))
+    while IFS= read -r line; do
+        if [[ $line =~ ^(.*-threads\ =\ )([0-9]+)(.*)$ ]]; then
+            line=${BASH_REMATCH[1]}$(((BASH_REMATCH[2] * cores + 1) / 2))${BASH_REMATCH[3]}
+        fi
+        printf '%s\n' "$line"
+    done <.config/nextest.toml
+}
+
+# Turns the lines of passed tests into progress, and withholds the summary, which counts skipped tests as passed.
+follow() {
+    local line
+    local passed='^ +(PASS|LEAK) \[[ 0-9.s]+\] \( *([0-9]+)/([0-9]+)\)'
+    local summary='^ +Summary \[[ 0-9.s]+\] ([0-9]+)(/([0-9]+))? tests? run: ([0-9]+) passed'
+    # After Ctrl+C, nextest still has to stop the tests and report.
+    trap '' INT
+    while IFS= read -r line; do
+        if [[ $line =~ $passed ]]; then
+            echo "${BASH_REMATCH[2]} of ${BASH_REMATCH[3]}" >"$GRAPEVINE_STAGES/tests"
+        elif [[ $line =~ $summary ]]; then
+            echo "${BASH_REMATCH[3]:-${BASH_REMATCH[1]}} ${BASH_REMATCH[1]} ${BASH_REMATCH[4]}" >"$work/totals"
+        else
+            printf '%s%s\n' "$CLEAR" "$line"
+        fi
+    done
+    rm -f "$GRAPEVINE_STAGES/tests"
+}
+
+list_skipped() {
+    local need name previous=
+    while IFS=$'\t' read -r need name; do
+        [ "$need" = "$previous" ] || printf '\nSkipped, because they need %s:\n' "$need"
+        printf '    %s\n' "$name"
+        previous=$need
+    done <"$SKIPPED"
+    [ -z "$previous" ] || printf '\nTo install the missing packages and run these tests as root: make test-skipped\n\n'
+}
+
+scaled_config >"$work/nextest.toml"
+options=(--config-file "$work/nextest.toml")
+export TEST_SKIPPED=$work/skipped
+: >"$TEST_SKIPPED"
+[ -n "${CI:-}" ] || options+=(--config "target.'cfg(unix)'.runner = ['scripts/test-or-skip.sh']")
+
+say "tests: started"
+mkdir -p "${SKIPPED%/*}"
+status=0
+# Tests run make and these scripts too, and must not inherit this run's variables.
+env -u ARGS -u MAKEFLAGS -u MAKELEVEL -u GRAPEVINE_STAGES CARGO_TERM_COLOR=never PATH="$PATH:/usr/sbin:/sbin" \
+    cargo-nextest nextest run "${options[@]}" "$@" 2>&1 | tee -i "${SKIPPED%/*}/tests.log" | follow || status=$?
+[ -s "$work/totals" ] || exit "$status"
+
+read -r selected finished succeeded <"$work/totals"
+sort "$TEST_SKIPPED" >"$SKIPPED"
+skipped=$(wc -l <"$SKIPPED")
+say "tests: ran $finished of $selected in $SECONDS s"
+list_skipped
+echo "tests: $((succeeded - skipped)) passed, $((finished - succeeded)) failed, $skipped skipped"
+exit "$status"

@@ -1,0 +1,47 @@
+#!/usr/bin/env bash
+# Installs the packages that could not be unpacked, and runs the tests that the last `make test` skipped. Both need root.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+. scripts/say.sh
+. scripts/tools.sh
+
+TARGET=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+[ -s "$TARGET/skipped-tests.txt" ] || { say "no tests were skipped by the last make test" && exit; }
+mapfile -t tests < <(cut -f 2 "$TARGET/skipped-tests.txt")
+
+install_packages() {
+    local programs debian fedora names packages=()
+    while read -r programs debian fedora; do
+        if have apt-get && IFS=, read -ra names <<<"$debian" && private_apt apt-get --simulate install "${names[@]}" >/dev/null 2>&1; then
+            packages+=("${names[@]}")
+        elif have dnf && IFS=, read -ra names <<<"$fedora"; then
+            packages+=("${names[@]}")
+        else
+            say "no package found for ${programs//,/, }; install them in PATH"
+        fi
+    done < <(missing_prerequisites)
+    [ ${#packages[@]} -gt 0 ] || return 0
+
+    if have apt-get; then
+        apt_install "${packages[@]}"
+    else
+        say "installing ${packages[*]}"
+        as_root dnf install --assumeyes --setopt=install_weak_deps=False "${packages[@]}"
+    fi
+}
+
+scripts/test-setup.sh
+install_packages
+
+# Root runs only the finished test programs. Running Cargo as root would leave files that the user cannot replace.
+selection=(--workspace --exclude web --tests)
+scripts/build.sh --tests "${selection[@]}"
+mkdir -p "$TARGET/nextest/default"
+cargo metadata --format-version 1 --filter-platform "$(rustc --print host-tuple)" >"$TARGET/nextest/cargo.json"
+cargo-nextest nextest list "${selection[@]}" --list-type binaries-only --message-format json >"$TARGET/nextest/binaries.json"
+
+# One call, because sudo may forget the password before the tests end.
+# shellcheck disable=SC2016
+as_root env PATH="$PATH" RUSTUP_HOME="${RUSTUP_HOME:-$HOME/.rustup}" XDG_DATA_HOME="${TOOLS%/*}" CARGO_TARGET_DIR="$TARGET" \
+    bash -c 'trap "chown -Rh --from=0 $0 \"\$CARGO_TARGET_DIR\"" EXIT; scripts/test-run.sh "$@"' "$(id -u):$(id -g)" \
+    --cargo-metadata "$TARGET/nextest/cargo.json" --binaries-metadata "$TARGET/nextest/binaries.json" -- --exact "${tests[@]}"
