@@ -62,7 +62,7 @@ pub mod watch;
 
 const GLOBAL_OPTIONS: &str = "Global options";
 const CONNECTION: &str = "Connection";
-const DEFAULT_URL: &str = "http://127.0.0.1:8000";
+pub(crate) const DEFAULT_URL: &str = "http://127.0.0.1:8000";
 /// Argument ID of `--url` in commands that also take the URL as a positional argument.
 pub(crate) const URL_FLAG: &str = "url_flag";
 
@@ -312,7 +312,8 @@ pub struct ServerFlags {
     /// Server URL.
     #[arg(long, value_name = "URL", default_value = DEFAULT_URL, env = "GRAPEVINE_URL", help_heading = CONNECTION, hide_env_values = true)]
     pub url: Endpoint,
-    /// User name to send as `X-User-Id`. A server without accounts requires it, except for `status` and `machines`.
+    /// User name to send as `X-User-Id`. A server without accounts needs it to know whose name you mean, unless you
+    /// write an existing name as `OWNER/NAME`.
     #[arg(long, value_name = "NAME", env = "GRAPEVINE_USER", help_heading = CONNECTION)]
     pub user: Option<UserId>,
     #[command(flatten)]

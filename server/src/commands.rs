@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use grapevine_api::public_url::BasePath;
+use grapevine_base::hint::Hint;
 use grapevine_base::rlimit;
 use grapevine_base::shutdown::{StopSignals, Tasks};
 use grapevine_base::throttle::Throttle;
@@ -85,8 +86,8 @@ pub enum BadInput {
     /// A non-loopback listen address has neither authentication nor `--allow-unauthenticated`.
     #[error(
         "refusing to listen on non-loopback address {0} without authentication. Protect peer ports with \
-         `grapevine cluster init` or `join` and the API with `grapevine user add`, or pass \
-         --allow-unauthenticated to leave them open"
+         {init} or `join` and the API with {add}, or pass --allow-unauthenticated to leave them open",
+        init = Hint::local("cluster init"), add = Hint::local("user add NAME --role admin")
     )]
     Exposed(IpAddr),
     /// The process runs as root, and cannot act as the user (given by UID) who owns the directory or a symlink to it.
@@ -132,15 +133,15 @@ pub enum BadInput {
     /// A new identity key would not match the machine's cluster certificate.
     #[error(
         "cannot use --new-identity: the cluster {0} identifies this machine by its key. If the data \
-         directory is a copy, delete cluster/member.json and identity.key from it, then run `grapevine \
-         cluster join`"
+         directory is a copy, delete cluster/member.json and identity.key from it, then run {join}",
+        join = Hint::local("cluster join INVITATION")
     )]
     NewIdentity(ClusterName),
     /// The machine's cluster role does not permit this command.
     #[error(
         "this command requires the role {needed}, but this machine has the role {role} in the cluster \
-         {cluster}: run `grapevine cluster leave`, then rejoin using an invitation created with --role \
-         {needed}"
+         {cluster}: run {leave}, then rejoin using an invitation created with --role {needed}",
+        leave = Hint::local("cluster leave")
     )]
     Role { cluster: ClusterName, role: Role, needed: Role },
     #[error("failed to set up TLS")]

@@ -12,6 +12,7 @@ use clap::builder::{BoolishValueParser, Resettable};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches};
+use grapevine_base::hint;
 use grapevine_base::secret::redact;
 use grapevine_base::text::unquote;
 use grapevine_client::endpoint::Endpoint;
@@ -29,6 +30,7 @@ use crate::config::lines::Lines;
 
 mod file;
 pub(crate) mod fleet;
+mod hints;
 mod keys;
 mod lines;
 pub mod packaged;
@@ -61,6 +63,7 @@ pub struct Invocation {
     pub warnings: Vec<String>,
     /// Whether the command prints JSON.
     pub is_json: bool,
+    pub hints: hint::Context,
 }
 
 /// An error loading the configuration. Every variant except [`ConfigError::Help`] displays as one line.
@@ -201,7 +204,8 @@ fn parse(
     });
     let warnings = empty.chain(cli.command.warnings()).chain(shared_path_warnings(&matches)).collect();
     let is_json = matches!(innermost(&matches).try_get_one("json"), Ok(Some(true)));
-    Ok(Ok(Invocation { cli, notes: layers.notes(&definition, &matches), warnings, is_json }))
+    let hints = hints::context(&matches, &layers);
+    Ok(Ok(Invocation { cli, notes: layers.notes(&definition, &matches), warnings, is_json, hints }))
 }
 
 /// Parses the arguments of a peer that keeps running, whose programs, users and groups may appear later.

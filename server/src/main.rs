@@ -30,7 +30,7 @@ fn main() -> ExitCode {
             }
         }
     }
-    let Invocation { cli, notes, warnings, is_json } = match config::load_at_start() {
+    let Invocation { cli, notes, warnings, is_json, hints } = match config::load_at_start() {
         Ok(invocation) => invocation,
         Err(ConfigError::Help(error)) => {
             // clap chooses stdout or stderr. Ignore write errors: the terminal may be closed.
@@ -39,6 +39,7 @@ fn main() -> ExitCode {
         }
         Err(error) => return fail(&error.into(), BAD_INPUT, std::env::args_os().any(|arg| arg == "--json")),
     };
+    hints.install();
     logging::start(cli.log_format, std::env::var_os("NO_COLOR").as_deref(), cli.command.log_output());
     for note in notes {
         info!("{note}");

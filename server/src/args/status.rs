@@ -13,7 +13,7 @@ use crate::args::values::{DEFAULT_WAIT, version};
 /// Arguments of `grapevine status`.
 #[derive(Debug, Clone, Args)]
 pub struct Status {
-    /// File ID, name or `OWNER/NAME`. If the owner has several files with that name, use the ID. Defaults to all
+    /// File ID, name or `OWNER/NAME`. Several files with that name are listed with their IDs. Defaults to all
     /// visible files.
     #[arg(value_name = "FILE", value_parser = NonEmptyStringValueParser::new(), env = "GRAPEVINE_STATUS_FILE")]
     pub file: Option<String>,

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
+use grapevine_base::hint::quote;
 use grapevine_base::identity::KeyError;
 use grapevine_storage::sqlite::DbError;
 use shared::format::{counted, printable};
@@ -44,7 +45,7 @@ pub enum BackupError {
     NoAccounts(PathBuf),
     #[error("{0} is a file, not a directory. For a CA backup, use `grapevine cluster backup` or `cluster restore`")]
     IsAFile(PathBuf),
-    #[error("{0} is a backup; check it with `grapevine backup --verify`")]
+    #[error("{0} is a backup; check it with `grapevine backup --verify {dir}`", dir = quote(&.0.to_string_lossy()))]
     IsABackup(PathBuf),
     #[error("cannot use {0} as a directory")]
     Unusable(PathBuf, #[source] io::Error),

@@ -4,6 +4,7 @@ use std::io::Write as _;
 use std::path::{Path, absolute};
 
 use grapevine_base::clock;
+use grapevine_base::hint::quote;
 use grapevine_base::identity::IDENTITY_FILE;
 use grapevine_storage::accounts::scope::Scope;
 use grapevine_storage::accounts::{
@@ -37,7 +38,7 @@ pub(super) fn run_user(command: User) -> anyhow::Result<()> {
             writeln!(
                 out,
                 "Create a token: {}",
-                packaged::command_line(&format!("token create '{}'", flags.name), dir)
+                packaged::command_line(&format!("token create {}", quote(flags.name.as_str())), dir)
             )?;
             if is_first {
                 writeln!(out, "This is the first user, so the server's API now requires authentication.")?;

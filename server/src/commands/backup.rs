@@ -3,6 +3,7 @@
 use std::io::Write as _;
 
 use anyhow::bail;
+use grapevine_base::hint::Hint;
 use grapevine_base::{clock, private_file};
 use shared::format::{self, counted};
 use shared::wire::backup::BackupManifest;
@@ -30,8 +31,9 @@ pub(super) fn back_up(Backup { dir, verify, data_dir }: &Backup) -> anyhow::Resu
     writeln!(out, "Wrote a backup to {shown}: {}; copied {}.", describe(&manifest), counted(copied, "new blob"))?;
     if !damage.is_empty() {
         bail!(
-            "the backup omits {} of the server; to repair them, restart the server after `grapevine fsck --repair`",
-            print(&damage)?
+            "the backup omits {} of the server; to repair them, restart the server after {}",
+            print(&damage)?,
+            Hint::local("fsck --repair")
         );
     }
     Ok(())

@@ -23,12 +23,20 @@ pub(super) async fn run_status(flags: Status) -> anyhow::Result<()> {
     let client = client(server)?;
     let wait = Wait::start(&client, Terms { limit, accept_legacy, ..Terms::default() });
     let mut out = Output::default();
-    let (verdict, printed) = if let Some(file) = file {
-        let mut subject = wait.find(&file, version.map(|version| version.0)).await.map_err(classify)?;
+    let matches = match &file {
+        Some(file) => Some(wait.matches(file).await.map_err(classify)?),
+        None => None,
+    };
+
+    // Several files with one name are listed, unless the caller expects one JSON object or version.
+    let (verdict, printed) = if let (Some(file), Some(matches)) = (&file, &matches)
+        && (matches.len() == 1 || json || version.is_some())
+    {
+        let mut subject = wait.find(file, matches, version.map(|version| version.0)).await.map_err(classify)?;
         follow(&wait, &mut subject).await?;
         (wait.verdict(&subject), subject.print(json, &mut out))
     } else {
-        let listing = wait.follow_all().await?;
+        let listing = wait.follow_all(matches.as_deref()).await?;
         (wait.verdict_of_all(&listing), listing.print(json, &mut out))
     };
     // A closed pipe normally means status 0, which must not hide the verdict.

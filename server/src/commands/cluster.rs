@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use grapevine_api::downloads::Offer;
 use grapevine_base::error_chain::explain;
+use grapevine_base::hint::{Hint, quote};
 use grapevine_base::run_as::as_invoker;
 use grapevine_base::{clock, text};
 use grapevine_net::dial::HostPort;
@@ -78,8 +79,12 @@ fn init(Init { name, allow_unsigned, directory }: &Init) -> anyhow::Result<()> {
     let _lock = lock(dir)?;
     let machine = pki::init(dir, name).map_err(BadInput::from)?;
     if !allow_unsigned {
-        admin::require_signatures(dir)
-            .context("failed to require signatures in the new cluster; run `grapevine cluster require-signatures`")?;
+        admin::require_signatures(dir).with_context(|| {
+            format!(
+                "failed to require signatures in the new cluster; run {}",
+                Hint::local("cluster require-signatures")
+            )
+        })?;
     }
     let mut out = Output::default();
     writeln!(out, "Created the cluster {name}. Its first member is this machine, {}.", machine.short())?;
@@ -179,7 +184,7 @@ fn start_command(role: Role, dir: &Path) -> String {
     if packaged::is_service_dir(dir) {
         format!("sudo systemctl enable --now grapevine-{unit}")
     } else {
-        format!("grapevine {command} --data-dir {}", dir.display())
+        format!("grapevine {command} --data-dir {}", quote(&dir.to_string_lossy()))
     }
 }
 
@@ -348,10 +353,11 @@ fn status(StatusFlags { json, directory }: &StatusFlags) -> anyhow::Result<()> {
         return Ok(writeln!(out, "{}", serde_json::to_string(&fields)?)?);
     }
     let note = if status.revoked && status.invites {
-        " This machine was revoked, so other members reject its connections, but it holds the CA key. Unless \
-         you revoked it from another machine with that key, the key was stolen: run `grapevine cluster \
-         rotate` here."
-            .to_owned()
+        format!(
+            " This machine was revoked, so other members reject its connections, but it holds the CA key. Unless \
+             you revoked it from another machine with that key, the key was stolen: run {} here.",
+            Hint::local("cluster rotate")
+        )
     } else if status.revoked {
         " This machine was revoked, so other members reject its connections.".to_owned()
     } else if status.superseded {

@@ -2,6 +2,8 @@
 
 use std::io::{self, Write as _};
 
+use anyhow::anyhow;
+use grapevine_base::hint::Hint;
 use grapevine_base::names::Name;
 use grapevine_base::shutdown::StopSignals;
 use grapevine_client::client::Client;
@@ -33,10 +35,13 @@ pub(super) async fn follow(wait: &Wait<'_>, subject: &mut Subject) -> anyhow::Re
     // Standard error may be closed.
     let show = |line: &str| drop(writeln!(io::stderr(), "{line}"));
     let is_staged = subject.delivery.stages.is_some();
+    let abort = Hint::for_name("rollout abort", &subject.delivery.owner_id, &subject.delivery.filename);
     tokio::select! {
         // The signal handlers must be installed before the first line is shown.
         biased;
-        () = stop_signal(), if is_staged => Err(Verdict::Interrupted.into()),
+        () = stop_signal(), if is_staged => {
+            Err(anyhow!("the rollout continues, and {abort} ends it").context(Verdict::Interrupted))
+        }
         followed = wait.follow(subject, show) => Ok(followed?),
     }
 }

@@ -3,11 +3,11 @@
 mod site;
 
 use std::collections::BTreeMap;
-use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{env, io};
 
 use axum::Router;
 use axum::body::Body;
@@ -15,6 +15,7 @@ use axum::http::header::{HOST, IF_NONE_MATCH};
 use axum::http::{Request, StatusCode};
 use grapevine_api::limits::Limits;
 use grapevine_api::listener;
+use grapevine_base::hint::quote;
 use grapevine_base::shutdown::Tasks;
 use grapevine_control::demo::{FIRST_RELEASE, HEALTH_FILE, NAME, OWNER, archive};
 use grapevine_control::wire::policy::{Policy, Stage};
@@ -32,6 +33,7 @@ use tokio::time::timeout;
 use tower_service::Service as _;
 use tracing::{info, warn};
 
+use crate::args::DEFAULT_URL;
 use crate::args::serve::Serve;
 use crate::commands::transfer_policy;
 
@@ -117,4 +119,39 @@ pub(super) async fn prepare(api: &Router, store: &Store, supervisor: &Supervisor
     // The dashboard shows which machine is late.
     let _settled = timeout(SETTLE_TIMEOUT, settle).await;
     Ok(())
+}
+
+/// Says how to use the server at `url` from another terminal, and how to start afresh.
+pub(super) fn advice(supervisor: &Supervisor, url: &str, data_dir: &Path) -> Vec<String> {
+    let mut variables = Vec::new();
+    if let Some(dir) = dir_missing_from_path() {
+        variables.push(format!("PATH={}:\"$PATH\"", quote(&dir.to_string_lossy())));
+    }
+    if url != DEFAULT_URL {
+        variables.push(format!("GRAPEVINE_URL={}", quote(url)));
+    }
+
+    let mut lines = Vec::new();
+    if !variables.is_empty() {
+        lines.push(format!("to use grapevine in another terminal: export {}", variables.join(" ")));
+    }
+    // A server that leaves the demonstration out may hold data that others rely on.
+    if supervisor.workload().get().is_some() {
+        let dir = std::path::absolute(data_dir).unwrap_or_else(|_no_working_dir| data_dir.to_owned());
+        lines.push(format!("to start afresh: press Ctrl+C, and delete {}", quote(&dir.to_string_lossy())));
+    } else {
+        lines.push("to see the demonstration: start on loopback, with an empty --data-dir".to_owned());
+    }
+    lines
+}
+
+/// Returns this program's directory, unless the command `grapevine` already runs this program.
+fn dir_missing_from_path() -> Option<PathBuf> {
+    let program = env::current_exe().ok()?;
+    let path = env::var_os("PATH").unwrap_or_default();
+    let mut candidates = env::split_paths(&path).filter_map(|dir| dir.join("grapevine").canonicalize().ok());
+    if candidates.find(|file| file.is_file()).as_ref() == Some(&program) {
+        return None;
+    }
+    program.parent().map(Path::to_owned)
 }

@@ -12,6 +12,7 @@ use grapevine_base::clock;
 use grapevine_base::error_chain::explain;
 use grapevine_base::events::Hub;
 use grapevine_base::file_watch::watch_file;
+use grapevine_base::hint::Hint;
 use grapevine_base::log_throttle::LogThrottle;
 use grapevine_base::shutdown::Tasks;
 use grapevine_net::dial::HostPort;
@@ -310,8 +311,9 @@ async fn renew(dir: &Path, outage: &mut LogThrottle) -> Option<Renewed> {
         let expiry = pki::admission(dir).ok().flatten().map(|old| clock::rfc3339(old.until_ms)).unwrap_or_default();
         warn!(
             "[Cluster] failed to renew this machine's certificate: {reason}. The current one is valid until \
-             {expiry}, unless the CA key was rotated. If the CA has moved, run `grapevine cluster renew` with \
-             the address of a peer on its new machine"
+             {expiry}, unless the CA key was rotated. If the CA has moved, run {} with \
+             the address of a peer on its new machine",
+            Hint::local("cluster renew HOST:PORT")
         );
     }
     None

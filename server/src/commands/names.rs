@@ -2,6 +2,7 @@
 
 use std::io::{self, IsTerminal as _, Write as _};
 
+use grapevine_base::hint::Hint;
 use grapevine_base::names::Name;
 use grapevine_client::publish::owner::Access;
 use grapevine_client::publish::pull::Pulled;
@@ -15,7 +16,6 @@ use grapevine_control::wire::delivery::DeliveryOut;
 use grapevine_control::wire::publication::{PublishOut, PushReport};
 use grapevine_control::wire::releases::DiffOut;
 use grapevine_tree::pack::ScanOptions;
-use shared::format::printable;
 use shared::wire::labels::Labels;
 use tracing::warn;
 
@@ -99,11 +99,9 @@ async fn report_pushed(
             warn!("{note}");
         }
         if stages.is_open() && waiting.wait.is_none() && !json {
-            let name = printable(&published.file.filename);
-            drop(writeln!(
-                io::stderr(),
-                "started a staged rollout; follow it with `grapevine status {name} --wait 1h`"
-            ));
+            let status =
+                Hint::for_name("status", &published.file.owner_id, &published.file.filename).options("--wait 1h");
+            drop(writeln!(io::stderr(), "started a staged rollout; follow it with {status}"));
         }
     }
     report(session, published, None, waiting, json).await
@@ -167,21 +165,20 @@ async fn report(
 }
 
 async fn warn_if_failed_everywhere(session: &Session, delivery: &DeliveryOut) {
-    let DeliveryOut { id, filename, version, counts, superseded, .. } = delivery;
+    let DeliveryOut { id, filename, owner_id, version, counts, superseded, .. } = delivery;
     if counts.failed == 0 || counts.done > 0 || *version == 1 || *superseded {
         return;
     }
-    let name = printable(filename);
+    let rollback = Hint::for_name("rollback", owner_id, filename);
     let prevention = match session.client.policy(id).await {
         // Machines that are still pending wait for turns, so the name's service has a policy.
         Ok(None) if counts.pending == 0 => {
-            format!(". With `grapevine policy {name} --stages 1`, a push whose deployment fails is not published")
+            let policy = Hint::for_name("policy", owner_id, filename).options("--stages 1");
+            format!(". With {policy}, a push whose deployment fails is not published")
         }
         Ok(_) | Err(_) => String::new(),
     };
-    warn!(
-        "v{version} is still the latest version, so new machines will get it: run `grapevine rollback {name}`{prevention}"
-    );
+    warn!("v{version} is still the latest version, so new machines will get it: run {rollback}{prevention}");
 }
 
 pub(super) async fn pull(Pull { name, dest, version, common }: Pull) -> anyhow::Result<()> {
@@ -199,18 +196,30 @@ pub(super) async fn list(List { prefix, all, common }: List) -> anyhow::Result<(
     let mut out = Output::default();
     let session = session(&common)?;
     let deployed = session.deployed(all).await?;
-    if all {
-        let files = session.list_all(prefix.as_deref().unwrap_or_default()).await?;
-        let files: Vec<_> = files.into_iter().map(|file| deployed.delivery(file)).collect();
-        return Ok(if common.json {
-            print::json(&files, &mut out)
-        } else {
-            print::all_names(&files, &deployed, &mut out)
-        }?);
+    let prefix = prefix.as_deref();
+    if !all {
+        match session.list(prefix).await {
+            Ok(files) if common.json => {
+                let listed: Vec<_> = files.iter().map(|file| deployed.file(file)).collect();
+                return Ok(print::json(&listed, &mut out)?);
+            }
+            Ok(files) => {
+                let files = session.with_duplicates(files, prefix).await?;
+                return Ok(print::own_names(&files, &deployed, &mut out)?);
+            }
+            // The JSON of all owners' files has other fields, so a script must ask for it.
+            Err(error) if !common.json && session.client.lacks_user(&error).await => {}
+            Err(error) => return Err(error.into()),
+        }
     }
-    let files = session.list(prefix.as_deref()).await?;
-    let listed: Vec<_> = files.iter().map(|file| deployed.file(file)).collect();
-    Ok(if common.json { print::json(&listed, &mut out) } else { print::own_names(&files, &deployed, &mut out) }?)
+
+    let files = session.list_all(prefix.unwrap_or_default()).await?;
+    let mut files: Vec<_> = files.into_iter().map(|file| deployed.delivery(file)).collect();
+    if common.json {
+        files.dedup_by_key(|file| (file.owner_id.clone(), file.filename.clone()));
+        return Ok(print::json(&files, &mut out)?);
+    }
+    Ok(print::all_names(&files, &deployed, &mut out)?)
 }
 
 pub(super) async fn remove(Remove { name, common }: Remove) -> anyhow::Result<()> {
@@ -222,11 +231,12 @@ pub(super) async fn remove(Remove { name, common }: Remove) -> anyhow::Result<()
 
 pub(super) async fn history(History { name, common }: History) -> anyhow::Result<()> {
     let session = session(&common)?;
-    let versions = session.clone().versions(name).await.map_err(classify)?;
+    let versions = session.clone().versions(name.clone()).await.map_err(classify)?;
     if let Some(latest) = versions.first().filter(|_| !common.json)
         && let Some(version) = session.candidate_version(&latest.file.id).await
     {
-        warn!("v{version} is being rolled out in stages; see `grapevine status` and `grapevine diff`");
+        let [status, diff] = ["status", "diff"].map(|command| Hint::client(command).operand(name.as_str()));
+        warn!("v{version} is being rolled out in stages; see {status} and {diff}");
     }
     let mut out = Output::default();
     Ok(if common.json { print::json(&versions, &mut out) } else { print::versions(&versions, &mut out) }?)

@@ -2,6 +2,7 @@
 
 use std::io::Write as _;
 
+use grapevine_base::hint::Hint;
 use grapevine_client::publish::error::PublishError;
 use grapevine_client::publish::owner::Access;
 use grapevine_client::publish::print;
@@ -38,7 +39,8 @@ pub(super) async fn policy(flags: PolicyFlags) -> anyhow::Result<()> {
     let policy = own.or(declared);
     match file {
         None if policy.is_none() && !flags.clear => {
-            let message = format!("you have no file or policy named {name}; check the name with `grapevine ls`");
+            let message =
+                format!("you have no file or policy named {name}; check the name with {}", session.client.hint("ls"));
             return Err(classify(PublishError::Refused(message)));
         }
         None if policy.is_some() => {
@@ -72,18 +74,16 @@ pub(super) async fn control(command: Rollout) -> anyhow::Result<()> {
         Rollout::Abort { flags, now } => (if now { "abort?now=true" } else { "abort" }, flags),
     };
     let (session, name) = address(&common, name, Access::Existing).await?;
-    let stages = session.control_rollout(&name, action).await.map_err(classify)?;
+    let (owner, stages) = session.control_rollout(&name, action).await.map_err(classify)?;
     let mut out = Output::default();
     if common.json {
         return Ok(print::json(&stages, &mut out)?);
     }
-    writeln!(out, "{}", rollout::progress(name.as_str(), &stages))?;
+    writeln!(out, "{}", rollout::progress(&owner, name.as_str(), &stages))?;
     if stages.state == StagesState::Aborted && !stages.reverting.is_empty() {
         let targets = stages.revert_targets();
-        writeln!(
-            out,
-            "{name}: machines on the candidate revert to {targets}; follow them with `grapevine status {name} --wait`"
-        )?;
+        let status = Hint::for_name("status", &owner, name.as_str()).options("--wait");
+        writeln!(out, "{name}: machines on the candidate revert to {targets}; follow them with {status}")?;
     }
     Ok(())
 }

@@ -14,6 +14,7 @@ use grapevine_api::public_url::AllowedHost;
 use grapevine_api::{AppState, HttpConfig, listener};
 use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::events::Hub;
+use grapevine_base::hint::Hint;
 use grapevine_base::log_lines::Line;
 use grapevine_base::rlimit;
 use grapevine_base::shutdown::{StopSignals, Tasks};
@@ -108,6 +109,8 @@ pub(super) async fn run(
     let parts = PipelineParts::new(&store, &hub, &supervisor, (&tasks, &bridge_tasks));
     let (bridge, depths) = parts.start_with(&flags, broker.clone())?;
     let lab = Lab::new(hub.clone());
+    let scheme = if certificate.is_some() { "https" } else { "http" };
+    let advice = advice(&flags, &supervisor, &format!("{scheme}://{bound}"), requires_auth);
     let state = AppState {
         lab: lab.clone(),
         rabbit: broker,
@@ -123,7 +126,7 @@ pub(super) async fn run(
     let announcer = notifier.start(&state, rollout_changes, bound, &monitor);
     let router = announcer.serve(grapevine_api::monitored_router(state, DASHBOARD, &monitor));
     demo::prepare(&router, &store, &supervisor).await?;
-    log_ready(certificate.is_some(), bound, requires_auth);
+    log_ready(scheme, bound, &advice);
     listener::start(listener, router, limits, certificate, &tasks);
     service::report_started();
     signals.asked_to_stop().await;
@@ -209,12 +212,24 @@ async fn reconcile_with_peers(store: &Store, supervisor: &Supervisor) {
     }
 }
 
-fn log_ready(uses_tls: bool, bound: SocketAddr, requires_auth: bool) {
-    let scheme = if uses_tls { "https" } else { "http" };
+fn log_ready(scheme: &str, bound: SocketAddr, advice: &[String]) {
     info!("{}", Line::Ready(Some((scheme, bound))));
-    if !requires_auth {
-        info!("the API is unauthenticated and trusts the X-User-Id header; run `grapevine user add` to require tokens");
+    for line in advice {
+        info!("{line}");
     }
+}
+
+/// Returns the next steps for the operator. They exclude accounts during the demonstration, which the first user ends.
+fn advice(flags: &Serve, supervisor: &Supervisor, url: &str, requires_auth: bool) -> Vec<String> {
+    let mut lines = Vec::new();
+    if !requires_auth && supervisor.workload().get().is_none() {
+        let add = Hint::local("user add NAME --role admin");
+        lines.push(format!("the API is unauthenticated and trusts the X-User-Id header; run {add} to require tokens"));
+    }
+    if flags.demo {
+        lines.extend(demo::advice(supervisor, url, &flags.data_dir));
+    }
+    lines
 }
 
 /// Awaits `work`, or drops it and returns `None` if a shutdown signal arrives first.

@@ -4,6 +4,8 @@ use std::fs::File;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use grapevine_base::hint::quote;
+
 use super::ConfigError;
 use crate::args::cluster;
 
@@ -36,7 +38,7 @@ pub fn command_line(args: &str, dir: &Path) -> String {
     if is_service_dir(dir) {
         format!("sudo grapevine {args}")
     } else {
-        format!("grapevine {args} --data-dir {}", dir.display())
+        format!("grapevine {args} --data-dir {}", quote(&dir.to_string_lossy()))
     }
 }
 

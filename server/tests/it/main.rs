@@ -38,6 +38,7 @@ mod fleet_configuration;
 mod full_disk;
 mod gossip;
 mod graph_accuracy;
+mod hints;
 mod hooks;
 mod installer;
 mod interrupted_commits;

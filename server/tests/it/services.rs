@@ -267,7 +267,7 @@ async fn failed_configuration_reaches_no_further_service_through_a_rollout_or_it
     site.define(&[CODE, ENV], 1);
     site.hooks.take_runs();
     site.push("code", "two", "", 0);
-    site.wait_for_status("code", "1 of 3 machines healthy").await;
+    site.wait_for_status("code", "passed on 1 of 3 machines").await;
     site.workspace.run("rollback fleet --wait 1m");
     site.workspace.run("status code --wait 1m");
     assert_eq!(site.take_reloads(), ["code two"; 3]);
@@ -364,7 +364,7 @@ async fn hold_and_restart_of_the_peer_begin_the_soak_again() {
     site.workspace.run("machines hold web-1");
     site.workspace.run("machines unhold web-1");
     let report = site.workspace.expect(3, "status code --wait 3s").stdout;
-    assert!(report.contains("0 of 1 machine healthy"), "{report}");
+    assert!(report.contains("passed on 0 of 1 machine"), "{report}");
     assert_eq!(site.take_reloads(), ["code two"]);
 }
 

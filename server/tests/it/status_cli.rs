@@ -116,7 +116,7 @@ async fn file_is_found_by_id_name_or_owner_and_name() {
     // Without machines, no rollout is complete.
     let find =
         |file: &str| serde_json::from_str::<DeliveryOut>(&run(url, &format!("status {file} --json"), 1).0).unwrap();
-    assert_error(url, "status a&b", 2, &format!("{}, {}", newer.id, older.id));
+    assert_error(url, "status a&b --version 1", 2, &format!("{}, {}", newer.id, older.id));
     assert_eq!(find(&older.id).id, older.id);
 
     let as_bob = reqwest::Client::new().post(format!("{url}/files")).header("X-User-Id", "bob");

@@ -1,7 +1,7 @@
 //! Describes staged rollouts in the API.
 
 use grapevine_base::clock;
-use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
+use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut, SkipCause};
 use grapevine_control::wire::deploy_report::waiting_for;
 use grapevine_control::wire::release_status::ReleaseState;
 use grapevine_control::wire::rollout::{Rollout, StagesOut, State, Trial};
@@ -69,6 +69,11 @@ pub(crate) fn machines(state: &AppState, base: &FileRecord, rollout: &Rollout, i
             && let Some(name) = awaited.get(&row.id)
         {
             row.detail = waiting_for(name);
+        }
+        // A machine that finished the base version before it left counts for that one, but will not for the next.
+        if row.state == RolloutState::Offline && state.swarm.fleet().has_departed(&row.id) {
+            row.state = RolloutState::Skipped;
+            row.skipped = Some(SkipCause::Departed);
         }
         row
     };

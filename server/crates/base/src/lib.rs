@@ -10,6 +10,8 @@ pub mod file_watch;
 pub mod flag_values;
 #[doc(hidden)] // internal
 pub mod free_space;
+#[doc(hidden)] // internal
+pub mod hint;
 pub mod identity;
 pub mod log_lines;
 pub mod log_throttle;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::{Stream, TryStreamExt as _, stream};
+use grapevine_base::hint::Hint;
 use grapevine_net::tls::Trust;
 use reqwest::header::{AUTHORIZATION, HOST, HeaderMap, LINK, LOCATION};
 use reqwest::redirect::Policy;
@@ -70,6 +71,13 @@ impl Client {
 
     pub(crate) fn user(&self) -> Option<&UserId> {
         self.user.as_ref()
+    }
+
+    /// Suggests a command that acts for the same user.
+    #[doc(hidden)] // internal
+    pub fn hint(&self, command: &'static str) -> Hint {
+        let hint = Hint::client(command);
+        if let Some(user) = &self.user { hint.user(user.as_str()) } else { hint }
     }
 
     /// Sends a request without a body and reads the response, all within `limit`.

@@ -13,6 +13,9 @@ use shared::wire::rest::Problem;
 
 use crate::endpoint::{self, Endpoint};
 
+const MISSING_USER: &str =
+    "no user is given, and the server has no accounts: pass --user NAME, or write an existing name as OWNER/NAME";
+
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     #[error("failed to build HTTP request: {0}")]
@@ -25,7 +28,8 @@ pub enum ClientError {
     Timeout(Duration),
     #[error("invalid response from the server: {}", printable(.0))]
     InvalidResponse(String),
-    #[error("the server requires authentication: {} (see --token and --user)", printable(.0))]
+    /// The server needs a token or, if it has no accounts, a user name.
+    #[error("{}", printable(.0))]
     Unauthenticated(String),
     /// The server responded with a status other than 2xx and 401.
     #[error("the server returned an error: {}", printable(.message))]
@@ -66,9 +70,11 @@ impl ClientError {
 
     /// Describes an unsuccessful response. `location` is the target of a redirect.
     pub(crate) fn from_response(status: StatusCode, location: Option<&str>, body: &[u8]) -> Self {
+        let needs_token =
+            |reason| Self::Unauthenticated(format!("the server requires authentication: {reason} (see --token)"));
         let Ok(Problem { kind, title, detail, .. }) = serde_json::from_slice(body) else {
             let message = match (status.as_u16(), location) {
-                (401, _) => return Self::Unauthenticated(format!("a proxy responded with {status}")),
+                (401, _) => return needs_token(format!("a proxy responded with {status}")),
                 (300..=399, Some(to)) => format!("{status} to {to} (redirects are not followed; check the server URL)"),
                 (502..=504, _) => {
                     format!("{status} (a proxy cannot reach Grapevine; check that the server is running)")
@@ -77,10 +83,14 @@ impl ClientError {
             };
             return Self::Rejected { status, kind: None, message };
         };
-        if status == StatusCode::UNAUTHORIZED {
-            return Self::Unauthenticated(detail);
-        }
+
         let kind = kind.strip_prefix("urn:grapevine:problem:");
+        if kind == Some("missing-user") {
+            return Self::Unauthenticated(MISSING_USER.to_owned());
+        }
+        if status == StatusCode::UNAUTHORIZED {
+            return needs_token(detail);
+        }
         let detail = match kind {
             Some("no-such-page") => "check the path in the server URL, or upgrade the server",
             _ => &detail,

@@ -4,6 +4,7 @@ mod address;
 pub mod client;
 #[doc(hidden)] // internal
 pub mod deployed;
+mod duplicates;
 pub mod endpoint;
 pub mod error;
 pub mod machines;

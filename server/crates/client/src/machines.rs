@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
+use grapevine_base::hint::Hint;
 use grapevine_base::unicode::{fold, nfc};
 use grapevine_control::wire::deploy_report::Definition;
 use grapevine_control::wire::deploy_status::Disk;
@@ -170,7 +171,7 @@ fn find<'a>(machines: &'a [MachineOut], name: &str) -> Result<&'a MachineOut, St
     let similar = machines.iter().filter(|machine| has_prefix(machine) || fold(&machine.name).starts_with(&lower));
     let names: Vec<_> = similar.take(MAX_SUGGESTIONS).map(|machine| machine.name.as_str()).collect();
     if names.is_empty() {
-        return Err(format!("{problem}; list machines with `grapevine machines`"));
+        return Err(format!("{problem}; list machines with {}", Hint::client("machines")));
     }
     Err(format!("{problem}; did you mean {}?", names.join(" or ")))
 }

@@ -4,6 +4,7 @@ use std::io::{self, Write as _};
 use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
+use grapevine_base::hint::Hint;
 use grapevine_base::names::Name;
 use shared::format::printable;
 use shared::wire::rest::FileOut;
@@ -64,7 +65,7 @@ impl Session {
     pub(crate) async fn latest(&self, name: &Name) -> Result<FileOut, PublishError> {
         let found = self.retry().run(async || self.client.named(name).await).await?;
         found.ok_or_else(|| {
-            PublishError::Refused(format!("you have no file named {name}; list names with `grapevine ls`"))
+            PublishError::Refused(format!("you have no file named {name}; list names with {}", Hint::client("ls")))
         })
     }
 
@@ -76,7 +77,11 @@ impl Session {
             Some(_) => "was pruned, because the server retains only the newest versions",
             None => "does not exist",
         };
-        Err(PublishError::Refused(format!("version {version} of {name} {problem}; see `grapevine history`")))
+        Err(PublishError::Refused(format!("version {version} of {name} {problem}; see {}", self.history_hint(name))))
+    }
+
+    fn history_hint(&self, name: &Name) -> Hint {
+        self.client.hint("history").operand(name.as_str())
     }
 
     pub(crate) fn retry(&self) -> Retry {

@@ -3,7 +3,9 @@
 use std::collections::HashMap;
 use std::io::{self, Write};
 
-use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
+use grapevine_base::hint::Hint;
+use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut, SkipCause, UNKNOWN_NAME};
+use grapevine_control::wire::halt::Halt;
 use shared::format::{counted, printable};
 use shared::wire::fleet::RolloutState;
 
@@ -37,7 +39,7 @@ pub(crate) fn print_rows(
     out: &mut impl Write,
 ) -> io::Result<()> {
     let listed: Vec<_> = delivery.machines.iter().filter(|machine| is_listed(machine)).collect();
-    let rows = group(&listed, delivery.version);
+    let rows = group(&listed, delivery);
     let (shown, omitted) = rows.split_at(rows.len().min(MAX_ROWS));
     let cells = shown.iter().filter_map(|row| Some([row.names(), row.first()?.state.to_string(), row.detail.clone()]));
     for (index, (line, row)) in align(cells).iter().zip(shown).enumerate() {
@@ -70,12 +72,12 @@ fn headline(DeliveryOut { filename, owner_id, version, counts, superseded, only_
 }
 
 /// Keeps the order, which has failures first. Finished machines get a row each, with their time, if all fit.
-fn group<'a>(machines: &[&'a DeliveryMachine], version: u64) -> Vec<Row<'a>> {
+fn group<'a>(machines: &[&'a DeliveryMachine], delivery: &DeliveryOut) -> Vec<Row<'a>> {
     let mut rows: Vec<Row<'a>> = Vec::new();
     let mut positions = HashMap::new();
     for machine in machines {
         let has_own_row = machine.state == RolloutState::Done && machines.len() <= MAX_ROWS;
-        let detail = if has_own_row { timed_detail(machine) } else { detail(machine, version) };
+        let detail = if has_own_row { timed_detail(machine) } else { detail(machine, delivery) };
         let key = (machine.state as u8, detail.clone(), has_own_row.then_some(&machine.name));
         let position = *positions.entry(key).or_insert(rows.len());
         match rows.get_mut(position) {
@@ -86,15 +88,27 @@ fn group<'a>(machines: &[&'a DeliveryMachine], version: u64) -> Vec<Row<'a>> {
     rows
 }
 
-/// Adds the version that an unfinished machine runs.
-fn detail(machine: &DeliveryMachine, version: u64) -> String {
-    match (machine.current_version, machine.state) {
-        (None, _) | (_, RolloutState::Done | RolloutState::Skipped) => machine.detail.clone(),
-        (Some(current), RolloutState::Failed) if current < version => {
-            format!("{} (still on v{current})", machine.detail)
+/// Adds the version that an unfinished machine runs. Words the remedies itself, because the server does not know this
+/// command's flags.
+fn detail(machine: &DeliveryMachine, delivery: &DeliveryOut) -> String {
+    let detail = match (&delivery.halt, machine.skipped) {
+        (Some(halt), _) if halt.message == machine.detail => {
+            describe_halt(halt, &delivery.owner_id, &delivery.filename)
         }
-        (Some(current), _) => format!("{} (on v{current})", machine.detail),
+        (_, Some(SkipCause::UnknownName)) => format!("{UNKNOWN_NAME}; see {}", Hint::client("machines")),
+        _ => machine.detail.clone(),
+    };
+    match (machine.current_version, machine.state) {
+        (None, _) | (_, RolloutState::Done | RolloutState::Skipped) => detail,
+        (Some(current), RolloutState::Failed) if current < delivery.version => {
+            format!("{detail} (still on v{current})")
+        }
+        (Some(current), _) => format!("{detail} (on v{current})"),
     }
+}
+
+pub(crate) fn describe_halt(halt: &Halt, owner: &str, name: &str) -> String {
+    halt.describe(Hint::for_name("rollback", owner, name), Hint::client("machines hold").operand(&halt.machine))
 }
 
 fn timed_detail(machine: &DeliveryMachine) -> String {

@@ -21,7 +21,7 @@ pub enum RequestError {
     #[error("invalid response from the server: {0}")]
     Answer(String),
     /// The server responded with 401 Unauthorized.
-    #[error("the server requires authentication: {0} (see --token, or --user for `trace`)")]
+    #[error("{0}")]
     Nobody(String),
     /// The server responded with an error status other than 401.
     #[error("the server returned an error: {0}")]

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::io::{self, Write};
 
+use grapevine_base::hint::Hint;
 use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
 use grapevine_control::wire::deploy_report::{MISCONFIGURED, waiting_for};
 use grapevine_control::wire::policy::{Policy, Stage};
@@ -21,7 +22,7 @@ pub(crate) fn print(
     out: &mut impl Write,
 ) -> io::Result<()> {
     let name = &delivery.filename;
-    writeln!(out, "{}", progress(name, stages))?;
+    writeln!(out, "{}", progress(&delivery.owner_id, name, stages))?;
     if !stages.held.is_empty() {
         writeln!(out, "{}", printable(&format!("{}: not changing {}", name, stages.held.join(", "))))?;
     }
@@ -50,7 +51,7 @@ pub(crate) fn print(
     if !is_aborted {
         return Ok(());
     }
-    if let Some(line) = reverting(&name, stages) {
+    if let Some(line) = reverting(&delivery.owner_id, &name, stages) {
         writeln!(out, "{line}")?;
     }
     let is_unwell = |machine: &&DeliveryMachine| is_astray(machine) || down_ids.contains(&machine.id);
@@ -72,18 +73,20 @@ pub fn unstaged(stages: &StagesOut) -> Option<String> {
 }
 
 /// Describes an open rollout, or the machines that have yet to leave one that has ended.
-pub(crate) fn activity(name: &str, stages: &StagesOut) -> Option<String> {
-    if stages.is_open() { Some(progress(name, stages)) } else { reverting(name, stages) }
+pub(crate) fn activity(owner: &str, name: &str, stages: &StagesOut) -> Option<String> {
+    if stages.is_open() { Some(progress(owner, name, stages)) } else { reverting(owner, name, stages) }
 }
 
-fn reverting(name: &str, stages: &StagesOut) -> Option<String> {
+fn reverting(owner: &str, name: &str, stages: &StagesOut) -> Option<String> {
     let names = Some(&stages.reverting).filter(|names| !names.is_empty())?;
-    let halted = stages.halted.as_ref().map(|reason| format!("; {reason}")).unwrap_or_default();
+    // Servers up to Grapevine 0.5.0 send only the sentence.
+    let halted = stages.halt.as_ref().map(|halt| report::describe_halt(halt, owner, name)).or(stages.halted.clone());
+    let halted = halted.map(|reason| format!("; {reason}")).unwrap_or_default();
     Some(printable(&format!("{name}: not yet reverted to {}: {}{halted}", stages.revert_targets(), listed(names))))
 }
 
 /// Describes a rollout in one line.
-pub fn progress(name: &str, stages: &StagesOut) -> String {
+pub fn progress(owner: &str, name: &str, stages: &StagesOut) -> String {
     let StagesOut { stage, policy, reason, healthy, machines, .. } = stages;
     let position = format!("stage {stage} of {}", policy.stages.len());
     let reason = reason.as_deref().unwrap_or_default();
@@ -92,16 +95,19 @@ pub fn progress(name: &str, stages: &StagesOut) -> String {
         ([], []) => String::new(),
         ([], preparing) => match (&stages.awaited, &stages.misconfigured) {
             (Some(name), _) => format!("; {}", waiting_for(name)),
-            (None, Some(machine)) => format!("; {machine} {MISCONFIGURED}"),
+            (None, Some(machine)) => format!("; {machine} {MISCONFIGURED}; see {}", Hint::client("machines")),
             (None, None) => format!("; downloading to {}", listed(preparing)),
         },
         (trying, _) => format!("; trying {}", listed(trying)),
     };
-    let counts = format!("{healthy} of {} healthy{failed}{trying}", counted(*machines as u64, "machine"));
+    let counts = format!("passed on {healthy} of {}{failed}{trying}", counted(*machines as u64, "machine"));
     let state = match stages.state {
         StagesState::Running => format!("{position}: {counts}"),
         StagesState::Paused => {
-            format!("{position}: {counts}; paused because {reason}; run `grapevine rollout resume {name}`")
+            format!(
+                "{position}: {counts}; paused because {reason}; run {}",
+                Hint::for_name("rollout resume", owner, name)
+            )
         }
         StagesState::Aborted => format!("{position}: {reason}"),
         StagesState::Promoted => format!("promoted to v{}", stages.version),

@@ -25,13 +25,26 @@ pub struct Listing {
 }
 
 impl Wait<'_> {
-    /// Finds `file`, which is an ID, a name or `OWNER/NAME`. Without a `version`, the subject includes the rollout on top
-    /// of the latest one.
+    /// Returns the files that `file` can mean. It is an ID, a name or `OWNER/NAME`.
     ///
     /// # Errors
-    /// Fails if `file` does not identify a file, a request is rejected, or the server is unavailable when the wait ends.
-    pub async fn find(&self, file: &str, version: Option<u64>) -> Result<Subject, ClientError> {
-        let mut delivery = self.look_up(file, version).await?;
+    /// Fails unless exactly one owner has such files, or if a request fails.
+    pub async fn matches(&self, file: &str) -> Result<Vec<DeliveryOut>, ClientError> {
+        self.retry(|| lookup::matches(self.client, file)).await
+    }
+
+    /// Fetches the only one of the `matches` of `file`. Without a `version`, the subject includes the rollout on top of the
+    /// latest one.
+    ///
+    /// # Errors
+    /// Fails if there are several, a request is rejected, or the server is unavailable when the wait ends.
+    pub async fn find(
+        &self,
+        file: &str,
+        matches: &[DeliveryOut],
+        version: Option<u64>,
+    ) -> Result<Subject, ClientError> {
+        let mut delivery = self.look_up(file, matches, version).await?;
         if version.is_none() {
             let stages = self.retry(|| self.client.stages(&delivery.id)).await?;
             let is_just_promoted =
@@ -42,18 +55,28 @@ impl Wait<'_> {
         Ok(delivery.into())
     }
 
-    pub(crate) async fn look_up(&self, file: &str, version: Option<u64>) -> Result<DeliveryOut, ClientError> {
+    pub(crate) async fn look_up(
+        &self,
+        file: &str,
+        matches: &[DeliveryOut],
+        version: Option<u64>,
+    ) -> Result<DeliveryOut, ClientError> {
         let query = RolloutQuery { version, wait: None, accept_legacy: self.terms.accept_legacy };
-        self.retry(|| lookup::delivery(self.client, file, query)).await
+        self.retry(|| lookup::delivery(self.client, file, matches, query)).await
     }
 
     /// Waits until every latest version is complete and no rollout is open, including those that begin meanwhile.
+    /// `only` limits the wait to some files.
     ///
     /// # Errors
     /// Fails if a request is rejected, or the server is unavailable when the wait ends.
-    pub async fn follow_all(&self) -> Result<Listing, ClientError> {
+    pub async fn follow_all(&self, only: Option<&[DeliveryOut]>) -> Result<Listing, ClientError> {
         loop {
-            let listing = self.list().await?;
+            let mut listing = self.list().await?;
+            if let Some(only) = only {
+                listing.files.retain(|subject| only.iter().any(|file| file.id == subject.delivery.id));
+            }
+
             let mut pending = listing.files.clone();
             // After an abort, only the delivery can change.
             for subject in &mut pending {

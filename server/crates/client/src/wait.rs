@@ -1,12 +1,15 @@
 //! The wait of `push`, `promote`, `rollback` and `status`: first for a rollout, if there is one, and then for the
 //! delivery. It uses long polls, and retries while the server is unavailable. Internal.
 
+mod notices;
 pub mod quorum;
 pub mod verdict;
 
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
+use grapevine_base::hint::Hint;
 use grapevine_base::log_throttle::LogThrottle;
 use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
 use grapevine_control::wire::publication::PublishOut;
@@ -22,6 +25,7 @@ use crate::client::routes::RolloutQuery;
 use crate::error::ClientError;
 use crate::progress::Progress;
 use crate::rollout;
+use crate::wait::notices::{Absentees, StageLines};
 use crate::wait::verdict::{Terms, Verdict};
 
 /// Longest single poll, below the usual one-minute read timeout of proxies.
@@ -40,6 +44,7 @@ pub struct Wait<'a> {
     pub(crate) client: &'a Client,
     pub(crate) terms: Terms,
     started: Instant,
+    absentees: Absentees,
 }
 
 /// The state of one file during a wait.
@@ -83,7 +88,7 @@ impl Subject {
 
 impl<'a> Wait<'a> {
     pub fn start(client: &'a Client, terms: Terms) -> Self {
-        Self { client, terms, started: Instant::now() }
+        Self { client, terms, started: Instant::now(), absentees: Absentees::default() }
     }
 
     /// # Errors
@@ -112,18 +117,20 @@ impl<'a> Wait<'a> {
     /// # Errors
     /// Fails if a request is rejected, the file is deleted, or the server is unavailable when the wait ends.
     pub async fn follow(&self, subject: &mut Subject, show: impl Fn(&str)) -> Result<(), ClientError> {
-        let DeliveryOut { id, filename, version, stages, .. } = &mut subject.delivery;
+        self.report_absentees(subject).await;
+
+        let DeliveryOut { id, filename, owner_id, version, stages, .. } = &mut subject.delivery;
         if let Some(stages) = stages {
             subject.is_stale = true;
-            let mut shown = None;
-            let is_settled = |stages: &StagesOut| {
-                let line = rollout::activity(filename, stages);
-                if let Some(line) = line.filter(|line| shown.as_ref() != Some(line) && !stages.settled) {
-                    show(shown.insert(line));
+            let mut lines = StageLines::default();
+            let next = |stages: &StagesOut| {
+                if stages.settled {
+                    return Break(());
                 }
-                stages.settled
+                let line = rollout::activity(owner_id, filename, stages);
+                Continue(line.and_then(|line| lines.offer(line, stages, &show)).unwrap_or(MAX_POLL))
             };
-            self.follow_stages((id, filename), stages, is_settled).await?;
+            self.follow_stages((id, filename), stages, next).await?;
             if stages.state != StagesState::Promoted {
                 // The verdict does not depend on the machines.
                 drop(self.fetch_candidate(subject).await);
@@ -131,34 +138,58 @@ impl<'a> Wait<'a> {
             }
             *version = stages.version;
         }
+
         if let Some(stages) = &mut subject.withdrawn {
             warn!("ended the staged rollout; waiting for its machines to return to {}", stages.revert_targets());
             // Offline machines do not count against `--min`.
             let is_lenient = self.terms.min.is_some();
             let is_over = |it: &StagesOut| has_reverted(it) || (it.settled && (is_lenient || it.halted.is_some()));
-            self.follow_stages((id, filename), stages, is_over).await?;
+            let next = |it: &StagesOut| if is_over(it) { Break(()) } else { Continue(MAX_POLL) };
+            self.follow_stages((id, filename), stages, next).await?;
             if is_over(stages) {
                 subject.withdrawn = None;
-            } else if let Some(line) = rollout::activity(filename, stages) {
-                warn!("{line}; to keep waiting, run `grapevine status {} --wait`", shared::format::printable(filename));
+            } else if let Some(line) = rollout::activity(owner_id, filename, stages) {
+                let status = Hint::for_name("status", owner_id, filename).options("--wait");
+                warn!("{line}; to keep waiting, run {status}");
             }
         }
         self.follow_delivery(subject).await
     }
 
+    /// Reports the absent machines before a long poll or a rollout, whose version will wait for them after the promotion.
+    async fn report_absentees(&self, Subject { delivery, .. }: &Subject) {
+        let version = match &delivery.stages {
+            Some(stages) if stages.is_open() => stages.version,
+            // A listing has only the counts.
+            None if delivery.machines.is_empty() && delivery.counts.offline > 0 => delivery.version,
+            Some(_) | None => return,
+        };
+        let query = RolloutQuery { version: Some(version), ..RolloutQuery::default() };
+        // The wait itself deals with an unavailable server.
+        if !self.is_over()
+            && let Ok(delivery) = self.client.delivery(&delivery.id, query).await
+            && self.terms.quorum().needs_offline(&delivery.counts)
+        {
+            self.absentees.report(&delivery);
+        }
+    }
+
+    /// `next` ends the wait, or limits the next poll.
     async fn follow_stages(
         &self,
         (id, name): (&str, &str),
         stages: &mut StagesOut,
-        mut is_over: impl FnMut(&StagesOut) -> bool,
+        mut next: impl FnMut(&StagesOut) -> ControlFlow<(), Duration>,
     ) -> Result<(), ClientError> {
         let mut known = None;
         let mut earliest = Instant::now();
-        while !self.is_over() && !is_over(stages) {
+        while !self.is_over()
+            && let Continue(limit) = next(stages)
+        {
             sleep_until(earliest).await;
             let began = Instant::now();
             let polled =
-                self.retry(|| self.client.poll_stages(id, known.as_ref(), self.remaining().min(MAX_POLL))).await?;
+                self.retry(|| self.client.poll_stages(id, known.as_ref(), self.remaining().min(limit))).await?;
             let is_first_tag = known.is_none() && matches!(polled, Polled::Changed(_, Some(_)));
             earliest = if is_first_tag { began } else { began + STAGES_INTERVAL };
             match polled {
@@ -223,6 +254,13 @@ impl<'a> Wait<'a> {
         while self.terms.verdict(delivery).is_err() && !delivery.superseded && !self.is_over() {
             let counts = &delivery.counts;
             debug!("waiting for {:?} v{}: {counts}", delivery.filename, delivery.version);
+            if self.terms.quorum().needs_offline(counts) {
+                let report = || self.absentees.report(delivery);
+                match &progress {
+                    Some(progress) => progress.suspend(report),
+                    None => report(),
+                }
+            }
             if let Some(progress) = &mut progress {
                 progress.set(counts.done.into(), counts.expected.into(), counts.to_string());
             }

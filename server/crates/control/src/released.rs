@@ -158,6 +158,7 @@ impl From<RolloutOut> for DeliveryOut {
             counts,
             machines,
             only_stored: false,
+            halt: None,
             notes: Vec::new(),
             stages: None,
             drifted: None,

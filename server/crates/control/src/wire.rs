@@ -6,6 +6,7 @@ pub mod delivery;
 pub mod deploy_report;
 pub mod deploy_state;
 pub mod deploy_status;
+pub mod halt;
 pub mod known;
 pub mod machine;
 pub mod notification;

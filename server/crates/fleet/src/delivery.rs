@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use grapevine_base::clock;
 use grapevine_control::notify::{Finding, Service};
 use grapevine_control::wire::condition_code::ConditionCode;
-use grapevine_control::wire::delivery::{DeliveryMachine, SkipCause};
+use grapevine_control::wire::delivery::{DeliveryMachine, SkipCause, UNKNOWN_NAME};
 use grapevine_control::wire::deploy_report::{Activity, DeploymentReport, Health, MISCONFIGURED, waiting_for};
+use grapevine_control::wire::halt::Halt;
 use grapevine_control::wire::release_status::ReleaseState;
 use grapevine_control::wire::rollout::Rollout;
 use grapevine_control::wire::service::Presence;
@@ -50,7 +51,7 @@ pub(crate) struct Delivery<'a> {
     pub(crate) highest_signed: Option<Version>,
     pub(crate) legacy: &'a LegacyProbes,
     /// Why machines get no turn to change to the latest version. It only turns fetching into pending.
-    pub(crate) halt: Option<String>,
+    pub(crate) halt: Option<Halt>,
 }
 
 /// One machine's standing, and the evidence for it.
@@ -250,10 +251,10 @@ impl Delivery<'_> {
         }
         match assessment.standing.delivery {
             RolloutState::Fetching if holds && deploys && machine.has_condition(ConditionCode::ConfigInvalid) => {
-                MISCONFIGURED.to_owned()
+                format!("{MISCONFIGURED}; the list of machines has the cause")
             }
             RolloutState::Pending | RolloutState::Fetching if assessment.facts.is_waiting() => {
-                self.halt.clone().unwrap_or_else(|| "waiting for its turn".to_owned())
+                self.halt.as_ref().map_or("waiting for its turn", |halt| &halt.message).to_owned()
             }
             RolloutState::Failed => error(assessment).unwrap_or_default().lines().take(1).collect(),
             RolloutState::Offline => match error(assessment).as_deref().and_then(|error| error.lines().next()) {
@@ -305,7 +306,7 @@ fn explain_skip(cause: SkipCause, machine: &Machine, assessment: &Assessment<'_>
         SkipCause::Held => machine.hold().map(|hold| hold.describe()).unwrap_or_default(),
         SkipCause::Departed => format!("ephemeral; {}", absence(machine)),
         SkipCause::NotAReader => assessment.exclusion.clone().unwrap_or_default(),
-        SkipCause::UnknownName => "deploys a name that has not been published; see `grapevine machines`".to_owned(),
+        SkipCause::UnknownName => UNKNOWN_NAME.to_owned(),
         SkipCause::NotSelected if assessment.facts.is_legacy => LEGACY_WITHOUT_DATA.to_owned(),
         SkipCause::NotSelected if machine.info.deployments.is_empty() => "excluded by --content".to_owned(),
         SkipCause::NotSelected => "deploys other names".to_owned(),

@@ -25,6 +25,12 @@ impl Fleet {
         self.0.roster.lock().machines().get(id).is_some_and(|it| it.has_condition(ConditionCode::ConfigInvalid))
     }
 
+    /// Returns whether a machine is ephemeral and has stopped.
+    #[doc(hidden)] // internal
+    pub fn has_departed(&self, id: &PeerId) -> bool {
+        self.0.roster.lock().machines().get(id).is_some_and(|it| it.facts().has_departed)
+    }
+
     /// Returns the machines whose next release of `file` waits for another name, each with that name.
     #[doc(hidden)] // internal
     pub fn awaited(&self, file: &FileId) -> BTreeMap<PeerId, String> {

@@ -247,7 +247,7 @@ impl Machine {
     pub(crate) fn facts(&self) -> Facts<'_> {
         Facts {
             presence: self.presence(),
-            has_departed: self.state == MachineState::Stopped && self.is_enrolled_ephemeral == Some(true),
+            has_departed: self.state == MachineState::Stopped && self.is_ephemeral(),
             is_legacy: self.source == MachineSource::Legacy,
             ..Facts::default()
         }

@@ -7,9 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
+use grapevine_base::hint::Hint;
 use grapevine_control::rollout::coordinator::{HEARTBEAT_MS, Observation, Observations};
 use grapevine_control::rollout::services::Services;
 use grapevine_control::rollout::turns::Coordination;
+use grapevine_control::wire::halt::Halt;
 use grapevine_control::wire::rollout::{Pulse, Rollout, State};
 use grapevine_control::wire::status_message::ToMachine;
 use grapevine_control::wire::trial::{RolloutEnd, RolloutId};
@@ -18,7 +20,7 @@ use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::turns::Agenda;
 use shared::format::printable;
-use shared::ids::{FileId, PeerId, Version};
+use shared::ids::{FileId, PeerId, UserId, Version};
 use shared::wire::release_event::ReleaseEvent;
 use shared::wire::status::NameKey;
 use shared::wire::update::FileUpdate;
@@ -46,7 +48,7 @@ pub struct Audience {
     pub reverting_to: BTreeSet<Version>,
     /// Whether any of `reverting` is online.
     pub is_reverting: bool,
-    pub halted: Option<String>,
+    pub halt: Option<Halt>,
     pub held: Vec<String>,
 }
 
@@ -146,7 +148,7 @@ impl Fleet {
                 .copied()
                 .collect(),
             is_reverting: deploying().filter(is_reverting).any(|(_, machine)| machine.is_online()),
-            halted: if rollout.is_undone() { roster.halt(&update.file) } else { None },
+            halt: if rollout.is_undone() { roster.halt(&update.file) } else { None },
             held: roster.held(key, &update.file),
         }
     }
@@ -385,7 +387,9 @@ fn log_state(Rollout { candidate, state, .. }: &Rollout) {
         State::Promoted(version) => info!("[Rollout] promoted {name} v{version}"),
         State::Aborted(reason) => warn!("[Rollout] aborted the rollout of {name}: {}", printable(reason)),
         State::Paused(_) => {
-            info!("[Rollout] paused the rollout of {name}; resume it with `grapevine rollout resume {name}`");
+            let owner = candidate.update.owner.as_ref().map_or("OWNER", UserId::as_str);
+            let resume = Hint::for_name("rollout resume", owner, &name);
+            info!("[Rollout] paused the rollout of {name}; resume it with {resume}");
         }
         State::Running | State::Passed | State::Superseded | State::Withdrawn => {}
     }

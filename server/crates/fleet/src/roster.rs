@@ -199,7 +199,8 @@ impl Roster {
         let counts = delivery.counts(&self.machines);
         let only_stored = counts.expected > 0 && !machines.iter().zip(self.machines.values()).any(uses);
         let notes = if latest == file.version { self.notes(file) } else { Vec::new() };
-        DeliveryOut { superseded: latest > file.version, machines, only_stored, notes, ..summarise(file, counts) }
+        let superseded = latest > file.version;
+        DeliveryOut { superseded, machines, only_stored, notes, halt: delivery.halt, ..summarise(file, counts) }
     }
 
     /// Returns the positions of the latest versions whose deliveries are complete.

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 use std::{fs, io};
 
+use grapevine_base::hint::Hint;
 use grapevine_base::identity::{IDENTITY_FILE, Key, KeyError};
 use grapevine_base::{private_file, text};
 use grapevine_tree::remove::remove_tree;
@@ -73,7 +74,7 @@ pub const SUPERSEDED: &str = "the cluster's CA key was rotated on another machin
 
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    #[error("{dir} already belongs to the cluster {cluster}; run `grapevine cluster leave` first")]
+    #[error("{dir} already belongs to the cluster {cluster}; run {} first", Hint::local("cluster leave"))]
     Member { dir: PathBuf, cluster: ClusterName },
     #[error(
         "{0} belongs to no cluster: run `cluster init` or `cluster join`, or choose another directory with \
@@ -100,8 +101,9 @@ pub enum ClusterError {
     Join(#[from] JoinError),
     /// An ID prefix matches no machine, or more than one.
     #[error(
-        "{count} machines enrolled here match the ID prefix {id}; see `grapevine cluster members`. Use the \
-         full ID for a machine enrolled elsewhere"
+        "{count} machines enrolled here match the ID prefix {id}; see {}. Use the full ID for a machine enrolled \
+         elsewhere",
+        Hint::local("cluster members")
     )]
     WhichMachine { id: String, count: usize },
     #[error(
@@ -119,8 +121,8 @@ pub enum ClusterError {
     #[error(transparent)]
     Revocation(#[from] RevocationError),
     #[error(
-        "no machine has the name or ID prefix {0:?}; see `grapevine cluster members`. Use the full ID for a machine \
-         enrolled elsewhere"
+        "no machine has the name or ID prefix {0:?}; see {list}. Use the full ID for a machine enrolled elsewhere",
+        list = Hint::local("cluster members")
     )]
     UnknownMachine(String),
     #[error(
@@ -129,7 +131,10 @@ pub enum ClusterError {
     )]
     AmbiguousMachine(String, Vec<PeerId>),
     /// The message omits the prefix, which may be a mistyped secret.
-    #[error("{0} open invitations match; `grapevine cluster invitations` lists their IDs (give at least 6 characters)")]
+    #[error(
+        "{0} open invitations match; {list} lists their IDs (give at least 6 characters)",
+        list = Hint::local("cluster invitations")
+    )]
     WhichInvitation(usize),
     #[error("--invitation requires --data-dir, where the peer stores its cluster credentials")]
     NoDataDir,

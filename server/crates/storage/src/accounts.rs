@@ -17,6 +17,7 @@ use std::{fs, io};
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use grapevine_base::blocking::spawn_blocking;
+use grapevine_base::hint::Hint;
 use grapevine_base::private_file::{self, FileStamp};
 use grapevine_base::secret::{self, TOKEN_PREFIX};
 use grapevine_base::{clock, text};
@@ -52,13 +53,19 @@ pub enum AccountsError {
     Exposed(PathBuf),
     #[error("user {0} does not exist")]
     NoUser(UserId),
-    #[error("user {0} already exists; use `grapevine user change` to change the role")]
+    #[error(
+        "user {0} already exists; use {change} to change the role",
+        change = Hint::local("user change").operand(.0.as_str()).options("--role ROLE")
+    )]
     Taken(UserId),
     #[error("the first user must be an admin; pass --role admin")]
     FirstAdmin,
     #[error("token {0} does not exist")]
     NoToken(String),
-    #[error("{0} is the last admin; first promote another user with `grapevine user change`")]
+    #[error(
+        "{0} is the last admin; first promote another user with {change}",
+        change = Hint::local("user change NAME --role admin")
+    )]
     LastAdmin(UserId),
     #[error("failed to generate random bytes for the token")]
     Random(#[from] getrandom::Error),

@@ -66,7 +66,7 @@ async fn confirmed_candidate_survives_a_wrong_health_command_but_not_a_removal()
     operator.wait_for_output("status shop", "paused").await;
     operator.define("shop", &["web-1"], "helth", "");
     assert!(operator.push_configuration(1).contains("alice/shop has become unhealthy"));
-    operator.wait_for_output("status shop", "1 of 1 machine healthy").await;
+    operator.wait_for_output("status shop", "passed on 1 of 1 machine").await;
     assert_eq!(operator.take_reloads(), ["web-1 shop two"]);
 
     operator.workspace.write("fleet/shop.toml", "");

@@ -104,6 +104,6 @@ fn unusable_sources_are_refused_in_one_line() {
     }
     assert!(workspace.path("empty.copy").is_file() && workspace.path("tree.copy").is_dir());
 
-    let anonymous = Outcome::from(workspace.command("ls").env_remove("GRAPEVINE_USER").output().unwrap());
+    let anonymous = Outcome::from(workspace.command("ls --json").env_remove("GRAPEVINE_USER").output().unwrap());
     assert!(anonymous.status == Some(1) && anonymous.stderr.contains("--user"), "{anonymous:?}");
 }

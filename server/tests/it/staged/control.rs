@@ -38,7 +38,7 @@ async fn candidate_passes_its_stages_before_anything_else_sees_it() {
     );
     let status = web.workspace.expect(1, "status site").stdout;
     assert!(
-        status.starts_with("site: stage 2 of 3: 1 of 3 machines healthy; paused because the policy waits"),
+        status.starts_with("site: stage 2 of 3: passed on 1 of 3 machines; paused because the policy waits"),
         "{status}"
     );
     let files: Vec<FileOut> = fleet.get("/files").await;

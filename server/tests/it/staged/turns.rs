@@ -12,6 +12,7 @@ use grapevine_testbed::process::short_timers;
 use grapevine_testbed::wait::eventually;
 use shared::wire::fleet::MachineState;
 
+use crate::hints::{Terminal, hint};
 use crate::staged::{Web, linger};
 
 impl Web {
@@ -132,6 +133,9 @@ async fn rollback_stops_if_its_version_fails_and_a_staged_fix_still_rolls_out() 
     let report = web.workspace.expect(1, "rollback site --wait 1m").stdout;
     assert!(report.contains("1 failed, 2 pending") && report.contains("run `grapevine rollback site`"), "{report}");
     assert_eq!(web.take_reloads().len(), 2, "one machine tries the version, and reverts");
+    let elsewhere = Terminal(&web.workspace).run(1, &format!("grapevine status site --url {}", fleet.url));
+    assert_eq!(hint(&elsewhere, "rollback"), format!("grapevine rollback site --user alice --url {}", fleet.url));
+    assert!(hint(&elsewhere, "machines hold").ends_with(&fleet.url), "{elsewhere}");
 
     fleet.server.kill();
     for machine in &mut web.machines {

@@ -268,8 +268,7 @@ pub(crate) async fn control(
     }
     let file = owned_file(&state, &id, &user).await?;
     let not_open = || {
-        let reason =
-            format!("{} has no open staged rollout; `grapevine history` shows how the last one ended", file.name);
+        let reason = format!("{} has no open staged rollout; its history shows how the last one ended", file.name);
         ApiError::Rejected(StatusCode::CONFLICT, reason)
     };
     let is_meant =

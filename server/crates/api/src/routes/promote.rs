@@ -150,7 +150,7 @@ pub(crate) async fn retry(
             candidate
         }
         Some(_) | None => {
-            return Err(refuse("it has no aborted rollout; `grapevine history` shows how the last one ended"));
+            return Err(refuse("it has no aborted rollout; its history shows how the last one ended"));
         }
     };
     if policy.is_none() && state.swarm.fleet().declared(name_key(&latest.owner, &latest.name)).policy.is_none() {

@@ -79,6 +79,12 @@ impl Client {
         self.fetch(Method::GET, "/me", REQUEST_TIMEOUT).await?.json()
     }
 
+    /// Returns whether a request failed only because it named no user to a server without accounts.
+    #[doc(hidden)] // internal
+    pub async fn lacks_user(&self, error: &ClientError) -> bool {
+        matches!(error, ClientError::Unauthenticated(_)) && self.me().await.is_ok_and(|me| !me.authenticated)
+    }
+
     /// Returns whether a machine in the roster deploys `name`.
     pub(crate) async fn is_deployed(&self, name: &QualifiedName) -> Result<bool, ClientError> {
         let path = format!("/machines?limit=1{}", parameter("deploys", Some(name)));

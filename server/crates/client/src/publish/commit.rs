@@ -135,8 +135,8 @@ impl<'a> Commit<'a> {
         }
         if ended.iter().any(|rollout| rollout.content_hash == hash) {
             let problem = format!(
-                "the response was lost, and a rollout of this content has ended; see `grapevine history {name}` before \
-                 you repeat the command"
+                "the response was lost, and a rollout of this content has ended; see {} before you repeat the command",
+                session.history_hint(name)
             );
             return Err(ClientError::Unresolved(problem).into());
         }

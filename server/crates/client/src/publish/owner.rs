@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use grapevine_base::hint::Hint;
 use grapevine_base::names::{Name, QualifiedName};
 use grapevine_control::publish_rules::addresses_owner;
 use shared::wire::accounts::UserRole;
@@ -28,16 +29,21 @@ pub enum Access {
 
 impl Session {
     /// Returns the session and the name with which to address `name`. A name of the user's own takes precedence.
-    /// Otherwise an admin's `OWNER/NAME` yields a session that acts for the owner.
+    /// Otherwise `OWNER/NAME` yields a session that acts for the owner, if the user is an admin or there is no user.
     ///
     /// # Errors
     /// Fails if a request fails, or the name includes an owner that the user must omit or cannot address.
     #[doc(hidden)] // internal
     pub async fn address(self, name: Name, access: Access) -> Result<(Self, Name), PublishError> {
         let Ok(qualified) = name.as_str().parse::<QualifiedName>() else { return Ok((self, name)) };
-        if self.retry().run(async || self.client.named(&name).await).await?.is_some() {
-            return Ok((self, name));
+        let owner = Self { client: self.client.acting_for(Some(qualified.owner.clone())), ..self.clone() };
+        match self.retry().run(async || self.client.named(&name).await).await {
+            Ok(Some(_)) => return Ok((self, name)),
+            Ok(None) => {}
+            Err(error) if self.client.lacks_user(&error).await => return owner.require(qualified, access).await,
+            Err(error) => return Err(error.into()),
         }
+
         let anonymous = self.client.acting_for(None);
         let me = self.retry().run(async || anonymous.me().await).await?;
         let actor = me.user.and_then(|user| user.parse().ok());
@@ -46,7 +52,6 @@ impl Session {
         // `--user` has already chosen the owner, unless it repeats the token's user.
         let is_admin = me.role == UserRole::Admin && actor.as_ref() == Some(&user);
         let may_look = is_own || is_admin || !me.authenticated;
-        let owner = Self { client: self.client.acting_for(Some(qualified.owner.clone())), ..self.clone() };
         let literal = QualifiedName { owner: user, name: name.clone() };
         // Nothing but the list of users tells an admin's new name from another owner's.
         let is_users = access == Access::Policy && is_admin && anonymous.has_user(&qualified.owner).await?;
@@ -75,6 +80,20 @@ impl Session {
                 Err(PublishError::Refused(format!("you have no file named {name}; {remedy} and use the name {bare}")))
             }
         }
+    }
+
+    /// Addresses a known name of this session's user. Otherwise, pushing `web/nginx` without `--user` would invent the
+    /// user `web`.
+    async fn require(self, name: QualifiedName, access: Access) -> Result<(Self, Name), PublishError> {
+        if self.knows(&name, access).await? {
+            return Ok((self, name.name));
+        }
+        Err(PublishError::Refused(format!(
+            "the user {} has no name {}; pass the owner as --user, or list names with {}",
+            name.owner,
+            name.name,
+            Hint::client("ls")
+        )))
     }
 
     /// Returns a session that acts for the only owner who has published `name` or for whom machines deploy it, if an

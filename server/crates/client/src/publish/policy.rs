@@ -47,12 +47,14 @@ impl Session {
     }
 
     /// Sends `pause`, `resume`, `abort` or `abort?now=true`, only once: a repeated `resume` could pass a further pause.
+    /// Returns the name's owner and the rollout.
     ///
     /// # Errors
     /// Fails if a request fails, or the name has no open rollout.
     #[doc(hidden)]
-    pub async fn control_rollout(&self, name: &Name, action: &str) -> Result<StagesOut, PublishError> {
-        Ok(self.client.control_stages(&self.latest(name).await?.id, action).await?)
+    pub async fn control_rollout(&self, name: &Name, action: &str) -> Result<(String, StagesOut), PublishError> {
+        let FileOut { id, owner_id, .. } = self.latest(name).await?;
+        Ok((owner_id, self.client.control_stages(&id, action).await?))
     }
 
     /// Returns whether the last push has left `latest` in place, because its rollout is open or aborted.

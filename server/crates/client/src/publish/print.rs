@@ -14,6 +14,7 @@ use shared::wire::fleet::RolloutState;
 use shared::wire::rest::FileOut;
 
 use crate::deployed::Deployed;
+use crate::duplicates::Duplicates;
 use crate::report;
 use crate::terminal::align;
 pub use crate::terminal::print_json as json;
@@ -65,12 +66,18 @@ pub fn removed(file: &FileOut, out: &mut impl Write) -> io::Result<()> {
 /// Lists the files of one owner. Internal.
 #[doc(hidden)]
 pub fn own_names(files: &[FileOut], deployed: &Deployed, out: &mut impl Write) -> io::Result<()> {
+    let duplicates = Duplicates::among(files.iter().map(|file| (file.filename.clone(), file.id.as_str())));
     let row = |file: &FileOut| {
         let rollout = deployed.summary(&file.id, file.rollout);
         let (version, kind) = (format!("v{}", file.version), kind(file).to_owned());
-        [file.filename.clone(), version, kind, bytes(file.size_bytes), time(file), rollout]
+        [file.filename.clone(), version, kind, bytes(file.size_bytes), time(file), rollout, duplicates.cell(&file.id)]
     };
-    table(["NAME", "VERSION", "KIND", "SIZE", "UPDATED", "DELIVERY"], files.iter().map(row), out)
+    table(
+        ["NAME", "VERSION", "KIND", "SIZE", "UPDATED", "DELIVERY", duplicates.heading()],
+        files.iter().map(row),
+        out,
+    )?;
+    duplicates.explain(out)
 }
 
 /// Lists versions and aborted rollouts, in those columns that any row has a value for. Internal.
@@ -115,11 +122,13 @@ fn describe(note: &Note) -> [String; 2] {
 /// Like [`own_names`], for the files of several owners. Internal.
 #[doc(hidden)]
 pub fn all_names(files: &[DeliveryOut], deployed: &Deployed, out: &mut impl Write) -> io::Result<()> {
+    let duplicates = Duplicates::among(files.iter().map(|file| (file.name(), file.id.as_str())));
     let row = |file: &DeliveryOut| {
-        let name = file.name();
-        [name, format!("v{}", file.version), bytes(file.size_bytes), deployed.summary(&file.id, Some(file.counts))]
+        let summary = deployed.summary(&file.id, Some(file.counts));
+        [file.name(), format!("v{}", file.version), bytes(file.size_bytes), summary, duplicates.cell(&file.id)]
     };
-    table(["NAME", "VERSION", "SIZE", "DELIVERY"], files.iter().map(row), out)
+    table(["NAME", "VERSION", "SIZE", "DELIVERY", duplicates.heading()], files.iter().map(row), out)?;
+    duplicates.explain(out)
 }
 
 fn history_row(file: &FileOut) -> [String; 4] {

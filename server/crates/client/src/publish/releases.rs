@@ -1,8 +1,11 @@
 //! `history`, `diff`, `promote` and `ls --all`. Internal.
 
+use std::collections::HashMap;
 use std::io::{self, Write};
 
+use futures_util::TryStreamExt as _;
 use grapevine_base::names::{Name, QualifiedName};
+use grapevine_base::unicode::nfc;
 use grapevine_control::wire::delivery::DeliveryOut;
 use grapevine_control::wire::deploy_status::VersionOut;
 use grapevine_control::wire::publication::PublishOut;
@@ -13,6 +16,7 @@ use shared::wire::rest::FileOut;
 use tracing::warn;
 
 use crate::deployed::Deployed;
+use crate::error::ClientError;
 use crate::publish::commit::Commit;
 use crate::publish::error::PublishError;
 use crate::publish::owner::Access;
@@ -48,20 +52,36 @@ impl Session {
     }
 
     /// Returns the files of every owner that the caller may see, sorted by `OWNER/NAME`, which must begin with `prefix`.
+    /// Of several files with one name, the oldest is first.
     pub async fn list_all(&self, prefix: &str) -> Result<Vec<DeliveryOut>, PublishError> {
         let client = self.client.acting_for(None);
         let mut files = self.retry().run(async || client.deliveries(None).await).await?;
         files.retain(|file| format!("{}/{}", file.owner_id, file.filename).starts_with(prefix));
         files.sort_by(|a, b| (&a.owner_id, &a.filename, &a.id).cmp(&(&b.owner_id, &b.filename, &b.id)));
-        files.dedup_by(|later, oldest| (&later.owner_id, &later.filename) == (&oldest.owner_id, &oldest.filename));
         Ok(files)
+    }
+
+    /// Adds, after each of the files that `names` refer to, the owner's newer files with the same name.
+    pub async fn with_duplicates(
+        &self,
+        names: Vec<FileOut>,
+        prefix: Option<&str>,
+    ) -> Result<Vec<FileOut>, ClientError> {
+        let all: Vec<_> = self.retry().run(async || self.client.files(prefix).try_collect().await).await?;
+        let key = |file: &FileOut| (file.owner_id.clone(), nfc(&file.filename).into_owned());
+        let mut by_name: HashMap<_, Vec<_>> = HashMap::new();
+        for file in all.into_iter().rev() {
+            by_name.entry(key(&file)).or_default().push(file);
+        }
+        Ok(names.into_iter().flat_map(|file| by_name.remove(&key(&file)).unwrap_or_else(|| vec![file])).collect())
     }
 
     pub async fn diff(&self, name: &Name, from: Option<u64>, to: Option<u64>) -> Result<DiffOut, PublishError> {
         let latest = self.latest(name).await?;
         match self.retry().run(async || self.client.diff(&latest.id, from, to).await).await {
             Err(error) if error.is_not_found() => Err(PublishError::Refused(format!(
-                "{name} has no such version; see `grapevine history`. `diff` needs a server of release 0.3.0 or later"
+                "{name} has no such version; see {}. `diff` needs a server of release 0.3.0 or later",
+                self.history_hint(name)
             ))),
             diff => Ok(diff?),
         }
@@ -127,7 +147,9 @@ pub fn print_diff(name: &Name, diff: &DiffOut, as_patch: bool, out: &mut impl Wr
         }
     }
     if as_patch && !is_complete {
-        warn!("the patch is incomplete: some changes, such as to binary files, are only listed; use `grapevine pull`");
+        warn!(
+            "the patch is incomplete: some changes, such as to binary files, are only listed; pull the version instead"
+        );
     }
     diff.omission().map_or(Ok(()), |line| writeln!(out, "{line}"))
 }

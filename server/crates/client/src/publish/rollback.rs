@@ -70,8 +70,11 @@ impl Session {
         }
         let problem = match others.clone().find(|it| it.last_good == Some(true)) {
             Some(good) => return Ok(good.file.clone()),
-            None if others.next().is_none() => "has no earlier version whose content is retained",
-            None => "has no earlier version that is known to be good; see `grapevine history`, and pass --to",
+            None if others.next().is_none() => "has no earlier version whose content is retained".to_owned(),
+            None => format!(
+                "has no earlier version that is known to be good; see {}, and pass --to",
+                self.history_hint(name)
+            ),
         };
         Err(PublishError::Refused(format!("{name} {problem}")))
     }

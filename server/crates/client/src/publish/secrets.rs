@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use grapevine_base::blocking::spawn_blocking;
+use grapevine_base::hint::Hint;
 use grapevine_base::names::Name;
 use grapevine_control::publish_rules::{KeySearch, no_readers_warning, private_key_warning};
 use grapevine_tree::pack::Source;
@@ -95,7 +96,7 @@ impl Session {
 
     pub(super) async fn warn_without_readers(&self, readers: &Labels) {
         if let Some(warning) = self.client.roster().await.ok().and_then(|all| no_readers_warning(&all, readers)) {
-            warn(&format!("{warning}; see `grapevine machines`"));
+            warn(&format!("{warning}; see {}", Hint::client("machines")));
         }
     }
 }

@@ -72,14 +72,14 @@ impl TryFrom<Verdict> for Incomplete {
 impl Report {
     pub async fn of_file(client: &Client, file: &str, query: RolloutQuery) -> Result<Self, ClientError> {
         let wait = Wait::start(client, terms(query));
-        let mut subject = wait.look_up(file, query.version).await?.into();
+        let mut subject = wait.look_up(file, &wait.matches(file).await?, query.version).await?.into();
         wait.follow(&mut subject, |_line| ()).await?;
         Ok(Self::File(subject.delivery.into()))
     }
 
     /// Ignores `query.version`.
     pub async fn of_all(client: &Client, query: RolloutQuery) -> Result<Self, ClientError> {
-        let Listing { files, machines, .. } = Wait::start(client, terms(query)).follow_all().await?;
+        let Listing { files, machines, .. } = Wait::start(client, terms(query)).follow_all(None).await?;
         Ok(Self::All { rollouts: files.into_iter().map(|subject| subject.delivery.into()).collect(), machines })
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use grapevine_base::hint::Hint;
 use grapevine_base::unicode::nfc;
 use grapevine_control::wire::delivery::DeliveryOut;
 
@@ -12,10 +13,28 @@ use crate::error::ClientError;
 const UUID_CHARS: usize = 36;
 const MAX_SUGGESTIONS: usize = 5;
 
-pub(super) async fn delivery(client: &Client, file: &str, query: RolloutQuery) -> Result<DeliveryOut, ClientError> {
-    let latest = match by_id(client, file).await? {
-        Some(latest) => latest,
-        None => by_name(client, file).await?,
+/// Returns the IDs and latest versions of the files that `file` can mean, newest first. They have one owner and name.
+pub(super) async fn matches(client: &Client, file: &str) -> Result<Vec<DeliveryOut>, ClientError> {
+    match by_id(client, file).await? {
+        Some(latest) => Ok(vec![latest]),
+        None => by_name(client, file).await,
+    }
+}
+
+/// Never chooses between several `matches`, which are exported under different names.
+pub(super) async fn delivery(
+    client: &Client,
+    file: &str,
+    matches: &[DeliveryOut],
+    query: RolloutQuery,
+) -> Result<DeliveryOut, ClientError> {
+    let [latest] = matches else {
+        let ids: Vec<_> = matches.iter().take(MAX_SUGGESTIONS).map(|delivery| &*delivery.id).collect();
+        return Err(ClientError::Unresolved(format!(
+            "{} files are named {file:?}; use an ID (newest first): {}",
+            matches.len(),
+            ids.join(", ")
+        )));
     };
     client.delivery(&latest.id, query).await.map_err(|error| match query.version {
         Some(version) if error.is_not_found() => {
@@ -35,8 +54,8 @@ async fn by_id(client: &Client, file: &str) -> Result<Option<DeliveryOut>, Clien
     }
 }
 
-/// Prefers the files of the client's user. Never chooses between duplicates, which are exported under different names.
-async fn by_name(client: &Client, file: &str) -> Result<DeliveryOut, ClientError> {
+/// Prefers the files of the client's user.
+async fn by_name(client: &Client, file: &str) -> Result<Vec<DeliveryOut>, ClientError> {
     let mut found = Vec::new();
     // The owner and the name may contain slashes themselves.
     for name in file.match_indices('/').filter_map(|(at, _)| file.get(at + 1..)) {
@@ -57,14 +76,11 @@ async fn by_name(client: &Client, file: &str) -> Result<DeliveryOut, ClientError
             "several users have a file named {file:?}; use OWNER/NAME, such as {names}"
         )));
     }
-    if found.len() > 1 {
-        let ids: Vec<_> = found.iter().take(MAX_SUGGESTIONS).map(|delivery| &*delivery.id).collect();
+    if found.is_empty() {
+        let list = Hint::client("status");
         return Err(ClientError::Unresolved(format!(
-            "{} files are named {file:?}; use an ID (newest first): {}",
-            found.len(),
-            ids.join(", ")
+            "no visible file has the name or ID {file:?}; list files with {list}"
         )));
     }
-    let missing = || format!("no visible file has the name or ID {file:?}; list files with `grapevine status`");
-    found.into_iter().next().ok_or_else(|| ClientError::Unresolved(missing()))
+    Ok(found)
 }

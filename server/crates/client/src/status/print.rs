@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use grapevine_control::wire::delivery::DeliveryOut;
 use shared::format::counted;
 
+use crate::duplicates::Duplicates;
 use crate::machines::summary;
 use crate::status::Listing;
 use crate::terminal::{align, print_json};
@@ -48,8 +49,13 @@ impl Listing {
             0 => writeln!(out, "no files; {machines}")?,
             files => writeln!(out, "{complete} of {} complete; {machines}", counted(files as u64, "file"))?,
         }
-        let row =
-            |it: &DeliveryOut| [it.name(), format!("v{}", it.version), self.deployed.summary(&it.id, Some(it.counts))];
-        align(open.into_iter().chain(done).map(row)).iter().try_for_each(|line| writeln!(out, "  {line}"))
+
+        let duplicates = Duplicates::among(deliveries.iter().map(|it| (it.name(), it.id.as_str())));
+        let row = |it: &DeliveryOut| {
+            let summary = self.deployed.summary(&it.id, Some(it.counts));
+            [it.name(), format!("v{}", it.version), summary, duplicates.cell(&it.id)]
+        };
+        align(open.into_iter().chain(done).map(row)).iter().try_for_each(|line| writeln!(out, "  {line}"))?;
+        duplicates.explain(out)
     }
 }

@@ -27,6 +27,11 @@ impl Quorum {
         u64::from(counts.done) >= self.required(counts.expected)
     }
 
+    /// Returns whether the quorum cannot be met unless an offline machine returns.
+    pub(super) fn needs_offline(self, counts: &RolloutCounts) -> bool {
+        counts.offline > 0 && u64::from(counts.expected.saturating_sub(counts.offline)) < self.required(counts.expected)
+    }
+
     /// Returns whether the quorum cannot be met unless a failed machine recovers.
     pub(super) fn is_blocked(self, counts: &RolloutCounts) -> bool {
         counts.failed > 0 && u64::from(counts.expected.saturating_sub(counts.failed)) < self.required(counts.expected)

@@ -23,7 +23,7 @@ pub struct Terms {
 /// Why a command has not succeeded. Of several files, the first in this order counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum Verdict {
-    #[error("stopped waiting; the rollout continues, and `grapevine rollout abort NAME` ends it")]
+    #[error("stopped waiting")]
     Interrupted,
     #[error("there are no files, or you do not have access to any")]
     NoFiles,

@@ -5,6 +5,7 @@ use shared::ids::PeerId;
 use shared::wire::fleet::{MachineState, RolloutCounts, RolloutState};
 use utoipa::ToSchema;
 
+use crate::wire::halt::Halt;
 use crate::wire::rollout::StagesOut;
 
 /// The status of one file version on every machine.
@@ -36,6 +37,9 @@ pub struct DeliveryOut {
     /// it is empty, and in `GET /rollouts`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
+    /// Why the machines that wait for a turn get none. Omitted otherwise, and in `GET /rollouts`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub halt: Option<Halt>,
     /// The rollout that would replace the version. Only `--json` output has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(ignore)]
@@ -99,6 +103,9 @@ pub enum SkipCause {
     #[serde(other)]
     NotSelected,
 }
+
+/// Describes [`SkipCause::UnknownName`].
+pub const UNKNOWN_NAME: &str = "deploys a name that has not been published";
 
 impl DeliveryOut {
     /// Sets the counts, and the fields that repeat them.

@@ -53,7 +53,7 @@ pub fn waiting_for(names: &str) -> String {
 }
 
 /// Why a machine with [`super::condition_code::ConditionCode::ConfigInvalid`] may not be deploying.
-pub const MISCONFIGURED: &str = "reports deployment_config_invalid, as for a missing program; see `grapevine machines`";
+pub const MISCONFIGURED: &str = "reports deployment_config_invalid, as for a missing program";
 
 impl Definition {
     pub fn new(name: &str, path: &str, defined_in: &str) -> Self {

@@ -9,6 +9,7 @@ pub use shared::wire::release_event::StagesState;
 use shared::wire::zone::Zone;
 use utoipa::ToSchema;
 
+use crate::wire::halt::Halt;
 use crate::wire::policy::Policy;
 use crate::wire::trial::Candidate;
 
@@ -154,6 +155,9 @@ pub struct StagesOut {
     /// Why those machines get no turn to revert, if they do not.
     #[serde(default)]
     pub halted: Option<String>,
+    /// The facts behind `halted`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub halt: Option<Halt>,
     /// The machines that are held, each as `NAME (held by USER: MESSAGE)`.
     #[serde(default)]
     pub held: Vec<String>,

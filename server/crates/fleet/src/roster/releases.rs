@@ -44,7 +44,8 @@ impl Roster {
         let base = self.delivery_of(latest, latest.version, &legacy);
         let key = name_key(&latest.owner, &latest.name);
         let drift = |machine: &Machine| machine.records.get(&key)?.drift.clone();
-        let mut listing = Listing { halted: base.halt.clone(), held: self.held(key, &latest.id), ..Listing::default() };
+        let halted = base.halt.as_ref().map(|halt| halt.message.clone());
+        let mut listing = Listing { halted, held: self.held(key, &latest.id), ..Listing::default() };
         let mut rows = Vec::new();
         for (id, machine) in self.machines.iter().filter(|(_, machine)| machine.info.deployments.contains(&key)) {
             let Some(state) = base.release_state(id, machine, staged) else { continue };

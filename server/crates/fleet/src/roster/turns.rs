@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use grapevine_base::hint::Hint;
 use grapevine_base::timers::scaled;
 use grapevine_control::rollout::coordinator::Observations;
 use grapevine_control::rollout::services::Services;
 use grapevine_control::rollout::turns::{REMINDER_MS, fallback_delay_ms};
 use grapevine_control::wire::deploy_report::DeploymentReport;
+use grapevine_control::wire::halt::{Halt, HaltRemedy};
 use grapevine_control::wire::status_message::ToMachine;
 use grapevine_control::wire::turn::{Hold, Need, PolicyRecord, TurnOrder, Turns};
-use shared::format::printable;
 use shared::ids::{FileId, PeerId};
 use shared::wire::release_event::ReleaseEvent;
 use shared::wire::status::NameKey;
@@ -137,7 +138,7 @@ impl Roster {
     }
 
     /// Explains why the machines that wait for a turn get none, if there are any.
-    pub(crate) fn halt(&self, file: &FileId) -> Option<String> {
+    pub(crate) fn halt(&self, file: &FileId) -> Option<Halt> {
         let key = self.key_of_file(file)?;
         let failed = &self.halting(key, file)?.name;
         let is_waiting = |(_, machine): &(_, &Machine)| {
@@ -148,19 +149,21 @@ impl Roster {
         };
         let (_, waiting) = self.deploying(key, file).find(is_waiting)?;
         let latest = self.index.latest(file)?;
-        let FileUpdate { version, name, .. } = &**latest;
-        let remedy = if waiting.records.get(&key)?.is_configuration() {
-            format!("push a correction, or run `grapevine rollback {name}`")
-        } else if waiting.has_only(latest) && waiting.records.get(&key)?.candidate().is_none() {
-            format!("correct its deployment, or run `grapevine machines hold {failed}`")
-        } else if waiting.records.get(&key)?.candidate().is_none() {
-            format!(
-                "run `grapevine rollback {name}`, or if only that machine is at fault, `grapevine machines hold {failed}`"
-            )
+        let record = waiting.records.get(&key)?;
+        let remedy = if record.is_configuration() {
+            HaltRemedy::PushOrRollBack
+        } else if record.candidate().is_some() {
+            HaltRemedy::PushOrHold
+        } else if waiting.has_only(latest) {
+            HaltRemedy::ReconfigureOrHold
         } else {
-            format!("push a fix, or if only that machine is at fault, run `grapevine machines hold {failed}`")
+            HaltRemedy::RollBackOrHold
         };
-        Some(printable(&format!("v{version} does not work on {failed}, so no further machine changes to it; {remedy}")))
+
+        let FileUpdate { version, name, owner, .. } = &**latest;
+        let halt = Halt { version: version.0, machine: failed.clone(), remedy, message: String::new() };
+        let rollback = Hint::for_name("rollback", owner.as_ref()?.as_str(), name);
+        Some(Halt { message: halt.describe(rollback, Hint::client("machines hold").operand(failed)), ..halt })
     }
 
     /// Describes the held machines that deploy a name.

@@ -9,6 +9,7 @@ use std::{fmt, fs, io};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use grapevine_base::hint::Hint;
 use grapevine_base::identity::Key;
 use grapevine_base::private_file;
 use grapevine_base::run_as::as_invoker;
@@ -39,7 +40,10 @@ pub enum BackupError {
          on the machine that last ran `grapevine cluster rotate`"
     )]
     Outdated(PathBuf),
-    #[error("this machine was revoked and needs a new key: run `grapevine cluster leave` or remove its identity.key")]
+    #[error(
+        "this machine was revoked and needs a new key: run {} or remove its identity.key",
+        Hint::local("cluster leave")
+    )]
     Revoked,
     /// The target file exists. It may be an earlier backup, so it is never overwritten.
     #[error("{0} already exists; choose another name")]

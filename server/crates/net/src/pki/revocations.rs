@@ -11,6 +11,7 @@ use std::{fs, io};
 use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
 use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::file_watch::watch_file;
+use grapevine_base::hint::Hint;
 use grapevine_base::identity::Key;
 use grapevine_base::private_file;
 use parking_lot::{Mutex, RwLock};
@@ -29,7 +30,10 @@ const LOCK: &str = "revoked.lock";
 
 #[derive(Debug, thiserror::Error)]
 pub enum RevocationError {
-    #[error("the revocation list is full ({MAX_REVOKED} machines): run `grapevine cluster rotate` to start a new one")]
+    #[error(
+        "the revocation list is full ({MAX_REVOKED} machines): run {} to start a new one",
+        Hint::local("cluster rotate")
+    )]
     Full,
     #[error("failed to read or write the revocation list")]
     File(#[from] io::Error),

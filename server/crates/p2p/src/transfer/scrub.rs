@@ -11,6 +11,7 @@ use std::time::Duration;
 use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::clock::now_ms;
 use grapevine_base::error_chain::explain;
+use grapevine_base::hint::Hint;
 use grapevine_base::throttle::Throttle;
 use grapevine_storage::blobs::damage::Inode;
 use grapevine_storage::blobs::hashes_in;
@@ -146,7 +147,7 @@ impl Scrubber {
         if let Some(store) = &self.store
             && let Err(error) = store.report_corrupt(content, inode).await
         {
-            warn!(error = explain(&error), %content, "failed to record a corrupt blob; run `grapevine fsck`");
+            warn!(error = explain(&error), %content, "failed to record a corrupt blob; run {}", Hint::local("fsck"));
         }
     }
 

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use grapevine_base::blocking::spawn_blocking;
+use grapevine_base::hint::Hint;
 use grapevine_base::shutdown::Tasks;
 use rusqlite::Connection;
 use shared::ids::ContentHash;
@@ -237,8 +238,9 @@ impl StoreInner {
                 format!(
                     "{} was moved, replaced or removed while the server was running. Writes are refused, and \
                      recent changes may be lost at shutdown. Put the original file back, or stop the server \
-                     and run `grapevine fsck`",
-                    path.display()
+                     and run {}",
+                    path.display(),
+                    Hint::local("fsck")
                 ),
             ),
         }
@@ -263,8 +265,10 @@ impl StoreInner {
                 Condition::LostContents,
                 format!(
                     "contents/lost holds {} unreferenced blobs ({} bytes), from files missing from the \
-                     catalogue or from writes interrupted by a power failure. Run `grapevine fsck` to list them",
-                    lost.count, lost.bytes
+                     catalogue or from writes interrupted by a power failure. Run {} to list them",
+                    lost.count,
+                    lost.bytes,
+                    Hint::local("fsck")
                 ),
             ),
             Err(error) => warn!(error = &error as &dyn std::error::Error, "failed to count the blobs in contents/lost"),

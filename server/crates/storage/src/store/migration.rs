@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use grapevine_base::blocking::spawn_blocking;
+use grapevine_base::hint::Hint;
 use grapevine_base::identity::{IDENTITY_FILE, Key, KeyError};
 use grapevine_blob::{Blob, directory};
 use parking_lot::Mutex;
@@ -61,7 +62,8 @@ pub enum MigrationError {
     #[error("the database is already in use or holds another migration; migrate to an empty database and a new prefix")]
     NotEmpty,
     #[error(
-        "failed to copy the content of {files}; if it is damaged, run `grapevine fsck`, and repair or delete the file"
+        "failed to copy the content of {files}; if it is damaged, run {}, and repair or delete the file",
+        Hint::local("fsck")
     )]
     Blob {
         files: String,
