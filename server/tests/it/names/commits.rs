@@ -236,7 +236,10 @@ async fn retry_is_safe_on_a_server_that_ignores_ids() {
     let (_mixed, mixed) = nginx(fleet.port, "proxy_set_header Idempotency-Key '';").await;
     for port in [port, mixed] {
         let outcome = lose_response(port, &workspace, "push later --name app", &["rollout abort app"]);
-        assert!(outcome.status == Some(1) && outcome.stderr.contains("see `grapevine history app`"), "{outcome:?}");
+        assert!(
+            outcome.status == Some(1) && outcome.stderr.contains("see `grapevine history app --url http"),
+            "{outcome:?}"
+        );
         assert_eq!(stages(&fleet, &app).await.0, StagesState::Aborted);
     }
     // Rollouts that ended before the command do not stop its retry.
