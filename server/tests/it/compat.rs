@@ -3,11 +3,14 @@
 mod command_line;
 mod data_dirs;
 mod deployments;
+mod https;
 mod installation;
 mod installer;
+mod notifications;
 mod output;
 mod postgres;
 mod rollouts;
+mod services;
 mod snapshot;
 mod surface;
 mod turns;
@@ -25,7 +28,8 @@ const V0_1: Release = Release("0.1.0");
 const V0_2: Release = Release("0.2.0");
 const V0_3: Release = Release("0.3.0");
 const V0_4: Release = Release("0.4.0");
-const RELEASES: [Release; 4] = [V0_1, V0_2, V0_3, V0_4];
+const V0_5: Release = Release("0.5.0");
+const RELEASES: [Release; 5] = [V0_1, V0_2, V0_3, V0_4, V0_5];
 
 const PACKAGING: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging");
 

@@ -7,9 +7,12 @@ use std::collections::BTreeSet;
 use std::process::{Command, Output};
 
 use super::snapshot::{Snapshot, Surface, add};
-use super::{RELEASES, V0_1};
+use super::{RELEASES, V0_1, V0_5};
 
 const DEPLOY_TABLE: &str = "[[peer.deploy]]";
+const SERVICE_TABLES: [&str; 3] = ["[[peer.service]]", "[peer.service.policy]", "[[peer.service.deploy]]"];
+/// The deployment that `after` names.
+const AWAITED_TABLE: &str = "[[peer.deploy]]\nname = 'ci/base'\npath = '/srv/base'";
 
 fn grapevine<'a>(args: impl IntoIterator<Item = &'a str>) -> Output {
     Command::new(env!("CARGO_BIN_EXE_grapevine")).env_clear().args(args).output().unwrap()
@@ -87,7 +90,8 @@ fn toml_keys_remain() {
     for release in RELEASES {
         let snapshot = Snapshot::of(release, "toml.txt");
         let mut lines = Vec::new();
-        for table in snapshot.subjects().into_iter().filter(|table| *table != DEPLOY_TABLE) {
+        let is_command = |table: &&str| *table != DEPLOY_TABLE && !SERVICE_TABLES.contains(table);
+        for table in snapshot.subjects().into_iter().filter(is_command) {
             lines.extend((table != "[]").then(|| table.to_owned()));
             let value = if table == "[completions]" { "bash" } else { "json" };
             lines.extend(snapshot.items(table).iter().map(|key| format!("{key} = '{value}'")));
@@ -96,20 +100,22 @@ fn toml_keys_remain() {
     }
 }
 
-/// Returns a table with `keys`, after the table that it waits for.
-fn deployment_tables<'a>(keys: impl IntoIterator<Item = &'a str>) -> String {
-    let mut lines = vec![format!("{DEPLOY_TABLE}\nname = 'ci/base'\npath = '/srv/base'\n{DEPLOY_TABLE}")];
+/// Gives each key of a deployment, service or policy a valid value.
+fn assignments<'a>(keys: impl IntoIterator<Item = &'a str>) -> String {
+    let mut lines = Vec::new();
     for key in keys {
         let value = match key {
             "after" => "['ci/base']",
-            "canary" => "true",
-            "check" | "drain" | "health" | "reload" | "undrain" => "['sh', '-c', 'true']",
+            "canary" | "hard-links" | "one-zone-at-a-time" => "true",
+            "check" | "drain" | "health" | "reload" | "stop" | "undrain" => "['sh', '-c', 'true']",
             "labels" => "'role=web'",
+            "max-failures" | "max-parallel" | "stages" => "'50%'",
             "owner" | "group" => "'root'",
             "mode" => "'0755'",
             "path" => "'/srv/site'",
+            "removed" => "false",
             "shared" => "['uploads']",
-            "timeout" => "'2m'",
+            "soak" | "timeout" => "'2m'",
             _ => "'ci/site'",
         };
         lines.push(format!("{key} = {value}"));
@@ -117,15 +123,33 @@ fn deployment_tables<'a>(keys: impl IntoIterator<Item = &'a str>) -> String {
     lines.join("\n")
 }
 
+/// Returns a table with `keys`, after the table that it waits for.
+fn deployment_tables<'a>(keys: impl IntoIterator<Item = &'a str>) -> String {
+    format!("{AWAITED_TABLE}\n{DEPLOY_TABLE}\n{}", assignments(keys))
+}
+
+fn assert_valid_fleet_configuration(toml: &str) {
+    let fleet = tempfile::tempdir().unwrap();
+    std::fs::write(fleet.path().join("site.toml"), toml).unwrap();
+    let output = grapevine(["config", "check", fleet.path().to_str().unwrap(), "--label", "role=web"]);
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
+fn service_keys_remain() {
+    let snapshot = Snapshot::of(V0_5, "toml.txt");
+    let tables = SERVICE_TABLES.map(|table| format!("{table}\n{}", assignments(snapshot.items(table)))).join("\n");
+    let toml = format!("{AWAITED_TABLE}\n{tables}");
+    assert_valid_fleet_configuration(&toml);
+    assert_valid_fleet_configuration(&toml.replace(&assignments(["health"]), "health = 'http://127.0.0.1:1/healthz'"));
+}
+
 #[test]
 fn deployment_keys_remain() {
     let releases = RELEASES.into_iter().filter(|release| *release != V0_1);
     let snapshots: Vec<_> = releases.map(|release| Snapshot::of(release, "toml.txt")).collect();
     let mut keys: BTreeSet<_> = snapshots.iter().flat_map(|snapshot| snapshot.items(DEPLOY_TABLE)).collect();
-    let fleet = tempfile::tempdir().unwrap();
-    std::fs::write(fleet.path().join("site.toml"), deployment_tables(keys.clone())).unwrap();
-    let output = grapevine(["config", "check", fleet.path().to_str().unwrap(), "--label", "role=web"]);
-    assert!(output.status.success(), "{output:?}");
+    assert_valid_fleet_configuration(&deployment_tables(keys.clone()));
 
     // Only a fleet configuration can have this key.
     keys.remove("labels");

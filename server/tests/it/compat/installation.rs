@@ -68,7 +68,7 @@ impl Installation {
         fs::read_to_string(self.path(name)).unwrap()
     }
 
-    /// Returns the `check` and `reload` commands that have run since the fixture was unpacked.
+    /// Returns the deployments' commands that have run since the fixture was unpacked.
     pub(super) fn hooks(&self) -> Vec<String> {
         self.read("hooks.log").lines().map(str::to_owned).collect()
     }
@@ -112,16 +112,27 @@ impl Installation {
     /// Starts the server and the deploying peer, and makes client commands act as alice.
     pub(super) async fn serve_and_deploy(&mut self) -> (Server, Process) {
         let server = self.serve();
+        let peer = self.deploy(&server).await;
+        (server, peer)
+    }
+
+    /// Like [`Self::serve_and_deploy`], for a server that is running.
+    pub(super) async fn deploy(&mut self, server: &Server) -> Process {
         self.set("GRAPEVINE_URL", &server.url);
         self.set("GRAPEVINE_TOKEN", server.tokens["admin"].as_str().unwrap());
         self.set("GRAPEVINE_USER", "alice");
         let flags = "--config peer.toml --ops-listen 127.0.0.1:0 --ui-listen 127.0.0.1:0";
         let peer = self.start(&format!("peer --peer {} {flags}", server.contact()));
-        // A peer is ready only after it has reconciled its deployments.
-        let ready = format!("http://{}/ready", logged_address(&peer, "[Ops]"));
-        eventually("the peer is ready", async || reqwest::get(&ready).await.unwrap().status() == 200).await;
+        wait_until_ready(&peer).await;
         server.wait_until_online("web-1").await;
-        (server, peer)
+        peer
+    }
+
+    /// Starts the machine that `NAME.toml` configures, and waits until it reports.
+    pub(super) async fn start_machine(&self, server: &Server, name: &str) -> Process {
+        let peer = self.start(&format!("peer --peer {} --config {name}.toml", server.contact()));
+        server.wait_until_online(name).await;
+        peer
     }
 
     pub(super) fn file_route(&self, name: &str) -> String {
@@ -196,6 +207,12 @@ fn copy_tree(from: &Path, to: &Path) {
             fs::set_permissions(target, Permissions::from_mode(0o600)).unwrap();
         }
     }
+}
+
+/// A peer is ready only after it has reconciled its deployments.
+pub(super) async fn wait_until_ready(peer: &Process) {
+    let ready = format!("http://{}/ready", logged_address(peer, "[Ops]"));
+    eventually("the peer is ready", async || reqwest::get(&ready).await.unwrap().status() == 200).await;
 }
 
 /// Waits for a log line that contains `marker`, and returns the loopback address in that line.

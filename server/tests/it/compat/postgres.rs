@@ -25,7 +25,11 @@ fn upload_tree(bucket: &Bucket, root: &Path, dir: &Path) {
 pub(super) fn load(release: Release) -> Installation {
     let mut installation = Installation::unpack(release, "postgres/data.tar.gz", "postgres/expected.json");
     let database = Postgres::shared().create_database();
-    database.query(&release.read("postgres/dump.sql"));
+    // A dump can exceed the size limit of an argument.
+    let script = installation.path("load.sql");
+    fs::write(&script, format!("\\set ON_ERROR_STOP on\n{}", release.read("postgres/dump.sql"))).unwrap();
+    database.query(&format!("\\include '{}'", script.display()));
+
     let bucket = Seaweed::shared().create_bucket();
     upload_tree(&bucket, &installation.path("bucket"), &installation.path("bucket"));
     installation.variables = bucket.variables();

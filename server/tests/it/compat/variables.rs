@@ -1,7 +1,10 @@
 //! Checks that the variables which a release reads without a flag still take effect.
 
+use std::io::Read as _;
+use std::net::TcpListener;
 use std::os::unix::net::UnixDatagram;
 use std::process::{Command, Stdio};
+use std::sync::mpsc;
 
 use grapevine_base::log_lines::READY;
 use grapevine_testbed::ports::free_ports;
@@ -97,6 +100,30 @@ fn database_error(query: &str, variable: &str, value: &str) -> String {
     shell(&serve, &variables)
 }
 
+/// Returns what a server with an empty database URL sends to a stand-in, whose address is in `PGHOST` and `PGPORT`.
+fn startup_message(overrides: &[(&str, &str)]) -> String {
+    let database = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = database.local_addr().unwrap().port();
+    let [closed] = free_ports();
+    let dir = tempfile::tempdir().unwrap();
+
+    let mut serve = Command::new(GRAPEVINE);
+    serve.current_dir(&dir).env_clear().env("PGHOST", "127.0.0.1").env("PGPORT", port.to_string());
+    serve.envs(["PGDATABASE", "PGOPTIONS", "PGUSER"].map(|variable| (variable, format!("from-{variable}"))));
+    serve.envs([("AWS_ACCESS_KEY_ID", "key-id"), ("AWS_SECRET_ACCESS_KEY", "secret")]);
+    serve.env("AWS_ENDPOINT_URL", format!("http://127.0.0.1:{closed}"));
+    serve.envs(overrides.iter().copied()).args(["serve", "--port=0", "--peer-port=0"]);
+    let _server = Process::start_via(serve, &["--database-url=postgres://", "--blob-url=s3://bucket/prefix"]);
+
+    let (sender, received) = mpsc::sync_channel(1);
+    std::thread::spawn(move || {
+        let mut message = [0; 1024];
+        let length = database.accept().unwrap().0.read(&mut message).unwrap();
+        drop(sender.send(String::from_utf8_lossy(&message[..length]).into_owned()));
+    });
+    received.recv_timeout(TIMEOUT).unwrap_or_default()
+}
+
 #[test]
 fn process_variables_take_effect() {
     let snapshots = Snapshot::all("variables.txt");
@@ -104,6 +131,9 @@ fn process_variables_take_effect() {
         let is_read = match variable {
             "HTTPS_PROXY" | "https_proxy" => tries_proxy(variable, &[]),
             "NO_PROXY" | "no_proxy" => !tries_proxy("HTTPS_PROXY", &[(variable, "127.0.0.1")]),
+            "PGDATABASE" | "PGOPTIONS" | "PGUSER" => startup_message(&[]).contains(&format!("from-{variable}")),
+            "PGHOST" | "PGPORT" => !startup_message(&[]).is_empty(),
+            "PGHOSTADDR" => !startup_message(&[("PGHOST", "127.0.0.2"), (variable, "127.0.0.1")]).is_empty(),
             "PGSSLCERT" | "PGSSLKEY" | "PGSSLROOTCERT" => {
                 database_error("?sslmode=require", variable, "absent.pem").contains("absent.pem")
             }
