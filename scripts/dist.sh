@@ -18,9 +18,9 @@ ZIG=$TOOLS/zig
 have_zig() { cmp -s "$REQUIREMENTS" "$ZIG/installed.txt" && "$ZIG/bin/python" -m ziglang version >/dev/null 2>&1; }
 
 install_zig() {
-    python3 -c 'import ensurepip' 2>/dev/null || { have apt-get && apt_install python3-venv; } ||
+    system_python -c 'import ensurepip' 2>/dev/null || { have apt-get && apt_install python3-venv; } ||
         die "python3 with the venv module not found in PATH; install it"
-    python3 -m venv --clear "$ZIG" &&
+    system_python -m venv --clear "$ZIG" &&
         "$ZIG/bin/python" -m pip install --quiet --disable-pip-version-check --require-hashes --requirement "$REQUIREMENTS" &&
         cp "$REQUIREMENTS" "$ZIG/installed.txt"
 }

@@ -24,9 +24,9 @@ VENV=${CARGO_TARGET_DIR:-target}/python-lint
 REQUIREMENTS=bench/fleet/requirements-lint.txt
 
 install_python_linters() {
-    python3 -c 'import ensurepip' 2>/dev/null || { have apt-get && apt_install python3-venv; } ||
+    system_python -c 'import ensurepip' 2>/dev/null || { have apt-get && apt_install python3-venv; } ||
         die "python3 with the venv module not found in PATH; install it"
-    python3 -m venv --clear "$VENV" &&
+    system_python -m venv --clear "$VENV" &&
         "$VENV/bin/python" -m pip install --quiet --disable-pip-version-check --requirement "$REQUIREMENTS" &&
         cp "$REQUIREMENTS" "$VENV/installed.txt"
 }

@@ -17,7 +17,7 @@ have_programs() {
     local program
     for program; do
         case $program in
-            chromium-headless-shell) have "$program" || have chromium || have chromium-browser || have google-chrome ;;
+            chromium-headless-shell) have "$program" || have chromium || have chromium-browser || have google-chrome || have google-chrome-stable ;;
             *) find_program "$program" >/dev/null ;;
         esac || return 1
     done
@@ -51,8 +51,8 @@ APT::Install-Recommends "false"; APT::Sandbox::User "$(id -un)"; Acquire::Langua
 #clear APT::Update::Post-Invoke-Success;
 EOF
     : >"$dir/status"
-    # One unreachable source must not hide the others.
-    private_apt apt-get update || true
+    # A program without a package, such as Chromium on Ubuntu, brings every run here. Unreachable sources are left out.
+    if [ -z "$(find "$dir/updated" -mmin -60 2>/dev/null)" ]; then private_apt apt-get update --error-on=any && touch "$dir/updated"; fi
 
     private_apt apt-cache --no-all-versions show "${OMITTED[@]}" 2>/dev/null |
         sed -nE 's/^Package: .*/\n&\nStatus: hold ok installed/p; /^(Version|Architecture|Multi-Arch|Provides):/p' >"$dir/status.new"
@@ -61,6 +61,7 @@ EOF
 
 # Unlike `install --download-only`, `download` also copies the packages of a local mirror.
 download_archives() {
+    rm -f "$UNPACKED"/apt/archives/*.deb # an interrupted run may have left half of one
     private_apt apt-get --simulate install "$@" | sed -n 's/^Inst \([^ ]*\).*/\1/p' |
         (cd "$UNPACKED/apt/archives" && mapfile -t packages && private_apt apt-get download "${packages[@]}")
 }

@@ -5,6 +5,7 @@
 # Writes how far each stage is that runs now, until its input ends.
 paint() {
     local painted=$SECONDS stage line
+    trap '' INT # it still has to remove the directory
     while read -r -t 0.5 || [ $? -gt 128 ]; do # nothing ever comes: reading takes half a second
         line=
         for stage in "$GRAPEVINE_STAGES"/*; do

@@ -9,8 +9,9 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/tools.sh
 . scripts/progress.sh
 
-# One line per skipped test of the last run: what it needs, a tab, and its name.
+# One line per test that was skipped when it last ran: what it needs, a tab, and its name.
 SKIPPED=${CARGO_TARGET_DIR:-target}/skipped-tests.txt
+LOG=${CARGO_TARGET_DIR:-target}/tests.log
 # The tests share one PostgreSQL server, whose connections suffice for this many.
 MAX_CORES=8
 
@@ -55,28 +56,36 @@ list_skipped() {
         [ "$need" = "$previous" ] || printf '\nSkipped, because they need %s:\n' "$need"
         printf '    %s\n' "$name"
         previous=$need
-    done <"$SKIPPED"
+    done < <(sort "$TEST_SKIPPED")
     [ -z "$previous" ] || printf '\nTo install the missing packages and run these tests as root: make test-skipped\n\n'
 }
 
+# A filtered or interrupted run keeps the records of the tests that it did not pass.
+remember_skipped() {
+    touch "$SKIPPED"
+    awk 'FILENAME == ARGV[1] { if ($1 == "PASS") passed[$NF]; next } !($NF in passed)' "$LOG" "$SKIPPED" |
+        sort -u -o "$SKIPPED" - "$TEST_SKIPPED"
+}
+
 scaled_config >"$work/nextest.toml"
-options=(--config-file "$work/nextest.toml")
+options=(--color never --config-file "$work/nextest.toml")
 export TEST_SKIPPED=$work/skipped
 : >"$TEST_SKIPPED"
-[ -n "${CI:-}" ] || options+=(--config "target.'cfg(unix)'.runner = ['scripts/test-or-skip.sh']")
+[ "${CI:-false}" != false ] || options+=(--config "target.'cfg(unix)'.runner = ['scripts/test-or-skip.sh']")
 
 say "tests: started"
 mkdir -p "${SKIPPED%/*}"
 status=0
 # Tests run make and these scripts too, and must not inherit this run's variables.
-env -u ARGS -u MAKEFLAGS -u MAKELEVEL -u GRAPEVINE_STAGES CARGO_TERM_COLOR=never PATH="$PATH:/usr/sbin:/sbin" \
-    cargo-nextest nextest run "${options[@]}" "$@" 2>&1 | tee -i "${SKIPPED%/*}/tests.log" | follow || status=$?
+env -u ARGS -u MAKEFLAGS -u MAKELEVEL -u GRAPEVINE_STAGES PATH="$PATH:/usr/sbin:/sbin" \
+    cargo-nextest nextest run "${options[@]}" "$@" 2>&1 | tee -i "$LOG" | follow || status=$?
+say "tests: finished in $SECONDS s"
+remember_skipped
+list_skipped
 [ -s "$work/totals" ] || exit "$status"
 
 read -r selected finished succeeded <"$work/totals"
-sort "$TEST_SKIPPED" >"$SKIPPED"
-skipped=$(wc -l <"$SKIPPED")
-say "tests: ran $finished of $selected in $SECONDS s"
-list_skipped
+skipped=$(wc -l <"$TEST_SKIPPED")
+[ "$finished" = "$selected" ] || echo "$((selected - finished)) tests did not start"
 echo "tests: $((succeeded - skipped)) passed, $((finished - succeeded)) failed, $skipped skipped"
 exit "$status"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs what the tests need beside Rust into the tools directory, without root. It continues if a program cannot be
+# Installs what the tests need besides Rust into the tools directory, without root. It continues if a program cannot be
 # installed, because `make test` skips the tests that need it.
 #
 #   scripts/test-setup.sh                the test runner, the browser, SeaweedFS and the programs of prerequisites.txt
@@ -19,7 +19,8 @@ AXE_SHA256=e6b0ce02b84d892e2e33e403485e7f3d6c29e2be6df65daf44d89ba564139745
 have_axe() { [ -e "$AXE/axe.min.js" ] && [ "$(cat "$AXE/version" 2>/dev/null)" = "$AXE_VERSION" ]; }
 
 install_axe() {
-    local registry=${npm_config_registry:-https://registry.npmjs.org}
+    local registry
+    registry=$(npm config get registry 2>/dev/null) || registry=https://registry.npmjs.org
     mkdir -p "$AXE"
     download "${registry%/}/axe-core/-/axe-core-$AXE_VERSION.tgz" "$AXE_SHA256" "$AXE/package.tgz" &&
         tar -xzf "$AXE/package.tgz" -C "$AXE" --strip-components=1 package/axe.min.js &&

@@ -7,6 +7,9 @@ NEXTEST_VERSION=0.9.132
 . scripts/prerequisites.sh
 PATH=$TOOLS/trunk/bin:$TOOLS/cargo-nextest/bin:$TOOLS/actionlint/bin:$UNPACKED/bin:$PATH
 
+# The Python that is unpacked for the tests has no pip.
+system_python() { PATH=${PATH//"$UNPACKED/bin:"/} python3 "$@"; }
+
 # download URL SHA256 FILE
 download() (
     provide curl || die "downloading $1 needs curl"

@@ -105,7 +105,7 @@ fn only_loopback() -> bool {
 #[test]
 fn partition_requires_a_private_network_namespace() {
     if only_loopback() {
-        missing("a network interface beside loopback");
+        missing("a network interface besides loopback");
     }
     let output = bench("--phases split");
     assert_eq!(output.status.code(), Some(1));

@@ -121,6 +121,7 @@ fn own_certificate_follows_addresses_and_one_without_a_ca_is_never_replaced_sile
 
 #[test]
 fn running_server_renews_its_certificate_and_clients_keep_their_files() {
+    require(&["curl"]);
     let dir = tempfile::tempdir().unwrap();
     let [port] = free_ports();
     let mut command = Command::new(GRAPEVINE);

@@ -76,6 +76,7 @@ async fn machines_serve_the_site_receive_other_files_and_keep_a_push_across_a_re
 
 #[tokio::test(flavor = "multi_thread")]
 async fn site_serves_nothing_outside_its_release_and_runs_no_scripts() {
+    require(&["curl"]);
     let (fleet, _) = start(1).await;
     let workspace = workspace(&fleet, "<script></script>");
     workspace.write("secret", "secret");

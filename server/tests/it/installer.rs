@@ -5,6 +5,7 @@ use std::process::Command;
 
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::prerequisites::require;
 use grapevine_testbed::process::write_script;
 use reqwest::StatusCode;
 use shared::wire::accounts::UserRole;
@@ -24,6 +25,7 @@ async fn status(fleet: &Fleet, name: &str) -> StatusCode {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn printed_line_runs_only_the_served_installer() {
+    require(&["curl"]);
     let dist = tempfile::tempdir().unwrap();
     let script = dist.path().join("install.sh");
     fs::write(&script, "echo \"$@\"; cat").unwrap();

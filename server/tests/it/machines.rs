@@ -4,6 +4,7 @@ use std::process::Command;
 
 use grapevine_control::wire::delivery::DeliveryOut;
 use grapevine_testbed::fleet::{cluster_command, states};
+use grapevine_testbed::prerequisites::require;
 use grapevine_testbed::wait::eventually;
 use shared::wire::fleet::RolloutState;
 use shared::wire::rest::FileOut;
@@ -63,6 +64,7 @@ fn wildcard_peers_connect_across_machines() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn machine_behind_nat_is_done() {
+    require(&["curl"]);
     let [public, private] = two_machines();
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let [server_dir, peer_dir] = dirs.each_ref().map(|dir| dir.path().to_str().unwrap());

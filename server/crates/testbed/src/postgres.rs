@@ -1,4 +1,4 @@
-//! A private PostgreSQL server. It runs as `nobody` if the tests run as root, which PostgreSQL refuses.
+//! A private PostgreSQL server. It runs as another user if the tests run as root, which PostgreSQL refuses.
 
 use std::fs;
 use std::io::Write as _;
@@ -210,9 +210,15 @@ impl Database {
     }
 }
 
+/// Prefers the user who called `sudo`, because the server may be unpacked in that user's home directory.
+fn server_user() -> u32 {
+    let caller = std::env::var("SUDO_UID").ok().and_then(|id| id.parse().ok());
+    caller.filter(|id| *id != 0).unwrap_or(NOBODY)
+}
+
 pub(crate) fn as_server_user(name: &str) -> Vec<String> {
-    let prefix =
-        ["setpriv".to_owned(), format!("--reuid={NOBODY}"), format!("--regid={NOBODY}"), "--clear-groups".to_owned()];
+    let id = server_user();
+    let prefix = ["setpriv".to_owned(), format!("--reuid={id}"), format!("--regid={id}"), "--clear-groups".to_owned()];
     prefix.into_iter().filter(|_| geteuid().is_root()).chain([program(name)]).collect()
 }
 
@@ -224,6 +230,6 @@ pub(crate) fn write_private(path: &Path, text: &str) {
 
 pub(crate) fn hand_over(path: &Path) {
     if geteuid().is_root() {
-        chown(path, Some(NOBODY), Some(NOBODY)).unwrap();
+        chown(path, Some(server_user()), Some(server_user())).unwrap();
     }
 }

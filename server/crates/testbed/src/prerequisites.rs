@@ -13,7 +13,7 @@ pub fn missing(what: &str) -> ! {
     if let Some(record) = env::var_os("TEST_MISSING") {
         fs::write(record, what).unwrap();
     }
-    panic!("this test needs {what}; run it with `make test`, which installs what it can");
+    panic!("this test needs {what}; see \"Run the tests\" in docs/INSTALL.md");
 }
 
 pub fn require_root() {
@@ -26,18 +26,27 @@ pub fn require_root() {
 pub fn require(programs: &[&str]) {
     for name in programs {
         if !search_path().iter().any(|dir| dir.join(name).is_file()) {
-            missing(&format!("{name} in PATH"));
+            missing_program(name);
         }
     }
 }
 
 /// Returns the path of a program that the test requires.
 pub fn program(name: &str) -> String {
-    find_program(name).unwrap_or_else(|| missing(&format!("{name} in PATH")))
+    find_programs(name).next().unwrap_or_else(|| missing_program(name))
 }
 
-/// Searches the same directories as `scripts/prerequisites.sh`.
-pub fn find_program(name: &str) -> Option<String> {
+fn missing_program(name: &str) -> ! {
+    match name {
+        "epmd" | "rabbitmq-server" => missing("RabbitMQ"),
+        "initdb" => missing("PostgreSQL"),
+        "weed" => missing("SeaweedFS, whose program is weed"),
+        _ => missing(&format!("{name} in PATH")),
+    }
+}
+
+/// Returns every program of this name in the directories that `scripts/prerequisites.sh` searches.
+pub fn find_programs(name: &str) -> impl Iterator<Item = String> {
     let data_home = env::var_os("XDG_DATA_HOME").map(PathBuf::from);
     let data_home = data_home.or_else(|| Some(env::home_dir()?.join(".local/share"))).unwrap_or_default();
     // Resolved, because servers run as `nobody`, who cannot follow a link in root's home directory.
@@ -51,7 +60,7 @@ pub fn find_program(name: &str) -> Option<String> {
     dirs.extend(search_path());
     dirs.extend(["/usr/sbin", "/sbin"].map(PathBuf::from));
 
-    dirs.iter().map(|dir| dir.join(name)).find(|path| path.is_file()).map(|path| path.display().to_string())
+    dirs.into_iter().map(move |dir| dir.join(name)).filter(|path| path.is_file()).map(|path| path.display().to_string())
 }
 
 /// Returns whether a program is a snap, or one of Ubuntu's scripts that start a snap.

@@ -66,7 +66,7 @@ async fn file_page_shows_versions_rollout_and_shares() {
         assert!(stdout.lines().any(|line| line.starts_with("metadata ") && line.ends_with('█')), "{stdout}");
     }
     let (code, _, stderr) = grapevine(&["way", &stored.id, &url]);
-    assert!(code == 1 && stderr.contains("the server requires authentication"), "{stderr}");
+    assert!(code == 1 && stderr.contains("pass --user"), "{stderr}");
     browser.wait_for_count("table.rollout tr[data-state='done']", 5).await;
     let saved = tempfile::tempdir().unwrap();
     browser.devtools("Browser.setDownloadBehavior", json!({"behavior": "allow", "downloadPath": saved.path()})).await;

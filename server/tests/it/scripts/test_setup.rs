@@ -109,6 +109,27 @@ fn package_is_unpacked_without_root_or_its_install_script() {
 }
 
 #[test]
+fn installed_package_neither_starts_nor_enables_its_service() {
+    require(&["deb-systemd-helper"]);
+    let home = Home::new();
+    home.write("root/lib/systemd/system/sample.service", "[Install]\nWantedBy=multi-user.target\n");
+    home.stub("sudo", r#"exec "$@""#);
+    // Does what a package's script does, with the `PATH` that apt would give it. A real start of this service would fail.
+    home.stub(
+        "apt-get",
+        r#"case $* in *update) exit ;; esac
+        for option; do case $option in DPkg::Path=*) PATH=${option#*=} ;; esac; done
+        export DPKG_ROOT=$HOME/root DPKG_MAINTSCRIPT_PACKAGE=sample
+        deb-systemd-helper enable sample.service && invoke-rc.d sample start && deb-systemd-invoke start sample.service"#,
+    );
+
+    let installed = home.run(". scripts/say.sh; apt_install sample");
+    assert_eq!(installed.status, Some(0), "{installed:?}");
+    assert!(!home.path("root/etc/systemd/system/multi-user.target.wants").exists());
+    assert!(home.path("root/var/lib/systemd/deb-systemd-helper-enabled/sample.service.dsh-also").exists());
+}
+
+#[test]
 fn fedoras_browser_is_accepted_and_ubuntus_snap_is_recognised() {
     let home = Home::new();
     home.stub("chromedriver", "");
@@ -149,6 +170,9 @@ fn missing_prerequisite_is_skipped_by_name_and_fails_in_ci() {
     assert!(skipped.status == Some(0) && !skipped.stdout.contains("PASS"), "{skipped:?}");
     assert!(skipped.stdout.contains("because they need a tape drive:\n    lacks\n"), "{skipped:?}");
     assert!(skipped.stdout.ends_with("make test-skipped\n\ntests: 1 passed, 0 failed, 1 skipped\n"), "{skipped:?}");
+
+    run("scripts/test-run.sh passes");
+    assert_eq!(fs::read_to_string(home.path("target/skipped-tests.txt")).unwrap(), "a tape drive\tlacks\n");
 
     let failed = run("scripts/test-run.sh");
     assert!(failed.status != Some(0) && failed.stdout.contains("wrong result"), "{failed:?}");

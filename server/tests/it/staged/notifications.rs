@@ -11,6 +11,7 @@ use grapevine_testbed::client::Workspace;
 use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
+use grapevine_testbed::prerequisites::require;
 use grapevine_testbed::process::{short_timers, timers_divided_by};
 use grapevine_testbed::wait::eventually;
 use reqwest::StatusCode;
@@ -111,6 +112,7 @@ async fn loss_of_every_machine_is_announced_once_even_if_the_server_restarts_bef
 
 #[tokio::test(flavor = "multi_thread")]
 async fn admin_sends_a_test_message() {
+    require(&["curl"]);
     assert_eq!(Fleet::open(0, &[]).post("/notifications/test").await.status(), StatusCode::CONFLICT);
     let receiver = Receiver::start().await;
     let fleet = Fleet::open(0, &["--notify", &receiver.url]);

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use grapevine_testbed::ports::free_ports;
-use grapevine_testbed::prerequisites::{find_program, is_snap, missing};
+use grapevine_testbed::prerequisites::{find_programs, is_snap, missing};
 use grapevine_testbed::process_group::ProcessGroup;
 use grapevine_testbed::wait::{Polling, TIMEOUT};
 use serde_json::json;
@@ -16,7 +16,8 @@ use thirtyfour::{
 };
 
 /// The first has the same engine as the full browsers, and starts with a quarter of their CPU time.
-const BROWSERS: [&str; 4] = ["chromium-headless-shell", "chromium", "chromium-browser", "google-chrome"];
+const BROWSERS: [&str; 5] =
+    ["chromium-headless-shell", "chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];
 
 /// A browser window. Closes when dropped.
 pub(crate) struct Browser {
@@ -250,7 +251,7 @@ impl Browser {
 
 /// Returns the first of these programs that can read the tests' files. A snap has its own temporary directory.
 fn unconfined(names: &[&str]) -> String {
-    let found = names.iter().filter_map(|name| find_program(name)).find(|path| !is_snap(Path::new(path)));
+    let found = names.iter().flat_map(|name| find_programs(name)).find(|path| !is_snap(Path::new(path)));
     found.unwrap_or_else(|| missing("Chromium or Chrome with chromedriver in PATH, and not as a snap"))
 }
 

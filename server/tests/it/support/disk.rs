@@ -53,10 +53,13 @@ impl Mount {
         // XFS needs 300 MiB.
         File::create(image).unwrap().set_len(320 << 20).unwrap();
         assert!(Command::new(program(&format!("mkfs.{kind}"))).arg("-q").arg(image).status().unwrap().success());
-        let is_mounted = Command::new("mount").args(["-o", "loop"]).arg(image).arg(at).status().unwrap().success();
-        if !is_mounted {
-            missing(&format!("root, loop devices and the kernel's {kind} driver"));
+        require_device("/dev/loop-control");
+        let mounted =
+            Command::new("mount").env("LC_ALL", "C").args(["-o", "loop"]).arg(image).arg(at).output().unwrap();
+        if String::from_utf8_lossy(&mounted.stderr).contains("unknown filesystem type") {
+            missing(&format!("the kernel's {kind} driver"));
         }
+        assert!(mounted.status.success(), "{mounted:?}");
         Self(at.to_owned())
     }
 }
