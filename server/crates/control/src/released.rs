@@ -79,6 +79,7 @@ impl From<fleet::MachineOut> for MachineOut {
             hold: None,
             deployments: Vec::new(),
             services: Vec::new(),
+            runs: Vec::new(),
         }
     }
 }

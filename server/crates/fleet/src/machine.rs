@@ -11,7 +11,7 @@ use grapevine_control::wire::ability::{Abilities, Ability};
 use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::deploy_report::{Content, DeploymentReport, Health};
 use grapevine_control::wire::deploy_status::Disk;
-use grapevine_control::wire::machine::MachineOut;
+use grapevine_control::wire::machine::{MachineOut, RunningOut};
 use grapevine_control::wire::rollout::Rollout;
 use grapevine_control::wire::roster::StoredMachine;
 use grapevine_control::wire::status_message::ToMachine;
@@ -424,7 +424,19 @@ impl Machine {
             hold: self.hold(),
             deployments,
             services: self.services(),
+            runs: self.running(),
         }
+    }
+
+    fn running(&self) -> Vec<RunningOut> {
+        let describe = |record: &DeploymentReport| {
+            let name = record.definitions.first()?.name.clone();
+            let content = record.runs.as_ref()?;
+            Some(RunningOut { name, version: content.version.0, candidate: content.rollout.is_some() })
+        };
+        let mut running: Vec<_> = self.records.values().filter_map(describe).collect();
+        running.sort();
+        running
     }
 
     /// Returns whether the machine has the verified content of a version in `phase`.

@@ -208,6 +208,7 @@ fn may_see(name: &QualifiedName, identity: Option<&SignedIn>, token: &TokenScope
 fn redact(mut machine: MachineOut, identity: Option<&SignedIn>, token: &TokenScope) -> MachineOut {
     let is_visible = |name: &String| name.parse().is_ok_and(|name| may_see(&name, identity, token));
     machine.deployments.retain(|deployment| is_visible(&deployment.name));
+    machine.runs.retain(|release| is_visible(&release.name));
     machine.services.iter_mut().for_each(|service| service.deployments.retain(is_visible));
     machine.services.retain(|service| !service.deployments.is_empty());
     if !sees_all_files(identity) {

@@ -77,6 +77,21 @@ pub struct MachineOut {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(inline)]
     pub services: Vec<ServiceOut>,
+    /// The releases that `deployments` have linked, by name. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(inline)]
+    pub runs: Vec<RunningOut>,
+}
+
+/// The release of one name on a machine.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+pub struct RunningOut {
+    /// `OWNER/NAME`.
+    pub name: String,
+    /// A candidate has the number that it would become.
+    pub version: u64,
+    /// Whether this is a candidate, and not the version with the same number.
+    pub candidate: bool,
 }
 
 impl MachineOut {
